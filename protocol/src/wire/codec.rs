@@ -251,7 +251,8 @@ impl<'a> Reader<'a> {
         Ok(&all[..all.len() - self.bytes.len()])
     }
 
-    fn text(&mut self) -> Result<&'a str, DecodeError> {
+    /// Reads a text without copying it.
+    pub(crate) fn text(&mut self) -> Result<&'a str, DecodeError> {
         let (len, least) = match self.marker()? {
             Marker::FixStr(len) => (u32::from(len), 0),
             Marker::Str8 => (u32::from(u8::from_be_bytes(self.array()?)), 1 << 5),
@@ -439,6 +440,12 @@ impl Decode for Bytes {
 }
 
 impl Encode for String {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.as_str().encode(out);
+    }
+}
+
+impl Encode for str {
     fn encode(&self, out: &mut Vec<u8>) {
         rmp::encode::write_str(out, self).expect(INFALLIBLE);
     }

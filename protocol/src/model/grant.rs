@@ -1,0 +1,206 @@
+//! Users and their rights.
+//!
+//! The node that admits a request looks up its user, and sends the rights along with it: into the log, and to other groups. So
+//! all replicas decide alike, whatever their own `access.toml` says.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, wire_newtype};
+
+use super::key::Key;
+
+/// Maximum length in bytes of a user's name, and of a part of keys in a user's rights.
+pub const NAME_LIMIT: usize = 63;
+
+/// Maximum number of ledgers in a user's rights, and of parts of keys. Each command in the log carries them.
+pub const BOUNDS_LIMIT: usize = 64;
+
+/// The name of a user: a DNS label in lower case, because it is part of the name in a certificate.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct UserName(Arc<str>);
+
+impl UserName {
+    /// The name.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for UserName {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<UserName, &'static str> {
+        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        if !(1..=NAME_LIMIT).contains(&name.len()) || !name.bytes().all(is_allowed) || name.trim_matches('-') != name {
+            return Err("a name of 1 to 63 lower-case letters, digits and hyphens, without a hyphen at either end");
+        }
+        Ok(UserName(name.into()))
+    }
+}
+
+impl fmt::Display for UserName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Encode for UserName {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.as_str().encode(out);
+    }
+}
+
+impl Decode for UserName {
+    fn decode(reader: &mut Reader<'_>) -> Result<UserName, DecodeError> {
+        reader.text()?.parse().map_err(DecodeError::Expected)
+    }
+}
+
+/// A kind of work that a user may do.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum UserRole {
+    /// Reads accounts, transfers and keys.
+    Reader,
+    /// Also moves money, cancels ids and writes keys.
+    Poster,
+    /// Also creates, closes and opens accounts.
+    Manager,
+    /// Runs the cluster, and reads everything for audits. Changes no account and no key.
+    Operator,
+}
+
+impl UserRole {
+    /// All roles.
+    pub const ALL: [UserRole; 4] = [UserRole::Reader, UserRole::Poster, UserRole::Manager, UserRole::Operator];
+
+    /// The role's name in `access.toml`.
+    pub fn word(self) -> &'static str {
+        match self {
+            UserRole::Reader => "reader",
+            UserRole::Poster => "poster",
+            UserRole::Manager => "manager",
+            UserRole::Operator => "operator",
+        }
+    }
+
+    /// The bits of this role and of those that it includes.
+    fn bits(self) -> u8 {
+        match self {
+            UserRole::Reader => 0b0001,
+            UserRole::Poster => 0b0011,
+            UserRole::Manager => 0b0111,
+            UserRole::Operator => 0b1001,
+        }
+    }
+}
+
+impl FromStr for UserRole {
+    type Err = &'static str;
+
+    fn from_str(word: &str) -> Result<UserRole, &'static str> {
+        UserRole::ALL.into_iter().find(|role| role.word() == word).ok_or("reader, poster, manager or operator")
+    }
+}
+
+impl fmt::Display for UserRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.word())
+    }
+}
+
+/// The rights of an authenticated user.
+#[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct Rights {
+    user: UserName,
+    roles: u8,
+    /// `None` for all.
+    ledgers: Option<Vec<u32>>,
+    /// Parts of keys; `None` for all.
+    keys: Option<Vec<String>>,
+}
+
+impl Rights {
+    fn checked(self) -> Result<Rights, &'static str> {
+        let keys = self.keys.as_deref().unwrap_or_default();
+        if self.ledgers.as_ref().is_some_and(|ledgers| ledgers.len() > BOUNDS_LIMIT) || keys.len() > BOUNDS_LIMIT {
+            return Err("at most 64 ledgers and 64 parts of keys");
+        }
+        if keys.iter().any(|part| part.len() > NAME_LIMIT || part.contains('/')) {
+            return Err("parts of keys: the text before the first `/`, of at most 63 bytes");
+        }
+        Ok(self)
+    }
+}
+
+impl Encode for Rights {
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_array_len(out, 4);
+        self.user.encode(out);
+        self.roles.encode(out);
+        self.ledgers.encode(out);
+        self.keys.encode(out);
+    }
+}
+
+impl Decode for Rights {
+    fn decode(reader: &mut Reader<'_>) -> Result<Rights, DecodeError> {
+        reader.array_of(4)?;
+        let (user, roles) = (Decode::decode(reader)?, Decode::decode(reader)?);
+        let (ledgers, keys) = (Decode::decode(reader)?, Decode::decode(reader)?);
+        Rights { user, roles, ledgers, keys }.checked().map_err(DecodeError::Expected)
+    }
+}
+
+/// The user behind a request, with the rights that the user had when it was admitted. Cheap to clone.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct Grant(Option<Arc<Rights>>);
+wire_newtype!(Grant);
+
+impl Grant {
+    /// No user, and every right: for connections without TLS, and for the cluster's own work.
+    pub const UNRESTRICTED: Grant = Grant(None);
+
+    /// The grant of a user. `ledgers` and `keys`, the parts of keys before the first `/`, bound all roles but the operator's;
+    /// `None` allows all.
+    ///
+    /// # Errors
+    /// The expected form, if the bounds are too many or malformed.
+    pub fn new(
+        user: UserName,
+        roles: &[UserRole],
+        ledgers: Option<Vec<u32>>,
+        keys: Option<Vec<String>>,
+    ) -> Result<Grant, &'static str> {
+        let roles = roles.iter().fold(0, |bits, role| bits | role.bits());
+        Ok(Grant(Some(Arc::new(Rights { user, roles, ledgers, keys }.checked()?))))
+    }
+
+    /// The user, if there is one.
+    pub fn user(&self) -> Option<&UserName> {
+        self.0.as_ref().map(|rights| &rights.user)
+    }
+
+    /// Whether the user has this role, or one that includes it.
+    pub fn has(&self, role: UserRole) -> bool {
+        self.0.as_ref().is_none_or(|rights| rights.roles & role.bits() == role.bits())
+    }
+
+    /// The rights whose bounds apply to a role; `None` if there are no bounds. Operators read everything.
+    fn bounds(&self, role: UserRole) -> Option<&Rights> {
+        self.0.as_deref().filter(|_| role != UserRole::Reader || !self.has(UserRole::Operator))
+    }
+
+    /// Whether the user has this role in a ledger.
+    pub fn has_in_ledger(&self, role: UserRole, ledger: u32) -> bool {
+        let ledgers = self.bounds(role).and_then(|rights| rights.ledgers.as_ref());
+        self.has(role) && ledgers.is_none_or(|ledgers| ledgers.contains(&ledger))
+    }
+
+    /// Whether the user has this role for a key.
+    pub fn has_for_key(&self, role: UserRole, key: &Key) -> bool {
+        let parts = self.bounds(role).and_then(|rights| rights.keys.as_ref());
+        self.has(role) && parts.is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
+    }
+}
