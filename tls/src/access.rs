@@ -1,0 +1,254 @@
+//! `access.toml`: the users with their rights, and the revoked certificates. A user who is not in it may do nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::Path;
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::model::{Grant, UserName, UserRole};
+use rustls::pki_types::DnsName;
+use serde::Deserialize;
+use toml::{Spanned, Value};
+
+use crate::credentials::Proof;
+use crate::error::FileError;
+use crate::names::Domain;
+
+/// The owner of a certificate.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Principal {
+    /// A node.
+    Node(NodeId),
+    /// A user, with the current rights.
+    User(Grant),
+}
+
+/// The checked contents of `access.toml`.
+#[derive(Clone, Debug)]
+pub struct Access {
+    domain: Domain,
+    // By the name in the certificate.
+    grants: BTreeMap<String, Grant>,
+    users: BTreeSet<UserName>,
+    // One set for all entries, so that a serial number under the wrong name is still revoked.
+    revoked: BTreeSet<String>,
+    hash: u32,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Written {
+    #[serde(default)]
+    user: Vec<User>,
+    #[serde(default)]
+    node: Vec<Node>,
+}
+
+type Text = Spanned<String>;
+/// An error, with its position in the text.
+type Mistake = (Range<usize>, String);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct User {
+    name: Text,
+    roles: Vec<Text>,
+    ledgers: Option<Vec<u32>>,
+    keys: Option<Spanned<Value>>,
+    certificate: Option<Text>,
+    #[serde(default)]
+    revoked: Vec<Text>,
+    /// Hashes of bearer tokens, reserved for an HTTP interface. Checked, but nothing accepts a token yet.
+    #[serde(default)]
+    tokens: Vec<Text>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Node {
+    id: Text,
+    revoked: Vec<Text>,
+}
+
+impl Access {
+    /// Checks the text of the file at `path`.
+    ///
+    /// # Errors
+    /// The first mistake, with its line.
+    pub fn parse(text: &str, path: &Path, domain: &Domain) -> Result<Access, FileError> {
+        Access::checked(text, domain).map_err(|(at, message)| {
+            let line = 1 + text.bytes().take(at.start).filter(|byte| *byte == b'\n').count();
+            FileError { place: format!("{}:{line}", path.display()), message }
+        })
+    }
+
+    fn checked(text: &str, domain: &Domain) -> Result<Access, Mistake> {
+        let written: Written =
+            toml::from_str(text).map_err(|error| (error.span().unwrap_or(0..0), error.message().to_owned()))?;
+        for node in &written.node {
+            node.id.get_ref().parse::<NodeId>().map_err(|_| expected("a node such as n1", &node.id))?;
+        }
+        let of_nodes = written.node.iter().flat_map(|node| &node.revoked);
+        let revoked = written.user.iter().flat_map(|user| &user.revoked).chain(of_nodes);
+        let mut access = Access {
+            domain: domain.clone(),
+            grants: BTreeMap::new(),
+            users: BTreeSet::new(),
+            revoked: revoked.map(serial).collect::<Result<_, _>>()?,
+            hash: xxhash_rust::xxh3::xxh3_64(text.as_bytes()) as u32,
+        };
+        written.user.iter().try_for_each(|user| access.add(user))?;
+        Ok(access)
+    }
+
+    fn add(&mut self, user: &User) -> Result<(), Mistake> {
+        let wrong = |message: String| (user.name.span(), message);
+        let name = user_name(&user.name)?;
+        let roles = user.roles.iter().map(|role| role.get_ref().parse().map_err(|form| expected(form, role)));
+        let roles: Vec<UserRole> = roles.collect::<Result<_, _>>()?;
+        let keys = user.keys.as_ref().map_or(Ok(Some(Vec::new())), keys)?;
+        user.tokens.iter().try_for_each(check_token)?;
+        let grant = Grant::new(name.clone(), &roles, user.ledgers.clone(), keys)
+            .map_err(|form| wrong(format!("the rights of {name}: expected {form}")))?;
+        let certified = match &user.certificate {
+            Some(other) => self.other_name(other)?,
+            None => self.domain.user(&name),
+        };
+        if !self.users.insert(name.clone()) {
+            return Err(wrong(format!("{name} is defined twice")));
+        }
+        match self.grants.insert(certified.clone(), grant) {
+            Some(_) => Err(wrong(format!("{name} has the same certificate name as another user: {certified}"))),
+            None => Ok(()),
+        }
+    }
+
+    fn other_name(&self, written: &Text) -> Result<String, Mistake> {
+        let name = written.get_ref().to_ascii_lowercase();
+        let is_of_node = self.domain.node_of(&name).is_some() || name == self.domain.any_node();
+        if is_of_node || DnsName::try_from(name.as_str()).is_err() {
+            return Err(expected("a DNS name that has no wildcard and is not a node's", written));
+        }
+        Ok(name)
+    }
+
+    /// Looks up the owner of a verified certificate.
+    ///
+    /// # Errors
+    /// The reason, if the certificate is revoked, or does not name exactly one node or listed user.
+    pub fn identify(&self, proof: &Proof) -> Result<Principal, String> {
+        let Some(first) = proof.names.first() else {
+            return Err("the certificate has no DNS name; its common name does not count".to_owned());
+        };
+        // The texts must fit in a Goodbye.
+        if self.revoked.contains(&proof.serial) {
+            return Err(format!("certificate {} of {first:.253} is revoked in access.toml", proof.serial));
+        }
+        let mut owners = proof.names.iter().filter_map(|name| match self.domain.node_of(name) {
+            Some(node) => Some(Principal::Node(node)),
+            None => self.grants.get(name).cloned().map(Principal::User),
+        });
+        match (owners.next(), owners.next()) {
+            (Some(owner), None) => Ok(owner),
+            (None, _) => Err(format!("{first:.253} is not in access.toml")),
+            (Some(_), Some(_)) => Err(format!("the certificate of {first:.253} names several users or nodes")),
+        }
+    }
+
+    /// Whether a user is listed.
+    pub fn has(&self, user: &UserName) -> bool {
+        self.users.contains(user)
+    }
+
+    /// The name that a listed user's certificate must have.
+    pub(crate) fn certified_name(&self, user: &UserName) -> Option<&str> {
+        self.grants.iter().find(|(_, grant)| grant.user() == Some(user)).map(|(name, _)| name.as_str())
+    }
+
+    /// A hash of the file, to compare it between nodes.
+    pub fn hash(&self) -> u32 {
+        self.hash
+    }
+}
+
+fn expected(form: &str, got: &Text) -> Mistake {
+    (got.span(), format!("expected {form}; got {:?}", got.get_ref()))
+}
+
+fn user_name(written: &Text) -> Result<UserName, Mistake> {
+    let name = written.get_ref();
+    // Their files are in the same directory, and a node's requests are logged under its id.
+    if name == "ca" || name.parse::<NodeId>().is_ok() {
+        return Err(expected("a name other than `ca` and those of nodes", written));
+    }
+    name.parse().map_err(|form| expected(form, written))
+}
+
+fn keys(written: &Spanned<Value>) -> Result<Option<Vec<String>>, Mistake> {
+    if written.get_ref().as_str() == Some("all") {
+        return Ok(None);
+    }
+    let wrong = |_| (written.span(), r#"keys must be "all", or a list such as ["orders"]"#.to_owned());
+    written.get_ref().clone().try_into::<Vec<String>>().map(Some).map_err(wrong)
+}
+
+fn is_hex(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Also accepts the forms that OpenSSL prints.
+fn serial(written: &Text) -> Result<String, Mistake> {
+    let digits = written.get_ref().replace(':', "").to_ascii_lowercase();
+    if !(1..=64).contains(&digits.len()) || !is_hex(&digits) {
+        return Err(expected("a hexadecimal serial number, as `drachma cert show` prints it", written));
+    }
+    Ok(format!("{:0>1}", digits.trim_start_matches('0')))
+}
+
+fn check_token(written: &Text) -> Result<(), Mistake> {
+    match written.get_ref().strip_prefix("sha256:") {
+        Some(digits) if digits.len() == 64 && is_hex(digits) => Ok(()),
+        // Not quoted, because it may be the token itself.
+        _ => Err((written.span(), "expected the hash of a token: `sha256:` and 64 hexadecimal digits".to_owned())),
+    }
+}
+
+/// The keys that a user may access.
+#[derive(Clone, Debug)]
+pub enum Keys {
+    /// All keys.
+    All,
+    /// Keys with one of these parts before the first `/`.
+    Parts(Vec<String>),
+}
+
+/// A new entry for `access.toml`.
+#[derive(Clone, Debug)]
+pub struct NewUser {
+    /// The user's name.
+    pub name: UserName,
+    /// The user's roles.
+    pub roles: Vec<UserRole>,
+    /// The user's ledgers; `None` for all.
+    pub ledgers: Option<Vec<u32>>,
+    /// The user's keys.
+    pub keys: Keys,
+}
+
+impl NewUser {
+    /// The first user of a cluster, who may do everything.
+    pub(crate) fn owner() -> NewUser {
+        let name = "owner".parse().expect("a valid name");
+        NewUser { name, roles: vec![UserRole::Manager, UserRole::Operator], ledgers: None, keys: Keys::All }
+    }
+
+    pub(crate) fn to_toml(&self) -> String {
+        let roles: Vec<&str> = self.roles.iter().map(|role| role.word()).collect();
+        let ledgers = self.ledgers.as_ref().map(|ledgers| format!("ledgers = {ledgers:?}\n")).unwrap_or_default();
+        let keys = match &self.keys {
+            Keys::All => Value::from("all"),
+            Keys::Parts(parts) => Value::from(parts.clone()),
+        };
+        format!("\n[[user]]\nname = \"{}\"\nroles = {roles:?}\n{ledgers}keys = {keys}\n", self.name)
+    }
+}

@@ -1,0 +1,85 @@
+//! The fields of a certificate that Drachma uses. Nothing here verifies a signature.
+
+use std::time::SystemTime;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use x509_parser::extensions::GeneralName;
+
+/// Seconds in a day.
+pub const DAY: i64 = 86_400;
+/// Warnings begin this many seconds before a certificate expires.
+pub const WARNING: i64 = 60 * DAY;
+
+/// The time in seconds since 1970.
+pub fn now() -> i64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs().cast_signed())
+}
+
+/// A parsed certificate.
+#[derive(Clone, Debug)]
+pub struct Certificate {
+    /// Its DNS names, in lower case. The common name never counts.
+    pub names: Vec<String>,
+    /// Its subject, for display.
+    pub title: String,
+    /// Its serial number, in hexadecimal without leading zeros.
+    pub serial: String,
+    /// The start of its validity, in seconds since 1970.
+    pub begins: i64,
+    /// The end of its validity, in seconds since 1970.
+    pub expires: i64,
+    /// Whether it may sign other certificates.
+    pub is_authority: bool,
+    pub(crate) subject: Vec<u8>,
+    pub(crate) issuer: Vec<u8>,
+    pub(crate) public_key: Vec<u8>,
+    pub(crate) der: CertificateDer<'static>,
+}
+
+impl Certificate {
+    /// All certificates in a PEM text, in order.
+    ///
+    /// # Errors
+    /// If there is none, or one is malformed.
+    pub fn all_in(text: &str) -> Result<Vec<Certificate>, String> {
+        let blocks: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+        // The parser's error may quote the file, which contains a key.
+        let blocks = blocks.map_err(|_| "a PEM block is damaged or incomplete")?;
+        if blocks.is_empty() {
+            return Err("it contains no certificate in PEM format".to_owned());
+        }
+        blocks.iter().map(Certificate::parse).collect()
+    }
+
+    pub(crate) fn parse(der: &CertificateDer<'_>) -> Result<Certificate, String> {
+        let malformed = |error: &dyn std::fmt::Display| format!("a certificate is malformed: {error}");
+        let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(|error| malformed(&error))?;
+        let alternatives = parsed.subject_alternative_name().map_err(|error| malformed(&error))?;
+        let names = alternatives.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+            _ => None,
+        });
+        Ok(Certificate {
+            names: names.collect(),
+            title: parsed.subject().to_string(),
+            serial: format!("{:x}", parsed.serial),
+            begins: parsed.validity().not_before.timestamp(),
+            expires: parsed.validity().not_after.timestamp(),
+            is_authority: parsed.is_ca(),
+            subject: parsed.subject().as_raw().to_vec(),
+            issuer: parsed.issuer().as_raw().to_vec(),
+            public_key: parsed.public_key().raw.to_vec(),
+            der: der.clone().into_owned(),
+        })
+    }
+
+    pub(crate) fn is_root(&self) -> bool {
+        self.subject == self.issuer
+    }
+
+    /// Tells trusted CAs apart. Not a cryptographic hash: it is never computed for a caller's certificate.
+    pub(crate) fn key_hash(&self) -> u128 {
+        xxhash_rust::xxh3::xxh3_128(&self.public_key)
+    }
+}

@@ -1,0 +1,178 @@
+//! The directory with a cluster's CA, identity files and `access.toml`.
+
+use std::fmt::Display;
+use std::fs::{DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::model::UserName;
+
+use crate::access::{Access, NewUser};
+use crate::authority::Authority;
+use crate::error::FileError;
+use crate::files::{self, Protection};
+use crate::names::Domain;
+
+/// Validity of a node's certificate in days: 10 years, so that a forgotten renewal does not stop a cluster.
+pub const NODE_DAYS: u16 = 3653;
+/// Default validity of a user's certificate in days.
+pub const USER_DAYS: u16 = 365;
+
+const ACCESS_HEADER: &str = "\
+# The users of this cluster; see docs/security.md. Every node needs the same file, and reloads it within seconds.
+";
+
+/// The TLS files of a cluster. A node needs only its own identity file and `access.toml`.
+#[derive(Clone, Debug)]
+pub struct Directory {
+    path: PathBuf,
+    domain: Domain,
+}
+
+impl Directory {
+    /// The directory at `path`, which need not exist.
+    pub fn new(path: PathBuf, domain: Domain) -> Directory {
+        Directory { path, domain }
+    }
+
+    /// Its path.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The cluster's domain.
+    pub fn domain(&self) -> &Domain {
+        &self.domain
+    }
+
+    /// The identity file of a node or user.
+    pub fn identity(&self, name: impl Display) -> PathBuf {
+        self.path.join(format!("{name}.pem"))
+    }
+
+    /// The identity file of the first user.
+    pub fn owner(&self) -> PathBuf {
+        self.identity(NewUser::owner().name)
+    }
+
+    /// The path of `access.toml`.
+    pub fn access(&self) -> PathBuf {
+        self.path.join("access.toml")
+    }
+
+    /// The path of the CA's key.
+    pub fn authority_key(&self) -> PathBuf {
+        self.path.join("ca.key")
+    }
+
+    /// Creates the files that a cluster of these nodes lacks, and returns their paths. Never replaces one.
+    ///
+    /// # Errors
+    /// If a node's file is missing and the CA's key is elsewhere, or a file operation fails.
+    pub fn complete(&self, nodes: &[NodeId]) -> Result<Vec<PathBuf>, FileError> {
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
+        made.map_err(|error| FileError::new(&self.path, format!("cannot create it: {error}")))?;
+        let _lock = self.lock()?;
+        let mut created = Vec::new();
+        let missing: Vec<NodeId> = nodes.iter().copied().filter(|node| !self.identity(node).exists()).collect();
+        // A second CA would split the cluster.
+        let signs = [self.authority_key(), self.identity("ca"), self.owner()];
+        if missing.len() == nodes.len() && !signs.iter().any(|file| file.exists()) {
+            let authority = Authority::generate().map_err(|error| FileError::new(&self.path, error))?;
+            created.push(save(self.authority_key(), Ok(authority.key()))?);
+            created.push(save(self.identity("ca"), Ok(authority.certificates().to_owned()))?);
+        }
+        for node in missing {
+            created.push(self.issue_node(node, "")?);
+        }
+        let owner = NewUser::owner();
+        if !self.access().exists() {
+            created.push(save(self.access(), Ok(ACCESS_HEADER.to_owned() + &owner.to_toml()))?);
+        }
+        let (_, access) = self.read_access()?;
+        if !self.owner().exists() && access.has(&owner.name) && self.authority_key().exists() {
+            created.push(self.issue_user(&access, &owner.name, USER_DAYS)?);
+        }
+        Ok(created)
+    }
+
+    /// Adds a user to `access.toml`, and creates the user's identity file.
+    ///
+    /// # Errors
+    /// If the user exists, the rights are invalid, or the CA's key is elsewhere.
+    pub fn add_user(&self, user: &NewUser, days: u16) -> Result<PathBuf, FileError> {
+        let _lock = self.lock()?;
+        let (path, name) = (self.access(), &user.name);
+        let (text, access) = self.read_access()?;
+        if access.has(name) {
+            let advice = "edit this file to change the rights, or omit --role to renew the certificate";
+            return Err(FileError::new(&path, format!("{name} already exists: {advice}")));
+        }
+        let text = text + &user.to_toml();
+        let access = Access::parse(&text, &path, &self.domain).map_err(|error| FileError::new(&path, error.message))?;
+        let file = self.issue_user(&access, name, days)?;
+        files::write(&path, &text)?;
+        Ok(file)
+    }
+
+    /// Replaces the identity file of a listed user. The old certificate stays valid until it expires or is revoked.
+    ///
+    /// # Errors
+    /// If the user is not listed, or the CA's key is elsewhere.
+    pub fn renew_user(&self, name: &UserName, days: u16) -> Result<PathBuf, FileError> {
+        let _lock = self.lock()?;
+        self.issue_user(&self.read_access()?.1, name, days)
+    }
+
+    /// Creates the identity file of a new node, with the addresses at which it finds the cluster.
+    ///
+    /// # Errors
+    /// If the file exists, or the CA's key is elsewhere.
+    pub fn join(&self, node: NodeId, seeds: &[String]) -> Result<PathBuf, FileError> {
+        let _lock = self.lock()?;
+        if self.identity(node).exists() {
+            return Err(FileError::new(&self.identity(node), "it already exists: delete it to get a new one"));
+        }
+        self.issue_node(node, &format!("Seeds: {}\n", seeds.join(",")))
+    }
+
+    fn issue_node(&self, node: NodeId, header: &str) -> Result<PathBuf, FileError> {
+        let file = self.identity(node);
+        let text = self.authority(&file)?.node(&self.domain, node, NODE_DAYS);
+        save(file, text.map(|text| header.to_owned() + &text))
+    }
+
+    fn issue_user(&self, access: &Access, name: &UserName, days: u16) -> Result<PathBuf, FileError> {
+        let unknown = || FileError::new(&self.access(), format!("there is no user {name}: add --role to create one"));
+        let (certified, file) = (access.certified_name(name).ok_or_else(unknown)?, self.identity(name));
+        let text = self.authority(&file)?.user(&self.domain, certified, days);
+        save(file, text)
+    }
+
+    fn authority(&self, wanted: &Path) -> Result<Authority, FileError> {
+        let (key, certificates) = (self.authority_key(), self.identity("ca"));
+        if !key.exists() {
+            let advice = "create it where the CA's key is kept, and copy it here";
+            return Err(FileError::new(wanted, format!("cannot create it without {}: {advice}", key.display())));
+        }
+        Authority::parse(&files::read(&key, Protection::Secret)?, files::read(&certificates, Protection::Trusted)?)
+            .map_err(|message| FileError::new(&certificates, message))
+    }
+
+    fn read_access(&self) -> Result<(String, Access), FileError> {
+        let text = files::read(&self.access(), Protection::Trusted)?;
+        Access::parse(&text, &self.access(), &self.domain).map(|access| (text, access))
+    }
+
+    /// Makes concurrent commands take turns, so that none loses another's entry.
+    fn lock(&self) -> Result<File, FileError> {
+        let locked = File::open(&self.path).and_then(|directory| directory.lock().map(|()| directory));
+        locked.map_err(|error| FileError::new(&self.path, format!("{error}; `drachma cert create` creates it")))
+    }
+}
+
+fn save(file: PathBuf, text: Result<String, rcgen::Error>) -> Result<PathBuf, FileError> {
+    let text = text.map_err(|error| FileError::new(&file, format!("cannot create the certificate: {error}")))?;
+    files::write(&file, &text).map(|()| file)
+}

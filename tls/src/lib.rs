@@ -1,0 +1,33 @@
+//! Identities, certificates and encrypted connections: TLS 1.3 with a certificate on both sides.
+//!
+//! A node or user is identified by one exact DNS name in its certificate ([`Domain`]), and keeps its key, its
+//! certificate and the CAs that it trusts in one file ([`Credentials`]). A handshake yields a [`Proof`] of the other
+//! side's names. [`Access`], the contents of `access.toml`, turns that into a [`Principal`]: a node, or a user with
+//! rights. [`Directory`] creates all these files.
+//!
+//! TLS and X.509 themselves are left to `rustls`, `rcgen` and `x509-parser`. `docs/security.md` has the threat model.
+
+mod access;
+mod authority;
+mod certificate;
+mod credentials;
+mod directory;
+mod error;
+pub mod files;
+mod names;
+mod records;
+mod stream;
+mod verifier;
+
+#[cfg(test)]
+mod tests;
+
+pub use access::{Access, Keys, NewUser, Principal};
+pub use authority::Authority;
+pub use certificate::{Certificate, DAY, WARNING, now};
+pub use credentials::{Credentials, Proof};
+pub use directory::{Directory, NODE_DAYS, USER_DAYS};
+pub use error::{FileError, explain, is_plain};
+pub use names::Domain;
+pub use records::Records;
+pub use stream::{ClientStream, FIRST_BYTE, Incoming, PEER_PROTOCOL, Purpose, ServerStream, connect, linger};

@@ -1,0 +1,114 @@
+//! Tests of files, names, handshakes and records, without a network.
+
+use std::path::Path;
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::model::{Key, UserRole};
+use tokio::io::AsyncReadExt;
+
+use crate::files::{Protection, check};
+use crate::{Access, Authority, ClientStream, Credentials, Domain, Incoming, Principal, Proof, Purpose, Records};
+
+const USER: &str = "[[user]]\nname = 'pay'\nroles = ['poster']\n";
+
+fn access(text: &str) -> Result<Access, String> {
+    Access::parse(text, Path::new("access.toml"), &Domain::default()).map_err(|error| error.to_string())
+}
+
+type Pipe = tokio::io::DuplexStream;
+
+/// Connects the user `pay` to n1. Returns the user's side, the node's side, and what the node has learned.
+async fn connected() -> (ClientStream<Pipe>, (Pipe, Records), Proof) {
+    let (authority, domain) = (Authority::generate().unwrap(), Domain::default());
+    let user = Credentials::parse(&authority.user(&domain, "pay.user.drachma", 1).unwrap()).unwrap();
+    let node = Credentials::parse(&authority.node(&domain, NodeId(1), 1).unwrap()).unwrap();
+    let (near, far) = tokio::io::duplex(1 << 20);
+    let accept = async { Incoming::read(far).await?.accept(&node).await };
+    let ((client, _), (server, proof)) =
+        tokio::try_join!(crate::connect(near, &user, Some(NodeId(1)), Purpose::Client), accept).unwrap();
+    let (pipe, connection) = server.into_inner();
+    (client, (pipe, Records::new(connection)), proof)
+}
+
+#[tokio::test]
+async fn a_user_has_all_ledgers_and_no_keys_unless_the_entry_says_otherwise() {
+    let (.., proof) = connected().await;
+    let rights = |more: &str| match access(&format!("{USER}{more}")).unwrap().identify(&proof) {
+        Ok(Principal::User(grant)) => {
+            let has = |key| grant.has_for_key(UserRole::Poster, &Key::new(key).unwrap());
+            Some([grant.has_in_ledger(UserRole::Poster, 3), has("orders/1"), has("stock/1")])
+        }
+        _ => None,
+    };
+    assert_eq!(rights(""), Some([true, false, false]));
+    assert_eq!(rights("ledgers = []\nkeys = ['orders']"), Some([false, true, false]));
+    assert_eq!(rights(&format!("keys = 'all'\ntokens = ['sha256:{:064}']", 0)), Some([true; 3]));
+    assert_eq!(rights("certificate = 'pay.example.com'"), None, "the other name replaces the usual one");
+    assert_eq!(rights(&format!("revoked = ['00:{}']", proof.serial.to_uppercase())), None);
+}
+
+#[test]
+fn a_mistake_in_access_toml_is_reported_with_its_line() {
+    for (more, expected) in [
+        ("ledger = [1]", "4: unknown field"),
+        ("ledgers = [-1]", "4: "),
+        ("keys = 'orders'", "4: keys must be"),
+        ("keys = ['a/b']", "2: the rights of pay"),
+        ("revoked = ['']", "4: expected a hexadecimal"),
+        ("tokens = ['secret']", "4: expected the hash"),
+        ("certificate = '*.example.com'", "4: expected a DNS name"),
+        ("certificate = 'N1.node.drachma'", "4: expected a DNS name"),
+        (USER, "5: pay is defined twice"),
+        ("[[user]]\nname = 'b'\nroles = ['admin']", "6: expected reader"),
+        ("[[user]]\nname = 'b'\nroles = []\ncertificate = 'pay.user.drachma'", "5: b has the same certificate"),
+        ("[[node]]\nid = 'pay'\nrevoked = []", "5: expected a node"),
+    ] {
+        let error = access(&format!("{USER}{more}")).unwrap_err();
+        assert!(error.starts_with(&format!("access.toml:{expected}")), "{error}");
+    }
+}
+
+#[test]
+fn a_key_belongs_to_the_user_alone_or_to_root_and_a_group() {
+    let allowed = |mode, owner| [Protection::Secret, Protection::Trusted].map(|it| check(it, mode, owner, 7).is_ok());
+    assert_eq!([allowed(0o600, 7), allowed(0o440, 0)], [[true, true]; 2]);
+    assert_eq!([allowed(0o640, 7), allowed(0o644, 0)], [[false, true]; 2]);
+    assert_eq!([allowed(0o600, 8), allowed(0o620, 7)], [[false, false]; 2]);
+}
+
+#[test]
+fn an_identity_file_needs_all_its_parts() {
+    let (authority, domain) = (Authority::generate().unwrap(), Domain::default());
+    let text = authority.node(&domain, NodeId(1), 1).unwrap();
+    let of_node = |text: &str| Credentials::parse(text)?.of_node(NodeId(1), &domain);
+    assert!(of_node(&text).is_ok() && of_node(&text.replace('\n', "\r\n")).is_ok());
+    assert!((0..text.len() - 1).all(|length| of_node(&text[..length]).is_err()));
+    assert!(of_node(&(authority.key() + &text)).is_err(), "another key");
+    assert!(of_node(&text.replace(authority.certificates(), Authority::generate().unwrap().certificates())).is_err());
+}
+
+#[tokio::test]
+async fn a_truncated_response_is_no_response() {
+    let (mut client, (mut pipe, mut records), _) = connected().await;
+    let (mut sealed, mut received) = (Vec::new(), Vec::new());
+    records.seal(b"committed").unwrap();
+    records.send(&mut sealed).unwrap();
+    tokio::io::copy(&mut &sealed[..sealed.len() - 1], &mut pipe).await.unwrap();
+    drop(pipe);
+    assert!(client.read_to_end(&mut received).await.is_err() && received.is_empty());
+}
+
+#[tokio::test]
+async fn data_arrives_whole_through_a_socket_that_accepts_little() {
+    let (client, (_, mut sender), _) = connected().await;
+    let mut receiver = Records::new(client.into_inner().1);
+    let data: Vec<u8> = (0..150_000u32).flat_map(u32::to_le_bytes).collect();
+    let (mut taken, mut received, mut socket) = (0, Vec::new(), [0; 5_003]);
+    while taken < data.len() || sender.unsent() > 0 {
+        taken += sender.seal(&data[taken..]).unwrap();
+        let count = sender.send(&mut &mut socket[..]).unwrap();
+        receiver.open(&socket[..count], &mut received).unwrap();
+        assert!(receiver.held() < 17 * 1024);
+    }
+    assert!(received == data && receiver.held() == 0);
+}
