@@ -37,6 +37,8 @@ pub struct NodeConfig {
     pub capacity: Capacity,
     /// The address on which metrics are served, as `host:port`; `None` for no metrics.
     pub metrics: Option<String>,
+    /// The TLS settings; `None` for plain connections only.
+    pub tls: Option<TlsConfig>,
     /// Whether fault injection is allowed, for tests of whole clusters.
     pub faults: bool,
     /// An artificial error of the wall clock in microseconds, for such tests.
@@ -61,6 +63,24 @@ impl NodeConfig {
     pub fn peer_connections(&self) -> usize {
         self.places_of_nodes().values().map(|places| places + self.groups_on(self.node)).sum()
     }
+}
+
+/// The TLS settings of a node.
+#[derive(Clone, Debug)]
+pub struct TlsConfig {
+    /// Whether connections without TLS are allowed, too, while a cluster changes over.
+    pub allows_plain: bool,
+    /// The directory with the node's identity file and `access.toml`.
+    pub dir: PathBuf,
+    /// The suffix of the names in certificates.
+    pub domain: String,
+}
+
+impl TlsConfig {
+    /// In the status of a node with TLS: the name of the seconds until its certificate expires.
+    pub const EXPIRES: &str = "certificate_expires_seconds";
+    /// In the same status: the name of the hash of the `access.toml` in force.
+    pub const ACCESS_HASH: &str = "access_hash";
 }
 
 /// Intervals and timeouts.
@@ -119,8 +139,8 @@ pub struct NodeLimits {
     pub request_bytes_per_client: usize,
     /// Maximum size of all clients' complete requests in bytes. Beyond it new requests are refused as overloaded.
     pub request_bytes: usize,
-    /// Maximum size of clients' incomplete frames in bytes. A connection that has more than what is still free is
-    /// closed, so that the others can continue.
+    /// Maximum size of clients' incomplete frames in bytes. A connection whose owner has more than what is still free
+    /// is closed, so that the others can continue.
     pub partial_bytes: usize,
     /// Maximum size of peers' incomplete frames in bytes.
     pub peer_bytes: usize,
@@ -149,7 +169,7 @@ impl Default for NodeLimits {
             requests_per_client: 64 * 1_024,
             request_bytes_per_client: 8 * MIB,
             request_bytes: 256 * MIB,
-            partial_bytes: 64 * MIB,
+            partial_bytes: 128 * MIB,
             peer_bytes: 256 * MIB,
             answer_bytes_per_client: 8 * MIB,
             answer_bytes: 256 * MIB,
@@ -160,6 +180,11 @@ impl Default for NodeLimits {
 }
 
 impl NodeLimits {
+    /// The limits for a node with TLS, where the connections without a Hello are on two threads.
+    pub fn with_tls(self) -> NodeLimits {
+        NodeLimits { before_hello: self.before_hello / 2, ..self }
+    }
+
     /// Reduces the number of connections so that the process can always open files on disk, given that it may have
     /// `files` open files. `peers` of them are for connections to and from other nodes.
     pub fn within(self, files: usize, peers: usize) -> NodeLimits {

@@ -71,7 +71,17 @@ counters! {
     accept_errors,
     /// Connections closed because Hello did not arrive in time.
     handshakes_timed_out,
-    /// Hellos refused: wrong version or cluster, or not a member.
+    /// TLS handshakes completed.
+    handshakes,
+    /// Callers that failed the TLS handshake, or came without TLS although it is required.
+    handshakes_failed,
+    /// Open connections closed because their certificate, user or CA lost its access.
+    connections_revoked,
+    /// Changes of the node's identity file or access.toml that took effect.
+    tls_reloads,
+    /// Changes of these files that were ignored because the file is unusable.
+    tls_reloads_failed,
+    /// Hellos refused: wrong version or cluster, not a member, or a certificate without access.
     hello_refused,
     /// Frames over the size limit.
     frames_too_large,

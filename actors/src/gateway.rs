@@ -27,6 +27,7 @@ use crate::mailbox::{EndOfTurn, Gauge, Halt, MailboxRegistry, Replies};
 use crate::metrics::http::{Page, Scrape};
 use crate::metrics::{self, GroupView, Snapshot};
 use crate::performance::Recorder;
+use crate::security::Security;
 use crate::shell::Log;
 use crate::transport::{Client, Faults, InboundHandler};
 
@@ -138,6 +139,8 @@ pub(crate) struct About {
     pub(crate) counters: Arc<Counters>,
     /// The injected faults; `None` if fault injection is not allowed.
     pub(crate) faults: Option<Arc<Faults>>,
+    /// `None` without TLS.
+    pub(crate) security: Option<Arc<Security>>,
 }
 
 /// The actor of the gateway.
@@ -292,12 +295,13 @@ impl GatewayActor {
 
     fn status(&self) -> NodeStatus {
         let log = self.log.counters().into_iter().map(|(name, value)| Counter { name: name.to_owned(), value });
+        let tls = self.about.security.iter().flat_map(|security| security.status());
         NodeStatus {
             node: self.about.node,
             process: std::process::id(),
             uptime: self.about.clock.now().0,
             actors: self.registry.status(),
-            counters: self.about.counters.all().into_iter().chain(log).collect(),
+            counters: self.about.counters.all().into_iter().chain(log).chain(tls).collect(),
         }
     }
 
@@ -403,6 +407,7 @@ impl GatewayActor {
         }
         let snapshot = Snapshot {
             uptime: self.about.clock.now().0,
+            certificate_expires: self.about.security.as_ref().map(|security| security.expires_in()),
             counters: self.about.counters.told(),
             log: self.log.counters().into_iter().collect(),
             syncs: self.log.sync_times(),

@@ -18,6 +18,7 @@ use crate::counters::Counters;
 use crate::factory::{RoleFactory, RoleInit};
 use crate::mailbox::{Gauge, GroupMailboxes, Halt, Mailbox, MailboxRegistry};
 use crate::role_actor::{ActorRole, RoleActor};
+use crate::security::Security;
 use crate::shell::{Log, Shell, Wiring};
 use crate::tasks::Tasks;
 use crate::transport::{Faults, Identity, Links};
@@ -45,6 +46,8 @@ pub(crate) struct GroupPlan {
     pub(crate) counters: Arc<Counters>,
     /// The injected faults; `None` if fault injection is not allowed.
     pub(crate) faults: Option<Arc<Faults>>,
+    /// `None` without TLS.
+    pub(crate) security: Option<Arc<Security>>,
     pub(crate) tasks: Tasks,
 }
 
@@ -64,7 +67,7 @@ pub(crate) struct StartedGroup {
 pub(crate) fn start(plan: GroupPlan) -> StartedGroup {
     let own = plan.identity.node;
     let links = Links::new(own, &plan.nodes, plan.link_bytes, plan.counters.clone());
-    let links = Rc::new(links.with_faults(plan.faults, plan.seed));
+    let links = Rc::new(links.with_faults(plan.faults, plan.seed).with_security(plan.security));
     let wiring = Wiring {
         clock: plan.clock,
         registry: plan.registry.clone(),

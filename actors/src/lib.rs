@@ -15,6 +15,7 @@
 mod clock;
 pub mod config;
 mod counters;
+mod doors;
 pub mod factory;
 mod gateway;
 mod group;
@@ -23,6 +24,7 @@ mod metrics;
 pub mod node;
 mod performance;
 mod role_actor;
+mod security;
 mod shell;
 pub mod storage;
 mod tasks;

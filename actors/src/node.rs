@@ -2,7 +2,7 @@
 //!
 //! With one group everything runs on one thread: roles, links, gateway and connections. So requests cross threads only
 //! for the log. With several groups each one has its own thread, and the gateway has the main thread. The log always
-//! has its own.
+//! has its own, and so have TLS handshakes.
 //!
 //! To start, a node recovers its log, loads the snapshots at which the groups' logs begin, starts the log thread,
 //! creates the groups, fills the registry, starts the groups, and listens. It stops in reverse order. A panic on any
@@ -32,11 +32,14 @@ use tokio::sync::oneshot;
 use crate::clock::{Clock, duration};
 use crate::config::{NodeConfig, NodeLimits};
 use crate::counters::Counters;
+use crate::doors::Doors;
 use crate::factory::{self, RealRoles, RoleFactory};
 use crate::gateway::{About, Clients, Front, GatewayActor, TransferAllLeaders};
 use crate::group::{self, GroupPlan, StartedGroup};
 use crate::mailbox::{GatewayMailbox, Gauge, Halt, MailboxRegistry};
 use crate::metrics::http::{self, Scrape};
+use crate::security::Security;
+use crate::security::reload::Reloader;
 use crate::shell::Log;
 use crate::storage::{self, LogEvent, StorageError};
 use crate::tasks::Tasks;
@@ -54,6 +57,9 @@ pub enum NodeError {
     /// The data directory is unusable.
     #[error(transparent)]
     Storage(#[from] StorageError),
+    /// The identity file or `access.toml` is unusable.
+    #[error(transparent)]
+    Tls(#[from] drachma_tls::FileError),
     /// Metrics cannot be served.
     #[error("cannot serve metrics on {address}: {error}")]
     Metrics {
@@ -166,6 +172,9 @@ pub(crate) fn serve(
 ) -> Result<(), NodeError> {
     let cannot_listen = |error| NodeError::Listen { address: config.listen.clone(), error };
     let clock = Clock::start().ahead(config.clock_ahead);
+    let reloader = config.tls.as_ref().map(|tls| Reloader::load(tls, config.node)).transpose()?;
+    let security = reloader.as_ref().map(|reloader| reloader.security.clone());
+    let limits = if security.is_some() { limits.with_tls() } else { limits };
     let system = System::new();
     let mut arbiters = Vec::new();
     let outcome = system.block_on(async {
@@ -173,12 +182,13 @@ pub(crate) fn serve(
         let socket = listener::bind(&config.listen).map_err(cannot_listen)?;
         let metrics = bind_metrics(config)?;
         let disk = open()?;
-        let node = assemble(config, limits, factory, disk, clock, &mut arbiters).await;
+        let node = assemble(config, limits, factory, disk, clock, security, &mut arbiters).await;
         let listener = socket.listen(listener::BACKLOG).map_err(cannot_listen)?;
         let address = listener.local_addr().map_err(cannot_listen)?;
-        node.tasks.spawn(listener::accept(listener, node.server.clone()));
-        if let Some(metrics) = metrics {
-            node.tasks.spawn(http::serve(metrics, node.scrape.clone()));
+        let doors = Doors { main: listener, server: node.server.clone(), metrics, scrape: node.scrape.clone() };
+        match reloader {
+            Some(reloader) => arbiters.push(doors.open_tls(reloader).map_err(cannot_listen)?),
+            None => doors.open_plain(),
         }
         tracing::info!(node = %config.node, %address, groups = node.groups, "serves");
         ready(address);
@@ -214,6 +224,7 @@ async fn assemble(
     factory: Arc<dyn RoleFactory>,
     mut disk: Disk,
     clock: Clock,
+    security: Option<Arc<Security>>,
     arbiters: &mut Vec<Arbiter>,
 ) -> Node {
     let registry = MailboxRegistry::default();
@@ -244,12 +255,13 @@ async fn assemble(
             log: log.clone(),
             counters: counters.clone(),
             faults: faults.clone(),
+            security: security.clone(),
             tasks: tasks.clone(),
         };
         let parts = if alone { group::start(plan) } else { start_apart(plan, arbiters).await };
         started.insert(group, parts);
     }
-    wake(config, limits, Shared { registry, counters, identity, clock, log, faults, tasks }, started)
+    wake(config, limits, Shared { registry, counters, identity, clock, log, faults, security, tasks }, started)
 }
 
 struct Shared {
@@ -259,12 +271,13 @@ struct Shared {
     clock: Clock,
     log: Arc<dyn Log>,
     faults: Option<Arc<Faults>>,
+    security: Option<Arc<Security>>,
     tasks: Tasks,
 }
 
 // Connects the groups with each other and with the gateway, and starts them.
 fn wake(config: &NodeConfig, limits: NodeLimits, shared: Shared, started: BTreeMap<GroupId, StartedGroup>) -> Node {
-    let Shared { registry, counters, identity, clock, log, faults, tasks } = shared;
+    let Shared { registry, counters, identity, clock, log, faults, security, tasks } = shared;
     let (clients, gauge) = (Clients::default(), Arc::new(Gauge::default()));
     let about = About {
         node: config.node,
@@ -273,6 +286,7 @@ fn wake(config: &NodeConfig, limits: NodeLimits, shared: Shared, started: BTreeM
         clock,
         counters: counters.clone(),
         faults: faults.clone(),
+        security: security.clone(),
     };
     let context = Context::<GatewayActor>::new();
     let gateway = context.address();
@@ -295,7 +309,7 @@ fn wake(config: &NodeConfig, limits: NodeLimits, shared: Shared, started: BTreeM
     let front = Front { registry, clients, gateway, gauge, bells, counters: counters.clone() };
     let places = config.places_of_nodes();
     let server = ServerState::new(identity, limits, places, counters, clock, Box::new(front), tasks.clone());
-    let server = Rc::new(ServerState { faults, ..server });
+    let server = Rc::new(ServerState { faults, security, ..server });
     for begin in begins {
         // The group's thread lives as long as this one.
         let _ = begin.send(());

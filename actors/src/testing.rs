@@ -178,6 +178,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
         storage: StorageConfig { fsync: Fsync::Never, segment_bytes: 1 << 20, snapshot_every_bytes: u64::MAX },
         capacity: drachma_protocol::message::command::Capacity::default(),
         metrics: None,
+        tls: None,
         faults: false,
         clock_ahead: 0,
     }

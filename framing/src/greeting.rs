@@ -3,34 +3,36 @@
 use drachma_protocol::message::hello::{Hello, Welcome};
 use drachma_protocol::wire::frame::{Kind, LIMIT_HELLO, VERSIONS};
 use futures_util::StreamExt;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::{Encoder, FramedRead};
 
 use crate::{FrameCodec, ReadError};
 
 /// A connection after a successful handshake.
 #[derive(Debug)]
-pub struct Greeted {
+pub struct Greeted<R, W> {
     /// The node's response.
     pub welcome: Welcome,
     /// The frames received from the node.
-    pub frames: FramedRead<OwnedReadHalf, FrameCodec>,
+    pub frames: FramedRead<R, FrameCodec>,
     /// Writes frames to the node.
-    pub writer: OwnedWriteHalf,
+    pub writer: W,
 }
 
 /// Sends Hello to a node and waits for its `Welcome`. Afterwards reads frames of at most `limit` bytes.
 ///
 /// # Errors
 /// If the node refuses, sends another response, or supports no version of the protocol that this build knows.
-pub async fn greet(stream: TcpStream, hello: &Hello, limit: usize) -> Result<Greeted, ReadError> {
-    let (reader, mut writer) = stream.into_split();
+pub async fn greet<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    (reader, mut writer): (R, W),
+    hello: &Hello,
+    limit: usize,
+) -> Result<Greeted<R, W>, ReadError> {
     let mut codec = FrameCodec::new(LIMIT_HELLO);
     let mut out = bytes::BytesMut::new();
     codec.encode((Kind::Hello, 0, hello), &mut out)?;
     writer.write_all(&out).await?;
+    writer.flush().await?;
     let mut frames = FramedRead::new(reader, codec);
     let answer = frames.next().await.ok_or(ReadError::Closed)??;
     let welcome: Welcome = answer.expect(Kind::Welcome)?.value()?;

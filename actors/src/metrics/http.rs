@@ -1,16 +1,24 @@
 //! The part of HTTP that scrapes and probes need: a `GET` and one response, after which the connection is closed.
+//!
+//! Beyond loopback, a node that requires TLS shows its metrics only to the cluster's users. Probes have no certificate,
+//! so the two pages for them stay open.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
+use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Recipient;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use drachma_tls::{FIRST_BYTE, Incoming};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+
+use crate::security::Security;
 
 /// Maximum number of connections that wait to be accepted.
 pub(crate) const BACKLOG: u32 = 64;
@@ -48,7 +56,10 @@ impl actix::Message for Scrape {
 }
 
 /// Serves pages until it is dropped. The gateway provides the contents.
-pub(crate) async fn serve(listener: TcpListener, gateway: Recipient<Scrape>) {
+pub(crate) async fn serve(listener: TcpListener, gateway: Recipient<Scrape>, security: Option<Arc<Security>>) {
+    let is_local = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
+    let is_public = is_local || security.as_ref().is_none_or(|security| security.allows_plain);
+    let site = Rc::new(Site { gateway, security, is_public });
     let mut callers = Callers::default();
     loop {
         let stream = match listener.accept().await {
@@ -60,21 +71,62 @@ pub(crate) async fn serve(listener: TcpListener, gateway: Recipient<Scrape>) {
             }
         };
         callers.make_room();
-        let has_asked = Rc::new(Cell::new(false));
-        let (gateway, asked) = (gateway.clone(), Rc::clone(&has_asked));
+        let progress = Rc::new(Cell::new(Progress::Silent));
+        let (site, reached) = (site.clone(), progress.clone());
         let task = actix_rt::spawn(async move {
-            if timeout(PATIENCE, answer(stream, gateway, &asked)).await.is_err() {
-                tracing::debug!("a metrics request timed out");
+            if !matches!(timeout(PATIENCE, site.attend(stream, &reached)).await, Ok(Ok(()))) {
+                tracing::debug!("a metrics request failed or timed out");
             }
         });
-        callers.0.push_back(Caller { has_asked, task });
+        callers.0.push_back(Caller { progress, task });
+        // Lets the caller make progress before the next ones compete for its place.
+        tokio::task::yield_now().await;
     }
+}
+
+/// What all connections share.
+struct Site {
+    gateway: Recipient<Scrape>,
+    security: Option<Arc<Security>>,
+    /// Whether callers without a certificate get the metrics.
+    is_public: bool,
+}
+
+impl Site {
+    async fn attend(&self, stream: TcpStream, progress: &Cell<Progress>) -> io::Result<()> {
+        let mut first = [0];
+        stream.peek(&mut first).await?;
+        let Some(security) = self.security.as_ref().filter(|_| first == [FIRST_BYTE]) else {
+            answer(stream, &self.gateway, self.is_public, progress).await;
+            return Ok(());
+        };
+        let from = stream.peer_addr()?.ip();
+        let incoming = Incoming::read(stream).await?;
+        progress.set(Progress::Handshake);
+        let accepted = incoming.accept(&security.credentials()).await;
+        let (stream, proof) = accepted.inspect_err(|error| security.audit.refused(from, None, &error.to_string()))?;
+        let is_known =
+            security.identify(&proof).inspect_err(|why| security.audit.refused(from, Some(&proof), why)).is_ok();
+        if is_known {
+            progress.set(Progress::Identified);
+        }
+        answer(stream, &self.gateway, is_known, progress).await;
+        Ok(())
+    }
+}
+
+/// How far a caller has come.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+enum Progress {
+    Silent,
+    Handshake,
+    Identified,
+    Asked,
 }
 
 /// An open connection.
 struct Caller {
-    /// Whether its request has arrived.
-    has_asked: Rc<Cell<bool>>,
+    progress: Rc<Cell<Progress>>,
     task: JoinHandle<()>,
 }
 
@@ -83,12 +135,12 @@ struct Caller {
 struct Callers(VecDeque<Caller>);
 
 impl Callers {
-    /// Closes a connection if there are too many: the oldest one without a request, so that silent callers cannot block
-    /// Prometheus, or the oldest one if all have sent one.
+    /// Closes a connection if there are too many: the oldest of those with the least progress, so that silent callers
+    /// cannot block Prometheus.
     fn make_room(&mut self) {
         self.0.retain(|caller| !caller.task.is_finished());
         if self.0.len() >= CONNECTIONS {
-            let silent = self.0.iter().position(|caller| !caller.has_asked.get());
+            let silent = (0..self.0.len()).min_by_key(|index| self.0[*index].progress.get());
             if let Some(caller) = self.0.remove(silent.unwrap_or(0)) {
                 caller.task.abort();
             }
@@ -96,9 +148,14 @@ impl Callers {
     }
 }
 
-async fn answer(mut stream: TcpStream, gateway: Recipient<Scrape>, has_asked: &Cell<bool>) {
+async fn answer(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    gateway: &Recipient<Scrape>,
+    shows_metrics: bool,
+    progress: &Cell<Progress>,
+) {
     let Some(head) = read_head(&mut stream).await else { return };
-    has_asked.set(true);
+    progress.set(Progress::Asked);
     let page = target(&head).map(|target| match target {
         "/metrics" => Some(Page::Metrics),
         "/health" => Some(Page::Health),
@@ -106,6 +163,9 @@ async fn answer(mut stream: TcpStream, gateway: Recipient<Scrape>, has_asked: &C
         _ => None,
     });
     let (status, kind, body) = match page {
+        Ok(Some(Page::Metrics)) if !shows_metrics => {
+            ("403 Forbidden", TEXT, "metrics need HTTPS with the certificate of a user in access.toml\n".to_owned())
+        }
         Ok(Some(page)) => {
             let (told, text) = oneshot::channel();
             gateway.do_send(Scrape(page, told));
@@ -127,7 +187,7 @@ async fn answer(mut stream: TcpStream, gateway: Recipient<Scrape>, has_asked: &C
 }
 
 /// Reads the head of a request; returns `None` if the caller disconnects before its end.
-async fn read_head(stream: &mut TcpStream) -> Option<Vec<u8>> {
+async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
     let mut head = Vec::new();
     let mut buffer = [0; 1024];
     while head.len() < LIMIT && !head.windows(4).any(|end| end == b"\r\n\r\n") {

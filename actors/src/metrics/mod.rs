@@ -56,6 +56,8 @@ pub(crate) struct GroupView {
 pub(crate) struct Snapshot {
     /// Microseconds since the node started.
     pub(crate) uptime: u64,
+    /// Seconds until the node's certificate expires; `None` without TLS.
+    pub(crate) certificate_expires: Option<u64>,
     /// The node's counters, with their descriptions.
     pub(crate) counters: Vec<(&'static str, &'static str, u64)>,
     /// The log's counters.
@@ -185,6 +187,9 @@ impl Snapshot {
         writer.gauges(("uptime_seconds", "Time since the process started"), [(Labels::new(), seconds(self.uptime))])?;
         let resident = resident().map(|bytes| (Labels::new(), bytes));
         writer.gauges(("resident_memory_bytes", "Resident memory of the process"), resident)?;
+        let expires = self.certificate_expires.map(|left| (Labels::new(), left as f64));
+        writer
+            .gauges(("certificate_expires_seconds", "Time until a certificate in the node's file expires"), expires)?;
         for (name, help, value) in &self.counters {
             let value = [(Labels::new(), *value as f64)];
             match name.ends_with("_open") {

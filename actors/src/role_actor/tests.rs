@@ -40,6 +40,7 @@ where
     let registry = MailboxRegistry::default();
     let (node, directory) = (NodeId(1), DirectoryId(1));
     let started = group::start(GroupPlan {
+        security: None,
         group: GROUP,
         recovered: Recovered::default(),
         ledger: None,

@@ -12,7 +12,7 @@ use drachma_protocol::message::hello::{Goodbye, Refusal};
 use drachma_protocol::message::level::ReplicaReadCall;
 use drachma_protocol::message::operator::{InDoubtRow, OperatorCall};
 use drachma_protocol::model::{
-    Account, BATCH_LIMIT, LIST_LIMIT, Operation, Outcome, Posted, REPLIES_LIMIT, VALUE_LIMIT,
+    Account, BATCH_LIMIT, Grant, LIST_LIMIT, Operation, Outcome, Posted, REPLIES_LIMIT, VALUE_LIMIT,
 };
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT};
@@ -20,6 +20,7 @@ use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT};
 use super::Budget;
 use super::faults::{Faults, spring};
 use super::hello::goodbye;
+use super::owner::Usage;
 use super::places::{GIVEN_UP, Place};
 use super::writer::Outbox;
 use crate::config::NodeLimits;
@@ -44,7 +45,7 @@ pub(crate) struct Waiting {
     late: usize,
 }
 
-/// State shared by the connections of all clients.
+/// State shared by the connections of clients.
 #[derive(Clone)]
 pub(crate) struct Shared {
     /// The bounds.
@@ -55,6 +56,8 @@ pub(crate) struct Shared {
     pub(crate) requests: Rc<Budget>,
     /// See [`ServerState::answers`](super::ServerState).
     pub(crate) answers: Rc<Budget>,
+    /// What the client's owner has in use.
+    pub(crate) usage: Rc<Usage>,
     /// See [`ServerState::faults`](super::ServerState).
     pub(crate) faults: Option<Arc<Faults>>,
 }
@@ -130,6 +133,17 @@ impl Client {
         self.place.connection
     }
 
+    /// The client's current rights; unrestricted without TLS.
+    #[allow(dead_code, reason = "the gateway does not check rights yet")]
+    pub(crate) fn grant(&self) -> Grant {
+        self.place.grant.borrow().clone()
+    }
+
+    /// What the client's owner has in use.
+    pub(crate) fn usage(&self) -> &Rc<Usage> {
+        &self.shared.usage
+    }
+
     /// Records activity, which lets the client keep its place.
     pub(crate) fn note(&self, now: Time) {
         self.place.note(now, !self.waiting.borrow().is_empty());
@@ -149,10 +163,12 @@ impl Client {
         let bytes = bytes + room;
         // Large responses are created one after the other: several requests of one read must not create more than the
         // client has room for.
-        let too_many = room > 0 && self.is_full();
-        if too_many || self.shared.requests.is_over_with(bytes) {
+        let too_many = room > 0 && self.is_at_limit();
+        // An owner gets more only while it has less than what stays free, which leaves half to the others.
+        let is_over = || self.shared.requests.is_over_with(bytes + self.usage().request_bytes.get());
+        if too_many || is_over() {
             self.sweep(now);
-            if too_many || self.shared.requests.is_over_with(bytes) {
+            if too_many || is_over() {
                 self.shared.counters.requests_overloaded.bump();
                 self.say(correlation, &Response::refused(Why::Overloaded));
                 return Admission::Overloaded;
@@ -161,6 +177,7 @@ impl Client {
         let kind = RequestKind::of(&request.call);
         self.waiting.borrow_mut().insert(correlation, Waiting { kind, since: now, bytes, late: 0 });
         self.shared.requests.take(bytes);
+        self.usage().admit(bytes);
         self.bytes.set(self.bytes.get() + bytes);
         self.shared.counters.requests.bump();
         Admission::Admitted
@@ -171,8 +188,13 @@ impl Client {
         self.waiting.borrow().contains_key(&correlation)
     }
 
-    /// Whether so much is unanswered that the connection is not read.
+    /// Whether so much is unanswered that the connection is not read. One without requests is always read, so that an
+    /// owner's busy connections do not block its quiet ones.
     pub(crate) fn is_full(&self) -> bool {
+        self.is_at_limit() || (self.usage().is_full(&self.shared.limits) && !self.waiting.borrow().is_empty())
+    }
+
+    fn is_at_limit(&self) -> bool {
         let limits = &self.shared.limits;
         self.bytes.get() >= limits.request_bytes_per_client || self.waiting.borrow().len() >= limits.requests_per_client
     }
@@ -182,7 +204,7 @@ impl Client {
         let was_full = self.is_full();
         let waiting = self.answered(correlation, response)?;
         if waiting.late == 0 {
-            self.release(waiting.bytes);
+            self.release(1, waiting.bytes);
             self.shrink();
         }
         self.shared.counters.responses.bump();
@@ -230,9 +252,14 @@ impl Client {
     pub(crate) fn release_written(&self) {
         let waiting = self.place.outbox.waiting();
         if let Some(read) = self.charged.get().checked_sub(waiting) {
-            self.shared.answers.give(read);
-            self.charged.set(waiting);
+            self.release_answers(read);
         }
+    }
+
+    fn release_answers(&self, bytes: usize) {
+        self.shared.answers.give(bytes);
+        self.usage().answer_bytes.update(|sum| sum - bytes);
+        self.charged.update(|sum| sum - bytes);
     }
 
     /// Whether the connection must end because the client does not read its responses.
@@ -246,16 +273,13 @@ impl Client {
             return;
         }
         self.swept.set(now);
-        let mut freed = 0;
-        self.waiting.borrow_mut().retain(|_, waiting| {
-            let keep = now.since(waiting.since) < GIVEN_UP;
-            freed += if keep { 0 } else { waiting.bytes };
-            keep
-        });
-        self.release(freed);
+        for (_, waiting) in self.waiting.borrow_mut().extract_if(|_, waiting| now.since(waiting.since) >= GIVEN_UP) {
+            self.release(1, waiting.bytes);
+        }
     }
 
-    fn release(&self, bytes: usize) {
+    fn release(&self, requests: usize, bytes: usize) {
+        self.usage().release(requests, bytes, &self.shared.limits);
         self.shared.requests.give(bytes);
         self.bytes.set(self.bytes.get() - bytes);
     }
@@ -291,10 +315,12 @@ impl Client {
                 .outbox
                 .append(LIMIT_CLIENT, |out| frame::encode(out, version, Kind::Response, correlation, &refused));
         }
-        if self.shared.answers.is_over_with(added) && before + added > limits.answer_bytes_reserved {
+        let owned = &self.usage().answer_bytes;
+        if self.shared.answers.is_over_with(added + owned.get()) && before + added > limits.answer_bytes_reserved {
             return self.cut_off();
         }
         self.shared.answers.take(added);
+        owned.update(|sum| sum + added);
         self.charged.set(self.charged.get() + added);
     }
 
@@ -322,8 +348,8 @@ impl Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.shared.requests.give(self.bytes.get());
-        self.shared.answers.give(self.charged.get());
+        self.release(self.waiting.borrow().len(), self.bytes.get());
+        self.release_answers(self.charged.get());
     }
 }
 
@@ -347,6 +373,7 @@ mod tests {
             counters: Arc::default(),
             requests: Rc::new(Budget::new(limits.request_bytes)),
             answers: Rc::new(Budget::new(limits.answer_bytes)),
+            usage: Rc::default(),
             faults: None,
         }
     }
@@ -468,6 +495,37 @@ mod tests {
         assert_eq!(ask(&client, 2, 80, 500_000_000), Admission::Overloaded);
         assert_eq!(ask(&client, 3, 80, 601_000_000), Admission::Admitted);
         assert_eq!(shared.requests.used(), 80);
+    }
+
+    #[test]
+    fn one_owner_leaves_half_of_each_budget_to_the_others() {
+        let (request_bytes, answer_bytes, answer_bytes_reserved) = (10_000, 10_000, 0);
+        let greedy = shared(NodeLimits { request_bytes, answer_bytes, answer_bytes_reserved, ..NodeLimits::default() });
+        let other = client(&Shared { usage: Rc::default(), ..greedy.clone() });
+        let crowd: Vec<Client> = (0..20).map(|_| client(&greedy)).collect();
+        assert_eq!(crowd.iter().filter(|client| ask(client, 1, 1_000, 0) == Admission::Admitted).count(), 5);
+        assert_eq!(ask(&other, 1, 4_000, 0), Admission::Admitted);
+        for client in crowd.iter().chain([&other]) {
+            client.answer(1, &sized(2_500));
+        }
+        assert!(crowd[2].is_cut_off() && !other.is_cut_off());
+        drop(crowd);
+        let Usage { requests, request_bytes, answer_bytes, .. } = &*greedy.usage;
+        assert_eq!([requests, request_bytes, answer_bytes].map(Cell::get), [0; 3]);
+    }
+
+    #[test]
+    fn an_owner_is_full_at_eight_times_the_limit_of_a_connection() {
+        let shared = shared(NodeLimits { requests_per_client: 2, ..NodeLimits::default() });
+        let crowd: Vec<Client> = (0..16).map(|_| client(&shared)).collect();
+        for client in &crowd {
+            assert!(!crowd[0].is_full());
+            ask(client, 1, 1, 0);
+        }
+        assert!(crowd.iter().all(Client::is_full) && !client(&shared).is_full());
+        let room = shared.usage.room.notified();
+        crowd[9].answer(1, &sized(1));
+        assert!(!crowd[0].is_full() && futures_util::FutureExt::now_or_never(room).is_some());
     }
 
     #[test]

@@ -18,15 +18,17 @@ use drachma_protocol::role::Input;
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::codec::from_slice;
 use drachma_protocol::wire::frame::{self, Frame, FrameError, Kind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
+use drachma_tls::Records;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::ServerState;
 use super::client::{Admission, Client, Shared, repeated};
 use super::hello::{Admitted, goodbye};
+use super::owner::Usage;
 use super::places::Place;
 use super::reader::{Assembler, FrameSink, READ};
+use super::{ServerState, admission};
 
 /// How often a connection that is not being read searches for abandoned requests.
 const SWEEP: Span = Span::from_millis(1_000);
@@ -86,13 +88,19 @@ struct Connection {
 }
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve(stream: TcpStream, from: SocketAddr, place: &Rc<Place>, server: Rc<ServerState>) {
+pub(crate) async fn serve(
+    stream: TcpStream,
+    records: Option<Box<Records>>,
+    from: SocketAddr,
+    place: &Rc<Place>,
+    server: Rc<ServerState>,
+) {
     let node = server.identity.node;
     if let Err(error) = super::prepare(&stream) {
         tracing::debug!(%node, %from, %error, "cannot set a socket option");
     }
     let (mut socket, write) = stream.into_split();
-    place.outbox.attach(write);
+    place.outbox.attach(write, records);
     let stopping = server.tasks.stopping.clone();
     let mut connection = Connection::new(server, place.clone());
     let end = tokio::select! {
@@ -101,7 +109,8 @@ pub(crate) async fn serve(stream: TcpStream, from: SocketAddr, place: &Rc<Place>
         () = stopping.cancelled() => connection.stopped(),
     };
     tracing::debug!(%node, %from, ?end, "connection closed");
-    connection.close(&mut socket, end).await;
+    // Boxed, so that open connections do not pay for its buffer.
+    Box::pin(connection.close(&mut socket, end)).await;
 }
 
 impl Connection {
@@ -114,11 +123,16 @@ impl Connection {
 
     async fn run(&mut self, socket: &mut OwnedReadHalf) -> End {
         let (server, outbox) = (self.talk.server.clone(), self.talk.place.outbox.clone());
+        // The Hello may have arrived with the end of the TLS handshake.
+        if let Err(end) = self.receive(&[]) {
+            return end;
+        }
         loop {
             if let Some(end) = self.ended() {
                 return end;
             }
             let reads = self.reads();
+            let paused = self.talk.usage().filter(|_| !reads).cloned();
             let deadline = self.deadline(reads).map(|at| server.clock.instant(at).into());
             let read = std::future::poll_fn(|cx| {
                 server.scratch.poll_read(cx, socket, |bytes| (bytes.len(), self.receive(bytes)))
@@ -128,6 +142,7 @@ impl Connection {
                 () = outbox.changed() => Woken::Changed,
                 () = outbox.writable(), if outbox.is_stuck() => Woken::Writable,
                 result = read, if reads => Woken::Read(result),
+                () = room(paused) => Woken::Changed,
                 () = until(deadline) => Woken::Late,
             };
             match woken {
@@ -168,6 +183,26 @@ impl Connection {
     }
 
     fn receive(&mut self, bytes: &[u8]) -> Result<(), End> {
+        if self.talk.place.proof.is_none() {
+            return self.receive_plain(bytes, 0);
+        }
+        let server = self.talk.server.clone();
+        let mut plain = server.decrypted.borrow_mut();
+        plain.clear();
+        let mut records = self.talk.place.outbox.records().ok_or(End::Gone)?;
+        if let Err(error) = records.open(bytes, &mut plain) {
+            server.counters.frames_malformed.bump();
+            tracing::debug!(connection = self.talk.place.connection, %error, "invalid TLS record");
+            return Err(End::Silent);
+        }
+        let (sealed, is_closed) = (records.held(), records.is_closed());
+        drop(records);
+        self.receive_plain(&plain, sealed)?;
+        if is_closed { Err(End::Gone) } else { Ok(()) }
+    }
+
+    // `sealed` is the size of an incomplete TLS record, which counts as part of an incomplete frame.
+    fn receive_plain(&mut self, bytes: &[u8], sealed: usize) -> Result<(), End> {
         let frames = self.talk.frames;
         let result = self.assembler.feed(bytes, &mut self.talk);
         self.talk.leader_transfer();
@@ -175,22 +210,27 @@ impl Connection {
         if goes_on && matches!(self.talk.side, Side::Peer(_)) {
             self.talk.place.note(self.talk.server.clock.now(), false);
         }
-        if self.assembler.held() == 0 {
+        let held = self.assembler.held() + sealed;
+        if held == 0 {
             self.partial = None;
         } else if self.partial.is_none() || goes_on {
             self.partial = Some(self.talk.server.clock.now());
         }
-        result.and_then(|()| self.charge())
+        result.and_then(|()| self.charge(held))
     }
 
     // Counts the bytes of incomplete frames in the budget.
-    fn charge(&mut self) -> Result<(), End> {
+    fn charge(&mut self, held: usize) -> Result<(), End> {
         let Some(budget) = self.talk.budget() else { return Ok(()) };
-        budget.give(self.charged);
-        self.charged = self.assembler.held();
-        budget.take(self.charged);
-        // A client may have at most as much as is still free, so that a slow one leaves room for the others.
-        let share = if matches!(self.talk.side, Side::Client(_)) { self.charged } else { 0 };
+        let before = std::mem::replace(&mut self.charged, held);
+        budget.give(before);
+        budget.take(held);
+        // An owner may have at most as much as is still free, so that a slow one leaves room for the others. This frame
+        // counts twice, so that the owner's large frames leave room for its small ones.
+        let share = self.talk.usage().map_or(0, |usage| {
+            usage.partial_bytes.update(|sum| sum - before + held);
+            usage.partial_bytes.get() + held
+        });
         if self.charged > 0 && budget.is_over_with(share) {
             return Err(End::Word(goodbye(Refusal::Overloaded, "too many bytes of unfinished frames on this node")));
         }
@@ -278,9 +318,8 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if let Some(budget) = self.talk.budget() {
-            budget.give(self.charged);
-        }
+        // Holding nothing exceeds no budget.
+        let _ = self.charge(0);
         if let Side::Client(client) = &self.talk.side {
             let server = &self.talk.server;
             server.counters.clients_open.lower();
@@ -322,9 +361,9 @@ impl ClientSession {
     fn on_hello(&mut self, frame: Frame<'_>) -> Result<(), End> {
         let server = self.server.clone();
         let hello: Hello = from_slice(frame.body).map_err(FrameError::Body)?;
-        let (admitted, welcome) = server.identity.judge(&hello).map_err(|word| {
+        let (admitted, welcome) = admission::judge(&server, &self.place, &hello).map_err(|word| {
             server.counters.hello_refused.bump();
-            if hello.caller == Caller::Peer {
+            if hello.caller == Caller::Peer && server.security.is_none() {
                 tracing::info!(node = %server.identity.node, ?hello, why = word.text, "rejected a connection");
             }
             End::Word(word)
@@ -345,6 +384,7 @@ impl ClientSession {
                     counters: server.counters.clone(),
                     requests: server.requests.clone(),
                     answers: server.answers.clone(),
+                    usage: server.places.usage(&self.place),
                     faults: server.faults.clone(),
                 };
                 let client = Rc::new(Client::new(self.place.clone(), shared));
@@ -410,6 +450,13 @@ impl ClientSession {
         }
     }
 
+    fn usage(&self) -> Option<&Rc<Usage>> {
+        match &self.side {
+            Side::Client(client) => Some(client.usage()),
+            Side::Unknown | Side::Peer(_) => None,
+        }
+    }
+
     fn budget(&self) -> Option<Rc<super::Budget>> {
         match self.side {
             Side::Unknown => None,
@@ -435,6 +482,13 @@ enum Woken {
     Writable,
     Read(io::Result<(usize, Result<(), End>)>),
     Late,
+}
+
+async fn room(of: Option<Rc<Usage>>) {
+    match of {
+        Some(usage) => usage.room.notified().await,
+        None => std::future::pending().await,
+    }
 }
 
 async fn until(deadline: Option<tokio::time::Instant>) {

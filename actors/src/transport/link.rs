@@ -10,23 +10,27 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use drachma_framing::{FrameCodec, Greeted, ReadError, greet};
+use bytes::BytesMut;
+use drachma_framing::{FrameCodec, ReadError, greet};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::faults::FailpointStep;
+use drachma_protocol::message::hello::Refusal;
 use drachma_protocol::message::{Message, peer};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wire::frame::{LIMIT_HELLO, LIMIT_PEER};
-use futures_util::StreamExt;
+use drachma_tls::{Principal, Proof, Purpose, Records};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::sync::Notify;
-use tokio_util::codec::FramedRead;
+use tokio_util::codec::Decoder;
 
 use super::faults::{FaultInjector, Faults, spring};
 use super::hello::Identity;
 use super::writer::Outbox;
 use crate::counters::Counters;
+use crate::security::Security;
 use crate::tasks::Tasks;
 
 /// Bytes of memory that an idle link keeps.
@@ -50,6 +54,7 @@ pub(crate) struct Links {
     dirty: RefCell<Vec<NodeId>>,
     counters: Arc<Counters>,
     injector: Option<FaultInjector>,
+    security: Option<Arc<Security>>,
 }
 
 struct Peer {
@@ -69,13 +74,18 @@ impl Links {
         };
         let others = peers.iter().filter(|(node, _)| *node != own);
         let peers = others.map(|(node, address)| (*node, peer(address))).collect();
-        Links { budget, peers, dirty: RefCell::default(), counters, injector: None }
+        Links { budget, peers, dirty: RefCell::default(), counters, injector: None, security: None }
     }
 
     /// The same links with fault injection.
     pub(crate) fn with_faults(self, faults: Option<Arc<Faults>>, seed: u64) -> Links {
         let budget = self.budget;
         Links { injector: faults.map(|faults| FaultInjector::new(faults, seed, budget)), ..self }
+    }
+
+    /// The same links with TLS.
+    pub(crate) fn with_security(self, security: Option<Arc<Security>>) -> Links {
+        Links { security, ..self }
     }
 
     /// Appends a message to the outbox of its node.
@@ -147,6 +157,8 @@ impl Links {
                 tell: tell.clone(),
                 counters: self.counters.clone(),
                 faults: self.injector.as_ref().map(|injector| injector.faults.clone()),
+                security: self.security.clone(),
+                refusal: None,
                 rng: rng.fork(),
                 up: None,
             };
@@ -164,13 +176,16 @@ struct Link {
     tell: Rc<dyn Fn(NodeId, bool)>,
     counters: Arc<Counters>,
     faults: Option<Arc<Faults>>,
+    security: Option<Arc<Security>>,
+    // The last logged problem with a certificate.
+    refusal: Option<String>,
     rng: Rng,
     // The last reported state.
     up: Option<bool>,
 }
 
-/// The frames of a peer on a link.
-type Frames = FramedRead<OwnedReadHalf, FrameCodec>;
+/// The receiving side of a link, and the peer's certificate if it uses TLS.
+type Connected = (OwnedReadHalf, Option<Proof>);
 
 /// The reason why a link is down.
 #[derive(Debug, thiserror::Error)]
@@ -183,8 +198,22 @@ enum LinkError {
     Read(#[from] ReadError),
     #[error("wrong node: {0}")]
     Wrong(String),
+    #[error("{0}")]
+    Certificate(String),
     #[error("disconnected by fault injection")]
     Cut,
+}
+
+impl LinkError {
+    /// The explanation, if one side does not accept the other's identity.
+    fn refusal(&self) -> Option<String> {
+        match self {
+            LinkError::Io(error) | LinkError::Read(ReadError::Io(error)) => drachma_tls::explain(error),
+            LinkError::Read(ReadError::Goodbye(word)) if word.refusal == Refusal::Stranger => Some(word.text.clone()),
+            LinkError::Certificate(why) => Some(why.clone()),
+            _ => None,
+        }
+    }
 }
 
 impl Link {
@@ -216,55 +245,122 @@ impl Link {
 
     // Connects, and returns when the connection has ended.
     async fn live(&mut self) -> LinkError {
-        match self.connect().await {
-            Ok(mut frames) => {
-                self.counters.links_made.bump();
-                self.report(true, None);
-                self.serve(&mut frames).await
-            }
-            Err(error) => error,
+        // Boxed, because a handshake is large and rare.
+        let (mut socket, proof) = match tokio::time::timeout(PATIENCE, Box::pin(self.connect())).await {
+            Ok(Ok(connected)) => connected,
+            Ok(Err(error)) => return error,
+            Err(late) => return late.into(),
+        };
+        self.counters.links_made.bump();
+        self.report(true, None);
+        tokio::select! {
+            biased;
+            Err(error) = self.last_word(&mut socket) => error.into(),
+            () = self.write() => ReadError::Closed.into(),
+            Err(error) = self.watch(proof) => error,
         }
     }
 
-    async fn connect(&self) -> Result<Frames, LinkError> {
+    async fn connect(&self) -> Result<Connected, LinkError> {
         if self.faults.as_ref().is_some_and(|faults| faults.cut(self.node)) {
             return Err(LinkError::Cut);
         }
-        let hello = async {
-            let stream = TcpStream::connect(&self.address).await?;
-            super::prepare(&stream)?;
-            rustix::net::sockopt::set_tcp_user_timeout(&stream, SILENCE_MILLIS).map_err(std::io::Error::from)?;
-            Ok::<_, LinkError>(greet(stream, &self.identity.hello(), LIMIT_HELLO).await?)
-        };
-        let Greeted { welcome, frames, writer } = tokio::time::timeout(PATIENCE, hello).await??;
-        self.identity.judge_welcome(self.node, &welcome).map_err(LinkError::Wrong)?;
-        self.outbox.agree(welcome.version);
-        self.outbox.attach(writer);
-        Ok(frames)
+        if let Some(security) = &self.security {
+            match self.connect_tls(security).await {
+                // The peer has not changed over yet.
+                Err(LinkError::Io(error)) if security.allows_plain && drachma_tls::is_plain(&error) => {}
+                connected => return connected,
+            }
+        }
+        let mut stream = self.dial().await?;
+        self.greet(&mut stream).await?;
+        Ok((self.attach(stream, None), None))
     }
 
-    // The peer only ever sends a Goodbye on this connection, so this waits for its end.
-    async fn serve(&self, frames: &mut Frames) -> LinkError {
-        loop {
+    async fn connect_tls(&self, security: &Security) -> Result<Connected, LinkError> {
+        let (stream, credentials) = (self.dial().await?, security.credentials());
+        let (mut stream, proof) = drachma_tls::connect(stream, &credentials, Some(self.node), Purpose::Peer).await?;
+        self.check(security, &proof)?;
+        self.greet(&mut stream).await?;
+        let (stream, connection) = stream.into_inner();
+        Ok((self.attach(stream, Some(Box::new(Records::new(connection)))), Some(proof)))
+    }
+
+    async fn dial(&self) -> std::io::Result<TcpStream> {
+        let stream = TcpStream::connect(&self.address).await?;
+        super::prepare(&stream)?;
+        rustix::net::sockopt::set_tcp_user_timeout(&stream, SILENCE_MILLIS)?;
+        Ok(stream)
+    }
+
+    async fn greet(&self, stream: impl AsyncRead + AsyncWrite) -> Result<(), LinkError> {
+        let welcome = greet(tokio::io::split(stream), &self.identity.hello(), LIMIT_HELLO).await?.welcome;
+        self.identity.judge_welcome(self.node, &welcome).map_err(LinkError::Wrong)?;
+        self.outbox.agree(welcome.version);
+        Ok(())
+    }
+
+    fn attach(&self, stream: TcpStream, records: Option<Box<Records>>) -> OwnedReadHalf {
+        let (reader, writer) = stream.into_split();
+        self.outbox.attach(writer, records);
+        reader
+    }
+
+    fn check(&self, security: &Security, proof: &Proof) -> Result<(), LinkError> {
+        match security.identify(proof).map_err(LinkError::Certificate)? {
+            Principal::Node(node) if node == self.node => Ok(()),
+            _ => Err(LinkError::Certificate(format!("the certificate is not that of {}", self.node))),
+        }
+    }
+
+    // Fails when the peer's certificate loses its access, so that a revoked node gets no more data.
+    async fn watch(&self, proof: Option<Proof>) -> Result<(), LinkError> {
+        let Some((security, proof)) = self.security.as_ref().zip(proof) else { return Ok(()) };
+        let mut changes = security.changes();
+        changes.mark_changed();
+        while changes.changed().await.is_ok() {
+            self.check(security, &proof)?;
+        }
+        Ok(())
+    }
+
+    // Writes what the socket did not accept at once, until it fails.
+    async fn write(&self) {
+        while !self.outbox.has_failed() {
             tokio::select! {
                 biased;
                 () = self.outbox.changed() => {}
                 () = self.outbox.writable(), if self.outbox.is_stuck() => {
                     self.outbox.flush();
                 }
-                received = frames.next() => return match received {
-                    Some(Ok(received)) => received.unexpected().into(),
-                    Some(Err(error)) => error.into(),
-                    None => ReadError::Closed.into(),
-                },
-            }
-            if self.outbox.has_failed() {
-                return ReadError::Closed.into();
             }
         }
     }
 
+    // The peer only ever sends a Goodbye on this connection, so this waits for its end.
+    async fn last_word(&self, socket: &mut OwnedReadHalf) -> Result<std::convert::Infallible, ReadError> {
+        let (mut codec, mut received, mut buffer) = (FrameCodec::new(LIMIT_HELLO), BytesMut::new(), [0; 512]);
+        while let count @ 1.. = socket.read(&mut buffer).await? {
+            let mut plain = Vec::new();
+            match self.outbox.records() {
+                Some(mut records) => records.open(&buffer[..count], &mut plain)?,
+                None => plain.extend_from_slice(&buffer[..count]),
+            }
+            received.extend_from_slice(&plain);
+            if let Some(frame) = codec.decode(&mut received)? {
+                return Err(frame.unexpected());
+            }
+        }
+        Err(ReadError::Closed)
+    }
+
     fn report(&mut self, up: bool, error: Option<&LinkError>) {
+        // A link that is already down would otherwise hide why it stays down.
+        let refusal = error.and_then(LinkError::refusal);
+        if refusal.is_some() && refusal != self.refusal {
+            tracing::warn!(node = %self.identity.node, peer = %self.node, why = refusal, "link refused");
+        }
+        self.refusal = refusal;
         if self.up == Some(up) {
             return;
         }

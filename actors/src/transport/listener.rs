@@ -5,10 +5,13 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::rc::Rc;
 use std::time::Duration;
 
+use drachma_tls::{Proof, Records};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::mpsc;
 
 use super::places::Place;
 use super::{Client, ServerState, connection};
+use crate::counters::Counters;
 
 /// Maximum number of connections that wait to be accepted.
 pub(crate) const BACKLOG: u32 = 4_096;
@@ -17,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// Number of connections accepted before their Hellos are read. Far smaller than the limit for connections without a
 /// Hello, so that one which has sent its Hello is not replaced by others that arrive with it.
-const AT_ONCE: usize = 16;
+pub(crate) const AT_ONCE: usize = 16;
 
 /// Binds `address`, `host:port`, so that no other process can use it. Listening begins later.
 ///
@@ -44,19 +47,47 @@ fn bind_to(address: SocketAddr) -> io::Result<TcpSocket> {
 
 /// Accepts connections until it is dropped. Open connections continue.
 pub(crate) async fn accept(listener: TcpListener, server: Rc<ServerState>) {
+    accept_each(listener, &server.counters, |stream, from| admit(stream, from, None, &server)).await;
+}
+
+/// A connection that the handshake thread has accepted.
+pub(crate) struct Arrival {
+    pub(crate) stream: std::net::TcpStream,
+    pub(crate) from: SocketAddr,
+    /// `None` for a plain connection.
+    pub(crate) tls: Option<(Box<Records>, Proof)>,
+}
+
+/// Serves the connections from the handshake thread until it is dropped. Open connections continue.
+pub(crate) async fn receive(mut arrivals: mpsc::Receiver<Arrival>, server: Rc<ServerState>) {
+    let mut batch = Vec::new();
+    while arrivals.recv_many(&mut batch, AT_ONCE).await > 0 {
+        for Arrival { stream, from, tls } in batch.drain(..) {
+            match TcpStream::from_std(stream) {
+                Ok(stream) => admit(stream, from, tls, &server),
+                Err(_) => server.counters.accept_errors.bump(),
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Passes each new connection to `start`, until it is dropped.
+pub(crate) async fn accept_each(listener: TcpListener, counters: &Counters, start: impl Fn(TcpStream, SocketAddr)) {
     let mut pause = PAUSE;
     for count in 1usize.. {
         match listener.accept().await {
             Ok((stream, from)) => {
                 pause = PAUSE;
-                admit(stream, from, &server);
+                counters.connections_accepted.bump();
+                start(stream, from);
                 if count.is_multiple_of(AT_ONCE) {
                     tokio::task::yield_now().await;
                 }
             }
             Err(error) => {
-                server.counters.accept_errors.bump();
-                tracing::warn!(node = %server.identity.node, %error, "cannot accept a connection");
+                counters.accept_errors.bump();
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(LONGEST_PAUSE);
             }
@@ -64,14 +95,14 @@ pub(crate) async fn accept(listener: TcpListener, server: Rc<ServerState>) {
     }
 }
 
-fn admit(stream: TcpStream, from: SocketAddr, server: &Rc<ServerState>) {
-    server.counters.connections_accepted.bump();
+fn admit(stream: TcpStream, from: SocketAddr, tls: Option<(Box<Records>, Proof)>, server: &Rc<ServerState>) {
+    let (records, proof) = tls.unzip();
     let now = server.clock.now();
-    let place = Rc::new(Place::new(server.next_connection(), from.ip(), Client::outbox(), now));
+    let place = Rc::new(Place::new(server.next_connection(), from.ip(), Client::outbox(), now).with_proof(proof));
     server.places.arrive(place.clone(), now);
     let open = Open::new(server.clone(), place.clone());
     let task = actix_rt::spawn(async move {
-        connection::serve(stream, from, &open.place, open.server.clone()).await;
+        connection::serve(stream, records, from, &open.place, open.server.clone()).await;
     });
     place.served_by(task.abort_handle());
 }

@@ -7,14 +7,21 @@
 //! node has too many, and dropping peers' messages for a full mailbox. Outgoing data is limited by dropping frames for
 //! a peer whose link is full, and disconnecting clients that do not read. All of this is counted.
 //!
+//! With TLS, a connection first passes the [`handshake`] thread, and [`admission`] compares its Hello with its
+//! certificate. Places and budgets are shared by [`owner`].
+//!
 //! For tests of whole clusters, [`faults`] can be injected if the configuration allows it.
 
+pub(crate) mod admission;
 pub(crate) mod client;
 pub(crate) mod connection;
 pub(crate) mod faults;
+pub(crate) mod handshake;
 pub(crate) mod hello;
 pub(crate) mod link;
 pub(crate) mod listener;
+pub(crate) mod lobby;
+pub(crate) mod owner;
 pub(crate) mod places;
 pub(crate) mod reader;
 pub(crate) mod writer;
@@ -26,7 +33,7 @@ mod link_tests;
 #[cfg(test)]
 mod tests;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -40,6 +47,7 @@ use drachma_protocol::role::Input;
 use crate::clock::Clock;
 use crate::config::NodeLimits;
 use crate::counters::Counters;
+use crate::security::Security;
 use crate::tasks::Tasks;
 pub(crate) use client::Client;
 pub(crate) use faults::Faults;
@@ -124,6 +132,10 @@ pub(crate) struct ServerState {
     pub(crate) handler: Box<dyn InboundHandler>,
     /// The injected faults; `None` if fault injection is not allowed.
     pub(crate) faults: Option<Arc<Faults>>,
+    /// `None` without TLS.
+    pub(crate) security: Option<Arc<Security>>,
+    /// The decrypted bytes of one read.
+    pub(crate) decrypted: RefCell<Vec<u8>>,
     /// The read buffer of the thread.
     pub(crate) scratch: Scratch,
     /// Size of clients' complete requests in bytes.
@@ -159,6 +171,8 @@ impl ServerState {
             clock,
             handler,
             faults: None,
+            security: None,
+            decrypted: RefCell::default(),
             tasks,
             scratch: Scratch::new(),
             requests: Rc::new(Budget::new(limits.request_bytes)),

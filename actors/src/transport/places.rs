@@ -5,22 +5,25 @@
 //! connections can keep out neither.
 //!
 //! When all places of a kind are taken, a new connection replaces the one that has been quiet for longest. A client is
-//! only replaced if it is idle. If none is, an address with more than half of the clients' places loses one to a client
-//! of another address. Otherwise the new client is refused.
+//! only replaced if it is idle. If none is, an [`Owner`] with more than half of the clients' places loses one to a client
+//! of another owner. Otherwise the new client is refused.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::hello::{Goodbye, Refusal};
+use drachma_protocol::model::Grant;
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_HELLO};
+use drachma_tls::Proof;
 use tokio::task::AbortHandle;
 
 use super::hello::{Admitted, goodbye};
+use super::owner::{Owner, Usage, network};
 use super::writer::Outbox;
 use crate::config::NodeLimits;
 use crate::counters::Counters;
@@ -35,7 +38,12 @@ pub(crate) struct Place {
     pub(crate) connection: u64,
     /// Its outgoing data.
     pub(crate) outbox: Rc<Outbox>,
-    address: IpAddr,
+    /// Where it comes from.
+    pub(crate) address: IpAddr,
+    /// The caller's certificate; `None` without TLS.
+    pub(crate) proof: Option<Proof>,
+    /// The caller's current rights, from its Hello on. Their user never changes after that.
+    pub(crate) grant: RefCell<Grant>,
     task: OnceCell<AbortHandle>,
     // The type of the connection; `None` before its Hello.
     side: Cell<Option<Admitted>>,
@@ -52,13 +60,24 @@ impl Place {
         Place {
             connection,
             outbox: Rc::new(outbox),
-            address: network(address),
+            address,
+            proof: None,
+            grant: RefCell::new(Grant::UNRESTRICTED),
             task: OnceCell::new(),
             side: Cell::new(None),
             active: Cell::new(now),
             waits: Cell::new(false),
             filed: Cell::new(now),
         }
+    }
+
+    /// The same place for a caller with this certificate.
+    pub(crate) fn with_proof(self, proof: Option<Proof>) -> Place {
+        Place { proof, ..self }
+    }
+
+    fn owner(&self) -> Owner {
+        self.grant.borrow().user().cloned().map_or(Owner::Address(network(self.address)), Owner::User)
     }
 
     /// Sets the task that serves the connection, which is aborted when the connection is replaced.
@@ -84,21 +103,16 @@ impl Place {
     /// the file descriptor.
     fn give_way(&self, why: &str) {
         tracing::debug!(connection = self.connection, address = %self.address, why, "closing a connection to make room");
-        let word = goodbye(Refusal::Overloaded, why);
-        self.outbox.append(LIMIT_HELLO, |out| frame::encode(out, frame::NEWEST, Kind::Goodbye, 0, &word));
+        self.dismiss(&goodbye(Refusal::Overloaded, why));
+    }
+
+    /// Sends a final message, and reads nothing more from the connection.
+    pub(crate) fn dismiss(&self, word: &Goodbye) {
+        self.outbox.append(LIMIT_HELLO, |out| frame::encode(out, frame::NEWEST, Kind::Goodbye, 0, word));
         self.outbox.flush();
         if let Some(task) = self.task.get() {
             task.abort();
         }
-    }
-}
-
-/// The unit that counts as one address. For IPv6 this is the /64 network, because a single machine usually has all of
-/// it.
-fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX))),
-        address => address,
     }
 }
 
@@ -145,8 +159,8 @@ struct Taken {
     before_hello: Row,
     peers: BTreeMap<NodeId, Row>,
     clients: Row,
-    // The number of clients from each address.
-    addresses: BTreeMap<IpAddr, usize>,
+    // The number of clients of each owner, and what they have in use.
+    owners: BTreeMap<Owner, (usize, Rc<Usage>)>,
 }
 
 impl Places {
@@ -188,7 +202,7 @@ impl Places {
             Admitted::Client if taken.clients.0.len() < self.limits.clients => {}
             Admitted::Client => {
                 let idle = taken.clients.quietest(now - self.limits.idle, now);
-                let Some(leaver) = idle.or_else(|| taken.of_a_crowd(place.address, self.limits.clients / 2)) else {
+                let Some(leaver) = idle.or_else(|| taken.of_a_crowd(&place.owner(), self.limits.clients / 2)) else {
                     self.counters.connections_refused.bump();
                     return Err(goodbye(Refusal::Overloaded, "too many clients, none of them idle"));
                 };
@@ -204,6 +218,18 @@ impl Places {
         Ok(())
     }
 
+    /// What the owner of an admitted client has in use.
+    pub(crate) fn usage(&self, place: &Place) -> Rc<Usage> {
+        self.taken.borrow().owners.get(&place.owner()).map(|(_, usage)| usage.clone()).unwrap_or_default()
+    }
+
+    /// All connections whose Hello was accepted.
+    pub(crate) fn admitted(&self) -> Vec<(Rc<Place>, Admitted)> {
+        let taken = self.taken.borrow();
+        let places = taken.peers.values().chain([&taken.clients]).flat_map(|row| row.0.values());
+        places.filter_map(|place| Some((place.clone(), place.side.get()?))).collect()
+    }
+
     /// Removes a connection that has ended.
     pub(crate) fn leave(&self, place: &Place) {
         self.taken.borrow_mut().remove(place);
@@ -215,7 +241,7 @@ impl Taken {
         match side {
             Admitted::Peer(node) => self.peers.entry(node).or_default().insert(place, now),
             Admitted::Client => {
-                *self.addresses.entry(place.address).or_default() += 1;
+                self.owners.entry(place.owner()).or_default().0 += 1;
                 self.clients.insert(place, now);
             }
         }
@@ -228,21 +254,21 @@ impl Taken {
             Some(Admitted::Peer(node)) => drop(self.peers.get_mut(&node).map(|row| row.remove(place))),
             Some(Admitted::Client) => {
                 if self.clients.remove(place)
-                    && let Some(count) = self.addresses.get_mut(&place.address)
+                    && let Some((count, _)) = self.owners.get_mut(&place.owner())
                 {
                     *count -= 1;
                     if *count == 0 {
-                        self.addresses.remove(&place.address);
+                        self.owners.remove(&place.owner());
                     }
                 }
             }
         }
     }
 
-    /// The quietest client of an address other than `newcomer` with more than `share` clients.
-    fn of_a_crowd(&self, newcomer: IpAddr, share: usize) -> Option<Rc<Place>> {
-        let (crowd, _) = self.addresses.iter().find(|(address, count)| **count > share && **address != newcomer)?;
-        self.clients.0.values().find(|place| place.address == *crowd).cloned()
+    /// The quietest client of an owner other than `newcomer` with more than `share` clients.
+    fn of_a_crowd(&self, newcomer: &Owner, share: usize) -> Option<Rc<Place>> {
+        let (crowd, _) = self.owners.iter().find(|(owner, (count, _))| *count > share && *owner != newcomer)?;
+        self.clients.0.values().find(|place| place.owner() == *crowd).cloned()
     }
 }
 
@@ -313,6 +339,20 @@ mod tests {
         assert_eq!(clients(&places), [1, 3, 4, 6]);
         assert!(enter(&places, Admitted::Client, THERE, 7).is_none(), "half of the places is allowed");
         assert!(enter(&places, Admitted::Client, [10, 0, 0, 3], 8).is_none());
+    }
+
+    #[test]
+    fn a_user_is_one_owner_from_any_address() {
+        let places = places(4);
+        let enter = |user: &str, host: u8, now| {
+            let place = arrive(&places, now, [10, 0, 0, host], now);
+            place.grant.replace(Grant::new(user.parse().unwrap(), &[], None, None).unwrap());
+            places.admit(&place, Admitted::Client, Time(now)).ok().map(|()| places.usage(&place))
+        };
+        let crowd = [1, 2, 3, 4].map(|host| enter("greedy", host, host.into()).unwrap());
+        assert!(Rc::ptr_eq(&crowd[0], &crowd[3]) && enter("greedy", 5, 5).is_none());
+        assert!(!Rc::ptr_eq(&crowd[0], &enter("other", 1, 6).unwrap()));
+        assert_eq!(clients(&places), [2, 3, 4, 6]);
     }
 
     #[test]

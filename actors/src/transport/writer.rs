@@ -3,11 +3,14 @@
 //! Frames are encoded directly into an [`Outbox`]. At the end of a handler run it is flushed: written to the socket at
 //! once, with a single call. Only what the socket does not accept waits for the connection's task. Callers check the
 //! budget before they add frames; an outbox itself never blocks and never refuses.
+//!
+//! With TLS, frames are encrypted when they are flushed, so that the small frames of one turn share a record.
 
-use std::cell::{Cell, RefCell};
-use std::io;
+use std::cell::{Cell, RefCell, RefMut};
+use std::io::{self, IoSlice};
 
 use drachma_protocol::wire::frame::HANDSHAKE;
+use drachma_tls::Records;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::Notify;
 
@@ -23,6 +26,8 @@ pub(crate) struct Outbox {
 
 struct State {
     socket: Option<std::rc::Rc<OwnedWriteHalf>>,
+    // `None` without TLS.
+    records: Option<Box<Records>>,
     // `pending[written..]` is waiting.
     pending: Vec<u8>,
     written: usize,
@@ -36,7 +41,15 @@ struct State {
 impl Outbox {
     /// An outbox without a socket. It keeps `keep` bytes of memory while nothing is waiting.
     pub(crate) fn new(keep: usize) -> Outbox {
-        let state = State { socket: None, pending: Vec::new(), written: 0, stuck: false, progress: 0, failed: false };
+        let state = State {
+            socket: None,
+            records: None,
+            pending: Vec::new(),
+            written: 0,
+            stuck: false,
+            progress: 0,
+            failed: false,
+        };
         Outbox { state: RefCell::new(state), changed: Notify::new(), version: Cell::new(HANDSHAKE), keep }
     }
 
@@ -50,19 +63,25 @@ impl Outbox {
         self.version.set(version);
     }
 
-    /// Sets the socket, and discards the waiting bytes.
-    pub(crate) fn attach(&self, socket: OwnedWriteHalf) {
+    /// Sets the socket with its encryption, and discards the waiting bytes.
+    pub(crate) fn attach(&self, socket: OwnedWriteHalf, records: Option<Box<Records>>) {
         let mut state = self.state.borrow_mut();
         state.discard();
         state.socket = Some(std::rc::Rc::new(socket));
+        state.records = records;
         state.failed = false;
+    }
+
+    /// The encryption of the connection, which its reader needs, too; `None` without TLS, or without a socket.
+    pub(crate) fn records(&self) -> Option<RefMut<'_, Records>> {
+        RefMut::filter_map(self.state.borrow_mut(), |state| state.records.as_deref_mut()).ok()
     }
 
     /// Removes the socket, and discards the waiting bytes.
     pub(crate) fn detach(&self) {
         let mut state = self.state.borrow_mut();
         state.discard();
-        state.socket = None;
+        (state.socket, state.records) = (None, None);
     }
 
     /// Whether there is a socket that has not failed.
@@ -73,8 +92,7 @@ impl Outbox {
 
     /// The number of waiting bytes.
     pub(crate) fn waiting(&self) -> usize {
-        let state = self.state.borrow();
-        state.pending.len() - state.written
+        self.state.borrow().waiting()
     }
 
     /// Appends what `fill` writes, unless it exceeds `most` bytes; returns its size.
@@ -94,19 +112,18 @@ impl Outbox {
     pub(crate) fn flush(&self) -> usize {
         let mut state = self.state.borrow_mut();
         let Some(socket) = state.socket.clone() else { return 0 };
-        let before = state.written;
         let mut taken = 0;
-        while !state.failed && state.written < state.pending.len() {
-            match socket.try_write(&state.pending[state.written..]) {
-                Ok(count) => state.written += count,
+        while !state.failed && state.waiting() > 0 {
+            match state.write(&socket) {
+                Ok(0) => state.failed = true,
+                Ok(count) => taken += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(_) => state.failed = true,
             }
         }
-        taken += state.written - before;
         state.progress += u64::from(taken > 0);
         let was_stuck = state.stuck;
-        state.stuck = state.written < state.pending.len();
+        state.stuck = state.waiting() > 0;
         state.tidy(self.keep);
         if state.failed || (state.stuck && !was_stuck) {
             self.changed.notify_one();
@@ -156,7 +173,42 @@ impl Outbox {
     }
 }
 
+/// Writes to a socket without blocking.
+struct Writer<'a>(&'a OwnedWriteHalf);
+
+impl io::Write for Writer<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.try_write(bytes)
+    }
+
+    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        match parts {
+            // `send` costs less than `writev`.
+            [bytes] => self.write(bytes),
+            _ => self.0.try_write_vectored(parts),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 impl State {
+    fn waiting(&self) -> usize {
+        self.pending.len() - self.written + self.records.as_ref().map_or(0, |records| records.unsent())
+    }
+
+    // Writes once, and returns the number of bytes that the socket accepted.
+    fn write(&mut self, socket: &OwnedWriteHalf) -> io::Result<usize> {
+        let rest = &self.pending[self.written..];
+        let Some(records) = &mut self.records else {
+            return socket.try_write(rest).inspect(|count| self.written += count);
+        };
+        self.written += records.seal(rest)?;
+        records.send(&mut Writer(socket))
+    }
+
     fn discard(&mut self) {
         self.pending = Vec::new();
         self.written = 0;

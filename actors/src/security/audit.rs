@@ -1,0 +1,60 @@
+//! Logs who connects and who is refused, under the target `audit`.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
+
+use drachma_tls::{DAY, Proof, WARNING};
+
+/// Maximum number of lines between two ticks for one certificate, and for all callers without one together. So a flood
+/// neither fills the disk nor hides another user.
+const LINES: u64 = 10;
+
+/// The number of events since the last tick, by serial number.
+#[derive(Default)]
+pub(crate) struct Audit(Mutex<BTreeMap<Option<String>, u64>>);
+
+impl Audit {
+    /// Logs an accepted Hello.
+    pub(crate) fn accepted(&self, from: IpAddr, proof: Option<&Proof>) {
+        if !self.has_room(proof) {
+            return;
+        }
+        let (name, serial) = fields(proof);
+        match proof.map(|proof| proof.expires - drachma_tls::now()) {
+            None => tracing::warn!(target: "audit", %from, "accepted a connection without TLS"),
+            Some(left) if left < WARNING => {
+                let days = left / DAY;
+                tracing::warn!(target: "audit", %from, name, serial, days, "accepted a certificate that expires soon");
+            }
+            Some(_) => tracing::info!(target: "audit", %from, name, serial, "accepted a connection"),
+        }
+    }
+
+    /// Logs a refused handshake or Hello, or an open connection that has lost its access.
+    pub(crate) fn refused(&self, from: IpAddr, proof: Option<&Proof>, why: &str) {
+        if self.has_room(proof) {
+            let (name, serial) = fields(proof);
+            tracing::warn!(target: "audit", %from, name, serial, why, "refused a connection");
+        }
+    }
+
+    /// Logs how many lines were omitted, and allows new ones.
+    pub(crate) fn tick(&self) {
+        let events = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        for (serial, count) in events.into_iter().filter(|(_, count)| *count > LINES) {
+            tracing::warn!(target: "audit", serial, omitted = count - LINES, "too many connections to log each");
+        }
+    }
+
+    fn has_room(&self, proof: Option<&Proof>) -> bool {
+        let mut events = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = events.entry(proof.map(|proof| proof.serial.clone())).or_default();
+        *count += 1;
+        *count <= LINES
+    }
+}
+
+fn fields(proof: Option<&Proof>) -> (Option<&str>, Option<&str>) {
+    (proof.and_then(|proof| proof.names.first()).map(String::as_str), proof.map(|proof| proof.serial.as_str()))
+}

@@ -1,0 +1,66 @@
+//! The node's certificate and `access.toml`, shared by all its threads, and kept up to date by [`reload`].
+
+mod audit;
+pub(crate) mod reload;
+
+use std::sync::Arc;
+
+use drachma_protocol::message::operator::Counter;
+use drachma_tls::{Access, Credentials, Principal, Proof};
+use tokio::sync::watch;
+
+pub(crate) use audit::Audit;
+
+use crate::config::TlsConfig;
+
+/// The contents of the node's files at one time.
+#[derive(Clone)]
+pub(crate) struct Trust {
+    credentials: Arc<Credentials>,
+    access: Arc<Access>,
+}
+
+/// The TLS state of a node. A node without TLS has none.
+pub(crate) struct Security {
+    /// Whether connections without TLS are allowed, too.
+    pub(crate) allows_plain: bool,
+    pub(crate) audit: Audit,
+    trust: watch::Sender<Trust>,
+}
+
+impl Security {
+    /// The node's current credentials.
+    pub(crate) fn credentials(&self) -> Arc<Credentials> {
+        self.trust.borrow().credentials.clone()
+    }
+
+    /// The owner of a certificate according to the current files. Expiry is only checked in handshakes, so that it
+    /// cuts no open connection.
+    ///
+    /// # Errors
+    /// The reason, if the certificate gives no access.
+    pub(crate) fn identify(&self, proof: &Proof) -> Result<Principal, String> {
+        let trust = self.trust.borrow();
+        if !trust.credentials.still_trusts(proof) {
+            return Err("the certificate's CA is no longer trusted".to_owned());
+        }
+        trust.access.identify(proof)
+    }
+
+    /// Signals each later change of the files.
+    pub(crate) fn changes(&self) -> watch::Receiver<Trust> {
+        self.trust.subscribe()
+    }
+
+    /// Seconds until a certificate in the node's file expires; 0 if one has.
+    pub(crate) fn expires_in(&self) -> u64 {
+        u64::try_from(self.credentials().expires() - drachma_tls::now()).unwrap_or(0)
+    }
+
+    /// The values that `status` checks.
+    pub(crate) fn status(&self) -> [Counter; 2] {
+        let hash = self.trust.borrow().access.hash().into();
+        [(TlsConfig::EXPIRES, self.expires_in()), (TlsConfig::ACCESS_HASH, hash)]
+            .map(|(name, value)| Counter { name: name.to_owned(), value })
+    }
+}

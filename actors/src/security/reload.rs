@@ -1,0 +1,131 @@
+//! Loads the node's TLS files, and reloads them when they change.
+//!
+//! The files are polled, because Kubernetes replaces secrets by moving links, which notifications miss. Each is reloaded
+//! by itself, so that a damaged certificate cannot delay a revocation.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use drachma_protocol::ids::NodeId;
+use drachma_tls::files::{self, Protection};
+use drachma_tls::{Access, Credentials, DAY, Directory, Domain, FileError, WARNING};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::{Audit, Security, Trust};
+use crate::config::TlsConfig;
+use crate::counters::Counters;
+
+/// Interval between two reads of the files.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A changed file must stay the same for this long. Half of an `access.toml` may be valid, and grant other rights.
+const SETTLE: Duration = Duration::from_millis(100);
+/// Number of intervals between two warnings about expiry: an hour.
+const WARN_EVERY: u64 = 3_600;
+
+type Parser<T> = Box<dyn Fn(&str, &Path) -> Result<T, FileError> + Send>;
+
+/// A file that is reloaded.
+struct Watched<T> {
+    path: PathBuf,
+    protection: Protection,
+    parse: Parser<T>,
+    // The text in force.
+    text: String,
+    // The last error, so that it is logged once.
+    error: Option<FileError>,
+}
+
+impl<T> Watched<T> {
+    fn load(path: PathBuf, protection: Protection, parse: Parser<T>) -> Result<(Watched<T>, Arc<T>), FileError> {
+        let text = files::read(&path, protection)?;
+        let value = Arc::new(parse(&text, &path)?);
+        Ok((Watched { path, protection, parse, text, error: None }, value))
+    }
+
+    /// The new contents, if the file has changed and is valid.
+    async fn poll(&mut self, counters: &Counters) -> Option<Arc<T>> {
+        let result = self.changed().await;
+        let error = result.as_ref().err();
+        if let Some(error) = error.filter(|_| error != self.error.as_ref()) {
+            tracing::error!(error = error.to_string(), "cannot reload a file; its previous contents stay in force");
+            counters.tls_reloads_failed.bump();
+        }
+        self.error = error.cloned();
+        result.ok().flatten().map(Arc::new)
+    }
+
+    async fn changed(&mut self) -> Result<Option<T>, FileError> {
+        let text = files::read(&self.path, self.protection)?;
+        if text == self.text {
+            return Ok(None);
+        }
+        sleep(SETTLE).await;
+        if text != files::read(&self.path, self.protection)? {
+            return Ok(None);
+        }
+        let value = (self.parse)(&text, &self.path)?;
+        self.text = text;
+        tracing::info!(target: "audit", file = %self.path.display(), "reloaded");
+        Ok(Some(value))
+    }
+}
+
+/// Keeps a [`Security`] up to date.
+pub(crate) struct Reloader {
+    pub(crate) security: Arc<Security>,
+    identity: Watched<Credentials>,
+    access: Watched<Access>,
+}
+
+impl Reloader {
+    /// Reads the files of `node`.
+    ///
+    /// # Errors
+    /// If one is missing, unprotected or invalid.
+    pub(crate) fn load(config: &TlsConfig, node: NodeId) -> Result<Reloader, FileError> {
+        let directory = Directory::new(config.dir.clone(), Domain::new(&config.domain));
+        let domain = directory.domain().clone();
+        let parse: Parser<Credentials> = Box::new(move |text, path| {
+            let credentials = Credentials::parse(text).and_then(|parsed| parsed.of_node(node, &domain));
+            credentials.map_err(|message| FileError::new(path, message))
+        });
+        let (identity, credentials) = Watched::load(directory.identity(node), Protection::Secret, parse)?;
+        let domain = directory.domain().clone();
+        let parse: Parser<Access> = Box::new(move |text, path| Access::parse(text, path, &domain));
+        let (access, users) = Watched::load(directory.access(), Protection::Trusted, parse)?;
+        let trust = watch::Sender::new(Trust { credentials, access: users });
+        let security = Arc::new(Security { allows_plain: config.allows_plain, audit: Audit::default(), trust });
+        Ok(Reloader { security, identity, access })
+    }
+
+    /// Polls the files until it is dropped. Its reads block, so it must not share a thread with a role.
+    pub(crate) async fn run(mut self, counters: Arc<Counters>) {
+        for round in 0u64.. {
+            if round.is_multiple_of(WARN_EVERY) {
+                self.warn_of_expiry();
+            }
+            sleep(INTERVAL).await;
+            self.security.audit.tick();
+            if let Some(access) = self.access.poll(&counters).await {
+                self.security.trust.send_modify(|trust| trust.access = access);
+                counters.tls_reloads.bump();
+            }
+            if let Some(credentials) = self.identity.poll(&counters).await {
+                self.security.trust.send_modify(|trust| trust.credentials = credentials);
+                self.warn_of_expiry();
+                counters.tls_reloads.bump();
+            }
+        }
+    }
+
+    fn warn_of_expiry(&self) {
+        let (left, file) = (self.security.expires_in().cast_signed(), self.identity.path.display());
+        if left == 0 {
+            tracing::error!(%file, "a certificate of this node has expired: replace the file");
+        } else if left < WARNING {
+            tracing::warn!(%file, days = left / DAY, "a certificate of this node expires soon: replace the file");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Compares a caller's Hello with its certificate, and checks open connections again when the node's files change.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::message::hello::{Goodbye, Hello, Refusal, Welcome};
+use drachma_protocol::model::{Grant, UserRole};
+use drachma_tls::Principal;
+
+use super::ServerState;
+use super::hello::{Admitted, goodbye};
+use super::places::Place;
+use crate::security::Security;
+
+/// Checks a Hello, and sets the connection's grant.
+///
+/// # Errors
+/// The Goodbye, if the caller is refused.
+pub(crate) fn judge(server: &ServerState, place: &Place, hello: &Hello) -> Result<(Admitted, Welcome), Goodbye> {
+    let Some(security) = &server.security else { return server.identity.judge(hello) };
+    // The certificate comes first, because other refusals tell something about the cluster.
+    let judged = identify(security, place).and_then(|principal| {
+        let (admitted, welcome) = server.identity.judge(hello)?;
+        place.grant.replace(grant(server, principal, admitted)?);
+        Ok((admitted, welcome))
+    });
+    match &judged {
+        Ok(_) => security.audit.accepted(place.address, place.proof.as_ref()),
+        Err(word) => security.audit.refused(place.address, place.proof.as_ref(), &word.text),
+    }
+    judged
+}
+
+/// Updates the grants of open connections after each reload, and closes those that have lost their access.
+pub(crate) fn judge_again(server: Rc<ServerState>, security: Arc<Security>) -> impl Future<Output = ()> {
+    let mut changes = security.changes();
+    async move {
+        while changes.changed().await.is_ok() {
+            for (place, side) in server.places.admitted() {
+                if let Err(word) = renew(&server, &security, &place, side) {
+                    security.audit.refused(place.address, place.proof.as_ref(), &word.text);
+                    server.counters.connections_revoked.bump();
+                    place.dismiss(&word);
+                }
+                // Closing thousands of connections must not delay heartbeats.
+                tokio::task::coop::consume_budget().await;
+            }
+        }
+    }
+}
+
+fn renew(server: &ServerState, security: &Security, place: &Place, side: Admitted) -> Result<(), Goodbye> {
+    let grant = grant(server, identify(security, place)?, side)?;
+    if grant.user() != place.grant.borrow().user() {
+        return Err(stranger("the certificate now belongs to another user: reconnect".to_owned()));
+    }
+    place.grant.replace(grant);
+    Ok(())
+}
+
+/// The owner of the connection's certificate; `None` for an allowed connection without TLS.
+fn identify(security: &Security, place: &Place) -> Result<Option<Principal>, Goodbye> {
+    match &place.proof {
+        Some(proof) => security.identify(proof).map(Some).map_err(stranger),
+        None if security.allows_plain => Ok(None),
+        None => Err(stranger("this cluster requires TLS".to_owned())),
+    }
+}
+
+fn grant(server: &ServerState, principal: Option<Principal>, claim: Admitted) -> Result<Grant, Goodbye> {
+    match (principal, claim) {
+        (None, _) => Ok(Grant::UNRESTRICTED),
+        (Some(Principal::User(grant)), Admitted::Client) => Ok(grant),
+        (Some(Principal::User(_)), Admitted::Peer(claimed)) => {
+            Err(stranger(format!("the caller claims to be {claimed}, but has the certificate of a user")))
+        }
+        (Some(Principal::Node(node)), Admitted::Peer(claimed)) if node != claimed => {
+            Err(stranger(format!("the caller claims to be {claimed}, but has the certificate of {node}")))
+        }
+        (Some(Principal::Node(node)), _) if server.identity.nodes.contains(&node) => Ok(of_node(node)),
+        (Some(Principal::Node(node)), _) => Err(stranger(format!("{node} is not a node of this cluster"))),
+    }
+}
+
+/// A node's own requests are an operator's: after losing its disk, it asks the others how the cluster was founded.
+fn of_node(node: NodeId) -> Grant {
+    let grant = node.to_string().parse().and_then(|name| Grant::new(name, &[UserRole::Operator], None, None));
+    grant.expect("a node's id is a valid name")
+}
+
+fn stranger(text: String) -> Goodbye {
+    goodbye(Refusal::Stranger, text)
+}

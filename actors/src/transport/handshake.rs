@@ -1,0 +1,97 @@
+//! Accepts the connections of a node with TLS, on a thread without roles.
+//!
+//! A handshake takes about a millisecond of CPU. On the leader's thread, 10,000 clients that reconnect after a failover
+//! would stop its heartbeats for seconds. So only callers with a valid certificate ever reach the gateway's thread.
+
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::wire::frame::{self, Kind};
+use drachma_tls::{FIRST_BYTE, Incoming, Proof, Records};
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::hello::goodbye;
+use super::listener::{self, Arrival};
+use super::lobby::{Lobby, Seat};
+use crate::clock::duration;
+use crate::config::NodeLimits;
+use crate::counters::Counters;
+use crate::security::Security;
+
+const TLS_REQUIRED: &str = "this cluster requires TLS: name your identity file with --identity or DRACHMA_IDENTITY";
+
+/// Performs handshakes, and passes the connections on.
+pub(crate) struct Handshakes {
+    pub(crate) security: Arc<Security>,
+    pub(crate) limits: NodeLimits,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) arrivals: mpsc::Sender<Arrival>,
+}
+
+impl Handshakes {
+    /// Accepts connections until it is dropped.
+    pub(crate) async fn accept(self, listener: TcpListener) {
+        let (lobby, this) = (Lobby::new(self.limits.before_hello), Rc::new(self));
+        let start = |stream, from: SocketAddr| {
+            actix_rt::spawn(this.clone().attend(stream, from, lobby.enter(from.ip())));
+        };
+        listener::accept_each(listener, &this.counters, start).await;
+    }
+
+    async fn attend(self: Rc<Self>, stream: TcpStream, from: SocketAddr, mut seat: Seat) {
+        let displaced = seat.displaced.clone();
+        tokio::select! {
+            biased;
+            () = displaced.cancelled() => self.counters.others_gave_way.bump(),
+            ended = timeout(duration(self.limits.hello), self.pass_on(stream, from, &mut seat)) => match ended {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => tracing::debug!(%from, %error, "connection closed during the handshake"),
+                Err(_) => self.counters.handshakes_timed_out.bump(),
+            },
+        }
+    }
+
+    async fn pass_on(&self, mut stream: TcpStream, from: SocketAddr, seat: &mut Seat) -> io::Result<()> {
+        let mut first = [0];
+        if stream.peek(&mut first).await? == 0 {
+            return Ok(()); // A load balancer's health check.
+        }
+        let tls = match first {
+            [FIRST_BYTE] => self.shake_hands(&mut stream, seat).await.map(Some),
+            _ if self.security.allows_plain => Ok(None),
+            _ => Err(refuse_plain(&mut stream).await),
+        };
+        match tls {
+            // Sending fails only while the node stops.
+            Ok(tls) => drop(self.arrivals.send(Arrival { stream: stream.into_std()?, from, tls }).await),
+            Err(error) => {
+                self.security.audit.refused(from.ip(), None, &error.to_string());
+                self.counters.handshakes_failed.bump();
+                drachma_tls::linger(stream).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn shake_hands(&self, stream: &mut TcpStream, seat: &mut Seat) -> io::Result<(Box<Records>, Proof)> {
+        stream.set_nodelay(true)?;
+        let incoming = Incoming::read(stream).await?;
+        seat.turn(incoming.purpose()).await;
+        let (stream, proof) = incoming.accept(&self.security.credentials()).await?;
+        self.counters.handshakes.bump();
+        Ok((Box::new(Records::new(stream.into_inner().1)), proof))
+    }
+}
+
+/// Tells a caller without TLS why it is refused, in a frame that it can read.
+async fn refuse_plain(stream: &mut TcpStream) -> io::Error {
+    let mut out = Vec::new();
+    frame::encode(&mut out, frame::NEWEST, Kind::Goodbye, 0, &goodbye(Refusal::Stranger, TLS_REQUIRED));
+    stream.write_all(&out).await.err().unwrap_or_else(|| io::Error::other("the caller does not use TLS"))
+}

@@ -1,0 +1,166 @@
+//! Shares the handshake thread among callers that have proven nothing yet.
+//!
+//! Callers wait in lanes, by address and by stage. When there are too many, the longest lane loses its oldest caller,
+//! and the lanes take turns at the cryptography. So a flood only delays callers from its own address, a crowd of
+//! clients does not delay nodes even there, and new callers do not displace the few handshakes that are nearly done.
+
+use std::cell::RefCell;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::rc::Rc;
+
+use drachma_tls::Purpose;
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use super::owner::network;
+
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Stage {
+    /// The caller's first message is incomplete.
+    Silent,
+    /// It waits for its turn.
+    Waiting(Purpose),
+    /// Its turn has come.
+    Answered(Purpose),
+}
+
+#[derive(Default)]
+struct Lane {
+    // By the order of arrival.
+    callers: BTreeMap<u64, CancellationToken>,
+    turn: Rc<Mutex<()>>,
+}
+
+#[derive(Default)]
+struct Lanes {
+    lanes: BTreeMap<(IpAddr, Stage), Lane>,
+    callers: usize,
+    last: u64,
+}
+
+impl Lanes {
+    fn insert(&mut self, key: (IpAddr, Stage), number: u64, displaced: CancellationToken) -> &Lane {
+        self.callers += 1;
+        let lane = self.lanes.entry(key).or_default();
+        lane.callers.insert(number, displaced);
+        lane
+    }
+
+    fn remove(&mut self, key: (IpAddr, Stage), number: u64) -> Option<CancellationToken> {
+        let lane = self.lanes.get_mut(&key)?;
+        let displaced = lane.callers.remove(&number)?;
+        if lane.callers.is_empty() {
+            self.lanes.remove(&key);
+        }
+        self.callers -= 1;
+        Some(displaced)
+    }
+
+    fn remove_from_longest(&mut self) -> Option<CancellationToken> {
+        let lanes = self.lanes.iter();
+        let oldest =
+            lanes.filter_map(|(key, lane)| Some((lane.callers.len(), Reverse(*lane.callers.keys().next()?), *key)));
+        let (_, Reverse(number), key) = oldest.max()?;
+        self.remove(key, number)
+    }
+}
+
+/// All callers whose handshake is incomplete.
+pub(crate) struct Lobby {
+    limit: usize,
+    lanes: Rc<RefCell<Lanes>>,
+}
+
+impl Lobby {
+    /// A lobby for at most `limit` callers.
+    pub(crate) fn new(limit: usize) -> Lobby {
+        Lobby { limit, lanes: Rc::default() }
+    }
+
+    /// Adds a caller, and displaces another one if the lobby is full.
+    pub(crate) fn enter(&self, address: IpAddr) -> Seat {
+        let mut lanes = self.lanes.borrow_mut();
+        if lanes.callers >= self.limit
+            && let Some(displaced) = lanes.remove_from_longest()
+        {
+            displaced.cancel();
+        }
+        lanes.last += 1;
+        let (key, number, displaced) = ((network(address), Stage::Silent), lanes.last, CancellationToken::new());
+        lanes.insert(key, number, displaced.clone());
+        Seat { lanes: self.lanes.clone(), key, number, displaced }
+    }
+}
+
+/// A caller's place in the lobby, until this is dropped.
+pub(crate) struct Seat {
+    lanes: Rc<RefCell<Lanes>>,
+    key: (IpAddr, Stage),
+    number: u64,
+    /// Cancelled when the caller must make room for another.
+    pub(crate) displaced: CancellationToken,
+}
+
+impl Seat {
+    /// Waits until the caller's handshake may begin: one of each lane between two polls of the network.
+    pub(crate) async fn turn(&mut self, purpose: Purpose) {
+        let Some(turn) = self.advance(Stage::Waiting(purpose)) else { return };
+        let _turn = turn.lock().await;
+        // Leave the lane first: as its oldest caller, this one would be displaced by the next arrival.
+        self.advance(Stage::Answered(purpose));
+        tokio::task::yield_now().await;
+    }
+
+    // Returns the lock of the new lane; `None` if the caller was displaced.
+    fn advance(&mut self, stage: Stage) -> Option<Rc<Mutex<()>>> {
+        let mut lanes = self.lanes.borrow_mut();
+        let displaced = lanes.remove(self.key, self.number)?;
+        self.key.1 = stage;
+        Some(lanes.insert(self.key, self.number, displaced).turn.clone())
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.lanes.borrow_mut().remove(self.key, self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_caller_whose_turn_has_come_survives_a_flood() {
+        let (lobby, address) = (Lobby::new(8), [10, 0, 0, 1].into());
+        let (mut first, mut flood) = (lobby.enter(address), Vec::new());
+        let arrive = async {
+            for index in 0..100 {
+                flood.push(lobby.enter(address));
+                flood[index].advance(Stage::Waiting(Purpose::Client));
+            }
+        };
+        tokio::join!(biased; first.turn(Purpose::Client), arrive);
+        assert!(!first.displaced.is_cancelled());
+    }
+
+    #[test]
+    fn a_flood_displaces_only_callers_of_its_own_address_and_stage() {
+        let lobby = Lobby::new(8);
+        let enter = |host: u8, stage| {
+            let mut seat = lobby.enter([10, 0, 0, host].into());
+            seat.advance(stage);
+            seat
+        };
+        let crowded = Stage::Waiting(Purpose::Client);
+        let others =
+            [enter(2, crowded), enter(1, Stage::Waiting(Purpose::Peer)), enter(1, Stage::Answered(Purpose::Client))];
+        let flood: Vec<Seat> = (0..100).map(|_| enter(1, crowded)).collect();
+        assert!(others.iter().all(|seat| !seat.displaced.is_cancelled()));
+        assert_eq!(flood.iter().position(|seat| !seat.displaced.is_cancelled()), Some(95));
+        drop((others, flood));
+        assert!(lobby.lanes.borrow().lanes.is_empty() && lobby.lanes.borrow().callers == 0);
+    }
+}
