@@ -14,24 +14,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use drachma_framing::{FrameCodec, Greeted, ReadError, greet};
+use drachma_framing::{FrameCodec, ReadError};
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::client::{Call, PingCall, PingDone, Request, Response, TransactionItem};
-use drachma_protocol::message::hello::{Goodbye, Hello, Refusal};
+use drachma_protocol::message::hello::{Goodbye, Refusal};
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT};
 use futures_util::StreamExt;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tokio_util::codec::FramedRead;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Timeout for connecting. A node that takes longer is unreachable.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for the response to Hello. A node that takes longer is slow, not unreachable.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection is closed if a request has waited this long without a single byte from the node. Its machine may have
 /// lost power, which TCP would only notice after minutes.
 const SILENCE: Duration = Duration::from_secs(2);
@@ -53,16 +47,16 @@ pub(crate) enum ConnectionError {
     Silent(String),
     /// The node refuses this client, or does not speak the protocol.
     Protocol(String),
+    /// One side does not accept the other's identity.
+    Identity(String),
 }
 
 impl ConnectionError {
-    /// A readable description.
-    pub(crate) fn text(&self) -> &str {
-        match self {
-            ConnectionError::Unreachable(text) | ConnectionError::Silent(text) | ConnectionError::Protocol(text) => {
-                text
-            }
-        }
+    /// The same error, with the node's address.
+    pub(crate) fn at(mut self, address: &str) -> ConnectionError {
+        let (Self::Unreachable(text) | Self::Silent(text) | Self::Protocol(text) | Self::Identity(text)) = &mut self;
+        *text = format!("{address}: {text}");
+        self
     }
 }
 
@@ -71,6 +65,9 @@ impl From<ReadError> for ConnectionError {
     fn from(error: ReadError) -> ConnectionError {
         let text = error.to_string();
         match error {
+            // Frames have a length, so TLS needs no final message to reveal a truncated one.
+            ReadError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => ReadError::Closed.into(),
+            ReadError::Goodbye(Goodbye { refusal: Refusal::Stranger, text }) => ConnectionError::Identity(text),
             ReadError::Io(_) | ReadError::Closed => ConnectionError::Unreachable(text),
             ReadError::Goodbye(Goodbye { refusal: Refusal::Stopping | Refusal::Overloaded, .. }) => {
                 ConnectionError::Unreachable(text)
@@ -80,24 +77,11 @@ impl From<ReadError> for ConnectionError {
     }
 }
 
-/// Connects to `address` and performs the handshake.
-pub(crate) async fn open(address: &str, hello: &Hello) -> Result<Greeted, ConnectionError> {
-    let unreachable = |text: &dyn std::fmt::Display| ConnectionError::Unreachable(format!("{address}: {text}"));
-    let stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return Err(unreachable(&error)),
-        Err(_) => return Err(unreachable(&"timed out connecting")),
-    };
-    // Otherwise a small request would wait for the acknowledgement of the previous one.
-    stream.set_nodelay(true).map_err(|error| unreachable(&error))?;
-    match timeout(HELLO_TIMEOUT, greet(stream, hello, LIMIT_CLIENT)).await {
-        Ok(greeted) => greeted.map_err(|error| match ConnectionError::from(error) {
-            ConnectionError::Protocol(text) => ConnectionError::Protocol(format!("{address}: {text}")),
-            trouble => unreachable(&trouble.text()),
-        }),
-        Err(_) => Err(ConnectionError::Silent(format!("{address}: no response to Hello"))),
-    }
-}
+/// The two sides of a socket, with or without TLS.
+pub(crate) type Reader = Box<dyn AsyncRead + Send + Unpin>;
+pub(crate) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
+/// A connection after its handshake.
+pub(crate) type Greeted = drachma_framing::Greeted<Reader, Writer>;
 
 /// State that requests share with the tasks of an open connection.
 pub(crate) struct Connection {
@@ -380,8 +364,8 @@ impl Drop for LateResults {
 
 /// The tasks of an open connection, as one future that ends with the connection.
 pub(crate) struct Running {
-    frames: FramedRead<OwnedReadHalf, FrameCodec>,
-    writer: OwnedWriteHalf,
+    frames: FramedRead<Reader, FrameCodec>,
+    writer: Writer,
     pipe: Arc<Connection>,
 }
 
@@ -413,7 +397,7 @@ impl Running {
 }
 
 /// Writes the contents of the outbox. Requests are encoded into it, so nothing is copied on the way to the socket.
-async fn write(mut stream: OwnedWriteHalf, pipe: Arc<Connection>) -> io::Result<Infallible> {
+async fn write(mut stream: Writer, pipe: Arc<Connection>) -> io::Result<Infallible> {
     let mut batch = Vec::new();
     loop {
         std::mem::swap(&mut batch, &mut pipe.flight().outbox);
@@ -422,16 +406,14 @@ async fn write(mut stream: OwnedWriteHalf, pipe: Arc<Connection>) -> io::Result<
             continue;
         }
         stream.write_all(&batch).await?;
+        stream.flush().await?;
         batch.clear();
         batch.shrink_to(KEEP_BUFFER);
     }
 }
 
 /// Passes each response to the request that waits for it.
-async fn read(
-    mut frames: FramedRead<OwnedReadHalf, FrameCodec>,
-    pipe: &Arc<Connection>,
-) -> Result<Infallible, ReadError> {
+async fn read(mut frames: FramedRead<Reader, FrameCodec>, pipe: &Arc<Connection>) -> Result<Infallible, ReadError> {
     loop {
         let answer = frames.next().await.ok_or(ReadError::Closed)??.expect(Kind::Response)?;
         pipe.answered(answer.correlation, answer.value()?);

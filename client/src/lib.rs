@@ -31,6 +31,12 @@
 //! group that owns its account. A [`Client`] is a handle: clone it for as many logical clients as you like. All clones
 //! share one connection per node, and their requests are sent together.
 //!
+//! # Identity
+//!
+//! A cluster with TLS knows its clients by their certificates. Name the file from `drachma cert user` with
+//! [`Options::with_identity`] or in `DRACHMA_IDENTITY`. Otherwise the client uses `data/tls/owner.pem`, which
+//! `drachma up` creates, if that exists.
+//!
 //! # Results
 //!
 //! [`Status::Committed`], [`Status::Rejected`] and [`Status::IdConflict`] are final. [`Status::Unavailable`] and
@@ -70,10 +76,12 @@ mod batcher;
 mod chain;
 mod conflict;
 mod connection;
+mod dial;
 mod find;
 mod hedge;
 mod history;
 mod id;
+mod identity;
 mod level;
 mod link;
 mod operators;
@@ -87,6 +95,7 @@ mod transaction;
 mod window;
 
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -100,6 +109,7 @@ pub use crate::chain::Linked;
 use crate::backoff::Backoff;
 use crate::batcher::Batcher;
 use crate::connection::ConnectionError;
+use crate::dial::Dialer;
 use crate::hedge::Hedging;
 use crate::history::{Asked, Begun, Ended, Recording};
 use crate::link::Link;
@@ -125,6 +135,7 @@ pub use drachma_protocol::time::{LogTime, Span};
 pub use crate::find::LookupError;
 pub use crate::history::Recorder;
 pub use crate::id::new_id;
+pub use crate::identity::Identity;
 pub use crate::level::{LevelError, OtherCluster, ReadAtLevel, ReadError, Session, WithLevel};
 
 /// How long [`Client::connect`] tries if the options have no deadline.
@@ -156,6 +167,16 @@ pub struct Options {
     /// The deadline of requests without their own, 10 s by default. `None` means no limit: a request continues until it
     /// has a final result.
     pub deadline: Option<Duration>,
+    /// How the client proves who it is.
+    pub identity: Identity,
+}
+
+impl Options {
+    /// The same options with this identity file, from `drachma cert user`.
+    #[must_use]
+    pub fn with_identity(self, file: impl Into<PathBuf>) -> Options {
+        Options { identity: Identity::File(file.into()), ..self }
+    }
 }
 
 impl Default for Options {
@@ -167,7 +188,7 @@ impl Default for Options {
 
 impl From<Vec<String>> for Options {
     fn from(endpoints: Vec<String>) -> Options {
-        Options { endpoints, cluster: None, deadline: Some(DEADLINE) }
+        Options { endpoints, cluster: None, deadline: Some(DEADLINE), identity: Identity::Discover }
     }
 }
 
@@ -199,6 +220,9 @@ pub enum ClientError {
     /// A node sent an unexpected response, or refused the connection.
     #[error("{0}")]
     Protocol(String),
+    /// The identity file is unusable, a node refuses it, or a node cannot prove that it belongs to the cluster.
+    #[error("{0}")]
+    Identity(String),
 }
 
 impl From<ConnectionError> for ClientError {
@@ -206,6 +230,7 @@ impl From<ConnectionError> for ClientError {
         match trouble {
             ConnectionError::Unreachable(text) | ConnectionError::Silent(text) => ClientError::Unreachable(text),
             ConnectionError::Protocol(text) => ClientError::Protocol(text),
+            ConnectionError::Identity(text) => ClientError::Identity(text),
         }
     }
 }
@@ -316,14 +341,19 @@ impl Client {
     /// If none responds within the deadline (5 s by default), or all that respond refuse.
     pub async fn connect(options: impl Into<Options>) -> Result<Client, ClientError> {
         let options = options.into();
+        let dialer =
+            Dialer { hello: Hello { cluster: options.cluster, ..router::hello() }, identity: options.identity.file() };
+        if let Some(file) = &dialer.identity {
+            drachma_tls::Credentials::load(file).map_err(|error| ClientError::Identity(error.to_string()))?;
+        }
         let until = deadline_in(Some(options.deadline.unwrap_or(CONNECT_DEADLINE)));
         let nothing = if options.endpoints.is_empty() { "no endpoints given" } else { "timed out" };
         let mut last = ClientError::Unreachable(nothing.to_owned());
-        let found = within(until, search(&options, &mut last)).await.flatten();
+        let found = within(until, search(&options, &dialer, &mut last)).await.flatten();
         let Some((map, hello, awake)) = found else { return Err(last) };
         let named = map.nodes.iter().filter(|known| options.endpoints.contains(&known.address)).map(|known| known.node);
         let near: BTreeSet<NodeId> = named.collect();
-        let router = Router::new(map, hello, awake);
+        let router = Router::new(map, Dialer { hello, ..dialer }, awake);
         let inner = Inner {
             router,
             sessions: Sessions::new(),
@@ -340,6 +370,18 @@ impl Client {
     /// The id of the cluster. Pass it in [`Options`] later, so that another cluster at the same addresses is refused.
     pub fn cluster(&self) -> ClusterId {
         self.inner.router.cluster()
+    }
+
+    /// The identity file in use; `None` if the connections are plain.
+    pub fn identity(&self) -> Option<&Path> {
+        self.inner.router.dialer.identity.as_deref()
+    }
+
+    /// Why all nodes of a group refuse this client's identity, if they do: it was revoked or has expired since the
+    /// client connected. Requests with a deadline then end at once as [`Status::Unavailable`]. The client recovers by
+    /// itself when its file or its access is renewed.
+    pub fn refusal(&self) -> Option<String> {
+        self.inner.router.map().0.groups.iter().find_map(|group| self.inner.router.refusal(group.group))
     }
 
     /// The current shard map of this client.
@@ -550,9 +592,8 @@ type Found = (MapDone, Hello, NodeId);
 
 /// Asks the endpoints for the shard map until one returns it. Returns `None` if none does and one refuses; the reason
 /// is in `last`.
-async fn search(options: &Options, last: &mut ClientError) -> Option<Found> {
-    let hello = Hello { cluster: options.cluster, ..router::hello() };
-    let link = |endpoint: &String| Link::new(endpoint.clone(), hello.clone(), None, Box::new(|_| {}));
+async fn search(options: &Options, dialer: &Dialer, last: &mut ClientError) -> Option<Found> {
+    let link = |endpoint: &String| Link::new(endpoint.clone(), dialer.clone(), None, Box::new(|_| {}));
     let links: Vec<Link> = options.endpoints.iter().map(link).collect();
     let (mut backoff, mut patience) = (Backoff::of_requests(), FIRST_MAP);
     while !links.is_empty() {
@@ -571,7 +612,10 @@ async fn search(options: &Options, last: &mut ClientError) -> Option<Found> {
         }
         let troubles = troubles.into_inner().unwrap_or_else(PoisonError::into_inner);
         // A refusal is more informative than an unreachable endpoint.
-        let refusal = troubles.iter().find(|trouble| matches!(trouble, ConnectionError::Protocol(_))).cloned();
+        let refusal = troubles
+            .iter()
+            .find(|trouble| matches!(trouble, ConnectionError::Protocol(_) | ConnectionError::Identity(_)))
+            .cloned();
         let is_refused = refusal.is_some();
         if let Some(trouble) = refusal.or(troubles.into_iter().next_back()) {
             *last = trouble.into();

@@ -3,15 +3,15 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use drachma_framing::Greeted;
 use drachma_protocol::ids::NodeId;
-use drachma_protocol::message::hello::{Hello, Welcome};
+use drachma_protocol::message::hello::Welcome;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::backoff::Backoff;
-use crate::connection::{self, Connection, ConnectionError, Running};
+use crate::connection::{Connection, ConnectionError, Greeted, Running};
+use crate::dial::Dialer;
 
 /// Called when the node becomes reachable (true) or unreachable (false).
 pub(crate) type OnChange = Box<dyn Fn(bool) + Send + Sync>;
@@ -24,7 +24,9 @@ pub(crate) struct Link {
 
 struct Shared {
     address: String,
-    hello: Hello,
+    dialer: Dialer,
+    // Why the last attempt failed, if it was because of an identity.
+    refusal: Mutex<Option<String>>,
     // The node that must respond; `None` accepts any.
     node: Option<NodeId>,
     state: watch::Sender<State>,
@@ -41,10 +43,10 @@ enum State {
 
 impl Link {
     /// A link to `address`, without connecting yet.
-    pub(crate) fn new(address: String, hello: Hello, node: Option<NodeId>, on_change: OnChange) -> Link {
+    pub(crate) fn new(address: String, dialer: Dialer, node: Option<NodeId>, on_change: OnChange) -> Link {
         let state = watch::Sender::new(State::Down(None, Instant::now()));
         let backoff = Mutex::new(Backoff::new(Duration::from_millis(10), Duration::from_millis(500)));
-        let shared = Shared { address, hello, node, state, backoff, on_change };
+        let shared = Shared { address, dialer, refusal: Mutex::default(), node, state, backoff, on_change };
         Link { shared: Arc::new(shared), task: Mutex::new(None) }
     }
 
@@ -63,6 +65,11 @@ impl Link {
     /// Whether the last attempt to connect failed.
     pub(crate) fn has_failed(&self) -> bool {
         matches!(&*self.shared.state.borrow(), State::Down(Some(_), _))
+    }
+
+    /// Why the last completed attempt to connect failed, if it was because of an identity.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        self.shared.refusal.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The open connection, and the node at its other end. Connects if necessary. If that has just failed, returns the
@@ -105,8 +112,12 @@ impl Link {
 
 /// Connects once, and runs the connection until it ends.
 async fn run(shared: Arc<Shared>) {
-    let greeted = match connection::open(&shared.address, &shared.hello).await.and_then(|greeted| shared.check(greeted))
-    {
+    let opened = shared.dialer.open(&shared.address, shared.node).await;
+    *shared.refusal.lock().unwrap_or_else(PoisonError::into_inner) = match &opened {
+        Err(ConnectionError::Identity(why)) => Some(why.clone()),
+        _ => None,
+    };
+    let greeted = match opened.and_then(|greeted| shared.check(greeted)) {
         Ok(greeted) => greeted,
         Err(trouble) => {
             shared.note(&trouble);
@@ -126,7 +137,7 @@ async fn run(shared: Arc<Shared>) {
 impl Shared {
     fn check(&self, greeted: Greeted) -> Result<Greeted, ConnectionError> {
         let welcome = &greeted.welcome;
-        if self.hello.cluster.is_some_and(|cluster| cluster != welcome.cluster) {
+        if self.dialer.hello.cluster.is_some_and(|cluster| cluster != welcome.cluster) {
             return Err(ConnectionError::Protocol(format!("{}: belongs to cluster {}", self.address, welcome.cluster)));
         }
         if self.node.is_some_and(|node| node != welcome.node) {

@@ -92,7 +92,7 @@ pub(crate) enum AttemptResult {
     Answer(Response),
     /// `Moved`, `UnknownSession`, `SessionWindow` or `Malformed`; all others are handled here.
     Refused(Why),
-    /// The deadline has passed.
+    /// The deadline has passed, or all nodes refuse the client's identity.
     Over,
 }
 
@@ -260,6 +260,10 @@ impl<'a> RetryLoop<'a> {
                     (ended, None) => {
                         self.router.redirect(self.group, ended.node, None, false);
                         self.failed(ended.number, None);
+                        // Waiting does not help a client whose certificate is revoked or has expired.
+                        if self.deadline.is_some() && self.router.refusal(self.group).is_some() {
+                            return AttemptResult::Over;
+                        }
                     }
                     (ended, Some(Response::Refused(refused))) => {
                         if let Some(why) = self.refused(&ended, &refused) {

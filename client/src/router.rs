@@ -11,6 +11,7 @@ use drachma_protocol::placement::routes::Routes;
 use tokio::time::{Instant, timeout_at};
 
 use crate::connection::ConnectionError;
+use crate::dial::Dialer;
 use crate::hedge::Hedging;
 use crate::link::Link;
 use crate::race::race;
@@ -21,7 +22,7 @@ const MAP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The shard map, the known leaders, and a link to every node.
 pub(crate) struct Router {
     state: Arc<Mutex<State>>,
-    hello: Hello,
+    pub(crate) dialer: Dialer,
     // Counts the refreshes. Locked during one, so that several requests that get `Moved` cause only one.
     refreshed: tokio::sync::Mutex<u64>,
 }
@@ -58,9 +59,9 @@ impl State {
 }
 
 impl Router {
-    /// A router for a valid `map`. `hello` contains the cluster. `awake` has just responded, so it is tried first in
+    /// A router for a valid `map`. `dialer` knows the cluster. `awake` has just responded, so it is tried first in
     /// its groups.
-    pub(crate) fn new(map: MapDone, hello: Hello, awake: NodeId) -> Router {
+    pub(crate) fn new(map: MapDone, dialer: Dialer, awake: NodeId) -> Router {
         let mut routes = routes(&map);
         map.groups.iter().for_each(|group| routes.confirm(group.group, awake));
         let state = State {
@@ -73,7 +74,7 @@ impl Router {
             hedging: Hedging::new(),
             refreshes: 0,
         };
-        let router = Router { state: Arc::new(Mutex::new(state)), hello, refreshed: tokio::sync::Mutex::new(0) };
+        let router = Router { state: Arc::new(Mutex::new(state)), dialer, refreshed: tokio::sync::Mutex::new(0) };
         router.lay_links();
         router
     }
@@ -127,7 +128,7 @@ impl Router {
     }
 
     pub(crate) fn cluster(&self) -> ClusterId {
-        self.hello.cluster.expect("the Hello contains the cluster")
+        self.dialer.hello.cluster.expect("the Hello contains the cluster")
     }
 
     pub(crate) fn nodes(&self, group: GroupId) -> Vec<NodeId> {
@@ -146,8 +147,9 @@ impl Router {
             return Some(Arc::clone(link));
         }
         let address = state.links.get(&node)?.address().to_owned();
-        let hello = Hello { caller: Caller::Operator, ..self.hello.clone() };
-        let link = Arc::new(Link::new(address, hello, Some(node), Box::new(|_| {})));
+        let mut dialer = self.dialer.clone();
+        dialer.hello.caller = Caller::Operator;
+        let link = Arc::new(Link::new(address, dialer, Some(node), Box::new(|_| {})));
         state.operator_links.insert(node, Arc::clone(&link));
         Some(link)
     }
@@ -222,6 +224,12 @@ impl Router {
         self.state().routes.unavailable(group)
     }
 
+    /// The reason, if connecting to each node of `group` last failed because of an identity.
+    pub(crate) fn refusal(&self, group: GroupId) -> Option<String> {
+        let state = self.state();
+        state.routes.nodes(group).iter().try_fold(None, |_, node| state.links.get(node)?.refusal().map(Some))?
+    }
+
     /// Refreshes the shard map, from `first` if possible, unless another request has done so since `seen`.
     pub(crate) async fn refresh(&self, seen: u64, first: Option<NodeId>) {
         let mut refreshed = self.refreshed.lock().await;
@@ -278,7 +286,7 @@ impl Router {
                 state.lock().unwrap_or_else(PoisonError::into_inner).routes.link(node, up);
             }
         };
-        Arc::new(Link::new(address, self.hello.clone(), Some(node), Box::new(on_change)))
+        Arc::new(Link::new(address, self.dialer.clone(), Some(node), Box::new(on_change)))
     }
 }
 

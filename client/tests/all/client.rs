@@ -37,9 +37,9 @@ async fn another_cluster_is_refused_and_nobody_is_unreachable() {
     let options = Options { cluster: Some(ClusterId(1)), ..fake.options() };
     assert!(matches!(Client::connect(options).await, Err(ClientError::Protocol(text)) if text.contains("Cluster")));
     let endpoints = vec!["127.0.0.1:1".to_owned()];
-    let options = Options { endpoints, cluster: None, deadline: SHORT };
+    let options = Options { endpoints, deadline: SHORT, ..Options::default() };
     assert!(matches!(Client::connect(options).await, Err(ClientError::Unreachable(_))));
-    let none = Options { endpoints: Vec::new(), cluster: None, deadline: SHORT };
+    let none = Options { endpoints: Vec::new(), deadline: SHORT, ..Options::default() };
     assert!(matches!(Client::connect(none).await, Err(ClientError::Unreachable(_))));
 }
 

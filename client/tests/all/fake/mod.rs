@@ -227,7 +227,7 @@ impl Fake {
     }
 
     pub(crate) fn options(&self) -> Options {
-        Options { endpoints: self.endpoints(), cluster: Some(CLUSTER), deadline: Some(Duration::from_secs(10)) }
+        Options { cluster: Some(CLUSTER), identity: drachma_client::Identity::None, ..Options::from(self.endpoints()) }
     }
 
     pub(crate) async fn client(&self) -> Client {
