@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use drachma::local::{LocalCluster, LocalOptions};
 use drachma::settings::Settings;
-use drachma_client::{Client, Options, Status};
+use drachma_client::{Client, Status};
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::Transfer;
 use drachma_protocol::rng::Rng;
@@ -44,8 +44,7 @@ async fn measure(data: PathBuf, count: usize) -> Result<(), Failure> {
     for node in settings.nodes() {
         cluster.wait_ready(node.id, PATIENCE).await?;
     }
-    let options =
-        Options { endpoints: settings.endpoints(), cluster: Some(settings.cluster_id()), deadline: Some(PATIENCE) };
+    let options = cluster.client_options(Some(PATIENCE));
     let client = Client::connect(options).await?;
     let mut uniform = Transfers::new(
         transfer::Settings { accounts: settings.accounts(), ..transfer::Settings::default() },

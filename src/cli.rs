@@ -14,6 +14,7 @@ use clap::{Args, Parser, Subcommand};
 pub(crate) use ask::Ask;
 pub(crate) use line::{Parsed, grammar, parse_line};
 
+use crate::commands::cert::CertArgs;
 use crate::commands::config::ConfigCommand;
 use crate::commands::member::MemberCommand;
 use crate::commands::node::NodeArgs;
@@ -36,6 +37,9 @@ pub struct Globals {
     /// Node addresses, `host:port`, comma-separated [default: those of the configuration]
     #[arg(long, global = true, env = "DRACHMA_ENDPOINTS", value_name = "LIST", value_delimiter = ',')]
     pub endpoints: Vec<String>,
+    /// Your key and certificate, from `drachma cert user` [default: owner.pem in the configuration's TLS directory]
+    #[arg(long, global = true, env = "DRACHMA_IDENTITY", value_name = "FILE")]
+    pub identity: Option<PathBuf>,
     /// Directory that contains the nodes' data directories [default: that of the configuration]
     #[arg(long, global = true, value_name = "DIR")]
     pub data: Option<PathBuf>,
@@ -56,6 +60,7 @@ impl Globals {
         if !self.endpoints.is_empty() {
             add("--endpoints", self.endpoints.join(",").into());
         }
+        self.identity.iter().for_each(|identity| add("--identity", identity.into()));
         self.data.iter().for_each(|data| add("--data", data.into()));
         self.timeout.iter().for_each(|timeout| add("--timeout", units::show(*timeout).into()));
         add("--output", if self.output == Format::Json { "json" } else { "table" }.into());
@@ -113,6 +118,8 @@ pub(crate) enum Command {
     Shell(ShellArgs),
     #[command(flatten)]
     Ask(Ask),
+    /// Create and show the certificates of nodes and users
+    Cert(CertArgs),
     /// Check a configuration
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -199,6 +206,7 @@ pub fn main() -> ExitCode {
         Command::Node(args) => commands::node::node(args, globals),
         Command::Shell(args) => crate::shell::shell(&args, globals),
         Command::Ask(asked) => ask(globals, async |context| asked.carry_out(context, globals).await),
+        Command::Cert(args) => commands::cert::cert(args, globals),
         Command::Config(ConfigCommand::Check) => commands::config::check(globals),
         Command::Sim(_) | Command::Check(_) | Command::Chaos(_) | Command::Verify(_) => {
             commands::beside::become_program("drachma-verification", std::env::args_os().skip(1))
@@ -291,6 +299,11 @@ mod tests {
             "shell --keep-going --session s --level any --output json",
             "config check --config x.toml",
             "bench run transfer --embedded --html a.html",
+            "cert create --dir new",
+            "cert user a --role poster,operator --ledgers 1,2 --keys all --days 30",
+            "cert show a.pem",
+            "cert join n10",
+            "ping --identity a.pem",
             "bench --help",
             "sim --help",
             "--output json check paxos --depth 5",

@@ -175,6 +175,13 @@ impl From<SettingsError> for Failure {
     }
 }
 
+/// Exit status 2.
+impl From<drachma_tls::FileError> for Failure {
+    fn from(error: drachma_tls::FileError) -> Failure {
+        Failure { at: Some(error.place), ..Failure::usage(error.message) }
+    }
+}
+
 /// There is no cluster, or nodes do not start: exit status 2 if the user can fix it, 3 if waiting helps.
 impl From<LocalError> for Failure {
     fn from(error: LocalError) -> Failure {
@@ -185,10 +192,13 @@ impl From<LocalError> for Failure {
     }
 }
 
-/// No node answered: exit status 3.
+/// No node answered: exit status 3. A refused identity: exit status 2.
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Failure {
-        Failure::unavailable(error)
+        match error {
+            ClientError::Identity(_) => Failure::usage(error),
+            _ => Failure::unavailable(error),
+        }
     }
 }
 

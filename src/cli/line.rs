@@ -56,6 +56,9 @@ pub(crate) fn parse_line(grammar: &clap::Command, words: &[String], usual: &Glob
     if is_given("endpoints") {
         globals.endpoints = line.endpoints;
     }
+    if is_given("identity") {
+        globals.identity = line.identity;
+    }
     if is_given("data") {
         globals.data = line.data;
     }
@@ -69,10 +72,10 @@ pub(crate) fn parse_line(grammar: &clap::Command, words: &[String], usual: &Glob
 }
 
 impl Globals {
-    /// Whether both refer to the same cluster.
+    /// Whether both refer to the same cluster, as the same user.
     pub(crate) fn same_cluster(&self, other: &Globals) -> bool {
         let place = |globals: &Globals| (globals.config.as_deref().map(Path::to_owned), globals.endpoints.clone());
-        place(self) == place(other)
+        place(self) == place(other) && self.identity == other.identity
     }
 }
 

@@ -33,6 +33,7 @@ pub fn check(globals: &Globals) -> Outcome {
         ("name", Cell::text(settings.name())),
         ("cluster", settings.known_id().map_or(Cell::None, Cell::text)),
         ("data_dir", Cell::text(settings.data_dir().display())),
+        ("tls", Cell::text(settings.tls_mode().word())),
         ("nodes", Cell::number(settings.nodes().len())),
         ("groups", Cell::number(settings.groups().len())),
         ("placement", Cell::text(mode)),

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use drachma_client::{Client, ClientError, Options};
+use drachma_client::{Client, ClientError, Identity, Options};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
 use tokio::time::{Instant, sleep};
@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep};
 use super::level::LevelArgs;
 use crate::cli::Globals;
 use crate::exit::{Failure, Outcome};
-use crate::local::data;
+use crate::local::{data, tls};
 use crate::output::{self, Format};
-use crate::settings::Settings;
+use crate::settings::{Settings, TlsMode};
 use crate::target::Topology;
 
 /// The longest wait for a group to elect a leader.
@@ -61,15 +61,16 @@ impl Context {
         }
         let endpoints = if globals.endpoints.is_empty() { settings.endpoints() } else { globals.endpoints.clone() };
         let timeout = timeout(globals, &settings);
+        let identity = identity(globals, &settings);
         let connected = match verified {
-            true => connect(&settings, endpoints, Some(timeout)).await,
-            false => Client::connect(Options { endpoints, cluster: None, deadline: Some(timeout) }).await,
+            true => connect(&settings, endpoints, identity, Some(timeout)).await,
+            false => Client::connect(Options { endpoints, cluster: None, deadline: Some(timeout), identity }).await,
         };
         let client = connected.map_err(|error| match error {
             ClientError::Unreachable(_) => {
                 Failure::unavailable(error).hint("start the cluster with `drachma up`, or name nodes with --endpoints")
             }
-            ClientError::Protocol(_) => Failure::usage(error),
+            ClientError::Protocol(_) | ClientError::Identity(_) => Failure::usage(error),
         })?;
         let topology = if verified { Topology::from(&settings) } else { Topology::from(&client.map()) };
         let (format, usual) = (globals.output, LevelArgs::default());
@@ -127,9 +128,17 @@ impl Context {
 pub async fn connect(
     settings: &Settings,
     endpoints: Vec<String>,
+    identity: Identity,
     deadline: Option<Duration>,
 ) -> Result<Client, ClientError> {
-    let client = Client::connect(Options { endpoints, cluster: settings.known_id(), deadline }).await?;
+    // Connecting anyway tells a cluster that was never started from a missing file.
+    let lacks_identity = identity == Identity::None && settings.tls_mode() == TlsMode::Required;
+    let client = Client::connect(Options { endpoints, cluster: settings.known_id(), deadline, identity }).await?;
+    if lacks_identity {
+        let origin = settings.origin();
+        let advice = "name your identity file with --identity, or the nodes' configuration with --config";
+        return Err(ClientError::Identity(format!("{origin} requires TLS, but a node responded without it: {advice}")));
+    }
     let (found, expected) = (client.map().name, settings.name());
     if found == expected {
         return Ok(client);
@@ -157,6 +166,11 @@ pub fn settings(globals: &Globals) -> Result<Settings, Failure> {
 /// The directory with one data directory per node.
 pub fn data_dir(globals: &Globals, settings: &Settings) -> PathBuf {
     globals.data.clone().unwrap_or_else(|| settings.data_dir().to_owned())
+}
+
+/// The identity of a command: from the global options, else the owner's if its file is on this machine.
+pub fn identity(globals: &Globals, settings: &Settings) -> Identity {
+    tls::identity(settings, globals.identity.as_deref(), tls::directory(settings, &data_dir(globals, settings)).owner())
 }
 
 /// The timeout of a response.

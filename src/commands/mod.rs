@@ -4,6 +4,7 @@
 pub mod account;
 pub mod balance;
 pub mod beside;
+pub mod cert;
 pub mod committed;
 pub mod config;
 mod context;
@@ -29,4 +30,4 @@ pub mod txn;
 pub mod up;
 pub mod version;
 
-pub use context::{Context, ask, block_on, connect, data_dir, settings, timeout};
+pub use context::{Context, ask, block_on, connect, data_dir, identity, settings, timeout};

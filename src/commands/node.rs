@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use drachma_actors::node::{self, NodeError};
-use drachma_client::ClientError;
+use drachma_client::{ClientError, Identity};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
@@ -14,7 +14,7 @@ use tracing_subscriber::EnvFilter;
 use super::{block_on, connect, data_dir, settings};
 use crate::cli::Globals;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::local::data;
+use crate::local::{data, tls};
 use crate::output;
 use crate::settings::{LogSettings, Settings};
 
@@ -56,7 +56,9 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
         return Err(missing(&settings));
     }
     if args.format {
-        let settings = block_on(joined_by_others(settings, args.id))?;
+        let own = tls::directory(&settings, &root).identity(args.id);
+        let identity = tls::identity(&settings, globals.identity.as_deref(), own);
+        let settings = block_on(joined_by_others(settings, args.id, identity))?;
         data::format(&settings, &root, args.id)?;
         return Ok(Exit::Done);
     }
@@ -79,10 +81,10 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
 
 /// The settings for the cluster that the other nodes already form: then this node's disk was replaced, or it is a late
 /// one. If none responds, the cluster is new.
-async fn joined_by_others(settings: Settings, node: NodeId) -> Result<Settings, Failure> {
+async fn joined_by_others(settings: Settings, node: NodeId, identity: Identity) -> Result<Settings, Failure> {
     let others = settings.nodes().iter().filter(|other| other.id != node);
     let endpoints: Vec<String> = others.map(|other| other.address.clone()).collect();
-    let client = match connect(&settings, endpoints, Some(OTHERS)).await {
+    let client = match connect(&settings, endpoints, identity, Some(OTHERS)).await {
         Ok(client) => client,
         Err(ClientError::Unreachable(_)) => return Ok(settings),
         Err(error) => return Err(Failure::usage(error)),
@@ -120,6 +122,8 @@ fn failure(error: &NodeError) -> Failure {
                  n2 the next one, and so on)"
             ))
         }
+        NodeError::Tls(error) => Failure::from(error.clone())
+            .hint("a node needs its own identity file and access.toml; `drachma cert create` creates them"),
         _ => Failure::usage(error),
     }
 }

@@ -30,7 +30,7 @@ fn attach(args: &TargetArgs, globals: &Globals) -> Result<(LocalCluster, Vec<Nod
     let settings = settings(globals)?;
     let nodes = target::nodes(&args.target, &settings).map_err(Failure::usage)?;
     let data = data_dir(globals, &settings);
-    Ok((LocalCluster::attach(settings, data)?, nodes))
+    Ok((LocalCluster::attach(settings, data)?.with_identity(globals.identity.clone()), nodes))
 }
 
 /// Shuts nodes down gracefully, which transfers their leaderships, and waits for the end of their processes. Nodes that

@@ -1,12 +1,16 @@
 //! `drachma status`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use clap::Args;
+use drachma_actors::config::TlsConfig;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{
-    ClocksStatus, LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus,
+    ClocksStatus, LeaderPhase, LeaderStatus, NoArguments, NodeStatus, OperatorAnswer, OperatorCall, ReplicaStatus,
 };
 
 use super::Context;
+use super::cert::expiry;
 use crate::exit::{Exit, Outcome};
 use crate::output::{self, Cell};
 use crate::settings::Node;
@@ -33,6 +37,12 @@ pub async fn status(context: &Context, actors: bool) -> Outcome {
     let (headers, rows): (&[&str], _) =
         if actors { (&ACTORS, actor_rows(context).await) } else { (&REPLICAS, replica_rows(context).await) };
     output::print(context.format, headers, &rows)?;
+    if let Some(file) = context.client.identity()
+        && let Ok(own) = drachma_tls::Credentials::load(file)
+        && let Some(expires) = expiry(own.expires() - drachma_tls::now())
+    {
+        output::remark(format!("warning: {}: a certificate {expires}; see `drachma cert --help`", file.display()));
+    }
     Ok(Exit::Done)
 }
 
@@ -43,16 +53,44 @@ async fn replica_rows(context: &Context) -> Vec<Vec<Cell>> {
     let ask = |call: OperatorCall| {
         context.ask_all(replicas.iter().map(|(node, group)| (*node, *group, call.clone())).collect())
     };
-    let (states, leaders) =
-        tokio::join!(ask(OperatorCall::ReplicaStatus(NoArguments {})), ask(OperatorCall::LeaderStatus(NoArguments {})));
+    let (states, leaders, nodes) = tokio::join!(
+        ask(OperatorCall::ReplicaStatus(NoArguments {})),
+        ask(OperatorCall::LeaderStatus(NoArguments {})),
+        node_statuses(context)
+    );
     let row = |((node, group), (state, leader)): (&(NodeId, GroupId), _)| match (state, leader) {
         (Ok(OperatorAnswer::ReplicaStatus(replica)), Ok(OperatorAnswer::LeaderStatus(leader))) => {
-            replica_row(*group, *node, &replica, Some(&leader))
+            replica_row(*group, *node, &replica, Some(&leader), tls_remarks(&nodes, *node))
         }
-        (Ok(OperatorAnswer::ReplicaStatus(replica)), _) => replica_row(*group, *node, &replica, None),
+        (Ok(OperatorAnswer::ReplicaStatus(replica)), _) => {
+            replica_row(*group, *node, &replica, None, tls_remarks(&nodes, *node))
+        }
         _ => down(*group, *node),
     };
     replicas.iter().zip(states.into_iter().zip(leaders)).map(row).collect()
+}
+
+/// The status of each node that responds.
+async fn node_statuses(context: &Context) -> BTreeMap<NodeId, NodeStatus> {
+    let nodes = &context.topology.nodes;
+    let call = |node: &Node| (node.id, GroupId::NONE, OperatorCall::NodeStatus(NoArguments {}));
+    let answers = context.ask_all(nodes.iter().map(call).collect()).await;
+    let status = |(node, answer): (&Node, _)| match answer {
+        Ok(OperatorAnswer::NodeStatus(status)) => Some((node.id, status)),
+        _ => None,
+    };
+    nodes.iter().zip(answers).filter_map(status).collect()
+}
+
+/// Warns if a node's certificate expires soon, and shows the hash of its `access.toml` if not all have the same.
+fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Vec<String> {
+    let value = |status: &NodeStatus, name| status.counters.iter().find(|it| it.name == name).map(|it| it.value);
+    let hashes: BTreeSet<u64> = nodes.values().filter_map(|status| value(status, TlsConfig::ACCESS_HASH)).collect();
+    let own = |name| value(nodes.get(&node)?, name);
+    let expires = own(TlsConfig::EXPIRES).and_then(|left| expiry(left.try_into().ok()?));
+    let hash = own(TlsConfig::ACCESS_HASH).filter(|_| hashes.len() > 1);
+    let differs = hash.map(|hash| format!("access.toml differs between nodes: {hash:08x}"));
+    expires.map(|expires| format!("certificate {expires}")).into_iter().chain(differs).collect()
 }
 
 fn down(group: GroupId, node: NodeId) -> Vec<Cell> {
@@ -61,7 +99,13 @@ fn down(group: GroupId, node: NodeId) -> Vec<Cell> {
     row
 }
 
-fn replica_row(group: GroupId, node: NodeId, replica: &ReplicaStatus, leader: Option<&LeaderStatus>) -> Vec<Cell> {
+fn replica_row(
+    group: GroupId,
+    node: NodeId,
+    replica: &ReplicaStatus,
+    leader: Option<&LeaderStatus>,
+    tls: Vec<String>,
+) -> Vec<Cell> {
     let differ: Vec<String> = leader.iter().flat_map(|leader| &leader.differ).map(ToString::to_string).collect();
     let remark = match (replica.foreign, replica.maybe_truncated, leader.is_some_and(|leader| leader.no_quorum)) {
         _ if !differ.is_empty() => Cell::text(format!("writing stopped: the state of {} differs", differ.join(", "))),
@@ -70,7 +114,7 @@ fn replica_row(group: GroupId, node: NodeId, replica: &ReplicaStatus, leader: Op
         (_, _, true) => Cell::text("no quorum"),
         _ => {
             let clocks = leader.and_then(|leader| leader.clocks.as_ref()).and_then(clocks);
-            let remarks: Vec<String> = clocks.into_iter().chain(nearly_full(replica)).collect();
+            let remarks: Vec<String> = clocks.into_iter().chain(nearly_full(replica)).chain(tls).collect();
             if remarks.is_empty() { Cell::None } else { Cell::Text(remarks.join("; ")) }
         }
     };
@@ -122,12 +166,9 @@ pub(super) fn phase(phase: LeaderPhase) -> &'static str {
 }
 
 async fn actor_rows(context: &Context) -> Vec<Vec<Cell>> {
-    let mut rows = Vec::new();
-    let nodes = &context.topology.nodes;
-    let call = |node: &Node| (node.id, GroupId::NONE, OperatorCall::NodeStatus(NoArguments {}));
-    let answers = context.ask_all(nodes.iter().map(call).collect()).await;
-    for (node, status) in nodes.iter().zip(answers) {
-        let Ok(OperatorAnswer::NodeStatus(status)) = status else {
+    let (mut rows, mut statuses) = (Vec::new(), node_statuses(context).await);
+    for node in &context.topology.nodes {
+        let Some(status) = statuses.remove(&node.id) else {
             rows.push(vec![Cell::text(node.id), Cell::None, Cell::text("down"), Cell::None, Cell::None]);
             continue;
         };
@@ -142,4 +183,22 @@ async fn actor_rows(context: &Context) -> Vec<Vec<Cell>> {
         }));
     }
     rows
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::message::operator::Counter;
+
+    use super::*;
+
+    #[test]
+    fn the_hash_of_access_toml_is_shown_only_if_nodes_differ() {
+        let status = |(node, value)| {
+            let counters = vec![Counter { name: TlsConfig::ACCESS_HASH.to_owned(), value }];
+            (node, NodeStatus { node, process: 0, uptime: 0, actors: Vec::new(), counters })
+        };
+        let remarks = |other| tls_remarks(&[(NodeId(1), 0xab), (NodeId(2), other)].map(status).into(), NodeId(1));
+        assert_eq!(remarks(0xab), [""; 0]);
+        assert_eq!(remarks(0xcd), ["access.toml differs between nodes: 000000ab"]);
+    }
 }

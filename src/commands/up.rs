@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use drachma_client::{Client, ClientError};
 use drachma_protocol::ids::{GroupId, NodeId};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -44,7 +45,8 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
         // Checked first, so that a failed start leaves no files behind.
         ports_are_free(&settings)?;
     }
-    let mut cluster = LocalCluster::create(settings, data, LocalOptions::detached())?;
+    let mut cluster =
+        LocalCluster::create(settings, data, LocalOptions::detached())?.with_identity(globals.identity.clone());
     ports_are_free(cluster.settings())?;
     let old = prepare(&mut cluster, args)?;
     block_on(async {
@@ -179,6 +181,12 @@ async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> Result<(), 
     cluster.start_all()?;
     for node in nodes {
         cluster.wait_ready(node, left()).await?;
+    }
+    // A refused identity would otherwise look like a group without a leader.
+    if let Err(error @ ClientError::Identity(_)) = Client::connect(cluster.client_options(Some(left()))).await {
+        return Err(
+            Failure::usage(error).hint("`drachma cert user owner` renews owner.pem; --identity names another file")
+        );
     }
     for group in groups {
         if !cluster.wait_leaders(&[group], left()).await {

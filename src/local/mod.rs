@@ -11,6 +11,7 @@ pub mod scratch;
 mod state;
 #[cfg(test)]
 mod tests;
+pub mod tls;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -100,6 +101,8 @@ pub struct LocalCluster {
     // The length of each node's log file when the node was started.
     log_starts: BTreeMap<NodeId, u64>,
     client: Option<Client>,
+    // The identity file of that client, unless it is the owner's.
+    identity: Option<PathBuf>,
     _ports: Option<Ports>,
 }
 
@@ -129,7 +132,8 @@ impl LocalCluster {
                 .map_err(|error| LocalError::io("cannot find free ports".to_owned(), error))?;
             let ids = cluster.settings.nodes().iter().map(|node| node.id);
             let addresses = ids.zip(&ports.ports).map(|(id, port)| (id, format!("127.0.0.1:{port}"))).collect();
-            cluster.settings = cluster.settings.clone().with_ports(addresses);
+            // A throwaway cluster must not use the keys of a real one.
+            cluster.settings = cluster.settings.clone().with_ports(addresses).with_tls_dir(None);
             cluster._ports = Some(ports);
         }
         Ok(cluster)
@@ -139,7 +143,10 @@ impl LocalCluster {
         if self.noted {
             return Ok(());
         }
-        state::write(&self.config, &self.settings.to_toml())?;
+        self.complete_tls()?;
+        // With the full path, commands that use this file find the certificates from any directory.
+        let tls = std::path::absolute(self.tls().path()).ok();
+        state::write(&self.config, &self.settings.clone().with_tls_dir(tls).to_toml())?;
         if !self.owned {
             state::save(&self.data, &self.settings)?;
         }
@@ -206,6 +213,7 @@ impl LocalCluster {
             processes: BTreeMap::new(),
             log_starts: BTreeMap::new(),
             client: None,
+            identity: None,
             _ports: None,
         };
         cluster.refresh();

@@ -19,9 +19,9 @@ pub(super) struct UpState {
     pub(super) nodes: Vec<String>,
 }
 
-/// A hash of the whole configuration.
+/// A hash of the whole configuration, except for the path of the certificates, which the nodes' copy spells out.
 pub(super) fn fingerprint(settings: &Settings) -> String {
-    format!("{:032x}", xxhash_rust::xxh3::xxh3_128(settings.to_toml().as_bytes()))
+    format!("{:032x}", xxhash_rust::xxh3::xxh3_128(settings.clone().with_tls_dir(None).to_toml().as_bytes()))
 }
 
 fn up_file(data: &Path) -> PathBuf {

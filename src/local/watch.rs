@@ -114,8 +114,7 @@ impl LocalCluster {
             let running = self.running();
             let endpoints: Vec<String> =
                 running.iter().filter_map(|node| self.settings().node_address(*node)).map(str::to_owned).collect();
-            let cluster = Some(self.settings().cluster_id());
-            let options = Options { endpoints, cluster, deadline: Some(ANSWER) };
+            let options = Options { endpoints, ..self.client_options(Some(ANSWER)) };
             self.client = Client::connect(options).await.ok();
         }
         self.client.clone()

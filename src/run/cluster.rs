@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use drachma_client::{Client, ClientError};
+use drachma_client::{Client, ClientError, Identity};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::quorum::Quorum;
 
 use super::plan::Plan;
 use crate::cli::Globals;
-use crate::commands::connect;
+use crate::commands::{connect, identity};
 use crate::exit::Failure;
 use crate::local::scratch::TemporaryDirectory;
 use crate::local::{LocalCluster, LocalOptions, data};
@@ -26,6 +26,8 @@ pub(super) struct Cluster {
     local: Option<LocalCluster>,
     settings: Settings,
     endpoints: Vec<String>,
+    // For nodes that this process does not control.
+    identity: Identity,
     keep: bool,
     _directory: Option<TemporaryDirectory>,
 }
@@ -45,7 +47,14 @@ impl Cluster {
         let path = directory.as_ref().map(|directory| directory.path.clone()).or(plan.data()).unwrap_or_default();
         let local = LocalCluster::create(plan.settings.clone(), path, LocalOptions::embedded())?;
         let (settings, endpoints) = (local.settings().clone(), local.endpoints());
-        Ok(Cluster { local: Some(local), settings, endpoints, keep: directory.is_none(), _directory: directory })
+        Ok(Cluster {
+            local: Some(local),
+            settings,
+            endpoints,
+            identity: Identity::None,
+            keep: directory.is_none(),
+            _directory: directory,
+        })
     }
 
     fn running_one(plan: &Plan) -> Result<Cluster, Failure> {
@@ -63,7 +72,7 @@ impl Cluster {
             Err(why) if plan.scenario.needs_control() => {
                 return Err(Failure::usage(format!("the file stops or starts nodes: {why}; --embedded needs none")));
             }
-            local => local.ok(),
+            local => local.ok().map(|local| local.with_identity(plan.globals.identity.clone())),
         };
         let endpoints = match &local {
             _ if foreign => plan.globals.endpoints.clone(),
@@ -71,7 +80,8 @@ impl Cluster {
             None => settings.endpoints(),
         };
         let settings = local.as_ref().map_or(settings, |local| local.settings().clone());
-        Ok(Cluster { local, settings, endpoints, keep: true, _directory: None })
+        let identity = identity(&plan.globals, &settings);
+        Ok(Cluster { local, settings, endpoints, identity, keep: true, _directory: None })
     }
 
     /// The effective settings.
@@ -85,16 +95,21 @@ impl Cluster {
             Some(local) if plan.embedded => Some(local.data().join("cluster.toml")),
             _ => plan.globals.config.clone(),
         };
-        Globals { config, endpoints: self.endpoints.clone(), ..Globals::default() }
+        Globals { config, endpoints: self.endpoints.clone(), identity: self.identity().file(), ..Globals::default() }
+    }
+
+    fn identity(&self) -> Identity {
+        self.local.as_ref().map_or_else(|| self.identity.clone(), LocalCluster::identity)
     }
 
     /// A new client, without a default deadline for its requests. Formatting deletes sessions, so each new cluster
     /// needs its own client.
     pub(super) async fn connect(&self) -> Result<Client, Failure> {
-        connect(&self.settings, self.endpoints.clone(), None).await.map_err(|error| match error {
+        connect(&self.settings, self.endpoints.clone(), self.identity(), None).await.map_err(|error| match error {
             ClientError::Unreachable(_) => Failure::unavailable(format!(
                 "no cluster: {error}\nstart one with `drachma up`, or run with --embedded"
             )),
+            ClientError::Identity(_) => Failure::usage(error),
             ClientError::Protocol(_) => {
                 let origin = self.settings.origin();
                 Failure::usage(format!("{error}\nis it the cluster of {origin}? --config names another one"))

@@ -16,7 +16,7 @@ use crate::commands::txn;
 use crate::exit::Failure;
 use crate::output::Format;
 use crate::scenario::Scenario;
-use crate::settings::Settings;
+use crate::settings::{Settings, TlsMode};
 use crate::text_file;
 
 /// Maximum number of rows in flight.
@@ -53,7 +53,7 @@ impl Plan {
         let expectation = args.expect.as_deref().map(Expectation::read).transpose().map_err(Failure::usage)?;
         let settings = match &globals.config {
             // A configuration in the working directory belongs to another cluster.
-            None if args.embedded => Settings::by_range(),
+            None if args.embedded => Settings::by_range().with_tls(TlsMode::Required),
             config => Settings::load(config.as_deref())?,
         };
         let nodes: Vec<NodeId> = settings.nodes().iter().map(|node| node.id).collect();

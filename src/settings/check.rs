@@ -17,7 +17,7 @@ use tracing_subscriber::EnvFilter;
 use super::raw::{self, Number, Raw, Value};
 use super::{
     GROUPS_PER_NODE_LIMIT, Group, LogSettings, NODES_LIMIT, Node, REPLICAS_LIMIT, Settings, SettingsError, placement,
-    units,
+    tls, units,
 };
 use crate::text_file::position;
 
@@ -115,6 +115,7 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         initial_balance,
         log: log(source, &raw.log)?,
         metrics: None,
+        tls: tls::check(source, raw.tls.as_ref())?,
         chaos: raw.chaos.allowed.unwrap_or(false),
         clocks,
         warnings,
@@ -405,15 +406,6 @@ fn metrics(source: &Source<'_>, raw: &raw::Metrics, nodes: &[Node]) -> Result<Op
 }
 
 fn warn(mut settings: Settings) -> Settings {
-    let loopback = |address: &str| {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-        host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
-    };
-    let wide = settings.nodes.iter().map(|node| settings.listen_address(node)).find(|address| !loopback(address));
-    if let Some(address) = wide {
-        let why = "there is no authentication yet: anyone who can connect can move money";
-        settings.warnings.push(format!("a node listens on {address}: {why}"));
-    }
     if settings.chaos {
         let why = "any client can inject faults into the nodes; use this only for tests";
         settings.warnings.push(format!("[chaos] allowed is true: {why}"));

@@ -10,6 +10,7 @@ mod raw;
 pub mod shape;
 #[cfg(test)]
 mod tests;
+mod tls;
 pub mod units;
 
 use std::fmt;
@@ -35,6 +36,7 @@ pub const NODES_LIMIT: usize = 1000;
 pub const GROUPS_PER_NODE_LIMIT: usize = 64;
 pub use check::Source;
 pub use drachma_protocol::model::REPLICAS_LIMIT;
+pub use tls::TlsMode;
 
 /// An invalid configuration.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -116,6 +118,7 @@ pub struct Settings {
     log: LogSettings,
     // That of n1; each further node uses the next port.
     metrics: Option<(String, u16)>,
+    tls: tls::Tls,
     // Whether nodes accept requests for fault injection.
     chaos: bool,
     // The deliberate errors of the nodes' wall clocks, in microseconds.
@@ -150,7 +153,8 @@ impl Settings {
     /// # Errors
     /// With line and column, what is wrong, and what is allowed.
     pub fn parse(text: &str, origin: &str) -> Result<Settings, SettingsError> {
-        check::settings(&Source { text, origin })
+        let source = Source { text, origin };
+        tls::check_exposure(&source, check::settings(&source)?)
     }
 
     /// The built-in sample.
@@ -278,7 +282,8 @@ impl Settings {
     /// If this is the configuration of another cluster, or lacks the address of a node.
     pub fn joined(self, id: ClusterId, founding: &str, place: &str) -> Result<Settings, SettingsError> {
         let wrong = |message: String| Err(SettingsError { origin: self.origin.clone(), at: None, message });
-        let founded = Settings::parse(founding, place)?;
+        // It has addresses but no [tls], which `parse` would refuse.
+        let founded = check::settings(&Source { text: founding, origin: place })?;
         if founded.name != self.name {
             return wrong(format!(
                 "this is the configuration of cluster `{}`, but {place} belongs to cluster `{}`",
@@ -297,8 +302,8 @@ impl Settings {
         }
         let difference = shape::difference(&founded.shape(), &self.shape());
         let warning = format!(
-            "only addresses, [timers], [storage], [log], [metrics], [chaos] and some [limits] can change after the \
-             cluster was created. {place} has other settings, which stay in force (- in force, + ignored):\n{difference}"
+            "only addresses, [tls], [timers], [storage], [log], [metrics], [chaos] and some [limits] can change after \
+             the cluster was created. {place} has other settings, which stay in force (- in force, + ignored):\n{difference}"
         );
         Ok(Settings {
             id: Some(id),
@@ -332,6 +337,7 @@ impl Settings {
             cluster: self.cluster_id(),
             name: self.name.clone(),
             founding: self.founding(),
+            tls: self.tls_config(&data),
             data,
             listen: self.listen_address(own),
             nodes: self.nodes.iter().map(|node| (node.id, node.address.clone())).collect(),

@@ -38,6 +38,15 @@ pub(super) struct Raw {
     pub(super) metrics: Metrics,
     #[serde(default)]
     pub(super) chaos: Chaos,
+    pub(super) tls: Option<Tls>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Tls {
+    pub(super) mode: Value<String>,
+    pub(super) dir: Value<String>,
+    pub(super) domain: Value<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]

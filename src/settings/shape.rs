@@ -120,6 +120,12 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
     if let Some((host, port)) = &settings.metrics {
         writeln!(out, "\n[metrics]\naddress = {}", quote(&format!("{host}:{port}")))?;
     }
+    if let Some(mode) = settings.tls.mode {
+        writeln!(out, "\n[tls]\nmode = \"{}\"\ndomain = {}", mode.word(), quote(&settings.tls.domain))?;
+        if let Some(dir) = &settings.tls.dir {
+            writeln!(out, "dir = {}", quote(&dir.display().to_string()))?;
+        }
+    }
     if settings.chaos {
         writeln!(out, "\n[chaos]\nallowed = true")?;
         for (node, ahead) in &settings.clocks {

@@ -223,14 +223,27 @@ fn what_is_unwise_is_warned_about() {
     };
     warned("[[group]]\nid = \"g2\"\nnodes = [\"n1\", \"n2\"]\n", "g2 has 2 replicas");
     warned("[[node]]\nid = \"n4\"\n", "n4 has no replica");
-    warned("[cluster]\nlisten = \"0.0.0.0\"\n", "listens on 0.0.0.0:7101");
-    warned("[[node]]\nid = \"n4\"\naddress = \"10.0.0.1:7104\"\n", "listens on 10.0.0.1:7104");
+    warned("[tls]\nmode = \"off\"\n[cluster]\nlisten = \"0.0.0.0\"\n", "listens on 0.0.0.0:7101");
+    warned("[[node]]\nid = \"n4\"\naddress = \"10.0.0.1:7104\"\n[tls]\nmode = \"both\"\n", "listens on 10.0.0.1:7104");
     assert!(small("[cluster]\nlisten = \"::1\"\n").unwrap().warnings().is_empty());
 }
 
 #[test]
+fn plain_connections_beyond_loopback_must_be_asked_for() {
+    for wide in ["[cluster]\nlisten = \"10.0.0.1\"\n", "[metrics]\naddress = \"0.0.0.0:9100\"\n"] {
+        assert!(small(wide).unwrap_err().message.contains("without TLS"));
+        let secure = small(&format!("{wide}[tls]\n")).unwrap();
+        assert_eq!((secure.tls_mode().word(), secure.warnings().len()), ("required", 0));
+        assert!(secure.clone().joined(secure.cluster_id(), &secure.founding(), "data/n1").is_ok());
+    }
+    for wrong in ["mode = \"on\"", "domain = \"*.a\"", "domain = \"10.0.0.1\"", "domain = \"\"", "key = 1"] {
+        assert!(small(&format!("[tls]\n{wrong}\n")).unwrap_err().at.is_some(), "{wrong}");
+    }
+}
+
+#[test]
 fn a_wildcard_is_listened_on_and_not_connected_to() {
-    let settings = small("[cluster]\nlisten = \"0.0.0.0\"\n").unwrap();
+    let settings = small("[tls]\nmode = \"off\"\n[cluster]\nlisten = \"0.0.0.0\"\n").unwrap();
     assert_eq!(settings.node_address(NodeId(2)), Some("127.0.0.1:7102"));
     assert_eq!(settings.node_config(NodeId(2), "d".into()).unwrap().listen, "0.0.0.0:7102");
     let six = small("[cluster]\nlisten = \"::1\"\n").unwrap();
@@ -242,7 +255,7 @@ fn the_shape_is_what_may_not_change_and_nothing_else() {
     let base = small("").unwrap();
     for allowed in [
         "[cluster]\nbase_port = 8000\n",
-        "[cluster]\nlisten = \"0.0.0.0\"\n",
+        "[tls]\nmode = \"off\"\n[cluster]\nlisten = \"0.0.0.0\"\n",
         "[cluster]\ndata_dir = \"elsewhere\"\n",
         "[timers]\nheartbeat = \"20ms\"\n",
         "[storage]\nfsync = \"never\"\nsegment_bytes = 1048576\nsnapshot_every_bytes = 2097152\n",
@@ -300,7 +313,8 @@ fn a_changed_shape_is_told_line_by_line() {
 #[test]
 fn settings_survive_being_written_and_read_again() {
     for more in [
-        "[cluster]\nname = \"x.y\"\nid = \"2a\"\nlisten = \"0.0.0.0\"\ndata_dir = \"a \\\"b\\\"\"\n",
+        "[tls]\nmode = \"both\"\ndir = \"keys\"\ndomain = \"a.b\"\n",
+        "[tls]\n[cluster]\nname = \"x.y\"\nid = \"2a\"\nlisten = \"0.0.0.0\"\ndata_dir = \"a \\\"b\\\"\"\n",
         "[placement]\nmode = \"hash\"\nshards = 7\nlocality_bits = 5\n",
         "[storage]\nfsync = \"interval:10ms\"\n[log]\nlevel = \"debug\"\nformat = \"json\"\n",
         "[timers]\nheartbeat = \"1500us\"\ndeadline = \"90s\"\n",
@@ -320,7 +334,7 @@ fn settings_survive_being_written_and_read_again() {
 
 #[test]
 fn other_ports_are_the_same_cluster() {
-    let base = small("[cluster]\nlisten = \"0.0.0.0\"\n").unwrap();
+    let base = small("[tls]\nmode = \"off\"\n[cluster]\nlisten = \"0.0.0.0\"\n").unwrap();
     let moved = base.clone().with_ports(vec![(NodeId(2), "127.0.0.1:9999".to_owned())]);
     assert_eq!(moved.node_address(NodeId(2)), Some("127.0.0.1:9999"));
     assert_eq!(moved.node_address(NodeId(1)), Some("127.0.0.1:7101"));

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use drachma_client::{Client, Options, Recorder};
+use drachma_client::{Client, Recorder};
 use drachma_protocol::model::Outcome;
 use drachma_protocol::rng::Rng;
 use drachma_sim::script::{Director, Seen};
@@ -62,8 +62,7 @@ impl Stage<'_> {
         let directory = TemporaryDirectory::new()?;
         let mut rng = Rng::new(plan.seed);
         let local = start(plan, &directory).await?;
-        let (endpoints, cluster) = (local.endpoints(), Some(local.settings().cluster_id()));
-        let client = Client::connect(Options { endpoints, cluster, deadline: None }).await?;
+        let client = Client::connect(local.client_options(None)).await?;
         let history = plan.history.clone().unwrap_or_else(|| directory.path.join("history.jsonl"));
         let cannot = |error| Failure::usage(format!("{}: {error}", history.display()));
         let recorder = Recorder::create(&history).map_err(cannot)?;

@@ -1,0 +1,174 @@
+//! `drachma cert`: creates and shows certificates. It needs no running cluster.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::model::{UserName, UserRole};
+use drachma_tls::files::{self, Protection};
+use drachma_tls::{Certificate, DAY, Directory, FileError, Keys, NewUser, USER_DAYS, WARNING};
+
+use super::{data_dir, settings};
+use crate::cli::Globals;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::local::tls;
+use crate::output::{self, Cell, Format};
+use crate::settings::{Settings, TlsMode};
+
+/// `drachma cert`.
+#[derive(Args, Clone, Debug)]
+pub struct CertArgs {
+    /// Directory with the certificates [default: that of the configuration]
+    #[arg(long, global = true, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    #[command(subcommand)]
+    command: CertCommand,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum CertCommand {
+    /// Create what is missing: the CA, a file for each node, owner.pem and access.toml
+    Create,
+    /// Add a user to access.toml and create NAME.pem; without --role, renew the certificate of an existing user
+    User(UserArgs),
+    /// Show names, serial numbers and expiry dates; exit status 1 if a certificate expires within 60 days
+    Show {
+        /// An identity file [default: all in the directory]
+        file: Option<PathBuf>,
+    },
+    /// Create the file of a new node: its key, its certificate and the cluster's addresses
+    Join {
+        /// The new node, such as n10
+        node: NodeId,
+    },
+}
+
+#[derive(Args, Clone, Debug)]
+struct UserArgs {
+    /// Lower-case letters, digits and hyphens
+    name: UserName,
+    /// reader, poster, manager or operator; several are comma-separated
+    #[arg(long, value_delimiter = ',')]
+    role: Vec<UserRole>,
+    /// The user's ledgers, comma-separated [default: all]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
+    ledgers: Option<Vec<u32>>,
+    /// The user's keys, by their part before the first `/`, comma-separated; or `all` [default: none]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
+    keys: Vec<String>,
+    /// Validity of the certificate
+    #[arg(long, default_value_t = USER_DAYS, value_parser = clap::value_parser!(u16).range(1..=7300))]
+    days: u16,
+}
+
+/// Runs a `cert` command.
+///
+/// # Errors
+/// Exit status 2 if a file is unusable, or the CA's key is not on this machine.
+pub fn cert(args: CertArgs, globals: &Globals) -> Outcome {
+    let mut settings = settings(globals)?;
+    if args.dir.is_some() {
+        settings = settings.with_tls_dir(args.dir);
+    }
+    let directory = tls::directory(&settings, &data_dir(globals, &settings));
+    let (created, advice) = match args.command {
+        CertCommand::Show { file: Some(file) } => return show(&[file], globals.output),
+        CertCommand::Show { file: None } => return show(&all_in(directory.path())?, globals.output),
+        CertCommand::Create => create(&directory, &settings)?,
+        CertCommand::User(args) => user(&directory, args)?,
+        CertCommand::Join { node: NodeId(0) } => return Err(Failure::usage("nodes are numbered from n1")),
+        CertCommand::Join { node } => {
+            let others = settings.nodes().iter().filter(|other| other.id != node).map(|other| other.address.clone());
+            let seeds = if globals.endpoints.is_empty() { others.collect() } else { globals.endpoints.clone() };
+            (vec![directory.join(node, &seeds)?], format!("This file contains the key of {node}: keep it secret"))
+        }
+    };
+    let rows: Vec<Vec<Cell>> = created.iter().map(|file| vec![Cell::text(file.display())]).collect();
+    if !rows.is_empty() {
+        output::print(globals.output, &["created"], &rows)?;
+    }
+    if globals.output == Format::Table {
+        output::remark(advice);
+    }
+    Ok(Exit::Done)
+}
+
+/// The new files, and what to do next.
+type Created = (Vec<PathBuf>, String);
+
+fn create(directory: &Directory, settings: &Settings) -> Result<Created, FileError> {
+    let nodes: Vec<NodeId> = settings.nodes().iter().map(|node| node.id).collect();
+    let created = directory.complete(&nodes)?;
+    let mut advice = match created.is_empty() {
+        true => "Nothing is missing. To renew a node's certificate, delete its file first".to_owned(),
+        false => {
+            "Copy access.toml and its own file to each node. Keep ca.key on a machine that runs no node".to_owned()
+        }
+    };
+    if settings.tls_mode() == TlsMode::Off {
+        advice += &format!("\nTLS is still off: set `mode` in [tls] of {}", settings.origin());
+    }
+    Ok((created, advice))
+}
+
+fn user(directory: &Directory, args: UserArgs) -> Result<Created, FileError> {
+    let UserArgs { name, role: roles, ledgers, keys, days } = args;
+    if roles.is_empty() {
+        // The file is the only record of the serial number.
+        let old = certificates(&directory.identity(&name)).ok().and_then(|all| all.into_iter().next());
+        let serial = old.map(|old| format!(" ({})", old.serial)).unwrap_or_default();
+        let advice = format!("The previous certificate{serial} stays valid unless you revoke it in access.toml");
+        return Ok((vec![directory.renew_user(&name, days)?], advice));
+    }
+    let advice = format!("Added {name} to {}; copy that to nodes on other machines", directory.access().display());
+    let keys = if keys == ["all"] { Keys::All } else { Keys::Parts(keys) };
+    Ok((vec![directory.add_user(&NewUser { name, roles, ledgers, keys }, days)?], advice))
+}
+
+fn all_in(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
+    let wrong = |what: String| FileError::new(directory, format!("{what}; `drachma cert create` creates certificates"));
+    let entries = std::fs::read_dir(directory).map_err(|error| wrong(error.to_string()))?;
+    let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "pem"));
+    files.sort();
+    if files.is_empty() { Err(wrong("no .pem files".to_owned())) } else { Ok(files) }
+}
+
+fn certificates(file: &Path) -> Result<Vec<Certificate>, FileError> {
+    Certificate::all_in(&files::read(file, Protection::None)?).map_err(|message| FileError::new(file, message))
+}
+
+fn show(files: &[PathBuf], format: Format) -> Outcome {
+    let (mut rows, mut seen, mut exit) = (Vec::new(), std::collections::BTreeSet::new(), Exit::Done);
+    for file in files {
+        // Every file contains the CA.
+        let is_new = |it: &Certificate| !it.is_authority || seen.insert((it.title.clone(), it.serial.clone()));
+        for certificate in certificates(file)?.into_iter().filter(is_new) {
+            let Certificate { names, title, serial, begins, expires, .. } = certificate;
+            let now = drachma_tls::now();
+            let problem = if now < begins { Some("is not valid yet".to_owned()) } else { expiry(expires - now) };
+            if problem.is_some() {
+                exit = Exit::Failed;
+            }
+            rows.push(vec![
+                Cell::text(file.display()),
+                Cell::Text(if names.is_empty() { title } else { names.join(", ") }),
+                Cell::Text(serial),
+                Cell::Moment(u64::try_from(expires).unwrap_or(0).saturating_mul(1_000_000)),
+                Cell::maybe(problem),
+            ]);
+        }
+    }
+    output::print(format, &["file", "names", "serial", "expires", "remark"], &rows)?;
+    Ok(exit)
+}
+
+/// The warning for a certificate with this many seconds left, if it needs one.
+pub(super) fn expiry(left: i64) -> Option<String> {
+    match left {
+        ..=0 => Some("has expired".to_owned()),
+        1..=DAY => Some("expires within a day".to_owned()),
+        WARNING.. => None,
+        _ => Some(format!("expires in {} days", (left + DAY - 1) / DAY)),
+    }
+}

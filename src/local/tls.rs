@@ -1,0 +1,62 @@
+//! The certificates of a cluster on this machine.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use drachma_client::{Identity, Options};
+use drachma_protocol::ids::NodeId;
+use drachma_tls::{Directory, Domain};
+
+use super::{LocalCluster, LocalError};
+use crate::settings::{Settings, TlsMode};
+
+/// The TLS files of a configuration, if `data` contains the nodes' data directories.
+pub fn directory(settings: &Settings, data: &Path) -> Directory {
+    Directory::new(settings.tls_dir(data), Domain::new(settings.tls_domain()))
+}
+
+/// The identity of a command: the `named` file, else the file `usual` if it exists and the configuration has TLS.
+pub fn identity(settings: &Settings, named: Option<&Path>, usual: PathBuf) -> Identity {
+    let found = (settings.tls_mode() != TlsMode::Off && usual.exists()).then_some(usual);
+    named.map(Path::to_owned).or(found).map_or(Identity::None, Identity::File)
+}
+
+impl LocalCluster {
+    /// The cluster's TLS files.
+    pub fn tls(&self) -> Directory {
+        directory(&self.settings, &self.data)
+    }
+
+    /// The same cluster, reached with this identity file, if one is given, instead of the owner's.
+    #[must_use]
+    pub fn with_identity(mut self, file: Option<PathBuf>) -> LocalCluster {
+        (self.identity, self.client) = (file, None);
+        self
+    }
+
+    /// Sets the TLS mode of the nodes that are started from now on.
+    pub fn set_tls(&mut self, mode: TlsMode) {
+        self.settings = self.settings.clone().with_tls(mode);
+        self.noted = false;
+    }
+
+    /// The identity with which this process reaches the cluster.
+    pub fn identity(&self) -> Identity {
+        identity(&self.settings, self.identity.as_deref(), self.tls().owner())
+    }
+
+    /// The options for a client of this cluster.
+    pub fn client_options(&self, deadline: Option<Duration>) -> Options {
+        let cluster = Some(self.settings.cluster_id());
+        Options { endpoints: self.endpoints(), cluster, deadline, identity: self.identity() }
+    }
+
+    /// Creates the certificates that the cluster lacks.
+    pub(super) fn complete_tls(&self) -> Result<(), LocalError> {
+        if self.settings.tls_mode() == TlsMode::Off {
+            return Ok(());
+        }
+        let nodes: Vec<NodeId> = self.settings.nodes().iter().map(|node| node.id).collect();
+        self.tls().complete(&nodes).map(drop).map_err(|error| LocalError::Data(error.to_string()))
+    }
+}

@@ -1,0 +1,127 @@
+//! `[tls]`: whether connections are encrypted and callers identified.
+
+use std::path::{Path, PathBuf};
+
+use drachma_actors::config::TlsConfig;
+
+use super::{Settings, SettingsError, Source, raw};
+
+/// Which connections nodes accept.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum TlsMode {
+    /// Only plain ones, on which any caller may do anything.
+    Off,
+    /// Plain ones and TLS, while a cluster changes over.
+    Both,
+    /// Only TLS.
+    Required,
+}
+
+impl TlsMode {
+    /// The mode's name in the configuration.
+    pub fn word(self) -> &'static str {
+        match self {
+            TlsMode::Off => "off",
+            TlsMode::Both => "both",
+            TlsMode::Required => "required",
+        }
+    }
+}
+
+/// The checked table.
+#[derive(Clone, Debug)]
+pub(super) struct Tls {
+    /// `None` if the configuration has no `[tls]`.
+    pub(super) mode: Option<TlsMode>,
+    pub(super) dir: Option<PathBuf>,
+    pub(super) domain: String,
+}
+
+pub(super) fn check(source: &Source<'_>, raw: Option<&raw::Tls>) -> Result<Tls, SettingsError> {
+    let mut tls = Tls { mode: raw.map(|_| TlsMode::Required), dir: None, domain: "drachma".to_owned() };
+    let Some(raw) = raw else { return Ok(tls) };
+    if let Some(written) = &raw.mode {
+        let word = written.get_ref();
+        let mode = [TlsMode::Off, TlsMode::Both, TlsMode::Required].into_iter().find(|mode| mode.word() == word);
+        let wrong = || source.error(written.span(), format!("mode must be `required`, `both` or `off`, got `{word}`"));
+        tls.mode = Some(mode.ok_or_else(wrong)?);
+    }
+    if let Some(written) = &raw.domain {
+        if !is_domain(written.get_ref()) {
+            let message = "domain must be a lower-case DNS name of at most 180 characters, such as ledger.example.com";
+            return Err(source.error(written.span(), message));
+        }
+        tls.domain.clone_from(written.get_ref());
+    }
+    Ok(Tls { dir: raw.dir.as_ref().map(|dir| dir.get_ref().into()), ..tls })
+}
+
+fn is_domain(text: &str) -> bool {
+    // The name of a user is a DNS label, too.
+    let is_label = |label: &str| label.parse::<drachma_protocol::model::UserName>().is_ok();
+    let is_address = text.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
+    text.len() <= 180 && text.split('.').all(is_label) && !is_address
+}
+
+fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+/// Allows plain connections beyond loopback only if the configuration says so.
+pub(super) fn check_exposure(source: &Source<'_>, mut settings: Settings) -> Result<Settings, SettingsError> {
+    let listening = settings.nodes.iter().map(|node| settings.listen_address(node));
+    let metrics = settings.nodes.iter().filter_map(|node| settings.metrics_address(node.id));
+    let Some(address) = listening.chain(metrics).find(|address| !is_loopback(address)) else { return Ok(settings) };
+    let Some(mode) = settings.tls.mode else {
+        return Err(source.whole(format!(
+            "a node would listen on {address} without TLS. Add [tls] with `mode = \"required\"` and run `drachma cert \
+             create`; or write `mode = \"off\"` if only trusted programs reach this network"
+        )));
+    };
+    if mode != TlsMode::Required {
+        let why = "anyone who can connect has full access";
+        settings.warnings.push(format!("a node listens on {address} with [tls] mode `{}`: {why}", mode.word()));
+    }
+    Ok(settings)
+}
+
+impl Settings {
+    /// Which connections the nodes accept.
+    pub fn tls_mode(&self) -> TlsMode {
+        self.tls.mode.unwrap_or(TlsMode::Off)
+    }
+
+    /// The directory with the certificates, if `data` contains the nodes' data directories.
+    pub fn tls_dir(&self, data: &Path) -> PathBuf {
+        self.tls.dir.clone().unwrap_or_else(|| data.join("tls"))
+    }
+
+    /// The suffix of the names in certificates.
+    pub fn tls_domain(&self) -> &str {
+        &self.tls.domain
+    }
+
+    /// The same cluster in another mode.
+    #[must_use]
+    pub fn with_tls(mut self, mode: TlsMode) -> Settings {
+        self.tls.mode = Some(mode);
+        self
+    }
+
+    /// The same cluster with its certificates in another directory; `None` for the default.
+    #[must_use]
+    pub fn with_tls_dir(mut self, dir: Option<PathBuf>) -> Settings {
+        self.tls.dir = dir;
+        self
+    }
+
+    /// The settings of the node whose own data directory is `own`.
+    pub(super) fn tls_config(&self, own: &Path) -> Option<TlsConfig> {
+        (self.tls_mode() != TlsMode::Off).then(|| TlsConfig {
+            allows_plain: self.tls_mode() == TlsMode::Both,
+            dir: self.tls_dir(own.parent().unwrap_or(own)),
+            domain: self.tls.domain.clone(),
+        })
+    }
+}
