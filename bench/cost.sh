@@ -7,6 +7,7 @@
 # Valgrind counts the instructions of each part of `cargo bench --workspace --bench cost`: those of 2N rounds minus those of N,
 # per transfer. They may grow by 10 %. The system calls and context switches of one client's transfer are counted on three real
 # nodes, as the minimum of five runs; they may grow by 15 %. Times are not compared, because they differ between machines.
+# The parts `sealed` are those of `--bench sealed`: what TLS adds to one hop.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -20,7 +21,7 @@ instructions() { # PART ROUNDS
   host=$(rustc -vV | sed -n 's/^host: //p')
   runner=CARGO_TARGET_$(tr 'a-z-' 'A-Z_' <<<"$host")_RUNNER
   env "$runner=valgrind --tool=callgrind --callgrind-out-file=/dev/null" \
-    cargo bench --quiet --workspace --bench cost -- "$1" "$2" 2>&1 | sed -n 's/^==.*Collected *: //p'
+    cargo bench --quiet --workspace --bench "${bench:-cost}" -- "$1" "$2" 2>&1 | sed -n 's/^==.*Collected *: //p'
 }
 
 part() { # NAME ROUNDS TRANSFERS-A-ROUND
@@ -39,6 +40,8 @@ if command -v valgrind >/dev/null; then
   part group-batch 2 8189
   part group-singles 8 1024
   part transactions 4 1024
+  bench=sealed part sealed 20000 1
+  bench=sealed part sealed-batch 40 8189
 else
   echo "not counting instructions: there is no valgrind on PATH (Debian: apt-get install valgrind)"
 fi

@@ -9,8 +9,8 @@ use drachma::audit::Opening;
 use drachma::exit::Failure;
 use drachma::local::scratch::TemporaryDirectory;
 use drachma::local::{LocalCluster, LocalOptions};
-use drachma::settings::Settings;
-use drachma_client::{Client, Options as Reach};
+use drachma::settings::{Settings, TlsMode};
+use drachma_client::{Client, ClientError, Identity, Options as Reach};
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, Totals};
 use drachma_protocol::model::{CreateResult, Flags, NewAccount};
@@ -32,6 +32,7 @@ pub(crate) struct Cluster {
     // Declared before the directory, so that the nodes end before their files are deleted.
     local: Option<LocalCluster>,
     endpoints: Vec<String>,
+    identity: Identity,
     deadline: Duration,
     _directory: Option<TemporaryDirectory>,
 }
@@ -43,11 +44,13 @@ impl Cluster {
     /// If it does not start.
     pub(crate) async fn open(options: &Options) -> Result<Cluster, Failure> {
         if options.embedded {
-            let cluster = Cluster::start(options.groups, options.replicas, options.accounts, options.data.clone());
+            let tls = if options.tls { TlsMode::Required } else { TlsMode::Off };
+            let cluster = Cluster::start(options.groups, options.replicas, options.accounts, options.data.clone(), tls);
             return Ok(Cluster { deadline: options.deadline, ..cluster.await? });
         }
         let (endpoints, deadline) = (options.endpoints.clone(), options.deadline);
-        Ok(Cluster { local: None, endpoints, deadline, _directory: None })
+        let identity = options.identity.clone().map_or(Identity::Discover, Identity::File);
+        Ok(Cluster { local: None, endpoints, identity, deadline, _directory: None })
     }
 
     /// Starts a cluster with this many replicas per group.
@@ -59,9 +62,10 @@ impl Cluster {
         replicas: u64,
         accounts: u64,
         data: Option<PathBuf>,
+        tls: TlsMode,
     ) -> Result<Cluster, Failure> {
         let text = configuration(groups, replicas, accounts);
-        let settings = Settings::parse(&text, "the benchmark cluster")?;
+        let settings = Settings::parse(&text, "the benchmark cluster")?.with_tls(tls);
         let directory = if data.is_none() { Some(TemporaryDirectory::new()?) } else { None };
         let path = directory.as_ref().map(|directory| directory.path.clone()).or(data);
         let path = path.unwrap_or_default();
@@ -75,7 +79,13 @@ impl Cluster {
         // Flushes what other programs have written, so that the nodes' syncs need not wait for it.
         rustix::fs::syncfs(File::open(local.data())?).map_err(std::io::Error::from)?;
         local.start_anew(START).await?;
-        Ok(Cluster { endpoints: local.endpoints(), local: Some(local), deadline: DEADLINE, _directory: directory })
+        Ok(Cluster {
+            endpoints: local.endpoints(),
+            identity: local.identity(),
+            local: Some(local),
+            deadline: DEADLINE,
+            _directory: directory,
+        })
     }
 
     /// A client with its own connections.
@@ -83,9 +93,15 @@ impl Cluster {
     /// # Errors
     /// If no node responds.
     pub(crate) async fn connect(&self) -> Result<Client, Failure> {
-        let reach = Reach { endpoints: self.endpoints.clone(), cluster: None, deadline: Some(self.deadline) };
-        Client::connect(reach).await.map_err(|error| {
-            Failure::unavailable(format!("no cluster: {error}\nstart one with `drachma up`, or use --embedded"))
+        let reach = Reach {
+            endpoints: self.endpoints.clone(),
+            cluster: None,
+            deadline: Some(self.deadline),
+            identity: self.identity.clone(),
+        };
+        Client::connect(reach).await.map_err(|error| match error {
+            ClientError::Identity(_) => Failure::usage(error),
+            _ => Failure::unavailable(format!("no cluster: {error}\nstart one with `drachma up`, or use --embedded")),
         })
     }
 

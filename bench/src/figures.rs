@@ -50,7 +50,7 @@ const fn row(name: &'static str, what: &'static str, options: &'static str, aim:
     Row { name, what, options, aim }
 }
 
-const ROWS: [Row; 25] = [
+const ROWS: [Row; 28] = [
     row("batches", "batches of 8,189, one client", "--batch 8189 --clients 1", "500,000/s"),
     row("batches-4", "the same, four in flight", "--batch 8189 --clients 1 --in-flight 4", "700,000/s"),
     row(
@@ -136,6 +136,14 @@ const ROWS: [Row; 25] = [
         "",
     ),
     row("keys-across", "the same, two groups", "cycle --groups 2 --clients 1000 --connections 16 --records 100000", ""),
+    row("batches-tls", "batches of 8,189, one client, with TLS", "--batch 8189 --clients 1 --tls", ""),
+    row(
+        "singles-tls",
+        "single transfers, 1,000 clients, with TLS",
+        "--batch 1 --clients 1000 --connections 16 --tls",
+        "",
+    ),
+    row("single-tls", "one client, with TLS", "--batch 1 --clients 1 --tls", ""),
 ];
 
 /// A reported result of a run.
@@ -184,7 +192,7 @@ struct Ratio {
     aim: &'static str,
 }
 
-const RATIOS: [Ratio; 14] = [
+const RATIOS: [Ratio; 19] = [
     Ratio {
         what: "rate, half from one account, relative to uniform accounts",
         figure: Figure::Rate,
@@ -264,6 +272,41 @@ const RATIOS: [Ratio; 14] = [
         of: "singles",
         to: Some("batches"),
         aim: "3",
+    },
+    Ratio {
+        what: "rate in batches, with TLS, relative to plain",
+        figure: Figure::Rate,
+        of: "batches-tls",
+        to: Some("batches"),
+        aim: "0.95",
+    },
+    Ratio {
+        what: "CPU in batches, with TLS, relative to plain",
+        figure: Figure::Cpu,
+        of: "batches-tls",
+        to: Some("batches"),
+        aim: "1.05",
+    },
+    Ratio {
+        what: "rate of single transfers, with TLS, relative to plain",
+        figure: Figure::Rate,
+        of: "singles-tls",
+        to: Some("singles"),
+        aim: "0.95",
+    },
+    Ratio {
+        what: "CPU of single transfers, with TLS, relative to plain",
+        figure: Figure::Cpu,
+        of: "singles-tls",
+        to: Some("singles"),
+        aim: "1.05",
+    },
+    Ratio {
+        what: "p50 of one client, with TLS, relative to plain",
+        figure: Figure::P50,
+        of: "single-tls",
+        to: Some("single"),
+        aim: "1.05",
     },
 ];
 

@@ -62,6 +62,10 @@ pub(crate) struct Options {
     /// Replicas per group, each on its own node
     #[arg(long, default_value_t = 3, value_name = "COUNT", requires = "embedded")]
     pub(crate) replicas: u64,
+    /// Encrypt all its connections, with throwaway certificates
+    #[arg(long, requires = "embedded")]
+    #[serde(default)]
+    pub(crate) tls: bool,
     /// Data directory of its nodes, which is kept [default: a temporary directory]
     #[arg(long, value_name = "DIR", requires = "embedded")]
     #[serde(skip)]
@@ -76,6 +80,10 @@ pub(crate) struct Options {
     )]
     #[serde(skip)]
     pub(crate) endpoints: Vec<String>,
+    /// Identity file for a running cluster [default: data/tls/owner.pem, if it exists]
+    #[arg(long, env = "DRACHMA_IDENTITY", value_name = "FILE")]
+    #[serde(skip)]
+    pub(crate) identity: Option<PathBuf>,
 
     /// Number of accounts, with ids from 1; missing ones are created, without limits
     #[arg(long, default_value_t = 10_000, value_name = "COUNT")]
