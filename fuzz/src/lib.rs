@@ -17,6 +17,7 @@ mod log;
 mod operations;
 mod roles;
 mod snapshot;
+mod tls;
 mod values;
 mod wire;
 mod world;
@@ -30,7 +31,7 @@ mod reader;
 #[allow(dead_code, unreachable_pub, reason = "a source of the product, linted where it belongs")]
 #[path = "../../src/scenario/mod.rs"]
 mod scenario;
-#[allow(dead_code, unreachable_pub, reason = "a source of the product, linted where it belongs")]
+#[allow(dead_code, unreachable_pub, unused_imports, reason = "a source of the product, linted where it belongs")]
 #[path = "../../src/settings/mod.rs"]
 mod settings;
 #[allow(dead_code, unreachable_pub, reason = "a source of the product, linted where it belongs")]
@@ -42,6 +43,7 @@ pub use ledger::ledger_entry;
 pub use log::log_recovery;
 pub use roles::{coordinator, leader, participant, replica};
 pub use snapshot::ledger_snapshot;
+pub use tls::{handshake, records, tls_files};
 pub use wire::{frame, message};
 
 #[global_allocator]
