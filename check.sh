@@ -97,6 +97,9 @@ if [ "$what" = full ]; then
   step "cost of the throughput path"
   bench/cost.sh
 
+  step "10,000 clients that reconnect at once"
+  DRACHMA_FLOOD=full cargo test --workspace --quiet --test all clients_that_reconnect_at_once -- --nocapture
+
   step "fuzzers, two minutes each"
   fuzz/run.sh 120
 

@@ -9,6 +9,7 @@ fn drachma(directory: &Path, arguments: &str) -> Output {
         .current_dir(directory)
         .env_remove("DRACHMA_CONFIG")
         .env_remove("DRACHMA_ENDPOINTS")
+        .env_remove("DRACHMA_IDENTITY")
         .output()
         .unwrap()
 }

@@ -25,24 +25,26 @@ const MIB: u64 = 1 << 20;
 /// Maximum growth of a node per connection whose client does not read: its task, its tables, and the allocator's
 /// overhead.
 const PER_CONNECTION: u64 = 16 << 10;
+/// The same with TLS, which adds keys, a certificate and a read buffer.
+pub(crate) const PER_TLS_CONNECTION: u64 = 24 << 10;
 /// Maximum growth for any input: the read buffer, incomplete frames, and the allocator's overhead.
 const GARBAGE: u64 = 32 * MIB;
 /// Responses that clients have not read, and waiting requests, doubled for the allocator's overhead.
 const UNREAD: u64 = 2 * 512 * MIB;
 
-fn full() -> bool {
+pub(crate) fn full() -> bool {
     std::env::var("DRACHMA_FLOOD").is_ok_and(|size| size == "full")
 }
 
 /// Resident memory of a process, in bytes.
-fn resident(pid: u32) -> u64 {
+pub(crate) fn resident(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the node runs");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line");
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
 }
 
 /// Ten thousand connections need more file descriptors than the usual limit.
-fn raise_file_limit() {
+pub(crate) fn raise_file_limit() {
     let mut limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     limit.current = limit.maximum;
     rustix::process::setrlimit(rustix::process::Resource::Nofile, limit).expect("a limit");
@@ -71,7 +73,7 @@ fn while_serving(rig: &Rig, pid: u32, flood: impl FnOnce() + Send) -> Meanwhile 
     let over = AtomicBool::new(false);
     let peak = AtomicU64::new(0);
     let mut seen = Meanwhile::default();
-    let options = Options { endpoints: rig.cluster.endpoints(), cluster: None, deadline: Some(PATIENCE) };
+    let options = rig.cluster.client_options(Some(PATIENCE));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             flood();
@@ -241,7 +243,7 @@ fn ask_and_never_read(address: &str, asked: &[u8], count: usize) {
 }
 
 /// The binary, with a limit on the number of open files.
-fn with_few_files(scratch: &Scratch, files: u32) -> PathBuf {
+pub(crate) fn with_few_files(scratch: &Scratch, files: u32) -> PathBuf {
     scratch.file("node.sh", &format!("#!/bin/sh\nulimit -n {files}\nexec '{BINARY}' \"$@\"\n"));
     let script = scratch.0.join("node.sh");
     std::fs::set_permissions(&script, PermissionsExt::from_mode(0o700)).expect("the test's own file");
@@ -290,7 +292,7 @@ fn silent_connections_keep_out_neither_a_restarted_node_nor_a_client() {
     // The leader needs one of them to continue.
     rig.cluster.kill_all(&followers).expect("killed");
     followers.iter().for_each(|node| rig.cluster.start(*node).expect("started"));
-    let options = Options { endpoints: vec![address], cluster: None, deadline: Some(PATIENCE) };
+    let options = Options { endpoints: vec![address], ..rig.cluster.client_options(Some(PATIENCE)) };
     rig.block_on(async {
         let new = Client::connect(options).await.expect("a new client is accepted");
         assert_eq!(pay(&new, 2).await, Status::Committed);

@@ -11,3 +11,4 @@ mod imports;
 mod retired_words;
 mod rig;
 mod run;
+mod tls;

@@ -45,7 +45,11 @@ fn sample(name: &str) -> String {
 fn drachma(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
     command.args(["run", "--output", "json"]).args(arguments);
-    command.env_remove("DRACHMA_CONFIG").env_remove("DRACHMA_ENDPOINTS").current_dir(std::env::temp_dir());
+    command
+        .env_remove("DRACHMA_CONFIG")
+        .env_remove("DRACHMA_ENDPOINTS")
+        .env_remove("DRACHMA_IDENTITY")
+        .current_dir(std::env::temp_dir());
     command.stdin(Stdio::null());
     command
 }

@@ -112,8 +112,7 @@ fn what_was_put_back_is_all_there() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let answer = runtime.block_on(async {
         cluster.wait_ready(NodeId(1), PATIENCE).await.unwrap();
-        let endpoints = cluster.endpoints();
-        let options = drachma_client::Options { endpoints, cluster: None, deadline: Some(PATIENCE) };
+        let options = cluster.client_options(Some(PATIENCE));
         let client = drachma_client::Client::connect(options).await.unwrap();
         client.transfer(transfer(7, 7, 987, 1), None).await
     });

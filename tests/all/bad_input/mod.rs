@@ -8,4 +8,5 @@ mod frames;
 mod keys;
 mod logs;
 mod pending;
+mod strangers;
 mod transfers;

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use drachma_client::{Client, Options, Status};
+use drachma_client::{Client, Status};
 use drachma_protocol::ids::{Attempt, GroupId, NodeId, TxnId};
 use drachma_protocol::message::command::{Command, Content, Entry};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, PageCall};
@@ -68,8 +68,7 @@ fn a_coordinator_lost_before_begin_is_chosen_ends_the_attempt_but_not_the_transf
 
 /// A client on its own thread, so that its time does not depend on the test.
 fn impatient(world: &World, sending: Transfer) -> (mpsc::Sender<()>, JoinHandle<(Status, Duration)>) {
-    let settings = world.local.settings();
-    let options = Options { endpoints: settings.endpoints(), cluster: Some(settings.cluster_id()), deadline: None };
+    let options = world.local.client_options(None);
     let ((go, gone), (ready, is_ready)) = (mpsc::channel(), mpsc::channel());
     let thread = std::thread::spawn(move || {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();

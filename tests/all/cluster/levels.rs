@@ -20,7 +20,7 @@ fn near(world: &World, node: NodeId) -> Client {
     // And one of another group, in case the first does not respond.
     let other = world.members(GroupId(2))[0];
     let endpoints = [other, node].map(|node| settings.node_address(node).unwrap().to_owned()).to_vec();
-    let options = Options { endpoints, cluster: Some(settings.cluster_id()), deadline: Some(PATIENCE) };
+    let options = Options { endpoints, ..world.local.client_options(Some(PATIENCE)) };
     world.wait(Client::connect(options)).unwrap()
 }
 

@@ -14,7 +14,11 @@ use crate::cluster::common::{PATIENCE, Scratch, World, text};
 fn shell(world: &World, home: &Scratch, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
     command.args(["shell", "--config"]).arg(world.local.data().join("cluster.toml")).args(arguments);
-    command.env_remove("DRACHMA_CONFIG").env_remove("DRACHMA_ENDPOINTS").env("XDG_STATE_HOME", &home.0);
+    command
+        .env_remove("DRACHMA_CONFIG")
+        .env_remove("DRACHMA_ENDPOINTS")
+        .env_remove("DRACHMA_IDENTITY")
+        .env("XDG_STATE_HOME", &home.0);
     command.current_dir(&home.0);
     command
 }

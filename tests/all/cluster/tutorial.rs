@@ -82,7 +82,10 @@ fn the_quick_start_and_the_tutorial_are_true() {
             .arg(format!("exec 2>&1\n{command}"))
             .current_dir(&scratch.0)
             .env("PATH", path.as_ref().unwrap());
-        shell.env("DRACHMA_CONFIG", world.local.data().join("cluster.toml")).env_remove("DRACHMA_ENDPOINTS");
+        shell
+            .env("DRACHMA_CONFIG", world.local.data().join("cluster.toml"))
+            .env_remove("DRACHMA_ENDPOINTS")
+            .env_remove("DRACHMA_IDENTITY");
         let output = shell.output().unwrap();
         assert!(output.status.success(), "{command}{}", text(&output.stdout));
         // Tables have trailing blanks.

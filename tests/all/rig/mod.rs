@@ -1,7 +1,10 @@
 //! Support for the tests of bad input: a small cluster of real node processes, and connections that can send anything.
 
+pub(crate) mod company;
+pub(crate) mod tls;
+
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -9,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use drachma::local::{LocalCluster, LocalOptions};
-use drachma::settings::Settings;
-use drachma_client::{Client, Options};
+use drachma::settings::{Settings, TlsMode};
+use drachma_client::Client;
 use drachma_framing::{FrameCodec, ReadError, read_blocking};
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, TransferId};
 use drachma_protocol::message::client::{Call, Request, Response, Why};
@@ -134,7 +137,7 @@ pub(crate) fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 pub(crate) fn command(directory: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(BINARY);
     command.args(arguments).current_dir(directory);
-    command.env_remove("DRACHMA_CONFIG").env_remove("DRACHMA_ENDPOINTS");
+    command.env_remove("DRACHMA_CONFIG").env_remove("DRACHMA_ENDPOINTS").env_remove("DRACHMA_IDENTITY");
     command
 }
 
@@ -173,9 +176,7 @@ impl Rig {
             }
             let groups: Vec<GroupId> = cluster.settings().groups().iter().map(|group| group.id).collect();
             assert!(cluster.wait_leaders(&groups, PATIENCE).await, "leaders");
-            let endpoints = cluster.endpoints();
-            let options = Options { endpoints, cluster: None, deadline: Some(PATIENCE) };
-            Client::connect(options).await.expect("connected")
+            Client::connect(cluster.client_options(Some(PATIENCE))).await.expect("connected")
         });
         let mut rig = Rig { cluster, client, scratch, runtime, processes: BTreeMap::new() };
         rig.processes = rig.pids();
@@ -331,9 +332,12 @@ impl Rig {
         command.arg("--config").arg(config).output().expect("the binary runs")
     }
 
-    /// A new connection, before Hello.
+    /// A new connection, before Hello. With TLS it is the owner's.
     pub(crate) fn line(&self, node: NodeId) -> Line {
-        Line::open(&self.address(node))
+        match self.cluster.settings().tls_mode() {
+            TlsMode::Off => Line::open(&self.address(node)),
+            TlsMode::Both | TlsMode::Required => self.line_as("owner", node),
+        }
     }
 
     /// A connection that has sent Hello as a client.
@@ -404,7 +408,7 @@ pub(crate) enum Heard {
 
 /// A connection that can send anything.
 pub(crate) struct Line {
-    stream: TcpStream,
+    stream: tls::Stream,
     received: BytesMut,
 }
 
@@ -414,11 +418,11 @@ impl Line {
         stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         stream.set_write_timeout(Some(PATIENCE)).expect("a timeout");
         stream.set_nodelay(true).expect("no delay");
-        Line { stream, received: BytesMut::new() }
+        Line { stream: tls::Stream { socket: stream, tls: None }, received: BytesMut::new() }
     }
 
     pub(crate) fn stream(&self) -> &TcpStream {
-        &self.stream
+        &self.stream.socket
     }
 
     /// Sends bytes; false if the other side has closed the connection.

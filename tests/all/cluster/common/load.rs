@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use drachma_client::{Client, Options, Status};
-use drachma_protocol::ids::{AccountId, ClusterId};
+use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::Transfer;
 use drachma_workload::transfer::{Settings, Transfers};
 use tokio::runtime::Builder;
@@ -59,8 +59,7 @@ impl Load {
     pub(crate) fn start(world: &mut World, plan: Plan) -> Load {
         let shared = Arc::new(Shared::default());
         let settings = world.local.settings();
-        let target =
-            Target { endpoints: settings.endpoints(), cluster: settings.cluster_id(), map: settings.shard_map() };
+        let target = Target { options: world.local.client_options(Some(PATIENCE)), map: settings.shard_map() };
         let seed = world.rng.next_u64();
         let thread = std::thread::spawn({
             let shared = Arc::clone(&shared);
@@ -103,14 +102,12 @@ impl Drop for Load {
 }
 
 struct Target {
-    endpoints: Vec<String>,
-    cluster: ClusterId,
+    options: Options,
     map: drachma_protocol::placement::map::ShardMap,
 }
 
 async fn run(shared: Arc<Shared>, target: Target, plan: Plan, seed: u64) {
-    let options = Options { endpoints: target.endpoints, cluster: Some(target.cluster), deadline: Some(PATIENCE) };
-    let client = Client::connect(options).await.unwrap();
+    let client = Client::connect(target.options).await.unwrap();
     let mut clients = JoinSet::new();
     for number in 0..plan.clients {
         let settings = Settings { accounts: 9000, across_percent: plan.across_percent, ..Settings::default() };

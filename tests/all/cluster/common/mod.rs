@@ -272,7 +272,7 @@ impl World {
 /// Runs `drachma` without any variables from the environment.
 pub(crate) fn drachma(arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
-    command.args(arguments).env_remove("DRACHMA_CONFIG").env_remove("DRACHMA_ENDPOINTS");
+    command.args(arguments).env_remove("DRACHMA_CONFIG").env_remove("DRACHMA_ENDPOINTS").env_remove("DRACHMA_IDENTITY");
     command.current_dir(std::env::temp_dir()).stdin(Stdio::null());
     command.output().expect("the binary runs")
 }
@@ -301,6 +301,6 @@ async fn bring_up(local: &mut LocalCluster) {
 async fn connect(local: &LocalCluster, first: usize, deadline: Option<Duration>) -> Client {
     let mut endpoints = local.endpoints();
     endpoints.rotate_left(first);
-    let options = Options { endpoints, cluster: Some(local.settings().cluster_id()), deadline };
+    let options = Options { endpoints, ..local.client_options(deadline) };
     Client::connect(options).await.unwrap()
 }

@@ -1,0 +1,169 @@
+//! Clusters with TLS, their users, and connections with any certificate.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::Output;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use drachma_client::{Client, ClientError};
+use drachma_protocol::ids::{DirectoryId, NodeId};
+use drachma_protocol::message::hello::{Caller, Hello};
+use drachma_tls::{Credentials, files};
+use rustls::{ClientConfig, ClientConnection};
+
+use super::{Line, PATIENCE, Rig, client_hello, configuration};
+
+/// Append this to a configuration for a cluster with TLS. The rig's client, commands and callers are then `owner`.
+pub(crate) const TLS: &str = "[tls]\nmode = \"required\"\n";
+
+/// Polls until a condition holds.
+#[track_caller]
+pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let end = Instant::now() + PATIENCE;
+    while !holds() {
+        assert!(Instant::now() < end, "{what}: not in {PATIENCE:?}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+impl Rig {
+    /// As [`Rig::small`], with TLS and these users; see [`Rig::add_users`].
+    pub(crate) fn secure(name: &str, users: &[&str]) -> Rig {
+        let rig = Rig::start(name, &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + TLS));
+        rig.add_users(users);
+        rig
+    }
+
+    /// Adds users, and waits until all nodes know them. Each is given by the arguments of `drachma cert user`, such as
+    /// `payments --role poster --ledgers 1,2 --keys orders`.
+    pub(crate) fn add_users(&self, users: &[&str]) {
+        for user in users {
+            let output = self.cli(&["cert", "user"].into_iter().chain(user.split(' ')).collect::<Vec<_>>());
+            assert!(output.status.success(), "{user}: {output:?}");
+        }
+        self.edit_access(|text| text);
+    }
+
+    /// Changes `access.toml`, and waits until it is in force on all nodes.
+    pub(crate) fn edit_access(&self, edit: impl FnOnce(String) -> String) {
+        let tls = self.cluster.tls();
+        let text = edit(std::fs::read_to_string(tls.access()).unwrap());
+        let hash = drachma_tls::Access::parse(&text, &tls.access(), tls.domain()).unwrap().hash();
+        files::write(&tls.access(), &text).unwrap();
+        for node in self.nodes() {
+            until("access.toml is reloaded", || self.count(node, "access_hash") == u64::from(hash));
+        }
+    }
+
+    /// Changes the identity files of the owner and all nodes, given their names, and waits until they are in force.
+    pub(crate) fn edit_identities(&self, edit: impl Fn(&str, String) -> String) {
+        let reloads = |node| (node, self.count(node, "tls_reloads"));
+        let before: Vec<(NodeId, u64)> = self.nodes().into_iter().map(reloads).collect();
+        for name in self.nodes().iter().map(ToString::to_string).chain(["owner".to_owned()]) {
+            let file = self.identity(&name);
+            files::write(&file, &edit(&name, std::fs::read_to_string(&file).unwrap())).unwrap();
+        }
+        before.into_iter().for_each(|old| until("the identity is reloaded", || reloads(old.0) > old));
+    }
+
+    /// Stops a node gracefully, and starts it again.
+    pub(crate) fn restart(&mut self, node: NodeId) {
+        self.cluster.stop(&[node]).unwrap();
+        self.cluster.start(node).unwrap();
+        self.runtime.block_on(self.cluster.wait_ready(node, PATIENCE)).unwrap();
+    }
+
+    /// Everything that a node has logged.
+    pub(crate) fn log(&self, node: NodeId) -> String {
+        std::fs::read_to_string(self.cluster.data().join(format!("{node}.log"))).unwrap()
+    }
+
+    /// The Hello of a caller that claims to be this node.
+    pub(crate) fn hello_of(&self, node: NodeId) -> Hello {
+        let (cluster, directory) = (Some(self.cluster.settings().cluster_id()), Some(DirectoryId(1)));
+        Hello { cluster, caller: Caller::Peer, node: Some(node), directory, ..client_hello() }
+    }
+
+    /// The identity file of a user or node.
+    pub(crate) fn identity(&self, name: &str) -> PathBuf {
+        self.cluster.tls().identity(name)
+    }
+
+    /// Connects a client with an identity file.
+    pub(crate) fn connect_with(&self, identity: &Path) -> Result<Client, ClientError> {
+        self.block_on(Client::connect(self.cluster.client_options(Some(PATIENCE)).with_identity(identity)))
+    }
+
+    /// A client of a user.
+    pub(crate) fn client_as(&self, user: &str) -> Client {
+        self.connect_with(&self.identity(user)).unwrap()
+    }
+
+    /// Runs a command as a user.
+    pub(crate) fn cli_as(&self, user: &str, arguments: &[&str]) -> Output {
+        self.cli(&[&["--identity", self.identity(user).to_str().unwrap()], arguments].concat())
+    }
+
+    /// A new connection with the certificate of a user or node, before Hello.
+    pub(crate) fn line_as(&self, name: &str, node: NodeId) -> Line {
+        Line::open(&self.address(node)).with_tls(Credentials::load(&self.identity(name)).unwrap().client())
+    }
+
+    /// A user's connection that has sent Hello.
+    pub(crate) fn caller_as(&self, user: &str, node: NodeId) -> Line {
+        let mut line = self.line_as(user, node);
+        line.hello();
+        line
+    }
+}
+
+/// The client's side of a handshake with any node.
+pub(crate) fn client_side(config: Arc<ClientConfig>) -> ClientConnection {
+    ClientConnection::new(config, "node.drachma".try_into().unwrap()).unwrap()
+}
+
+impl Line {
+    /// The same connection with TLS. The handshake happens at its first use.
+    pub(crate) fn with_tls(mut self, config: Arc<ClientConfig>) -> Line {
+        self.stream.tls = Some(Box::new(client_side(config)));
+        self
+    }
+
+    /// The state of TLS, to misuse it.
+    pub(crate) fn tls(&mut self) -> &mut ClientConnection {
+        self.stream.tls.as_mut().expect("a connection with TLS")
+    }
+
+    /// Encrypts bytes without sending them.
+    pub(crate) fn sealed(&mut self, bytes: &[u8]) -> Vec<u8> {
+        let mut records = Vec::new();
+        self.tls().writer().write_all(bytes).unwrap();
+        while self.tls().write_tls(&mut records).unwrap() > 0 {}
+        records
+    }
+}
+
+/// A socket, with or without TLS.
+pub(super) struct Stream {
+    pub(super) socket: TcpStream,
+    pub(super) tls: Option<Box<ClientConnection>>,
+}
+
+impl Stream {
+    pub(super) fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let Some(tls) = &mut self.tls else { return self.socket.write_all(bytes) };
+        let mut stream = rustls::Stream::new(&mut **tls, &mut self.socket);
+        stream.write_all(bytes).and_then(|()| stream.flush())
+    }
+}
+
+impl Read for Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match &mut self.tls {
+            Some(tls) => rustls::Stream::new(&mut **tls, &mut self.socket).read(buffer),
+            None => self.socket.read(buffer),
+        }
+    }
+}
