@@ -19,6 +19,7 @@ from drachma import _model as o
 
 R = TypeVar("R")
 ROOT = Path(__file__).resolve().parents[3]
+os.environ.pop("DRACHMA_IDENTITY", None)
 
 
 def binary() -> Path:
@@ -106,11 +107,18 @@ class RealCluster:
 
 
 def started(
-    directory: Path, groups: int, replicas: int, name: str, mode: str = "range", files: int | None = None
+    directory: Path,
+    groups: int,
+    replicas: int,
+    name: str,
+    mode: str = "range",
+    files: int | None = None,
+    more: str = "",
 ) -> Iterator[RealCluster]:
-    """A running cluster, whose nodes may open only this number of `files`."""
+    """A running cluster, whose nodes may open only this number of `files`, with `more` configuration."""
     binary()
     cluster = RealCluster(directory, groups, replicas, name, mode, files)
+    cluster.config.write_text(cluster.config.read_text() + more)
     try:
         cluster.run("up", "--detach")
         yield cluster

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from types import TracebackType
 
 from ._cluster import Seconds
+from ._identity import Identity, discover
 from ._levels import Session
 from ._phases import Phases
 
@@ -28,15 +29,24 @@ class Client(Phases):
         await self.close()
 
 
-async def connect(endpoints: str | Iterable[str], timeout: Seconds | None = 10.0, cluster: int | None = None) -> Client:
+async def connect(
+    endpoints: str | Iterable[str],
+    timeout: Seconds | None = 10.0,
+    cluster: int | None = None,
+    identity: Identity = None,
+) -> Client:
     """Connects to a cluster by the addresses (`host:port`) of some of its nodes.
 
     `timeout` is the default deadline of requests, in seconds or as a `timedelta`; `None` means no deadline. With
     `cluster`, the id of a cluster, the client refuses any other one.
+
+    `identity` is a file from `drachma cert user`; by default that of `DRACHMA_IDENTITY`, or `data/tls/owner.pem` if it
+    exists. With a file the client uses only TLS; without one, or with `False`, only plain connections.
     """
     if isinstance(endpoints, str):
         endpoints = [one.strip() for one in endpoints.split(",") if one.strip()]
     client = Client(endpoints, timeout)
     client.cluster = cluster
+    client.identity = discover(identity)
     await client._start()
     return client

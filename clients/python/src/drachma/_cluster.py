@@ -8,10 +8,21 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from datetime import timedelta
+from pathlib import Path
 from typing import Any, TypeVar
 
 from ._connection import Connection, Link
-from ._errors import ConnectionLost, DrachmaError, InvalidRequest, NotFinal, SaidGoodbye, TooSlow, Unavailable, Unknown
+from ._errors import (
+    ConnectionLost,
+    DrachmaError,
+    IdentityError,
+    InvalidRequest,
+    NotFinal,
+    SaidGoodbye,
+    TooSlow,
+    Unavailable,
+    Unknown,
+)
 from ._messages import NO_GROUP, MapCall, MapDone, Refused, Welcome, Why
 from ._routing import Routes
 
@@ -192,6 +203,7 @@ class Cluster:
                 raise InvalidRequest(f"`{endpoint}` is not an endpoint: expected host:port, such as 127.0.0.1:7101")
         self.timeout = seconds(timeout, "timeout")
         self.cluster: int | None = None
+        self.identity: Path | None = None
         self._routes: Routes | None = None
         self._links: dict[int, Link] = {}
         self._hints: dict[int, int] = {}
@@ -215,6 +227,9 @@ class Cluster:
                 # It responds, so it is the first to be tried in its groups.
                 self._hints = {group: found.node for group, nodes in self._map.groups.items() if found.node in nodes}
                 return
+            for error in errors.values():
+                if isinstance(error, IdentityError):
+                    raise error
             goodbyes = [error for error in errors.values() if isinstance(error, SaidGoodbye)]
             fatal = [error for error in goodbyes if error.forever or error.fault]
             if len(fatal) == len(errors):
@@ -238,7 +253,7 @@ class Cluster:
     async def _start_at(self, address: str, left: float) -> Welcome:
         """Gets the map from one address, within this number of seconds."""
         deadline = Deadline(left)
-        connection = await Connection.open(address, self.cluster, left)
+        connection = await Connection.open(address, self.cluster, left, self.identity)
         try:
             done = await asyncio.wait_for(connection.send(NO_GROUP, MapCall(0)), max(0.001, deadline.left()))
         except asyncio.TimeoutError as error:
@@ -260,7 +275,7 @@ class Cluster:
             if link is None or link.address != address:
                 if link is not None:
                     link.close()
-                self._links[node] = Link(address)
+                self._links[node] = Link(address, node, self.identity)
         return True
 
     @property
@@ -303,6 +318,8 @@ class Cluster:
                 answer = await self._round(ask)
                 if answer is not None:
                     return answer
+                if not ask.pending:
+                    self._check_identity(group)
                 pause = ask.backoff.next()
                 if ask.pending:
                     pause = max(pause, ask.look)
@@ -313,6 +330,12 @@ class Cluster:
         finally:
             for copy in ask.pending:
                 copy.cancel()
+
+    def _check_identity(self, group: int) -> None:
+        """Raises if all nodes of a group refuse the identity. Not final: an earlier copy may have taken effect."""
+        refusals = [self._links[node].refusal for node in self._map.groups.get(group, ()) if node in self._links]
+        if refusals and all(refusals):
+            raise Unavailable(f"group {group}: {refusals[0]}") from refusals[0]
 
     def _not_final(self, group: int, denied: Iterable[int] = ()) -> NotFinal:
         """The error for a request without a response at its deadline."""
@@ -404,7 +427,7 @@ class Cluster:
         return await connection.send(ask.group, ask.call_of(ask.deadline.span()))
 
     async def _send_alone(self, ask: _Ask, link: Link) -> Any:
-        connection = await Connection.open(link.address, self.cluster)
+        connection = await link.connect(self.cluster)
         try:
             return await connection.send(ask.group, ask.call_of(ask.deadline.span()))
         finally:

@@ -6,16 +6,20 @@ import asyncio
 import contextlib
 import itertools
 import random
+from pathlib import Path
 from typing import Any
 
 from ._base import MalformedError
 from ._codec import decode, encode
-from ._errors import ConnectionLost, InvalidRequest, SaidGoodbye, TooSlow
+from ._errors import ConnectionLost, IdentityError, InvalidRequest, SaidGoodbye, TooSlow
 from ._frames import HEADER, LARGEST_GREETING, VERSION, Header, Kind, check_body, decode_header, encode_frame
-from ._messages import Caller, Goodbye, Hello, Request, Response, Welcome
+from ._identity import Credentials, explain
+from ._messages import Caller, Goodbye, Hello, Refusal, Request, Response, Welcome
 
 # A connection is given up if a request has waited and nothing has arrived for this time.
 SILENCE = 2.0
+# Handshakes queue up after a failover, and a client that gives up wastes the node's work.
+TLS_TIMEOUT = 5.0
 FIRST_PAUSE = 0.01
 LONGEST_PAUSE = 0.5
 
@@ -50,21 +54,42 @@ class Connection:
         self._listener = self._loop.create_task(self._listen())
 
     @classmethod
-    async def open(cls, address: str, cluster: int | None = None, timeout: float = SILENCE) -> Connection:
-        """Connects and sends `Hello`. If a `cluster` is given, the node must belong to it."""
+    async def open(
+        cls,
+        address: str,
+        cluster: int | None = None,
+        timeout: float = SILENCE,
+        identity: Path | None = None,
+        node: int | None = None,
+    ) -> Connection:
+        """Connects and sends `Hello`. If a `cluster` is given, the node must belong to it.
+
+        With an `identity`, the other side must prove that it is `node`, or any node.
+        """
+        credentials = None if identity is None else Credentials(identity)
         try:
             async with _timeout(timeout):
-                return await cls._open(address, cluster)
+                return await cls._open(address, cluster, credentials, node)
         except asyncio.TimeoutError as error:
             raise TooSlow(f"{address} did not respond within {timeout:.3g} s") from error
+        except SaidGoodbye as goodbye:
+            if goodbye.refusal is Refusal.STRANGER:
+                raise IdentityError(f"{address}: {goodbye.text}") from goodbye
+            raise
         except (OSError, EOFError, MalformedError, ValueError) as error:
+            if why := explain(error):
+                raise IdentityError(f"{address}: {why}") from error
             raise ConnectionLost(f"{address}: {error}") from error
 
     @classmethod
-    async def _open(cls, address: str, cluster: int | None) -> Connection:
+    async def _open(
+        cls, address: str, cluster: int | None, credentials: Credentials | None, node: int | None
+    ) -> Connection:
         host, _, port = address.rpartition(":")
-        reader, writer = await asyncio.open_connection(host.strip("[]"), int(port))
+        context, name = (credentials.context, credentials.name(node)) if credentials else (None, None)
+        reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=context, server_hostname=name)
         try:
+            certificate = writer.get_extra_info("peercert") or {}
             hello = Hello(VERSION, VERSION, cluster, Caller.CLIENT)
             writer.write(encode_frame(Kind.HELLO, 0, encode(Hello, hello)))
             header, body = await read_frame(reader, greeting=True)
@@ -75,6 +100,9 @@ class Connection:
             welcome: Welcome = decode(Welcome, body)
             if welcome.version != VERSION or (cluster is not None and welcome.cluster != cluster):
                 raise MalformedError("a welcome that answers another hello")
+            if credentials:
+                credentials.check(address, certificate, node)
+                credentials.check(address, certificate, welcome.node)
             return cls(reader, writer, welcome)
         except BaseException:
             writer.close()
@@ -199,10 +227,13 @@ async def _timeout(seconds: float) -> Any:
 class Link:
     """The address of one node and the connection to it, which is restored when it is lost."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, node: int, identity: Path | None) -> None:
         """Starts without a connection."""
         self.address = address
         self.failed = False
+        # Why the last attempt failed, if it was because of an identity.
+        self.refusal: IdentityError | None = None
+        self._node, self._identity = node, identity
         self._connection: Connection | None = None
         self._opening: asyncio.Task[Connection] | None = None
         self._pause = 0.0
@@ -234,8 +265,13 @@ class Link:
             self._opening.add_done_callback(self._opened)
         return await asyncio.shield(self._opening)
 
+    async def connect(self, cluster: int | None) -> Connection:
+        """A new connection, which is not shared."""
+        timeout = SILENCE if self._identity is None else TLS_TIMEOUT
+        return await Connection.open(self.address, cluster, timeout, self._identity, self._node)
+
     async def _open(self, cluster: int | None) -> Connection:
-        self._connection = await Connection.open(self.address, cluster)
+        self._connection = await self.connect(cluster)
         return self._connection
 
     def _opened(self, task: asyncio.Task[Connection]) -> None:
@@ -243,6 +279,7 @@ class Link:
         if task.cancelled():
             return
         error = task.exception()
+        self.refusal = error if isinstance(error, IdentityError) else None
         if error is None:
             self.failed, self._pause = False, 0.0
         else:

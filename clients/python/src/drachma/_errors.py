@@ -11,6 +11,7 @@ __all__ = [
     "Differ",
     "DrachmaError",
     "IdConflict",
+    "IdentityError",
     "InvalidRequest",
     "NotFinal",
     "Rejected",
@@ -103,6 +104,10 @@ class Differ(DrachmaError):
 
 class ConnectionLost(DrachmaError):
     """The connection failed, broke, or fell silent."""
+
+
+class IdentityError(ConnectionLost):
+    """The identity file is unusable, a node refuses it, or a node cannot prove that it belongs to the cluster."""
 
 
 class TooSlow(ConnectionLost):
