@@ -1,6 +1,5 @@
 //! A sorted map that usually has very few entries, and keeps them without a tree.
 
-use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
@@ -31,12 +30,9 @@ impl<K: Ord, V> SmallMap<K, V> {
     }
 
     /// The value of a key.
-    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
-    where
-        K: Borrow<Q>,
-    {
+    pub(crate) fn get(&self, key: &K) -> Option<&V> {
         match self {
-            SmallMap::Few(few) => few.iter().find(|(other, _)| other.borrow() == key).map(|(_, value)| value),
+            SmallMap::Few(few) => few.iter().find(|(other, _)| other == key).map(|(_, value)| value),
             SmallMap::Many(many) => many.get(key),
         }
     }

@@ -41,6 +41,11 @@ impl Key {
         self.0.split(|byte| *byte == SEPARATOR).next().unwrap_or_default()
     }
 
+    /// The hash of its part, which determines its shard.
+    pub(crate) fn part_hash(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(self.part())
+    }
+
     /// The first possible key with this part: the part and a `/`.
     pub(crate) fn below_part(&self) -> Vec<u8> {
         [self.part(), &[SEPARATOR]].concat()

@@ -99,7 +99,7 @@ impl Layout {
 
     /// The shard of a key, determined by a hash of its part, so that keys with the same part are together.
     pub fn shard_of_key(&self, key: &Key) -> ShardId {
-        ShardId((xxh3_64(key.part()) % self.shards() as u64) as u16)
+        ShardId((key.part_hash() % self.shards() as u64) as u16)
     }
 }
 

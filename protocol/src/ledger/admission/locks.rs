@@ -43,7 +43,7 @@ pub(crate) struct PartId(u64);
 impl PartId {
     /// The part of a key.
     pub(crate) fn of(key: &Key) -> PartId {
-        PartId(xxhash_rust::xxh3::xxh3_64(key.part()))
+        PartId(key.part_hash())
     }
 }
 

@@ -98,10 +98,6 @@ macro_rules! ordered {
 }
 ordered!(dyn Place + '_, LowerBound);
 
-fn hash_of(key: &Key) -> u64 {
-    xxhash_rust::xxh3::xxh3_64(key.part())
-}
-
 /// The keys of a shard.
 #[derive(Clone, Default)]
 pub(crate) struct Sorted {
@@ -112,14 +108,14 @@ pub(crate) struct Sorted {
 impl Sorted {
     /// The value of a key.
     pub(crate) fn get(&self, key: &Key) -> Option<&Value> {
-        let hash = hash_of(key);
+        let hash = key.part_hash();
         let rows = self.piece_of((hash, key))?.1.rows();
         find(rows, (hash, key)).ok().map(|index| &rows[index].value)
     }
 
     /// Sets the value of a key, and returns the previous one. Copies the key if it is new.
     pub(crate) fn insert(&mut self, key: &Key, value: Value) -> Option<Value> {
-        let hash = hash_of(key);
+        let hash = key.part_hash();
         let Some((_, piece)) = self.piece_mut((hash, key)) else {
             self.pieces.insert(LowerBound::default(), Chunk::Own(vec![Row { hash, key: key.detached(), value }]));
             return None;
@@ -149,7 +145,7 @@ impl Sorted {
 
     /// Removes a key, and returns its value.
     pub(crate) fn remove(&mut self, key: &Key) -> Option<Value> {
-        let hash = hash_of(key);
+        let hash = key.part_hash();
         let (bound, piece) = self.piece_mut((hash, key))?;
         let index = find(piece.rows(), (hash, key)).ok()?;
         let rows = piece.own();
@@ -163,7 +159,7 @@ impl Sorted {
 
     /// The rows from a key on, or all.
     pub(crate) fn from<'a>(&'a self, key: Option<&Key>) -> impl Iterator<Item = (&'a Key, &'a Value)> + use<'a> {
-        let place = key.map(|key| (hash_of(key), key));
+        let place = key.map(|key| (key.part_hash(), key));
         let bound = place.and_then(|place| self.piece_of(place));
         let bound = bound.map_or(Bound::Unbounded, |(bound, _)| Bound::Included(bound));
         let mut pieces = self.pieces.range::<LowerBound, _>((bound, Bound::Unbounded)).map(|(_, piece)| piece.rows());
@@ -175,7 +171,7 @@ impl Sorted {
     /// Whether a key comes after all others.
     pub(crate) fn ends_before(&self, key: &Key) -> bool {
         let last = self.pieces.last_key_value().and_then(|(_, piece)| piece.rows().last());
-        last.is_none_or(|last| compare(last, &(hash_of(key), key)).is_lt())
+        last.is_none_or(|last| compare(last, &(key.part_hash(), key)).is_lt())
     }
 
     /// Returns the current rows in pieces, which are shared.
@@ -236,7 +232,7 @@ mod tests {
 
     fn in_order(map: &BTreeMap<Key, Value>) -> Vec<(&Key, &Value)> {
         let mut rows: Vec<(&Key, &Value)> = map.iter().collect();
-        rows.sort_by_key(|(key, _)| (hash_of(key), *key));
+        rows.sort_by_key(|(key, _)| (key.part_hash(), *key));
         rows
     }
 
@@ -260,7 +256,7 @@ mod tests {
                 assert_eq!(sorted.get(&at), map.get(&at));
                 if step % 50 == 0 {
                     let rest =
-                        in_order(&map).into_iter().skip_while(|(key, _)| (hash_of(key), *key) < (hash_of(&at), &at));
+                        in_order(&map).into_iter().skip_while(|(key, _)| (key.part_hash(), *key) < (at.part_hash(), &at));
                     assert!(sorted.from(Some(&at)).eq(rest), "seed {seed}, step {step}");
                 }
                 if step % 500 == 0 {
