@@ -117,6 +117,8 @@ counters! {
     requests_overloaded,
     /// Requests for a group without a replica on this node.
     requests_misrouted,
+    /// Requests that were denied, wholly or in part, because their user lacks a right.
+    requests_denied,
     /// Responses sent to clients.
     responses,
     /// Responses for which no client waits any more.

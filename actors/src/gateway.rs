@@ -2,7 +2,8 @@
 //!
 //! [`Front`] is its interface for the transport: it maintains the table of clients, and passes requests on as messages.
 //! [`GatewayActor`] routes them: all requests of a turn for one role become one message, and all responses of a turn to
-//! one client one write. It responds itself to requests that concern the node (shard map, counters, latencies).
+//! one client one write. It responds itself to requests that concern the node (shard map, counters, latencies). It
+//! denies calls for which the user lacks the role, and passes the user's grant on with all others.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -18,6 +19,7 @@ use drachma_protocol::message::faults::FaultsDone;
 use drachma_protocol::message::operator::{
     Counter, Founding, LeaderTransferCall, NoArguments, NodeStatus, OperatorAnswer, OperatorCall,
 };
+use drachma_protocol::model::Grant;
 use drachma_protocol::role::Input;
 use tokio::sync::{Notify, oneshot};
 
@@ -27,7 +29,7 @@ use crate::mailbox::{EndOfTurn, Gauge, Halt, MailboxRegistry, Replies};
 use crate::metrics::http::{Page, Scrape};
 use crate::metrics::{self, GroupView, Snapshot};
 use crate::performance::Recorder;
-use crate::security::Security;
+use crate::security::{Audit, Security};
 use crate::shell::Log;
 use crate::transport::{Client, Faults, InboundHandler};
 
@@ -41,8 +43,8 @@ impl Clients {
     }
 }
 
-/// The requests from one read of a socket.
-pub(crate) struct Requests(Vec<(Origin, Request)>);
+/// The requests from one read of a socket, and the grant of its user.
+pub(crate) struct Requests(Vec<(Origin, Request)>, Grant);
 
 impl actix::Message for Requests {
     type Result = ();
@@ -119,8 +121,9 @@ impl InboundHandler for Front {
     }
 
     fn on_requests(&self, requests: Vec<(Origin, Request)>) {
+        let Some(client) = requests.first().and_then(|(origin, _)| self.clients.get(origin.connection)) else { return };
         self.gauge.sent(0);
-        self.gateway.do_send(Requests(requests));
+        self.gateway.do_send(Requests(requests, client.grant()));
     }
 
     fn on_client_gone(&self, connection: u64) {
@@ -187,7 +190,7 @@ impl Responder {
             | Call::Write(_)
             | Call::Position(_) => Responder::Role(RoleKind::Leader),
             Call::Lookup(_) | Call::ReplicaRead(_) => Responder::Role(RoleKind::Replica),
-            Call::Map(_) | Call::Ping(_) => Responder::Gateway,
+            Call::Map(_) | Call::Ping(_) | Call::Grant(_) => Responder::Gateway,
             Call::Operator(call) => match call {
                 OperatorCall::NodeStatus(_)
                 | OperatorCall::Performance(_)
@@ -248,15 +251,15 @@ impl GatewayActor {
         }
     }
 
-    fn route(&mut self, origin: Origin, request: Request) {
+    fn route(&mut self, origin: Origin, request: Request, by: &Grant) {
         match Responder::of(&request.call) {
             Responder::Gateway => {
-                let response = self.own_answer(origin, &request.call);
+                let response = self.own_answer(origin, &request.call, by);
                 self.answer(origin, &response);
             }
             Responder::Role(role) if self.registry.role(request.group, role).is_some() => {
                 let group = request.group;
-                let input = Input::Request { origin, request };
+                let input = Input::Request { origin, request, by: by.clone() };
                 match self.routed.iter_mut().find(|(g, r, _)| (*g, *r) == (group, role)) {
                     Some((.., inputs)) => inputs.push(input),
                     None => self.routed.push((group, role, vec![input])),
@@ -269,8 +272,9 @@ impl GatewayActor {
         }
     }
 
-    fn own_answer(&mut self, origin: Origin, call: &Call) -> Response {
+    fn own_answer(&mut self, origin: Origin, call: &Call, by: &Grant) -> Response {
         match call {
+            Call::Grant(_) => Response::Grant(by.clone()),
             Call::Map(_) => Response::Map(self.about.map.clone()),
             Call::Ping(PingCall { request }) => {
                 let client = self.clients.get(origin.connection);
@@ -327,7 +331,7 @@ impl GatewayActor {
         self.last_question += 1;
         self.questions.insert(self.last_question, question);
         let origin = Origin { connection: OWN, correlation: self.last_question };
-        self.route(origin, Request { group, call: Call::Operator(call) });
+        self.route(origin, Request { group, call: Call::Operator(call) }, &Grant::UNRESTRICTED);
     }
 
     fn on_own_answer(&mut self, correlation: u64, response: &Response) {
@@ -445,6 +449,12 @@ impl GatewayActor {
         };
         let now = self.about.clock.now();
         client.note(now);
+        if response.has_denial() {
+            self.about.counters.requests_denied.bump();
+            if let Some(security) = &self.about.security {
+                security.audit.denied(client.place.address, client.place.proof.as_ref(), waiting.kind);
+            }
+        }
         self.recorder.record(waiting.kind, now.since(waiting.since), response);
         self.answered.push(client.connection());
     }
@@ -457,10 +467,15 @@ impl Actor for GatewayActor {
 impl Handler<Requests> for GatewayActor {
     type Result = ();
 
-    fn handle(&mut self, Requests(requests): Requests, _: &mut Context<Self>) {
+    fn handle(&mut self, Requests(requests, by): Requests, _: &mut Context<Self>) {
         self.begin_turn();
         for (origin, request) in requests {
-            self.route(origin, request);
+            if request.call.role().is_some_and(|role| !by.has(role)) {
+                self.answer(origin, &Response::refused(Why::Denied));
+            } else {
+                Audit::admitted(&by, &request);
+                self.route(origin, request, &by);
+            }
         }
     }
 }

@@ -82,7 +82,7 @@ impl RequestKind {
             Call::Read(_) => RequestKind::Balance,
             Call::Cancel(_) => RequestKind::Cancel,
             Call::Lookup(_) => RequestKind::Lookup,
-            Call::Map(_) => RequestKind::Map,
+            Call::Map(_) | Call::Grant(_) => RequestKind::Map,
             Call::Ping(_) => RequestKind::Ping,
             Call::Operator(_) => RequestKind::Operator,
         }

@@ -132,7 +132,7 @@ pub(crate) fn parrot() -> Arc<dyn RoleFactory> {
 }
 
 fn answer_by_size(_: Time, input: Input, effects: &mut Effects, _: &mut Option<Time>) {
-    let Input::Request { origin, request } = input else { return };
+    let Input::Request { origin, request, .. } = input else { return };
     let size = match request.call {
         Call::Read(read) => usize::try_from(read.account.0).unwrap(),
         _ => 1,

@@ -22,6 +22,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     match answer.status {
         Status::Committed => println!("committed: {id}"),
         Status::Rejected(reason) => println!("rejected: {id}: {reason}"),
+        Status::Denied => println!("this user may not make the transfer: {id}"),
         Status::IdConflict(other) => println!("another transfer has this id: {id}: {other:?}"),
         // Not final: it may have committed, or may still do so. `settle` gets the final outcome, or cancels it.
         Status::Accepted | Status::Unavailable | Status::Unknown => {

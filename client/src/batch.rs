@@ -241,6 +241,10 @@ async fn retry(
                 break;
             }
             AttemptResult::Refused(_) => retries.again(false),
+            AttemptResult::Over if retries.status() == Status::Denied => {
+                report.answers.extend(items.iter().map(|item| (item.index, item.answer(Status::Denied, false))));
+                break;
+            }
             AttemptResult::Over => {
                 report.answers.extend(items.iter().map(|item| (item.index, over(inner, group, item))));
                 break;
@@ -274,6 +278,7 @@ fn settle(items: Vec<Item>, results: &[(TransferResult, bool)], report: &mut Rep
                 report.answers.push((item.index, item.answer(Status::from(*outcome), *replayed)));
             }
             TransferResult::Moved => report.moved.push(item),
+            TransferResult::Denied => report.answers.push((item.index, item.answer(Status::Denied, false))),
             TransferResult::Retry | TransferResult::Unavailable | TransferResult::Unknown | TransferResult::Waiting => {
                 rest.push(item)
             }

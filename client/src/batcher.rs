@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::client::{Call, Response, TransactionDone, TransactionItem, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::model::TransferResult;
 use drachma_protocol::wire::codec::Encode;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -44,7 +45,7 @@ pub(crate) trait Batchable: Encode + Clone + PartialEq + Send + Sync + 'static {
     /// The answer with this result; `None` if that is no outcome.
     fn answer(done: TransactionDone, attempts: u32) -> Option<Self::Answer>;
 
-    /// The answer when no time is left.
+    /// The answer without an outcome.
     fn over(status: Status, attempts: u32) -> Self::Answer;
 }
 
@@ -144,10 +145,18 @@ impl<T: Batchable> Turn<T> {
             AttemptResult::Answer(response) => response.late().into_iter().collect(),
             _ => BTreeSet::new(),
         };
+        let denied = || Some(T::over(Status::Denied, attempts));
         let answers = match heard {
             AttemptResult::Answer(response) => {
                 let results = T::results(response, waiting.len());
-                results.map(|results| results.into_iter().map(|done| T::answer(done, attempts)).collect())
+                let answer = |done: TransactionDone| match done.result {
+                    TransferResult::Denied => denied(),
+                    _ => T::answer(done, attempts),
+                };
+                results.map(|results| results.into_iter().map(answer).collect())
+            }
+            AttemptResult::Over if retries.status() == Status::Denied => {
+                Some(waiting.iter().map(|_| denied()).collect())
             }
             // Of several requests, each must find out separately whether it is the malformed one.
             AttemptResult::Refused(Why::Malformed) if waiting.len() == 1 => {

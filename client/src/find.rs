@@ -22,11 +22,14 @@ pub enum LookupError {
     /// `Unavailable` or `Unknown`.
     #[error("not every group has responded: {0:?}")]
     NotFinal(Status),
+    /// The user may not look up, or cancel, the ids of this account.
+    #[error("the user may not use the ids of this account")]
+    Denied,
 }
 
 impl From<Status> for LookupError {
     fn from(status: Status) -> LookupError {
-        LookupError::NotFinal(status)
+        if status == Status::Denied { LookupError::Denied } else { LookupError::NotFinal(status) }
     }
 }
 

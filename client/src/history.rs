@@ -168,7 +168,8 @@ fn words(status: Status) -> (LineKind, RecordedOutcome, Option<Reason>) {
         Status::IdConflict(_) => (LineKind::Fail, RecordedOutcome::Rejected, Some(Reason::IdConflict)),
         Status::Accepted => (LineKind::Info, RecordedOutcome::Accepted, None),
         Status::Unavailable => (LineKind::Info, RecordedOutcome::Unavailable, None),
-        Status::Unknown => (LineKind::Info, RecordedOutcome::Unknown, None),
+        // An earlier attempt may have had other rights.
+        Status::Unknown | Status::Denied => (LineKind::Info, RecordedOutcome::Unknown, None),
     }
 }
 

@@ -294,6 +294,7 @@ impl Session {
                             return Some((told, done.level_met || level != Level::All));
                         }
                         TransferResult::Moved => return None,
+                        TransferResult::Denied => return Some((TransactionAnswer::without(Status::Denied), true)),
                         result => {
                             unavailable = result == TransferResult::Unavailable;
                             retries.again(false);

@@ -126,9 +126,10 @@ pub use drachma_protocol::message::level::Level;
 pub use drachma_protocol::message::operator;
 pub use drachma_protocol::message::token::{NoToken, SessionToken};
 pub use drachma_protocol::model::{
-    Account, Add, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Flags, Key, KeyIs, List, ListOf, Listed,
-    ListedRows, NewAccount, Operation, Outcome, Pend, PendingState, PendingTransfer, PostPending, Posted, Put, Reason,
-    Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer, Value, VoidPending,
+    Account, Add, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Flags, Grant, Key, KeyIs, List, ListOf,
+    Listed, ListedRows, NewAccount, Operation, Outcome, Pend, PendingState, PendingTransfer, PostPending, Posted, Put,
+    Reason, Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer, UserName, UserRole, Value,
+    VoidPending,
 };
 pub use drachma_protocol::time::{LogTime, Span};
 
@@ -277,6 +278,9 @@ pub enum Status {
     Unavailable,
     /// Not final: the deadline passed for another reason.
     Unknown,
+    /// Not final: the user may not do this, so this attempt had no effect, and the id is not used up. If the user had other
+    /// rights during an earlier attempt, that one may have taken effect. [`Client::grant`] returns the rights.
+    Denied,
 }
 
 impl Status {
@@ -325,7 +329,7 @@ pub struct TransactionAnswer {
 /// The answer to a read.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadAnswer {
-    /// `Ok(None)`: there is no such account. `Err`: `Unavailable` or `Unknown`.
+    /// `Ok(None)`: there is no such account. `Err`: `Denied`, `Unavailable` or `Unknown`.
     pub account: Result<Option<Account>, Status>,
     /// The position in the log at which it was read; zero if it was not, or no group owns the account.
     pub slot: Slot,
@@ -488,7 +492,7 @@ impl Client {
     /// as many as a transaction may have. Returns one reply for each; `Done` for an account that does not exist.
     ///
     /// # Errors
-    /// `Unavailable` or `Unknown`; `Rejected` with `too_large` if the result exceeds the size limit of a reply, and
+    /// `Denied`, `Unavailable` or `Unknown`; `Rejected` with `too_large` if the result exceeds the size limit of a reply, and
     /// with `no_such_account` if such an account had to be read together with data in doubt.
     pub async fn query(&self, operations: &[Operation], deadline: Option<Duration>) -> Result<Vec<Reply>, Status> {
         let begun = self.begin(Asked::Query(operations), Level::Linearizable);
@@ -503,7 +507,7 @@ impl Client {
     /// Waits while the account has transactions in doubt.
     ///
     /// # Errors
-    /// `Unavailable` or `Unknown`; `Rejected` with `no_such_account`, or with `no_history` for the balances of an
+    /// `Denied`, `Unavailable` or `Unknown`; `Rejected` with `no_such_account`, or with `no_history` for the balances of an
     /// account that does not store them.
     pub async fn list(&self, group: GroupId, list: List, deadline: Option<Duration>) -> Result<Listed, Status> {
         transaction::list(&self.inner, group, list, self.until(deadline)).await

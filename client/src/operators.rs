@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use drachma_protocol::ids::{Ballot, GroupId, NodeId};
-use drachma_protocol::message::client::{Call, Request, Response};
+use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::model::Grant;
 use drachma_protocol::quorum::Quorum;
+use drachma_protocol::wire::codec::Nothing;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::connection::SendError;
 use crate::link::Link;
-use crate::race::first;
+use crate::race::{first, race};
 use crate::{Client, ClientError};
 
 /// Once more than half of several nodes have responded, the others have this much time left.
@@ -32,7 +34,30 @@ impl Client {
         let unknown = || ClientError::Protocol(format!("the cluster has no node {node}"));
         let link = self.inner.router.operator_link(node).ok_or_else(unknown)?;
         let request = Request { group, call: Call::Operator(call) };
-        self::timeout(timeout, ask(&link, node, &request)).await.unwrap_or_else(|_| Err(silent(node)))
+        match self::timeout(timeout, ask(&link, node, &request)).await.map_err(|_| silent(node))?? {
+            Response::Operator(answer) => Ok(answer),
+            Response::Refused(refused) if refused.why == Why::Denied => {
+                Err(ClientError::Protocol(format!("{node}: denied: this needs the role operator")))
+            }
+            Response::Refused(refused) => Err(ClientError::Protocol(format!("{node}: refused: {:?}", refused.why))),
+            _ => Err(ClientError::Protocol(format!("{node}: unexpected response"))),
+        }
+    }
+
+    /// The user of this client and its rights, according to the first node that responds. Every user may ask.
+    ///
+    /// # Errors
+    /// If no node responds within `timeout`.
+    pub async fn grant(&self, timeout: Duration) -> Result<Grant, ClientError> {
+        let (router, request) = (&self.inner.router, &Request { group: GroupId::NONE, call: Call::Grant(Nothing {}) });
+        let asked = self.map().nodes.into_iter().map(|known| async move {
+            match ask(&*router.operator_link(known.node)?, known.node, request).await {
+                Ok(Response::Grant(grant)) => Some(grant),
+                _ => None,
+            }
+        });
+        let found = self::timeout(timeout, race(asked.collect(), router.hedge_delay())).await;
+        found.ok().flatten().ok_or_else(|| ClientError::Unreachable("cannot get the user's rights".to_owned()))
     }
 
     /// Sends requests to several nodes concurrently, each as [`Client::operator`] does. Returns one response for each,
@@ -94,7 +119,7 @@ fn silent(node: NodeId) -> ClientError {
     ClientError::Unreachable(format!("{node}: timed out"))
 }
 
-async fn ask(link: &Link, node: NodeId, request: &Request) -> Result<OperatorAnswer, ClientError> {
+async fn ask(link: &Link, node: NodeId, request: &Request) -> Result<Response, ClientError> {
     let lost = || ClientError::Unreachable(format!("{node}: connection lost"));
     let (pipe, _) = link.pipe(true).await?;
     let answer = match pipe.send(request).await {
@@ -102,9 +127,5 @@ async fn ask(link: &Link, node: NodeId, request: &Request) -> Result<OperatorAns
         Err(SendError::TooLarge) => return Err(ClientError::Protocol("the request is larger than a frame".into())),
         Err(SendError::Closed | SendError::Congested) => return Err(lost()),
     };
-    match answer.ok_or_else(lost)? {
-        Response::Operator(answer) => Ok(answer),
-        Response::Refused(refused) => Err(ClientError::Protocol(format!("{node}: refused: {:?}", refused.why))),
-        _ => Err(ClientError::Protocol(format!("{node}: unexpected response"))),
-    }
+    answer.ok_or_else(lost)
 }

@@ -64,6 +64,7 @@ pub(crate) async fn any(
                 }
                 Response::Refused(refused) if refused.why == Why::Moved => return Some(Ok(Found::Moved)),
                 Response::Refused(refused) if refused.why == Why::Malformed => return Some(Err(Status::Unknown)),
+                Response::Refused(refused) if refused.why == Why::Denied => return Some(Err(Status::Denied)),
                 Response::Refused(refused) => {
                     tracing::debug!(%group, %node, why = ?refused.why, "trying the next replica");
                 }
@@ -117,7 +118,9 @@ async fn one(
     loop {
         match ask(inner, at, operations, (after, true), until).await {
             Some(Response::ReplicaRead(done)) if done.slot >= after => return Some(done),
-            Some(Response::Refused(refused)) if matches!(refused.why, Why::Moved | Why::Malformed) => return None,
+            Some(Response::Refused(refused)) if matches!(refused.why, Why::Moved | Why::Malformed | Why::Denied) => {
+                return None;
+            }
             _ if until.is_some_and(|until| until <= Instant::now()) => return None,
             _ => pause(&mut backoff, until).await,
         }

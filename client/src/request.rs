@@ -92,7 +92,7 @@ pub(crate) enum AttemptResult {
     Answer(Response),
     /// `Moved`, `UnknownSession`, `SessionWindow` or `Malformed`; all others are handled here.
     Refused(Why),
-    /// The deadline has passed, or all nodes refuse the client's identity.
+    /// The deadline has passed, the request was denied, or all nodes refuse the client's identity.
     Over,
 }
 
@@ -113,6 +113,7 @@ pub(crate) struct RetryLoop<'a> {
     look: Duration,
     patience: Duration,
     is_large: bool,
+    is_denied: bool,
     // The nodes tried in this round.
     asked: Vec<NodeId>,
     backoff: Backoff,
@@ -214,6 +215,7 @@ impl<'a> RetryLoop<'a> {
             look: router.hedge_delay(),
             patience: router.usual().clamp(PATIENCE, PATIENCE_LIMIT),
             is_large: false,
+            is_denied: false,
             asked: Vec::new(),
             backoff: Backoff::of_requests(),
             last: None,
@@ -265,6 +267,10 @@ impl<'a> RetryLoop<'a> {
                             return AttemptResult::Over;
                         }
                     }
+                    (_, Some(Response::Refused(Refused { why: Why::Denied, .. }))) => {
+                        self.is_denied = true;
+                        return AttemptResult::Over;
+                    }
                     (ended, Some(Response::Refused(refused))) => {
                         if let Some(why) = self.refused(&ended, &refused) {
                             return AttemptResult::Refused(why);
@@ -299,9 +305,9 @@ impl<'a> RetryLoop<'a> {
         self.due = Instant::now() + self.backoff.pause();
     }
 
-    /// The status at the deadline if there was no final result.
+    /// The status of a request that has ended without a final result.
     pub(crate) fn status(&self) -> Status {
-        status(self.router, &self.needed)
+        if self.is_denied { Status::Denied } else { status(self.router, &self.needed) }
     }
 
     /// Waits for the first of: the end of an attempt, the deadline, the time of the next attempt.
@@ -409,7 +415,9 @@ impl<'a> RetryLoop<'a> {
                 self.failed(ended.number, wish);
                 None
             }
-            Why::Moved | Why::UnknownSession | Why::SessionWindow | Why::Malformed | Why::Level => Some(refused.why),
+            Why::Moved | Why::UnknownSession | Why::SessionWindow | Why::Malformed | Why::Level | Why::Denied => {
+                Some(refused.why)
+            }
         }
     }
 

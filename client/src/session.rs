@@ -225,6 +225,7 @@ fn report(items: &[(usize, NewAccount)], results: &[CreateResult], node: Option<
     for (item, result) in items.iter().zip(results) {
         match result {
             CreateResult::Moved => report.moved.push(*item),
+            CreateResult::Denied => report.results.push((item.0, Err(Status::Denied))),
             other => report.results.push((item.0, Ok(*other))),
         }
     }

@@ -173,6 +173,7 @@ async fn settle(
             AttemptResult::Answer(Response::Transaction(done)) => match done.result {
                 TransferResult::Done(outcome) => return Some(TransactionAnswer::of(outcome, done)),
                 TransferResult::Moved => return None,
+                TransferResult::Denied => return Some(TransactionAnswer::without(Status::Denied)),
                 result => {
                     unavailable = result == TransferResult::Unavailable;
                     retries.again(false);

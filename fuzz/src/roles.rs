@@ -106,7 +106,7 @@ fn request(world: &mut World, draw: &mut Draw<'_>) {
     };
     let origin = Origin { connection: u64::from(draw.below(3)), correlation: draw.number() };
     let group = if draw.once_in(16) { draw.group() } else { OWN };
-    world.step(0, kind, Input::Request { origin, request: Request { group, call } });
+    world.step(0, kind, Input::Request { origin, request: Request { group, call }, by: draw.grant() });
 }
 
 /// A peer sends a message to the first node.

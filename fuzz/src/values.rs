@@ -9,8 +9,8 @@ use drachma_protocol::ids::{
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::message::client::{Call, CancelCall, MapCall, PingCall, QueryCall, ReadCall};
 use drachma_protocol::message::command::{
-    Begin, Bundle, BundleEnd, Cancel, ClientCommand, Command, CommandKind, Content, Decide, Entry, FORMAT, Forget,
-    LeaderStart, Prepare, ReadCommand, Resolve, Verdict,
+    Begin, Bundle, BundleEnd, BundleGrants, Cancel, ClientCommand, Command, CommandKind, Content, Decide, Entry,
+    FORMAT, Forget, LeaderStart, Prepare, ReadCommand, Resolve, Verdict,
 };
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
 use drachma_protocol::message::operator::{
@@ -19,7 +19,7 @@ use drachma_protocol::message::operator::{
 use drachma_protocol::message::txn::{
     BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Redirect, Refusal, Resolved, TxnMessage, Vote, VoteKind,
 };
-use drachma_protocol::model::{Action, Flags, NewAccount, Reason, Transfer};
+use drachma_protocol::model::{Action, Flags, Grant, NewAccount, Reason, Transfer, UserRole};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::{Participant, Participants};
@@ -266,6 +266,7 @@ impl Draw<'_> {
             participants: self.participants(&action),
             action: action.into(),
             deadline: self.span(),
+            by: self.grant(),
         }
     }
 
@@ -295,6 +296,7 @@ impl Draw<'_> {
                     VoteKind::Expired,
                     VoteKind::AlreadyCommitted,
                     VoteKind::Moved,
+                    VoteKind::Denied,
                 ]);
                 TxnMessage::Vote(Vote {
                     txn,
@@ -337,6 +339,26 @@ impl Draw<'_> {
         }
     }
 
+    /// Usually no user, otherwise one of two, with any rights.
+    pub(crate) fn grant(&mut self) -> Grant {
+        if self.below(4) < 3 {
+            return Grant::UNRESTRICTED;
+        }
+        let (user, role) = (self.pick(&["a", "b"]).parse().expect("a name"), self.pick(&UserRole::ALL));
+        let (ledgers, keys) = (self.pick(&[None, Some(1), Some(2)]), self.pick(&[None, Some("a"), Some("")]));
+        Grant::new(user, &[role], ledgers.map(|one| vec![one]), keys.map(|one| vec![one.to_owned()]))
+            .expect("few bounds")
+    }
+
+    /// Grants for any transfers, in any order.
+    fn bundle_grants(&mut self) -> BundleGrants {
+        let mut by = BundleGrants::default();
+        for _ in 0..self.below(4) {
+            by.set(self.below(4).into(), &self.grant());
+        }
+        by
+    }
+
     /// One of a few bundles, so that messages and commands meet.
     fn bundle_id(&mut self) -> BundleId {
         let (one, other) = (self.group(), self.group());
@@ -351,11 +373,11 @@ impl Draw<'_> {
         if self.once_in(8) {
             body.pop();
         }
-        Bundle { id: self.bundle_id(), count, body: body.into() }
+        Bundle { id: self.bundle_id(), count, body: body.into(), by: self.bundle_grants() }
     }
 
     fn bundle_end(&mut self) -> BundleEnd {
-        let Bundle { id, count, body } = self.bundle();
+        let Bundle { id, count, body, .. } = self.bundle();
         let date = self.once_in(4).then(|| Date(self.number()));
         let refused = (0..self.below(3)).map(|_| (u32::from(self.below(4)), self.verdict())).collect();
         let body = if self.once_in(2) { body } else { Default::default() };
@@ -365,11 +387,11 @@ impl Draw<'_> {
     /// A command that a leader of this group may write to the log.
     pub(crate) fn command(&mut self, leader: Ballot) -> Command {
         match self.below(13) {
-            0..=4 => Command::Client(self.client_command()),
+            0..=4 => Command::client(self.client_command(), self.grant()),
             5 => {
                 let Prepare { txn, age, participants, action, deadline, .. } = self.prepare();
                 let attempt = self.own_attempt(leader);
-                Command::Begin(Begin { txn, attempt, age, participants, action, deadline })
+                Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by: self.grant() })
             }
             6 => {
                 let attempt = self.own_attempt(leader);
@@ -392,7 +414,7 @@ impl Draw<'_> {
                     let attempt = self.own_attempt(leader);
                     Command::Forget(Forget { ended: vec![(self.txn(), attempt)], bundles: vec![self.bundle_id()] })
                 }
-                1 => Command::Cancel(Cancel { txn: self.txn() }),
+                1 => Command::Cancel(Cancel { txn: self.txn(), by: self.grant() }),
                 _ => {
                     let account = AccountId(u128::from(self.below(14)));
                     Command::Read(ReadCommand { account, deadline: self.span() })

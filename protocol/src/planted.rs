@@ -191,6 +191,15 @@ bugs! {
     ExpiredOnOneSide = "expired-on-one-side", Safety:
         "The debit account's group ends a pending transfer whose time is over by itself.";
     SessionRevived = "session-revived", Safety: "An unknown session is registered again, silently (hazard S17).";
+    // Rights.
+    ClaimedLedgerTrusted = "claimed-ledger-trusted", Safety:
+        "Only the ledger that a transfer names is checked, not that of its accounts.";
+    KeysUnbounded = "keys-unbounded", Safety: "Every user may use every key.";
+    ParticipantTrusts = "participant-trusts", Safety: "A participant leaves the user's rights to the coordinator.";
+    CancelUnchecked = "cancel-unchecked", Safety: "A user may cancel the ids of any ledger.";
+    ReadUnchecked = "read-unchecked", Safety: "A query is not checked against the user's ledgers and keys.";
+    BundleHasOneUser = "bundle-has-one-user", Safety: "All transfers of a bundle get the grant of its first one.";
+    DenialIsFinal = "denial-is-final", Safety: "A denied transfer is recorded as rejected.";
 }
 
 impl Bug {

@@ -33,9 +33,9 @@ macro_rules! names {
 names! {
     WHYS, why of Why: {
         NotLeader, NoQuorum, Overloaded, Moved, UnknownSession, SessionWindow, Expired, Malformed, WrongNode,
-        Lagging, Level,
+        Lagging, Level, Denied,
     }
-    VOTES, vote of VoteKind: { Yes, No(_), Die, Expired, AlreadyCommitted, Moved }
+    VOTES, vote of VoteKind: { Yes, No(_), Die, Expired, AlreadyCommitted, Moved, Denied }
     LEADER_TRANSFERS, leader_transfer of LeaderTransferEnd: { Moved, Already, NotMember, Down, Lagging, NotTaken, Busy }
     ADMISSIONS, admission of ReplaceDiskEnd: { Admitted, Already, NotMember, Down, NoQuorum, Busy }
     COMMANDS, command of CommandKind: {
@@ -214,7 +214,9 @@ impl Kind {
 /// What cannot occur, with the reason. If one of these counts is not 0, the reason is wrong.
 pub const EXCUSED: &[(Kind, &str, &str)] = &[
     (Kind::Call, "Map", "the gateway's, which is no role"),
+    (Kind::Call, "Grant", "the gateway's, which is no role"),
     (Kind::Response, "Map", "the gateway's, which is no role"),
+    (Kind::Response, "Grant", "the gateway's, which is no role"),
     (Kind::Refusal, "WrongNode", "the gateway's, which is no role"),
     (Kind::Row, "R12", "the group of the debit account alone decides an id, once, and others record what it has said"),
     (Kind::Row, "D4", "a coordinator proposes a commit on its own yes only, which nothing but a decision takes back"),

@@ -289,6 +289,8 @@ pub struct Swarm {
     pub moves: Option<u64>,
     /// Mean time between two checks by an operator who replaces lost disks, in microseconds, if there is one.
     pub repairs: Option<u64>,
+    /// Time between two changes of the users' rights, in microseconds; `None` in a run without users.
+    pub rights: Option<u64>,
     /// How long the healed part may take to recover, in microseconds, if not [`Swarm::bound`].
     pub liveness: Option<u64>,
 }
@@ -300,6 +302,7 @@ impl Swarm {
     /// Draws a run.
     pub fn draw(rng: &mut Rng) -> Swarm {
         let (moves, repairs, wrong_majority) = (moves(rng), repairs(rng), wrong_majority(rng));
+        let rights = rights(rng);
         let groups = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 3]);
         let shape = Shape::draw(rng, groups);
         let mut mean_gaps = [300_000, 1_000_000, 3_000_000];
@@ -341,6 +344,7 @@ impl Swarm {
             wrong_majority,
             moves,
             repairs,
+            rights,
             liveness: None,
             shape,
         };
@@ -353,6 +357,7 @@ impl Swarm {
     pub(crate) fn calm(mut self, shape: Shape, mean_delay: u64) -> Swarm {
         self.shape = shape;
         self.kinds.clear();
+        self.rights = None;
         (self.drift, self.malformed_client, self.moves, self.repairs) = (Drift::None, false, None, None);
         (self.echoes, self.late, self.asked_around) = (0, 0, 0);
         self.network = NetworkOptions::calm(mean_delay);
@@ -409,6 +414,12 @@ fn moves(rng: &Rng) -> Option<u64> {
 fn repairs(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x7265_7061_6972);
     pick(&mut own, &[None, Some(200_000), Some(1_000_000), Some(5_000_000)])
+}
+
+/// Drawn from a separate stream, like [`moves`].
+fn rights(rng: &Rng) -> Option<u64> {
+    let mut own = Rng::new(rng.clone().next_u64() ^ 0x7269_6768_7473);
+    pick(&mut own, &[None, Some(2_000), Some(50_000), Some(500_000)])
 }
 
 /// Drawn from a separate stream, like [`moves`].

@@ -249,6 +249,8 @@ pub struct BadRecord {
 /// Every request and response of a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
+    /// Clients are users whose rights change. A read across groups may then get its id from the coordinator.
+    pub has_users: bool,
     /// The initial data of the workload exists, if the clients run one.
     pub opened: bool,
     /// By id and debit account.
@@ -321,6 +323,7 @@ impl History {
     /// A transaction is first sent.
     pub fn transact(&mut self, now: u64, txn: TxnId, transaction: &Transaction, coordinated: bool) {
         let (transaction, answers, settled) = (transaction.clone(), Vec::new(), Vec::new());
+        let coordinated = coordinated && (transaction.writes() || !self.has_users);
         let record = TransactionRecord { transaction, coordinated, invoked: now, answers, settled };
         assert!(self.transactions.insert(txn, record).is_none(), "every transaction has its own id");
     }
@@ -345,7 +348,7 @@ impl History {
 
     /// Records the outcome of a transaction learned by its id only.
     pub fn settle_transaction(&mut self, now: u64, txn: TxnId, outcome: Outcome) {
-        if let Some(record) = self.transaction(txn) {
+        if let Some(record) = self.transaction(txn).filter(|record| record.is_recorded()) {
             record.settled.push((now, outcome));
         }
     }

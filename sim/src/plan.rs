@@ -95,6 +95,7 @@ const KNOBS: &[Knob] = &[
     knob("torn", 1000, |s| s.disk.torn, |s, n| s.disk.torn = n),
     knob("moves", 3_600_000_000, |s| s.moves.unwrap_or(0), |s, n| s.moves = (n > 0).then_some(n)),
     knob("repairs", 3_600_000_000, |s| s.repairs.unwrap_or(0), |s, n| s.repairs = (n > 0).then_some(n)),
+    knob("rights", 3_600_000_000, |s| s.rights.unwrap_or(0), |s, n| s.rights = (n > 0).then_some(n)),
     knob("vary", u64::MAX, |_| 0, |_, _| {}),
 ];
 
@@ -121,6 +122,7 @@ to rest: too short, and a sound run fails); \
 loss=N duplicate=N straggler=N (of 1000 messages) slow=N (of 1000 syncs) torn=N (of 1000 power losses); \
 moves=N (microseconds between two leader transfers; 0 for none) \
 repairs=N (microseconds between two looks at the disks, lost ones of which are replaced; 0 for none) \
+rights=N (microseconds between two changes of the users' rights; 0 for no users) \
 vary=N (other draws within the same run)";
 
     /// Whether nothing is replaced.

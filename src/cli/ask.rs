@@ -27,6 +27,8 @@ pub(crate) enum Ask {
     Leader(LeaderArgs),
     /// Check that every node responds, and how fast
     Ping,
+    /// Show your user and its rights
+    Whoami,
     /// List pending transfers (card holds), of all accounts or of one; for transactions in doubt between groups, see `in-doubt`
     Pending(PendingArgs),
     /// List transactions across groups that are in doubt: since when, and which group decides them
@@ -58,12 +60,27 @@ pub(crate) enum Ask {
 }
 
 impl Ask {
+    /// Whether it makes operators' calls.
+    fn is_for_operators(&self) -> bool {
+        match self {
+            Ask::Status(_) | Ask::Leader(_) | Ask::Ping | Ask::InDoubt | Ask::Performance | Ask::Audit => true,
+            Ask::Db(_) | Ask::Log(_) | Ask::Committed(_) => true,
+            Ask::Pending(args) => args.account.is_none(),
+            Ask::Account(command) => matches!(command, AccountCommand::List { .. }),
+            Ask::Whoami | Ask::Balance(_) | Ask::Transfer(_) | Ask::Lookup(_) | Ask::Key(_) | Ask::Txn(_) => false,
+        }
+    }
+
     /// Runs the command.
     ///
     /// # Errors
     /// See each command.
     pub(crate) async fn carry_out(&self, context: &Context, globals: &Globals) -> Outcome {
+        if self.is_for_operators() {
+            commands::rights::require_operator(context).await?;
+        }
         match self {
+            Ask::Whoami => commands::rights::whoami(context).await,
             Ask::Status(args) => commands::status::status(context, args.actors).await,
             Ask::Leader(LeaderArgs { command: None }) => commands::leader::leader(context).await,
             Ask::Leader(LeaderArgs { command: Some(LeaderCommand::Move { group, node }) }) => {

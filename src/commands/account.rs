@@ -1,6 +1,7 @@
 //! `drachma account`: create, show, list, close, open.
 
 use clap::{Args, Subcommand};
+use drachma_client::Status;
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::operator::{AccountsCall, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{Account, CreateResult, Flags, Operation};
@@ -87,6 +88,9 @@ pub(crate) async fn account(context: &Context, command: &AccountCommand) -> Outc
 async fn create(context: &Context, args: &CreateFields) -> Outcome {
     let accounts = args.accounts();
     let results = context.client.create_accounts(&accounts, Some(context.timeout)).await;
+    if let Some(denied) = results.iter().position(|result| *result == Err(Status::Denied)) {
+        super::rights::explain(context, Status::Denied, &[Operation::Create(accounts[denied])]).await;
+    }
     let (mut rows, mut exit) = (Vec::new(), Exit::Done);
     let outside = accounts.iter().zip(&results).filter(|(_, result)| **result == Ok(CreateResult::Moved));
     let outside: Vec<AccountId> = outside.map(|(account, _)| account.id).collect();
@@ -97,6 +101,7 @@ async fn create(context: &Context, args: &CreateFields) -> Outcome {
             Ok(CreateResult::ExistsDifferent) => ("exists_different", Exit::Failed),
             Ok(CreateResult::Limit) => ("accounts_limit", Exit::Failed),
             Ok(CreateResult::Moved) => ("outside_all_ranges", Exit::Failed),
+            Ok(CreateResult::Denied) | Err(Status::Denied) => ("denied", Exit::Failed),
             Err(status) => (transfer::words(status).0, Exit::Unavailable),
         };
         if exit.status() < status.status() {

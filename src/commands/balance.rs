@@ -77,6 +77,7 @@ pub(super) fn not_read(ids: &[AccountId], status: Status) -> Failure {
         ids => format!("one of the accounts {}", ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
     };
     match status {
+        Status::Denied => super::rights::denied(format!("read {named}")),
         Status::Unavailable => {
             Failure::unavailable(format!("unavailable: the group of {named} has no majority of running nodes"))
                 .hint("`drachma status` shows which nodes are down")

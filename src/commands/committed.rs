@@ -4,12 +4,13 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, PageCall};
 use drachma_protocol::model::{Posted, Sides};
 
+use super::lists::with_users;
 use super::{Context, context::unexpected};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell};
 use crate::target;
 
-const HEADERS: [&str; 8] = ["node", "group", "id", "debit", "credit", "amount", "sides", "posted_at"];
+const HEADERS: [&str; 9] = ["node", "group", "id", "debit", "credit", "amount", "sides", "posted_at", "by"];
 /// Transfers per request.
 const PAGE: u32 = 1000;
 
@@ -34,7 +35,7 @@ pub async fn committed(context: &Context, target: &str) -> Outcome {
                 }
             };
             from += page.rows.len() as u64;
-            rows.extend(page.rows.iter().map(|posted| row(node, group, posted)));
+            rows.extend(with_users(&page.rows, &page.by).map(|(posted, by)| row(node, group, posted, by)));
             if page.rows.is_empty() || from >= page.total {
                 break;
             }
@@ -44,7 +45,7 @@ pub async fn committed(context: &Context, target: &str) -> Outcome {
     Ok(exit)
 }
 
-fn row(node: NodeId, group: GroupId, posted: &Posted) -> Vec<Cell> {
+fn row(node: NodeId, group: GroupId, posted: &Posted, by: Cell) -> Vec<Cell> {
     let sides = match posted.sides {
         Sides::Debit => "debit",
         Sides::Credit => "credit",
@@ -59,5 +60,6 @@ fn row(node: NodeId, group: GroupId, posted: &Posted) -> Vec<Cell> {
         Cell::number(posted.transfer.amount),
         Cell::text(sides),
         Cell::moment(posted.posted_at),
+        by,
     ]
 }

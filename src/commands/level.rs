@@ -42,7 +42,7 @@ pub struct WriteArgs {
 
 /// The requests of one command, at its level.
 pub(super) struct Requests<'a> {
-    context: &'a Context,
+    pub(super) context: &'a Context,
     level: Level,
     // Only kept if `--session` is given, which saves a request.
     session: Option<Session>,

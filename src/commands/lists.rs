@@ -6,7 +6,7 @@ use clap::Args;
 use drachma_client::Status;
 use drachma_protocol::ids::{AccountId, GroupId, TransferId, TxnId};
 use drachma_protocol::model::{
-    Balance, BalancesAt, LIST_LIMIT, List, ListOf, Listed, ListedRows, PendingTransfer, Posted, Reason, Sides,
+    Balance, BalancesAt, LIST_LIMIT, List, ListOf, Listed, ListedRows, PendingTransfer, Posted, Reason, Sides, UserName,
 };
 use drachma_protocol::time::Date;
 
@@ -77,7 +77,7 @@ pub struct HistoryArgs {
 /// Postings by id and date.
 type Changes = BTreeMap<(TransferId, Date), Posted>;
 
-const POSTED: [&str; 12] = [
+const POSTED: [&str; 13] = [
     "group",
     "id",
     "debit",
@@ -90,9 +90,10 @@ const POSTED: [&str; 12] = [
     "user_data_32",
     "posted_at",
     "transaction",
+    "by",
 ];
-const PENDING: [&str; 10] =
-    ["id", "debit", "credit", "amount", "code", "made_at", "timeout_us", "state", "ended_at", "posted"];
+const PENDING: [&str; 11] =
+    ["id", "debit", "credit", "amount", "code", "made_at", "timeout_us", "state", "ended_at", "posted", "by"];
 const BALANCES: [&str; 10] = [
     "transfer",
     "at",
@@ -154,12 +155,13 @@ async fn show(context: &Context, list: List) -> Outcome {
 }
 
 /// The requested number of rows, page by page, from one group.
-async fn pages(context: &Context, group: GroupId, mut list: List) -> Result<(Vec<ListedRows>, Option<u64>), Failure> {
+async fn pages(context: &Context, group: GroupId, mut list: List) -> Result<(Vec<Listed>, Option<u64>), Failure> {
     let (mut pages, mut left) = (Vec::new(), list.limit);
     loop {
         list.limit = left.min(LIST_LIMIT);
         let found = context.client.list(group, list, Some(context.timeout)).await;
-        let Listed { rows, next } = found.map_err(|status| match (status, list.of.account()) {
+        let Listed { rows, next, by } = found.map_err(|status| match (status, list.of.account()) {
+            (Status::Denied, Some(account)) => super::rights::denied(format!("read account {account}")),
             (Status::Rejected(Reason::NoSuchAccount), Some(account)) => balance::no_account(account),
             (Status::Rejected(Reason::NoHistory), Some(account)) => Failure::failed(format!(
                 "account {account} was created without --history"
@@ -175,7 +177,7 @@ async fn pages(context: &Context, group: GroupId, mut list: List) -> Result<(Vec
             ListedRows::Recorded(rows) => rows.len(),
         };
         left = left.saturating_sub(u32::try_from(count).unwrap_or(u32::MAX));
-        pages.push(rows);
+        pages.push(Listed { rows, next, by });
         list.from = next;
         if next.is_none() || left == 0 {
             return Ok((pages, next));
@@ -188,7 +190,7 @@ pub(super) async fn pages_of(
     context: &Context,
     account: AccountId,
     list: List,
-) -> Result<(Vec<ListedRows>, Option<u64>), Failure> {
+) -> Result<(Vec<Listed>, Option<u64>), Failure> {
     let group = context.client.map().map.owner_of(account).ok_or_else(|| balance::no_account(account))?;
     pages(context, group, list).await
 }
@@ -199,9 +201,11 @@ async fn show_one(context: &Context, list: List, account: AccountId) -> Outcome 
     let changes = changes(context, account, &pages).await?;
     let mut rows = Vec::new();
     for page in &pages {
-        match page {
-            ListedRows::Posted(found) => rows.extend(found.iter().map(|row| posted(group, row))),
-            ListedRows::Pending(found) => rows.extend(found.iter().map(pending)),
+        match &page.rows {
+            ListedRows::Posted(found) => {
+                rows.extend(with_users(found, &page.by).map(|(row, by)| posted(group, row, by)))
+            }
+            ListedRows::Pending(found) => rows.extend(with_users(found, &page.by).map(|(row, by)| pending(row, by))),
             ListedRows::Balances(found) => {
                 rows.extend(found.iter().map(|row| balances(row, changes.get(&(row.transfer, row.at)))));
             }
@@ -221,43 +225,44 @@ async fn show_one(context: &Context, list: List, account: AccountId) -> Outcome 
 }
 
 /// The transfers posted at the changes in these rows, by id and date. Reserved and released amounts are not included.
-async fn changes(context: &Context, account: AccountId, pages: &[ListedRows]) -> Result<Changes, Failure> {
-    let rows = pages.iter().flat_map(|page| if let ListedRows::Balances(rows) = page { &rows[..] } else { &[] });
+async fn changes(context: &Context, account: AccountId, pages: &[Listed]) -> Result<Changes, Failure> {
+    let rows = pages.iter().flat_map(|page| if let ListedRows::Balances(rows) = &page.rows { &rows[..] } else { &[] });
     let dates = rows.map(|row| row.at);
     let (Some(first), Some(Date(last))) = (dates.clone().min(), dates.max()) else { return Ok(Changes::new()) };
     let until = Some(Date(last.saturating_add(1)));
     let of = ListOf::Account(account);
     let list = List { of, newest: false, since: Some(first), until, from: None, limit: u32::MAX };
     let (pages, _) = pages_of(context, account, list).await?;
-    let posted = pages.into_iter().flat_map(|page| if let ListedRows::Posted(rows) = page { rows } else { Vec::new() });
+    let posted =
+        pages.into_iter().flat_map(|page| if let ListedRows::Posted(rows) = page.rows { rows } else { Vec::new() });
     Ok(posted.map(|row| ((row.transfer.id, row.posted_at), row)).collect())
 }
 
 /// Merges the lists of all groups by date; the two sides of a transfer become one row.
 async fn show_all(context: &Context, list: List) -> Outcome {
-    let mut found: BTreeMap<TxnId, (GroupId, Posted)> = BTreeMap::new();
+    let mut found: BTreeMap<TxnId, (GroupId, Posted, Cell)> = BTreeMap::new();
     let mut is_more = false;
     for group in &context.topology.groups {
         let (pages, next) = pages(context, group.id, list).await?;
         is_more |= next.is_some();
         for page in pages {
-            let ListedRows::Posted(rows) = page else { continue };
-            for row in rows {
-                let known = found.entry(TxnId::from(&row.transfer)).or_insert((group.id, row));
-                if row.sides == Sides::Debit {
-                    *known = (group.id, row);
+            let ListedRows::Posted(rows) = &page.rows else { continue };
+            for (row, by) in with_users(rows, &page.by) {
+                let txn = TxnId::from(&row.transfer);
+                if row.sides == Sides::Debit || !found.contains_key(&txn) {
+                    found.insert(txn, (group.id, *row, by));
                 }
             }
         }
     }
-    let mut rows: Vec<(GroupId, Posted)> = found.into_values().collect();
-    rows.sort_by_key(|(_, row)| (row.posted_at, row.transfer.id.0));
+    let mut rows: Vec<(GroupId, Posted, Cell)> = found.into_values().collect();
+    rows.sort_by_key(|(_, row, _)| (row.posted_at, row.transfer.id.0));
     if list.newest {
         rows.reverse();
     }
     let limit = list.limit as usize;
     is_more |= rows.len() > limit;
-    let rows: Vec<Vec<Cell>> = rows.iter().take(limit).map(|(group, row)| posted(*group, row)).collect();
+    let rows: Vec<Vec<Cell>> = rows.into_iter().take(limit).map(|(group, row, by)| posted(group, &row, by)).collect();
     output::print(context.format, &POSTED, &rows)?;
     if is_more {
         output::remark("More rows exist; raise --limit, or narrow the dates with --since and --until");
@@ -265,7 +270,12 @@ async fn show_all(context: &Context, list: List) -> Outcome {
     Ok(Exit::Done)
 }
 
-fn posted(group: GroupId, row: &Posted) -> Vec<Cell> {
+/// The rows of a page, each with its user, if the page has one for it.
+pub(super) fn with_users<'a, T>(rows: &'a [T], by: &[Option<UserName>]) -> impl Iterator<Item = (&'a T, Cell)> {
+    rows.iter().enumerate().map(|(place, row)| (row, Cell::maybe(by.get(place).and_then(Option::as_ref))))
+}
+
+fn posted(group: GroupId, row: &Posted, by: Cell) -> Vec<Cell> {
     let transfer = &row.transfer;
     vec![
         Cell::text(group),
@@ -280,10 +290,11 @@ fn posted(group: GroupId, row: &Posted) -> Vec<Cell> {
         Cell::number(transfer.user_data_32),
         Cell::moment(row.posted_at),
         Cell::maybe(row.transaction.map(|txn| txn.id)),
+        by,
     ]
 }
 
-fn pending(row: &PendingTransfer) -> Vec<Cell> {
+fn pending(row: &PendingTransfer, by: Cell) -> Vec<Cell> {
     let transfer = &row.transfer;
     vec![
         Cell::text(transfer.id),
@@ -296,6 +307,7 @@ fn pending(row: &PendingTransfer) -> Vec<Cell> {
         Cell::text(row.state),
         row.ended_at.map_or(Cell::None, Cell::moment),
         Cell::number(row.posted),
+        by,
     ]
 }
 

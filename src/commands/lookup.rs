@@ -93,6 +93,7 @@ async fn lookup_at(context: &Context, args: &LookupArgs, map: &ShardMap, first: 
         LookupError::OtherAccount(other) => Failure::usage(format!("{id} has committed: it debited account {other}"))
             .hint(format!("--at takes the debit account: `drachma lookup {id} --at {other}`")),
         LookupError::NotFinal(_) => silent(id),
+        LookupError::Denied => super::rights::denied(if args.cancel { "cancel this id" } else { "look up this id" }),
     })?;
     // An id is only known at its own account, so the request names the wrong one if that does not exist. The ids of
     // keys belong to a reserved account.

@@ -58,6 +58,7 @@ pub fn replace_disk(args: ReplaceDiskArgs, globals: &Globals) -> Outcome {
     }
     block_on(async {
         let context = Context::connect(globals).await?;
+        super::rights::require_operator(&context).await?;
         let groups = context.settings.groups_of(args.node);
         // Discarding the old disk does not harm a group that works without it. A group that does not may need it.
         for group in &groups {

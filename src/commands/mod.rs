@@ -23,6 +23,7 @@ pub mod pending;
 pub mod performance;
 pub mod ping;
 pub mod replay;
+pub mod rights;
 pub mod status;
 pub mod text;
 pub mod transfer;

@@ -48,7 +48,8 @@ async fn open_at(context: &Context, account: AccountId) -> Result<Vec<PendingTra
     let list =
         List { of: ListOf::Pending(account), newest: false, since: None, until: None, from: None, limit: u32::MAX };
     let (pages, _) = lists::pages_of(context, account, list).await?;
-    let rows = pages.into_iter().flat_map(|page| if let ListedRows::Pending(rows) = page { rows } else { Vec::new() });
+    let rows =
+        pages.into_iter().flat_map(|page| if let ListedRows::Pending(rows) = page.rows { rows } else { Vec::new() });
     Ok(rows.filter(|row| row.state == PendingState::Open).collect())
 }
 

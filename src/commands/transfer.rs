@@ -8,7 +8,7 @@ use drachma_protocol::model::{Operation, Outcome as Settled, Transaction};
 use super::level::{LevelArgs, Requests};
 use super::lists::ListArgs;
 use super::txn::fields::{NEEDS_ID, NO_ID, PostFields, TransferFields, VoidFields};
-use super::{Context, lists, txn};
+use super::{Context, lists, rights, txn};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell};
 
@@ -89,6 +89,7 @@ pub(crate) async fn transfer(context: &Context, args: &TransferArgs) -> Outcome 
     };
     let requests = Requests::open(context, args.level())?;
     let done = requests.transfer(transfer).await?;
+    rights::explain(context, done.answer.status, &[operation]).await;
     told(context, &requests, id, first, &done)
 }
 
@@ -167,6 +168,7 @@ pub(super) fn words(status: Status) -> (&'static str, Cell, Exit) {
         Status::Committed => ("committed", Cell::None, Exit::Done),
         Status::Rejected(reason) => ("rejected", Cell::text(reason), Exit::Failed),
         Status::IdConflict(_) => ("id_conflict", Cell::None, Exit::IdConflict),
+        Status::Denied => ("denied", Cell::None, Exit::Failed),
         Status::Accepted => ("accepted", Cell::None, Exit::Done),
         Status::Unavailable => ("unavailable", Cell::None, Exit::Unavailable),
         Status::Unknown => ("unknown", Cell::None, Exit::Unavailable),

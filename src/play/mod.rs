@@ -113,7 +113,7 @@ impl Stage {
                         flaw = Some(format!("{}: the id belongs to another transaction", transaction.id));
                         Ended::Rejected(Reason::IdConflict)
                     }
-                    Status::Accepted | Status::Unavailable | Status::Unknown => Ended::Unknown,
+                    Status::Accepted | Status::Unavailable | Status::Unknown | Status::Denied => Ended::Unknown,
                 };
                 (Kind::Transaction, groups, ended)
             }
@@ -173,7 +173,7 @@ async fn carry_out(client: &Client, operation: &Operation, patience: Option<Dura
                 Status::Committed => Some(Outcome::Committed),
                 Status::Rejected(reason) => Some(Outcome::Rejected(reason)),
                 Status::IdConflict(_) => Some(Outcome::Rejected(Reason::IdConflict)),
-                Status::Accepted | Status::Unavailable | Status::Unknown => None,
+                Status::Accepted | Status::Unavailable | Status::Unknown | Status::Denied => None,
             };
             let answers = if transfers.iter().any(|transfer| transfer.code == RESERVED) {
                 Box::pin(client.linked(&in_phases(transfers), patience)).await

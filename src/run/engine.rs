@@ -81,6 +81,8 @@ pub(super) struct Engine<'a> {
     pub(super) open: Vec<usize>,
     /// The combined results of the audits so far.
     pub(super) audit: Option<AuditReport>,
+    /// False for a user without the role `operator`, who may not look at replicas.
+    pub(super) is_audited: bool,
     /// The exit status that reports whether all payments were made.
     paid: Exit,
     actual: Vec<ActualRow>,
@@ -127,6 +129,7 @@ impl<'a> Engine<'a> {
             committed: Vec::new(),
             open: Vec::new(),
             audit: None,
+            is_audited: true,
             paid: Exit::Done,
             actual: Vec::new(),
             stepper: Stepper::default(),
@@ -250,7 +253,7 @@ impl<'a> Engine<'a> {
         match reply {
             Reply::Write(answer) | Reply::LeveledWrite(answer, _) => match answer.status {
                 Status::Committed => self.committed.push(index),
-                Status::Rejected(_) => self.not_paid(Exit::Failed),
+                Status::Rejected(_) | Status::Denied => self.not_paid(Exit::Failed),
                 Status::IdConflict(_) => self.not_paid(Exit::IdConflict),
                 // A write that was only accepted gets its final outcome at the end, like one of unknown outcome.
                 Status::Accepted | Status::Unavailable | Status::Unknown => self.open.push(index),
@@ -321,7 +324,7 @@ impl<'a> Engine<'a> {
             let why = if interrupted { "the run was interrupted" } else { "the run could not be finished" };
             audit.incomplete(format!("{why} before its last audit"));
         }
-        let summary = self.stats.summary(&self.plan.identities.run_id, interrupted, &audit);
+        let summary = self.stats.summary(&self.plan.identities.run_id, interrupted, self.is_audited.then_some(&audit));
         let written = self.report.summary(&summary);
         let written = written.map_err(|error| Failure::failed(format!("cannot write the results: {error}")));
         let flushed = self.plan.recorder.as_ref().map_or(Ok(()), drachma_client::Recorder::flush);
@@ -496,6 +499,7 @@ fn words(status: Status) -> (&'static str, Option<String>) {
         Status::Accepted => ("accepted", None),
         Status::Unavailable => ("unavailable", None),
         Status::Unknown => ("unknown", None),
+        Status::Denied => ("denied", None),
     }
 }
 

@@ -237,7 +237,7 @@ fn summarise(out: &mut impl Write, format: Format, summary: &Summary<'_>) -> io:
             writeln!(out, "{kind}: p50 {} us, p99 {} us, max {} us", latency.p50, latency.p99, latency.max)?;
         }
     }
-    let audit = summary.audit;
+    let Some(audit) = summary.audit else { return writeln!(out, "audit: skipped, it needs the role operator") };
     let verdict = match audit.verdict {
         Verdict::Clean => "clean",
         Verdict::Incomplete => "incomplete",

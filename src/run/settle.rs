@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use drachma_client::Status;
 use drachma_protocol::ids::{AccountId, NodeId};
-use drachma_protocol::model::{Account, Balance, Operation};
+use drachma_protocol::model::{Account, Balance, Operation, UserRole};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -30,6 +30,11 @@ const CANCELS: usize = 64;
 impl Engine<'_> {
     /// Ends `set`; `rows` are those since the last call.
     pub(super) async fn settle(&mut self, set: &Set, rows: Range<usize>) -> Result<(), Failure> {
+        if self.link().client.grant(ANSWER).await.is_ok_and(|grant| !grant.has(UserRole::Operator)) {
+            self.is_audited = false;
+            let open = self.cancel().await?.into_iter().next();
+            return open.map_or(Ok(()), |row| Err(Failure::unavailable(format!("row {row} has no final outcome"))));
+        }
         self.balances(set.number, rows).await;
         self.cluster.restore().await?;
         let unsettled = self.cancel().await?;
@@ -129,7 +134,7 @@ impl Engine<'_> {
                     self.not_paid(Exit::Failed);
                     self.report.settled(index, Some(reason));
                 }
-                Status::IdConflict(_) | Status::Accepted | Status::Unavailable | Status::Unknown => {
+                Status::IdConflict(_) | Status::Accepted | Status::Unavailable | Status::Unknown | Status::Denied => {
                     unsettled.push(index);
                 }
             }

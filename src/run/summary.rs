@@ -114,7 +114,12 @@ impl Stats {
     }
 
     /// The totals.
-    pub(super) fn summary<'a>(&self, run_id: &'a str, interrupted: bool, audit: &'a AuditReport) -> Summary<'a> {
+    pub(super) fn summary<'a>(
+        &self,
+        run_id: &'a str,
+        interrupted: bool,
+        audit: Option<&'a AuditReport>,
+    ) -> Summary<'a> {
         let wall = self.clock.reading().as_secs_f64();
         let committed = self.outcomes.get("committed").copied().unwrap_or(0);
         let per_second = if wall > 0.0 { committed as f64 / wall } else { 0.0 };
@@ -159,7 +164,7 @@ pub(super) struct Summary<'a> {
     pub(super) latency_us: Latencies,
     pub(super) longest_gap_ms: f64,
     pub(super) interrupted: bool,
-    pub(super) audit: &'a AuditReport,
+    pub(super) audit: Option<&'a AuditReport>,
 }
 
 /// Latencies by kind of row. Kinds that did not occur are omitted.
@@ -201,7 +206,7 @@ mod tests {
         stats.answered(ms(6700), "committed", true, ms(200));
         stats.answered(ms(6800), "ok", false, ms(50));
         stats.stop();
-        let summary = stats.summary("r", false, &audit);
+        let summary = stats.summary("r", false, Some(&audit));
         assert_eq!((summary.rows, summary.wall_s, summary.committed_per_s), (6, 0.8, 3.8));
         // From 400 to 700 on the clock, which stops at the barrier.
         assert_eq!(summary.longest_gap_ms, 300.0);
@@ -215,7 +220,7 @@ mod tests {
     fn a_run_without_rows_has_zeros_and_no_latencies() {
         let audit = AuditReport::default();
         let stats = Stats::new();
-        let text = serde_json::to_string(&stats.summary("r", true, &audit)).expect("fine");
+        let text = serde_json::to_string(&stats.summary("r", true, Some(&audit))).expect("fine");
         let expected = concat!(
             r#"{"kind":"summary","run_id":"r","rows":0,"outcomes":{},"level_not_met":0,"wall_s":0.0,"committed_per_s":0.0,"#,
             r#""latency_us":{},"longest_gap_ms":0.0,"interrupted":true,"audit":{"verdict":"clean""#
@@ -230,7 +235,7 @@ mod tests {
         stats.start(ms(10));
         stats.answered(ms(30), "committed", true, ms(20));
         stats.given_up("unknown");
-        let summary = stats.summary("r", true, &audit);
+        let summary = stats.summary("r", true, Some(&audit));
         assert_eq!((summary.rows, summary.wall_s, summary.longest_gap_ms), (2, 0.02, 0.0));
     }
 
@@ -242,7 +247,7 @@ mod tests {
             stats.answered(ms(1), "committed", true, Duration::from_micros(micros));
         }
         let audit = AuditReport::default();
-        let quantiles = stats.summary("r", false, &audit).latency_us.transfer.expect("fine");
+        let quantiles = stats.summary("r", false, Some(&audit)).latency_us.transfer.expect("fine");
         assert!((4990..=5010).contains(&quantiles.p50), "{quantiles:?}");
         assert!((9890..=9910).contains(&quantiles.p99), "{quantiles:?}");
     }

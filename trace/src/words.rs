@@ -192,7 +192,7 @@ impl Words {
 
     fn add_command(&mut self, command: &Command) {
         match command {
-            Command::Client(client) => self.add_client(client),
+            Command::Client(client) => self.add_client(&client.command),
             Command::Begin(begin) => self.add(begin.txn.id, format!("begin {}", action(&begin.action))),
             Command::Prepare(prepare) => self.add(prepare.txn.id, format!("prepare {}", action(&prepare.action))),
             Command::Decide(decide) => self.add(decide.txn.id, format!("decide {}: {:?}", decide.txn, decide.verdict)),
@@ -358,6 +358,7 @@ impl Words {
         match event {
             TxnOutput::Begun { txn, .. } => self.add(txn.id, format!("begun {txn}")),
             TxnOutput::Void { txn, .. } => self.add(txn.id, format!("void {txn}")),
+            TxnOutput::Denied { txn, .. } => self.add(txn.id, format!("denied {txn}")),
             TxnOutput::Known { txn, outcome, .. } => self.add(txn.id, format!("known {txn}: {outcome:?}")),
             TxnOutput::Voted { txn, vote, .. } => self.add(txn.id, format!("voted {vote:?} on {txn}")),
             TxnOutput::Decided { txn, verdict, .. } => self.add(txn.id, format!("decided {txn}: {verdict:?}")),

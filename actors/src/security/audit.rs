@@ -1,10 +1,16 @@
-//! Logs who connects and who is refused, under the target `audit`.
+//! Logs who connects, who is refused or denied, and who changes the cluster, under the target `audit`. The ledger itself
+//! records who moves money.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 
+use drachma_protocol::message::client::{Call, Request};
+use drachma_protocol::message::operator::OperatorCall;
+use drachma_protocol::model::{Grant, UserName};
 use drachma_tls::{DAY, Proof, WARNING};
+
+use crate::performance::RequestKind;
 
 /// Maximum number of lines between two ticks for one certificate, and for all callers without one together. So a flood
 /// neither fills the disk nor hides another user.
@@ -39,11 +45,28 @@ impl Audit {
         }
     }
 
+    /// Logs a request that was denied, wholly or in part.
+    pub(crate) fn denied(&self, from: IpAddr, proof: Option<&Proof>, kind: RequestKind) {
+        if self.has_room(proof) {
+            let (name, serial) = fields(proof);
+            tracing::warn!(target: "audit", %from, name, serial, ?kind, "denied a request");
+        }
+    }
+
+    /// Logs an admitted request if it changes the cluster. These lines are never omitted, so none can be hidden in a flood.
+    pub(crate) fn admitted(by: &Grant, Request { group, call }: &Request) {
+        use OperatorCall::{Faults, LeaderTransfer, ReplaceDisk};
+        if let Call::Operator(call @ (LeaderTransfer(_) | ReplaceDisk(_) | Faults(_))) = call {
+            let user = by.user().map(UserName::as_str);
+            tracing::info!(target: "audit", user, %group, ?call, "admitted a call that changes the cluster");
+        }
+    }
+
     /// Logs how many lines were omitted, and allows new ones.
     pub(crate) fn tick(&self) {
         let events = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         for (serial, count) in events.into_iter().filter(|(_, count)| *count > LINES) {
-            tracing::warn!(target: "audit", serial, omitted = count - LINES, "too many connections to log each");
+            tracing::warn!(target: "audit", serial, omitted = count - LINES, "too many events to log each");
         }
     }
 

@@ -7,7 +7,7 @@ use drachma_protocol::ids::{AccountId, Slot, TransferId, TxnId};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::ledger::snapshot::file::{self, SnapshotName, SnapshotReader};
 use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
-use drachma_protocol::model::{Outcome, Transfer};
+use drachma_protocol::model::{Grant, Outcome, Transfer};
 use drachma_protocol::time::{Date, LogTime, Span};
 use drachma_protocol::wire::codec::to_vec;
 
@@ -46,7 +46,7 @@ fn apply(ledger: &mut Ledger, transfers: &[Transfer]) {
         count: transfers.len() as u32,
         body: to_vec(&transfers.to_vec()).into(),
     };
-    let content = Content::Commands([Command::Client(command)].into());
+    let content = Content::Commands([Command::client(command, Grant::UNRESTRICTED)].into());
     ledger.begin(ledger.applied(), to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content }));
     while !ledger.apply(512, &mut Vec::new()) {}
 }

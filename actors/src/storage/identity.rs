@@ -90,12 +90,12 @@ pub(super) struct Stored {
 
 /// How the identity begins in every format.
 const NAME: &str = "Drachma data directory, format ";
-const TITLE: &str = "Drachma data directory, format 2. Do not edit: the checksum covers every line.";
+const TITLE: &str = "Drachma data directory, format 3. Do not edit: the checksum covers every line.";
 
 /// The format of an identity that another version has written.
 fn other_format(content: &[u8]) -> Option<u16> {
-    let text = str::from_utf8(content).ok().filter(|text| !text.starts_with(TITLE))?;
-    text.strip_prefix(NAME)?.split_once('.')?.0.parse().ok()
+    let format = |text: &str| text.strip_prefix(NAME)?.split_once('.')?.0.parse().ok();
+    format(str::from_utf8(content).ok()?).filter(|found| Some(*found) != format(TITLE))
 }
 
 impl Stored {

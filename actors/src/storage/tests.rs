@@ -239,10 +239,14 @@ fn a_directory_of_another_version_is_refused_with_what_to_do() {
     let directory = Directory::formatted();
     let path = directory.0.join("identity");
     let text = fs::read_to_string(&path).unwrap();
-    fs::write(&path, text.replacen("format 2.", "format 7.", 1)).unwrap();
+    fs::write(&path, text.replacen("format 3.", "format 7.", 1)).unwrap();
     let error = directory.refusal();
     assert!(matches!(error, StorageError::OtherFormat { found: 7, .. }), "{error}");
     assert!(error.to_string().contains("drachma up --fresh"), "{error}");
+
+    // A damaged file must not get the advice to delete the data.
+    fs::write(&path, &text[..42]).unwrap();
+    assert!(!matches!(directory.refusal(), StorageError::OtherFormat { .. }));
 }
 
 #[test]

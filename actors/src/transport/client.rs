@@ -91,7 +91,7 @@ fn most_of(operation: &Operation) -> usize {
 
 /// A connected client.
 pub(crate) struct Client {
-    place: Rc<Place>,
+    pub(crate) place: Rc<Place>,
     shared: Shared,
     waiting: RefCell<HashMap<u64, Waiting>>,
     // The size of the requests in `waiting`.
@@ -134,7 +134,6 @@ impl Client {
     }
 
     /// The client's current rights; unrestricted without TLS.
-    #[allow(dead_code, reason = "the gateway does not check rights yet")]
     pub(crate) fn grant(&self) -> Grant {
         self.place.grant.borrow().clone()
     }

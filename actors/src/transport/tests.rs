@@ -446,7 +446,7 @@ fn a_client_with_too_much_unanswered_is_not_read() {
         let (tell, mut held) = (tell.lock().unwrap().clone(), Vec::new());
         // Responds to none of the first ten requests before it receives one for account 99.
         let patient = acts(move |_, input, effects, _| {
-            let Input::Request { origin, request } = input else { return };
+            let Input::Request { origin, request, .. } = input else { return };
             tell.send(origin.correlation).unwrap();
             match request.call == read(99) {
                 true => held.drain(..).chain([origin]).for_each(|origin| effects.reply(origin, sized(1))),

@@ -360,7 +360,8 @@ async fn no_cancel_denies_what_has_committed_under_another_account() {
                     panic!("{call:?}")
                 };
                 let rows = if question.request.group == GroupId(2) { paid(id) } else { Vec::new() };
-                let reply = model::Reply::Listed(Listed { rows: ListedRows::Recorded(rows), next: None });
+                let reply =
+                    model::Reply::Listed(Listed { rows: ListedRows::Recorded(rows), next: None, by: Vec::new() });
                 Response::Queried(QueryDone { slot: Slot(1), found: Some(vec![Found { reply, version: Slot(1) }]) })
             }
             other => panic!("{other:?}"),

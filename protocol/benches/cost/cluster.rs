@@ -10,7 +10,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{Capacity, ClientCommand};
 use drachma_protocol::message::local::LocalMessage;
-use drachma_protocol::model::{Outcome, TransferResult};
+use drachma_protocol::model::{Grant, Outcome, TransferResult};
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
@@ -102,7 +102,7 @@ impl Cluster {
         let to = Address { node: self.leaders[&group], group, role };
         self.inbox.extend(commands.zip(0..).map(|(command, correlation)| {
             let request = Request { group, call: Call::Command(command) };
-            (to, Input::Request { origin: Origin { connection: 1, correlation }, request })
+            (to, Input::Request { origin: Origin { connection: 1, correlation }, request, by: Grant::UNRESTRICTED })
         }));
         self.settle();
     }

@@ -20,7 +20,7 @@ use drachma_protocol::message::command::{
 };
 use drachma_protocol::message::paxos::{Accept, Synchronise};
 use drachma_protocol::message::{Message, PaxosMessage};
-use drachma_protocol::model::{Condition, Key, KeyIs, Operation, Put, Transaction, Transfer, Value};
+use drachma_protocol::model::{Condition, Grant, Key, KeyIs, Operation, Put, Transaction, Transfer, Value};
 use drachma_protocol::paxos::Replica;
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
@@ -61,7 +61,7 @@ impl Source {
     }
 
     fn entry(&mut self, commands: usize, transfers: usize) -> Bytes {
-        let commands = (0..commands).map(|_| Command::Client(self.command(transfers))).collect();
+        let commands = (0..commands).map(|_| Command::client(self.command(transfers), Grant::UNRESTRICTED)).collect();
         let content = Content::Commands(commands);
         to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content }).into()
     }
@@ -120,7 +120,7 @@ fn bundles(rounds: usize) -> usize {
         };
         let body: Vec<Transfer> = (0..BUNDLE_LIMIT).map(|_| transfer(&mut source)).collect();
         let id = BundleId { home: GROUP, target: OTHER, ballot: Ballot::default(), number };
-        let bundle = Bundle { id, count: BUNDLE_LIMIT as u32, body: to_vec(&body).into() };
+        let bundle = Bundle { id, count: BUNDLE_LIMIT as u32, body: to_vec(&body).into(), by: Default::default() };
         let end = BundleEnd { id, count: bundle.count, date: Some(Date(0)), refused: Vec::new(), body: Bytes::new() };
         for command in [Command::Bundle(bundle), Command::BundleEnd(end)] {
             let content = Content::Commands(vec![command]);

@@ -4,3 +4,4 @@ pub(crate) mod arena;
 pub(crate) mod chunk;
 pub(crate) mod small_map;
 pub mod table;
+pub(crate) mod turns;

@@ -15,14 +15,15 @@
 //! be applied. In each ledger, debits less credits equal the amount sent to other groups less the amount received
 //! (hazard A1); every posting asserts it.
 //!
-//! **Parts of the state**, each using only those before it: [`history`], [`shards`], [`admission`], [`commit`],
-//! [`sessions`] and [`replies`]. [`apply`] connects and changes them, [`query`] reads them, and [`snapshot`] saves and
-//! loads them.
+//! **Parts of the state**, each using only those before it: [`users`], [`history`], [`shards`], [`admission`],
+//! [`commit`], [`sessions`] and [`replies`]. [`apply`] connects and changes them, [`query`] reads them, and [`snapshot`]
+//! saves and loads them. [`access`] decides what a user may change or read.
 //!
 //! **Invalid input.** A leader encodes the envelope of an entry, so an undecodable entry is a broken invariant and
 //! panics. A client's command stays opaque until it is applied here; whatever it contains, it produces an output
 //! (hazard S4).
 
+mod access;
 mod admission;
 mod apply;
 pub mod commit;
@@ -36,6 +37,7 @@ mod sessions;
 mod shards;
 pub mod snapshot;
 mod state;
+mod users;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -46,14 +48,16 @@ use std::ops::Deref;
 use bytes::Bytes;
 
 use crate::collections::table::PARTS;
-use crate::ids::{ShardId, Slot};
+use crate::ids::{ShardId, Slot, TxnId};
 use crate::lsm::StorageTask;
 use crate::lsm::file::reads;
+use crate::message::client::Why;
 use crate::message::output::Output;
-use crate::model::Operation;
+use crate::model::{Grant, Operation, Outcome, UserRole};
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
 use crate::time::Date;
+use access::Access;
 use apply::batch::Buffers;
 use apply::entry::EntryCursor;
 use snapshot::Snapshot;
@@ -182,29 +186,41 @@ impl Ledger {
     ///
     /// # Panics
     /// If an entry is partly applied.
-    pub fn query(&self, operations: &[Operation]) -> QueryState {
-        self.look(operations, Some(self.date()))
+    pub fn query(&self, operations: &[Operation], by: &Grant) -> QueryState {
+        self.look(operations, by, Some(self.date()))
     }
 
     /// As [`Ledger::query`], but lists ignore transactions that are in doubt only since a date after `asked`.
     ///
     /// # Panics
     /// If an entry is partly applied.
-    pub fn query_as_of(&self, operations: &[Operation], asked: Date) -> QueryState {
-        self.look(operations, Some(asked))
+    pub fn query_as_of(&self, operations: &[Operation], by: &Grant, asked: Date) -> QueryState {
+        self.look(operations, by, Some(asked))
     }
 
     /// As [`Ledger::query`], but ignores in-doubt transactions: returns the values from before they were prepared.
     ///
     /// # Panics
     /// If an entry is partly applied.
-    pub fn peek(&self, operations: &[Operation]) -> QueryState {
-        self.look(operations, None)
+    pub fn peek(&self, operations: &[Operation], by: &Grant) -> QueryState {
+        self.look(operations, by, None)
     }
 
-    fn look(&self, operations: &[Operation], asked: Option<Date>) -> QueryState {
+    fn look(&self, operations: &[Operation], by: &Grant, asked: Option<Date>) -> QueryState {
         assert!(self.entry.is_none(), "a state is read between two entries");
-        self.state.view().look(operations, asked)
+        if planted!(Bug::ReadUnchecked => false, else Access::part(self, by).denies_any(operations)) {
+            return QueryState::Denied;
+        }
+        self.state.view().look(operations, by, asked)
+    }
+
+    /// The outcome of an id, for a user.
+    ///
+    /// # Errors
+    /// If the user may not know it.
+    pub(crate) fn outcome_for(&self, txn: TxnId, by: &Grant) -> Result<Option<Outcome>, Why> {
+        Access::whole(self, by).ids(UserRole::Reader, txn.first)?;
+        Ok(self.view().outcome(txn))
     }
 
     /// Begins to compute the totals of the current state.
@@ -233,7 +249,7 @@ impl Ledger {
         let state = self.whole();
         let (map, archive) = (state.shards.map(), state.shards.archive(ShardMap::reserved(shard)));
         let archive = state.history.outcomes_under(|account| map.shard_of(account) == Some(shard), archive);
-        state.shards.take(shard, archive)
+        state.shards.take(shard, archive, state.users.clone())
     }
 
     /// Puts in a shard that another group has given away.
@@ -242,7 +258,7 @@ impl Ledger {
     /// If an entry is partly applied, or the shard is here.
     pub fn put_shard(&mut self, shard: MovedShard) {
         let state = self.whole();
-        state.shards.put(shard, state.clock.applied);
+        state.shards.put(shard, &mut state.users, state.clock.applied);
         state.check();
     }
 

@@ -4,6 +4,8 @@
 //! different session (hazard S17). It expires some log time after its last use, but not while one of its operations
 //! waits here. New sessions never evict others. Sequence numbers count over all groups, so each group sees only some of
 //! them.
+//!
+//! A session belongs to the user who registered it, and one user gets at most half of the places that the others leave.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +16,8 @@ use crate::ids::Session;
 use crate::ledger::digest::DigestSum;
 use crate::ledger::genesis::Limits;
 use crate::ledger::section::{Fault, Rows};
-use crate::model::CreateResult;
+use crate::ledger::users::UserNumber;
+use crate::model::{CreateResult, is_within_share};
 use crate::time::{LogTime, Span};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len};
 
@@ -30,6 +33,7 @@ const RESULTS: usize = 4_194_304;
 #[derive(Clone)]
 struct State {
     session: Session,
+    owner: UserNumber,
     used: LogTime,
     waiting: u32,
     highest: u64,
@@ -41,8 +45,8 @@ struct State {
 impl State {
     fn digest(&self, sum: &mut DigestSum) {
         // The responses have their own sum.
-        let State { session, used, waiting, highest, answers: _, results: _ } = self;
-        sum.row(b's', &[session, used, waiting, highest]);
+        let State { session, owner, used, waiting, highest, answers: _, results: _ } = self;
+        sum.row(b's', &[session, owner, used, waiting, highest]);
     }
 }
 
@@ -69,6 +73,8 @@ pub(super) struct Sessions {
     /// The free positions. A new session takes the first one, so that positions are determined by the rows.
     free: BTreeSet<u32>,
     index: Table<Session, u32>,
+    /// The number of sessions of each user.
+    owned: BTreeMap<UserNumber, usize>,
     /// Sessions without waiting operations, by last use.
     idle: BTreeSet<(LogTime, Session)>,
     results: usize,
@@ -84,6 +90,7 @@ impl Sessions {
             rows: Arena::new(),
             free: BTreeSet::new(),
             index: Table::new(seed, 64),
+            owned: BTreeMap::new(),
             idle: BTreeSet::new(),
             results: 0,
             sum: 0,
@@ -91,15 +98,19 @@ impl Sessions {
     }
 
     /// Registers a session; has no effect if it is registered already. Returns false if there is no room.
-    pub(super) fn register(&mut self, session: Session, now: LogTime) -> bool {
+    pub(super) fn register(&mut self, session: Session, owner: UserNumber, now: LogTime) -> bool {
         if self.index.get(&session).is_some() {
-            return true;
+            return self.belongs_to(session, owner);
         }
-        if self.index.len() >= self.limit {
+        let (own, free) = (self.owned.get(&owner).copied().unwrap_or(0), self.limit.saturating_sub(self.index.len()));
+        if free == 0 || !is_within_share(owner != UserNumber::NONE, own, free) {
             return false;
         }
         let number = self.free.pop_first().unwrap_or_else(|| self.new_place());
-        self.put(number, State { session, used: now, waiting: 0, highest: 0, answers: Arc::default(), results: 0 });
+        self.put(
+            number,
+            State { session, owner, used: now, waiting: 0, highest: 0, answers: Arc::default(), results: 0 },
+        );
         true
     }
 
@@ -110,14 +121,17 @@ impl Sessions {
     fn put(&mut self, number: u32, state: State) {
         let before = self.index.insert(state.session, number);
         assert!(before.is_none(), "a session is registered only once");
+        *self.owned.entry(state.owner).or_default() += 1;
         if state.waiting == 0 {
             self.idle.insert((state.used, state.session));
         }
         *self.rows.at_mut(number as usize) = Some(state);
     }
 
-    pub(super) fn is_known(&self, session: Session) -> bool {
-        self.index.get(&session).is_some()
+    /// Whether this user has registered the session.
+    pub(super) fn belongs_to(&self, session: Session, user: UserNumber) -> bool {
+        let state = self.index.get(&session).and_then(|number| self.rows.at(*number as usize).as_ref());
+        state.is_some_and(|state| state.owner == user)
     }
 
     fn state(&mut self, session: Session) -> Option<&mut State> {
@@ -178,6 +192,7 @@ impl Sessions {
         let state = self.rows.at_mut(number as usize).take().expect("a registered session has a state");
         assert_eq!(state.waiting, 0, "a session does not expire while one of its operations waits");
         self.results -= state.results;
+        *self.owned.get_mut(&state.owner).expect("every session was counted") -= 1;
         for (sequence, results) in state.answers.iter() {
             self.sum = self.sum.wrapping_sub(hash(session, *sequence, results));
         }
@@ -263,11 +278,11 @@ impl Rows for SessionsSnapshot {
     }
 
     fn encode(&self, _part: usize, row: usize, out: &mut Vec<u8>) {
-        let Some(State { session, used, waiting, highest, answers, results: _ }) = self.0.at(row) else {
+        let Some(State { session, owner, used, waiting, highest, answers, results: _ }) = self.0.at(row) else {
             return None::<u8>.encode(out);
         };
-        encode_array_len(out, 5);
-        let head: [&dyn Encode; 4] = [session, used, waiting, highest];
+        encode_array_len(out, 6);
+        let head: [&dyn Encode; 5] = [session, owner, used, waiting, highest];
         head.iter().for_each(|field| field.encode(out));
         encode_array_len(out, answers.len());
         answers.iter().for_each(|answer| answer.encode(out));
@@ -282,12 +297,12 @@ impl Rows for SessionsSnapshot {
 
 impl Decode for State {
     fn decode(reader: &mut Reader<'_>) -> Result<State, DecodeError> {
-        reader.array_of(5)?;
-        let (session, used) = (Session::decode(reader)?, LogTime::decode(reader)?);
+        reader.array_of(6)?;
+        let (session, owner, used) = (Session::decode(reader)?, UserNumber::decode(reader)?, LogTime::decode(reader)?);
         let (waiting, highest) = (u32::decode(reader)?, u64::decode(reader)?);
         let answers: Vec<(u64, Vec<CreateResult>)> = Vec::decode(reader)?;
         let results = answers.iter().map(|(_, results)| results.len()).sum();
-        Ok(State { session, used, waiting, highest, answers: Arc::new(answers.into_iter().collect()), results })
+        Ok(State { session, owner, used, waiting, highest, answers: Arc::new(answers.into_iter().collect()), results })
     }
 }
 
@@ -301,7 +316,7 @@ impl Sessions {
     /// Captures the current sessions.
     pub(super) fn snapshot(&mut self) -> SessionsSnapshot {
         // Free positions and idle sessions are derived from the rows.
-        let Sessions { limit: _, lifetime: _, rows, free: _, index: _, idle: _, results: _, sum: _ } = self;
+        let Sessions { limit: _, lifetime: _, rows, free: _, index: _, owned: _, idle: _, results: _, sum: _ } = self;
         SessionsSnapshot(rows.freeze())
     }
 

@@ -9,6 +9,7 @@ use crate::ledger::history::History;
 use crate::ledger::replies::Replies;
 use crate::ledger::sessions::Sessions;
 use crate::ledger::shards::Shards;
+use crate::ledger::users::{Stamp, UserNumber, Users};
 use crate::message::command::Capacity;
 use crate::model::Members;
 use crate::time::{Date, LogTime};
@@ -37,6 +38,11 @@ impl Clock {
         sum.row(b'g', &[applied, time, date, ages, &arrivals, leader, members, &capacity, &epoch]);
     }
 
+    /// The stamp of a change that takes effect now.
+    pub(super) fn stamp(&self, by: UserNumber) -> Stamp {
+        Stamp { date: self.date, by }
+    }
+
     /// Raises the age counter to at least that of another group (hazard L6).
     pub(super) fn raise_ages(&mut self, counter: u64) {
         self.ages = self.ages.max(counter);
@@ -51,6 +57,7 @@ pub struct LedgerState {
     pub(super) clock: Clock,
     pub(super) limits: Limits,
     pub(super) capacity: Capacity,
+    pub(super) users: Users,
     pub(super) shards: Shards,
     pub(super) history: History,
     pub(super) admission: Admission,
@@ -72,6 +79,7 @@ impl LedgerState {
             clock: Clock::default(),
             limits,
             capacity: Capacity::default(),
+            users: Users::default(),
             shards,
             history: History::new(seed, parts),
             admission: Admission::new(seed, limits.waiting),

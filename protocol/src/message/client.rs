@@ -4,15 +4,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{AccountId, Epoch, GroupId, NodeId, Session, Slot, TxnId};
 use crate::model::{
-    Account, CreateResult, ItemResult, OPERATIONS_LIMIT, Operation, Outcome, Reply, Scan, TransferResult,
+    Account, CreateResult, Grant, ItemResult, OPERATIONS_LIMIT, Operation, Outcome, Reply, Scan, TransferResult,
+    UserRole,
 };
 use crate::placement::map::ShardMap;
 use crate::time::Span;
-use crate::wire::codec::{wire_enum, wire_struct, wire_tags};
+use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
 use crate::wire::tolerant::{strict, tolerant};
 
-use super::command::ClientCommand;
-use super::level::{PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone};
+use super::command::{ClientCommand, CommandKind};
+use super::level::{
+    Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
+};
 use super::operator::{OperatorAnswer, OperatorCall};
 
 /// A request to one group, or to the node itself.
@@ -50,11 +53,41 @@ pub enum Call {
     Position(PositionCall),
     /// Read keys and accounts of one group from any replica.
     ReplicaRead(ReplicaReadCall),
+    /// Get the user of this connection, and its rights.
+    Grant(Nothing),
 }
 wire_enum!(Call {
-    1 => Command, 2 => Read, 3 => Cancel, 4 => Lookup, 5 => Map, 6 => Operator, 7 => Query, 8 => Ping,
+    1 => Command, 2 => Read, 3 => Cancel, 4 => Lookup, 5 => Map, 6 => Operator, 7 => Query, 8 => Ping, 9 => Grant,
     16 => Write, 17 => Position, 18 => ReplicaRead,
 });
+
+impl Call {
+    /// The role without which a node does not admit this call; `None` if every caller may make it. Ledgers, keys, and the
+    /// operations of a transaction are checked later, against the state.
+    pub fn role(&self) -> Option<UserRole> {
+        Some(match self {
+            Call::Map(_) | Call::Ping(_) | Call::Grant(_) => return None,
+            Call::Read(_) | Call::Lookup(_) | Call::Query(_) | Call::Position(_) | Call::ReplicaRead(_) => {
+                UserRole::Reader
+            }
+            Call::Cancel(_) => UserRole::Poster,
+            // It is acknowledged before it is checked.
+            Call::Write(WriteCall { level: Level::Any, .. }) => UserRole::Poster,
+            Call::Command(command) | Call::Write(WriteCall { command, .. }) => match command.kind {
+                // A read that meets a transaction in doubt becomes a transaction itself.
+                CommandKind::Transaction | CommandKind::TransactionsAtOnce | CommandKind::TransactOver => {
+                    UserRole::Reader
+                }
+                CommandKind::Register
+                | CommandKind::Transfers
+                | CommandKind::TransfersAtOnce
+                | CommandKind::Transact => UserRole::Poster,
+                CommandKind::CreateAccounts => UserRole::Manager,
+            },
+            Call::Operator(_) => UserRole::Operator,
+        })
+    }
+}
 
 /// Reads several keys and accounts of one group at one position of its log.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -170,10 +203,13 @@ pub enum Response {
     Position(PositionDone),
     /// The result of a read by a replica.
     ReplicaRead(ReplicaReadDone),
+    /// The user of the connection, and its rights.
+    Grant(Grant),
 }
 wire_enum!(Response {
     1 => Registered, 2 => Transfers, 3 => Created, 4 => Read, 5 => Outcome, 6 => Map, 7 => Refused, 8 => Operator,
-    9 => Transaction, 10 => Queried, 11 => Transactions, 12 => Ping, 13 => Late, 16 => Written, 17 => Position, 18 => ReplicaRead,
+    9 => Transaction, 10 => Queried, 11 => Transactions, 12 => Ping, 13 => Late, 14 => Grant, 16 => Written, 17 => Position,
+    18 => ReplicaRead,
 });
 
 /// The results of a batch.
@@ -340,16 +376,34 @@ pub enum Why {
     /// The consistency level is not possible: `any` requires that one group can execute the command alone. A retry does
     /// not help.
     Level,
+    /// The user may not do this. A retry does not help until its rights change.
+    Denied,
 }
 wire_tags!(Why {
     1 => NotLeader, 2 => NoQuorum, 3 => Overloaded, 4 => Moved, 5 => UnknownSession, 6 => SessionWindow,
-    7 => Expired, 8 => Malformed, 9 => WrongNode, 16 => Lagging, 17 => Level,
+    7 => Expired, 8 => Malformed, 9 => WrongNode, 10 => Denied, 16 => Lagging, 17 => Level,
 });
 
 impl Response {
     /// A refusal without hints.
     pub fn refused(why: Why) -> Response {
         Response::Refused(Refused { why, leader: None, after: Span(0) })
+    }
+
+    /// Whether the request, or a part of it, was denied.
+    pub fn has_denial(&self) -> bool {
+        let is_denied = |result| result == TransferResult::Denied;
+        match self {
+            Response::Refused(refused) => refused.why == Why::Denied,
+            Response::Transfers(done) | Response::Written(WriteDone { result: WriteResult::Transfers(done), .. }) => {
+                done.items.iter().any(|item| is_denied(item.result))
+            }
+            Response::Transaction(done)
+            | Response::Written(WriteDone { result: WriteResult::Transaction(done), .. }) => is_denied(done.result),
+            Response::Transactions(done) => done.items.iter().any(|item| is_denied(item.done.result)),
+            Response::Created(done) => done.results.contains(&CreateResult::Denied),
+            _ => false,
+        }
     }
 
     /// The indexes of the transfers or transactions whose results will follow in `Late` responses.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, Session, TxnId};
-use crate::model::{EncodedAction, Member, Members, OperationReply, Reason, Reply};
+use crate::model::{EncodedAction, Grant, Member, Members, OperationReply, Reason, Reply, UserName};
 use crate::placement::Participants;
 use crate::time::{Date, LogTime, Span};
 use crate::wal::entry;
@@ -112,7 +112,7 @@ impl Default for Capacity {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
     /// A client's command, as received.
-    Client(ClientCommand),
+    Client(Submission),
     /// Coordinator: begins a transaction, and prepares this group's part of it.
     Begin(Begin),
     /// Participant: prepares this group's part of a transaction.
@@ -141,10 +141,39 @@ wire_enum!(Command {
 const COMMAND_BYTES: usize = 160;
 
 impl Command {
+    /// A client's command from this user.
+    pub fn client(command: ClientCommand, by: Grant) -> Command {
+        Command::Client(Submission { command, by })
+    }
+
+    /// The users who asked for it: several only for a bundle, and none for the cluster's own work.
+    fn grants(&self) -> &[Grant] {
+        match self {
+            Command::Client(Submission { by, .. })
+            | Command::Begin(Begin { by, .. })
+            | Command::Prepare(Prepare { by, .. })
+            | Command::Cancel(Cancel { by, .. }) => std::slice::from_ref(by),
+            Command::Bundle(bundle) => &bundle.by.grants,
+            Command::Decide(_)
+            | Command::Resolve(_)
+            | Command::Forget(_)
+            | Command::Read(_)
+            | Command::BundleEnd(_) => &[],
+        }
+    }
+
+    /// The user who asked for one of its transfers or transactions, by its index.
+    pub fn user(&self, index: u32) -> Option<&UserName> {
+        match self {
+            Command::Bundle(bundle) => bundle.by.of(index).user(),
+            _ => self.grants().first()?.user(),
+        }
+    }
+
     /// Approximate encoded size in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let content = match self {
-            Command::Client(command) => command.body.len(),
+            Command::Client(client) => client.command.body.len(),
             Command::Begin(begin) => begin.action.bytes(),
             Command::Prepare(prepare) => prepare.action.bytes(),
             Command::Decide(decide) => decide.replies.iter().map(Reply::bytes).sum(),
@@ -154,7 +183,7 @@ impl Command {
             Command::BundleEnd(end) => end.refused.len() * 8 + end.body.len(),
             Command::Read(_) | Command::Cancel(_) => 0,
         };
-        COMMAND_BYTES + content
+        COMMAND_BYTES + content + self.grants().iter().map(Grant::bytes).sum::<usize>()
     }
 }
 
@@ -219,6 +248,16 @@ pub struct ClientCommand {
 }
 wire_struct!(ClientCommand { kind, session, sequence, deadline, epoch, count, body });
 
+/// A client's command in the log. The grant comes from the node that admitted it, never from the client.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Submission {
+    /// The command, as received.
+    pub command: ClientCommand,
+    /// The user, and its rights.
+    pub by: Grant,
+}
+wire_struct!(Submission { command, by });
+
 /// Begins a transaction. Has no effect after the attempt was aborted, or after the first entry of a newer leader
 /// (hazards S7, S35).
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -235,8 +274,10 @@ pub struct Begin {
     pub action: EncodedAction,
     /// The client's remaining time.
     pub deadline: Span,
+    /// The user, and its rights.
+    pub by: Grant,
 }
-wire_struct!(Begin { txn, attempt, age, participants, action, deadline });
+wire_struct!(Begin { txn, attempt, age, participants, action, deadline, by });
 
 /// Prepares a transaction. Applying it yields the group's vote.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -253,8 +294,10 @@ pub struct Prepare {
     pub action: EncodedAction,
     /// How long the prepare may wait for locks and funds.
     pub deadline: Span,
+    /// The user, and its rights.
+    pub by: Grant,
 }
-wire_struct!(Prepare { txn, attempt, age, participants, action, deadline });
+wire_struct!(Prepare { txn, attempt, age, participants, action, deadline, by });
 
 /// The decision on an attempt.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -324,8 +367,55 @@ pub struct Bundle {
     pub count: u32,
     /// An array of them, opaque until it is applied.
     pub body: Bytes,
+    /// Their users.
+    pub by: BundleGrants,
 }
-wire_struct!(Bundle { id, count, body });
+wire_struct!(Bundle { id, count, body, by });
+
+/// Maximum number of different grants in a bundle.
+const GRANTS_PER_BUNDLE: usize = 64;
+
+/// The grants of a bundle's transfers. Most bundles have one, which is then all that is stored.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct BundleGrants {
+    grants: Vec<Grant>,
+    /// Where the grant changes, in ascending order: the index of a transfer, and that of its grant.
+    changes: Vec<(u32, u8)>,
+}
+wire_struct!(BundleGrants { grants, changes });
+
+impl BundleGrants {
+    /// Sets the grant of the transfers from `index` on. Returns false, and changes nothing, if there is no room for it.
+    pub fn set(&mut self, index: u32, grant: &Grant) -> bool {
+        let place = self.grants.iter().position(|known| known == grant).unwrap_or(self.grants.len());
+        if place >= GRANTS_PER_BUNDLE {
+            return false;
+        }
+        if place == self.grants.len() {
+            self.grants.push(grant.clone());
+        }
+        if place != self.place(index) {
+            self.changes.push((index, place as u8));
+        }
+        true
+    }
+
+    /// The grant of a transfer.
+    pub fn of(&self, index: u32) -> &Grant {
+        self.grants.get(self.place(index)).unwrap_or(&Grant::UNRESTRICTED)
+    }
+
+    /// The different grants.
+    pub(crate) fn all(&self) -> &[Grant] {
+        &self.grants
+    }
+
+    /// The position of a transfer's grant among [all](Self::all).
+    pub(crate) fn place(&self, index: u32) -> usize {
+        let before = self.changes.partition_point(|(first, _)| *first <= index);
+        self.changes[..before].last().map_or(0, |(_, place)| usize::from(*place))
+    }
+}
 
 /// The end of a bundle. Transfers that are not listed commit.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -355,12 +445,14 @@ pub struct ReadCommand {
 wire_struct!(ReadCommand { account, deadline });
 
 /// Cancels an id.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Cancel {
     /// The id, and the account under which it is unique.
     pub txn: TxnId,
+    /// The user, and its rights.
+    pub by: Grant,
 }
-wire_struct!(Cancel { txn });
+wire_struct!(Cancel { txn, by });
 
 mod verdict {
     use super::Verdict;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::ids::{AccountId, Ballot, NodeId, Origin, ReplicaId, ShardId, Slot, Term};
 use crate::message::output::{ClientOutput, Coordinated, InDoubt, PreparedBundle, TxnOutput};
-use crate::model::Operation;
+use crate::model::{Grant, Operation};
 use crate::time::{Date, LogTime, Span};
 use crate::wal::record::Remembered;
 
@@ -111,7 +111,7 @@ pub struct Follow {
 }
 
 /// A read of one account that waits for its response.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ReadTicket {
     /// The destination of the response.
     pub origin: Origin,
@@ -119,6 +119,8 @@ pub struct ReadTicket {
     pub account: AccountId,
     /// How long it may wait.
     pub deadline: Span,
+    /// The user, and its rights.
+    pub by: Grant,
 }
 
 /// A read of several keys and accounts that waits for its response.
@@ -130,6 +132,8 @@ pub struct QueryTicket {
     pub operations: Arc<[Operation]>,
     /// How long it may wait.
     pub deadline: Span,
+    /// The user, and its rights.
+    pub by: Grant,
 }
 
 /// A read that waits until a position of the log is applied.
@@ -142,6 +146,14 @@ pub enum Read {
 }
 
 impl Read {
+    /// The user, and its rights.
+    pub fn by(&self) -> &Grant {
+        match self {
+            Read::Account(ticket) => &ticket.by,
+            Read::Query(ticket) => &ticket.by,
+        }
+    }
+
     /// The destination of the response.
     pub fn origin(&self) -> Origin {
         match self {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot, TxnId};
 use crate::message::command::Capacity;
 use crate::message::faults::{FaultsCall, FaultsDone};
-use crate::model::{Account, Key, Outcome, Posted, Value};
+use crate::model::{Account, Key, Outcome, Posted, UserName, Value};
 use crate::time::Date;
 use crate::wire::codec::{wire_enum, wire_tags};
 use crate::wire::tolerant::{strict, strict_field, tolerant};
@@ -307,6 +307,9 @@ pub struct PostedPage {
     pub total: u64,
     /// The applied length of the log at that time.
     pub applied: Slot,
+    /// The user of each transfer.
+    #[serde(default, with = "strict")]
+    pub by: Vec<Option<UserName>>,
 }
 
 /// A digest of a range of posted transfers.
@@ -434,6 +437,9 @@ pub struct OutcomesPage {
     pub outcomes: Vec<Option<Outcome>>,
     /// The applied length of the log at that time.
     pub applied: Slot,
+    /// The user of each outcome.
+    #[serde(default, with = "strict")]
+    pub by: Vec<Option<UserName>>,
 }
 
 /// Rates and latencies since the previous such request.

@@ -4,7 +4,7 @@ use crate::ids::{AccountId, Age, Attempt, Ballot, CommandRef, Session, TxnId};
 use crate::message::client::{TransactionDone, TransactionItem, Why};
 use crate::message::command::{Bundle, BundleEnd, Verdict};
 use crate::message::txn::{BundleVote, VoteKind};
-use crate::model::{Account, Action, CreateResult, Expire, ItemResult, OperationReply, Outcome, Reply};
+use crate::model::{Account, Action, CreateResult, Expire, Grant, ItemResult, OperationReply, Outcome, Reply};
 use crate::placement::Participants;
 use crate::time::{Date, LogTime};
 use crate::wire::codec::wire_struct;
@@ -72,6 +72,13 @@ pub enum TxnOutput {
     },
     /// A `Begin` had no effect: it is stale, or another attempt of the transaction is in progress.
     Void {
+        /// The transaction.
+        txn: TxnId,
+        /// The attempt.
+        attempt: Attempt,
+    },
+    /// A `Begin` had no effect, because its user may not do this.
+    Denied {
         /// The transaction.
         txn: TxnId,
         /// The attempt.
@@ -171,8 +178,23 @@ pub struct Coordinated {
     pub date: Date,
     /// For a commit: the previous values of its swaps' keys, which other participants need.
     pub swapped: Vec<OperationReply>,
+    /// The user, and its rights.
+    pub by: Grant,
 }
-wire_struct!(Coordinated { txn, attempt, age, participants, action, deadline, vote, values, verdict, date, swapped });
+wire_struct!(Coordinated {
+    txn,
+    attempt,
+    age,
+    participants,
+    action,
+    deadline,
+    vote,
+    values,
+    verdict,
+    date,
+    swapped,
+    by
+});
 
 /// A transaction that is prepared here and decided by another group. It holds what it needs until the decision arrives,
 /// however long that takes (hazard S10).

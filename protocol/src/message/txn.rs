@@ -80,6 +80,8 @@ pub enum VoteKind {
     AlreadyCommitted,
     /// The group does not own the accounts or keys of the transaction.
     Moved,
+    /// The user may not use the accounts or keys of this group: abort. The id has no outcome.
+    Denied,
 }
 
 /// The vote of a participant.
@@ -152,6 +154,8 @@ pub enum Refusal {
     Later,
     /// The group does not own the account.
     Moved,
+    /// The user may not use the account. The id has no outcome.
+    Denied,
 }
 
 /// The refusals of a group, by the index of the transfer, in ascending order.
@@ -229,6 +233,7 @@ mod refusal {
                 Refusal::Later => 65u8.encode(out),
                 Refusal::Known(Outcome::Committed) => 66u8.encode(out),
                 Refusal::Moved => 67u8.encode(out),
+                Refusal::Denied => 68u8.encode(out),
                 Refusal::Known(Outcome::Rejected(reason)) => {
                     let tag = Reason::ALL.iter().find(|(known, _)| known == reason).map_or(0, |(_, tag)| *tag);
                     (KNOWN + tag).encode(out);
@@ -244,6 +249,7 @@ mod refusal {
                 65 => Ok(Refusal::Later),
                 66 => Ok(Refusal::Known(Outcome::Committed)),
                 67 => Ok(Refusal::Moved),
+                68 => Ok(Refusal::Denied),
                 tag if tag >= KNOWN => Ok(Refusal::Known(Outcome::Rejected(reason(tag - KNOWN)?))),
                 tag => Ok(Refusal::No(reason(tag)?)),
             }
@@ -266,6 +272,7 @@ mod vote_kind {
                 VoteKind::Expired => 65u8.encode(out),
                 VoteKind::AlreadyCommitted => 66u8.encode(out),
                 VoteKind::Moved => 67u8.encode(out),
+                VoteKind::Denied => 68u8.encode(out),
             }
         }
     }
@@ -278,6 +285,7 @@ mod vote_kind {
                 65 => Ok(VoteKind::Expired),
                 66 => Ok(VoteKind::AlreadyCommitted),
                 67 => Ok(VoteKind::Moved),
+                68 => Ok(VoteKind::Denied),
                 tag => {
                     let reason = Reason::ALL.iter().find(|(_, n)| *n == tag).ok_or(DecodeError::Tag(tag))?;
                     Ok(VoteKind::No(reason.0))

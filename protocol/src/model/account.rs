@@ -228,5 +228,7 @@ pub enum CreateResult {
     Moved,
     /// The group has reached its limit, `[limits] accounts`.
     Limit,
+    /// The user may not create it.
+    Denied,
 }
-wire_tags!(CreateResult { 1 => Created, 2 => Exists, 3 => ExistsDifferent, 4 => Moved, 5 => Limit });
+wire_tags!(CreateResult { 1 => Created, 2 => Exists, 3 => ExistsDifferent, 4 => Moved, 5 => Limit, 6 => Denied });

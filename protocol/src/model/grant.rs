@@ -198,9 +198,54 @@ impl Grant {
         self.has(role) && ledgers.is_none_or(|ledgers| ledgers.contains(&ledger))
     }
 
+    /// Whether the user has this role in all ledgers.
+    pub fn has_in_all_ledgers(&self, role: UserRole) -> bool {
+        self.has(role) && self.bounds(role).is_none_or(|rights| rights.ledgers.is_none())
+    }
+
+    /// Whether the user has this role in all ledgers and for all keys.
+    pub fn has_everywhere(&self, role: UserRole) -> bool {
+        self.has(role) && self.bounds(role).is_none_or(|rights| rights.ledgers.is_none() && rights.keys.is_none())
+    }
+
+    /// Whether the user has this role for a key that satisfies `is`, which may only look at the key's part.
+    pub(crate) fn has_for_any_key(&self, role: UserRole, is: impl Fn(&Key) -> bool) -> bool {
+        let parts = self.bounds(role).and_then(|rights| rights.keys.as_ref());
+        let is = |part: &String| Key::new(format!("{part}/")).is_some_and(|key| is(&key));
+        self.has(role) && parts.is_none_or(|parts| parts.iter().any(is))
+    }
+
+    /// The user's roles, without those that another one includes.
+    pub fn roles(&self) -> Vec<UserRole> {
+        let all = || UserRole::ALL.into_iter().filter(|role| self.has(*role));
+        all().filter(|role| all().all(|other| other == *role || role.bits() & !other.bits() != 0)).collect()
+    }
+
+    /// The user's ledgers; `None` for all.
+    pub fn ledgers(&self) -> Option<&[u32]> {
+        self.0.as_ref()?.ledgers.as_deref()
+    }
+
+    /// The user's parts of keys; `None` for all.
+    pub fn keys(&self) -> Option<&[String]> {
+        self.0.as_ref()?.keys.as_deref()
+    }
+
+    /// Approximate encoded size in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        let keys: usize = self.keys().unwrap_or_default().iter().map(|part| part.len() + 2).sum();
+        self.user().map_or(0, |user| user.0.len() + 8) + self.ledgers().map_or(0, size_of_val) + keys
+    }
+
     /// Whether the user has this role for a key.
     pub fn has_for_key(&self, role: UserRole, key: &Key) -> bool {
         let parts = self.bounds(role).and_then(|rights| rights.keys.as_ref());
         self.has(role) && parts.is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
     }
+}
+
+/// Whether a user that holds `own` of a shared resource may take more, while `free` is left: only if it holds less than that.
+/// So one user leaves about half to the others, without any setting. Callers without a user cannot be told apart.
+pub(crate) fn is_within_share(has_user: bool, own: usize, free: usize) -> bool {
+    !has_user || own < free
 }

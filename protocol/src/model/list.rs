@@ -5,6 +5,7 @@ use crate::time::Date;
 use crate::wire::codec::{wire_enum, wire_struct};
 
 use super::account::BalancesAt;
+use super::grant::UserName;
 use super::outcome::Outcome;
 use super::pending::{PendingState, PendingTransfer};
 use super::transfer::{Posted, Transfer};
@@ -63,8 +64,10 @@ pub struct Listed {
     pub rows: ListedRows,
     /// The start of the next page, if there are more rows.
     pub next: Option<u64>,
+    /// For operators: the user who posted or reserved each transfer. Empty for other users and lists, and if no row has a user.
+    pub by: Vec<Option<UserName>>,
 }
-wire_struct!(Listed { rows, next });
+wire_struct!(Listed { rows, next, by });
 
 /// The rows of a list.
 #[derive(Clone, Debug, Eq, PartialEq)]

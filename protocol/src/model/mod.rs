@@ -20,6 +20,7 @@ mod tests;
 
 pub use account::{Account, Balance, BalancesAt, CreateResult, Flags, NewAccount};
 pub use action::{Action, EncodedAction};
+pub(crate) use grant::is_within_share;
 pub use grant::{BOUNDS_LIMIT, Grant, NAME_LIMIT, UserName, UserRole};
 pub use key::{KEY_LIMIT, Key, VALUE_LIMIT, Value};
 pub use list::{LIST_LIMIT, List, ListOf, Listed, ListedRows, Recorded};

@@ -4,6 +4,7 @@ use crate::ids::{AccountId, TransferId, TxnId};
 use crate::wire::codec::{to_vec, wire_enum, wire_struct};
 
 use super::account::{Balance, NewAccount};
+use super::grant::UserRole;
 use super::key::{Key, Value};
 use super::list::List;
 use super::pending::{Pend, PostPending, VoidPending};
@@ -223,6 +224,24 @@ impl Operation {
         match self {
             Operation::Transfer(transfer) => transfer.digest(),
             other => xxhash_rust::xxh3::xxh3_128(&to_vec(other)),
+        }
+    }
+
+    /// The role that a user needs for it.
+    pub fn role(&self) -> UserRole {
+        match self {
+            Operation::Create(_) | Operation::Close(_) | Operation::Open(_) => UserRole::Manager,
+            _ if self.writes() => UserRole::Poster,
+            _ => UserRole::Reader,
+        }
+    }
+
+    /// The ledger that it names, if any.
+    pub fn ledger(&self) -> Option<u32> {
+        match self {
+            Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => Some(transfer.ledger),
+            Operation::Create(new) => Some(new.ledger),
+            _ => None,
         }
     }
 

@@ -84,6 +84,8 @@ pub enum TransferResult {
     Unknown,
     /// No result yet: it waits for others. The result follows in another response to the same request.
     Waiting,
+    /// No result: the user may not do this. Nothing is recorded. An earlier attempt with other rights may have taken effect.
+    Denied,
 }
 
 impl TransferResult {
@@ -103,6 +105,7 @@ impl Encode for TransferResult {
             TransferResult::Unavailable => 66u8.encode(out),
             TransferResult::Unknown => 67u8.encode(out),
             TransferResult::Waiting => 68u8.encode(out),
+            TransferResult::Denied => 69u8.encode(out),
         }
     }
 }
@@ -115,6 +118,7 @@ impl Decode for TransferResult {
             66 => Ok(TransferResult::Unavailable),
             67 => Ok(TransferResult::Unknown),
             68 => Ok(TransferResult::Waiting),
+            69 => Ok(TransferResult::Denied),
             0 => Ok(TransferResult::Done(Outcome::Committed)),
             tag => {
                 let reason = Reason::ALL.iter().find(|(_, number)| *number == tag).ok_or(DecodeError::Tag(tag))?;
@@ -152,7 +156,7 @@ mod tests {
     fn every_result_of_a_transfer_has_a_tag_of_its_own() {
         let rejected = Reason::ALL.iter().map(|(reason, _)| TransferResult::Done(Outcome::Rejected(*reason)));
         let open = [TransferResult::Retry, TransferResult::Moved, TransferResult::Unavailable];
-        let open = open.into_iter().chain([TransferResult::Unknown, TransferResult::Waiting]);
+        let open = open.into_iter().chain([TransferResult::Unknown, TransferResult::Waiting, TransferResult::Denied]);
         let all: Vec<_> = rejected.chain([TransferResult::Done(Outcome::Committed)]).chain(open).collect();
         let mut bytes: Vec<_> = all.iter().map(to_vec).collect();
         for (result, bytes) in all.iter().zip(&bytes) {

@@ -18,6 +18,7 @@ use crate::message::command::{Capacity, Command};
 use crate::message::local::AppliedTo;
 use crate::message::operator::LeaderPhase;
 use crate::message::{LocalMessage, Message, PaxosMessage};
+use crate::model::Grant;
 use crate::placement::layout::{AccountRange, Layout};
 use crate::placement::map::ShardMap;
 use crate::role::{Effect, Effects, Input, Role, Trace};
@@ -269,7 +270,11 @@ impl Group {
     pub(super) fn hand_in(&mut self, node: NodeId, role: RoleKind, call: Call) {
         self.requests += 1;
         let origin = Origin { connection: 1, correlation: self.requests };
-        self.step(node, role, Input::Request { origin, request: Request { group: GROUP, call } });
+        self.step(
+            node,
+            role,
+            Input::Request { origin, request: Request { group: GROUP, call }, by: Grant::UNRESTRICTED },
+        );
     }
 
     /// The responses to clients since the last call.

@@ -19,6 +19,7 @@ use crate::ids::{NodeId, Origin, Slot};
 use crate::message::Message;
 use crate::message::address::Address;
 use crate::message::client::Request;
+use crate::model::Grant;
 use crate::time::{Date, Span, Time};
 
 /// How often replicas get the wall-clock time of their node.
@@ -40,6 +41,8 @@ pub enum Input {
         origin: Origin,
         /// The request.
         request: Request,
+        /// The user of the connection. The shell guarantees that it has the [role](crate::message::client::Call::role) for the call.
+        by: Grant,
     },
     /// The records with this token, and all earlier ones, are as durable as the configuration promises.
     Persisted(PersistToken),

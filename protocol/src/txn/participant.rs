@@ -272,6 +272,7 @@ impl Service for Serving {
             TxnOutput::Voted { .. }
             | TxnOutput::Begun { .. }
             | TxnOutput::Void { .. }
+            | TxnOutput::Denied { .. }
             | TxnOutput::Known { .. }
             | TxnOutput::Decided { .. }
             | TxnOutput::Due(_) => {}

@@ -9,6 +9,7 @@ use crate::message::client::Request;
 use crate::message::local::{Follow, LocalMessage, Serve};
 use crate::message::output::TxnOutput;
 use crate::message::txn::{Redirect, TxnMessage};
+use crate::model::Grant;
 use crate::placement::map::ShardMap;
 use crate::rng::Rng;
 use crate::role::{Effects, Event, Input, ReplyQueue, Role, Summary};
@@ -104,7 +105,7 @@ pub trait Service: Sized {
     /// Handles a message. Its sender is allowed to speak for its group.
     fn on_message(&mut self, from: Address, message: TxnMessage, cx: &mut Context<'_>);
     /// Handles a client's request, whether or not this node leads.
-    fn on_request(_: &mut Phase<Self>, _: Origin, _: Request, cx: &mut Context<'_>) {
+    fn on_request(_: &mut Phase<Self>, _: Origin, _: Request, _: Grant, cx: &mut Context<'_>) {
         ignore::<Self>("an input of another role", cx);
     }
     /// The connection to a node was lost, and messages with it.
@@ -209,9 +210,9 @@ impl<S: Service> Role for GroupRole<S> {
         match input {
             Input::Message { message: Message::Local(message), .. } => self.on_local(message, now, effects),
             Input::Message { from, message: Message::Txn(message) } => self.on_txn(from, message, now, effects),
-            Input::Request { origin, request } => {
+            Input::Request { origin, request, by } => {
                 let mut cx = Context { now, shared: &mut self.shared, effects };
-                S::on_request(&mut self.phase, origin, request, &mut cx);
+                S::on_request(&mut self.phase, origin, request, by, &mut cx);
             }
             Input::Link { node, up } => {
                 self.shared.leaders.link(node, up);

@@ -22,7 +22,7 @@ use crate::message::command::{Begin, ClientCommand, Command, CommandKind, Decide
 use crate::message::local::LocalMessage;
 use crate::message::output::TxnOutput;
 use crate::message::txn::{TxnMessage, Vote, VoteKind};
-use crate::model::{Key, Operation, OperationReply, Reason, Reply, Transaction, VALUE_LIMIT, Value};
+use crate::model::{Grant, Key, Operation, OperationReply, Reason, Reply, Transaction, VALUE_LIMIT, Value};
 use crate::placement::layout::{AccountRange, Layout};
 use crate::placement::map::ShardMap;
 use crate::placement::routes::Routes;
@@ -174,6 +174,9 @@ scripts! {
     a_transfer_commits_when_all_have_voted_yes,
     a_turn_proposes_once,
     a_void_begin_is_tried_again,
+    a_denial_ends_only_the_requests_of_its_user,
+    the_denial_of_a_participant_is_an_abort,
+    one_user_leaves_room_for_the_others,
     an_abort_is_sent_once_and_then_presumed,
     an_end_that_comes_to_nothing_is_tried_again,
     an_id_with_an_outcome_is_replayed,
@@ -336,7 +339,9 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
         })
     };
     step(parse::input(me, "serve ballot=5", &mut parse::Records::default()));
-    let Some(Command::Begin(begin)) = step(Input::Request { origin: Origin::default(), request }) else {
+    let Some(Command::Begin(begin)) =
+        step(Input::Request { origin: Origin::default(), request, by: Grant::UNRESTRICTED })
+    else {
         panic!("a transaction begins")
     };
     let (txn, attempt, vote, counter, date) = (begin.txn, begin.attempt, VoteKind::Yes, 0, Date(0));

@@ -13,7 +13,7 @@ use drachma_protocol::message::paxos::{
 };
 use drachma_protocol::message::txn::Inquire;
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage};
-use drachma_protocol::model::{Key, Operation, Put, Value};
+use drachma_protocol::model::{Grant, Key, Operation, Put, Value};
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
@@ -83,7 +83,11 @@ fn a_query_that_writes_is_malformed_whoever_leads_and_confirmed_or_not() {
         let call = Call::Query(QueryCall { operations, confirmed, deadline: Span(1), epoch: Epoch(1) });
         let mut effects = Effects::new(Address { node: NodeId(1), group: GROUP, role: RoleKind::Replica });
         let origin = Origin { connection: 1, correlation: 1 };
-        replica().step(Time(0), Input::Request { origin, request: Request { group: GROUP, call } }, &mut effects);
+        replica().step(
+            Time(0),
+            Input::Request { origin, request: Request { group: GROUP, call }, by: Grant::UNRESTRICTED },
+            &mut effects,
+        );
         let answers: Vec<Response> = std::iter::from_fn(|| effects.pop())
             .filter_map(|effect| match effect {
                 Effect::Reply { response, .. } => Some(response),

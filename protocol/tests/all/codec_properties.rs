@@ -6,7 +6,7 @@ use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Co
 use drachma_protocol::message::hello::{Goodbye, Hello, Welcome};
 use drachma_protocol::message::paxos::{Accept, PaxosMessage};
 use drachma_protocol::message::txn::TxnMessage;
-use drachma_protocol::model::{Account, BATCH_LIMIT, NewAccount, Transfer};
+use drachma_protocol::model::{Account, BATCH_LIMIT, Grant, NewAccount, Transfer};
 use drachma_protocol::wal::record::Record;
 use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, from_slice, to_vec};
 use drachma_protocol::wire::frame::{self, FrameError, Kind, LIMIT_CLIENT, LIMIT_PEER};
@@ -282,7 +282,7 @@ fn the_longest_batch_fits_a_clients_frame_and_a_clients_frame_fits_an_accept() {
     assert_eq!(bytes.len(), LIMIT_CLIENT);
     let Call::Command(command) = largest.call else { unreachable!("made above") };
     let time = drachma_protocol::time::LogTime(u64::MAX);
-    let content = Content::Commands(vec![Command::Client(command)]);
+    let content = Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
     let entry = to_vec(&Entry { format: FORMAT, time, date: drachma_protocol::time::Date(u64::MAX), content });
     let slot = drachma_protocol::ids::Slot(u64::MAX);
     let ballot = values::largest_ballot();

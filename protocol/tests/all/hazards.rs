@@ -1,4 +1,4 @@
-//! Checks that the tests named in the hazards table of `docs/testing.md` exist.
+//! Checks that the tests named in the tables of hazards and attacks of `docs/testing.md` exist.
 
 use std::fs;
 use std::path::Path;
@@ -20,16 +20,19 @@ fn tests_in(folder: &Path, found: &mut Vec<String>) {
     }
 }
 
-#[test]
-fn every_hazard_has_the_tests_that_are_listed() {
+/// Checks the table in a section; returns how many numbers its rows have.
+fn check(title: &str) -> usize {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut tests = Vec::new();
-    for folder in ["protocol/src", "actors/src", "client/tests", "sim/src", "src", "tests"] {
+    for folder in
+        ["protocol/src", "protocol/tests", "trace/src", "actors/src", "client/tests", "sim/src", "src", "tests"]
+    {
         tests_in(&root.join(folder), &mut tests);
     }
     let text = fs::read_to_string(root.join("docs/testing.md")).unwrap();
-    let section = text.split("\n## ").find(|section| section.starts_with("Hazards\n")).expect("a section on hazards");
-    let rows = section.lines().filter(|line| line.starts_with('|') && line.as_bytes()[3].is_ascii_digit());
+    let section = text.split("\n## ").find(|section| section.starts_with(title)).expect("the section");
+    let rows =
+        section.lines().filter(|line| line.starts_with('|') && line.as_bytes()[2..4].iter().any(u8::is_ascii_digit));
     let mut hazards = 0;
     for row in rows {
         let (what, listed) = row.trim_end_matches(" |").rsplit_once(" | ").expect("three columns");
@@ -42,5 +45,15 @@ fn every_hazard_has_the_tests_that_are_listed() {
             assert!(tests.iter().any(fits), "there is no test `{name}`: {row}");
         }
     }
-    assert_eq!(hazards, 37 + 15 + 15 + 10);
+    hazards
+}
+
+#[test]
+fn every_hazard_has_the_tests_that_are_listed() {
+    assert_eq!(check("Hazards\n"), 37 + 15 + 15 + 10);
+}
+
+#[test]
+fn every_attack_has_the_tests_that_are_listed() {
+    assert_eq!(check("Attacks\n"), 25);
 }

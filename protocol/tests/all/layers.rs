@@ -22,12 +22,14 @@ const LAYERS: &[&[&str]] = &[
 /// The same for the modules of `ledger`.
 const LEDGER: &[&[&str]] = &[
     &["digest", "section", "genesis"],
+    &["users"],
     &["history"],
     &["shards"],
     &["admission"],
     &["commit"],
     &["sessions", "replies"],
     &["state"],
+    &["access"],
     &["apply", "query", "snapshot"],
 ];
 

@@ -180,11 +180,20 @@ fn every_definition_is_the_codes() {
     choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows);
     choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep);
     // These two are encoded by hand; the test vectors have all their values.
-    let results =
-        [("Committed", 0), ("Retry", 64), ("Moved", 65), ("Unavailable", 66), ("Unknown", 67), ("Waiting", 68)];
+    let results = [
+        ("Committed", 0),
+        ("Retry", 64),
+        ("Moved", 65),
+        ("Unavailable", 66),
+        ("Unknown", 67),
+        ("Waiting", 68),
+        ("Denied", 69),
+    ];
     assert_eq!(cases(&definitions["TransferResult"]), owned(&results));
     assert_eq!(cases(&definitions["Outcome"]), owned(&results[..1]));
     checked.extend(["TransferResult".to_owned(), "Outcome".to_owned()]);
+    // Its fields are private; a test vector has them.
+    checked.insert("Grant".to_owned());
     // A pair of both.
     assert_eq!(definitions["Row"], "[key: Key, value: Value]");
     assert_eq!(definitions["KeyPlace"], "[shard: ShardId, key: Key]");

@@ -19,9 +19,10 @@ use drachma_protocol::message::operator::{
     ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd,
 };
 use drachma_protocol::model::{
-    Account, Add, Balance, BalanceIs, Condition, CreateResult, Flags, ItemResult, Key, KeyIs, List, ListOf, Listed,
-    ListedRows, NewAccount, Operation, Outcome, Pend, PendingState, PendingTransfer, PostPending, Posted, Put, Reason,
-    Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer, TransferResult, VoidPending,
+    Account, Add, Balance, BalanceIs, Condition, CreateResult, Flags, Grant, ItemResult, Key, KeyIs, List, ListOf,
+    Listed, ListedRows, NewAccount, Operation, Outcome, Pend, PendingState, PendingTransfer, PostPending, Posted, Put,
+    Reason, Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer, TransferResult, UserRole,
+    VoidPending,
 };
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout};
 use drachma_protocol::placement::map::ShardMap;
@@ -223,7 +224,13 @@ fn results() -> Vec<Value> {
         vectors.push(value("Outcome", &name, &outcome));
         vectors.push(value("TransferResult", &name, &TransferResult::Done(outcome)));
     }
-    for result in [TransferResult::Retry, TransferResult::Moved, TransferResult::Unavailable, TransferResult::Unknown] {
+    for result in [
+        TransferResult::Retry,
+        TransferResult::Moved,
+        TransferResult::Unavailable,
+        TransferResult::Unknown,
+        TransferResult::Denied,
+    ] {
         vectors.push(value("TransferResult", &format!("{result:?}"), &result));
     }
     vectors
@@ -322,9 +329,13 @@ fn replies() -> Vec<Reply> {
         Reply::Number(-7),
         Reply::Length(8),
         Reply::Swapped(Swapped { left: Some(text("x")), right: None }),
-        Reply::Listed(Listed { rows: ListedRows::Pending(vec![pending()]), next: Some(7) }),
-        Reply::Listed(Listed { rows: ListedRows::Posted(vec![posted()]), next: None }),
-        Reply::Listed(Listed { rows: ListedRows::Recorded(vec![recorded()]), next: None }),
+        Reply::Listed(Listed { rows: ListedRows::Pending(vec![pending()]), next: Some(7), by: Vec::new() }),
+        Reply::Listed(Listed {
+            rows: ListedRows::Posted(vec![posted()]),
+            next: None,
+            by: vec!["payments".parse().ok()],
+        }),
+        Reply::Listed(Listed { rows: ListedRows::Recorded(vec![recorded()]), next: None, by: Vec::new() }),
     ]
 }
 
@@ -380,6 +391,7 @@ fn requests() -> Vec<Value> {
         ("look an id up", 1, Call::Lookup(CancelCall { txn, deadline })),
         ("ask for the map", GroupId::NONE.0, Call::Map(MapCall { epoch: Epoch(0) })),
         ("does a node still work on a request", GroupId::NONE.0, Call::Ping(PingCall { request: 7 })),
+        ("who is the user", GroupId::NONE.0, Call::Grant(Nothing {})),
         ("ask a node for its status", GroupId::NONE.0, Call::Operator(OperatorCall::NodeStatus(NoArguments {}))),
         ("a transfer of a session", 1, write(Level::Session)),
         ("a transfer that the leader's disk is enough for", 1, write(Level::Any)),
@@ -437,6 +449,7 @@ fn responses() -> Vec<Value> {
     let refused = Refused { why: Why::NotLeader, leader: Some(NodeId(3)), after: Span(0) };
     let lagging = Refused { why: Why::Lagging, leader: Some(NodeId(3)), after: Span(0) };
     let ballot = Ballot { round: 7, replica: ReplicaId(2) };
+    let grant = Grant::new("payments".parse().unwrap(), &[UserRole::Poster], Some(vec![1, 2]), None).unwrap();
     let moved = LeaderTransferDone { end: LeaderTransferEnd::Moved, leader: NodeId(2), ballot };
     let replica = Some(ReplicaId(4));
     let admitted = ReplaceDiskDone { end: ReplaceDiskEnd::Admitted, replica, leader: NodeId(2), ballot };
@@ -452,6 +465,7 @@ fn responses() -> Vec<Value> {
         ("the map", Response::Map(map())),
         ("another node leads", Response::Refused(refused)),
         ("the node still works on it", Response::Ping(PingDone { request: 7, waiting: true })),
+        ("the user and its rights", Response::Grant(grant)),
         (
             "a transaction has committed",
             Response::Transaction(TransactionDone {
@@ -569,7 +583,7 @@ fn refused() -> Vec<Value> {
         refuse::<Transaction>("Transaction", "without conditions and operations", "93019090"),
         refuse::<Transaction>("Transaction", "a key swapped with itself", "93019091920692c40161c40161"),
         refuse::<Outcome>("Outcome", "Retry is no outcome", "40"),
-        refuse::<TransferResult>("TransferResult", "an unknown result", "45"),
+        refuse::<TransferResult>("TransferResult", "an unknown result", "46"),
     ];
     let mut good = Vec::new();
     frame::encode(

@@ -91,6 +91,7 @@ fn is_true(
     let is_right = match result {
         CreateResult::Created | CreateResult::Exists => is_here && account.is_some_and(|account| new.is(account)),
         CreateResult::ExistsDifferent => is_here && account.is_some_and(|account| !new.is(account)),
+        CreateResult::Denied => true, // See the checker `grants`.
         CreateResult::Moved => !is_here,
         CreateResult::Limit => false, // No run comes near the limit.
     };

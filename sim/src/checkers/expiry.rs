@@ -68,9 +68,9 @@ impl Checker for Expiry {
         for command in commands {
             match command {
                 Command::Client(command) => {
-                    let batch: Result<Vec<Transaction>, _> = match command.kind {
-                        CommandKind::Transaction => from_slice(&command.body).map(|one| vec![one]),
-                        CommandKind::TransactionsAtOnce => from_slice(&command.body),
+                    let batch: Result<Vec<Transaction>, _> = match command.command.kind {
+                        CommandKind::Transaction => from_slice(&command.command.body).map(|one| vec![one]),
+                        CommandKind::TransactionsAtOnce => from_slice(&command.command.body),
                         _ => continue,
                     };
                     for transaction in batch.unwrap_or_default() {

@@ -44,6 +44,7 @@ impl Story {
             accounts: Vec::new(),
             keys: BTreeMap::new(),
             pending: Vec::new(),
+            posted_by: Vec::new(),
         };
         Story { shape, history: History::default(), groups: BTreeMap::from([(GroupId(1), vec![view])]) }
     }

@@ -28,6 +28,7 @@
 //! | 12 | reads from replicas meet their consistency level, and are not older than reported | [`replicas`] |
 //! | | accounts are as they were created, and as reported | [`accounts`] |
 //! | | malformed and misrouted requests are refused and change nothing | [`refusals`] |
+//! | | users do and see only what their rights allow, and the history names them | [`grants`] |
 //! | | the invariants of the workloads | [`workloads`] |
 //! | 14 | dates are right, and the same in all groups | [`dates`] |
 //! | 15 | once faults are healed, everything completes | [`liveness`] |
@@ -50,6 +51,7 @@ pub mod elections;
 pub mod exactly_once;
 pub mod expiry;
 pub mod freshness;
+pub mod grants;
 pub mod graph;
 pub mod keys;
 pub mod levels;
@@ -85,7 +87,7 @@ use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Request, Response};
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::message::operator::Totals;
-use drachma_protocol::model::{Account, Key, PendingTransfer, Posted, Value};
+use drachma_protocol::model::{Account, Key, PendingTransfer, Posted, UserName, Value};
 use drachma_protocol::time::{Date, LogTime, Time};
 use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wire::codec::from_slice;
@@ -93,6 +95,7 @@ use drachma_protocol::wire::codec::from_slice;
 use crate::faults::Swarm;
 use crate::history::{History, ReadRecord, TransferRecord};
 use crate::shape::Shape;
+use crate::users::Rights;
 use versions::Versions;
 
 /// The kind of property that was violated.
@@ -242,6 +245,8 @@ pub struct ReplicaView {
     pub totals: Totals,
     /// Every posted transfer, in the order of posting.
     pub posted: Vec<Posted>,
+    /// The user of each.
+    pub posted_by: Vec<Option<UserName>>,
     /// All accounts, including reserved ones.
     pub accounts: Vec<Account>,
     /// All keys of the clients, with their values.
@@ -354,6 +359,11 @@ pub trait Checker {
         Ok(())
     }
 
+    /// A copy of a request arrives at a node on which its user has these rights. Only in runs with users.
+    fn on_arrival(&mut self, _origin: Origin, _request: &Request, _rights: &Rights) -> Verdict {
+        Ok(())
+    }
+
     /// A role has responded to a client; the response is not on its way yet.
     fn on_reply(&mut self, _reply: &Reply<'_>) -> Verdict {
         Ok(())
@@ -408,6 +418,7 @@ impl Checkers {
             Box::new(agreement::Agreement::default()),
             Box::new(prefix::Prefix::default()),
             Box::new(digests::Digests::default()),
+            Box::new(grants::Grants::default()),
             Box::new(liveness::Liveness),
             Box::new(ownership::Ownership::default()),
             Box::new(limits::Limits::default()),

@@ -34,12 +34,16 @@ fn is_refusal(bad: &BadRecord, response: &Response) -> bool {
         Response::Refused(_) => true,
         Response::Transfers(done) => {
             done.items.len() == bad.transfers.len()
-                && done.items.iter().all(|item| matches!(item.result, TransferResult::Moved | TransferResult::Unknown))
+                && done.items.iter().all(|item| {
+                    matches!(item.result, TransferResult::Moved | TransferResult::Unknown | TransferResult::Denied)
+                })
         }
         // Different content under an id may also be rejected as a conflict, or because the id was cancelled.
         Response::Transaction(done) => !matches!(done.result, TransferResult::Done(outcome)
             if !matches!(outcome, Outcome::Rejected(Reason::IdConflict | Reason::Cancelled))),
-        Response::Created(done) => done.results.iter().all(|result| *result == CreateResult::Moved),
+        Response::Created(done) => {
+            done.results.iter().all(|result| matches!(result, CreateResult::Moved | CreateResult::Denied))
+        }
         _ => false,
     }
 }

@@ -580,7 +580,8 @@ impl Client {
             }
             (Ask::Create { record, .. }, Response::Created(done)) => {
                 history.creations[*record].answers.push((now, done.results.clone()));
-                self.close(now, number, PartEnd::Created(done.results.clone()), history);
+                let end = if response.has_denial() { PartEnd::Unknown } else { PartEnd::Created(done.results.clone()) };
+                self.close(now, number, end, history);
                 Vec::new()
             }
             (Ask::Register { identity, .. }, Response::Registered(session)) => {
@@ -752,6 +753,8 @@ impl Client {
                 return self.retry_soon(now, correlation, refused.after, 10_000);
             }
             Why::Overloaded | Why::Expired => return self.retry_soon(now, correlation, refused.after, pause),
+            // Its rights will be back.
+            Why::Denied => return self.retry_soon(now, correlation, Span(0), 30_000),
             Why::Lagging => return self.on_lagging(now, correlation, history),
             Why::UnknownSession | Why::SessionWindow | Why::Malformed | Why::Moved | Why::Level => {}
         }

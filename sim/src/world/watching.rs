@@ -8,7 +8,7 @@ use drachma_protocol::ledger::{Ledger, QueryState};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::message::operator::{AccountsCall, PageCall};
-use drachma_protocol::model::{Account, Key, Operation, PendingTransfer, Posted, Reply, Scan, Value};
+use drachma_protocol::model::{Account, Grant, Key, Operation, PendingTransfer, Posted, Reply, Scan, Value};
 use drachma_protocol::time::{Date, Time};
 use drachma_workload::play::{Play, Rest};
 
@@ -284,7 +284,7 @@ fn all_keys(ledger: &Ledger, group: GroupId, parts: &[(GroupId, Key)]) -> BTreeM
         let mut next = Some(part.clone());
         while let Some(from) = next.take() {
             let scan = Operation::Scan(Scan { from, to: None, limit: 1000 });
-            let QueryState::Ready(found) = ledger.query(&[scan]) else { break };
+            let QueryState::Ready(found) = ledger.query(&[scan], &Grant::UNRESTRICTED) else { break };
             for found in found {
                 let Reply::Rows(rows) = found.reply else { continue };
                 next = rows.next;
@@ -296,14 +296,15 @@ fn all_keys(ledger: &Ledger, group: GroupId, parts: &[(GroupId, Key)]) -> BTreeM
 }
 
 fn view(node: NodeId, ledger: &Ledger, keys: BTreeMap<Key, Value>) -> ReplicaView {
-    let mut posted = Vec::new();
+    let (mut posted, mut posted_by) = (Vec::new(), Vec::new());
     loop {
         let page = ledger.view().posted_page(&PageCall { from: posted.len() as u64, limit: 1000 });
         let is_last = page.rows.is_empty();
         posted.extend(page.rows);
+        posted_by.extend(page.by);
         if is_last {
             let (totals, accounts, pending) = (ledger.view().totals(), all_accounts(ledger), all_pending(ledger));
-            return ReplicaView { node, totals, posted, accounts, keys, pending };
+            return ReplicaView { node, totals, posted, posted_by, accounts, keys, pending };
         }
     }
 }

@@ -4,9 +4,10 @@ use bytes::Bytes;
 
 use drachma_protocol::ids::{GroupId, NodeId, Origin};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::client::{Request, Response};
+use drachma_protocol::message::client::{Request, Response, Why};
 use drachma_protocol::message::operator::OperatorAnswer;
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
+use drachma_protocol::model::Grant;
 use drachma_protocol::role::Input;
 use drachma_protocol::wire::codec::{DecodeError, from_slice};
 use drachma_protocol::wire::frame::{self, Frame, FrameError, Kind, LIMIT_CLIENT, LIMIT_PEER};
@@ -19,6 +20,7 @@ use crate::draw::{permille, pick};
 use crate::faults::Point;
 use crate::network::{Arrival, Damage, Endpoint, Link, Stream};
 use crate::trace_event::{Content, Passing, TraceEvent};
+use crate::users::Rights;
 
 /// How long the rest of a frame may take, in microseconds, before the connection is closed. Real nodes use the same
 /// value for their peers.
@@ -280,6 +282,18 @@ impl World<'_> {
             .note(self.now, || TraceEvent::Broken(number, link.0, link.1, "comes to a node that is down".to_owned()));
     }
 
+    /// Looks up the user of a request that arrives at a node. Operators keep their rights, and healing restores all others.
+    fn grant_of(&mut self, client: u32, node: NodeId, origin: Origin, request: &Request) -> Grant {
+        let Some(period) = self.swarm.rights else { return Grant::UNRESTRICTED };
+        let rights = match self.healed || client > self.swarm.client_count {
+            true => Rights::all(client),
+            false => Rights::at(self.rights_seed, period, (client, node), self.now, &self.swarm.shape),
+        };
+        let found = self.checkers.ask(|checker| checker.on_arrival(origin, request, &rights));
+        self.check(found);
+        rights.grant()
+    }
+
     /// Handles a complete frame. `number` is that of its last part.
     fn receive(&mut self, (link, number): (Link, u32), bytes: &[u8], tainted: bool) {
         if !self.is_listening(link.1) {
@@ -311,8 +325,12 @@ impl World<'_> {
                     TraceEvent::Arrived(Passing { from: link.0.into(), to: to.into(), number, content })
                 });
                 let origin = Origin { connection: u64::from(client), correlation };
+                let by = self.grant_of(client, node, origin, &request);
+                if request.call.role().is_some_and(|role| !by.has(role)) {
+                    return self.reply(to, origin, &Response::refused(Why::Denied));
+                }
                 let Some(node) = self.index_of(node) else { return };
-                self.nodes[node].put(to, Input::Request { origin, request });
+                self.nodes[node].put(to, Input::Request { origin, request, by });
                 self.run_node(node);
                 if self.nodes[node].is_up() && self.is_trapped_at(node, Point::AfterRequest) {
                     self.spring();

@@ -10,6 +10,7 @@ use clap::Args;
 use drachma_protocol::ids::{GroupId, NodeId, Slot, TransferId, TxnId};
 use drachma_protocol::message::operator::{LogPage, OperatorAnswer, OperatorCall, OutcomesCall, PageCall};
 use drachma_protocol::model::Outcome as TransferOutcome;
+use drachma_protocol::model::UserName;
 
 use super::replay::{Event, LogRecord, Replay, Rest};
 use super::{Context, context::unexpected, text, txn};
@@ -40,8 +41,8 @@ pub struct LogArgs {
     pub html: Option<PathBuf>,
 }
 
-const HEADERS: [&str; 12] =
-    ["node", "group", "slot", "date", "id", "first", "record", "account", "balance", "key", "value", "reason"];
+const HEADERS: [&str; 13] =
+    ["node", "group", "slot", "date", "id", "first", "record", "account", "balance", "key", "value", "reason", "by"];
 /// Entries per request.
 const PAGE: u32 = 256;
 /// Polling interval of `--follow`.
@@ -184,20 +185,20 @@ async fn fetch(context: &Context, node: NodeId, group: GroupId, from: Slot) -> R
     }
 }
 
-/// The outcomes of transactions, as known by a replica.
+/// The outcomes of transactions and their users, as known by a replica.
 async fn outcomes(
     context: &Context,
     node: NodeId,
     group: GroupId,
     ids: &[TxnId],
-) -> Result<BTreeMap<TxnId, TransferOutcome>, Failure> {
+) -> Result<BTreeMap<TxnId, (TransferOutcome, Option<UserName>)>, Failure> {
     let mut known = BTreeMap::new();
     for ids in ids.chunks(ASKED) {
         let call = OperatorCall::Outcomes(OutcomesCall { ids: ids.to_vec() });
         match context.ask(node, group, call).await {
             Ok(OperatorAnswer::Outcomes(page)) => {
-                let pairs = ids.iter().zip(page.outcomes);
-                known.extend(pairs.filter_map(|(txn, outcome)| Some((*txn, outcome?))));
+                let pairs = ids.iter().zip(page.outcomes).zip(page.by);
+                known.extend(pairs.filter_map(|((txn, outcome), by)| Some((*txn, (outcome?, by)))));
             }
             Ok(other) => return Err(unexpected(&other)),
             Err(error) => return Err(Failure::unavailable(format!("{node} does not respond: {error}"))),
@@ -247,6 +248,7 @@ fn print(format: Format, reader: &Reader, record: &LogRecord) -> Result<(), Fail
         key,
         value,
         reason,
+        Cell::maybe(record.by.as_ref()),
     ];
     output::print(format, &HEADERS, &[row])?;
     Ok(())

@@ -11,8 +11,8 @@ use drachma_protocol::message::client::{Found, TransactionDone, TransactionItem}
 use drachma_protocol::message::command::{Command, CommandKind, Content, Entry, Resolve, Verdict};
 use drachma_protocol::message::output::{ClientOutput, CommandResult, Output, TxnOutput};
 use drachma_protocol::model::{
-    Account, Action, Balance, ItemResult, Key, Operation, Outcome, Reason, Reply, Swap, Swapped, Transaction, Transfer,
-    TransferResult, Value,
+    Account, Action, Balance, Grant, ItemResult, Key, Operation, Outcome, Reason, Reply, Swap, Swapped, Transaction,
+    Transfer, TransferResult, UserName, Value,
 };
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::from_slice;
@@ -33,6 +33,8 @@ pub struct LogRecord {
     pub txn: TxnId,
     /// The event.
     pub event: Event,
+    /// For a start or a cancel: the user, if there is one.
+    pub by: Option<UserName>,
 }
 
 /// An event of a transaction.
@@ -63,7 +65,8 @@ impl fmt::Display for LogRecord {
             }
             Event::Commit => write!(f, "<{id}, Commit>"),
             Event::Abort(_) => write!(f, "<{id}, Abort>"),
-        }
+        }?;
+        self.by.as_ref().map_or(Ok(()), |user| write!(f, " by {user}"))
     }
 }
 
@@ -78,7 +81,7 @@ pub struct Replay {
     // Started but not ended.
     open: BTreeMap<TxnId, Action>,
     // Prepares without a vote so far.
-    prepared: BTreeMap<(TxnId, Attempt), Action>,
+    prepared: BTreeMap<(TxnId, Attempt), (Action, Option<UserName>)>,
     // Commands that are partly waiting.
     waiting: BTreeMap<CommandRef, Vec<Action>>,
 }
@@ -92,12 +95,23 @@ struct EntryRecords<'a> {
     late: BTreeSet<(CommandRef, u32)>,
     /// Transactions that need no further record.
     seen: BTreeSet<TxnId>,
+    /// Single transactions that were denied.
+    denied: BTreeSet<CommandRef>,
+    /// The user of the command whose records are being collected.
+    by: Option<UserName>,
     list: Vec<LogRecord>,
 }
 
 impl EntryRecords<'_> {
     fn push(&mut self, txn: TxnId, event: Event) {
-        self.list.push(LogRecord { slot: self.slot, date: self.date, txn, event });
+        let by = self.by.clone().filter(|_| matches!(event, Event::Start | Event::Abort(Some(Reason::Cancelled))));
+        self.list.push(LogRecord { slot: self.slot, date: self.date, txn, event, by });
+    }
+
+    /// The following records are those of a client's command. If it is of an earlier entry, it has started there.
+    fn turn_to(&mut self, at: CommandRef) {
+        let command = self.commands.get(at.index as usize).filter(|_| at.slot == self.slot);
+        self.by = command.and_then(|command| command.user(0)).cloned();
     }
 
     fn resolve(&self, txn: TxnId, attempt: Attempt) -> Option<&Resolve> {
@@ -148,7 +162,7 @@ impl Replay {
             if let Command::Prepare(prepare) = command
                 && let Some(action) = prepare.action.decode()
             {
-                self.prepared.insert((prepare.txn, prepare.attempt), action);
+                self.prepared.insert((prepare.txn, prepare.attempt), (action, prepare.by.user().cloned()));
             }
         }
         let outputs = self.step(slot, entry);
@@ -157,7 +171,16 @@ impl Replay {
             _ => None,
         });
         let (late, date) = (late.collect(), self.ledger.date());
-        let mut records = EntryRecords { slot, date, commands: &commands, late, seen, list: Vec::new() };
+        let mut records = EntryRecords {
+            slot,
+            date,
+            commands: &commands,
+            late,
+            seen,
+            denied: BTreeSet::new(),
+            by: None,
+            list: Vec::new(),
+        };
         // In the order of the outputs, because values depend on it.
         for output in outputs {
             match output {
@@ -190,7 +213,7 @@ impl Replay {
     fn look_at_keys(&mut self, records: &EntryRecords<'_>) {
         for record in &records.list {
             let Event::Set(key, _) = &record.event else { continue };
-            if let QueryState::Ready(found) = self.ledger.peek(&[Operation::Get(key.clone())])
+            if let QueryState::Ready(found) = self.ledger.peek(&[Operation::Get(key.clone())], &Grant::UNRESTRICTED)
                 && let [Found { reply: Reply::Value(value), .. }] = &found[..]
             {
                 match value {
@@ -210,6 +233,7 @@ impl Replay {
     }
 
     fn client(&mut self, ClientOutput { command, result }: ClientOutput, records: &mut EntryRecords<'_>) {
+        records.turn_to(command);
         match result {
             CommandResult::Transfers { mut items, waiting } => {
                 let batch = self.asked(command, records);
@@ -222,6 +246,10 @@ impl Replay {
             CommandResult::Late(item) => {
                 let Some(action) = self.asked(command, records).into_iter().nth(item.index as usize) else { return };
                 self.end(action.txn(&self.genesis.map), ending(item.done.result), &Elsewhere::new(), records);
+            }
+            // It says nothing about another user's transaction under the same id.
+            CommandResult::Transaction(done) if done.result == TransferResult::Denied => {
+                records.denied.insert(command);
             }
             CommandResult::Transaction(result) => {
                 if let Some(action) = self.asked(command, records).into_iter().next() {
@@ -257,18 +285,23 @@ impl Replay {
     }
 
     fn txn(&mut self, output: TxnOutput, records: &mut EntryRecords<'_>) {
+        records.by = None;
         match output {
             TxnOutput::Begun { txn, attempt } => {
                 let begun = records.commands.iter().find_map(|command| match command {
-                    Command::Begin(begin) if (begin.txn, begin.attempt) == (txn, attempt) => begin.action.decode(),
+                    Command::Begin(begin) if (begin.txn, begin.attempt) == (txn, attempt) => {
+                        Some((begin.action.decode()?, begin.by.user()))
+                    }
                     _ => None,
                 });
-                if let Some(action) = begun {
+                if let Some((action, by)) = begun {
+                    records.by = by.cloned();
                     self.begin(txn, action, records);
                 }
             }
             TxnOutput::Voted { txn, attempt, .. } => {
-                if let Some(action) = self.prepared.remove(&(txn, attempt)) {
+                if let Some((action, by)) = self.prepared.remove(&(txn, attempt)) {
+                    records.by = by;
                     self.begin(txn, action, records);
                 }
             }
@@ -290,7 +323,8 @@ impl Replay {
                 });
                 let transfers: Vec<Transfer> = bundle.and_then(|it| from_slice(&it.body).ok()).unwrap_or_default();
                 let refused: BTreeSet<u32> = vote.refused.iter().map(|(index, _)| *index).collect();
-                for (_, transfer) in (0..).zip(transfers).filter(|(index, _)| !refused.contains(index)) {
+                for (index, transfer) in (0..).zip(transfers).filter(|(index, _)| !refused.contains(index)) {
+                    records.by = bundle.and_then(|bundle| bundle.by.of(index).user()).cloned();
                     self.begin(TxnId::from(&transfer), transfer.into(), records);
                 }
             }
@@ -306,7 +340,7 @@ impl Replay {
                     self.end(txn, Some(verdict), &Elsewhere::new(), records);
                 }
             }
-            TxnOutput::Void { .. } | TxnOutput::Known { .. } | TxnOutput::Due(_) => {}
+            TxnOutput::Void { .. } | TxnOutput::Denied { .. } | TxnOutput::Known { .. } | TxnOutput::Due(_) => {}
         }
     }
 
@@ -352,6 +386,10 @@ impl Replay {
     fn begin_what_waits(&mut self, records: &mut EntryRecords<'_>) {
         for (index, command) in (0..).zip(records.commands) {
             let at = CommandRef { slot: records.slot, index };
+            if records.denied.contains(&at) {
+                continue;
+            }
+            records.turn_to(at);
             let waits = |action: &Action| self.ledger.is_under_way(action.txn(&self.genesis.map));
             if let Some(action) = actions(command).into_iter().find(|action| is_transaction(command) && waits(action)) {
                 self.waiting.insert(at, vec![action.clone()]);
@@ -521,20 +559,19 @@ impl Replay {
 /// The actions requested by a client's command.
 fn actions(command: &Command) -> Vec<Action> {
     let Command::Client(client) = command else { return Vec::new() };
-    match client.kind {
-        CommandKind::Transfers | CommandKind::TransfersAtOnce => from_slice::<Vec<Transfer>>(&client.body)
+    match client.command.kind {
+        CommandKind::Transfers | CommandKind::TransfersAtOnce => from_slice::<Vec<Transfer>>(&client.command.body)
             .map_or(Vec::new(), |batch| batch.into_iter().map(Action::from).collect()),
-        CommandKind::Transaction => {
-            from_slice::<Transaction>(&client.body).map_or(Vec::new(), |transaction| vec![Action::from(transaction)])
-        }
-        CommandKind::TransactionsAtOnce => from_slice::<Vec<Transaction>>(&client.body)
+        CommandKind::Transaction => from_slice::<Transaction>(&client.command.body)
+            .map_or(Vec::new(), |transaction| vec![Action::from(transaction)]),
+        CommandKind::TransactionsAtOnce => from_slice::<Vec<Transaction>>(&client.command.body)
             .map_or(Vec::new(), |batch| batch.into_iter().map(Action::from).collect()),
         _ => Vec::new(),
     }
 }
 
 fn is_transaction(command: &Command) -> bool {
-    matches!(command, Command::Client(client) if client.kind == CommandKind::Transaction)
+    matches!(command, Command::Client(client) if client.command.kind == CommandKind::Transaction)
 }
 
 fn swapped(place: usize, reply: Reply) -> Option<(usize, Swapped)> {

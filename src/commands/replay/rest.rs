@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{Slot, TxnId};
 use drachma_protocol::message::command::{Command, Content, Entry, Verdict};
-use drachma_protocol::model::{Outcome, Reason, TransferResult};
+use drachma_protocol::model::{Outcome, Reason, TransferResult, UserName};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::from_slice;
@@ -17,7 +17,7 @@ pub struct Rest {
     map: ShardMap,
     next: Slot,
     date: Date,
-    started: BTreeSet<TxnId>,
+    started: BTreeMap<TxnId, Option<UserName>>,
     ended: BTreeSet<TxnId>,
 }
 
@@ -33,7 +33,7 @@ pub struct Page {
 impl Rest {
     /// The log from `next` on.
     pub fn new(map: ShardMap, next: Slot) -> Rest {
-        Rest { map, next, date: Date(0), started: BTreeSet::new(), ended: BTreeSet::new() }
+        Rest { map, next, date: Date(0), started: BTreeMap::new(), ended: BTreeSet::new() }
     }
 
     /// The next slot.
@@ -57,24 +57,33 @@ impl Rest {
 
     /// The records of the entry of the next slot. `outcomes` are those of the transactions in [`Page::alone`], as known
     /// by the replica.
-    pub fn tell(&mut self, page: &Page, outcomes: &BTreeMap<TxnId, Outcome>) -> Vec<LogRecord> {
+    pub fn tell(&mut self, page: &Page, outcomes: &BTreeMap<TxnId, (Outcome, Option<UserName>)>) -> Vec<LogRecord> {
         let mut records = Vec::new();
         self.date = self.date.max(page.date);
         for command in &page.commands {
             match command {
-                Command::Begin(begin) => self.start(begin.txn, &mut records),
-                Command::Prepare(prepare) => self.start(prepare.txn, &mut records),
-                Command::Decide(decide) => self.end(decide.txn, Some(decide.verdict), &mut records),
-                Command::Resolve(resolve) => self.end(resolve.txn, Some(resolve.verdict), &mut records),
+                Command::Begin(begin) => self.start(begin.txn, command.user(0), &mut records),
+                Command::Prepare(prepare) => self.start(prepare.txn, command.user(0), &mut records),
+                Command::Decide(decide) => self.end(decide.txn, Some(decide.verdict), None, &mut records),
+                Command::Resolve(resolve) => self.end(resolve.txn, Some(resolve.verdict), None, &mut records),
                 command => {
-                    for txn in self.alone(command) {
-                        let outcome = outcomes.get(&txn);
+                    for (index, txn) in (0..).zip(self.alone(command)) {
+                        let (by, known) = (command.user(index), outcomes.get(&txn));
+                        if known.is_some_and(|(_, user)| user.as_ref() != by) {
+                            continue; // The outcome is that of another user's command.
+                        }
+                        let outcome = known.map(|(outcome, _)| outcome);
                         let cancelled = outcome == Some(&Outcome::Rejected(Reason::Cancelled));
                         if !cancelled {
-                            self.start(txn, &mut records);
+                            self.start(txn, by, &mut records);
                         }
                         if let Some(outcome) = outcome {
-                            self.end(txn, ending(TransferResult::Done(*outcome)), &mut records);
+                            self.end(
+                                txn,
+                                ending(TransferResult::Done(*outcome)),
+                                by.filter(|_| cancelled),
+                                &mut records,
+                            );
                         }
                     }
                 }
@@ -91,13 +100,13 @@ impl Rest {
         }
     }
 
-    fn start(&mut self, txn: TxnId, records: &mut Vec<LogRecord>) {
-        if !self.ended.contains(&txn) && self.started.insert(txn) {
-            records.push(LogRecord { slot: self.next, date: self.date, txn, event: Event::Start });
+    fn start(&mut self, txn: TxnId, by: Option<&UserName>, records: &mut Vec<LogRecord>) {
+        if !self.ended.contains(&txn) && self.started.insert(txn, by.cloned()) != Some(by.cloned()) {
+            records.push(LogRecord { slot: self.next, date: self.date, txn, event: Event::Start, by: by.cloned() });
         }
     }
 
-    fn end(&mut self, txn: TxnId, verdict: Option<Verdict>, records: &mut Vec<LogRecord>) {
+    fn end(&mut self, txn: TxnId, verdict: Option<Verdict>, by: Option<&UserName>, records: &mut Vec<LogRecord>) {
         if self.ended.contains(&txn) {
             return;
         }
@@ -110,6 +119,6 @@ impl Rest {
         if matches!(verdict, Some(Verdict::Commit | Verdict::Reject(_))) {
             self.ended.insert(txn);
         }
-        records.push(LogRecord { slot: self.next, date: self.date, txn, event });
+        records.push(LogRecord { slot: self.next, date: self.date, txn, event, by: by.cloned() });
     }
 }

@@ -4,7 +4,7 @@ use super::*;
 use bytes::Bytes;
 use drachma_protocol::ids::{Age, Ballot, NodeId, ReplicaId, Session, SessionId, Term, TransferId};
 use drachma_protocol::message::command::{Begin, Cancel, ClientCommand, Decide, FORMAT, LeaderStart, Prepare};
-use drachma_protocol::model::{Add, Member, OperationReply, Put};
+use drachma_protocol::model::{Add, Grant, Member, OperationReply, Put};
 use drachma_protocol::placement::Participants;
 use drachma_protocol::time::{Date, LogTime, Span};
 use drachma_protocol::wire::codec::to_vec;
@@ -40,7 +40,7 @@ fn log(group: u16) -> Replay {
         body: to_vec(&SessionId(7)).into(),
         ..empty()
     };
-    assert_eq!(told(&mut replay, vec![Command::Client(client)]), Vec::<String>::new());
+    assert_eq!(told(&mut replay, vec![Command::client(client, Grant::UNRESTRICTED)]), Vec::<String>::new());
     replay
 }
 
@@ -58,7 +58,7 @@ fn empty() -> ClientCommand {
 
 fn batch(sequence: u64, transfers: &[Transfer]) -> Command {
     let body = to_vec(&transfers.to_vec()).into();
-    Command::Client(ClientCommand { sequence, count: transfers.len() as u32, body, ..empty() })
+    Command::client(ClientCommand { sequence, count: transfers.len() as u32, body, ..empty() }, Grant::UNRESTRICTED)
 }
 
 fn entry(content: Content) -> Vec<u8> {
@@ -107,8 +107,15 @@ fn each_group_tells_its_own_side_of_a_transaction() {
     let age = Age { counter: 1, id: transfer.id };
     let deadline = Span::from_millis(2000);
     let mut coordinator = log(1);
-    let begin =
-        Begin { txn, attempt: ATTEMPT, age, participants: participants.clone(), action: transfer.into(), deadline };
+    let begin = Begin {
+        txn,
+        attempt: ATTEMPT,
+        age,
+        participants: participants.clone(),
+        action: transfer.into(),
+        deadline,
+        by: Grant::UNRESTRICTED,
+    };
     assert_eq!(told(&mut coordinator, vec![Command::Begin(begin)]), ["<1, Start>"]);
     let decide = || {
         vec![Command::Decide(Decide {
@@ -123,7 +130,15 @@ fn each_group_tells_its_own_side_of_a_transaction() {
     assert_eq!(told(&mut coordinator, decide()), Vec::<String>::new());
 
     let mut participant = log(2);
-    let prepare = Prepare { txn, attempt: ATTEMPT, age, participants, action: transfer.into(), deadline };
+    let prepare = Prepare {
+        txn,
+        attempt: ATTEMPT,
+        age,
+        participants,
+        action: transfer.into(),
+        deadline,
+        by: Grant::UNRESTRICTED,
+    };
     assert_eq!(told(&mut participant, vec![Command::Prepare(prepare)]), ["<1, Start>"]);
     let resolve = || {
         vec![Command::Resolve(Resolve {
@@ -146,7 +161,8 @@ fn a_debit_that_waits_is_ended_by_what_it_waited_for() {
     let participants = participants(out);
     let deadline = Span::from_millis(2000);
     let mut replay = log(1);
-    let begin = Begin { txn, attempt: ATTEMPT, age, participants, action: out.into(), deadline };
+    let begin =
+        Begin { txn, attempt: ATTEMPT, age, participants, action: out.into(), deadline, by: Grant::UNRESTRICTED };
     assert_eq!(told(&mut replay, vec![Command::Begin(begin)]), ["<1, Start>"]);
     assert_eq!(told(&mut replay, vec![batch(1, &[transfer(2, 5, 6, 7)])]), ["<2, Start>"]);
     let decide = Decide { txn, attempt: ATTEMPT, verdict: Verdict::Abort, date: Date(1), replies: vec![] };
@@ -158,8 +174,8 @@ fn a_debit_that_waits_is_ended_by_what_it_waited_for() {
 fn a_cancel_ends_an_id_that_nobody_has_used() {
     let mut replay = log(1);
     let txn = TxnId { id: TransferId(9), first: AccountId(5) };
-    assert_eq!(told(&mut replay, vec![Command::Cancel(Cancel { txn })]), ["<9, Abort>"]);
-    assert_eq!(told(&mut replay, vec![Command::Cancel(Cancel { txn })]), Vec::<String>::new());
+    assert_eq!(told(&mut replay, vec![Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED })]), ["<9, Abort>"]);
+    assert_eq!(told(&mut replay, vec![Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED })]), Vec::<String>::new());
 }
 
 #[test]
@@ -188,12 +204,12 @@ fn transaction(id: u128, operations: Vec<Operation>) -> Transaction {
 
 fn alone(transaction: &Transaction) -> Command {
     let (kind, body) = (CommandKind::Transaction, to_vec(transaction).into());
-    Command::Client(ClientCommand { kind, session: None, body, ..empty() })
+    Command::client(ClientCommand { kind, session: None, body, ..empty() }, Grant::UNRESTRICTED)
 }
 
 fn at_once(batch: &[Transaction]) -> Command {
     let (kind, count, body) = (CommandKind::TransactionsAtOnce, batch.len() as u32, to_vec(&batch.to_vec()).into());
-    Command::Client(ClientCommand { kind, session: None, count, body, ..empty() })
+    Command::client(ClientCommand { kind, session: None, count, body, ..empty() }, Grant::UNRESTRICTED)
 }
 
 /// The records of a group, with the key's name shortened.
@@ -251,7 +267,15 @@ fn a_swap_between_groups_tells_on_each_side_what_came_from_the_other() {
     let mut coordinator = log(1);
     told(&mut coordinator, vec![alone(&transaction(8, vec![put(&left, "l")]))]);
     let (of, deciding) = (participants.clone(), action.clone());
-    let begin = Begin { txn, attempt: ATTEMPT, age, participants: of, action: deciding.into(), deadline };
+    let begin = Begin {
+        txn,
+        attempt: ATTEMPT,
+        age,
+        participants: of,
+        action: deciding.into(),
+        deadline,
+        by: Grant::UNRESTRICTED,
+    };
     assert_eq!(told(&mut coordinator, vec![Command::Begin(begin)]), ["<1, Start>"]);
     let replies = vec![Reply::Swapped(held.clone())];
     let decide = Decide { txn, attempt: ATTEMPT, verdict: Verdict::Commit, date: Date(1), replies };
@@ -260,7 +284,8 @@ fn a_swap_between_groups_tells_on_each_side_what_came_from_the_other() {
 
     let mut participant = log(2);
     told(&mut participant, vec![alone(&transaction(9, vec![put(&right, "r")]))]);
-    let prepare = Prepare { txn, attempt: ATTEMPT, age, participants, action: action.into(), deadline };
+    let prepare =
+        Prepare { txn, attempt: ATTEMPT, age, participants, action: action.into(), deadline, by: Grant::UNRESTRICTED };
     assert_eq!(told(&mut participant, vec![Command::Prepare(prepare)]), ["<1, Start>"]);
     let values = vec![OperationReply { operation: 0, reply: Reply::Swapped(Swapped { right: None, ..held }) }];
     let resolve = Resolve { txn, attempt: ATTEMPT, verdict: Verdict::Commit, date: Date(1), values };
@@ -275,7 +300,15 @@ fn what_waited_is_told_after_what_it_waited_for() {
     let map = Settings::by_range().genesis(GroupId(1)).map;
     let (txn, participants) = (over.txn(&map), over.participants(&map));
     let (age, deadline) = (Age { counter: 1, id: TransferId(1) }, Span::from_millis(2000));
-    let begin = Begin { txn, attempt: ATTEMPT, age, participants, action: Action::from(over).into(), deadline };
+    let begin = Begin {
+        txn,
+        attempt: ATTEMPT,
+        age,
+        participants,
+        action: Action::from(over).into(),
+        deadline,
+        by: Grant::UNRESTRICTED,
+    };
     assert_eq!(told(&mut replay, vec![Command::Begin(begin)]), ["<1, Start>"]);
     let early = alone(&transaction(2, vec![put(&here, "second")]));
     assert_eq!(told(&mut replay, vec![early.clone()]), ["<2, Start>"], "it waits");
@@ -304,7 +337,10 @@ fn a_log_without_its_beginning_tells_what_became_of_its_transactions() {
     let commands = vec![batch(1, &transfers), batch(2, &transfers[..1])];
     let page = rest.read(&entry(Content::Commands(commands))).unwrap();
     let [one, two, three] = page.alone[..] else { panic!("{:?}", page.alone) };
-    let outcomes = BTreeMap::from([(one, Outcome::Committed), (two, Outcome::Rejected(Reason::ExceedsCredits))]);
+    let outcomes = BTreeMap::from(
+        [(one, Outcome::Committed), (two, Outcome::Rejected(Reason::ExceedsCredits))]
+            .map(|(txn, outcome)| (txn, (outcome, None))),
+    );
     let told: Vec<_> = rest.tell(&page, &outcomes).into_iter().map(|it| (it.slot.0, it.txn, it.event)).collect();
     let expected = [
         (40, one, Event::Start),

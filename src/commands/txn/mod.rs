@@ -94,7 +94,9 @@ pub(super) async fn carry_out(
     if let Some(fault) = fault(transaction) {
         return Err(Failure::usage(fault));
     }
-    requests.transact(transaction).await
+    let done = requests.transact(transaction).await?;
+    super::rights::explain(requests.context, done.answer.status, &transaction.operations).await;
+    Ok(done)
 }
 
 /// A problem of a transaction that can be found without the cluster.
@@ -232,6 +234,7 @@ fn verb(operation: &Operation) -> &'static str {
 pub(super) fn not_read(status: Status) -> Failure {
     match status {
         Status::Rejected(reason) => Failure::failed(format!("rejected: {reason}")),
+        Status::Denied => super::rights::denied("read these keys"),
         Status::Unavailable => Failure::unavailable(
             "unavailable: a group of these keys has no majority of running nodes; `drachma status` shows which",
         ),

@@ -142,7 +142,15 @@ fn view(world: &mut World, group: GroupId) -> ReplicaView {
         keys.extend(page.rows);
         next = page.next.map(|(shard, key)| (shard, Some(key)));
     }
-    ReplicaView { node, totals, posted: Vec::new(), accounts: Vec::new(), keys, pending: Vec::new() }
+    ReplicaView {
+        node,
+        totals,
+        posted: Vec::new(),
+        accounts: Vec::new(),
+        keys,
+        pending: Vec::new(),
+        posted_by: Vec::new(),
+    }
 }
 
 /// Sets all keys to a new value, swaps two of them, or reads them all, until it is stopped.

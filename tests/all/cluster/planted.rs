@@ -144,11 +144,11 @@ fn alter(bytes: &mut bytes::Bytes, change: fn(&mut Vec<Transfer>)) -> bool {
     if let Content::Commands(commands) = &mut entry.content {
         for command in commands {
             let Command::Client(client) = command else { continue };
-            if client.kind == CommandKind::Transfers {
-                let mut transfers: Vec<Transfer> = from_slice(&client.body).unwrap();
+            if client.command.kind == CommandKind::Transfers {
+                let mut transfers: Vec<Transfer> = from_slice(&client.command.body).unwrap();
                 change(&mut transfers);
-                client.count = u32::try_from(transfers.len()).unwrap();
-                client.body = to_vec(&transfers).into();
+                client.command.count = u32::try_from(transfers.len()).unwrap();
+                client.command.body = to_vec(&transfers).into();
             }
         }
     }

@@ -16,6 +16,7 @@ use crate::ids::{AccountId, CommandRef, Session, TxnId};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::section::{Fault, Row};
 use crate::ledger::shards::AccountRef;
+use crate::ledger::users::UserNumber;
 use crate::model::{Transaction, Transfer};
 use crate::time::LogTime;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
@@ -40,8 +41,9 @@ pub(crate) struct QueuedTransfer {
     pub(crate) transfer: Transfer,
     pub(crate) digest: u128,
     pub(crate) effects: AccountEffects,
+    pub(crate) by: UserNumber,
 }
-wire_struct!(QueuedTransfer { transfer, digest, effects });
+wire_struct!(QueuedTransfer { transfer, digest, effects, by });
 
 /// A waiting transaction within this group.
 #[derive(Clone, Debug)]
@@ -49,8 +51,9 @@ pub(crate) struct QueuedTransaction {
     pub(crate) txn: TxnId,
     pub(crate) transaction: Arc<Transaction>,
     pub(crate) digest: u128,
+    pub(crate) by: UserNumber,
 }
-wire_struct!(QueuedTransaction { txn, transaction, digest });
+wire_struct!(QueuedTransaction { txn, transaction, digest, by });
 
 /// The content of a waiting operation.
 #[derive(Clone, Debug)]
@@ -109,14 +112,14 @@ impl QueuedOperation {
         // What it waits for is derived from the rest of the state.
         let QueuedOperation { what, txn_age, deadline, at: _, requesters } = self;
         let (lane, arrival) = (turn.lane as u8, turn.arrival);
-        let (kind, account, content) = match what {
-            QueuedKind::Transfer(waiting) => (1u8, AccountId(0), waiting.digest),
-            QueuedKind::Prepare(_) => (2, AccountId(0), 0),
-            QueuedKind::Read(account, _) => (3, *account, 0),
-            QueuedKind::Transaction(waiting) => (4, AccountId(0), waiting.digest),
+        let (kind, account, content, by) = match what {
+            QueuedKind::Transfer(waiting) => (1u8, AccountId(0), waiting.digest, waiting.by),
+            QueuedKind::Prepare(_) => (2, AccountId(0), 0, UserNumber::NONE),
+            QueuedKind::Read(account, _) => (3, *account, 0, UserNumber::NONE),
+            QueuedKind::Transaction(waiting) => (4, AccountId(0), waiting.digest, waiting.by),
         };
         let head: [&dyn Encode; 4] = [&lane, &arrival, &txn_age.age, &txn_age.txn];
-        let rest: [&dyn Encode; 4] = [deadline, &kind, &account, &content];
+        let rest: [&dyn Encode; 4] = [deadline, &kind, &account, &(content, by)];
         sum.row(b'w', &[head, rest].concat());
         for (number, requester) in requesters.iter().enumerate() {
             let number = number as u64;

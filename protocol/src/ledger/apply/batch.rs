@@ -7,15 +7,18 @@ use bytes::Bytes;
 
 use super::transfer::{AHEAD, Submitted};
 use crate::ids::{CommandRef, Session};
+use crate::ledger::access::Access;
 use crate::ledger::admission::queue::Requester;
 use crate::ledger::apply::entry::{OPERATIONS_PER_STEP, client};
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::state::LedgerState;
+use crate::ledger::users::Author;
 use crate::message::client::{TransactionDone, TransactionItem, Why};
 use crate::message::command::{ClientCommand, CommandKind};
 use crate::message::output::{CommandResult, Output};
 use crate::model::{
-    BATCH_LIMIT, CreateResult, ItemResult, NewAccount, Outcome, Reply, Transaction, Transfer, TransferResult,
+    BATCH_LIMIT, CreateResult, Grant, ItemResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer,
+    TransferResult,
 };
 use crate::time::LogTime;
 use crate::wire::codec::{Decode, DecodeError, Reader};
@@ -34,6 +37,7 @@ pub(crate) struct Buffers {
 #[derive(Clone)]
 pub(crate) struct TransferBatch {
     command: CommandRef,
+    by: Author,
     session: Option<Session>,
     sequence: u64,
     deadline: LogTime,
@@ -55,6 +59,7 @@ impl TransferBatch {
     pub(crate) fn open(
         place: CommandRef,
         command: &ClientCommand,
+        by: Author,
         deadline: LogTime,
         scratch: Buffers,
     ) -> Option<Box<TransferBatch>> {
@@ -62,6 +67,7 @@ impl TransferBatch {
         items.clear();
         Some(Box::new(TransferBatch {
             command: place,
+            by,
             session: command.session,
             sequence: command.sequence,
             deadline,
@@ -84,6 +90,7 @@ const YIELDS: usize = 512 * 1024;
 #[derive(Clone)]
 pub(crate) struct TransactionBatch {
     command: CommandRef,
+    by: Author,
     session: Option<Session>,
     sequence: u64,
     deadline: LogTime,
@@ -100,9 +107,15 @@ pub(crate) struct TransactionBatch {
 
 impl TransactionBatch {
     /// Reads the head of the body; returns `None` if it is malformed.
-    pub(crate) fn open(place: CommandRef, command: &ClientCommand, deadline: LogTime) -> Option<Box<TransactionBatch>> {
+    pub(crate) fn open(
+        place: CommandRef,
+        command: &ClientCommand,
+        by: Author,
+        deadline: LogTime,
+    ) -> Option<Box<TransactionBatch>> {
         Some(Box::new(TransactionBatch {
             command: place,
+            by,
             session: command.session,
             sequence: command.sequence,
             deadline,
@@ -132,6 +145,7 @@ impl TransactionBatch {
 #[derive(Clone)]
 pub(crate) struct AccountBatch {
     command: CommandRef,
+    by: Author,
     session: Session,
     sequence: u64,
     body: Body<NewAccount>,
@@ -141,9 +155,15 @@ pub(crate) struct AccountBatch {
 
 impl AccountBatch {
     /// Reads the head of the body; returns `None` if it is malformed.
-    pub(crate) fn open(place: CommandRef, command: &ClientCommand, session: Session) -> Option<Box<AccountBatch>> {
+    pub(crate) fn open(
+        place: CommandRef,
+        command: &ClientCommand,
+        by: Author,
+        session: Session,
+    ) -> Option<Box<AccountBatch>> {
         Some(Box::new(AccountBatch {
             command: place,
+            by,
             session,
             sequence: command.sequence,
             body: Body::open(command, Vec::new())?,
@@ -241,7 +261,7 @@ impl LedgerState {
         if let Some((transfer, digest)) = batch.body.items.get(batch.next) {
             let (index, places) = (batch.next as u32, batch.places[batch.next % AHEAD]);
             let requester = Requester { command: batch.command, index, alone: false, session: batch.session };
-            match self.submit(transfer, *digest, places, requester, batch.deadline) {
+            match self.submit(transfer, *digest, places, requester, &batch.by, batch.deadline) {
                 Submitted::Committed => {}
                 Submitted::Waits => {
                     batch.waiting += 1;
@@ -301,7 +321,7 @@ impl LedgerState {
                 Requester { command: batch.command, index: batch.next as u32, alone: false, session: batch.session };
             batch.rest = transaction.operations.len() / OPERATIONS_PER_STEP;
             let result = match batch.bytes {
-                0..=YIELDS => self.transact(transaction, digest, requester, batch.deadline),
+                0..=YIELDS => self.transact(transaction, digest, requester, &batch.by, batch.deadline),
                 _ => Some(TransferResult::Retry.into()),
             };
             batch.ended(result.unwrap_or(TransferResult::Waiting.into()));
@@ -338,7 +358,7 @@ impl LedgerState {
             return None;
         }
         if let Some(new) = batch.body.items.get(batch.next).copied() {
-            batch.results.push(self.create(new));
+            batch.results.push(self.create(new, &batch.by.grant));
             batch.next += 1;
         }
         if batch.next < batch.body.items.len() {
@@ -350,7 +370,10 @@ impl LedgerState {
         None
     }
 
-    fn create(&mut self, new: NewAccount) -> CreateResult {
+    fn create(&mut self, new: NewAccount, by: &Grant) -> CreateResult {
+        if Access::part(self, by).operations(&[Operation::Create(new)]).is_err() {
+            return CreateResult::Denied;
+        }
         if self.shards.is_reserved(new.id) {
             return CreateResult::Moved;
         }

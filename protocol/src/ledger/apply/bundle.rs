@@ -4,6 +4,7 @@ use smallvec::SmallVec;
 
 use super::transfer::{AHEAD, OperationError, check_content};
 use crate::ids::{AccountId, BundleId, TransferId, TxnId};
+use crate::ledger::access::{Access, Barred};
 use crate::ledger::admission::Fit;
 use crate::ledger::commit::bundles::{
     BundledTransfer, OpenBundle, decode_some, effect, head, is_recorded, transfers_of,
@@ -14,10 +15,11 @@ use crate::ledger::shards::AccountRef;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::post::Posting;
 use crate::ledger::state::LedgerState;
+use crate::ledger::users::{Stamp, UserNumber};
 use crate::message::command::{Bundle, BundleEnd, Verdict};
 use crate::message::output::{Output, TxnOutput};
 use crate::message::txn::{BundleVote, Refusal, Refusals};
-use crate::model::{Outcome, Reason, Transfer};
+use crate::model::{Grant, Outcome, Reason, Transfer};
 
 /// Transfers that are decoded, prepared or ended in one step.
 const STEP: usize = 4;
@@ -44,6 +46,8 @@ pub(super) struct Preparing {
 pub(super) struct Ending {
     end: BundleEnd,
     open: OpenBundle,
+    /// The user of each of the bundle's grants.
+    users: SmallVec<[UserNumber; 4]>,
     next: usize,
     looked_up: usize,
     /// The number of refusals passed so far.
@@ -117,7 +121,8 @@ impl Preparing {
         for _ in 0..STEP.min(self.transfers.len() - self.next) {
             let it = &mut self.transfers[self.next];
             let at = self.next % AHEAD;
-            let vote = Preparing::vote(state, self.bundle.id, it, self.accounts[at / 2][at % 2], self.room > 0);
+            let by = self.bundle.by.of(self.next as u32);
+            let vote = Preparing::vote(state, self.bundle.id, it, by, self.accounts[at / 2][at % 2], self.room > 0);
             it.in_progress = is_home && vote.map_or_else(is_recorded, |_| true);
             if it.in_progress {
                 state.commits.bundles.begin(TxnId::from(&it.transfer));
@@ -153,6 +158,7 @@ impl Preparing {
         state: &mut LedgerState,
         id: BundleId,
         BundledTransfer { transfer, digest, .. }: &BundledTransfer,
+        by: &Grant,
         account: Lookup,
         has_room: bool,
     ) -> Result<AccountRef, Refusal> {
@@ -161,13 +167,18 @@ impl Preparing {
         let rival = if is_home { state.is_under_way(txn) } else { state.commits.held(txn).is_some() };
         let known = state.view().known(txn, *digest);
         let mut place = None;
-        let row = table::transfer(known, rival, || match Preparing::hold(state, id, transfer, account, has_room) {
-            Ok(held) => {
-                place = Some(held);
-                TransferRow::Yes
-            }
-            Err(row) => row,
-        });
+        let accounts = if is_home { [account, Lookup::Remote] } else { [Lookup::Remote, account] };
+        let row = match Access::part(state, by).transfer(transfer, accounts) {
+            Err(Barred::Denied) => TransferRow::Denied,
+            Err(Barred::Undecided | Barred::Elsewhere) => TransferRow::Later,
+            Ok(()) => table::transfer(known, rival, || match Preparing::hold(state, id, transfer, account, has_room) {
+                Ok(held) => {
+                    place = Some(held);
+                    TransferRow::Yes
+                }
+                Err(row) => row,
+            }),
+        };
         state.commits.count(row.row());
         if let Some(refusal) = row.refusal() {
             return Err(refusal);
@@ -232,7 +243,8 @@ impl Ending {
             }
             BundleEndRow::End => {
                 let open = state.commits.bundles.remove(id).expect("the bundle was just looked up");
-                Some(Box::new(Ending { end, open, next: 0, looked_up: 0, refused: 0 }))
+                let users = open.bundle.by.all().iter().map(|grant| state.users.number(grant.user())).collect();
+                Some(Box::new(Ending { end, open, users, next: 0, looked_up: 0, refused: 0 }))
             }
         }
     }
@@ -242,7 +254,7 @@ impl Ending {
         if end.date.is_none() || end.refused.len() == end.count as usize {
             return true;
         }
-        let bundle = Bundle { id: end.id, count: end.count, body: end.body.clone() };
+        let bundle = Bundle { id: end.id, count: end.count, body: end.body.clone(), ..Bundle::default() };
         let Some(transfers) = transfers_of(&bundle) else { return false };
         let is_refused = |index: u32| end.refused.iter().any(|(refused, _)| *refused == index);
         let mut commits = (0..).zip(&transfers).filter(|(index, _)| !is_refused(*index));
@@ -270,7 +282,8 @@ impl Ending {
             let refused = self.end.refused.get(self.refused).filter(|(index, _)| *index as usize == self.next);
             let verdict = refused.map_or(Verdict::Commit, |(_, verdict)| *verdict);
             self.refused += usize::from(refused.is_some());
-            Ending::end_one(state, &self.end, &self.open.transfers[self.next], verdict);
+            let by = self.users.get(self.open.bundle.by.place(self.next as u32)).copied().unwrap_or(UserNumber::NONE);
+            Ending::end_one(state, &self.end, &self.open.transfers[self.next], verdict, by);
             self.next += 1;
         }
         if self.next < self.open.transfers.len() {
@@ -285,7 +298,7 @@ impl Ending {
         None
     }
 
-    fn end_one(state: &mut LedgerState, end: &BundleEnd, it: &BundledTransfer, verdict: Verdict) {
+    fn end_one(state: &mut LedgerState, end: &BundleEnd, it: &BundledTransfer, verdict: Verdict, by: UserNumber) {
         let (is_home, transfer, txn) = (is_home(state, end.id), &it.transfer, TxnId::from(&it.transfer));
         let verdict = if end.date.is_none() { Verdict::Abort } else { verdict };
         if let Some(place) = it.place {
@@ -308,11 +321,11 @@ impl Ending {
                 let Some(place) = it.place else { return };
                 let places = if is_home { (Some(place), None) } else { (None, Some(place)) };
                 let posting = Posting::new(*transfer, it.digest, places).expect("one account is here");
-                state.post_all(&[posting.named()], end.date.unwrap_or_default(), None);
+                state.post_all(&[posting.named()], Stamp { date: end.date.unwrap_or_default(), by }, None);
             }
             Verdict::Reject(reason) => {
                 if is_recorded(Refusal::No(reason)) && state.view().known(txn, it.digest) == Known::Open {
-                    state.record(txn, Some(it.digest), Outcome::Rejected(reason));
+                    state.record(txn, Some(it.digest), Outcome::Rejected(reason), by);
                 }
             }
             Verdict::Abort => {}

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::ids::{Attempt, TxnId};
+use crate::ledger::access::{Access, Barred};
 use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
@@ -17,11 +18,12 @@ use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::{evaluate_new, evaluate_prepared, has_values_for, replies_to, swapped_of};
 use crate::ledger::shards::reserve::check_action;
 use crate::ledger::state::LedgerState;
+use crate::ledger::users::{Stamp, UserNumber};
 use crate::message::client::Why;
-use crate::message::command::{Begin, Decide, Prepare, Resolve, Verdict};
+use crate::message::command::{Begin, Cancel, Decide, Prepare, Resolve, Verdict};
 use crate::message::output::{CommandResult, Coordinated, Output, TxnOutput};
 use crate::message::txn::VoteKind;
-use crate::model::{Action, OperationReply, Outcome, PendingState, Reason, Reply, TransferResult};
+use crate::model::{Action, Grant, OperationReply, Outcome, PendingState, Reason, Reply, TransferResult, UserRole};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, LogTime};
 
@@ -81,17 +83,16 @@ impl LedgerState {
             BeginRow::Stale
         };
         self.commits.count(row.row());
+        let replies = if known == Known::Committed { self.replies.of(txn) } else { None };
+        let access = Access::part(self, &begin.by);
+        let allowed = access.action(txn, &action).and(access.replies(replies.as_deref().unwrap_or_default()));
         let output = match row {
             BeginRow::Stale | BeginRow::UnderWay | BeginRow::Ended => TxnOutput::Void { txn, attempt },
             BeginRow::Repeated => return,
+            _ if allowed == Err(Barred::Denied) => TxnOutput::Denied { txn, attempt },
+            _ if allowed.is_err() => TxnOutput::Void { txn, attempt },
             BeginRow::Known => {
-                let outcome = match known {
-                    Known::Committed => Outcome::Committed,
-                    Known::Rejected(reason) => Outcome::Rejected(reason),
-                    Known::Conflict | Known::Open => Outcome::Rejected(Reason::IdConflict),
-                };
-                let replies = if outcome == Outcome::Committed { self.replies.of(txn) } else { None };
-                let replayed = TransferResult::Done(outcome).is_outcome();
+                let (outcome, replayed) = known.answer().expect("this row has an outcome");
                 TxnOutput::Known { txn, attempt, outcome, replayed, replies }
             }
             BeginRow::Fresh | BeginRow::Again
@@ -105,7 +106,8 @@ impl LedgerState {
     }
 
     fn begin_now(&mut self, begin: Begin, action: Action, digest: u128, outputs: &mut Vec<Output>) {
-        let Begin { txn, attempt, age, participants, action: _, deadline } = begin;
+        let Begin { txn, attempt, age, participants, action: _, deadline, by } = begin;
+        let number = self.users.number(by.user());
         let deadline = self.clock.time + deadline;
         let (verdict, date) = (None, Date(0));
         let held_participants = participants.clone();
@@ -123,6 +125,7 @@ impl LedgerState {
             verdict,
             date,
             swapped,
+            by,
         };
         self.commits.insert_record(CoordinatorRecord { record, digest, requesters: Vec::new() }, self.shards.group());
         outputs.push(Output::Txn(TxnOutput::Begun { txn, attempt }));
@@ -136,6 +139,7 @@ impl LedgerState {
             needs: LockSet::default(),
             since: self.clock.date,
             waiting: None,
+            by: number,
         };
         if let Some(vote) = self.evaluate_prepare(held, deadline) {
             outputs.push(self.voted(txn, attempt, vote));
@@ -144,7 +148,7 @@ impl LedgerState {
 
     /// Participant: prepares a transaction.
     pub(crate) fn prepare_transaction(&mut self, prepare: Prepare, action: Action, outputs: &mut Vec<Output>) {
-        let Prepare { txn, attempt, age, participants, action: encoded, deadline } = prepare;
+        let Prepare { txn, attempt, age, participants, action: encoded, deadline, by: grant } = prepare;
         self.clock.raise_ages(age.counter);
         if attempt.home == self.shards.group() {
             return; // This group decides it, and prepares its own part with the `Begin`.
@@ -160,15 +164,16 @@ impl LedgerState {
             self.commits.count(row.row());
             let txn_age = TxnAge { age, txn };
             let (needs, since, waiting) = (LockSet::default(), self.clock.date, None);
-            let new = Participation { txn, attempt, participants, txn_age, action, digest, needs, since, waiting };
-            self.vote_on(row, new, self.clock.time + deadline)
+            let by = self.users.number(grant.user());
+            let new = Participation { txn, attempt, participants, txn_age, action, digest, needs, since, waiting, by };
+            self.vote_on(row, new, &grant, self.clock.time + deadline)
         };
         if let Some(vote) = vote {
             outputs.push(self.voted(txn, attempt, vote));
         }
     }
 
-    fn vote_on(&mut self, row: PrepareRow, new: Participation, deadline: LogTime) -> Option<VoteKind> {
+    fn vote_on(&mut self, row: PrepareRow, new: Participation, by: &Grant, deadline: LogTime) -> Option<VoteKind> {
         match row {
             PrepareRow::Committed => Some(VoteKind::AlreadyCommitted),
             PrepareRow::Rejected(reason) => Some(VoteKind::No(reason)),
@@ -176,10 +181,15 @@ impl LedgerState {
             PrepareRow::Busy | PrepareRow::Unresolved => Some(VoteKind::Die),
             PrepareRow::Repeat => Some(VoteKind::Yes),
             PrepareRow::Quiet | PrepareRow::Stale => None,
-            PrepareRow::Fresh => self.evaluate_prepare(new, deadline),
-            PrepareRow::Replace => {
-                self.let_go(new.txn);
-                self.evaluate_prepare(new, deadline)
+            PrepareRow::Fresh | PrepareRow::Replace => {
+                if row == PrepareRow::Replace {
+                    self.let_go(new.txn);
+                }
+                match planted!(Bug::ParticipantTrusts => Ok(()), else Access::part(self, by).action(new.txn, &new.action))
+                {
+                    Ok(()) => self.evaluate_prepare(new, deadline),
+                    Err(barred) => Some(barred.into()),
+                }
             }
         }
     }
@@ -294,18 +304,20 @@ impl LedgerState {
         match row {
             DecideRow::NoBegin | DecideRow::OtherAttempt | DecideRow::Second | DecideRow::Unprepared => {}
             DecideRow::Commit | DecideRow::Abort | DecideRow::Reject(_) => {
-                self.conclude(txn, verdict, (date, replies), outputs);
+                let by = self.users.number(self.commits.record(txn).and_then(|record| record.by.user()));
+                self.conclude(txn, verdict, (date, replies), by, outputs);
             }
         }
     }
 
     /// Carries out the decision on a live record in this group. `date` is the latest date in the votes, and `replies`
-    /// those of a commit.
+    /// those of a commit. A rejection is recorded with the user `by`.
     fn conclude(
         &mut self,
         txn: TxnId,
         verdict: Verdict,
         (voted, replies): (Date, Vec<Reply>),
+        by: UserNumber,
         outputs: &mut Vec<Output>,
     ) {
         let date = self.clock.date.max(voted);
@@ -323,7 +335,7 @@ impl LedgerState {
             Verdict::Reject(reason) => {
                 // A conflict concerns one content only, so it is not the outcome of the id.
                 if reason != Reason::IdConflict {
-                    self.record(txn, Some(digest), Outcome::Rejected(reason));
+                    self.record(txn, Some(digest), Outcome::Rejected(reason), by);
                 }
                 TransferResult::Done(Outcome::Rejected(reason))
             }
@@ -339,9 +351,10 @@ impl LedgerState {
     /// decision.
     fn take_effect(&mut self, held: &Participation, swapped: &[OperationReply], date: Date) {
         assert!(held.waiting.is_none(), "only attempts with a yes vote are applied");
+        let stamp = Stamp { date, by: held.by };
         match &held.action {
             Action::Transfer(transfer) => {
-                self.post_all(&[alone(transfer, held.digest, &held.needs.effects)], date, None);
+                self.post_all(&[alone(transfer, held.digest, &held.needs.effects)], stamp, None);
             }
             Action::Expire(expire) => self.end_pending(expire.named().txn, PendingState::Expired, 0, date),
             Action::Transaction(transaction) => {
@@ -354,11 +367,11 @@ impl LedgerState {
                     Bug::WrittenAtPrepare => (Default::default(), swapped),
                     else (examined.writes, swapped)
                 );
-                self.execute(held.txn, transaction, Some(held.listed(&self.shards)), writes, swapped, date);
+                self.execute(held.txn, transaction, Some(held.listed(&self.shards)), writes, swapped, stamp);
             }
         }
         planted!(Bug::OutcomeForgotten => if held.attempt.home != self.shards.group() { return }, else {});
-        self.record(held.txn, Some(held.digest), Outcome::Committed);
+        self.record(held.txn, Some(held.digest), Outcome::Committed, held.by);
     }
 
     /// Participant: applies the coordinator's decision.
@@ -391,11 +404,11 @@ impl LedgerState {
                 self.take_effect(&held, &values, date);
             }
             ResolveRow::Release | ResolveRow::TakeOut | ResolveRow::ReleaseOlder | ResolveRow::Record => {
-                let digest = self.let_go(txn).map(|held| held.digest);
+                let (digest, by) = self.let_go(txn).map(|held| (held.digest, held.by)).unzip();
                 if let Verdict::Reject(reason) = verdict
                     && reason != Reason::IdConflict
                 {
-                    self.record(txn, digest, Outcome::Rejected(reason));
+                    self.record(txn, digest, Outcome::Rejected(reason), by.unwrap_or(UserNumber::NONE));
                 }
             }
         }
@@ -403,10 +416,15 @@ impl LedgerState {
     }
 
     /// Gives an id its final outcome. This must be the id's own group.
-    pub(crate) fn cancel(&mut self, txn: TxnId, outputs: &mut Vec<Output>) -> CommandResult {
+    pub(crate) fn cancel(&mut self, Cancel { txn, by }: Cancel, outputs: &mut Vec<Output>) -> CommandResult {
         if self.shards.lookup(txn.first) == Lookup::Remote {
             return CommandResult::Refused(Why::Moved);
         }
+        let allowed = Access::whole(self, &by).ids(UserRole::Poster, txn.first);
+        if let Err(barred) = planted!(Bug::CancelUnchecked => Ok(()), else allowed) {
+            return CommandResult::Refused(barred.into());
+        }
+        let by = self.users.number(by.user());
         let settled = self.view().outcome(txn);
         planted!(
             Bug::CancelledUnderWay => if settled.is_none() { return super::planted::cancel_unseen(self, txn) },
@@ -421,15 +439,17 @@ impl LedgerState {
         self.commits.count(row.row());
         match row {
             CancelRow::Settled => return CommandResult::Outcome(settled.expect("this row has an outcome")),
-            CancelRow::Decide => self.conclude(txn, Verdict::Reject(Reason::Cancelled), (Date(0), Vec::new()), outputs),
+            CancelRow::Decide => {
+                self.conclude(txn, Verdict::Reject(Reason::Cancelled), (Date(0), Vec::new()), by, outputs)
+            }
             CancelRow::TakeOut => {
                 let waiter = self.admission.dequeue(&mut self.shards, waiting.expect("this row has a waiter"));
-                self.record(txn, None, cancelled);
+                self.record(txn, None, cancelled, by);
                 self.tell(&waiter.requesters, false, TransferResult::Done(cancelled), None, outputs);
             }
             CancelRow::Record => planted!(
                 Bug::CancelNotRecorded => {},
-                else self.record(txn, None, cancelled)
+                else self.record(txn, None, cancelled, by)
             ),
         }
         CommandResult::Outcome(cancelled)

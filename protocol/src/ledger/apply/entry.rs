@@ -12,8 +12,9 @@ use crate::ids::{Attempt, CommandRef, Session, SessionId, Slot, TxnId};
 use crate::ledger::admission::queue::Requester;
 use crate::ledger::sessions::Sequence;
 use crate::ledger::state::LedgerState;
+use crate::ledger::users::{Author, UserNumber};
 use crate::message::client::Why;
-use crate::message::command::{ClientCommand, Command, CommandKind, LeaderStart};
+use crate::message::command::{ClientCommand, Command, CommandKind, LeaderStart, Submission};
 use crate::message::output::{ClientOutput, CommandResult, Output};
 use crate::model::{Action, Members, Transaction};
 use crate::planted::{Bug, planted};
@@ -57,7 +58,7 @@ enum Job {
     Transfers(Box<TransferBatch>),
     Accounts(Box<AccountBatch>),
     Transactions(Box<TransactionBatch>),
-    /// Waits for pages of the history.
+    /// May wait for pages of the history.
     Transaction(Box<LoneTransaction>),
     Preparing(Box<Preparing>),
     Ending(Box<Ending>),
@@ -75,6 +76,7 @@ pub(crate) const OPERATIONS_PER_STEP: usize = 4;
 /// A transaction within this group.
 #[derive(Clone)]
 struct LoneTransaction {
+    by: Author,
     requester: Requester,
     sequence: u64,
     deadline: LogTime,
@@ -226,21 +228,15 @@ impl LedgerState {
     fn carry_out(&mut self, next: NextCommand, buffers: &mut Buffers, outputs: &mut Vec<Output>) -> Option<Job> {
         let NextCommand { place, command, action } = next;
         match command {
-            Command::Client(command) => match self.open(place, &command, buffers) {
-                Ok(Opened::Job(job)) => return self.go_on(job, buffers, outputs),
-                Ok(Opened::Done(result)) => outputs.push(client(place, result)),
-                Ok(Opened::Transaction(transaction, digest)) => {
-                    let requester = Requester { command: place, index: 0, alone: true, session: command.session };
-                    let deadline = self.clock.time + command.deadline;
-                    prefetch::transaction(&mut self.history, &self.shards, &transaction);
-                    let lone = LoneTransaction { requester, sequence: command.sequence, deadline, transaction, digest };
-                    if self.history.lacks_pages() {
-                        return Some(Job::Transaction(Box::new(lone)));
-                    }
-                    return self.carry_out_alone(lone, outputs);
+            Command::Client(Submission { command, by }) => {
+                let by = self.users.author(by);
+                match self.open(place, &command, by, buffers) {
+                    Ok(Opened::Job(job @ Job::Transaction(_))) if self.history.lacks_pages() => return Some(job),
+                    Ok(Opened::Job(job)) => return self.go_on(job, buffers, outputs),
+                    Ok(Opened::Done(result)) => outputs.push(client(place, result)),
+                    Err(why) => outputs.push(client(place, CommandResult::Refused(why))),
                 }
-                Err(why) => outputs.push(client(place, CommandResult::Refused(why))),
-            },
+            }
             Command::Begin(begin) => {
                 let work = action.as_ref().map_or(0, Action::len);
                 self.begin_transaction(begin, action, outputs);
@@ -270,7 +266,7 @@ impl LedgerState {
             Command::BundleEnd(end) => return Ending::open(self, end, outputs).map(Job::Ending),
             Command::Read(read) => self.read_in_turn(read, outputs),
             Command::Cancel(cancel) => {
-                let result = self.cancel(cancel.txn, outputs);
+                let result = self.cancel(cancel, outputs);
                 outputs.push(client(place, result));
             }
         }
@@ -278,8 +274,9 @@ impl LedgerState {
     }
 
     fn carry_out_alone(&mut self, lone: LoneTransaction, outputs: &mut Vec<Output>) -> Option<Job> {
-        let LoneTransaction { requester, sequence, deadline, transaction, digest } = lone;
-        let (work, result) = (transaction.operations.len(), self.transact(transaction, digest, requester, deadline));
+        let LoneTransaction { by, requester, sequence, deadline, transaction, digest } = lone;
+        let (work, result) =
+            (transaction.operations.len(), self.transact(transaction, digest, requester, &by, deadline));
         if let Some(session) = requester.session {
             self.sessions.touch(session, sequence, self.clock.time);
         }
@@ -290,55 +287,64 @@ impl LedgerState {
     }
 
     /// Checks the envelope of a client's command, and opens its body.
-    fn open(&mut self, place: CommandRef, command: &ClientCommand, buffers: &mut Buffers) -> Result<Opened, Why> {
+    fn open(
+        &mut self,
+        place: CommandRef,
+        command: &ClientCommand,
+        by: Author,
+        buffers: &mut Buffers,
+    ) -> Result<Opened, Why> {
+        let deadline = self.clock.time + command.deadline;
         match command.kind {
             CommandKind::Register => {
                 let id: SessionId = from_slice(&command.body).map_err(|_| Why::Malformed)?;
                 let session = Session { id, registered: place.slot };
-                let room = self.sessions.register(session, self.clock.time);
+                let room = self.sessions.register(session, by.number, self.clock.time);
                 if room { Ok(Opened::Done(CommandResult::Registered(session))) } else { Err(Why::Overloaded) }
             }
             CommandKind::Transfers | CommandKind::TransfersAtOnce => {
-                self.check_session(command.session)?;
-                let deadline = self.clock.time + command.deadline;
+                self.check_session(command.session, by.number)?;
                 let batch =
-                    TransferBatch::open(place, command, deadline, std::mem::take(buffers)).ok_or(Why::Malformed)?;
+                    TransferBatch::open(place, command, by, deadline, std::mem::take(buffers)).ok_or(Why::Malformed)?;
                 Ok(Opened::Job(Job::Transfers(batch)))
             }
             // The coordinator splits these up, so they are never logged as such.
             CommandKind::Transact | CommandKind::TransactOver => Err(Why::Malformed),
             CommandKind::Transaction => {
-                self.check_session(command.session)?;
+                self.check_session(command.session, by.number)?;
                 let transaction: Arc<Transaction> = from_slice(&command.body).map_err(|_| Why::Malformed)?;
                 // Each value has only one valid encoding, so the digest can be computed from the received bytes.
-                Ok(Opened::Transaction(transaction, xxhash_rust::xxh3::xxh3_128(&command.body)))
+                let digest = xxhash_rust::xxh3::xxh3_128(&command.body);
+                let requester = Requester { command: place, index: 0, alone: true, session: command.session };
+                prefetch::transaction(&mut self.history, &self.shards, &transaction);
+                let lone = LoneTransaction { by, requester, sequence: command.sequence, deadline, transaction, digest };
+                Ok(Opened::Job(Job::Transaction(Box::new(lone))))
             }
             CommandKind::TransactionsAtOnce => {
-                self.check_session(command.session)?;
-                let batch =
-                    TransactionBatch::open(place, command, self.clock.time + command.deadline).ok_or(Why::Malformed)?;
+                self.check_session(command.session, by.number)?;
+                let batch = TransactionBatch::open(place, command, by, deadline).ok_or(Why::Malformed)?;
                 Ok(Opened::Job(Job::Transactions(batch)))
             }
             CommandKind::CreateAccounts => {
                 let session = command.session.ok_or(Why::UnknownSession)?;
-                self.check_session(Some(session))?;
+                self.check_session(Some(session), by.number)?;
                 match self.sessions.sequence(session, command.sequence) {
                     Sequence::Outside => return Err(Why::SessionWindow),
                     Sequence::Answered(results) => return Ok(Opened::Done(CommandResult::Created(results))),
                     Sequence::New => {}
                 }
-                let batch = AccountBatch::open(place, command, session).ok_or(Why::Malformed)?;
+                let batch = AccountBatch::open(place, command, by, session).ok_or(Why::Malformed)?;
                 Ok(Opened::Job(Job::Accounts(batch)))
             }
         }
     }
 
-    /// Refuses a session that is not registered (hazard S17). Commands without a session pass.
-    fn check_session(&mut self, session: Option<Session>) -> Result<(), Why> {
+    /// Refuses a session that this user has not registered (hazard S17). Commands without a session pass.
+    fn check_session(&mut self, session: Option<Session>, user: UserNumber) -> Result<(), Why> {
         let is_known = |session| {
             planted!(
-                Bug::SessionRevived => self.sessions.register(session, self.clock.time),
-                else self.sessions.is_known(session)
+                Bug::SessionRevived => self.sessions.register(session, user, self.clock.time),
+                else self.sessions.belongs_to(session, user)
             )
         };
         if session.is_none_or(is_known) { Ok(()) } else { Err(Why::UnknownSession) }
@@ -371,6 +377,4 @@ fn rest_of(operations: usize) -> Option<Job> {
 enum Opened {
     Done(CommandResult),
     Job(Job),
-    /// A transaction, with the digest of its content.
-    Transaction(Arc<Transaction>, u128),
 }

@@ -6,16 +6,16 @@ use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::{nested, swapped};
 use crate::ledger::shards::post::Posting;
 use crate::ledger::state::LedgerState;
+use crate::ledger::users::Stamp;
 use crate::model::{
     Key, Operation, OperationReply, Outcome, PendingState, Subject, Swap, Transaction, Transfer, Value,
 };
 use crate::planted::{Bug, planted};
-use crate::time::Date;
 use crate::wire::codec::to_vec;
 
 impl LedgerState {
     /// Executes a transaction's operations on the `listed` shards, or on all of this group. `values` contains the previous
-    /// values of its swaps' keys, and `date` is the transaction's date.
+    /// values of its swaps' keys.
     pub(crate) fn execute(
         &mut self,
         txn: TxnId,
@@ -23,7 +23,7 @@ impl LedgerState {
         listed: Option<&[ShardId]>,
         mut writes: SmallMap<Key, Option<Value>>,
         values: &[OperationReply],
-        date: Date,
+        stamp: Stamp,
     ) {
         for operation in &transaction.operations {
             if let Operation::Create(new) = operation
@@ -57,9 +57,9 @@ impl LedgerState {
         let posts = transaction.operations.iter().enumerate().filter_map(post);
         let posts: Vec<Posting> = planted!(Bug::ChainInPart => posts.take(1).collect(), else posts.collect());
         for operation in &transaction.operations {
-            self.carry_out_on_pending(operation, listed, date);
+            self.carry_out_on_pending(operation, listed, stamp);
         }
-        self.post_all(&posts, date, Some(txn));
+        self.post_all(&posts, stamp, Some(txn));
         for operation in transaction.operations.iter().filter(|operation| operation.pending().is_some()) {
             for subject in operation.subjects() {
                 if let Some(Subject::Account(account)) = subject
@@ -70,22 +70,22 @@ impl LedgerState {
             }
         }
         for (named, digest) in nested(self.shards.scope(listed), txn, transaction) {
-            self.record(named, Some(digest), Outcome::Committed);
+            self.record(named, Some(digest), Outcome::Committed, stamp.by);
         }
     }
 
     /// Executes an operation on a pending transfer, or one that closes or opens an account.
-    fn carry_out_on_pending(&mut self, operation: &Operation, listed: Option<&[ShardId]>, date: Date) {
+    fn carry_out_on_pending(&mut self, operation: &Operation, listed: Option<&[ShardId]>, stamp: Stamp) {
         match operation {
-            Operation::Pend(pend) => self.begin_pending(pend, listed, date),
+            Operation::Pend(pend) => self.begin_pending(pend, listed, stamp),
             Operation::Post(post) => {
                 if let Some(row) = self.shards.pending().get(post.named().txn) {
                     let posted = post.amount.unwrap_or(row.pending.transfer.amount);
-                    self.end_pending(post.named().txn, PendingState::Posted, posted, date);
+                    self.end_pending(post.named().txn, PendingState::Posted, posted, stamp.date);
                 }
             }
             Operation::Void(void) if self.shards.pending().get(void.named().txn).is_some() => {
-                self.end_pending(void.named().txn, PendingState::Voided, 0, date);
+                self.end_pending(void.named().txn, PendingState::Voided, 0, stamp.date);
             }
             Operation::Close(account) | Operation::Open(account) => {
                 if let Lookup::Local(place) = self.shards.scope(listed).lookup(*account) {

@@ -8,6 +8,7 @@ use crate::ledger::apply::needs::LockSetBuilder;
 use crate::ledger::shards::AccountRef;
 use crate::ledger::shards::reserve::look_again;
 use crate::ledger::state::LedgerState;
+use crate::ledger::users::Stamp;
 use crate::message::output::{Output, TxnOutput};
 use crate::model::{Account, Action, BalancesAt, Expire, Flags, Pend, PendingState, PendingTransfer, Sides, Transfer};
 use crate::planted::{Bug, planted};
@@ -34,11 +35,11 @@ impl LedgerState {
     }
 
     /// Reserves the amount of a pending transfer that has passed all checks, on the `listed` shards.
-    pub(crate) fn begin_pending(&mut self, pend: &Pend, listed: Option<&[ShardId]>, made_at: Date) {
+    pub(crate) fn begin_pending(&mut self, pend: &Pend, listed: Option<&[ShardId]>, stamp: Stamp) {
         let places = self.shards.scope(listed).places(pend.transfer.debit, pend.transfer.credit);
-        let places = self.shards.begin_pending(pend, places, made_at, self.clock.date);
+        let places = self.shards.begin_pending(pend, places, stamp, self.clock.date);
         for place in places.into_iter().flatten() {
-            self.note_balances(place, pend.transfer.id, made_at);
+            self.note_balances(place, pend.transfer.id, stamp.date);
         }
         self.changed(places);
     }

@@ -6,6 +6,7 @@ use crate::ids::TxnId;
 use crate::ledger::commit::Participation;
 use crate::ledger::shards::evaluate::evaluate_prepared;
 use crate::ledger::state::LedgerState;
+use crate::ledger::users::UserNumber;
 use crate::message::output::CommandResult;
 use crate::model::{Outcome, PendingState, Reason};
 use crate::time::{Date, Span};
@@ -27,7 +28,7 @@ pub(super) fn post_again(state: &mut LedgerState, txn: TxnId) {
     if let Some(transfer) = transfer
         && let Ok(effects) = effects_in(state, state.shards.scope(None), &transfer)
     {
-        state.post_all(&[alone(&transfer, transfer.digest(), &effects)], state.clock.date, None);
+        state.post_all(&[alone(&transfer, transfer.digest(), &effects)], state.clock.stamp(UserNumber::NONE), None);
     }
 }
 
@@ -35,14 +36,14 @@ pub(super) fn post_again(state: &mut LedgerState, txn: TxnId) {
 pub(super) fn write_prepared(state: &mut LedgerState, held: &Participation) {
     if let Some(transaction) = held.action.transaction() {
         let writes = evaluate_prepared(held.scope(&state.shards), transaction).writes;
-        state.execute(held.txn, transaction, Some(held.listed(&state.shards)), writes, &[], state.clock.date);
+        state.execute(held.txn, transaction, Some(held.listed(&state.shards)), writes, &[], state.clock.stamp(held.by));
     }
 }
 
 /// Cancels an id without looking for an operation in progress.
 pub(super) fn cancel_unseen(state: &mut LedgerState, txn: TxnId) -> CommandResult {
     let cancelled = Outcome::Rejected(Reason::Cancelled);
-    state.record(txn, None, cancelled);
+    state.record(txn, None, cancelled, UserNumber::NONE);
     CommandResult::Outcome(cancelled)
 }
 
@@ -50,4 +51,11 @@ pub(super) fn cancel_unseen(state: &mut LedgerState, txn: TxnId) -> CommandResul
 pub(super) fn expire_here(state: &mut LedgerState, txn: TxnId) -> bool {
     state.end_pending(txn, PendingState::Expired, 0, state.clock.date);
     true
+}
+
+/// Gives the id of a denied transfer an outcome.
+pub(super) fn record_denial(state: &mut LedgerState, txn: TxnId, by: UserNumber) {
+    if state.view().outcome(txn).is_none() && !state.is_under_way(txn) {
+        state.record(txn, None, Outcome::Rejected(Reason::Cancelled), by);
+    }
 }

@@ -16,7 +16,7 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
         Command::Resolve(resolve) => resolve.txn,
         Command::Cancel(cancel) => cancel.txn,
         Command::BundleEnd(BundleEnd { id, count, body, .. }) => {
-            let bundle = Bundle { id: *id, count: *count, body: body.clone() };
+            let bundle = Bundle { id: *id, count: *count, body: body.clone(), ..Bundle::default() };
             let transfers = transfers_of(&bundle).unwrap_or_default();
             return transfers.iter().for_each(|it| history.prefetch(TxnId::from(&it.transfer)));
         }

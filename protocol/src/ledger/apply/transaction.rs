@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use super::transfer::{OperationError, Submitted};
 use crate::ids::{Age, TransferId, TxnId};
+use crate::ledger::access::Access;
 use crate::ledger::admission::Fit;
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
 use crate::ledger::admission::queue::{QueuedKind, QueuedTransaction, Requester};
 use crate::ledger::apply::needs::LockSetBuilder;
-use crate::ledger::history::outcomes::Known;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::{evaluate_new, replies_of};
 use crate::ledger::shards::reserve::check_pending_transfers;
 use crate::ledger::state::LedgerState;
+use crate::ledger::users::Author;
 use crate::message::client::TransactionDone;
 use crate::message::output::Output;
 use crate::model::{Outcome, Reason, Transaction, TransferResult};
@@ -25,6 +26,7 @@ impl LedgerState {
         transaction: Arc<Transaction>,
         digest: u128,
         requester: Requester,
+        author: &Author,
         deadline: LogTime,
     ) -> Option<TransactionDone> {
         let txn = transaction.txn(self.shards.map());
@@ -34,6 +36,9 @@ impl LedgerState {
         if self.shards.lookup(txn.first) == Lookup::Remote {
             return Some(TransferResult::Moved.into());
         }
+        if let Err(barred) = Access::whole(self, &author.grant).transaction(txn, &transaction) {
+            return Some(TransferResult::from(barred).into());
+        }
         if let Some(known) = self.known_result(txn, digest) {
             return Some(known);
         }
@@ -42,21 +47,21 @@ impl LedgerState {
             Some(_) => return Some(TransferResult::Retry.into()),
             None => {}
         }
-        let needs = match LockSetBuilder::of_transaction(self, &transaction, None) {
+        let it = QueuedTransaction { txn, transaction, digest, by: author.number };
+        let needs = match LockSetBuilder::of_transaction(self, &it.transaction, None) {
             Ok(needs) => needs,
-            Err(error) => return Some(self.in_trouble(txn, digest, &transaction, &error)),
+            Err(error) => return Some(self.in_trouble(&it, &error)),
         };
         match self.admission.judge(&self.shards, &needs, Ahead::All) {
-            Fit::Never(reason) => Some(self.in_trouble(txn, digest, &transaction, &OperationError::Never(reason))),
-            Fit::Now => Some(self.carry_out_now(txn, digest, &transaction)),
+            Fit::Never(reason) => Some(self.in_trouble(&it, &OperationError::Never(reason))),
+            Fit::Now => Some(self.carry_out_now(&it)),
             Fit::Later => {
                 if !self.admission.may_queue(&needs) {
                     return Some(TransferResult::Retry.into());
                 }
                 self.clock.ages = self.clock.ages.saturating_add(1);
-                let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: transaction.id }, txn };
-                let waiting = QueuedTransaction { txn, transaction, digest };
-                let what = QueuedKind::Transaction(Box::new(waiting));
+                let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: txn.id }, txn };
+                let what = QueuedKind::Transaction(Box::new(it));
                 self.enqueue(PriorityClass::Local, (what, txn_age, vec![requester]), deadline, &needs);
                 None
             }
@@ -65,12 +70,7 @@ impl LedgerState {
 
     /// The result of a transaction that was submitted before.
     pub(crate) fn known_result(&self, txn: TxnId, digest: u128) -> Option<TransactionDone> {
-        let (outcome, replayed) = match self.view().known(txn, digest) {
-            Known::Open => return None,
-            Known::Committed => (Outcome::Committed, true),
-            Known::Rejected(reason) => (Outcome::Rejected(reason), true),
-            Known::Conflict => (Outcome::Rejected(Reason::IdConflict), false),
-        };
+        let (outcome, replayed) = self.view().known(txn, digest).answer()?;
         let replies = if outcome == Outcome::Committed { self.replies.of(txn) } else { None };
         Some(TransactionDone { result: TransferResult::Done(outcome), replayed, replies })
     }
@@ -79,17 +79,16 @@ impl LedgerState {
     pub(crate) fn reconsider_transaction(
         &mut self,
         turn: QueuePosition,
-        waiting: QueuedTransaction,
+        it: QueuedTransaction,
         outputs: &mut Vec<Output>,
     ) {
-        let QueuedTransaction { txn, transaction, digest } = waiting;
         // The ids of its transfers may have been used meanwhile.
-        let result = match LockSetBuilder::of_transaction(self, &transaction, None) {
-            Err(error) => self.in_trouble(txn, digest, &transaction, &error),
+        let result = match LockSetBuilder::of_transaction(self, &it.transaction, None) {
+            Err(error) => self.in_trouble(&it, &error),
             Ok(needs) => match self.admission.judge(&self.shards, &needs, Ahead::Before(turn)) {
                 Fit::Later => return self.admission.keep_waiting(&mut self.shards, turn, &needs),
-                Fit::Never(reason) => self.in_trouble(txn, digest, &transaction, &OperationError::Never(reason)),
-                Fit::Now => self.carry_out_now(txn, digest, &transaction),
+                Fit::Never(reason) => self.in_trouble(&it, &OperationError::Never(reason)),
+                Fit::Now => self.carry_out_now(&it),
             },
         };
         let waiter = self.admission.dequeue(&mut self.shards, turn);
@@ -97,20 +96,14 @@ impl LedgerState {
     }
 
     /// Handles a transaction whose needs cannot be met.
-    fn in_trouble(
-        &mut self,
-        txn: TxnId,
-        digest: u128,
-        transaction: &Transaction,
-        error: &OperationError,
-    ) -> TransactionDone {
+    fn in_trouble(&mut self, it: &QueuedTransaction, error: &OperationError) -> TransactionDone {
         let result = match error {
             OperationError::Moved => TransferResult::Moved,
             OperationError::Busy => TransferResult::Retry,
             OperationError::Never(reason) => {
                 // Do not record rejections of read-only transactions: a retry runs them again.
-                if transaction.writes() && *reason != Reason::IdConflict {
-                    self.record(txn, Some(digest), Outcome::Rejected(*reason));
+                if it.transaction.writes() && *reason != Reason::IdConflict {
+                    self.record(it.txn, Some(it.digest), Outcome::Rejected(*reason), it.by);
                 }
                 TransferResult::Done(Outcome::Rejected(*reason))
             }
@@ -119,18 +112,19 @@ impl LedgerState {
     }
 
     /// Runs a transaction that has room and whose locks are free.
-    fn carry_out_now(&mut self, txn: TxnId, digest: u128, transaction: &Transaction) -> TransactionDone {
+    fn carry_out_now(&mut self, it: &QueuedTransaction) -> TransactionDone {
+        let QueuedTransaction { txn, ref transaction, digest, by } = *it;
         let here = self.shards.scope(None);
         let examined = match check_pending_transfers(here, transaction, self.clock.date)
             .and_then(|()| evaluate_new(here, transaction, self.capacity.key_bytes))
         {
             Ok(examined) => examined,
-            Err(reason) => return self.in_trouble(txn, digest, transaction, &OperationError::Never(reason)),
+            Err(reason) => return self.in_trouble(it, &OperationError::Never(reason)),
         };
-        self.execute(txn, transaction, None, examined.writes, &examined.answers, self.clock.date);
+        self.execute(txn, transaction, None, examined.writes, &examined.answers, self.clock.stamp(by));
         let replies = replies_of(transaction, examined.answers);
         if transaction.writes() {
-            self.record(txn, Some(digest), Outcome::Committed);
+            self.record(txn, Some(digest), Outcome::Committed, by);
             self.replies.keep(txn, &replies);
         }
         let result = TransferResult::Done(Outcome::Committed);

@@ -4,22 +4,23 @@ use super::needs;
 use smallvec::SmallVec;
 
 use crate::ids::{AccountId, Age, TransferId, TxnId};
+use crate::ledger::access::Access;
 use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet, WaitPoint};
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
 use crate::ledger::admission::queue::{QueuedKind, QueuedTransfer, Requester};
-use crate::ledger::history::outcomes::Known;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::post;
 use crate::ledger::shards::post::Posting;
 use crate::ledger::state::LedgerState;
+use crate::ledger::users::{Author, Stamp, UserNumber};
 use crate::message::client::{TransactionDone, TransactionItem};
 use crate::message::command::ReadCommand;
 use crate::message::output::{ClientOutput, CommandResult, Output};
 use crate::message::txn::VoteKind;
 use crate::model::{Outcome, Reason, Reply, Transfer, TransferResult};
 use crate::planted::{Bug, planted};
-use crate::time::{Date, LogTime};
+use crate::time::LogTime;
 
 /// The result of submitting a transfer.
 pub(crate) enum Submitted {
@@ -73,23 +74,22 @@ impl LedgerState {
         digest: u128,
         accounts: [Lookup; 2],
         requester: Requester,
+        author: &Author,
         deadline: LogTime,
     ) -> Submitted {
-        let txn = TxnId::from(transfer);
+        let (txn, by) = (TxnId::from(transfer), author.number);
         if txn.id == TransferId(0) {
             return Submitted::now(TransferResult::Done(Outcome::Rejected(Reason::ZeroId)));
         }
         if accounts[0] == Lookup::Remote {
             return Submitted::now(TransferResult::Moved);
         }
-        let replayed = |outcome| Submitted::Known { result: TransferResult::Done(outcome), replayed: true };
-        match self.view().known(txn, digest) {
-            Known::Open => {}
-            Known::Committed => return replayed(Outcome::Committed),
-            Known::Rejected(reason) => return replayed(Outcome::Rejected(reason)),
-            Known::Conflict => {
-                return Submitted::now(TransferResult::Done(Outcome::Rejected(Reason::IdConflict)));
-            }
+        if let Err(barred) = Access::whole(self, &author.grant).transfer(transfer, accounts) {
+            planted!(Bug::DenialIsFinal => super::planted::record_denial(self, txn, by), else {});
+            return Submitted::now(barred.into());
+        }
+        if let Some((outcome, replayed)) = self.view().known(txn, digest).answer() {
+            return Submitted::Known { result: TransferResult::Done(outcome), replayed };
         }
         let attached = planted!(Bug::WaitingUnknown => None, else self.attach(txn, digest, requester));
         if let Some(submitted) = attached {
@@ -99,12 +99,12 @@ impl LedgerState {
             Ok(effects) => effects,
             Err(OperationError::Moved) => return Submitted::now(TransferResult::Moved),
             Err(OperationError::Busy) => return Submitted::now(TransferResult::Retry),
-            Err(OperationError::Never(reason)) => return self.reject_now(txn, digest, reason),
+            Err(OperationError::Never(reason)) => return self.reject_now(txn, digest, reason, by),
         };
         match self.admission.judge_effects(&self.shards, &effects, Ahead::All) {
-            Fit::Never(reason) => self.reject_now(txn, digest, reason),
+            Fit::Never(reason) => self.reject_now(txn, digest, reason, by),
             Fit::Now => {
-                self.post_all(&[alone(transfer, digest, &effects).named()], self.clock.date, None);
+                self.post_all(&[alone(transfer, digest, &effects).named()], self.clock.stamp(by), None);
                 Submitted::Committed
             }
             Fit::Later => {
@@ -114,7 +114,7 @@ impl LedgerState {
                 self.clock.ages = self.clock.ages.saturating_add(1);
                 let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: transfer.id }, txn };
                 let needs = LockSet::from(effects.clone());
-                let waiting = QueuedTransfer { transfer: *transfer, digest, effects };
+                let waiting = QueuedTransfer { transfer: *transfer, digest, effects, by };
                 let what = QueuedKind::Transfer(Box::new(waiting));
                 self.enqueue(PriorityClass::Local, (what, txn_age, vec![requester]), deadline, &needs);
                 Submitted::Waits
@@ -147,28 +147,27 @@ impl LedgerState {
         Some(Submitted::Waits)
     }
 
-    fn reject_now(&mut self, txn: TxnId, digest: u128, reason: Reason) -> Submitted {
+    fn reject_now(&mut self, txn: TxnId, digest: u128, reason: Reason, by: UserNumber) -> Submitted {
         planted!(
             Bug::RejectionNotRecorded => {},
-            else self.record(txn, Some(digest), Outcome::Rejected(reason))
+            else self.record(txn, Some(digest), Outcome::Rejected(reason), by)
         );
         Submitted::now(TransferResult::Done(Outcome::Rejected(reason)))
     }
 
     /// Records an outcome of an id in this group's own rows. Those that came with a shard may have it, too: they leave with
     /// the shard, and late messages still find what this group did (hazard G7).
-    pub(crate) fn record(&mut self, txn: TxnId, digest: Option<u128>, outcome: Outcome) {
-        self.history.record(txn, digest, outcome, self.clock.date);
+    pub(crate) fn record(&mut self, txn: TxnId, digest: Option<u128>, outcome: Outcome, by: UserNumber) {
+        self.history.record(txn, digest, outcome, self.clock.stamp(by));
     }
 
     /// Posts transfers that have passed all checks. They are posted together: each account obeys its rules before and
-    /// after, not necessarily in between. `date` is this group's, or that of a decision across groups. `transaction` is
-    /// the transaction that they belong to, if any.
-    pub(crate) fn post_all(&mut self, posts: &[Posting], date: Date, transaction: Option<TxnId>) {
+    /// after, not necessarily in between. `transaction` is the transaction that they belong to, if any.
+    pub(crate) fn post_all(&mut self, posts: &[Posting], stamp: Stamp, transaction: Option<TxnId>) {
         for post in posts {
-            let row = self.shards.post(post, date, transaction);
+            let row = self.shards.post(post, stamp, transaction);
             self.history.push_posted(&row, post.digest);
-            post.places().for_each(|place| self.note_balances(place, post.transfer.id, date));
+            post.places().for_each(|place| self.note_balances(place, post.transfer.id, stamp.date));
         }
         for posting in posts {
             post::check(&self.shards, posting);
@@ -206,7 +205,7 @@ impl LedgerState {
             }
             QueuedKind::Prepare(txn) => self.reconsider_prepare(*txn, turn, outputs),
             QueuedKind::Transfer(waiting) => {
-                let QueuedTransfer { transfer, digest, effects } = (**waiting).clone();
+                let QueuedTransfer { transfer, digest, effects, by } = (**waiting).clone();
                 let outcome = match self.admission.judge_effects(&self.shards, &effects, Ahead::Before(turn)) {
                     Fit::Later => return self.admission.keep_waiting(&mut self.shards, turn, &effects.into()),
                     Fit::Never(reason) => Outcome::Rejected(reason),
@@ -215,9 +214,9 @@ impl LedgerState {
                 let waiter = self.admission.dequeue(&mut self.shards, turn);
                 assert!(self.view().outcome(TxnId::from(&transfer)).is_none(), "an outcome is final");
                 if outcome == Outcome::Committed {
-                    self.post_all(&[alone(&transfer, digest, &effects).named()], self.clock.date, None);
+                    self.post_all(&[alone(&transfer, digest, &effects).named()], self.clock.stamp(by), None);
                 } else {
-                    self.record(TxnId::from(&transfer), Some(digest), outcome);
+                    self.record(TxnId::from(&transfer), Some(digest), outcome, by);
                 }
                 self.tell(&waiter.requesters, false, TransferResult::Done(outcome), None, outputs);
             }

@@ -24,6 +24,7 @@ use crate::ledger::section::{Fault, Row};
 use crate::ledger::shards::Shards;
 use crate::ledger::shards::evaluate::nested_ids;
 use crate::ledger::shards::scope::Scope;
+use crate::ledger::users::UserNumber;
 use crate::message::command::Verdict;
 use crate::message::output::{Coordinated, InDoubt};
 use crate::message::txn::VoteKind;
@@ -48,8 +49,9 @@ pub(crate) struct Participation {
     pub(crate) since: Date,
     /// Its position in the queue; `None` once it has voted yes.
     pub(crate) waiting: Option<QueuePosition>,
+    pub(crate) by: UserNumber,
 }
-wire_struct!(Participation { txn, attempt, participants, txn_age, action, digest, needs, since, waiting });
+wire_struct!(Participation { txn, attempt, participants, txn_age, action, digest, needs, since, waiting, by });
 
 impl Participation {
     /// The shards on which this group carries out the attempt: those that the attempt lists for it, whatever it owns by
@@ -382,10 +384,11 @@ impl CommitRecords {
 impl Row for Participation {
     fn digest(&self, sum: &mut DigestSum) {
         // The action has its own digest, and the needs are derived from it.
-        let Participation { txn, attempt, participants, txn_age, action: _, digest, needs: _, since, waiting } = self;
+        let Participation { txn, attempt, participants, txn_age, action: _, digest, needs: _, since, waiting, by } =
+            self;
         let place = waiting.map_or(0, |turn| turn.arrival);
         let names: [&dyn Encode; 3] = [txn, attempt, participants];
-        let rest: [&dyn Encode; 4] = [&txn_age.age, digest, since, &place];
+        let rest: [&dyn Encode; 5] = [&txn_age.age, digest, since, &place, by];
         sum.row(b'd', &[&names[..], &rest[..]].concat());
     }
 }
@@ -406,9 +409,10 @@ impl Row for CoordinatorRecord {
             verdict,
             date,
             swapped,
+            by,
         } = record;
         let asked = requesters.len() as u64;
-        let names: [&dyn Encode; 4] = [txn, attempt, age, participants];
+        let names: [&dyn Encode; 5] = [txn, attempt, age, participants, by];
         let rest: [&dyn Encode; 7] = [digest, deadline, vote, verdict, date, swapped, &asked];
         sum.row(b'c', &[&names[..], &rest[..]].concat());
     }

@@ -175,6 +175,8 @@ pub enum TransferRow {
     Later,
     /// V7: yes. The group holds what the transfer needs.
     Yes,
+    /// V8: the user may not use the account. This comes before all other rows, and nothing is recorded.
+    Denied,
 }
 
 impl TransferRow {
@@ -187,6 +189,7 @@ impl TransferRow {
             TransferRow::Moved => Refusal::Moved,
             TransferRow::No(reason) => Refusal::No(reason),
             TransferRow::Later => Refusal::Later,
+            TransferRow::Denied => Refusal::Denied,
             TransferRow::Yes => return None,
         })
     }
@@ -259,7 +262,8 @@ labels! {
     ResolveRow { Apply => R1, Release => R2, TakeOut => R3, Premature => R4, Acknowledge => R5, Record => R6,
         Applied => R7, Unknown => R8, Other => R9, ReleaseOlder => R10, OtherCommit => R11, Contradiction => R12 }
     CancelRow { Settled => F1, Decide => F2, TakeOut => F3, Record => F4 }
-    TransferRow { Known(_) => V1, Conflict => V2, Busy => V3, Moved => V4, No(_) => V5, Later => V6, Yes => V7 }
+    TransferRow { Known(_) => V1, Conflict => V2, Busy => V3, Moved => V4, No(_) => V5, Later => V6, Yes => V7,
+        Denied => V8 }
     BundleRow { Stale => K1, Fresh => K2, Repeated => K3, Over => K4 }
     BundleEndRow { End => E1, Second => E2, Acknowledge => E3, Unknown => E4, Contradiction => E5 }
 }

@@ -9,6 +9,7 @@ use crate::ids::{AccountId, TxnId};
 use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::section::Fault;
+use crate::ledger::users::{Stamp, UserNumber};
 use crate::lsm::attribute_index::Indexed;
 use crate::model::{Outcome, Posted, Reason};
 use crate::time::Date;
@@ -27,6 +28,18 @@ pub enum Known {
     Conflict,
 }
 
+impl Known {
+    /// The answer to a request with this content, if there is one, and whether it is replayed.
+    pub(crate) fn answer(self) -> Option<(Outcome, bool)> {
+        match self {
+            Known::Open => None,
+            Known::Committed => Some((Outcome::Committed, true)),
+            Known::Rejected(reason) => Some((Outcome::Rejected(reason), true)),
+            Known::Conflict => Some((Outcome::Rejected(Reason::IdConflict), false)),
+        }
+    }
+}
+
 /// The outcome of an id.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OutcomeRow {
@@ -39,8 +52,10 @@ pub(crate) struct OutcomeRow {
     pub(crate) at: Date,
     /// The number of transfers that the group had posted by then. The transaction's own are the last of these.
     pub(crate) posted: u64,
+    /// The user who asked for the operation, or cancelled it.
+    pub(crate) by: UserNumber,
 }
-wire_struct!(OutcomeRow { digest, any, outcome, at, posted });
+wire_struct!(OutcomeRow { digest, any, outcome, at, posted, by });
 
 /// An id with its outcome.
 type Named = (TxnId, OutcomeRow);
@@ -81,6 +96,14 @@ impl History {
         posted.or_else(|| self.outcomes.find(txn).map(|(_, row)| row.outcome))
     }
 
+    /// The outcome of an id, and its user.
+    pub(crate) fn outcome_by(&self, txn: TxnId) -> Option<(Outcome, UserNumber)> {
+        Some(match self.find(txn)? {
+            Record::Row(row) => (row.outcome, row.by),
+            Record::Posted(row) => (Outcome::Committed, row.by),
+        })
+    }
+
     /// The outcome of an id, compared with this content.
     pub(crate) fn known(&self, txn: TxnId, digest: u128) -> Known {
         match self.find(txn) {
@@ -94,11 +117,11 @@ impl History {
     }
 
     /// Records an outcome. It must be the first one of the id.
-    pub(crate) fn record(&mut self, txn: TxnId, digest: Option<u128>, outcome: Outcome, at: Date) {
+    pub(crate) fn record(&mut self, txn: TxnId, digest: Option<u128>, outcome: Outcome, Stamp { date: at, by }: Stamp) {
         // Outcomes of cancels apply to any content: either the id was unknown, or the cancel ended whatever was in
         // progress.
         let any = digest.is_none() || outcome == Outcome::Rejected(Reason::Cancelled);
-        let row = OutcomeRow { digest: digest.unwrap_or(0), any, outcome, at, posted: self.posted.len() };
+        let row = OutcomeRow { digest: digest.unwrap_or(0), any, outcome, at, posted: self.posted.len(), by };
         assert!(row.outcome != Outcome::Rejected(Reason::IdConflict), "a conflict is not recorded");
         assert!(self.insert(txn, row), "an outcome is final");
     }
@@ -119,13 +142,23 @@ impl History {
     pub(crate) fn outcomes_under(&self, is_in: impl Fn(AccountId) -> bool, archive: Option<&History>) -> History {
         let mut copy = History::new(0, 1);
         let posted = self.posted.from(0).filter(|row| row.named).map(|row| {
-            let PostedRow { posted: Posted { transfer, posted_at: at, .. }, .. } = row;
-            let row = OutcomeRow { digest: transfer.digest(), any: false, outcome: Outcome::Committed, at, posted: 0 };
+            let PostedRow { posted: Posted { transfer, posted_at: at, .. }, by, .. } = row;
+            let row =
+                OutcomeRow { digest: transfer.digest(), any: false, outcome: Outcome::Committed, at, posted: 0, by };
             (TxnId::from(&transfer), row)
         });
         let before = archive.into_iter().flat_map(|archive| archive.outcomes.from(0));
         for (txn, row) in posted.chain(self.outcomes.from(0)).chain(before).filter(|(txn, _)| is_in(txn.first)) {
             copy.insert(txn, row); // Both may have the same row (hazard G7).
+        }
+        copy
+    }
+
+    /// A copy of the outcomes for a group that numbers its users differently.
+    pub(crate) fn renumbered(&self, mut number: impl FnMut(UserNumber) -> UserNumber) -> History {
+        let mut copy = History::new(0, 1);
+        for (txn, row) in self.outcomes.from(0) {
+            copy.insert(txn, OutcomeRow { by: number(row.by), ..row });
         }
         copy
     }
@@ -151,5 +184,6 @@ fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {
         .put(&[tag, u8::from(row.any)])
         .put(&row.at.0.to_be_bytes())
         .put(&row.posted.to_be_bytes())
+        .put(&row.by.0.to_be_bytes())
         .hash()
 }

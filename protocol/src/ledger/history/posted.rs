@@ -8,6 +8,7 @@ use crate::ids::TxnId;
 use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::section::Fault;
+use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::Indexed;
 use crate::model::{Posted, Sides};
 use crate::time::Date;
@@ -19,8 +20,10 @@ pub(crate) struct PostedRow {
     pub(crate) posted: Posted,
     /// Whether the row is also the outcome of the transfer's id.
     pub(crate) named: bool,
+    /// The user who asked for it.
+    pub(crate) by: UserNumber,
 }
-wire_struct!(PostedRow { posted, named });
+wire_struct!(PostedRow { posted, named, by });
 
 impl Indexed for PostedRow {
     type Attribute = Attribute;
@@ -54,7 +57,8 @@ impl History {
             .put(&self.posted.len().to_be_bytes())
             .put(&digest.to_be_bytes())
             .put(&[sides | u8::from(row.named) << 2])
-            .put(&row.posted.posted_at.0.to_be_bytes());
+            .put(&row.posted.posted_at.0.to_be_bytes())
+            .put(&row.by.0.to_be_bytes());
         self.posted.push(row, packer.hash());
     }
 

@@ -7,10 +7,11 @@ use crate::ledger::history::attribute::Attribute;
 use crate::ledger::shards::AccountRef;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::state::View;
+use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::{Indexed, Wanted};
 use crate::model::{
-    Action, BATCH_LIMIT, Flags, LIST_LIMIT, List, ListOf, Listed, ListedRows, Operation, PendingTransfer, Posted,
-    Sides, Transfer,
+    Action, BATCH_LIMIT, Flags, Grant, LIST_LIMIT, List, ListOf, Listed, ListedRows, Operation, PendingTransfer,
+    Posted, Sides, Transfer, UserRole,
 };
 use crate::time::Date;
 
@@ -51,34 +52,40 @@ impl View<'_> {
     }
 
     /// A page of a list. Transactions in doubt are not included. `looks` is the budget for examining rows, shared with
-    /// subsequent lists.
-    pub(crate) fn list(self, list: &List, looks: &mut usize) -> Listed {
+    /// subsequent lists. Transfers of other ledgers than the user's are left out, so a page may be short.
+    pub(crate) fn list(self, list: &List, by: &Grant, looks: &mut usize) -> Listed {
         let of = match of(list.of) {
             Ok(of) => of,
-            Err(id) => return self.recorded(id, list, looks),
+            Err(id) => return self.recorded(id, list, by, looks),
         };
-        let (rows, next) = match list.of {
+        let (rows, next, users): (_, _, Vec<UserNumber>) = match list.of {
             ListOf::Pending(_) => {
-                let row = |position| self.state.shards.pending().at(position).pending;
+                let row = |position| self.state.shards.pending().at(position);
                 let found = self.state.shards.pending().index().find(
                     wanted(list, of, self.state.shards.pending().len()),
                     looks,
                     row,
                 );
-                (ListedRows::Pending(found.rows), found.next)
+                let (rows, users) = found.rows.iter().map(|row| (row.pending, row.by)).unzip();
+                (ListedRows::Pending(rows), found.next, users)
             }
             ListOf::Balances(_) => {
                 let log = &self.state.history.balances();
                 let found = log.index().find(wanted(list, of, log.len()), looks, |position| log.at(position));
-                (ListedRows::Balances(found.rows), found.next)
+                (ListedRows::Balances(found.rows), found.next, Vec::new())
             }
             _ => {
                 let log = &self.state.history.posted();
-                let found = log.index().find(wanted(list, of, log.len()), looks, |position| log.at(position).posted);
-                (ListedRows::Posted(found.rows), found.next)
+                let found = log.index().find(wanted(list, of, log.len()), looks, |position| log.at(position));
+                let visible =
+                    found.rows.iter().filter(|row| by.has_in_ledger(UserRole::Reader, row.posted.transfer.ledger));
+                let (rows, users) = visible.map(|row| (row.posted, row.by)).unzip();
+                (ListedRows::Posted(rows), found.next, users)
             }
         };
-        Listed { rows, next }
+        let is_shown = by.has(UserRole::Operator) && users.iter().any(|user| *user != UserNumber::NONE);
+        let names = users.into_iter().map(|user| self.state.users.name(user).cloned());
+        Listed { rows, next, by: if is_shown { names.collect() } else { Vec::new() } }
     }
 
     /// Whether one of these lists has to wait: see [`Ledger::query_as_of`](crate::ledger::Ledger::query_as_of).

@@ -9,7 +9,8 @@ use crate::ledger::shards::{AccountRef, keys};
 use crate::ledger::state::View;
 
 use crate::message::operator::{
-    AccountsCall, AccountsPage, InDoubtPage, InDoubtRow, KeysCall, KeysPage, PageCall, PostedDigest, PostedPage,
+    AccountsCall, AccountsPage, InDoubtPage, InDoubtRow, KeysCall, KeysPage, OutcomesPage, PageCall, PostedDigest,
+    PostedPage,
 };
 use crate::model::{BATCH_LIMIT, REPLIES_LIMIT, ROW_BYTES};
 use crate::wire::codec::Encode;
@@ -51,8 +52,20 @@ impl View<'_> {
     /// A page of posted transfers, in order: at most [`BATCH_LIMIT`].
     pub fn posted_page(self, call: &PageCall) -> PostedPage {
         let limit = (call.limit as usize).min(PAGE_LIMIT);
-        let rows = self.state.history.posted().from(call.from).take(limit).map(|row| row.posted).collect();
-        PostedPage { rows, total: self.state.history.posted().len(), applied: self.state.clock.applied }
+        let rows = self.state.history.posted().from(call.from).take(limit);
+        let (rows, by) = rows.map(|row| (row.posted, self.state.users.name(row.by).cloned())).unzip();
+        PostedPage { rows, by, total: self.state.history.posted().len(), applied: self.state.clock.applied }
+    }
+
+    /// The outcomes of ids, with their users.
+    pub(crate) fn outcomes_page(self, ids: &[TxnId]) -> OutcomesPage {
+        let state = self.state;
+        let found = ids.iter().map(|txn| {
+            let found = state.history.outcome_by(*txn).or_else(|| state.shards.archive(txn.first)?.outcome_by(*txn));
+            found.map_or((None, None), |(outcome, by)| (Some(outcome), state.users.name(by).cloned()))
+        });
+        let (outcomes, by) = found.unzip();
+        OutcomesPage { outcomes, applied: state.applied(), by }
     }
 
     /// A digest of a range of at most [`BATCH_LIMIT`] posted transfers; `rows` is their actual number.
@@ -130,6 +143,7 @@ impl View<'_> {
         self.state.shards.digest_all_but_accounts(sum);
         sum.add(self.state.history.sum());
         sum.add(self.state.replies.sum());
+        self.state.users.digest(sum);
         self.state.sessions.digest(sum);
         self.state.commits.digest(sum);
         for (turn, waiter) in self.state.admission.queue().iter() {

@@ -13,7 +13,7 @@ use crate::lsm::attribute_index::LOOKS;
 use crate::message::client::Found;
 use crate::message::output::{Coordinated, InDoubt};
 use crate::message::txn::VoteKind;
-use crate::model::{Account, Operation, Outcome, REPLIES_LIMIT, Reply, Scan};
+use crate::model::{Account, Grant, Operation, Outcome, REPLIES_LIMIT, Reply, Scan};
 use crate::planted::{Bug, planted};
 use crate::time::Date;
 use crate::wire::codec::Nothing;
@@ -38,6 +38,8 @@ pub enum QueryState {
     InDoubt,
     /// Another group owns some of the data.
     Moved,
+    /// The user may not read some of the data.
+    Denied,
 }
 
 impl View<'_> {
@@ -55,10 +57,10 @@ impl View<'_> {
     }
 
     /// Reads several keys and accounts. Without `asked`, ignores transactions in doubt. With it, refuses if one affects
-    /// the result; for lists, only if it was in doubt by then.
-    pub(crate) fn look(self, operations: &[Operation], asked: Option<Date>) -> QueryState {
+    /// the result; for lists, only if it was in doubt by then. The user's rights must be checked before.
+    pub(crate) fn look(self, operations: &[Operation], by: &Grant, asked: Option<Date>) -> QueryState {
         let settled = asked.is_some();
-        let is_locked = |lock: Lock| settled && self.is_locked(&lock);
+        let is_locked = |lock: Lock| settled && is_locked(self.state, &lock);
         let mut found = Vec::with_capacity(operations.len());
         let (mut bytes, mut looks) = (0, LOOKS);
         for operation in operations {
@@ -100,7 +102,7 @@ impl View<'_> {
                         Found { reply, version: self.state.shards.row(place).version }
                     }
                     _ if asked.is_some_and(|asked| self.awaits(list, asked)) => return QueryState::InDoubt,
-                    _ => Found { reply: Reply::Listed(self.list(list, &mut looks)), version: self.state.clock.applied },
+                    _ => Found { reply: Reply::Listed(self.list(list, by, &mut looks)), version: self.state.applied() },
                 },
                 Operation::Get(key) | Operation::Scan(Scan { from: key, .. }) if self.state.shards.owns(key) => {
                     return QueryState::InDoubt;
@@ -114,10 +116,6 @@ impl View<'_> {
             found.push(one);
         }
         QueryState::Ready(found)
-    }
-
-    fn is_locked(self, lock: &Lock) -> bool {
-        planted!(Bug::QueryInDoubt => false, else self.state.admission.is_locked(lock))
     }
 
     /// The outcome of an id, according to the applied entries.
@@ -181,4 +179,8 @@ impl LedgerState {
     pub fn is_under_way(&self, txn: TxnId) -> bool {
         self.admission.queue().named(txn).is_some() || self.commits.is_under_way(txn)
     }
+}
+
+fn is_locked(state: &LedgerState, lock: &Lock) -> bool {
+    planted!(Bug::QueryInDoubt => false, else state.admission.is_locked(lock))
 }

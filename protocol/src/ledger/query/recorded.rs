@@ -4,12 +4,13 @@
 //! record outcomes, posted transfers and other outcomes, page by page like any list.
 
 use crate::ids::{TransferId, TxnId};
+use crate::ledger::access::Access;
 use crate::ledger::history::outcomes::OutcomeRow;
 use crate::ledger::state::View;
 
 use crate::lsm::attribute_index::{Indexed, look};
 use crate::lsm::row_log::RowLog;
-use crate::model::{LIST_LIMIT, List, Listed, ListedRows, Outcome, Posted, Recorded};
+use crate::model::{Grant, LIST_LIMIT, List, Listed, ListedRows, Outcome, Posted, Recorded};
 use crate::wire::codec::{Decode, Encode};
 
 /// A page being built.
@@ -50,7 +51,7 @@ impl Page<'_> {
 impl View<'_> {
     /// A page of the records of an id. Positions are even for posted transfers, and odd for other outcomes, which come
     /// second. Both logs only grow, so an outcome from before the first page is always found in one of them.
-    pub(crate) fn recorded(self, id: TransferId, list: &List, looks: &mut usize) -> Listed {
+    pub(crate) fn recorded(self, id: TransferId, list: &List, by: &Grant, looks: &mut usize) -> Listed {
         let mut page = Page { id, limit: list.limit.min(LIST_LIMIT) as usize, looks, rows: Vec::new() };
         let from = list.from.unwrap_or(0);
         let posted = if from.is_multiple_of(2) {
@@ -69,7 +70,8 @@ impl View<'_> {
                 next.map(|position| position * 2 + 1)
             }
         };
-        Listed { rows: ListedRows::Recorded(page.rows), next }
+        page.rows.retain(|record| Access::whole(self.state, by).sees(record));
+        Listed { rows: ListedRows::Recorded(page.rows), next, by: Vec::new() }
     }
 
     /// The record for an outcome, with the transfer that was reserved or posted under it; `None` if the budget is used

@@ -11,6 +11,7 @@ use crate::ids::{ShardId, Slot, Term, TxnId};
 use crate::ledger::history::History;
 use crate::ledger::history::outcomes::OutcomeRow;
 use crate::ledger::section::{Fault, Rows};
+use crate::ledger::users::Users;
 use crate::lsm::row_log::RowsSnapshot;
 use crate::wire::codec::{Encode, encode_array_len};
 
@@ -19,6 +20,8 @@ use crate::wire::codec::{Encode, encode_array_len};
 pub struct MovedShard {
     id: ShardId,
     shard: Shard,
+    /// The users of the group that it has left, whose numbers its outcomes contain.
+    users: Users,
 }
 
 impl Shards {
@@ -26,7 +29,7 @@ impl Shards {
     ///
     /// # Panics
     /// If the shard belongs to another group, or anything in it is pending, in doubt or waited for.
-    pub(crate) fn take(&mut self, id: ShardId, archive: History) -> MovedShard {
+    pub(crate) fn take(&mut self, id: ShardId, archive: History, users: Users) -> MovedShard {
         let mut shard = self.own.0[usize::from(id.0)].take().expect("only the group of a shard gives it away");
         for row in shard.accounts.from(0) {
             assert!(!row.busy, "a shard leaves when nothing in it is in doubt or waited for");
@@ -41,14 +44,16 @@ impl Shards {
             flow.received = flow.received.wrapping_add(difference);
         }
         (shard.term, shard.archive) = (Term(shard.term.0 + 1), Some(Arc::new(archive)));
-        MovedShard { id, shard }
+        MovedShard { id, shard, users }
     }
 
     /// Puts a shard in, in the entry at `slot`.
     ///
     /// # Panics
     /// If the shard is here already.
-    pub(crate) fn put(&mut self, MovedShard { id, shard }: MovedShard, slot: Slot) {
+    pub(crate) fn put(&mut self, moved: MovedShard, users: &mut Users, slot: Slot) {
+        let MovedShard { id, mut shard, users: before } = moved;
+        shard.archive = shard.archive.map(|archive| Arc::new(archive.renumbered(|by| users.number(before.name(by)))));
         self.accounts += shard.accounts.len();
         self.reserved += usize::from(shard.is_opened);
         shard.keys.from(None).for_each(|(key, value)| self.keys.add(key, value));

@@ -16,8 +16,10 @@ use crate::collections::arena::{Arena, Frozen};
 use crate::collections::table::Table;
 use crate::ids::TxnId;
 use crate::ledger::digest::RowHasher;
+use crate::ledger::history::attribute::Attribute;
 use crate::ledger::section::Rows;
-use crate::lsm::attribute_index::{AttributeIndex, RUN};
+use crate::ledger::users::UserNumber;
+use crate::lsm::attribute_index::{AttributeIndex, Indexed, RUN};
 use crate::model::{PendingState, PendingTransfer, Sides, Transfer};
 use crate::time::Date;
 use crate::wire::codec::Encode;
@@ -33,6 +35,20 @@ pub(crate) struct PendingRow {
     pub(crate) pending: PendingTransfer,
     /// The date at which its expiry has to be handled; `None` if it never has to be.
     pub(crate) look_at: Option<Date>,
+    /// The user who reserved the amount.
+    pub(crate) by: UserNumber,
+}
+
+impl Indexed for &PendingRow {
+    type Attribute = Attribute;
+
+    fn attributes(&self) -> impl Iterator<Item = Attribute> {
+        self.pending.attributes()
+    }
+
+    fn date(&self) -> Date {
+        self.pending.date()
+    }
 }
 
 impl PendingRow {
@@ -63,6 +79,7 @@ impl PendingRow {
             .put(&content.to_be_bytes())
             .put(&[*sides as u8, *state as u8])
             .put(&times.to_be_bytes())
+            .put(&self.by.0.to_be_bytes())
             .hash()
     }
 }
@@ -208,8 +225,8 @@ impl PendingTransfers {
 /// The pending transfers in a snapshot.
 pub(crate) struct PendingSnapshot(Frozen<PendingRow, CHUNK>);
 
-/// A row of a snapshot: the pending transfer, and the date at which its expiry has to be handled.
-pub(crate) type SnapshotRow = (PendingTransfer, Option<Date>);
+/// A row of a snapshot: the pending transfer, the date at which its expiry has to be handled, and its user.
+pub(crate) type SnapshotRow = (PendingTransfer, Option<Date>, UserNumber);
 
 impl Rows for PendingSnapshot {
     fn len(&self, _part: usize) -> usize {
@@ -217,8 +234,8 @@ impl Rows for PendingSnapshot {
     }
 
     fn encode(&self, _part: usize, row: usize, out: &mut Vec<u8>) {
-        let PendingRow { pending, look_at } = self.0.at(row);
-        (pending, *look_at).encode(out);
+        let PendingRow { pending, look_at, by } = self.0.at(row);
+        (pending, look_at, by).encode(out);
     }
 }
 

@@ -5,9 +5,9 @@ use super::Shards;
 use super::accounts::{AccountRow, Balances, row_mut};
 use crate::ids::TxnId;
 use crate::ledger::history::posted::PostedRow;
+use crate::ledger::users::Stamp;
 use crate::model::{Flags, Posted, Sides, Transfer};
 use crate::planted::{Bug, planted};
-use crate::time::Date;
 
 /// Which sides of a transfer are posted here.
 pub(crate) fn sides(debit: Option<AccountRef>, credit: Option<AccountRef>) -> Option<Sides> {
@@ -55,12 +55,12 @@ impl Posting {
 }
 
 impl Shards {
-    /// Posts a transfer that was granted, and returns its row for the history. `date` is that of this group, or that of
-    /// the decision for a transfer across groups. `transaction` is the transaction that contains the transfer, if any.
+    /// Posts a transfer that was granted, and returns its row for the history. `transaction` is the transaction that
+    /// contains the transfer, if any.
     ///
     /// # Panics
     /// If a total does not fit 128 bits.
-    pub(crate) fn post(&mut self, post: &Posting, date: Date, transaction: Option<TxnId>) -> PostedRow {
+    pub(crate) fn post(&mut self, post: &Posting, stamp: Stamp, transaction: Option<TxnId>) -> PostedRow {
         const FITS: &str = "what was granted can be applied";
         let Posting { transfer, sides, named, .. } = post;
         let amount = transfer.amount;
@@ -85,8 +85,8 @@ impl Shards {
             }
             Sides::Both => {}
         }
-        let posted = Posted { transfer: *transfer, sides: *sides, posted_at: date, transaction };
-        PostedRow { posted, named: *named }
+        let posted = Posted { transfer: *transfer, sides: *sides, posted_at: stamp.date, transaction };
+        PostedRow { posted, named: *named, by: stamp.by }
     }
 }
 

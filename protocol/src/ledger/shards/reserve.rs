@@ -8,6 +8,7 @@ use super::scope::Scope;
 use super::{AccountRef, Shards};
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::section::Fault;
+use crate::ledger::users::Stamp;
 use crate::model::{
     Action, Flags, Operation, Pend, PendingRef, PendingState, PendingTransfer, Reason, Sides, Transaction, Transfer,
 };
@@ -24,7 +25,7 @@ impl Shards {
         &mut self,
         pend: &Pend,
         (debit, credit): (Option<AccountRef>, Option<AccountRef>),
-        made_at: Date,
+        Stamp { date: made_at, by }: Stamp,
         today: Date,
     ) -> [Option<AccountRef>; 2] {
         const FITS: &str = "what was granted can be applied";
@@ -45,7 +46,7 @@ impl Shards {
         let expires_at = timeout.filter(|_| sides != Sides::Credit).map(|timeout| begun + timeout);
         let ended_at = None;
         let pending = PendingTransfer { transfer, sides, made_at, timeout, expires_at, state, ended_at, posted: 0 };
-        self.pending.insert(TxnId::from(&transfer), PendingRow { pending, look_at: expires_at });
+        self.pending.insert(TxnId::from(&transfer), PendingRow { pending, look_at: expires_at, by });
         [debit, credit]
     }
 
@@ -144,7 +145,7 @@ fn check_ending(scope: Scope<'_>, named: PendingRef, amount: Option<u128>, now: 
 }
 
 /// Loads the next row of a snapshot.
-pub(crate) fn load(shards: &mut Shards, (pending, look_at): SnapshotRow) -> Result<(), Fault> {
+pub(crate) fn load(shards: &mut Shards, (pending, look_at, by): SnapshotRow) -> Result<(), Fault> {
     let transfer = pending.transfer;
     let (debit, credit) = shards.scope(None).places(transfer.debit, transfer.credit);
     let mut here = [debit, credit].into_iter().flatten();
@@ -152,7 +153,7 @@ pub(crate) fn load(shards: &mut Shards, (pending, look_at): SnapshotRow) -> Resu
     if sides(debit, credit) != Some(pending.sides) || !same_ledger {
         return Err("a pending transfer of accounts that are not here, or of another ledger");
     }
-    let row = PendingRow { pending, look_at };
+    let row = PendingRow { pending, look_at, by };
     if look_at.is_some() != (row.is_open() && pending.expires_at.is_some()) {
         return Err("a pending transfer that is to be looked at and does not end by itself, or the reverse");
     }

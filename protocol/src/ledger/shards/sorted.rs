@@ -221,7 +221,7 @@ fn find(rows: &[Row], place: (u64, &Key)) -> Result<usize, usize> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{PIECE, Sorted, hash_of};
+    use super::{PIECE, Sorted};
     use crate::model::{Key, Value};
     use crate::rng::Rng;
 
@@ -255,8 +255,9 @@ mod tests {
                 let at = key(rng.below(1500));
                 assert_eq!(sorted.get(&at), map.get(&at));
                 if step % 50 == 0 {
-                    let rest =
-                        in_order(&map).into_iter().skip_while(|(key, _)| (key.part_hash(), *key) < (at.part_hash(), &at));
+                    let rest = in_order(&map)
+                        .into_iter()
+                        .skip_while(|(key, _)| (key.part_hash(), *key) < (at.part_hash(), &at));
                     assert!(sorted.from(Some(&at)).eq(rest), "seed {seed}, step {step}");
                 }
                 if step % 500 == 0 {

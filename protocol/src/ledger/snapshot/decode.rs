@@ -410,6 +410,7 @@ impl SnapshotDecoder {
                     Ok(())
                 }
             }
+            Section::Users => ledger.users.load(decode(reader)?),
             Section::Accounts => {
                 accounts::load(&mut ledger.shards, decode(reader)?, ledger.clock.applied, &mut self.sum)
             }

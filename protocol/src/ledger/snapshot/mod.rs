@@ -43,9 +43,10 @@ use crate::ids::{Ballot, Epoch, GroupId, ShardId, Slot, Term};
 use crate::ledger::genesis::Limits;
 use crate::ledger::shards::ShardsSnapshot;
 use crate::ledger::state::{Clock, LedgerState};
+use crate::ledger::users::UserNumber;
 use crate::lsm::RowFile;
 use crate::message::command::{BundleEnd, Capacity};
-use crate::model::Members;
+use crate::model::{Members, UserName};
 use crate::placement::map::ShardMap;
 use crate::time::LogTime;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, wire_struct, wire_tags};
@@ -55,7 +56,7 @@ pub use decode::{KnownRows, LinkedRows, SnapshotDecodeError, SnapshotDecoder};
 pub use encode::SnapshotEncoder;
 
 /// The format version of snapshots written by this build.
-pub const SNAPSHOT_FORMAT: u8 = 8;
+pub const SNAPSHOT_FORMAT: u8 = 9;
 
 /// Maximum size of a chunk's rows in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -71,6 +72,7 @@ const ROW_LIMIT: usize = 16 * 1024 * 1024;
 enum Section {
     Head,
     Linked,
+    Users,
     Accounts,
     Keys,
     Archives,
@@ -89,8 +91,9 @@ enum Section {
     End,
 }
 wire_tags!(Section {
-    1 => Head, 15 => Linked, 2 => Accounts, 3 => Keys, 16 => Archives, 4 => Ids, 5 => Posted, 13 => Pendings, 14 => Balances, 6 => Flows,
-    7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 10 => Queue, 11 => Replies, 12 => End,
+    1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 3 => Keys, 16 => Archives, 4 => Ids, 5 => Posted, 13 => Pendings,
+    14 => Balances, 6 => Flows, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 10 => Queue,
+    11 => Replies, 12 => End,
 });
 
 /// The first row of a snapshot.
@@ -221,6 +224,7 @@ pub struct Snapshot(Arc<Parts>);
 
 struct Parts {
     head: Head,
+    users: Vec<(UserNumber, UserName)>,
     shards: ShardsSnapshot,
     history: HistorySnapshot,
     sessions: SessionsSnapshot,
@@ -240,6 +244,7 @@ impl Parts {
         Some(match section {
             Section::Head => &self.head,
             Section::Linked => &self.history.linked,
+            Section::Users => &self.users,
             Section::Accounts => &self.shards.accounts,
             Section::Keys => &self.shards.keys,
             Section::Archives => &self.shards.archives,
@@ -321,13 +326,24 @@ impl LedgerState {
     pub(crate) fn snapshot(&mut self) -> Snapshot {
         let head = Head::of(self);
         // The clock, the limits and the capacity are in the head.
-        let LedgerState { clock: _, limits: _, capacity: _, shards, history, admission, commits, sessions, replies } =
-            self;
+        let LedgerState {
+            clock: _,
+            limits: _,
+            capacity: _,
+            users,
+            shards,
+            history,
+            admission,
+            commits,
+            sessions,
+            replies,
+        } = self;
         let sums = [history.sum(), shards.sum(), sessions.sum(), replies.sum()];
         let (records, held) = commits.snapshot();
         let (bundles, bundle_ends) = commits.bundles.snapshot();
         Snapshot(Arc::new(Parts {
             head,
+            users: users.snapshot(),
             shards: shards.snapshot(),
             history: history.snapshot(),
             sessions: sessions.snapshot(),

@@ -16,7 +16,7 @@ use crate::lsm::{MemoryDevice, Priority};
 use crate::message::command::{Cancel, Command, Content, Entry, FORMAT};
 use crate::message::operator::{AccountsCall, KeysCall, PageCall};
 use crate::message::output::Output;
-use crate::model::{Key, LIST_LIMIT, List, ListOf, Operation, Put, Transaction, Transfer, VALUE_LIMIT, Value};
+use crate::model::{Grant, Key, LIST_LIMIT, List, ListOf, Operation, Put, Transaction, Transfer, VALUE_LIMIT, Value};
 use crate::rng::{Rng, rounds};
 use crate::time::{Date, LogTime};
 use crate::wire::codec::to_vec;
@@ -52,7 +52,7 @@ fn assert_alike(one: &Ledger, two: &Ledger, what: &str) {
     for of in lists() {
         for newest in [false, true] {
             let list = List { of, newest, since: None, until: None, from: None, limit: LIST_LIMIT };
-            let page = |ledger: &Ledger| ledger.view().list(&list, &mut LOOKS.clone());
+            let page = |ledger: &Ledger| ledger.view().list(&list, &Grant::UNRESTRICTED, &mut LOOKS.clone());
             assert_eq!(page(one), page(two), "{what}: {of:?}");
         }
     }
@@ -266,7 +266,10 @@ fn transactions_wait_for_the_pages_of_their_own_ids_and_of_those_within() {
 #[test]
 fn commands_of_one_entry_wait_for_their_pages_together() {
     let (mut world, ids) = settled();
-    let waits = apply_and_wait(&mut world, ids.iter().map(|&txn| Command::Cancel(Cancel { txn })).collect());
+    let waits = apply_and_wait(
+        &mut world,
+        ids.iter().map(|&txn| Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED })).collect(),
+    );
     assert!((1..=2 * ids.len() / 64 + 2).contains(&waits), "{waits} waits for {} ids", ids.len());
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::message::client::Why;
-use crate::model::BATCH_LIMIT;
+use crate::model::{BATCH_LIMIT, Grant};
 
 /// An account without a balance rule.
 const SOURCE: u128 = 101;
@@ -16,7 +16,10 @@ fn with_source() -> World {
 fn raw(kind: CommandKind, count: u32, body: Vec<u8>) -> Command {
     let session = None;
     let body = body.into();
-    Command::Client(ClientCommand { kind, session, sequence: 0, deadline: LONG, epoch: Epoch(1), count, body })
+    Command::client(
+        ClientCommand { kind, session, sequence: 0, deadline: LONG, epoch: Epoch(1), count, body },
+        Grant::UNRESTRICTED,
+    )
 }
 
 #[test]

@@ -11,7 +11,12 @@ fn id(round: u64, number: u64) -> BundleId {
 }
 
 fn bundle(id: BundleId, transfers: &[Transfer]) -> Command {
-    Command::Bundle(Bundle { id, count: transfers.len() as u32, body: to_vec(transfers).into() })
+    Command::Bundle(Bundle {
+        id,
+        count: transfers.len() as u32,
+        body: to_vec(transfers).into(),
+        by: Default::default(),
+    })
 }
 
 /// An end that commits everything but `refused`.
@@ -170,10 +175,10 @@ fn a_malformed_bundle_of_another_group_has_no_effect() {
     let body: Bytes = to_vec(&vec![move_money(1, 1, 11, 4)]).into();
     let before = g2.ledger.view().totals();
     for (count, body) in [(2, body.clone()), (1, body.slice(..body.len() - 1)), (0, Bytes::new()), (1, Bytes::new())] {
-        assert_eq!(g2.one(Command::Bundle(Bundle { id: id(1, 1), count, body })), []);
+        assert_eq!(g2.one(Command::Bundle(Bundle { id: id(1, 1), count, body, by: Default::default() })), []);
     }
     let tail: Bytes = [&body[..], b"\0"].concat().into();
-    assert_eq!(g2.one(Command::Bundle(Bundle { id: id(1, 1), count: 1, body: tail })), []);
+    assert_eq!(g2.one(Command::Bundle(Bundle { id: id(1, 1), count: 1, body: tail, by: Default::default() })), []);
     let after = g2.ledger.view().totals();
     assert_eq!((after.in_doubt, after.posted, after.ids), (before.in_doubt, before.posted, before.ids));
 }

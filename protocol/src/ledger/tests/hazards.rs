@@ -2,6 +2,7 @@
 
 use super::keys::{of, pay};
 use super::*;
+use crate::ledger::users::UserNumber;
 use crate::message::client::Why;
 use crate::model::Flags;
 
@@ -212,18 +213,21 @@ fn s17_a_second_registration_is_another_session_and_none_is_evicted() {
     let mut world = World::with(G1, limits);
     let (first, second) = (world.register(5), world.register(5));
     assert_ne!(first, second);
-    assert!(world.ledger.sessions.is_known(first) && world.ledger.sessions.is_known(second));
+    assert!(
+        world.ledger.sessions.belongs_to(first, UserNumber::NONE)
+            && world.ledger.sessions.belongs_to(second, UserNumber::NONE)
+    );
     let third = world.register(6);
     let debit = move_money(1, 1, 11, 10);
     world.begin(debit, 1, 1);
     let mut waits = client(CommandKind::Transfers, Some(first), 1, &[move_money(2, 1, 2, 6)]);
     if let Command::Client(command) = &mut waits {
-        command.deadline = Span(u64::MAX);
+        command.command.deadline = Span(u64::MAX);
     }
     world.one(waits);
     world.time = limits.session_lifetime.0 * 2;
     world.run([]);
-    let known = |world: &World, session| world.ledger.sessions.is_known(session);
+    let known = |world: &World, session| world.ledger.sessions.belongs_to(session, UserNumber::NONE);
     assert!(known(&world, first), "an operation of it waits");
     assert!(!known(&world, second) && !known(&world, third));
     world.decide(debit, 1, Verdict::Abort);

@@ -5,8 +5,8 @@ use crate::ledger::QueryState;
 use crate::message::client::{TransactionDone, TransactionItem};
 use crate::message::output::ClientOutput;
 use crate::model::{
-    Action, Add, Balance, BalanceIs, Condition, Flags, Key, KeyIs, Operation, OperationReply, Put, Reply, Rows, Scan,
-    Swap, Swapped, Transaction, VALUE_LIMIT, Value,
+    Action, Add, Balance, BalanceIs, Condition, Flags, Grant, Key, KeyIs, Operation, OperationReply, Put, Reply, Rows,
+    Scan, Swap, Swapped, Transaction, VALUE_LIMIT, Value,
 };
 use crate::placement::Participants;
 use crate::rng::Rng;
@@ -60,22 +60,25 @@ pub(super) fn when(id: u128, conditions: &[Condition], operations: &[Operation])
 }
 
 pub(crate) fn command(transaction: &Transaction) -> Command {
-    Command::Client(ClientCommand {
-        kind: CommandKind::Transaction,
-        session: None,
-        sequence: 0,
-        deadline: LONG,
-        epoch: Epoch(1),
-        count: 1,
-        body: to_vec(transaction).into(),
-    })
+    Command::client(
+        ClientCommand {
+            kind: CommandKind::Transaction,
+            session: None,
+            sequence: 0,
+            deadline: LONG,
+            epoch: Epoch(1),
+            count: 1,
+            body: to_vec(transaction).into(),
+        },
+        Grant::UNRESTRICTED,
+    )
 }
 
 /// A command with several transactions.
 pub(super) fn at_once(batch: &[Transaction]) -> Command {
     let Command::Client(one) = command(&batch[0]) else { unreachable!("it is a client's") };
     let (kind, count, body) = (CommandKind::TransactionsAtOnce, batch.len() as u32, to_vec(&batch.to_vec()).into());
-    Command::Client(ClientCommand { kind, count, body, ..one })
+    Command::client(ClientCommand { kind, count, body, ..one.command }, Grant::UNRESTRICTED)
 }
 
 /// The results of such a command.
@@ -110,7 +113,7 @@ impl World {
     }
 
     fn value(&self, key: &Key) -> Option<Value> {
-        match self.ledger.query(&[get(key)]) {
+        match self.ledger.query(&[get(key)], &Grant::UNRESTRICTED) {
             QueryState::Ready(found) => match &found[0].reply {
                 Reply::Value(value) => value.clone(),
                 other => panic!("{other:?}"),
@@ -154,13 +157,29 @@ impl Over {
     pub(crate) fn begin(&self) -> Command {
         let (txn, attempt, age) = (self.txn, self.attempt(), self.age());
         let (participants, action) = (self.participants.clone(), self.action.clone());
-        Command::Begin(Begin { txn, attempt, age, participants, action: action.into(), deadline: LONG })
+        Command::Begin(Begin {
+            txn,
+            attempt,
+            age,
+            participants,
+            action: action.into(),
+            deadline: LONG,
+            by: Grant::UNRESTRICTED,
+        })
     }
 
     pub(super) fn prepare(&self) -> Command {
         let (txn, attempt, age) = (self.txn, self.attempt(), self.age());
         let (participants, action) = (self.participants.clone(), self.action.clone());
-        Command::Prepare(Prepare { txn, attempt, age, participants, action: action.into(), deadline: LONG })
+        Command::Prepare(Prepare {
+            txn,
+            attempt,
+            age,
+            participants,
+            action: action.into(),
+            deadline: LONG,
+            by: Grant::UNRESTRICTED,
+        })
     }
 
     pub(super) fn decide(&self, verdict: Verdict, replies: Vec<Reply>) -> Command {
@@ -436,7 +455,7 @@ fn s6_what_is_scanned_does_not_grow_before_the_decision() {
     let insert = Over::new(of(4, &[put(&key_of(G1, 0), "2"), Operation::Delete(below.clone())]), 2);
     let replies = insert.prepare_both(&mut g1, &mut g2);
     assert_eq!(g2.transact(&of(5, std::slice::from_ref(&scan))), None);
-    assert_eq!(g2.ledger.query(&[scan]), QueryState::InDoubt);
+    assert_eq!(g2.ledger.query(&[scan], &Grant::UNRESTRICTED), QueryState::InDoubt);
     insert.commit(&mut g1, &mut g2, replies);
     assert!(g2.holds(&below, None));
 }
@@ -470,7 +489,7 @@ fn l1_l2_a_prepare_waits_for_younger_ones_only_and_never_for_one_group_operation
 
 impl World {
     fn holds_now(&self, key: &Key) -> bool {
-        matches!(self.ledger.query(&[get(key)]), QueryState::Ready(_))
+        matches!(self.ledger.query(&[get(key)], &Grant::UNRESTRICTED), QueryState::Ready(_))
     }
 }
 
@@ -534,7 +553,7 @@ fn a_read_of_keys_and_accounts_has_versions_that_every_change_moves() {
     let (mut g1, mut g2) = pair();
     let (a, x) = (key_of(G1, 0), key_of(G2, 0));
     let what = [get(&a), Operation::Read(AccountId(1))];
-    let look = |world: &World| match world.ledger.query(&what) {
+    let look = |world: &World| match world.ledger.query(&what, &Grant::UNRESTRICTED) {
         QueryState::Ready(found) => found,
         other => panic!("{other:?}"),
     };
@@ -548,10 +567,10 @@ fn a_read_of_keys_and_accounts_has_versions_that_every_change_moves() {
     assert_ne!(second[0].version, first[0].version, "it was another in between");
     let over = Over::new(of(4, &[put(&a, "w"), put(&x, "w")]), 1);
     over.prepare_both(&mut g1, &mut g2);
-    assert_eq!(g1.ledger.query(&what), QueryState::InDoubt);
+    assert_eq!(g1.ledger.query(&what, &Grant::UNRESTRICTED), QueryState::InDoubt);
     g1.one(over.decide(Verdict::Abort, Vec::new()));
     assert_ne!(look(&g1)[0].version, second[0].version, "it was in doubt in between");
-    assert_eq!(g1.ledger.query(&[get(&x)]), QueryState::Moved);
+    assert_eq!(g1.ledger.query(&[get(&x)], &Grant::UNRESTRICTED), QueryState::Moved);
 }
 
 /// Runs transactions across both groups to completion, with their steps in random order.
@@ -647,7 +666,7 @@ fn a_ring_over_two_groups_stays_whole_under_random_interleavings() {
             driver.world(group).committed(&of(1000 + n as u128, &[put(key, &next)]));
         }
         let next = |driver: &Driver, n: usize| {
-            let found = driver.worlds[n % 2].ledger.query(&[get(&keys[n])]);
+            let found = driver.worlds[n % 2].ledger.query(&[get(&keys[n])], &Grant::UNRESTRICTED);
             let QueryState::Ready(found) = found else { return None };
             let Reply::Value(Some(value)) = &found[0].reply else { panic!("{found:?}") };
             value.number().map(|number| number as usize)

@@ -4,20 +4,21 @@ use super::keys::{of, pair};
 use super::*;
 use crate::ledger::QueryState;
 use crate::model::{
-    BalancesAt, Flags, LIST_LIMIT, List, ListOf, Listed, ListedRows, Operation, Pend, PendingState, PostPending, Reply,
+    BalancesAt, Flags, Grant, LIST_LIMIT, List, ListOf, Listed, ListedRows, Operation, Pend, PendingState, PostPending,
+    Reply,
 };
 use crate::wire::codec::Nothing;
 
 const ALL: List = List { of: ListOf::Code(1), newest: false, since: None, until: None, from: None, limit: LIST_LIMIT };
 
 fn listed(world: &World, list: List) -> Option<Listed> {
-    match world.ledger.query(&[Operation::List(list)]) {
+    match world.ledger.query(&[Operation::List(list)], &Grant::UNRESTRICTED) {
         QueryState::Ready(found) => match &found[0].reply {
             Reply::Listed(listed) => Some(listed.clone()),
             other => panic!("{other:?}"),
         },
         QueryState::InDoubt => None,
-        QueryState::Moved => panic!("moved"),
+        other => panic!("{other:?}"),
     }
 }
 
@@ -60,7 +61,7 @@ fn an_account_a_code_and_user_data_have_their_lists() {
         assert!(of(none).is_empty(), "{none:?}");
     }
     let elsewhere = Operation::List(List { of: ListOf::Account(AccountId(11)), ..ALL });
-    assert_eq!(world.ledger.query(&[elsewhere]), QueryState::Moved);
+    assert_eq!(world.ledger.query(&[elsewhere], &Grant::UNRESTRICTED), QueryState::Moved);
 }
 
 #[test]
@@ -115,7 +116,7 @@ fn a_list_waits_for_what_was_in_doubt_when_it_was_asked_for_and_for_nothing_else
     g2.prepare(transfer(1), 1, 1);
     let ready = |world: &World, list: List, asked: u64| {
         let operations = [Operation::List(list)];
-        matches!(world.ledger.query_as_of(&operations, Date(asked)), QueryState::Ready(_))
+        matches!(world.ledger.query_as_of(&operations, &Grant::UNRESTRICTED, Date(asked)), QueryState::Ready(_))
     };
     let of = |of, until: Option<u64>| List { of, until: until.map(Date), ..ALL };
     for what in [ListOf::Account(AccountId(11)), ListOf::Code(7), ListOf::UserData64(8)] {
@@ -224,7 +225,7 @@ fn pending_transfers_and_histories_of_balances_are_listed() {
 #[test]
 fn what_cannot_be_listed_is_told_from_what_is_empty() {
     let world = world();
-    let reply = |of| match world.ledger.query(&[Operation::List(List { of, ..ALL })]) {
+    let reply = |of| match world.ledger.query(&[Operation::List(List { of, ..ALL })], &Grant::UNRESTRICTED) {
         QueryState::Ready(mut found) => found.remove(0).reply,
         other => panic!("{of:?}: {other:?}"),
     };

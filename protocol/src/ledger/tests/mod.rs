@@ -14,6 +14,7 @@ mod phases;
 mod random;
 mod recorded;
 mod reserved;
+mod rights;
 mod rules;
 mod transactions;
 mod waiting;
@@ -27,11 +28,11 @@ use crate::ids::{
 use crate::ledger::shards::accounts::Lookup;
 use crate::message::command::{
     Begin, Cancel, Capacity, ClientCommand, Command, CommandKind, Content, Decide, Entry, FORMAT, LeaderStart, Prepare,
-    ReadCommand, Resolve, Verdict,
+    ReadCommand, Resolve, Submission, Verdict,
 };
 use crate::message::output::{CommandResult, Output, TxnOutput};
 use crate::message::txn::VoteKind;
-use crate::model::{Action, ItemResult, NewAccount, Outcome, Reason, Transfer, TransferResult};
+use crate::model::{Action, Grant, ItemResult, NewAccount, Outcome, Reason, Transfer, TransferResult};
 use crate::placement::Participants;
 use crate::placement::layout::{AccountRange, Layout};
 use crate::placement::map::ShardMap;
@@ -193,7 +194,23 @@ pub(super) fn client<T: Encode>(kind: CommandKind, session: Option<Session>, seq
     crate::wire::codec::encode_array_len(&mut body, items.len());
     items.iter().for_each(|item| item.encode(&mut body));
     let (count, body) = (items.len() as u32, Bytes::from(body));
-    Command::Client(ClientCommand { kind, session, sequence, deadline: LONG, epoch: Epoch(1), count, body })
+    Command::client(
+        ClientCommand { kind, session, sequence, deadline: LONG, epoch: Epoch(1), count, body },
+        Grant::UNRESTRICTED,
+    )
+}
+
+/// The same command from this user.
+pub(super) fn sent_by(user: &Grant, mut command: Command) -> Command {
+    match &mut command {
+        Command::Client(Submission { by, .. })
+        | Command::Begin(Begin { by, .. })
+        | Command::Prepare(Prepare { by, .. })
+        | Command::Cancel(Cancel { by, .. }) => *by = user.clone(),
+        Command::Bundle(bundle) => assert!(bundle.by.set(0, user)),
+        _ => {}
+    }
+    command
 }
 
 pub(super) fn transfers(items: &[Transfer]) -> Command {
@@ -205,15 +222,18 @@ pub(super) fn create(session: Session, sequence: u64, items: &[NewAccount]) -> C
 }
 
 pub(super) fn register(id: u128) -> Command {
-    Command::Client(ClientCommand {
-        kind: CommandKind::Register,
-        session: None,
-        sequence: 0,
-        deadline: LONG,
-        epoch: Epoch(1),
-        count: 0,
-        body: to_vec(&SessionId(id)).into(),
-    })
+    Command::client(
+        ClientCommand {
+            kind: CommandKind::Register,
+            session: None,
+            sequence: 0,
+            deadline: LONG,
+            epoch: Epoch(1),
+            count: 0,
+            body: to_vec(&SessionId(id)).into(),
+        },
+        Grant::UNRESTRICTED,
+    )
 }
 
 /// The attempt `number` of the leader of round 1 in g1.
@@ -247,6 +267,7 @@ pub(super) fn prepare_within(transfer: Transfer, number: u64, counter: u64, dead
         participants: participants(transfer),
         action: transfer.into(),
         deadline,
+        by: Grant::UNRESTRICTED,
     })
 }
 
@@ -262,6 +283,7 @@ pub(super) fn begin(transfer: Transfer, number: u64, counter: u64) -> Command {
         participants: participants(transfer),
         action: transfer.into(),
         deadline: LONG,
+        by: Grant::UNRESTRICTED,
     })
 }
 
@@ -290,7 +312,7 @@ pub(super) fn read(account: u128) -> Command {
 }
 
 pub(super) fn cancel(transfer: Transfer) -> Command {
-    Command::Cancel(Cancel { txn: TxnId::from(&transfer) })
+    Command::Cancel(Cancel { txn: TxnId::from(&transfer), by: Grant::UNRESTRICTED })
 }
 
 pub(super) fn votes(outputs: &[Output]) -> Vec<VoteKind> {

@@ -6,7 +6,8 @@ use crate::ledger::QueryState;
 use crate::lsm::MemoryDevice;
 use crate::lsm::attribute_index::LOOKS;
 use crate::model::{
-    LIST_LIMIT, List, ListOf, ListedRows, Operation, Pend, PendingState, PostPending, Recorded, Reply, VoidPending,
+    Grant, LIST_LIMIT, List, ListOf, ListedRows, Operation, Pend, PendingState, PostPending, Recorded, Reply,
+    VoidPending,
 };
 
 fn list(id: u128, from: Option<u64>) -> List {
@@ -17,7 +18,7 @@ fn list(id: u128, from: Option<u64>) -> List {
 fn found_with(world: &World, id: u128, looks: usize) -> Vec<Recorded> {
     let (mut found, mut from) = (Vec::new(), None);
     loop {
-        let page = world.ledger.view().list(&list(id, from), &mut looks.clone());
+        let page = world.ledger.view().list(&list(id, from), &Grant::UNRESTRICTED, &mut looks.clone());
         let ListedRows::Recorded(rows) = page.rows else { panic!("{:?}", page.rows) };
         found.extend(rows);
         assert!(page.next.is_none() || page.next != from, "a page goes on");
@@ -133,7 +134,7 @@ fn every_group_tells_its_part_of_what_went_over_groups_and_waits_for_what_is_in_
     let inner = Operation::Transfer(move_money(77, 2, 12, 3));
     let over = Over::new(of(5, &[pay(1, 2, 1), pay(1, 11, 2), inner, pay(11, 12, 4)]), 1);
     let replies = over.prepare_both(&mut g1, &mut g2);
-    let asked = |world: &World, id| world.ledger.query(&[Operation::List(list(id, None))]);
+    let asked = |world: &World, id| world.ledger.query(&[Operation::List(list(id, None))], &Grant::UNRESTRICTED);
     assert!(
         found(&g1, 5).is_empty() && asked(&g1, 5) != QueryState::InDoubt,
         "no client has an answer before g1 decides"
@@ -154,7 +155,7 @@ fn every_group_tells_its_part_of_what_went_over_groups_and_waits_for_what_is_in_
     g1.decide(transfer, 2, Verdict::Commit);
     g2.resolve(transfer, 2, Verdict::Commit);
     assert_eq!((amounts(&g1, 6), amounts(&g2, 6)), (vec![1], vec![1]));
-    let QueryState::Ready(answer) = g1.ledger.query(&[Operation::List(list(6, None))]) else {
+    let QueryState::Ready(answer) = g1.ledger.query(&[Operation::List(list(6, None))], &Grant::UNRESTRICTED) else {
         panic!("nothing is in doubt")
     };
     assert!(matches!(&answer[0].reply, Reply::Listed(listed) if listed.rows.len() == 1));

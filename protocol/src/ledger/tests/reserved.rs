@@ -4,7 +4,7 @@ use super::keys::{Over, all_done, at_least, at_once, key_of, of, pair, pay, put,
 use super::*;
 use crate::ledger::{QueryState, ReadState};
 use crate::message::client::Found;
-use crate::model::{BalanceIs, Condition, CreateResult, Operation, Pend, PostPending, Reply, VoidPending};
+use crate::model::{BalanceIs, Condition, CreateResult, Grant, Operation, Pend, PostPending, Reply, VoidPending};
 use crate::wire::codec::Nothing;
 
 /// Reserved accounts of a shard of g1, and of one of g2.
@@ -91,7 +91,7 @@ fn a_reserved_account_can_be_neither_read_nor_created() {
     let mut world = World::new(G1);
     assert_eq!(world.ledger.view().read(AccountId(OWN)), ReadState::Ready(None));
     assert_eq!(reads(&world.one(read(OWN))), [None]);
-    let query = world.ledger.query(&[Operation::Read(AccountId(OWN))]);
+    let query = world.ledger.query(&[Operation::Read(AccountId(OWN))], &Grant::UNRESTRICTED);
     let QueryState::Ready(found) = query else { panic!("{query:?}") };
     assert!(matches!(found[..], [Found { reply: Reply::Done(Nothing {}), .. }]), "{found:?}");
     let session = world.register(1);

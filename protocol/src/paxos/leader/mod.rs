@@ -22,6 +22,7 @@ use crate::message::local::{HeartbeatSeen, MembersApplied};
 use crate::message::operator::{OperatorAnswer, OperatorCall};
 use crate::message::paxos::{Promise, Refused};
 use crate::message::{LocalMessage, Message, PaxosMessage};
+use crate::model::Grant;
 use crate::paxos::horizon::Horizon;
 use crate::paxos::membership::Membership;
 use crate::paxos::memory::Memory;
@@ -355,12 +356,12 @@ impl Leader {
         }
     }
 
-    fn on_request(&mut self, origin: Origin, request: Request, effects: &mut Effects) {
+    fn on_request(&mut self, origin: Origin, request: Request, by: Grant, effects: &mut Effects) {
         if let Call::Operator(OperatorCall::LeaderStatus(_)) = request.call {
             let answer = OperatorAnswer::LeaderStatus(self.status());
             return effects.reply(origin, Response::Operator(answer));
         }
-        match ClientCall::new(origin, request.call, self.common.now) {
+        match ClientCall::new(origin, request.call, by, self.common.now) {
             Ok(call) => match self.parts(effects) {
                 (LeaderState::Leading(leading), mut cx) => leading.on_client(origin, call, &mut cx),
                 (_, cx) => cx.effects.reply(origin, cx.common.refusal()),
@@ -430,8 +431,8 @@ impl Role for Leader {
                 effects.trace(Event::IgnoreMisdirected, || "transaction message".to_owned());
                 Next::Stay
             }
-            Input::Request { origin, request } => {
-                self.on_request(origin, request, effects);
+            Input::Request { origin, request, by } => {
+                self.on_request(origin, request, by, effects);
                 Next::Stay
             }
             Input::Link { node, up } => self.on_link(node, up, effects),

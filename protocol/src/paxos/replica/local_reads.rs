@@ -8,20 +8,23 @@
 //! that is cut off gets no response, and its age grows. Replicas only make these requests while clients read at level
 //! `any`.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::collections::turns::Turns;
 use crate::ids::{Origin, Slot};
 use crate::ledger::{Ledger, QueryState};
 use crate::message::PaxosMessage;
 use crate::message::client::{Refused, Response, Why, only_reads};
 use crate::message::level::{ReplicaReadCall, ReplicaReadDone};
 use crate::message::paxos::{ReadIndex, ReadIndexReply};
-use crate::model::Operation;
+use crate::model::{Grant, Operation, UserName, is_within_share};
 use crate::planted::{Bug, planted};
-use crate::role::Timer;
+use crate::role::{Effect, Timer};
 use crate::time::{Span, Time};
 
 use super::common::{Common, Context};
+use super::reads::{SLICE, cost};
 
 /// Maximum number of waiting reads.
 const LIMIT: usize = 4096;
@@ -40,8 +43,8 @@ const ANSWERS: usize = 16;
 /// Waiting reads, and the age of the state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LocalReads {
-    // Reads that were not examined yet.
-    arrived: Vec<Waiting>,
+    // Reads that were not examined yet. Users take turns.
+    arrived: Turns<Option<UserName>, VecDeque<Waiting>>,
     waiting: Vec<Waiting>,
     // The earliest deadline of the waiting reads, or an earlier time.
     first_end: Option<Time>,
@@ -53,6 +56,7 @@ pub(super) struct LocalReads {
 #[derive(Clone, Debug)]
 struct Waiting {
     origin: Origin,
+    by: Grant,
     operations: Arc<[Operation]>,
     after: Slot,
     settled: bool,
@@ -82,18 +86,31 @@ impl LocalReads {
     }
 
     /// Handles a client's read, whether this node leads or not.
-    pub(super) fn on_read(&mut self, origin: Origin, call: ReplicaReadCall, applied: Slot, cx: &mut Context<'_>) {
+    pub(super) fn on_read(
+        &mut self,
+        origin: Origin,
+        call: ReplicaReadCall,
+        by: Grant,
+        applied: Slot,
+        cx: &mut Context<'_>,
+    ) {
         if !only_reads(&call.operations) {
             return cx.effects.reply(origin, Response::refused(Why::Malformed));
         }
-        if self.waiting.len() + self.arrived.len() >= LIMIT {
+        let (user, free) = (by.user().cloned(), LIMIT - self.waiting.len() - self.arrived.len());
+        // Only counted when it can matter.
+        let waiting =
+            self.waiting.iter().take_while(|_| free <= LIMIT / 2).filter(|other| other.by.user() == by.user());
+        let own = self.arrived.get(&user).map_or(0, VecDeque::len) + waiting.count();
+        if free == 0 || !is_within_share(user.is_some(), own, free) {
             let refused = Refused { why: Why::Overloaded, leader: None, after: Span::from_millis(5) };
             return cx.effects.reply(origin, Response::Refused(refused));
         }
         let ReplicaReadCall { operations, after, settled, deadline, .. } = call;
         let (now, patience) = (cx.common.now, if settled { PATIENCE } else { AGE_PATIENCE });
         let until = now + patience.min(deadline);
-        self.arrived.push(Waiting { origin, operations: operations.into(), after, settled, until });
+        let read = Waiting { origin, by, operations: operations.into(), after, settled, until };
+        self.arrived.push(user, |queue| queue.push_back(read));
         let is_young = |fresh: Time| now.since(fresh) < YOUNG;
         if !settled && !self.age.fresh(applied).is_some_and(is_young) {
             self.age.ask(cx);
@@ -120,12 +137,19 @@ impl LocalReads {
         if ledger.is_busy() && ledger.view().awaits_disk() {
             return self.end(cx);
         }
-        if ledger.is_busy() || (self.arrived.is_empty() && self.waiting.is_empty()) {
+        if ledger.is_busy() || (self.arrived.len() == 0 && self.waiting.is_empty()) {
             return;
         }
         let state = State { ledger, is_restoring, fresh: self.age.fresh(ledger.applied()) };
-        for waiting in std::mem::take(&mut self.arrived) {
+        let mut budget = SLICE;
+        while budget > 0
+            && let Some(waiting) = self.arrived.pop(VecDeque::pop_front)
+        {
+            budget = budget.saturating_sub(cost(&waiting.operations));
             self.serve_or_keep(waiting, &state, cx);
+        }
+        if self.arrived.len() > 0 {
+            cx.effects.push(Effect::Continue);
         }
         let position = (ledger.applied(), state.fresh);
         let is_due = self.first_end.is_some_and(|end| end <= cx.common.now);
@@ -142,11 +166,13 @@ impl LocalReads {
     /// Refuses expired reads while an entry waits for a disk, perhaps for long. Nothing can be read meanwhile.
     fn end(&mut self, cx: &mut Context<'_>) {
         let now = cx.common.now;
-        if self.arrived.is_empty() && self.first_end.is_none_or(|end| now < end) {
+        if self.arrived.len() == 0 && self.first_end.is_none_or(|end| now < end) {
             return;
         }
         // Also move new reads to the waiting ones, because the position will be different when the entry ends.
-        let waiting = std::mem::take(&mut self.waiting).into_iter().chain(self.arrived.drain(..));
+        let waiting = std::mem::take(&mut self.waiting)
+            .into_iter()
+            .chain(std::mem::take(&mut self.arrived).into_queues().flatten());
         let (over, waiting): (Vec<_>, Vec<_>) = waiting.partition(|waiting| waiting.until <= now);
         self.first_end = waiting.iter().map(|waiting| waiting.until).min();
         self.waiting = waiting;
@@ -166,17 +192,18 @@ impl LocalReads {
         let is_behind = planted!(Bug::SessionBelowToken => false, else ledger.applied() < waiting.after);
         let result = match (is_behind || state.is_restoring, waiting.settled) {
             (true, _) => None,
-            (false, true) => match ledger.query(&waiting.operations) {
+            (false, true) => match ledger.query(&waiting.operations, &waiting.by) {
                 QueryState::InDoubt => None,
                 result => Some(result),
             },
             // The state may be younger than known, so wait for the leader's response.
             (false, false) if !over && age.is_none_or(|age| age >= YOUNG) => None,
-            (false, false) => Some(ledger.peek(&waiting.operations)),
+            (false, false) => Some(ledger.peek(&waiting.operations, &waiting.by)),
         };
         let found = match result {
             Some(QueryState::Ready(found)) => Some(found),
             Some(QueryState::Moved) => return cx.effects.reply(waiting.origin, Response::refused(Why::Moved)),
+            Some(QueryState::Denied) => return cx.effects.reply(waiting.origin, Response::refused(Why::Denied)),
             // Nothing is in doubt, so the result exceeds the size limit.
             Some(QueryState::InDoubt) => None,
             None if over => return refuse(waiting.origin, cx),
@@ -257,7 +284,7 @@ mod tests {
             let (operations, deadline) = (vec![Operation::Read(AccountId(1))], Span::from_millis(1_000));
             let call = ReplicaReadCall { operations, after: start, settled: true, deadline, epoch: Epoch(1) };
             let request = Request { group, call: Call::ReplicaRead(call) };
-            Input::Request { origin: Origin { connection: 1, correlation: 1 }, request }
+            Input::Request { origin: Origin { connection: 1, correlation: 1 }, request, by: Grant::UNRESTRICTED }
         };
         assert_eq!(step(&mut replica, Span(0), Input::Turn), []);
         assert!(replica.executor.ledger.is_reading());

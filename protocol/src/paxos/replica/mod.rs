@@ -30,6 +30,7 @@ use crate::message::client::{Call, CancelCall, OutcomeDone, Request, Response, W
 use crate::message::local::HeartbeatSeen;
 use crate::message::paxos::{ChosenEntries, Heartbeat, HeartbeatAck, Learner as LearnerReport, Prepare};
 use crate::message::{LocalMessage, Message, PaxosMessage};
+use crate::model::Grant;
 use crate::planted::{Bug, planted};
 use crate::role::{Effects, Event, Input, Role};
 use crate::time::Time;
@@ -285,19 +286,20 @@ impl Replica {
         }
     }
 
-    fn on_request(&mut self, origin: Origin, request: Request, effects: &mut Effects) {
+    fn on_request(&mut self, origin: Origin, request: Request, by: Grant, effects: &mut Effects) {
         let (ledger, serves) = (&self.executor.ledger, self.executor.serving.is_some());
         match request.call {
             Call::Operator(call) => self.on_operator(origin, call, effects),
             // The outcome of an id, if it is already known.
             Call::Lookup(CancelCall { txn, .. }) if serves => {
-                effects.reply(origin, Response::Outcome(OutcomeDone { outcome: ledger.view().outcome(txn) }));
+                let found = ledger.outcome_for(txn, &by).map(|outcome| Response::Outcome(OutcomeDone { outcome }));
+                effects.reply(origin, found.unwrap_or_else(Response::refused));
             }
             Call::Query(query) if !query.is_sound() => effects.reply(origin, Response::refused(Why::Malformed)),
-            Call::Query(query) if serves => self.reads.on_query(origin, query),
+            Call::Query(query) if serves => self.reads.on_query(origin, query, by, effects),
             Call::Lookup(_) | Call::Query(_) => effects.reply(origin, self.common.not_leader()),
             Call::ReplicaRead(read) => {
-                self.local_reads.on_read(origin, read, ledger.applied(), &mut self.common.with(effects));
+                self.local_reads.on_read(origin, read, by, ledger.applied(), &mut self.common.with(effects));
             }
             _ => effects.reply(origin, Response::refused(Why::Malformed)),
         }
@@ -325,7 +327,7 @@ impl Role for Replica {
             Input::Message { message: Message::Txn(_), .. } => {
                 effects.trace(Event::IgnoreMisdirected, || "transaction message".to_owned());
             }
-            Input::Request { origin, request } => self.on_request(origin, request, effects),
+            Input::Request { origin, request, by } => self.on_request(origin, request, by, effects),
             Input::Persisted(token) => self.acceptor.on_persisted(token, &mut self.common.with(effects)),
             Input::Fetched { start, entries } => self.on_fetched(start, entries, effects),
             Input::Snapshotted { slot, bytes } => self.on_snapshotted(slot, bytes, effects),

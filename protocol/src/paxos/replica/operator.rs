@@ -2,7 +2,7 @@
 
 use crate::ids::Origin;
 use crate::message::client::{Response, Why};
-use crate::message::operator::{OperatorAnswer, OperatorCall, OutcomesPage, ReplicaStatus};
+use crate::message::operator::{OperatorAnswer, OperatorCall, ReplicaStatus};
 use crate::model::BATCH_LIMIT;
 use crate::role::Effects;
 
@@ -27,8 +27,7 @@ impl Replica {
                 return self.scans.on_totals(origin, ledger, parts, effects);
             }
             OperatorCall::Outcomes(call) if call.ids.len() <= BATCH_LIMIT => {
-                let outcomes = call.ids.iter().map(|txn| ledger.view().outcome(*txn)).collect();
-                OperatorAnswer::Outcomes(OutcomesPage { outcomes, applied: ledger.applied() })
+                OperatorAnswer::Outcomes(ledger.view().outcomes_page(&call.ids))
             }
             _ => return effects.reply(origin, Response::refused(Why::Malformed)),
         };

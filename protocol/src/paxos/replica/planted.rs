@@ -39,12 +39,12 @@ pub(super) struct CapturedReads(Vec<Captured>);
 
 impl CapturedReads {
     /// Stores what such a read saw; returns false if the bug is not enabled.
-    pub(super) fn capture(&mut self, ticket: ReadTicket, ledger: &Ledger) -> bool {
+    pub(super) fn capture(&mut self, ticket: &ReadTicket, ledger: &Ledger) -> bool {
         planted!(Bug::ReadAddsOutcomes => {}, Bug::ReadOmitsPrepares => {}, else return false);
         let Some(account) = ledger.view().posted_account(ticket.account) else { return false };
         let doubts = ledger.view().doubts_of(ticket.account);
         let in_doubt = doubts.into_iter().map(|(txn, debit, credit)| (txn, (debit, credit))).collect();
-        self.0.push(Captured { ticket, account, in_doubt });
+        self.0.push(Captured { ticket: ticket.clone(), account, in_doubt });
         true
     }
 

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::collections::turns::Turns;
 use crate::ids::{AccountId, Origin, Slot};
 use crate::ledger::{Ledger, QueryState, ReadState};
 use crate::message::LocalMessage;
@@ -14,7 +15,7 @@ use crate::message::address::RoleKind;
 use crate::message::client::{QueryCall, QueryDone, ReadDone, Refused, Response, Why};
 use crate::message::command::{Command, ReadCommand};
 use crate::message::local::{ConfirmedReads, QueryTicket, Read, ReadTicket};
-use crate::model::{Account, Operation};
+use crate::model::{Account, Grant, Operation, UserName, UserRole, is_within_share};
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Timer};
 use crate::time::{Date, Span, Time};
@@ -24,7 +25,7 @@ use super::common::Context;
 use super::planted::CapturedReads;
 
 /// Maximum cost of the reads served per turn, because many may wait for the same slot.
-const SLICE: usize = 256;
+pub(super) const SLICE: usize = 256;
 
 /// Maximum number of confirmed reads that wait for their slot. The leader has the same limit for reads that wait for
 /// their round.
@@ -42,9 +43,8 @@ const DRAIN_EVERY: Span = Span::from_millis(20);
 /// Waiting reads.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reads {
-    // Each with the slot up to which entries must be applied.
-    confirmed: VecDeque<(Slot, Read)>,
-    unconfirmed: VecDeque<QueryTicket>,
+    // Each with the slot up to which entries must be applied. Users take turns.
+    queued: Turns<Option<UserName>, VecDeque<(Slot, Read)>>,
     // Lists affected by transactions in doubt, with the date of their request, and their deadline.
     lists: Vec<(QueryTicket, Date, Time)>,
     // The applied length when these lists were last examined.
@@ -74,27 +74,36 @@ impl Reads {
 
     /// The next read that can be served with this applied length.
     fn next(&mut self, applied: Slot) -> Option<Read> {
-        if let Some(ticket) = self.unconfirmed.pop_front() {
-            return Some(Read::Query(ticket));
-        }
-        let (_, read) = self.confirmed.pop_front_if(|(at, _)| *at <= applied)?;
+        let (_, read) = self.queued.pop(|queue| queue.pop_front_if(|(at, _)| *at <= applied))?;
         Some(read)
+    }
+
+    /// Queues a read until `at` is applied; returns false if there is no room for its user.
+    fn queue(&mut self, at: Slot, read: Read) -> bool {
+        let (user, free) = (read.by().user().cloned(), LIMIT - self.queued.len());
+        let has_room =
+            free > 0 && is_within_share(user.is_some(), self.queued.get(&user).map_or(0, VecDeque::len), free);
+        if has_room {
+            self.queued.push(user, |queue| queue.push_back((at, read)));
+        }
+        has_room
     }
 }
 
 impl Reads {
     /// Handles reads that a quorum has confirmed. `serves`: this node leads, and its first entry is applied.
     pub(super) fn on_confirmed(&mut self, reads: ConfirmedReads, serves: bool, cx: &mut Context<'_>) {
-        let refusal = if !planted!(Bug::ServesUnapplied => true, else serves) {
-            cx.common.not_leader()
-        } else if self.confirmed.len() >= LIMIT {
-            Response::Refused(Refused { why: Why::Overloaded, leader: None, after: DRAIN_EVERY })
-        } else {
-            let last = self.confirmed.back().map(|(at, _)| *at);
-            assert!(last.is_none_or(|last| last <= reads.at), "reads are confirmed in the order of the log");
-            return self.confirmed.extend(reads.reads.into_iter().map(|read| (reads.at, read)));
-        };
-        cx.common.answers.tell(reads.reads.into_iter().map(|read| (read.origin(), refusal.clone())), cx.effects);
+        let serves = planted!(Bug::ServesUnapplied => true, else serves);
+        let mut refused = Vec::new();
+        for read in reads.reads {
+            let origin = read.origin();
+            if !serves || !self.queue(reads.at, read) {
+                refused.push((origin, if serves { overloaded() } else { cx.common.not_leader() }));
+            }
+        }
+        if !refused.is_empty() {
+            cx.common.answers.tell(refused, cx.effects);
+        }
     }
 
     /// Serves one slice of the reads that are possible at this position.
@@ -106,10 +115,13 @@ impl Reads {
         while budget > 0
             && let Some(read) = self.next(ledger.applied())
         {
-            budget = budget.saturating_sub(cost(&read));
             match read {
-                Read::Account(ticket) => self.serve_read(ticket, ledger, cx),
+                Read::Account(ticket) => {
+                    budget -= 1;
+                    self.serve_read(ticket, ledger, cx);
+                }
                 Read::Query(ticket) => {
+                    budget = budget.saturating_sub(cost(&ticket.operations));
                     let (date, end) = (ledger.date(), cx.common.now + ticket.deadline);
                     self.serve_query(ticket, date, end, ledger, cx);
                 }
@@ -149,7 +161,9 @@ impl Reads {
                 ReadState::Moved => Response::refused(Why::Moved),
                 ReadState::InDoubt => return true,
             };
-            answers.extend(parked.tickets.drain(..).map(|(ticket, _)| (ticket.origin, response.clone())));
+            answers.extend(
+                parked.tickets.drain(..).map(|(ticket, _)| (ticket.origin, shown_to(&ticket.by, response.clone()))),
+            );
             false
         });
         if !answers.is_empty() {
@@ -159,10 +173,12 @@ impl Reads {
 
     fn serve_read(&mut self, ticket: ReadTicket, ledger: &Ledger, cx: &mut Context<'_>) {
         match ledger.view().read(ticket.account) {
-            ReadState::Ready(account) => cx.effects.reply(ticket.origin, read_done(account, ledger.applied())),
+            ReadState::Ready(account) => {
+                cx.effects.reply(ticket.origin, shown_to(&ticket.by, read_done(account, ledger.applied())))
+            }
             ReadState::Moved => cx.effects.reply(ticket.origin, Response::refused(Why::Moved)),
             #[cfg(any(feature = "planted", debug_assertions))]
-            ReadState::InDoubt if self.captured.capture(ticket, ledger) => {}
+            ReadState::InDoubt if self.captured.capture(&ticket, ledger) => {}
             ReadState::InDoubt => {
                 let now = cx.common.now;
                 let drained = self.drained.get(&ticket.account).map(|at| *at + DRAIN_EVERY);
@@ -182,9 +198,10 @@ impl Reads {
         if cx.common.now < end && self.lists.len() < LISTS && ledger.view().lacks(&ticket.operations, asked) {
             return self.lists.push((ticket, asked, end));
         }
-        let found = match ledger.query_as_of(&ticket.operations, asked) {
+        let found = match ledger.query_as_of(&ticket.operations, &ticket.by, asked) {
             QueryState::Ready(found) => Some(found),
             QueryState::InDoubt => None,
+            QueryState::Denied => return cx.effects.reply(ticket.origin, Response::refused(Why::Denied)),
             QueryState::Moved => return cx.effects.reply(ticket.origin, Response::refused(Why::Moved)),
         };
         let done = QueryDone { slot: ledger.applied(), found };
@@ -192,9 +209,11 @@ impl Reads {
     }
 
     /// Reads the applied state between two entries, without confirmation.
-    pub(super) fn on_query(&mut self, origin: Origin, query: QueryCall) {
-        let ticket = QueryTicket { origin, operations: query.operations.into(), deadline: Span(0) };
-        self.unconfirmed.push_back(ticket);
+    pub(super) fn on_query(&mut self, origin: Origin, query: QueryCall, by: Grant, effects: &mut Effects) {
+        let ticket = QueryTicket { origin, operations: query.operations.into(), deadline: Span(0), by };
+        if !self.queue(Slot(0), Read::Query(ticket)) {
+            effects.reply(origin, overloaded());
+        }
     }
 
     /// Handles the result of a command that read an account right before `slot`.
@@ -204,15 +223,16 @@ impl Reads {
 
     /// Handles such a command that has expired.
     pub(super) fn on_expired(&mut self, account: AccountId, cx: &mut Context<'_>) {
-        let refused = Refused { why: Why::Overloaded, leader: None, after: DRAIN_EVERY };
-        self.answer_parked(account, &Response::Refused(refused), cx);
+        self.answer_parked(account, &overloaded(), cx);
     }
 
     /// Sends the same response to all reads that wait for this account.
     fn answer_parked(&mut self, account: AccountId, response: &Response, cx: &mut Context<'_>) {
         let parked = self.parked.remove(&account);
         let tickets = parked.into_iter().flat_map(|parked| parked.tickets);
-        cx.common.answers.tell(tickets.map(|(ticket, _)| (ticket.origin, response.clone())), cx.effects);
+        cx.common
+            .answers
+            .tell(tickets.map(|(ticket, _)| (ticket.origin, shown_to(&ticket.by, response.clone()))), cx.effects);
     }
 
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
@@ -247,12 +267,11 @@ impl Reads {
     /// Refuses all waiting reads, because this node no longer leads.
     pub(super) fn refuse(&mut self, cx: &mut Context<'_>) {
         let reads = std::mem::take(self);
-        let confirmed = reads.confirmed.into_iter().map(|(_, read)| read.origin());
-        let unconfirmed = reads.unconfirmed.into_iter().map(|ticket| ticket.origin);
+        let queued = reads.queued.into_queues().flatten().map(|(_, read)| read.origin());
         let parked = reads.parked.into_values().flat_map(|parked| parked.tickets).map(|(ticket, _)| ticket.origin);
         let refusal = cx.common.not_leader();
         let lists = reads.lists.into_iter().map(|(ticket, ..)| ticket.origin);
-        let origins = confirmed.chain(unconfirmed).chain(parked).chain(lists);
+        let origins = queued.chain(parked).chain(lists);
         cx.common.answers.tell(origins.map(|origin| (origin, refusal.clone())), cx.effects);
     }
 }
@@ -267,28 +286,67 @@ fn read_done(account: Option<Account>, slot: Slot) -> Response {
     Response::Read(ReadDone { account, slot })
 }
 
-/// The cost of a read. A page of rows uses up a whole slice.
-fn cost(read: &Read) -> usize {
+/// The response for a user. Checked last, because the account may be created while the read waits.
+fn shown_to(by: &Grant, response: Response) -> Response {
+    match &response {
+        Response::Read(ReadDone { account: Some(it), .. }) if !by.has_in_ledger(UserRole::Reader, it.ledger) => {
+            Response::refused(Why::Denied)
+        }
+        _ => response,
+    }
+}
+
+fn overloaded() -> Response {
+    Response::Refused(Refused { why: Why::Overloaded, leader: None, after: DRAIN_EVERY })
+}
+
+/// The cost of a query; that of one account is 1. A page of rows uses up a whole slice.
+pub(super) fn cost(operations: &[Operation]) -> usize {
     let cost = |operation: &Operation| match operation {
         Operation::List(_) => SLICE,
         Operation::Scan(_) => SLICE / 8,
         _ => 1,
     };
-    match read {
-        Read::Account(_) => 1,
-        Read::Query(ticket) => ticket.operations.iter().map(cost).sum::<usize>().max(1),
-    }
+    operations.iter().map(cost).sum::<usize>().max(1)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{Ballot, GroupId, NodeId};
+    use crate::ids::{Ballot, Epoch, GroupId, NodeId};
     use crate::message::Message;
     use crate::message::address::Address;
+    use crate::message::client::{Call, Request};
+    use crate::message::level::ReplicaReadCall;
+    use crate::model::{Key, Scan};
     use crate::paxos::testing::lone_replica;
     use crate::role::{Input, Role};
     use crate::wal::record::Recovered;
+
+    #[test]
+    fn the_queries_of_one_user_do_not_delay_those_of_another() {
+        let scan = Operation::Scan(Scan { from: Key::new("a").unwrap(), to: None, limit: 1 });
+        let (operations, deadline, epoch) = (vec![scan; 1024], Span(1_000), Epoch(1));
+        let of_leader = Call::Query(QueryCall { operations: operations.clone(), confirmed: false, deadline, epoch });
+        let of_replica =
+            Call::ReplicaRead(ReplicaReadCall { operations, after: Slot(0), settled: true, deadline, epoch });
+        for call in [of_leader, of_replica] {
+            let (mut replica, group) = (lone_replica(Recovered::default()), GroupId(1));
+            replica.executor.serving = Some(Ballot::default());
+            let mut effects = Effects::new(Address { node: NodeId(1), group, role: RoleKind::Replica });
+            for (connection, user) in (0..).zip(["greedy"; 8].into_iter().chain(["modest"])) {
+                let by = Grant::new(user.parse().unwrap(), &[UserRole::Reader], None, None).unwrap();
+                let (origin, request) = (Origin { connection, correlation: 0 }, Request { group, call: call.clone() });
+                replica.step(Time(1), Input::Request { origin, request, by }, &mut effects);
+            }
+            (0..3).for_each(|_| replica.step(Time(1), Input::Turn, &mut effects));
+            let served = std::iter::from_fn(|| effects.pop()).filter_map(|effect| match effect {
+                Effect::Reply { to, .. } => Some(to.connection),
+                _ => None,
+            });
+            assert_eq!(Vec::from_iter(served), [0, 8, 1], "one in each turn");
+        }
+    }
 
     #[test]
     fn many_reads_that_waited_for_one_slot_are_served_in_slices_and_none_is_lost() {
@@ -309,7 +367,12 @@ mod tests {
         };
         let ticket = |correlation| {
             let origin = Origin { connection: 1, correlation };
-            Read::Account(ReadTicket { origin, account: AccountId(1), deadline: Span::from_millis(100) })
+            Read::Account(ReadTicket {
+                origin,
+                account: AccountId(1),
+                deadline: Span::from_millis(100),
+                by: Grant::UNRESTRICTED,
+            })
         };
         let later = ConfirmedReads { at: Slot(1), reads: vec![ticket(600)] };
         for reads in [ConfirmedReads { at: Slot(0), reads: (0..600).map(ticket).collect() }, later] {

@@ -64,7 +64,7 @@ mod tests {
     use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT, LeaderStart};
     use crate::message::paxos::ChosenEntries;
     use crate::message::{Message, PaxosMessage};
-    use crate::model::{Member, Transfer};
+    use crate::model::{Grant, Member, Transfer};
     use crate::paxos::ReplicaConfig;
     use crate::placement::layout::{AccountRange, Layout};
     use crate::placement::map::ShardMap;
@@ -89,15 +89,18 @@ mod tests {
             Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
         };
         let transfers: Vec<Transfer> = (0..count).map(transfer).collect();
-        Content::Commands(vec![Command::Client(ClientCommand {
-            kind: CommandKind::Transfers,
-            session: None,
-            sequence: 0,
-            deadline: Span::from_millis(2000),
-            epoch: Epoch(1),
-            count,
-            body: to_vec(&transfers).into(),
-        })])
+        Content::Commands(vec![Command::client(
+            ClientCommand {
+                kind: CommandKind::Transfers,
+                session: None,
+                sequence: 0,
+                deadline: Span::from_millis(2000),
+                epoch: Epoch(1),
+                count,
+                body: to_vec(&transfers).into(),
+            },
+            Grant::UNRESTRICTED,
+        )])
     }
 
     fn log() -> Vec<Bytes> {

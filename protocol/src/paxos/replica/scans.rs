@@ -115,7 +115,7 @@ mod tests {
     use crate::message::client::{Call, Request};
     use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
     use crate::message::operator::{NoArguments, OperatorCall, Totals};
-    use crate::model::Transfer;
+    use crate::model::{Grant, Transfer};
     use crate::paxos::replica::{Replica, ReplicaConfig};
     use crate::paxos::testing::{genesis, lone_config};
     use crate::placement::layout::Layout;
@@ -140,7 +140,7 @@ mod tests {
             count: 1000,
             body: Bytes::from(to_vec(&transfers)),
         };
-        let content = Content::Commands(vec![Command::Client(command)]);
+        let content = Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]);
         Bytes::from(to_vec(&Entry { format: FORMAT, time: LogTime(1), date: Date(1), content }))
     }
 
@@ -164,7 +164,11 @@ mod tests {
 
     fn ask() -> Input {
         let call = Call::Operator(OperatorCall::Totals(NoArguments {}));
-        Input::Request { origin: Origin::default(), request: Request { group: genesis().group, call } }
+        Input::Request {
+            origin: Origin::default(),
+            request: Request { group: genesis().group, call },
+            by: Grant::UNRESTRICTED,
+        }
     }
 
     /// A replica with ten times as many accounts as it scans in one turn, and an entry to apply.

@@ -272,7 +272,7 @@ mod tests {
     use crate::lsm::MemoryDevice;
     use crate::message::address::{Address, RoleKind};
     use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT};
-    use crate::model::Transfer;
+    use crate::model::{Grant, Transfer};
     use crate::paxos::testing::genesis;
     use crate::time::{Date, LogTime, Span};
     use crate::wire::codec::to_vec;
@@ -284,15 +284,18 @@ mod tests {
             Transfer { id: TransferId(number), debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
         };
         let transfers: Vec<Transfer> = (1..=transfers).map(transfer).collect();
-        let command = Command::Client(ClientCommand {
-            kind: CommandKind::Transfers,
-            session: None,
-            sequence: 0,
-            deadline: Span::from_millis(1_000),
-            epoch: genesis().map.epoch,
-            count: transfers.len() as u32,
-            body: to_vec(&transfers).into(),
-        });
+        let command = Command::client(
+            ClientCommand {
+                kind: CommandKind::Transfers,
+                session: None,
+                sequence: 0,
+                deadline: Span::from_millis(1_000),
+                epoch: genesis().map.epoch,
+                count: transfers.len() as u32,
+                body: to_vec(&transfers).into(),
+            },
+            Grant::UNRESTRICTED,
+        );
         let entry =
             Entry { format: FORMAT, time: LogTime(1), date: Date(1), content: Content::Commands([command].into()) };
         let mut ledger = Ledger::new(1, &genesis());

@@ -49,7 +49,7 @@ use crate::message::client::{Call, ReadCall};
 use crate::message::command::{ClientCommand, Command, CommandKind, Prepare, Resolve, Verdict};
 use crate::message::level::{PositionCall, ReplicaReadCall, WriteCall};
 use crate::message::operator::{LeaderTransferCall, OperatorCall, ReplaceDiskCall};
-use crate::model::{Action, Operation, Transfer};
+use crate::model::{Action, Grant, Operation, Transfer};
 use crate::time::{Date, Span};
 use crate::wire::codec::to_vec;
 
@@ -197,6 +197,7 @@ fn prepare(id: u64) -> Command {
         participants: Action::from(transfer).participants(&genesis().map),
         action: transfer.into(),
         deadline: DEADLINE,
+        by: Grant::UNRESTRICTED,
     })
 }
 

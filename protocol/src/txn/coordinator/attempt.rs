@@ -37,6 +37,8 @@ pub(super) enum Cause {
     Moved,
     /// A queue was full, or the prepare expired in it.
     Busy,
+    /// The user may not use the data of a group.
+    Denied,
 }
 
 /// Adds a group's replies to those of others. For a swap between groups, each one only knows its own side; `left`
@@ -116,7 +118,9 @@ impl AttemptState {
     /// The reason for the abort.
     pub(super) fn cause(&self) -> Cause {
         let any = |kind| self.votes.contains(&Some(kind));
-        if any(VoteKind::Moved) {
+        if any(VoteKind::Denied) {
+            Cause::Denied
+        } else if any(VoteKind::Moved) {
             Cause::Moved
         } else if any(VoteKind::Expired) || any(VoteKind::AlreadyCommitted) {
             Cause::Busy
@@ -174,7 +178,7 @@ mod tests {
 
     #[test]
     fn what_is_no_vote_on_the_content_aborts_at_once() {
-        for vote in [VoteKind::Die, VoteKind::Expired, VoteKind::Moved, VoteKind::AlreadyCommitted] {
+        for vote in [VoteKind::Die, VoteKind::Expired, VoteKind::Moved, VoteKind::AlreadyCommitted, VoteKind::Denied] {
             assert_eq!(judge(&[None, Some(vote)]), Some(Verdict::Abort));
             assert_eq!(judge(&[Some(vote), None]), Some(Verdict::Abort));
             assert_eq!(judge(&[Some(vote), YES]), Some(Verdict::Abort));

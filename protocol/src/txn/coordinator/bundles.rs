@@ -22,7 +22,7 @@ use super::peers::Peers;
 use super::requests::{RequestItem, Requests};
 use crate::ids::{Ballot, BundleId, GroupId};
 use crate::message::client::TransactionDone;
-use crate::message::command::{BUNDLE_LIMIT, BUNDLES_PER_TARGET, Bundle, BundleEnd, Command, Verdict};
+use crate::message::command::{BUNDLE_LIMIT, BUNDLES_PER_TARGET, Bundle, BundleEnd, BundleGrants, Command, Verdict};
 use crate::message::local::Serve;
 use crate::message::txn::{BundleVote, Probe, Refusal, Refusals, TxnMessage};
 use crate::model::{Action, Outcome, Transfer, TransferResult};
@@ -101,7 +101,7 @@ fn late_result(target: GroupId, cx: &Context<'_>) -> TransactionDone {
 fn verdict(refusal: Refusal) -> Verdict {
     match refusal {
         Refusal::No(reason) => Verdict::Reject(reason),
-        Refusal::Known(_) | Refusal::Busy | Refusal::Later | Refusal::Moved => Verdict::Abort,
+        Refusal::Known(_) | Refusal::Busy | Refusal::Later | Refusal::Moved | Refusal::Denied => Verdict::Abort,
     }
 }
 
@@ -165,8 +165,7 @@ impl Bundles {
                     if gathered.items.is_empty() {
                         break;
                     }
-                    let count = gathered.items.len().min(BUNDLE_LIMIT);
-                    let voting = Voting::new(ballot, *target, gathered.items.drain(..count), requests, cx);
+                    let voting = Voting::new(ballot, *target, &mut gathered.items, requests, cx);
                     let bundle = voting.bundle.clone();
                     peers.add([*target], cx.now + cx.shared.probe_after);
                     self.progress.insert(bundle.id, Progress::Voting(Box::new(voting)));
@@ -249,6 +248,7 @@ impl Bundles {
                 }
                 Some(Refusal::No(reason)) => TransferResult::Done(Outcome::Rejected(reason)).into(),
                 Some(Refusal::Moved) => TransferResult::Moved.into(),
+                Some(Refusal::Denied) => TransferResult::Denied.into(),
                 Some(Refusal::Busy) => {
                     self.busy.push((id.number, (item, transfer)));
                     continue;
@@ -366,28 +366,35 @@ impl Bundles {
 }
 
 impl Voting {
+    /// Makes a bundle of as many gathered transfers as fit.
     fn new(
         ballot: Ballot,
         target: GroupId,
-        items: impl ExactSizeIterator<Item = Item>,
+        gathered: &mut VecDeque<Item>,
         requests: &Requests,
         cx: &mut Context<'_>,
     ) -> Voting {
         cx.shared.number += 1;
         let id = BundleId { home: cx.shared.me.group, target, ballot, number: cx.shared.number };
-        let count = items.len();
+        let (mut by, mut count) = (BundleGrants::default(), 0);
+        let (mut until, mut request) = (None::<Time>, None);
+        for (item, _) in gathered.iter().take(BUNDLE_LIMIT) {
+            if request.replace(item.request) != Some(item.request) {
+                let user_of = planted!(Bug::BundleHasOneUser => gathered[0].0, else *item);
+                if !by.set(count as u32, requests.by(user_of)) {
+                    break;
+                }
+                let give_up = requests.give_up(*item);
+                until = Some(until.map_or(give_up, |until| until.min(give_up)));
+            }
+            count += 1;
+        }
+        assert!(count > 0, "a bundle has transfers");
         let mut body = Vec::with_capacity(8 + count * 64);
         encode_array_len(&mut body, count);
-        let mut until: Option<Time> = None;
-        let items: Vec<_> = items
-            .map(|(item, transfer)| {
-                transfer.encode(&mut body);
-                let give_up = requests.give_up(item);
-                until = Some(until.map_or(give_up, |until| until.min(give_up)));
-                (Some(item), transfer)
-            })
-            .collect();
-        let bundle = Bundle { id, count: count as u32, body: Bytes::from(body) };
+        gathered.range(..count).for_each(|(_, transfer)| transfer.encode(&mut body));
+        let items = gathered.drain(..count).map(|(item, transfer)| (Some(item), transfer)).collect();
+        let bundle = Bundle { id, count: count as u32, body: Bytes::from(body), by };
         Voting { bundle, items, own: None, other: None, until }
     }
 }

@@ -6,7 +6,7 @@ use super::peers::Peers;
 use crate::ids::{Attempt, BundleId, GroupId, TxnId};
 use crate::message::TxnMessage;
 use crate::message::command::{Command, Forget, Resolve, Verdict};
-use crate::model::{Action, OperationReply, Outcome};
+use crate::model::{Action, Grant, OperationReply, Outcome};
 use crate::planted::{Bug, planted};
 use crate::role::{Effects, Timer};
 use crate::time::{Date, Span, Time};
@@ -31,22 +31,20 @@ pub(super) struct Decisions {
 }
 
 /// A decision with its data.
+#[derive(Clone, Debug)]
 pub(super) struct Decided {
     pub(super) verdict: Verdict,
     /// For a commit: its date.
     pub(super) date: Date,
     pub(super) action: Action,
+    pub(super) by: Grant,
     /// For a commit: the previous values of its swaps' keys.
     pub(super) swapped: Vec<OperationReply>,
 }
 
 #[derive(Clone, Debug)]
 struct Ending {
-    verdict: Verdict,
-    date: Date,
-    action: Action,
-    // For a commit: the previous values of its swaps' keys.
-    swapped: Vec<OperationReply>,
+    decided: Decided,
     unacknowledged: Vec<GroupId>,
 }
 
@@ -64,7 +62,7 @@ impl Decisions {
     pub(super) fn shown(&self) -> String {
         let line = |((txn, attempt), ending): (&Key, &Ending)| {
             let waits_for: Vec<String> = ending.unacknowledged.iter().map(GroupId::to_string).collect();
-            format!("{}: {:?}, not yet by {}", label(*txn, *attempt), ending.verdict, waits_for.join(", "))
+            format!("{}: {:?}, not yet by {}", label(*txn, *attempt), ending.decided.verdict, waits_for.join(", "))
         };
         shown(self.open.len(), self.open.iter().map(line))
     }
@@ -82,11 +80,11 @@ impl Decisions {
         peers: &mut Peers,
         cx: &mut Context<'_>,
     ) {
-        let ending = Ending::new(decided, others);
+        let ending = Ending { decided, unacknowledged: others };
         for group in &ending.unacknowledged {
             cx.send(*group, None, ending.message(key));
         }
-        let presumed = ending.verdict == Verdict::Abort;
+        let presumed = ending.decided.verdict == Verdict::Abort;
         if planted!(Bug::ForgottenOnSending => true, else presumed) {
             self.end(key, cx.now);
         } else {
@@ -101,7 +99,7 @@ impl Decisions {
     /// If the attempt is present already, because an attempt is decided only once.
     pub(super) fn recover(&mut self, key: Key, decided: Decided, others: Vec<GroupId>, peers: &mut Peers, now: Time) {
         peers.add(others.iter().copied(), now);
-        self.insert(key, Ending::new(decided, others), now);
+        self.insert(key, Ending { decided, unacknowledged: others }, now);
     }
 
     fn insert(&mut self, key: Key, ending: Ending, now: Time) {
@@ -170,7 +168,7 @@ impl Decisions {
 
     /// The decision on an attempt.
     pub(super) fn verdict(&self, key: Key) -> Option<Verdict> {
-        self.open.get(&key).map(|ending| ending.verdict)
+        self.open.get(&key).map(|ending| ending.decided.verdict)
     }
 
     /// Whether a decision on the attempt was sent to all participants a moment ago, or is not acknowledged.
@@ -188,11 +186,11 @@ impl Decisions {
         self.of(txn).next().is_some()
     }
 
-    /// The outcome of the transaction, if it has one, and its content.
-    pub(super) fn outcome(&self, txn: TxnId) -> Option<(Outcome, &Action)> {
-        self.of(txn).find_map(|ending| match ending.verdict {
-            Verdict::Commit => Some((Outcome::Committed, &ending.action)),
-            Verdict::Reject(reason) => Some((Outcome::Rejected(reason), &ending.action)),
+    /// The outcome of the transaction, if it has one, and its decision.
+    pub(super) fn outcome(&self, txn: TxnId) -> Option<(Outcome, &Decided)> {
+        self.of(txn).find_map(|ending| match ending.decided.verdict {
+            Verdict::Commit => Some((Outcome::Committed, &ending.decided)),
+            Verdict::Reject(reason) => Some((Outcome::Rejected(reason), &ending.decided)),
             Verdict::Abort => None,
         })
     }
@@ -204,13 +202,8 @@ impl Decisions {
 }
 
 impl Ending {
-    fn new(decided: Decided, others: Vec<GroupId>) -> Ending {
-        let Decided { verdict, date, action, swapped } = decided;
-        Ending { verdict, date, action, swapped, unacknowledged: others }
-    }
-
     fn message(&self, (txn, attempt): Key) -> TxnMessage {
-        let resolve = Resolve { txn, attempt, verdict: self.verdict, date: self.date, values: self.swapped.clone() };
-        TxnMessage::Resolve(resolve)
+        let Decided { verdict, date, ref swapped, .. } = self.decided;
+        TxnMessage::Resolve(Resolve { txn, attempt, verdict, date, values: swapped.clone() })
     }
 }

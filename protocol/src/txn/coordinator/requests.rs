@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use crate::ids::Origin;
 use crate::message::client::{Refused, Response, TransactionDone, TransfersDone};
-use crate::model::{ItemResult, Outcome, TransferResult};
+use crate::model::{Grant, ItemResult, Outcome, TransferResult, UserName};
 use crate::role::{Effects, ReplyQueue};
 use crate::time::Time;
 
 /// One transfer of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RequestItem {
-    request: u64,
+    pub(super) request: u64,
     index: u32,
 }
 
@@ -21,12 +21,16 @@ pub(super) struct Requests {
     last: u64,
     open: BTreeMap<u64, Open>,
     waiting: usize,
+    // The number of transfers in the open requests of each user.
+    of_users: BTreeMap<UserName, usize>,
 }
 
 #[derive(Clone, Debug)]
 struct Open {
     origin: Origin,
+    by: Grant,
     give_up: Time,
+    count: usize,
     remaining: usize,
     // Whether the request is a single transaction instead of a batch.
     alone: bool,
@@ -38,24 +42,46 @@ impl Requests {
     pub(super) fn open(
         &mut self,
         origin: Origin,
+        by: Grant,
         give_up: Time,
         count: u32,
     ) -> impl Iterator<Item = RequestItem> + use<> {
-        assert!(count > 0, "a request has transfers");
-        self.last += 1;
-        let request = self.last;
-        self.waiting += count as usize;
-        let (remaining, items) = (count as usize, Vec::new());
-        self.open.insert(request, Open { origin, give_up, remaining, alone: false, items });
+        let request = self.insert(origin, by, give_up, count as usize, false);
         (0..count).map(move |index| RequestItem { request, index })
     }
 
     /// Adds a request that is a single transaction.
-    pub(super) fn open_alone(&mut self, origin: Origin, give_up: Time) -> RequestItem {
+    pub(super) fn open_alone(&mut self, origin: Origin, by: Grant, give_up: Time) -> RequestItem {
+        RequestItem { request: self.insert(origin, by, give_up, 1, true), index: 0 }
+    }
+
+    fn insert(&mut self, origin: Origin, by: Grant, give_up: Time, count: usize, alone: bool) -> u64 {
+        assert!(count > 0, "a request has transfers");
         self.last += 1;
-        self.waiting += 1;
-        self.open.insert(self.last, Open { origin, give_up, remaining: 1, alone: true, items: Vec::new() });
-        RequestItem { request: self.last, index: 0 }
+        self.waiting += count;
+        if let Some(user) = by.user() {
+            *self.of_users.entry(user.clone()).or_default() += count;
+        }
+        self.open.insert(self.last, Open { origin, by, give_up, count, remaining: count, alone, items: Vec::new() });
+        self.last
+    }
+
+    fn remove(&mut self, request: u64) -> Option<Open> {
+        let open = self.open.remove(&request)?;
+        if let Some(user) = open.by.user() {
+            *self.of_users.get_mut(user).expect("every request was counted") -= open.count;
+        }
+        Some(open)
+    }
+
+    /// The number of transfers in the open requests of a user.
+    pub(super) fn of_user(&self, by: &Grant) -> usize {
+        by.user().and_then(|user| self.of_users.get(user)).copied().unwrap_or(0)
+    }
+
+    /// The user of a transfer that has no result yet.
+    pub(super) fn by(&self, waiter: RequestItem) -> &Grant {
+        &self.open.get(&waiter.request).expect("a request exists until all its transfers have results").by
     }
 
     /// When preparing of the transfer ends.
@@ -75,7 +101,7 @@ impl Requests {
             let done = done.clone();
             effects.reply(open.origin, Response::Transaction(done));
             self.waiting -= 1;
-            self.open.remove(&waiter.request);
+            self.remove(waiter.request);
             return;
         }
         if replayed || result != TransferResult::Done(Outcome::Committed) {
@@ -86,7 +112,7 @@ impl Requests {
         if open.remaining > 0 {
             return;
         }
-        if let Some(mut open) = self.open.remove(&waiter.request) {
+        if let Some(mut open) = self.remove(waiter.request) {
             open.items.sort_unstable_by_key(|item| item.index);
             effects.reply(open.origin, Response::Transfers(TransfersDone { items: open.items }));
         }
@@ -106,6 +132,7 @@ impl Requests {
     /// Refuses all requests.
     pub(super) fn refuse_all(&mut self, refused: &Refused, answers: &mut ReplyQueue, effects: &mut Effects) {
         self.waiting = 0;
+        self.of_users.clear();
         let open = std::mem::take(&mut self.open).into_values();
         answers.tell(open.map(|open| (open.origin, Response::Refused(refused.clone()))), effects);
     }

@@ -1,7 +1,6 @@
 //! The coordinator's work while its node leads.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 
 use super::attempt::{AttemptState, Cause};
 use super::bundles::Bundles;
@@ -19,8 +18,8 @@ use crate::message::local::{Follow, LocalMessage, Serve};
 use crate::message::output::{Coordinated, TxnOutput};
 use crate::message::txn::{BundleEnded, Inquire, Resolved, TxnMessage, Vote, VoteKind};
 use crate::model::{
-    Action, BATCH_LIMIT, EncodedAction, Operation, OperationReply, Outcome, REPLIES_LIMIT, Reason, Reply, Transaction,
-    Transfer, TransferResult,
+    Action, BATCH_LIMIT, EncodedAction, Grant, Operation, OperationReply, Outcome, REPLIES_LIMIT, Reason, Reply,
+    Transaction, Transfer, TransferResult, UserRole, is_within_share,
 };
 use crate::placement::Participants;
 use crate::placement::map::ShardMap;
@@ -70,6 +69,8 @@ pub(super) struct Txn {
     pub(super) action: Action,
     // As it is logged and sent.
     encoded: EncodedAction,
+    // The grant of all its requests.
+    by: Grant,
     // Kept in all attempts (hazard L6).
     pub(super) age: Age,
     pub(super) participants: Participants,
@@ -110,7 +111,7 @@ impl Txn {
 
 /// The content of a request.
 enum Asked {
-    Transaction(Action),
+    Transaction(Transaction),
     Transfers(Vec<Transfer>),
 }
 
@@ -119,8 +120,7 @@ impl Asked {
     /// checked before decoding, because a body of small items takes many times its size when decoded.
     fn of(command: &ClientCommand) -> Option<Asked> {
         if command.kind == CommandKind::TransactOver {
-            let transaction: Arc<Transaction> = from_slice(&command.body).ok()?;
-            return Some(Asked::Transaction(Action::Transaction(transaction)));
+            return from_slice(&command.body).ok().map(Asked::Transaction);
         }
         let announced = Reader::new(&command.body).array_len().ok()?;
         let fits = announced == command.count && (1..=BATCH_LIMIT).contains(&(announced as usize));
@@ -156,7 +156,7 @@ impl Serving {
     /// Continues a record of the previous leader: rows T2 to T5.
     fn recover(&mut self, record: Coordinated, log_time: LogTime, cx: &mut Context<'_>) {
         let Coordinated { txn, attempt, age, participants, action, deadline, vote, values, verdict, .. } = record;
-        let (date, swapped) = (record.date, record.swapped);
+        let (date, swapped, by) = (record.date, record.swapped, record.by);
         let key = (txn, attempt);
         assert_eq!(attempt.home, cx.shared.me.group, "a record belongs to the home of its attempt");
         let others: Vec<GroupId> = participants.others().collect();
@@ -171,11 +171,11 @@ impl Serving {
         );
         let (mut current, past) = match next {
             RecoveryAction::Tell(verdict) => {
-                let decided = Decided { verdict, date, action, swapped };
+                let decided = Decided { verdict, date, action, by, swapped };
                 return self.decisions.recover(key, decided, others, &mut self.peers, cx.now);
             }
             RecoveryAction::Forget => {
-                let decided = Decided { verdict: Verdict::Abort, date, action, swapped: Vec::new() };
+                let decided = Decided { verdict: Verdict::Abort, date, action, by, swapped: Vec::new() };
                 return self.decisions.recover(key, decided, Vec::new(), &mut self.peers, cx.now);
             }
             RecoveryAction::AskAgain(rest) => {
@@ -198,6 +198,7 @@ impl Serving {
         let found = Txn {
             action,
             encoded,
+            by,
             age,
             participants,
             waiters: Vec::new(),
@@ -211,24 +212,28 @@ impl Serving {
     }
 
     /// Handles a client's transaction, or a batch of transfers to other groups, each of which is a transaction.
-    fn on_command(&mut self, origin: Origin, command: &ClientCommand, cx: &mut Context<'_>) {
+    fn on_command(&mut self, origin: Origin, command: &ClientCommand, by: Grant, cx: &mut Context<'_>) {
         let Some(asked) = Asked::of(command) else {
             return cx.effects.reply(origin, Response::refused(Why::Malformed));
         };
-        let count = asked.len();
-        if self.requests.waiting().max(self.txns.len()) + count > cx.shared.limit {
+        let free = cx.shared.limit.saturating_sub(self.requests.waiting().max(self.txns.len()));
+        if asked.len() > free || !is_within_share(by.user().is_some(), self.requests.of_user(&by), free) {
             let refused = Refused { why: Why::Overloaded, leader: Some(cx.shared.me.node), after: OVERLOADED_FOR };
             return cx.effects.reply(origin, Response::Refused(refused));
         }
         // Reserve a quarter of the deadline for the abort and the response.
         let give_up = cx.now + Span(command.deadline.0 - command.deadline.0 / 4);
         let transfers = match asked {
-            Asked::Transaction(action) => {
-                return self.backlog.push_back((self.requests.open_alone(origin, give_up), action));
+            Asked::Transaction(mut transaction) => {
+                // Even a read gets an outcome here. With an id of its choice, a reader could use up that of a payment.
+                if !transaction.writes() && !by.has_everywhere(UserRole::Poster) {
+                    transaction.id = TransferId(cx.shared.rng.next_u128());
+                }
+                return self.backlog.push_back((self.requests.open_alone(origin, by, give_up), transaction.into()));
             }
             Asked::Transfers(transfers) => transfers,
         };
-        for (item, transfer) in self.requests.open(origin, give_up, command.count).zip(transfers) {
+        for (item, transfer) in self.requests.open(origin, by, give_up, command.count).zip(transfers) {
             let txn = TxnId::from(&transfer);
             let is_bundled = cx.shared.bundles > 0;
             let is_known = self.txns.contains_key(&txn) || self.decisions.has(txn);
@@ -284,26 +289,30 @@ impl Serving {
         let age = Age { counter: self.counter, id: id.id };
         self.peers.add(participants.others(), cx.now + cx.shared.probe_after);
         let encoded = EncodedAction::from(action.clone());
-        let txn = Txn { action, encoded, age, participants, waiters, tries: 0, due: None, current: None };
+        // Without a request, it is the coordinator's own work.
+        let by = waiters.first().map_or(Grant::UNRESTRICTED, |waiter| self.requests.by(*waiter).clone());
+        let txn = Txn { action, encoded, by, age, participants, waiters, tries: 0, due: None, current: None };
         assert!(self.txns.insert(id, txn).is_none(), "a transaction is begun once; further requests are attached");
         self.begin(id, cx);
     }
 
-    // Attaches a request to the transaction in progress under its id, or finds a recent decision.
+    // Attaches a request to the transaction in progress under its id, or finds a recent decision. Both only count for
+    // the same grant: a user must get neither the replies nor the denial of another one.
     fn attach(&mut self, id: TxnId, waiter: RequestItem, action: &Action) -> Attached {
+        let by = self.requests.by(waiter);
         if let Some(txn) = self.txns.get_mut(&id) {
             // The same content in progress: this request gets the same result (hazard S16). Different content: the
             // ledger compares it with the record, once there is one.
-            if txn.action == *action {
+            if txn.action == *action && txn.by == *by {
                 txn.waiters.push(waiter);
                 return Attached::Waiting;
             }
             return Attached::Decided(TransferResult::Retry.into());
         }
-        let Some((outcome, content)) = self.decisions.outcome(id) else { return Attached::No };
-        let same = content == action;
-        if same && outcome == Outcome::Committed && action.transaction().is_some() {
-            return Attached::Decided(TransferResult::Retry.into()); // The ledger has the replies.
+        let Some((outcome, decided)) = self.decisions.outcome(id) else { return Attached::No };
+        let same = decided.action == *action;
+        if decided.by != *by || (same && outcome == Outcome::Committed && action.transaction().is_some()) {
+            return Attached::Decided(TransferResult::Retry.into()); // The ledger has the rights and the replies.
         }
         let outcome = if same { outcome } else { Outcome::Rejected(Reason::IdConflict) };
         Attached::Decided(TransactionDone { result: TransferResult::Done(outcome), replayed: same, replies: None })
@@ -329,6 +338,7 @@ impl Serving {
             age: txn.age,
             participants: txn.participants.clone(),
             action: txn.encoded.clone(),
+            by: txn.by.clone(),
             deadline: give_up.since(cx.now),
         }));
         txn.current = Some(current);
@@ -422,7 +432,8 @@ impl Serving {
         if had_committed {
             cx.effects.note(Event::CommittedWithoutRecord, label(id, attempt));
         }
-        let decided = Decided { verdict, date, action: txn.action.clone(), swapped: swapped_of(&replies) };
+        let decided =
+            Decided { verdict, date, action: txn.action.clone(), by: txn.by.clone(), swapped: swapped_of(&replies) };
         self.decisions.tell(key, decided, txn.others().collect(), &mut self.peers, cx);
         let told = planted!(
             Bug::AbortIsFinal => if verdict == Verdict::Abort { Verdict::Reject(Reason::Cancelled) } else { verdict },
@@ -432,6 +443,7 @@ impl Serving {
         let result = match (told, over.cause()) {
             (Verdict::Commit, _) => TransferResult::Done(Outcome::Committed),
             (Verdict::Reject(reason), _) => TransferResult::Done(Outcome::Rejected(reason)),
+            (Verdict::Abort, Cause::Denied) => TransferResult::Denied,
             (Verdict::Abort, Cause::Moved) => TransferResult::Moved,
             (Verdict::Abort, Cause::Busy) if !is_own => TransferResult::Retry,
             (Verdict::Abort, Cause::Busy | Cause::Again) => return self.rest(id, &over, cx),
@@ -617,6 +629,11 @@ impl Service for Serving {
                     self.finish(txn, &TransactionDone { result, replayed, replies }, cx);
                 }
             }
+            TxnOutput::Denied { txn, attempt } => {
+                if self.void(txn, attempt, cx).is_some() {
+                    self.finish(txn, &TransferResult::Denied.into(), cx);
+                }
+            }
             TxnOutput::Void { txn, attempt } => {
                 if let Some(over) = self.void(txn, attempt, cx) {
                     self.rest(txn, &over, cx);
@@ -673,7 +690,7 @@ impl Service for Serving {
         }
     }
 
-    fn on_request(phase: &mut Phase<Serving>, origin: Origin, request: Request, cx: &mut Context<'_>) {
+    fn on_request(phase: &mut Phase<Serving>, origin: Origin, request: Request, by: Grant, cx: &mut Context<'_>) {
         let command = match request.call {
             _ if request.group != cx.shared.me.group => {
                 return cx.effects.reply(origin, Response::refused(Why::WrongNode));
@@ -683,7 +700,7 @@ impl Service for Serving {
         };
         match phase {
             Phase::Following(follow) => cx.effects.reply(origin, Response::Refused(refused(follow))),
-            Phase::Serving(serving) => serving.on_command(origin, &command, cx),
+            Phase::Serving(serving) => serving.on_command(origin, &command, by, cx),
         }
     }
 
@@ -792,6 +809,7 @@ pub(super) fn send_prepare(id: TxnId, txn: &Txn, group: GroupId, cx: &mut Contex
         age: txn.age,
         participants: txn.participants.clone(),
         action: txn.encoded.clone(),
+        by: txn.by.clone(),
         deadline: current.give_up.since(cx.now),
     };
     cx.send(group, None, TxnMessage::Prepare(prepare));

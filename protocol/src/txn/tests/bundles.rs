@@ -20,7 +20,7 @@ impl Words<'_> {
     fn bundle(&mut self) -> Bundle {
         let id = self.bundle_id();
         let transfers = self.transfers();
-        Bundle { id, count: transfers.len() as u32, body: to_vec(&transfers).into() }
+        Bundle { id, count: transfers.len() as u32, body: to_vec(&transfers).into(), by: Default::default() }
     }
 
     fn refusals(&mut self) -> Refusals {
@@ -64,7 +64,7 @@ impl Words<'_> {
 
     /// `ended_bundle ID TRANSFER...`
     pub(super) fn ended(&mut self) -> BundleEnd {
-        let Bundle { id, count, body } = self.bundle();
+        let Bundle { id, count, body, .. } = self.bundle();
         BundleEnd { id, count, date: Some(self.date()), refused: Vec::new(), body }
     }
 }

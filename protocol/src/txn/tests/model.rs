@@ -19,7 +19,7 @@ use crate::message::local::{Follow, LocalMessage, Serve};
 use crate::message::output::{Coordinated, InDoubt, TxnOutput};
 use crate::message::txn::VoteKind;
 use crate::message::{Message, TxnMessage};
-use crate::model::{Outcome, Reason, Transfer, TransferResult};
+use crate::model::{Grant, Outcome, Reason, Transfer, TransferResult};
 use crate::rng::{Rng, rounds};
 use crate::role::{Effect, Effects, Input, Role};
 use crate::time::{Date, LogTime, Span, Time};
@@ -67,7 +67,7 @@ impl Ledger {
     }
 
     fn begin(&mut self, begin: Begin, time: LogTime, rng: &mut Rng) -> Vec<TxnOutput> {
-        let Begin { txn, attempt, age, participants, action, deadline } = begin;
+        let Begin { txn, attempt, age, participants, action, deadline, .. } = begin;
         if let Some(outcome) = self.outcomes.get(&txn) {
             return vec![TxnOutput::Known { txn, attempt, outcome: *outcome, replayed: true, replies: None }];
         }
@@ -90,6 +90,7 @@ impl Ledger {
             verdict,
             date: Date(0),
             swapped,
+            by: Grant::UNRESTRICTED,
         };
         self.records.insert((txn, attempt), (record, vote));
         let counter = age.counter;
@@ -315,7 +316,7 @@ impl World {
         };
         let origin = Origin { connection: 1, correlation: id };
         let request = Request { group, call: Call::Command(command) };
-        self.step(address(node, RoleKind::Coordinator), Input::Request { origin, request });
+        self.step(address(node, RoleKind::Coordinator), Input::Request { origin, request, by: Grant::UNRESTRICTED });
     }
 
     fn events(&mut self, group: GroupId, outputs: Vec<TxnOutput>) {

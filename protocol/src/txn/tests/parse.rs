@@ -14,7 +14,7 @@ use crate::message::command::{BundleEnd, ClientCommand, CommandKind, Prepare, Re
 use crate::message::local::{Follow, LocalMessage, Serve};
 use crate::message::output::{Coordinated, InDoubt, PreparedBundle, TxnOutput};
 use crate::message::txn::{Inquire, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind};
-use crate::model::{Action, Expire, Outcome, Reason, Transfer, TransferResult};
+use crate::model::{Action, Expire, Grant, Outcome, Reason, Transfer, TransferResult, UserRole};
 use crate::placement::Participant;
 use crate::role::Input;
 use crate::time::{Date, LogTime, Span};
@@ -138,6 +138,7 @@ impl<'a> Words<'a> {
             verdict: self.key::<String>("verdict").map(|word| verdict(&word)),
             date: self.date(),
             swapped: Vec::new(),
+            by: Grant::UNRESTRICTED,
         }
     }
 
@@ -190,6 +191,7 @@ fn vote(word: &str) -> VoteKind {
         "die" => VoteKind::Die,
         "expired" => VoteKind::Expired,
         "moved" => VoteKind::Moved,
+        "denied" => VoteKind::Denied,
         "already" => VoteKind::AlreadyCommitted,
         reason => VoteKind::No(self::reason(reason)),
     }
@@ -212,7 +214,7 @@ pub(super) fn input(me: Address, command: &str, records: &mut Records) -> Input 
         "link" => Input::Link { node: words.number(), up: words.next() == "up" },
         "request" => request(me, &mut words),
         verb @ ("serve" | "follow") => local(me, serving(verb, &words, records)),
-        verb @ ("begun" | "void" | "known" | "voted" | "decided" | "due" | "resolved") => {
+        verb @ ("begun" | "void" | "denied" | "known" | "voted" | "decided" | "due" | "resolved") => {
             local(me, LocalMessage::Events(vec![event(verb, &mut words)]))
         }
         verb @ ("own_vote" | "own_end") => local(me, LocalMessage::Events(vec![bundles::event(verb, &mut words)])),
@@ -224,7 +226,7 @@ fn local(me: Address, message: LocalMessage) -> Input {
     Input::Message { from: Address { role: RoleKind::Replica, ..me }, message: Message::Local(message) }
 }
 
-// `request ORIGIN deadline=MS TRANSFER...`; `count=N`, `kind=create` and `cut` make it invalid.
+// `request ORIGIN deadline=MS [by=USER] TRANSFER...`; `count=N`, `kind=create` and `cut` make it invalid.
 fn request(me: Address, words: &mut Words<'_>) -> Input {
     let origin = Origin { connection: 1, correlation: words.number() };
     let transfers = words.transfers();
@@ -242,7 +244,9 @@ fn request(me: Address, words: &mut Words<'_>) -> Input {
         body: Bytes::from(body),
     };
     let group = words.key("group").unwrap_or(me.group);
-    Input::Request { origin, request: Request { group, call: Call::Command(command) } }
+    let by =
+        words.key("by").map_or(Grant::UNRESTRICTED, |user| Grant::new(user, &[UserRole::Poster], None, None).unwrap());
+    Input::Request { origin, request: Request { group, call: Call::Command(command) }, by }
 }
 
 // `serve ballot=N [counter=N] [time=MS]`; `follow [leader=NODE] [no_quorum]`
@@ -277,6 +281,7 @@ fn event(verb: &str, words: &mut Words<'_>) -> TxnOutput {
     match verb {
         "begun" => TxnOutput::Begun { txn, attempt },
         "void" => TxnOutput::Void { txn, attempt },
+        "denied" => TxnOutput::Denied { txn, attempt },
         "voted" => {
             let (vote, counter) = (words.vote(), words.key("counter").unwrap_or(0));
             TxnOutput::Voted { txn, attempt, vote, counter, date, values: Vec::new() }
@@ -311,6 +316,7 @@ fn message(me: Address, verb: &str, words: &mut Words<'_>) -> Input {
                 participants: [group, words.key("other").unwrap_or(GroupId(2))].map(whole).to_vec().into(),
                 action: transfer.into(),
                 deadline: Span::from_millis(words.key("deadline").unwrap_or(1500)),
+                by: Grant::UNRESTRICTED,
             })
         }
         "resolve" => {

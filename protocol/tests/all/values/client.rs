@@ -24,6 +24,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
+use super::grant;
 use super::operations::{key, operation, reply, row};
 use super::*;
 
@@ -45,6 +46,7 @@ fn call() -> impl Strategy<Value = Call> {
         cancel_call().prop_map(Call::Lookup),
         epoch().prop_map(|epoch| Call::Map(MapCall { epoch })),
         u64s().prop_map(|request| Call::Ping(PingCall { request })),
+        Just(Call::Grant(Nothing {})),
         operator_call().prop_map(Call::Operator),
         (vec(operation(), 0..6), any::<bool>(), span(), epoch()).prop_map(
             |(operations, confirmed, deadline, epoch)| {
@@ -135,6 +137,7 @@ pub(crate) fn response() -> impl Strategy<Value = Response> {
         vec(transaction_item(), 0..5).prop_map(|items| Response::Transactions(TransactionsDone { items })),
         transaction_item().prop_map(Response::Late),
         (u64s(), any::<bool>()).prop_map(|(request, waiting)| Response::Ping(PingDone { request, waiting })),
+        grant().prop_map(Response::Grant),
         (slot(), found()).prop_map(|(slot, found)| Response::Queried(QueryDone { slot, found })),
         (write_result(), slot(), any::<bool>())
             .prop_map(|(result, slot, level_met)| { Response::Written(WriteDone { result, slot, level_met }) }),
@@ -173,6 +176,7 @@ fn transfer_result() -> impl Strategy<Value = TransferResult> {
         outcome().prop_map(TransferResult::Done),
         Just(TransferResult::Retry),
         Just(TransferResult::Moved),
+        Just(TransferResult::Denied),
         Just(TransferResult::Unavailable),
         Just(TransferResult::Unknown),
     ]
@@ -235,7 +239,8 @@ pub(crate) fn operator_answer() -> impl Strategy<Value = OperatorAnswer> {
         (vec(posted(), 0..5), u64s(), slot()).prop_map(|(rows, total, applied)| OperatorAnswer::Posted(PostedPage {
             rows,
             total,
-            applied
+            applied,
+            by: Vec::new()
         })),
         (u128s(), u64s(), u64s(), slot()).prop_map(|(digest, rows, total, applied)| {
             OperatorAnswer::PostedDigest(PostedDigest { digest, rows, total, applied })
@@ -251,8 +256,9 @@ pub(crate) fn operator_answer() -> impl Strategy<Value = OperatorAnswer> {
         totals().prop_map(OperatorAnswer::Totals),
         (vec(row(), 0..4), option::of((shard(), key())), slot())
             .prop_map(|(rows, next, applied)| OperatorAnswer::Keys(KeysPage { rows, next, applied })),
-        (vec(option::of(outcome()), 0..20), slot())
-            .prop_map(|(outcomes, applied)| OperatorAnswer::Outcomes(OutcomesPage { outcomes, applied })),
+        (vec(option::of(outcome()), 0..20), slot()).prop_map(|(outcomes, applied)| OperatorAnswer::Outcomes(
+            OutcomesPage { outcomes, applied, by: Vec::new() }
+        )),
         (u64s(), vec(kind_performance(), 0..5))
             .prop_map(|(window, kinds)| OperatorAnswer::Performance(Performance { window, kinds })),
         (one_of(LeaderTransferEnd::ALL), node(), ballot()).prop_map(|(end, leader, ballot)| {

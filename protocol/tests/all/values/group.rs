@@ -10,7 +10,7 @@ use drachma_protocol::message::paxos::{self, PaxosMessage};
 use drachma_protocol::message::txn::{
     BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Redirect, Refusal, Resolved, TxnMessage, Vote, VoteKind,
 };
-use drachma_protocol::model::{Member, Members, Outcome};
+use drachma_protocol::model::{Grant, Member, Members, Outcome};
 use drachma_protocol::placement::Participant;
 use drachma_protocol::time::Time;
 use drachma_protocol::wire::codec::{Encode, from_slice, to_vec};
@@ -18,6 +18,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
+use super::grant;
 use super::operations::{action, answered, reply};
 use super::*;
 
@@ -52,9 +53,9 @@ fn content() -> BoxedStrategy<Content> {
 
 fn command() -> BoxedStrategy<Command> {
     prop_oneof![
-        client_command().prop_map(Command::Client),
-        prepare().prop_map(|Prepare { txn, attempt, age, participants, action, deadline }| {
-            Command::Begin(Begin { txn, attempt, age, participants, action, deadline })
+        (client_command(), grant()).prop_map(|(command, by)| Command::client(command, by)),
+        (prepare(), grant()).prop_map(|(Prepare { txn, attempt, age, participants, action, deadline, .. }, by)| {
+            Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by })
         }),
         prepare().prop_map(Command::Prepare),
         decide().prop_map(Command::Decide),
@@ -64,7 +65,7 @@ fn command() -> BoxedStrategy<Command> {
         bundle().prop_map(Command::Bundle),
         bundle_end().prop_map(Command::BundleEnd),
         (account_id(), span()).prop_map(|(account, deadline)| Command::Read(ReadCommand { account, deadline })),
-        txn().prop_map(|txn| Command::Cancel(Cancel { txn })),
+        (txn(), grant()).prop_map(|(txn, by)| Command::Cancel(Cancel { txn, by })),
     ]
     .boxed()
 }
@@ -80,7 +81,7 @@ prop_compose! {
         txn in txn(), attempt in attempt(), age in age(), participants in vec(participant(), 0..4),
         action in action(), deadline in span(),
     ) -> Prepare {
-        Prepare { txn, attempt, age, participants: participants.into(), action: action.into(), deadline }
+        Prepare { txn, attempt, age, participants: participants.into(), action: action.into(), deadline , by: Grant::UNRESTRICTED}
     }
 }
 
@@ -152,7 +153,7 @@ prop_compose! {
 
 prop_compose! {
     fn bundle()(id in bundle_id(), count in any::<u32>(), body in bytes()) -> Bundle {
-        Bundle { id, count, body }
+        Bundle { id, count, body , by: Default::default()}
     }
 }
 
@@ -173,6 +174,7 @@ fn refusal() -> impl Strategy<Value = Refusal> {
         Just(Refusal::Busy),
         Just(Refusal::Later),
         Just(Refusal::Moved),
+        Just(Refusal::Denied),
         Just(Refusal::Known(Outcome::Committed)),
         reason().prop_map(Refusal::No),
         reason().prop_map(|reason| Refusal::Known(Outcome::Rejected(reason))),
@@ -191,6 +193,7 @@ fn vote_kind() -> impl Strategy<Value = VoteKind> {
         Just(VoteKind::Expired),
         Just(VoteKind::AlreadyCommitted),
         Just(VoteKind::Moved),
+        Just(VoteKind::Denied),
     ]
 }
 

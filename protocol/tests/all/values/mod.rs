@@ -11,7 +11,7 @@ use drachma_protocol::ids::{
 };
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
-use drachma_protocol::model::{Flags, Outcome, Reason, Transfer};
+use drachma_protocol::model::{Flags, Grant, Outcome, Reason, Transfer, UserName, UserRole};
 use drachma_protocol::time::{Date, LogTime, Span};
 use proptest::collection::vec;
 use proptest::option;
@@ -161,4 +161,18 @@ prop_compose! {
     pub(crate) fn goodbye()(refusal in one_of(Refusal::ALL), text in text()) -> Goodbye {
         Goodbye { refusal, text }
     }
+}
+
+/// The users of some rows.
+fn users() -> impl Strategy<Value = Vec<Option<UserName>>> {
+    vec(grant().prop_map(|grant| grant.user().cloned()), 0..3)
+}
+
+fn grant() -> impl Strategy<Value = Grant> {
+    let rights = (any::<u16>(), 0..=UserRole::ALL.len(), any::<Option<[u32; 2]>>(), any::<Option<u8>>());
+    let of_user = rights.prop_map(|(user, roles, ledgers, part)| {
+        let (user, keys) = (format!("u{user}").parse().unwrap(), part.map(|part| vec![part.to_string()]));
+        Grant::new(user, &UserRole::ALL[..roles], ledgers.map(Vec::from), keys).unwrap()
+    });
+    prop_oneof![Just(Grant::UNRESTRICTED), of_user]
 }

@@ -13,7 +13,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 use super::client::new_account;
-use super::{account_id, date, one_of, transfer, transfer_id, u32s, u64s, u128s};
+use super::{account_id, date, one_of, transfer, transfer_id, u32s, u64s, u128s, users};
 
 pub(crate) fn key() -> impl Strategy<Value = Key> {
     let bytes = prop_oneof![vec(any::<u8>(), 1..40), "[a-c]{1,2}/[a-c]{0,2}".prop_map(String::into_bytes)];
@@ -139,7 +139,7 @@ fn listed() -> impl Strategy<Value = Listed> {
         vec(balances, 0..4).prop_map(ListedRows::Balances),
         vec(recorded, 0..4).prop_map(ListedRows::Recorded),
     ];
-    (rows, option::of(u64s())).prop_map(|(rows, next)| Listed { rows, next })
+    (rows, option::of(u64s()), users()).prop_map(|(rows, next, by)| Listed { rows, next, by })
 }
 
 fn ending() -> impl Strategy<Value = (TransferId, TransferId, AccountId, AccountId)> {

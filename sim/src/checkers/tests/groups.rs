@@ -4,7 +4,7 @@ use drachma_protocol::ids::{Age, Attempt, Ballot, ReplicaId, Term};
 use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::command::{Begin, Decide, Forget, Prepare, Resolve, Verdict as Ending};
 use drachma_protocol::message::paxos::Accept;
-use drachma_protocol::model::Action;
+use drachma_protocol::model::{Action, Grant};
 use drachma_protocol::placement::Participants;
 
 use super::*;
@@ -112,6 +112,7 @@ impl Try {
             participants: self.participants(),
             action: self.transfer.into(),
             deadline: Span(1),
+            by: Grant::UNRESTRICTED,
         })
     }
 
@@ -123,6 +124,7 @@ impl Try {
             participants: self.participants(),
             action: self.transfer.into(),
             deadline: Span(1),
+            by: Grant::UNRESTRICTED,
         })
     }
 

@@ -28,7 +28,7 @@ const G2: GroupId = GroupId(2);
 
 /// Two groups of three nodes: accounts 1 to 5 and 6 to 10, each with 10.
 fn swarm() -> Swarm {
-    let mut swarm = Swarm::draw(&mut Rng::new(1));
+    let mut swarm = Swarm { rights: None, ..Swarm::draw(&mut Rng::new(1)) };
     let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
     let nodes = |first: u16| (first..first + 3).map(NodeId).collect();
     swarm.shape = Shape {
@@ -121,6 +121,7 @@ impl Story {
                 accounts: accounts.clone(),
                 pending: Vec::new(),
                 keys: BTreeMap::new(),
+                posted_by: Vec::new(),
             };
             groups.insert(*group, nodes.iter().map(view).collect());
         }

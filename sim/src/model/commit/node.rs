@@ -10,7 +10,7 @@ use drachma_protocol::message::command::{ClientCommand, Command, CommandKind};
 use drachma_protocol::message::local::{Follow, LocalMessage, Serve};
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::message::{Message, TxnMessage};
-use drachma_protocol::model::{Outcome, Transfer, TransferResult};
+use drachma_protocol::model::{Grant, Outcome, Transfer, TransferResult};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::routes::Routes;
@@ -150,7 +150,10 @@ impl Node {
             }
             Stimulus::Request(number) => {
                 let origin = Origin { connection: 1, correlation: u64::from(*number) };
-                VecDeque::from([(RoleKind::Coordinator, Input::Request { origin, request: self.request(*number) })])
+                VecDeque::from([(
+                    RoleKind::Coordinator,
+                    Input::Request { origin, request: self.request(*number), by: Grant::UNRESTRICTED },
+                )])
             }
             Stimulus::Events(events) => both.map(|role| local(role, LocalMessage::Events(events.clone()))).into(),
             Stimulus::Serve(serve) => both

@@ -10,7 +10,7 @@ use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::operator::{LeaderTransferCall, OperatorCall};
 use drachma_protocol::message::paxos::PreVoteReply;
 use drachma_protocol::message::{Message, PaxosMessage};
-use drachma_protocol::model::Transfer;
+use drachma_protocol::model::{Grant, Transfer};
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
@@ -163,7 +163,7 @@ impl Node {
     /// A client's command arrives.
     pub(super) fn submit(&mut self, drive: Drive, command: u64) -> Vec<Said> {
         let origin = Origin { connection: 1, correlation: command };
-        let input = Input::Request { origin, request: request(command) };
+        let input = Input::Request { origin, request: request(command), by: Grant::UNRESTRICTED };
         self.run(drive, false, VecDeque::from([(RoleKind::Leader, input)]))
     }
 
@@ -171,7 +171,7 @@ impl Node {
     pub(super) fn leader_transfer(&mut self, drive: Drive, target: NodeId) -> Vec<Said> {
         let origin = Origin { connection: 2, correlation: 0 };
         let call = Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(target) }));
-        let input = Input::Request { origin, request: Request { group: GROUP, call } };
+        let input = Input::Request { origin, request: Request { group: GROUP, call }, by: Grant::UNRESTRICTED };
         self.run(drive, false, VecDeque::from([(RoleKind::Leader, input)]))
     }
 

@@ -5,7 +5,9 @@
 use crate::ids::{AccountId, Age, GroupId, SessionId, TransferId, TxnId};
 use crate::ids::{Attempt, Ballot, BundleId, Epoch, ReplicaId, Session};
 use crate::ledger::swapped_of;
-use crate::ledger::tests::{G1, G2, LONG, World, attempt, attempt_at, client, create, genesis, move_money, register};
+use crate::ledger::tests::{
+    G1, G2, LONG, World, attempt, attempt_at, client, create, genesis, move_money, register, sent_by,
+};
 use crate::ledger::{Ledger, Limits};
 use crate::message::command::{
     Begin, Bundle, BundleEnd, Cancel, ClientCommand, Command, CommandKind, Content, Decide, Forget, LeaderStart,
@@ -15,9 +17,9 @@ use crate::message::operator::AccountsCall;
 use crate::message::output::{CommandResult, Output, PreparedBundle, TxnOutput};
 use crate::message::txn::Refusal;
 use crate::model::{
-    Action, Add, Balance, BalanceIs, Condition, Expire, Flags, Key, KeyIs, NewAccount, Operation, Pend, PendingState,
-    PendingTransfer, PostPending, Put, Reason, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer, Value,
-    VoidPending,
+    Action, Add, Balance, BalanceIs, Condition, Expire, Flags, Grant, Key, KeyIs, NewAccount, Operation, Pend,
+    PendingState, PendingTransfer, PostPending, Put, Reason, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction,
+    Transfer, UserRole, Value, VoidPending,
 };
 use crate::placement::map::ShardMap;
 use crate::rng::{Rng, rounds};
@@ -206,6 +208,17 @@ impl Story {
     }
 
     fn command(&mut self) -> Command {
+        let command = self.command_without_user();
+        // Any command may use any session, so sessions have no user.
+        if matches!(&command, Command::Client(it) if it.command.session.is_some() || it.command.kind == CommandKind::Register)
+        {
+            return command;
+        }
+        let number = command.bytes() % 5;
+        sent_by(&Grant::new(format!("u{number}").parse().unwrap(), &UserRole::ALL, None, None).unwrap(), command)
+    }
+
+    fn command_without_user(&mut self) -> Command {
         match self.rng.below(100) {
             0..18 => self.batch(),
             18..38 => {
@@ -219,7 +232,7 @@ impl Story {
             82..86 => register(u128::from(self.rng.below(9))),
             86..91 => self.accounts(),
             91..95 => Command::Read(ReadCommand { account: self.account(true), deadline: LONG }),
-            95..97 => Command::Cancel(Cancel { txn: self.some_txn() }),
+            95..97 => Command::Cancel(Cancel { txn: self.some_txn(), by: Grant::UNRESTRICTED }),
             _ => {
                 let ended = (0..3).map(|_| (self.some_txn(), attempt(1 + self.rng.below(2))));
                 Command::Forget(Forget { ended: ended.collect(), ..Forget::default() })
@@ -240,7 +253,12 @@ impl Story {
         let ballot = Ballot { round: self.round, replica: ReplicaId(1) };
         self.sequence += 1;
         let id = BundleId { home, target, ballot, number: self.sequence };
-        Command::Bundle(Bundle { id, count: transfers.len() as u32, body: to_vec(&transfers).into() })
+        Command::Bundle(Bundle {
+            id,
+            count: transfers.len() as u32,
+            body: to_vec(&transfers).into(),
+            by: Default::default(),
+        })
     }
 
     /// An end that fits the votes of this group, or one that has no bundle.
@@ -264,7 +282,10 @@ impl Story {
         self.sequence += self.rng.below(3);
         let (sequence, deadline) = (self.sequence, Span(self.rng.below(2_000_000)));
         let body = body.into();
-        Command::Client(ClientCommand { kind, session, sequence, deadline, epoch: Epoch(1), count, body })
+        Command::client(
+            ClientCommand { kind, session, sequence, deadline, epoch: Epoch(1), count, body },
+            Grant::UNRESTRICTED,
+        )
     }
 
     fn session(&mut self) -> Option<Session> {
@@ -538,9 +559,25 @@ fn try_it(map: &ShardMap, action: Action, number: u64, counter: u64, deadline: S
     let (txn, attempt) = (action.txn(map), attempt_of(map, &action, number));
     let (age, participants) = (Age { counter, id: txn.id }, action.participants(map));
     if owner(map, &action) == Some(G1) {
-        Command::Begin(Begin { txn, attempt, age, participants, action: action.into(), deadline })
+        Command::Begin(Begin {
+            txn,
+            attempt,
+            age,
+            participants,
+            action: action.into(),
+            deadline,
+            by: Grant::UNRESTRICTED,
+        })
     } else {
-        Command::Prepare(Prepare { txn, attempt, age, participants, action: action.into(), deadline })
+        Command::Prepare(Prepare {
+            txn,
+            attempt,
+            age,
+            participants,
+            action: action.into(),
+            deadline,
+            by: Grant::UNRESTRICTED,
+        })
     }
 }
 
@@ -560,5 +597,8 @@ pub(super) fn put_elsewhere(map: &ShardMap) -> Operation {
 pub(super) fn run_transaction(world: &mut World, transaction: &Transaction) {
     let body = to_vec(transaction).into();
     let (kind, session, sequence, deadline, epoch) = (CommandKind::Transaction, None, 0, LONG, Epoch(1));
-    world.one(Command::Client(ClientCommand { kind, session, sequence, deadline, epoch, count: 1, body }));
+    world.one(Command::client(
+        ClientCommand { kind, session, sequence, deadline, epoch, count: 1, body },
+        Grant::UNRESTRICTED,
+    ));
 }

@@ -1,13 +1,15 @@
 //! Commands that wait to be proposed.
 //!
 //! There is no timer: a batch is closed when the pipeline has room. Commands of this node's roles come first, because
-//! they relieve other groups. Then clients' connections take turns, so that one with large batches does not starve one
-//! with single transfers.
+//! they relieve other groups. Then users take turns, and so do the connections of each. So large batches do not starve
+//! single transfers, and a user gains nothing by opening many connections.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use crate::ids::Origin;
+use crate::collections::turns::{Queue, Turns};
+use crate::ids::{Origin, TxnId};
 use crate::message::command::{Cancel, ClientCommand, Command};
+use crate::model::{Grant, UserName, is_within_share};
 use crate::time::{Span, Time};
 
 use super::acks::AckLevel;
@@ -28,30 +30,46 @@ pub(in crate::paxos::leader) struct Pending {
     pub(super) arrived: Time,
     pub(super) deadline: Span,
     pub(super) command: ClientWork,
+    pub(super) by: Grant,
 }
 
 /// A client's request that needs an entry in the log.
 #[derive(Clone, Debug)]
 pub(super) enum ClientWork {
     Command(ClientCommand),
-    Cancel(Cancel),
+    Cancel(TxnId),
 }
 
-impl ClientWork {
+impl Pending {
     /// Approximate size in bytes.
     pub(super) fn bytes(&self) -> usize {
-        match self {
-            ClientWork::Command(command) => command.body.len() + ENVELOPE_BYTES,
-            ClientWork::Cancel(_) => ENVELOPE_BYTES,
-        }
+        let body = match &self.command {
+            ClientWork::Command(command) => command.body.len(),
+            ClientWork::Cancel(_) => 0,
+        };
+        ENVELOPE_BYTES + self.by.bytes() + body
     }
 
-    /// The command for the log. `deadline` is the remaining time.
-    pub(super) fn into_command(self, deadline: Span) -> Command {
-        match self {
-            ClientWork::Command(command) => Command::Client(ClientCommand { deadline, ..command }),
-            ClientWork::Cancel(cancel) => Command::Cancel(cancel),
+    /// The command for the log, after it has waited this long.
+    pub(super) fn into_command(self, waited: Span) -> Command {
+        let (deadline, by) = (Span(self.deadline.0 - waited.0), self.by);
+        match self.command {
+            ClientWork::Command(command) => Command::client(ClientCommand { deadline, ..command }, by),
+            ClientWork::Cancel(txn) => Command::Cancel(Cancel { txn, by }),
         }
+    }
+}
+
+/// The waiting commands of one user.
+#[derive(Clone, Debug, Default)]
+struct OfUser {
+    connections: Turns<u64, VecDeque<Pending>>,
+    bytes: usize,
+}
+
+impl Queue for OfUser {
+    fn is_empty(&self) -> bool {
+        self.connections.len() == 0
     }
 }
 
@@ -59,15 +77,13 @@ impl ClientWork {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Batch {
     internal: VecDeque<Command>,
-    connections: BTreeMap<u64, VecDeque<Pending>>,
-    turns: VecDeque<u64>,
+    users: Turns<Option<UserName>, OfUser>,
     bytes: usize,
-    count: usize,
 }
 
 impl Batch {
     pub(super) fn len(&self) -> usize {
-        self.internal.len() + self.count
+        self.internal.len() + self.users.len()
     }
 
     pub(super) fn push_internal(&mut self, commands: Vec<Command>) {
@@ -76,20 +92,18 @@ impl Batch {
 
     /// Adds a client's command; returns false if too many commands wait already, or have waited too long.
     pub(super) fn push(&mut self, pending: Pending) -> bool {
-        let bytes = pending.command.bytes();
-        let connection = pending.origin.connection;
-        let first = self.connections.get(&connection).and_then(VecDeque::front);
+        let (bytes, user, connection) = (pending.bytes(), pending.by.user().cloned(), pending.origin.connection);
+        let (own, free) = (self.users.get(&user), WAITING_BYTES - self.bytes);
+        let first = own.and_then(|own| own.connections.get(&connection)?.front());
         let is_old = first.is_some_and(|first| pending.arrived.since(first.arrived) >= OLDEST);
-        if self.bytes + bytes > WAITING_BYTES || is_old {
+        if bytes > free || is_old || !is_within_share(user.is_some(), own.map_or(0, |own| own.bytes), free) {
             return false;
         }
         self.bytes += bytes;
-        self.count += 1;
-        let queue = self.connections.entry(connection).or_default();
-        if queue.is_empty() {
-            self.turns.push_back(connection);
-        }
-        queue.push_back(pending);
+        self.users.push(user, |own| {
+            own.bytes += bytes;
+            own.connections.push(connection, |queue| queue.push_back(pending));
+        });
         true
     }
 
@@ -100,25 +114,18 @@ impl Batch {
 
     /// The next client's command, if it fits `room`.
     pub(super) fn pop(&mut self, room: usize) -> Option<Pending> {
-        let connection = *self.turns.front()?;
-        let queue = self.connections.get_mut(&connection).expect("a connection has turns while its commands wait");
-        let pending = queue.pop_front_if(|pending| pending.command.bytes() <= room)?;
-        self.turns.pop_front();
-        if queue.is_empty() {
-            self.connections.remove(&connection);
-        } else {
-            self.turns.push_back(connection);
-        }
-        self.bytes -= pending.command.bytes();
-        self.count -= 1;
-        Some(pending)
+        self.users.pop(|own| {
+            let pending = own.connections.pop(|queue| queue.pop_front_if(|pending| pending.bytes() <= room))?;
+            own.bytes -= pending.bytes();
+            self.bytes -= pending.bytes();
+            Some(pending)
+        })
     }
 
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self) {
-        assert_eq!(self.turns.len(), self.connections.len(), "every connection with commands has a turn");
-        assert!(self.connections.len() <= self.count, "a connection is removed with its last command");
-        assert_eq!(self.bytes == 0, self.count == 0, "only waiting commands take room");
+        assert!(self.bytes <= WAITING_BYTES, "the size of waiting commands is limited");
+        assert_eq!(self.bytes == 0, self.users.len() == 0, "only waiting commands take room");
     }
 
     /// Removes and returns all clients' commands.
@@ -129,14 +136,14 @@ impl Batch {
 
     /// The clients whose commands wait.
     pub(super) fn into_origins(self) -> impl Iterator<Item = Origin> {
-        self.connections.into_values().flatten().map(|pending| pending.origin)
+        self.users.into_queues().flat_map(|own| own.connections.into_queues()).flatten().map(|pending| pending.origin)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{AccountId, TransferId, TxnId};
+    use crate::ids::{AccountId, TransferId};
 
     fn cancel(connection: u64, millis: u64) -> Pending {
         let txn = TxnId { id: TransferId(1), first: AccountId(1) };
@@ -145,8 +152,24 @@ mod tests {
             wanted: AckLevel::Result,
             arrived: Time(0) + Span::from_millis(millis),
             deadline: Span::from_millis(10_000),
-            command: ClientWork::Cancel(Cancel { txn }),
+            command: ClientWork::Cancel(txn),
+            by: Grant::UNRESTRICTED,
         }
+    }
+
+    fn of(user: &str, connection: u64) -> Pending {
+        Pending { by: Grant::new(user.parse().unwrap(), &[], None, None).unwrap(), ..cancel(connection, 0) }
+    }
+
+    #[test]
+    fn a_user_with_many_connections_gets_half_of_the_room_and_every_second_turn() {
+        let mut batch = Batch::default();
+        let admitted = (0..).take_while(|number| batch.push(of("greedy", 10 + number % 100))).count();
+        assert_eq!(admitted, (WAITING_BYTES / 2).div_ceil(of("greedy", 0).bytes()));
+        assert!(batch.push(of("modest", 1)) && batch.push(of("modest", 1)));
+        let served: Vec<u64> =
+            (0..5).filter_map(|_| batch.pop(usize::MAX)).map(|next| next.origin.connection).collect();
+        assert_eq!(served, [10, 1, 11, 1, 12]);
     }
 
     #[test]

@@ -2,10 +2,11 @@
 
 use crate::ids::Origin;
 use crate::message::client::{Call, CancelCall, ReadCall, Why};
-use crate::message::command::{Cancel, CommandKind};
+use crate::message::command::CommandKind;
 use crate::message::level::{PositionCall, WriteCall};
 use crate::message::local::{QueryTicket, Read, ReadTicket};
 use crate::message::operator::{LeaderTransferCall, OperatorCall, ReplaceDiskCall};
+use crate::model::Grant;
 use crate::time::Time;
 
 use super::acks::{AckLevel, give_up};
@@ -23,9 +24,9 @@ pub(in crate::paxos::leader) enum ClientCall {
 
 impl ClientCall {
     /// Converts a request received at `now`; returns an error if no leader accepts it.
-    pub(in crate::paxos::leader) fn new(origin: Origin, call: Call, now: Time) -> Result<ClientCall, Why> {
+    pub(in crate::paxos::leader) fn new(origin: Origin, call: Call, by: Grant, now: Time) -> Result<ClientCall, Why> {
         let pending = |deadline, wanted, command| {
-            ClientCall::Command(Pending { origin, wanted, arrived: now, deadline, command })
+            ClientCall::Command(Pending { origin, wanted, arrived: now, deadline, command, by: by.clone() })
         };
         Ok(match call {
             Call::Operator(OperatorCall::LeaderTransfer(call)) => ClientCall::LeaderTransfer(call),
@@ -35,7 +36,7 @@ impl ClientCall {
                 pending(command.deadline, AckLevel::Result, ClientWork::Command(command))
             }
             Call::Cancel(CancelCall { txn, deadline, .. }) => {
-                pending(deadline, AckLevel::Result, ClientWork::Cancel(Cancel { txn }))
+                pending(deadline, AckLevel::Result, ClientWork::Cancel(txn))
             }
             Call::Write(WriteCall { level, command }) => match command.kind {
                 CommandKind::Transfers | CommandKind::Transaction => {
@@ -47,11 +48,11 @@ impl ClientCall {
             },
             Call::Position(call) => ClientCall::Position(call),
             Call::Read(ReadCall { account, deadline, .. }) => {
-                ClientCall::Read(Read::Account(ReadTicket { origin, account, deadline }))
+                ClientCall::Read(Read::Account(ReadTicket { origin, account, deadline, by }))
             }
             Call::Query(query) if query.is_sound() => {
                 let (operations, deadline) = (query.operations.into(), query.deadline);
-                ClientCall::Read(Read::Query(QueryTicket { origin, operations, deadline }))
+                ClientCall::Read(Read::Query(QueryTicket { origin, operations, deadline, by }))
             }
             _ => return Err(Why::Malformed),
         })

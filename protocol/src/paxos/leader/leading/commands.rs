@@ -165,7 +165,7 @@ impl Commands {
                 }
                 continue;
             }
-            bytes += pending.command.bytes();
+            bytes += pending.bytes();
             let place = CommandRef { slot, index: commands.len() as u32 };
             let at_once = matches!(&pending.command, ClientWork::Command(it) if it.kind.is_answered_at_once());
             let before = self.waiting.insert(place, Waiting::new(pending.origin, pending.wanted, at_once));
@@ -174,7 +174,7 @@ impl Commands {
                 assert!(self.unwritten.back().is_none_or(|last| *last < place), "commands are proposed in order");
                 self.unwritten.push_back(place);
             }
-            commands.push(pending.command.into_command(Span(pending.deadline.0 - waited.0)));
+            commands.push(pending.into_command(waited));
         }
         if commands.is_empty() { None } else { Some(commands) }
     }

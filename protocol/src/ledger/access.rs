@@ -1,0 +1,198 @@
+//! Decides whether a user may do an operation. Only the state knows the ledger of an account, so the gateway cannot.
+//!
+//! - **Each group checks its own accounts**, before it looks at the operation's id. An account never changes its ledger, so an
+//!   operation that waits is not checked again.
+//! - **A denial is no outcome.** It is not recorded, and says nothing about the id: an earlier attempt, with other rights, may
+//!   have committed.
+//! - **An id belongs to the ledger of its account**, so that a user cannot use up the ids of another ledger. An account that
+//!   does not exist may still get any ledger, so only users of all ledgers may use its ids. The ids of transactions that begin
+//!   with a key belong to all users with keys in that shard.
+
+use crate::ids::{AccountId, TxnId};
+use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::state::LedgerState;
+use crate::message::client::Why;
+use crate::message::txn::VoteKind;
+use crate::model::UserRole::{Manager, Poster, Reader};
+use crate::model::{
+    Action, Grant, Operation, Pend, PostPending, Recorded, Reply, Subject, Transaction, Transfer, TransferResult,
+    UserRole, VoidPending,
+};
+use crate::planted::{Bug, planted};
+
+/// The reason why an operation is not allowed here and now.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Barred {
+    /// The user lacks a right.
+    Denied,
+    /// It depends on an account that a transaction in doubt creates.
+    Undecided,
+    /// It depends on an account of another group.
+    Elsewhere,
+}
+
+impl From<Barred> for TransferResult {
+    fn from(barred: Barred) -> TransferResult {
+        match barred {
+            Barred::Denied => TransferResult::Denied,
+            Barred::Undecided => TransferResult::Retry,
+            Barred::Elsewhere => TransferResult::Moved,
+        }
+    }
+}
+
+impl From<Barred> for VoteKind {
+    fn from(barred: Barred) -> VoteKind {
+        match barred {
+            Barred::Denied => VoteKind::Denied,
+            Barred::Undecided => VoteKind::Expired,
+            Barred::Elsewhere => VoteKind::Moved,
+        }
+    }
+}
+
+impl From<Barred> for Why {
+    fn from(barred: Barred) -> Why {
+        match barred {
+            Barred::Denied => Why::Denied,
+            Barred::Undecided => Why::Overloaded,
+            Barred::Elsewhere => Why::Moved,
+        }
+    }
+}
+
+fn require(is_allowed: bool) -> Result<(), Barred> {
+    if is_allowed { Ok(()) } else { Err(Barred::Denied) }
+}
+
+/// A user's rights in the current state.
+#[derive(Clone, Copy)]
+pub(super) struct Access<'a> {
+    state: &'a LedgerState,
+    grant: &'a Grant,
+    /// Whether other groups check their own accounts.
+    is_part: bool,
+}
+
+impl<'a> Access<'a> {
+    /// For an operation within this group.
+    pub(super) fn whole(state: &'a LedgerState, grant: &'a Grant) -> Access<'a> {
+        Access { state, grant, is_part: false }
+    }
+
+    /// For this group's part of an operation across groups.
+    pub(super) fn part(state: &'a LedgerState, grant: &'a Grant) -> Access<'a> {
+        Access { state, grant, is_part: true }
+    }
+
+    /// Checks a transfer whose debit and credit accounts are looked up already.
+    #[inline]
+    pub(super) fn transfer(self, transfer: &Transfer, [debit, credit]: [Lookup; 2]) -> Result<(), Barred> {
+        if self.grant.has_everywhere(Poster) {
+            return Ok(());
+        }
+        require(self.grant.has_in_ledger(Poster, transfer.ledger))?;
+        planted!(Bug::ClaimedLedgerTrusted => return Ok(()), else {});
+        self.owner(Poster, transfer.debit, debit)?;
+        self.account(Poster, transfer.credit, credit)
+    }
+
+    /// Checks an action under its id.
+    pub(super) fn action(self, txn: TxnId, action: &Action) -> Result<(), Barred> {
+        match action {
+            Action::Transfer(it) => self.transfer(it, [it.debit, it.credit].map(|id| self.state.shards.lookup(id))),
+            Action::Transaction(transaction) => self.transaction(txn, transaction),
+            Action::Expire(_) => Ok(()), // Clients cannot send it.
+        }
+    }
+
+    /// Checks a transaction under its id.
+    pub(super) fn transaction(self, txn: TxnId, transaction: &Transaction) -> Result<(), Barred> {
+        if self.grant.has_everywhere(Manager) {
+            return Ok(());
+        }
+        transaction.conditions.iter().try_for_each(|condition| self.subject(Reader, condition.subject()))?;
+        self.operations(&transaction.operations)?;
+        let (mut owners, mut created) = (Vec::from_iter(transaction.writes().then_some(txn.first)), Vec::new());
+        for operation in &transaction.operations {
+            match operation {
+                Operation::Transfer(Transfer { debit, .. })
+                | Operation::Pend(Pend { transfer: Transfer { debit, .. }, .. })
+                | Operation::Post(PostPending { debit, .. })
+                | Operation::Void(VoidPending { debit, .. }) => owners.push(*debit),
+                Operation::Create(new) if !self.state.shards.is_reserved(new.id) => created.push(new.id),
+                _ => {}
+            }
+        }
+        created.sort_unstable();
+        owners.retain(|owner| created.binary_search(owner).is_err());
+        owners.into_iter().try_for_each(|owner| self.ids(Poster, owner))
+    }
+
+    /// Checks the ledgers, accounts and keys that operations name.
+    pub(super) fn operations(self, operations: &[Operation]) -> Result<(), Barred> {
+        operations.iter().try_for_each(|operation| {
+            let role = operation.role();
+            require(operation.ledger().map_or(self.grant.has(role), |ledger| self.grant.has_in_ledger(role, ledger)))?;
+            operation.subjects().into_iter().flatten().try_for_each(|subject| self.subject(role, subject))
+        })
+    }
+
+    /// Whether any of these reads is denied. Each is checked separately, so that an undecided account hides no denial.
+    pub(super) fn denies_any(self, reads: &[Operation]) -> bool {
+        reads.chunks(1).any(|read| self.operations(read) == Err(Barred::Denied))
+    }
+
+    /// Checks the stored replies of a transaction that is repeated. The other groups are not asked then.
+    pub(super) fn replies(self, replies: &[Reply]) -> Result<(), Barred> {
+        let is_hidden =
+            |reply: &Reply| matches!(reply, Reply::Account(it) if !self.grant.has_in_ledger(Reader, it.ledger));
+        require(!replies.iter().any(is_hidden))
+    }
+
+    /// Checks the use of the ids under an account.
+    pub(super) fn ids(self, role: UserRole, account: AccountId) -> Result<(), Barred> {
+        self.owner(role, account, self.state.shards.lookup(account))
+    }
+
+    /// Whether the user may see the record of an id.
+    pub(super) fn sees(self, record: &Recorded) -> bool {
+        match record.transfer {
+            Some(transfer) => self.grant.has_in_ledger(Reader, transfer.ledger),
+            None => self.ids(Reader, record.txn.first).is_ok(),
+        }
+    }
+
+    /// Checks the use of an account or key.
+    pub(super) fn subject(self, role: UserRole, subject: Subject<'_>) -> Result<(), Barred> {
+        match subject {
+            Subject::Account(_) if self.grant.has_in_all_ledgers(role) => Ok(()),
+            Subject::Account(account) => self.account(role, account, self.state.shards.lookup(account)),
+            Subject::Key(key) => {
+                planted!(Bug::KeysUnbounded => Ok(()), else require(self.grant.has_for_key(role, key)))
+            }
+        }
+    }
+
+    fn owner(self, role: UserRole, account: AccountId, found: Lookup) -> Result<(), Barred> {
+        let map = self.state.shards.map();
+        if !matches!(found, Lookup::Local(_)) && self.state.shards.is_reserved(account) {
+            return require(
+                self.grant.has_for_any_key(role, |key| Some(map.shard_of_key(key)) == map.shard_of(account)),
+            );
+        }
+        self.account(role, account, found)?;
+        require(matches!(found, Lookup::Local(_) | Lookup::Remote) || self.grant.has_in_all_ledgers(role))
+    }
+
+    fn account(self, role: UserRole, account: AccountId, found: Lookup) -> Result<(), Barred> {
+        require(self.grant.has(role))?;
+        match found {
+            _ if self.grant.has_in_all_ledgers(role) => Ok(()),
+            Lookup::Local(place) => require(self.grant.has_in_ledger(role, self.state.shards.row(place).ledger)),
+            Lookup::NotFound if self.state.is_being_created(account) => Err(Barred::Undecided),
+            Lookup::Remote if !self.is_part => Err(Barred::Elsewhere),
+            Lookup::NotFound | Lookup::Unowned | Lookup::Remote => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Tests of rights: what a user may change and see, and what the history says about who did it.
+
+use super::*;
+use crate::ids::{BundleId, ShardId};
+use crate::ledger::QueryState;
+use crate::message::client::Why;
+use crate::message::command::{Bundle, BundleEnd, BundleGrants};
+use crate::message::operator::PageCall;
+use crate::message::txn::Refusal;
+use crate::model::UserRole::{self, Manager, Operator, Poster, Reader};
+use crate::model::{
+    Add, Balance, BalanceIs, Condition, CreateResult, Key, KeyIs, List, ListOf, Listed, Operation, Pend, PostPending,
+    Put, Reply, Scan, Swap, Transaction, UserName, Value, VoidPending,
+};
+
+/// A user with these roles in one ledger, and for these parts of keys.
+fn user(name: &str, roles: &[UserRole], ledger: u32, keys: &[&Key]) -> Grant {
+    let keys = keys.iter().map(|key| String::from_utf8_lossy(key.part()).into_owned()).collect();
+    Grant::new(name.parse().unwrap(), roles, Some(vec![ledger]), Some(keys)).unwrap()
+}
+
+fn alice() -> Grant {
+    user("alice", &[Manager], 1, &[])
+}
+
+fn mallory() -> Grant {
+    user("mallory", &[Manager], 2, &[])
+}
+
+fn account(id: u128, ledger: u32) -> NewAccount {
+    NewAccount { id: AccountId(id), ledger, code: 1, ..NewAccount::default() }
+}
+
+/// g1, where 101 and 102 are accounts of ledger 2.
+fn world() -> World {
+    let mut world = World::new(G1);
+    world.create(&[account(101, 2), account(102, 2)]);
+    world
+}
+
+/// A key in the given shard of g1.
+fn key(shard: u16, name: &str) -> Key {
+    let map = genesis(G1, Limits::default()).map;
+    (0..).filter_map(|part| Key::new(format!("p{part}/{name}"))).find(|key| map.shard_of_key(key).0 == shard).unwrap()
+}
+
+fn result(world: &mut World, by: &Grant, command: Command) -> CommandResult {
+    match &world.one(sent_by(by, command))[..] {
+        [Output::Client(output)] => output.result.clone(),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn pay(world: &mut World, by: &Grant, transfer: Transfer) -> TransferResult {
+    let CommandResult::Transfers { items, .. } = result(world, by, transfers(&[transfer])) else {
+        panic!("no results")
+    };
+    items.first().map_or(COMMITTED, |item| item.result)
+}
+
+fn transaction(id: u128, operations: &[Operation]) -> Transaction {
+    Transaction { id: TransferId(id), conditions: Vec::new(), operations: operations.to_vec() }
+}
+
+fn transact(world: &mut World, by: &Grant, transaction: &Transaction) -> TransferResult {
+    let CommandResult::Transaction(done) = result(world, by, keys::command(transaction)) else { panic!("no result") };
+    done.result
+}
+
+fn names(by: &[Option<UserName>]) -> Vec<&str> {
+    by.iter().map(|user| user.as_ref().map_or("-", UserName::as_str)).collect()
+}
+
+fn posted_by(world: &World) -> String {
+    names(&world.ledger.view().posted_page(&PageCall { from: 0, limit: 100 }).by).join(" ")
+}
+
+fn list(world: &World, by: &Grant, of: ListOf) -> Option<Listed> {
+    let list = List { of, newest: false, since: None, until: None, from: None, limit: 100 };
+    match world.ledger.query(&[Operation::List(list)], by) {
+        QueryState::Denied => None,
+        QueryState::Ready(ref found) if let Reply::Listed(listed) = &found[0].reply => Some(listed.clone()),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
+    let (own, other) = (key(0, "a"), key(2, "a"));
+    let (debit, credit, pending) = (AccountId(1), AccountId(2), TransferId(7));
+    let mut before = world();
+    let pend = |id| Operation::Pend(Pend { transfer: move_money(id, 1, 2, 1), timeout: None });
+    assert_eq!(transact(&mut before, &alice(), &transaction(7, &[pend(7)])), COMMITTED);
+    let put = Put { key: own.clone(), value: Value::from(1) };
+    let operations = [
+        (Reader, Operation::Read(debit)),
+        (Reader, Operation::Get(own.clone())),
+        (Reader, Operation::Scan(Scan { from: own.clone(), to: None, limit: 1 })),
+        (Poster, Operation::Transfer(move_money(8, 1, 2, 1))),
+        (Poster, pend(8)),
+        (Poster, Operation::Post(PostPending { pending, debit, credit, ..PostPending::default() })),
+        (Poster, Operation::Void(VoidPending { pending, debit, credit, ..VoidPending::default() })),
+        (Poster, Operation::Put(put.clone())),
+        (Poster, Operation::Append(put)),
+        (Poster, Operation::Delete(own.clone())),
+        (Poster, Operation::Add(Add { key: own.clone(), delta: 1 })),
+        (Poster, Operation::Swap(Swap { left: own.clone(), right: key(0, "b") })),
+        (Manager, Operation::Close(debit)),
+        (Manager, Operation::Open(debit)),
+        (Manager, Operation::Create(account(103, 1))),
+    ];
+    let conditions = [
+        Condition::AtLeast(BalanceIs { account: debit, balance: Balance { negative: false, magnitude: 0 } }),
+        Condition::Is(KeyIs { key: own.clone(), value: None }),
+    ];
+    let conditions = conditions.map(|it| (Reader, Transaction { conditions: vec![it], ..transaction(9, &[]) }));
+    for (needed, asked) in operations.map(|(role, it)| (role, transaction(9, &[it]))).into_iter().chain(conditions) {
+        for (role, is_within) in UserRole::ALL.into_iter().flat_map(|role| [(role, true), (role, false)]) {
+            let by = if is_within { user("u", &[role], 1, &[&own]) } else { user("u", &[role], 2, &[&other]) };
+            let is_allowed = if role == Operator { needed == Reader } else { is_within && role >= needed };
+            let mut world = before.clone();
+            let expected = if is_allowed { COMMITTED } else { TransferResult::Denied };
+            assert_eq!(transact(&mut world, &by, &asked), expected, "{asked:?} by {by:?}");
+            assert!(is_allowed || world.ledger.view().totals().ids == 1, "a denial is not recorded");
+        }
+    }
+}
+
+#[test]
+fn one_forbidden_operation_denies_the_whole_chain() {
+    let mut world = world();
+    let own = Operation::Transfer(Transfer { ledger: 2, ..move_money(1, 101, 102, 5) });
+    for other in
+        [Operation::Transfer(move_money(2, 1, 2, 5)), Operation::Read(AccountId(1)), Operation::Get(key(0, "a"))]
+    {
+        assert_eq!(transact(&mut world, &mallory(), &transaction(9, &[own.clone(), other])), TransferResult::Denied);
+    }
+    assert_eq!(transact(&mut world, &mallory(), &transaction(9, &[own])), COMMITTED);
+    assert_eq!((world.balance(102), posted_by(&world).as_str()), (5, "mallory"));
+}
+
+#[test]
+fn no_user_uses_up_the_ids_of_another_ledger() {
+    // An account of ledger 1, one that does not exist yet, and the ids of keys.
+    for first in [1, 103, ShardMap::reserved(ShardId(0)).0] {
+        let (mut world, honest) = (world(), move_money(5, first, 2, 1));
+        let claimed = Transfer { ledger: 2, credit: AccountId(101), ..honest };
+        for transfer in [honest, claimed, Transfer { amount: 0, ..claimed }] {
+            assert_eq!(pay(&mut world, &mallory(), transfer), TransferResult::Denied, "{transfer:?}");
+        }
+        assert_eq!(result(&mut world, &mallory(), cancel(honest)), CommandResult::Refused(Why::Denied));
+        let behind_a_read = transaction(5, &[Operation::Read(honest.debit), Operation::Close(AccountId(101))]);
+        assert_eq!(transact(&mut world, &mallory(), &behind_a_read), TransferResult::Denied);
+        let across = Transfer { credit: AccountId(11), ..claimed };
+        let outputs = world.one(sent_by(&mallory(), begin(across, 1, 1)));
+        assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Denied { .. })]), "{outputs:?}");
+        assert_eq!(world.ledger.view().totals().ids, 0);
+        assert_eq!(world.ledger.outcome_for(TxnId::from(&honest), &mallory()), Err(Why::Denied));
+    }
+}
+
+#[test]
+fn a_retry_after_the_loss_of_a_right_is_denied_and_never_called_rejected() {
+    let (mut world, transfer) = (world(), move_money(5, 1, 2, 1));
+    let demoted = user("alice", &[Poster], 2, &[]);
+    let results = [&demoted, &alice(), &demoted, &alice()].map(|by| pay(&mut world, by, transfer));
+    assert_eq!(results, [TransferResult::Denied, COMMITTED, TransferResult::Denied, COMMITTED]);
+    assert_eq!(world.balance(2), 11);
+}
+
+#[test]
+fn a_participant_checks_its_own_accounts() {
+    let (mut g2, transfer) = (World::new(G2), Transfer { ledger: 2, ..move_money(5, 101, 11, 1) });
+    assert_eq!(votes(&g2.one(sent_by(&mallory(), prepare(transfer, 1, 1)))), [VoteKind::Denied]);
+    let honest = move_money(6, 1, 11, 1);
+    assert_eq!(votes(&g2.one(sent_by(&alice(), prepare(honest, 2, 2)))), [VoteKind::Yes]);
+    g2.resolve(honest, 2, Verdict::Commit);
+    assert_eq!(posted_by(&g2), "alice");
+}
+
+#[test]
+fn each_transfer_of_a_bundle_has_its_own_user() {
+    let all = [1, 2, 3, 4].map(|id| move_money(id, id, 11, 1));
+    let mut by = BundleGrants::default();
+    assert!((0..).zip([alice(), mallory(), user("bob", &[Poster], 1, &[]), alice()]).all(|(at, it)| by.set(at, &it)));
+    let id = BundleId { home: G1, target: G2, ballot: attempt(1).ballot, number: 1 };
+    for mut world in [World::new(G1), World::new(G2)] {
+        let outputs =
+            world.one(Command::Bundle(Bundle { id, count: 4, body: to_vec(&all[..]).into(), by: by.clone() }));
+        let [Output::Txn(TxnOutput::BundleVoted(vote))] = &outputs[..] else { panic!("{outputs:?}") };
+        assert_eq!(vote.refused, [(1, Refusal::Denied)]);
+        let refused = vec![(1, Verdict::Abort)];
+        world.one(Command::BundleEnd(BundleEnd { id, count: 4, date: Some(Date(0)), refused, body: Bytes::new() }));
+        assert_eq!((posted_by(&world).as_str(), world.ledger.view().totals().ids), ("alice bob alice", 3));
+    }
+    let more = (4..).take_while(|at| by.set(*at, &user("u", &[Poster], *at, &[]))).count();
+    assert_eq!(3 + more, 64, "the grants of a bundle are limited");
+}
+
+#[test]
+fn a_transfer_that_waited_keeps_its_user() {
+    let (mut world, across) = (world(), move_money(1, 1, 11, 8));
+    world.one(sent_by(&user("bob", &[Poster], 1, &[]), begin(across, 1, 1)));
+    world.one(sent_by(&alice(), transfers(&[move_money(2, 1, 2, 8)])));
+    assert_eq!(posted_by(&world), "");
+    world.one(sent_by(&user("carol", &[Poster], 1, &[]), cancel(across)));
+    assert_eq!(posted_by(&world), "alice");
+    assert_eq!(names(&world.ledger.view().outcomes_page(&[TxnId::from(&across)]).by), ["carol"]);
+}
+
+#[test]
+fn lists_show_only_the_own_ledgers_and_only_operators_see_users() {
+    let mut world = world();
+    pay(&mut world, &alice(), move_money(5, 1, 2, 1));
+    pay(&mut world, &alice(), move_money(5, 3, 2, 99));
+    pay(&mut world, &mallory(), Transfer { ledger: 2, ..move_money(5, 101, 102, 1) });
+    for of in [ListOf::Account, ListOf::Pending, ListOf::Balances] {
+        assert_eq!(list(&world, &mallory(), of(AccountId(1))), None);
+    }
+    let operator = user("ops", &[Operator], 9, &[]);
+    let rows = |of| [&alice(), &mallory(), &operator].map(|by| list(&world, by, of).unwrap().rows.len());
+    assert_eq!((rows(ListOf::Code(1)), rows(ListOf::Id(TransferId(5)))), ([1, 1, 2], [2, 1, 3]));
+    assert_eq!(list(&world, &alice(), ListOf::Code(1)).unwrap().by, []);
+    assert_eq!(names(&list(&world, &operator, ListOf::Code(1)).unwrap().by), ["alice", "mallory"]);
+}
+
+#[test]
+fn a_shard_brings_the_names_of_its_users_along() {
+    let (mut g1, mut g2, transfer) = (World::new(G1), World::new(G2), move_money(5, 1, 2, 1));
+    pay(&mut g1, &alice(), transfer);
+    pay(&mut g2, &user("bob", &[Poster], 1, &[]), move_money(5, 11, 12, 1));
+    g2.ledger.put_shard(g1.ledger.take_shard(ShardId(0)));
+    assert_eq!(names(&g2.ledger.view().outcomes_page(&[TxnId::from(&transfer)]).by), ["alice"]);
+}
+
+#[test]
+fn a_session_belongs_to_the_user_who_registered_it() {
+    let mut world = world();
+    let CommandResult::Registered(session) = result(&mut world, &alice(), register(1)) else { panic!("no session") };
+    for sequence in [1, u64::MAX] {
+        let stolen = result(&mut world, &mallory(), create(session, sequence, &[account(104, 2)]));
+        assert_eq!(stolen, CommandResult::Refused(Why::UnknownSession));
+    }
+    let created =
+        result(&mut world, &alice(), create(session, 1, &[account(103, 1), account(104, 2), account(101, 1)]));
+    assert_eq!(
+        created,
+        CommandResult::Created(vec![CreateResult::Created, CreateResult::Denied, CreateResult::Denied])
+    );
+}
+
+#[test]
+fn a_user_gets_half_of_the_sessions_that_the_others_leave() {
+    let mut world = World::with(G1, Limits { sessions: 16, ..Limits::default() });
+    let fill = |world: &mut World, by: Grant| {
+        (0..).take_while(|id| matches!(result(world, &by, register(*id)), CommandResult::Registered(_))).count()
+    };
+    assert_eq!((fill(&mut world, mallory()), fill(&mut world, alice())), (8, 4));
+    world.time += 2 * Limits::default().session_lifetime.0;
+    assert_eq!(fill(&mut world, mallory()), 8, "expired sessions no longer count");
+}

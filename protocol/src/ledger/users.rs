@@ -1,0 +1,89 @@
+//! The users that a group has seen. The history is permanent, so its rows name a user by a small number.
+
+use std::collections::BTreeMap;
+
+use crate::ledger::digest::DigestSum;
+use crate::ledger::section::{Fault, Row};
+use crate::model::{Grant, UserName};
+use crate::time::Date;
+use crate::wire::codec::wire_newtype;
+
+/// A user's number in one group, from 1. Never reused.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct UserNumber(pub(crate) u32);
+wire_newtype!(UserNumber);
+
+impl UserNumber {
+    /// No user: a connection without TLS, or the cluster's own work.
+    pub(crate) const NONE: UserNumber = UserNumber(0);
+}
+
+/// The user of the command that is being applied.
+#[derive(Clone, Debug)]
+pub(crate) struct Author {
+    pub(crate) grant: Grant,
+    pub(crate) number: UserNumber,
+}
+
+/// When a change takes effect, and who asked for it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stamp {
+    /// This group's date, or that of a decision across groups.
+    pub(crate) date: Date,
+    pub(crate) by: UserNumber,
+}
+
+/// The users of a group, in the order of their first commands. Only names from a node's `access.toml` get here.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Users {
+    names: Vec<UserName>,
+    numbers: BTreeMap<UserName, UserNumber>,
+}
+
+impl Users {
+    /// The number of a user, which is assigned now if the user is new.
+    pub(crate) fn number(&mut self, user: Option<&UserName>) -> UserNumber {
+        let Some(user) = user else { return UserNumber::NONE };
+        if let Some(number) = self.numbers.get(user) {
+            return *number;
+        }
+        self.names.push(user.clone());
+        let number = UserNumber(u32::try_from(self.names.len()).expect("there are fewer than 2^32 users"));
+        self.numbers.insert(user.clone(), number);
+        number
+    }
+
+    /// The author of a command with this grant.
+    pub(crate) fn author(&mut self, grant: Grant) -> Author {
+        Author { number: self.number(grant.user()), grant }
+    }
+
+    /// The user with this number.
+    pub(crate) fn name(&self, UserNumber(number): UserNumber) -> Option<&UserName> {
+        self.names.get((number as usize).checked_sub(1)?)
+    }
+
+    /// The rows of a snapshot.
+    pub(crate) fn snapshot(&self) -> Vec<(UserNumber, UserName)> {
+        (1..).map(UserNumber).zip(self.names.iter().cloned()).collect()
+    }
+
+    /// Adds all users to a digest.
+    pub(crate) fn digest(&self, sum: &mut DigestSum) {
+        self.snapshot().iter().for_each(|row| row.digest(sum));
+    }
+
+    /// Loads the next row of a snapshot.
+    pub(crate) fn load(&mut self, (number, name): (UserNumber, UserName)) -> Result<(), Fault> {
+        if self.numbers.contains_key(&name) || self.number(Some(&name)) != number {
+            return Err("a user twice, or out of order");
+        }
+        Ok(())
+    }
+}
+
+impl Row for (UserNumber, UserName) {
+    fn digest(&self, sum: &mut DigestSum) {
+        sum.row(b'U', &[self]);
+    }
+}

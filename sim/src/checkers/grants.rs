@@ -1,0 +1,268 @@
+//! Nothing takes effect, and nothing is shown, that its user may not do or see; the history names a user who did ask for it; and
+//! a user with every right is never denied.
+//!
+//! Rights are those that the node had when the request arrived. The ledger of an account is known from samples, so an account
+//! that no sample has shown yet counts as allowed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::{AccountId, Origin, TxnId};
+use drachma_protocol::message::client::{Call, CancelCall, Found, Request, Response, TransactionDone};
+use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::message::level::{WriteCall, WriteResult};
+use drachma_protocol::model::UserRole::{self, Manager, Operator, Poster, Reader};
+use drachma_protocol::model::{
+    CreateResult, ItemResult, NewAccount, Operation, Outcome, Reason, Reply as Shown, Subject, Transaction, Transfer,
+    TransferResult, UserName,
+};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::wire::codec::from_slice;
+
+use super::{Answered, Checker, End, Reply, Sample, Verdict};
+use crate::faults::Swarm;
+use crate::users::Rights;
+
+const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
+
+/// See the module.
+#[derive(Default)]
+pub struct Grants {
+    /// `None` in a run without users.
+    map: Option<ShardMap>,
+    ledgers: BTreeMap<AccountId, u32>,
+    /// The arrivals of each request. There are several if the network has duplicated it.
+    arrivals: BTreeMap<Origin, Vec<Arrival>>,
+    /// The ids that users have asked for with sufficient rights.
+    asked: BTreeSet<(TxnId, UserName)>,
+    /// The ids that were cancelled with sufficient rights.
+    cancelled: BTreeSet<TxnId>,
+}
+
+struct Arrival {
+    rights: Rights,
+    /// For each transfer, transaction, new account or id of the request. Of a query, for its keys together.
+    items: Vec<Allowed>,
+}
+
+/// How much of an operation its user may do.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Allowed {
+    Nothing,
+    /// All but accounts of other groups than the first one, which may answer without asking them.
+    AtHome,
+    All,
+}
+
+fn has(rights: &Rights, role: UserRole, is_within: impl FnOnce() -> bool) -> bool {
+    let is_auditor = role == Reader && rights.roles.contains(&Operator);
+    is_auditor || rights.roles.iter().any(|own| (role..=Manager).contains(own)) && is_within()
+}
+
+fn has_ledger(rights: &Rights, role: UserRole, ledger: Option<u32>) -> bool {
+    has(rights, role, || rights.ledger.zip(ledger).is_none_or(|(own, ledger)| own == ledger))
+}
+
+fn role_of(operation: &Operation) -> UserRole {
+    match operation {
+        Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) => Reader,
+        Operation::Create(_) | Operation::Close(_) | Operation::Open(_) => Manager,
+        _ => Poster,
+    }
+}
+
+/// The items of a command, each as a transaction.
+fn items_of(command: &ClientCommand) -> Vec<Transaction> {
+    let alone = |id, operation| Transaction { id, conditions: Vec::new(), operations: vec![operation] };
+    match command.kind {
+        CommandKind::Transfers | CommandKind::TransfersAtOnce | CommandKind::Transact => {
+            let transfers: Vec<Transfer> = from_slice(&command.body).unwrap_or_default();
+            transfers.into_iter().map(|transfer| alone(transfer.id, Operation::Transfer(transfer))).collect()
+        }
+        CommandKind::CreateAccounts => {
+            let accounts: Vec<NewAccount> = from_slice(&command.body).unwrap_or_default();
+            accounts.into_iter().map(|new| alone(Default::default(), Operation::Create(new))).collect()
+        }
+        CommandKind::Transaction | CommandKind::TransactOver => from_slice(&command.body).into_iter().collect(),
+        CommandKind::TransactionsAtOnce => from_slice(&command.body).unwrap_or_default(),
+        CommandKind::Register => Vec::new(),
+    }
+}
+
+impl Grants {
+    fn may_use(&self, rights: &Rights, role: UserRole, subject: Subject<'_>) -> bool {
+        match subject {
+            Subject::Account(account) => has_ledger(rights, role, self.ledgers.get(&account).copied()),
+            Subject::Key(key) => has(rights, role, || {
+                rights.keys.as_ref().is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
+            }),
+        }
+    }
+
+    fn allowed(&self, rights: &Rights, transaction: &Transaction, map: &ShardMap) -> Allowed {
+        let Transaction { conditions, operations, .. } = transaction;
+        if !operations.iter().all(|operation| has_ledger(rights, role_of(operation), operation.ledger())) {
+            return Allowed::Nothing;
+        }
+        let used =
+            operations.iter().flat_map(|it| it.subjects().into_iter().flatten().map(|subject| (role_of(it), subject)));
+        let used = used.chain(conditions.iter().map(|condition| (Reader, condition.subject())));
+        let home = map.owner_of(transaction.txn(map).first);
+        let allowed = used.map(|(role, subject)| match subject {
+            _ if self.may_use(rights, role, subject) => Allowed::All,
+            Subject::Account(account) if map.owner_of(account) != home => Allowed::AtHome,
+            _ => Allowed::Nothing,
+        });
+        allowed.min().unwrap_or(Allowed::All)
+    }
+}
+
+impl Arrival {
+    fn allows(&self, index: usize, needed: Allowed) -> bool {
+        self.items.get(index).is_none_or(|allowed| *allowed >= needed)
+    }
+
+    fn sees(&self, shown: &Shown) -> bool {
+        !matches!(shown, Shown::Account(account) if !has_ledger(&self.rights, Reader, Some(account.ledger)))
+    }
+
+    fn explains_done(&self, index: usize, done: &TransactionDone) -> bool {
+        let needed = match done.result {
+            COMMITTED if !done.replayed => Allowed::All,
+            TransferResult::Done(outcome) if outcome != Outcome::Rejected(Reason::ZeroId) => Allowed::AtHome,
+            _ => Allowed::Nothing,
+        };
+        self.allows(index, needed) && done.replies.iter().flatten().all(|shown| self.sees(shown))
+    }
+
+    /// Items of a batch that are not listed have committed.
+    fn explains_batch(&self, listed: impl Iterator<Item = (u32, TransactionDone)>) -> bool {
+        let (listed, committed): (BTreeMap<_, _>, _) = (listed.collect(), COMMITTED.into());
+        (0..self.items.len()).all(|index| self.explains_done(index, listed.get(&(index as u32)).unwrap_or(&committed)))
+    }
+
+    fn explains_transfers(&self, items: &[ItemResult]) -> bool {
+        self.explains_batch(
+            items.iter().map(|it| (it.index, TransactionDone { replayed: it.replayed, ..it.result.into() })),
+        )
+    }
+
+    fn explains_found(&self, found: Option<&Vec<Found>>) -> bool {
+        found.is_none_or(|found| self.allows(0, Allowed::All) && found.iter().all(|found| self.sees(&found.reply)))
+    }
+
+    fn explains(&self, response: &Response) -> bool {
+        if self.rights.roles == UserRole::ALL {
+            return !response.has_denial();
+        }
+        match response {
+            Response::Transfers(done) => self.explains_transfers(&done.items),
+            Response::Transaction(done) => self.explains_done(0, done),
+            Response::Transactions(done) => {
+                self.explains_batch(done.items.iter().map(|it| (it.index, it.done.clone())))
+            }
+            Response::Late(item) => self.explains_done(item.index as usize, &item.done),
+            Response::Written(done) => match &done.result {
+                WriteResult::Transfers(done) => self.explains_transfers(&done.items),
+                WriteResult::Transaction(done) => self.explains_done(0, done),
+                WriteResult::Accepted(_) => true,
+            },
+            Response::Outcome(_) => self.allows(0, Allowed::All),
+            Response::Read(done) => done.account.is_none_or(|account| self.sees(&Shown::Account(account))),
+            Response::Queried(done) => self.explains_found(done.found.as_ref()),
+            Response::ReplicaRead(done) => self.explains_found(done.found.as_ref()),
+            Response::Operator(_) => self.rights.roles.contains(&Operator),
+            _ => true,
+        }
+    }
+}
+
+impl Checker for Grants {
+    fn name(&self) -> &'static str {
+        "grants"
+    }
+
+    fn on_begin(&mut self, swarm: &Swarm) {
+        self.map = swarm.rights.map(|_| swarm.shape.map.clone());
+    }
+
+    fn on_sample(&mut self, sample: &Sample<'_>) -> Verdict {
+        let Some(map) = &self.map else { return Ok(()) };
+        let ordinary = sample.accounts.iter().filter(|account| !map.layout.is_reserved(account.id));
+        self.ledgers.extend(ordinary.map(|account| (account.id, account.ledger)));
+        Ok(())
+    }
+
+    fn on_arrival(&mut self, origin: Origin, request: &Request, rights: &Rights) -> Verdict {
+        let Some(map) = &self.map else { return Ok(()) };
+        let whole = |is_allowed| vec![if is_allowed { Allowed::All } else { Allowed::Nothing }];
+        let keys = |operations: &[Operation]| {
+            let mut keys =
+                operations.iter().filter_map(|it| it.subjects()[0]).filter(|it| matches!(it, Subject::Key(_)));
+            whole(keys.all(|key| self.may_use(rights, Reader, key)))
+        };
+        let items = match &request.call {
+            Call::Command(command) | Call::Write(WriteCall { command, .. }) => {
+                let items = items_of(command);
+                let allowed: Vec<Allowed> = items.iter().map(|item| self.allowed(rights, item, map)).collect();
+                let asked = items.iter().zip(&allowed).filter(|(_, allowed)| **allowed == Allowed::All);
+                self.asked.extend(asked.map(|(item, _)| (item.txn(map), rights.user.clone())));
+                allowed
+            }
+            Call::Cancel(CancelCall { txn, .. }) => {
+                let is_allowed = self.may_use(rights, Poster, Subject::Account(txn.first));
+                self.cancelled.extend(is_allowed.then_some(*txn));
+                whole(is_allowed)
+            }
+            Call::Lookup(CancelCall { txn, .. }) => whole(self.may_use(rights, Reader, Subject::Account(txn.first))),
+            Call::Query(query) => keys(&query.operations),
+            Call::ReplicaRead(read) => keys(&read.operations),
+            _ => Vec::new(),
+        };
+        self.arrivals.entry(origin).or_default().push(Arrival { rights: rights.clone(), items });
+        Ok(())
+    }
+
+    fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
+        let Some(arrivals) = self.arrivals.get(&reply.to) else { return Ok(()) };
+        // A session repeats its stored response, whatever the rights are by then. New accounts are checked at the end.
+        if matches!(reply.response, Response::Created(_)) || arrivals.iter().any(|it| it.explains(reply.response)) {
+            return Ok(());
+        }
+        let Arrival { rights, items } = &arrivals[0];
+        Err(format!("{rights:?} allow {items:?} of request {}, but it got {:?}", reply.to.correlation, reply.response))
+    }
+
+    fn on_answer(&mut self, answered: &Answered<'_>) -> Verdict {
+        let txn = TxnId::from(&answered.record.transfer);
+        let is_cancelled = answered.record.answers.iter().any(|(_, it)| *it == Outcome::Rejected(Reason::Cancelled));
+        if self.map.is_some() && is_cancelled && !self.cancelled.contains(&txn) {
+            return Err(format!("{txn} is cancelled, but by no user who may do that"));
+        }
+        Ok(())
+    }
+
+    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+        if self.map.is_none() {
+            return Ok(());
+        }
+        for (group, replica) in end.furthest() {
+            for (place, row) in replica.posted.iter().enumerate() {
+                let txn = row.transaction.unwrap_or(TxnId::from(&row.transfer));
+                let by = replica.posted_by.get(place).cloned().flatten();
+                if !by.clone().is_some_and(|user| self.asked.contains(&(txn, user))) {
+                    return Err(format!("{group} posted {txn} for {by:?}, who did not ask for it with the right to"));
+                }
+            }
+        }
+        let allowed: BTreeSet<TxnId> = self.asked.iter().map(|(txn, _)| *txn).collect();
+        for creation in &end.history.creations {
+            for (new, result) in creation.answers.iter().flat_map(|(_, results)| creation.accounts.iter().zip(results))
+            {
+                if *result == CreateResult::Created && !allowed.contains(&TxnId { first: new.id, ..TxnId::default() }) {
+                    return Err(format!("{new:?} was created, but by no user who may do that"));
+                }
+            }
+        }
+        Ok(())
+    }
+}

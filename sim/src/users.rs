@@ -1,0 +1,59 @@
+//! Users, and rights that change. Each client is a user. Each node reads a new `access.toml` at its own time, so rights differ
+//! between a request and its retry, and between one leader and the next.
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::model::{Grant, UserName, UserRole};
+use drachma_protocol::rng::Rng;
+
+use crate::client::key_ranges::KeyRanges;
+use crate::draw::pick;
+use crate::shape::Shape;
+
+/// Percentage of the versions of the file in which a user has fewer than all rights.
+const RESTRICTED: u64 = 15;
+
+/// A user's entry in a file. Checkers use it instead of the [`Grant`], whose logic they test.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Rights {
+    /// The user.
+    pub user: UserName,
+    /// Its roles.
+    pub roles: &'static [UserRole],
+    /// Its only ledger; `None` for all.
+    pub ledger: Option<u32>,
+    /// Its parts of keys; `None` for all.
+    pub keys: Option<Vec<String>>,
+}
+
+impl Rights {
+    /// Every right, for a client.
+    pub fn all(client: u32) -> Rights {
+        let user = format!("c{client}").parse().expect("a valid name");
+        Rights { user, roles: &UserRole::ALL, ledger: None, keys: None }
+    }
+
+    /// The rights of a client on a node at the time `now`. The file changes every `period`; both are in microseconds.
+    pub fn at(seed: u64, period: u64, (client, node): (u32, NodeId), now: u64, shape: &Shape) -> Rights {
+        use UserRole::{Manager, Operator, Poster, Reader};
+        let lag = Rng::new(seed ^ u64::from(node.0)).below(3 * period);
+        let mut rng = Rng::new(seed ^ (u64::from(client) << 48) ^ ((now + lag) / period) << 16);
+        if !rng.chance(RESTRICTED) {
+            return Rights::all(client);
+        }
+        let roles = pick::<&[UserRole]>(
+            &mut rng,
+            &[&[Reader], &[Operator], &[Poster], &[Poster, Operator], &[Manager], &[Manager]],
+        );
+        let ledger = pick(&mut rng, &[None, Some(1), Some(2), Some(2)]);
+        let keys = rng
+            .chance(50)
+            .then(|| KeyRanges::of(shape).parts.into_iter().map(|(_, part)| part).filter(|_| rng.chance(60)).collect());
+        Rights { roles, ledger, keys, ..Rights::all(client) }
+    }
+
+    /// The grant that a node makes of the entry.
+    pub fn grant(&self) -> Grant {
+        let ledgers = self.ledger.map(|ledger| vec![ledger]);
+        Grant::new(self.user.clone(), self.roles, ledgers, self.keys.clone()).expect("the bounds are few and short")
+    }
+}

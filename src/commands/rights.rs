@@ -1,0 +1,87 @@
+//! `drachma whoami`, and the messages for a user who lacks a right.
+
+use drachma_client::Status;
+use drachma_protocol::model::{Grant, Operation, Subject, UserRole};
+
+use super::Context;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::output::{self, Cell, visible_bytes};
+
+const HINT: &str = "`drachma whoami` shows your rights; they are set in access.toml";
+
+/// Shows the user and its rights, as a node sees them.
+///
+/// # Errors
+/// Exit status 3 if no node responds.
+pub async fn whoami(context: &Context) -> Outcome {
+    fn list<T: ToString>(items: Option<&[T]>) -> Cell {
+        match items {
+            None => Cell::text("all"),
+            Some([]) => Cell::text("none"),
+            Some(items) => Cell::text(items.iter().map(T::to_string).collect::<Vec<_>>().join(",")),
+        }
+    }
+    let grant = context.client.grant(context.timeout).await?;
+    let row = vec![Cell::maybe(grant.user()), list(Some(&grant.roles())), list(grant.ledgers()), list(grant.keys())];
+    output::print(context.format, &["user", "roles", "ledgers", "keys"], &[row])?;
+    if grant.user().is_none() {
+        output::remark("This connection has no TLS, so it has no user and every right");
+    }
+    Ok(Exit::Done)
+}
+
+/// Checks for the role `operator` before a command asks the nodes, whose refusals would look like outages.
+///
+/// # Errors
+/// Exit status 1 without that role. If no node responds, the command reports that itself.
+pub async fn require_operator(context: &Context) -> Result<(), Failure> {
+    match context.client.grant(context.timeout).await {
+        Ok(grant) if !grant.has(UserRole::Operator) => {
+            Err(Failure::failed(format!("{} may not do this: it needs the role operator", name(&grant))).hint(HINT))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The failure of a read that was denied.
+pub(super) fn denied(what: impl std::fmt::Display) -> Failure {
+    Failure::failed(format!("denied: you may not {what}")).hint(HINT)
+}
+
+/// If these operations were denied, says why on standard error.
+pub(super) async fn explain(context: &Context, status: Status, operations: &[Operation]) {
+    if status == Status::Denied
+        && let Ok(grant) = context.client.grant(context.timeout).await
+    {
+        let unknown = || "use one of these accounts or keys, or debit an account that does not exist".to_owned();
+        let what = operations.iter().find_map(|operation| lacking(&grant, operation)).unwrap_or_else(unknown);
+        output::remark(format!("{} may not {what}\nhint: {HINT}", name(&grant)));
+    }
+}
+
+fn name(grant: &Grant) -> &str {
+    grant.user().map_or("this user", |user| user.as_str())
+}
+
+/// The right that the user lacks for an operation, as far as that is known without the accounts.
+fn lacking(grant: &Grant, operation: &Operation) -> Option<String> {
+    let role = operation.role();
+    let verb = match role {
+        UserRole::Manager => "create, close or open accounts",
+        UserRole::Poster if matches!(operation.subjects()[0], Some(Subject::Key(_))) => "write",
+        UserRole::Poster => "post",
+        UserRole::Reader | UserRole::Operator => "read",
+    };
+    if !grant.has(role) {
+        return Some(format!("{verb}: it needs the role {role}"));
+    }
+    if let Some(ledger) = operation.ledger().filter(|ledger| !grant.has_in_ledger(role, *ledger)) {
+        return Some(format!("{verb} in ledger {ledger}"));
+    }
+    operation.subjects().into_iter().flatten().find_map(|subject| match subject {
+        Subject::Key(key) if !grant.has_for_key(role, key) => {
+            Some(format!("{verb} keys of `{}`", visible_bytes(key.part())))
+        }
+        _ => None,
+    })
+}
