@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import time
 from collections.abc import Iterator
@@ -71,3 +72,31 @@ async def test_a_revoked_client_is_told_and_continues_with_a_renewed_file(secure
         secure.run("cert", "user", "owner")
         await until(client, "[1000]")
     assert time.monotonic() < end
+
+
+async def test_a_denied_transfer_leaves_its_id_unused(secure: RealCluster) -> None:
+    secure.run("cert", "user", "mallory", "--role", "poster", "--ledgers", "2")
+    end = time.monotonic() + PATIENCE
+    # Nodes read the list of users once a second.
+    for endpoint in secure.endpoints:
+        while True:
+            with contextlib.suppress(drachma.IdentityError):
+                async with await drachma.connect([endpoint], identity=file(secure, "mallory.pem")):
+                    break
+            assert time.monotonic() < end
+            await asyncio.sleep(0.05)
+
+    async with await drachma.connect(
+        secure.endpoints, timeout=PATIENCE, identity=file(secure, "mallory.pem")
+    ) as client:
+        for attempt in (
+            client.transfer(11, 12, 5, ledger=1, id=77),
+            client.transfer(11, 12, 5, ledger=2, id=77),
+            client.cancel(77, 11),
+            client.balance(11),
+            client.put(b"prices/1", b"0"),
+        ):
+            with pytest.raises(drachma.Denied):
+                await attempt
+    async with await drachma.connect(secure.endpoints, timeout=PATIENCE, identity=file(secure, "owner.pem")) as client:
+        assert not (await client.transfer(11, 12, 5, ledger=1, id=77)).replayed

@@ -12,6 +12,7 @@ for the fields of a transfer. All errors derive from `DrachmaError`. The records
 from ._client import Client, connect
 from ._errors import (
     ConnectionLost,
+    Denied,
     Differ,
     DrachmaError,
     IdConflict,
@@ -100,6 +101,7 @@ __all__ = [
     "ConnectionLost",
     "CreateResult",
     "Delete",
+    "Denied",
     "Differ",
     "DrachmaError",
     "Get",

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from ._connection import Connection, Link
 from ._errors import (
     ConnectionLost,
+    Denied,
     DrachmaError,
     IdentityError,
     InvalidRequest,
@@ -483,6 +484,8 @@ class Cluster:
             ask.denied.add(node)
             return answer
         ask.denied.discard(node)
+        if answer.why is Why.DENIED:
+            raise Denied
         if answer.why is Why.MALFORMED:
             raise InvalidRequest("the node refused the request as malformed; does it run another version?")
         if answer.why in TO_CHANGE:

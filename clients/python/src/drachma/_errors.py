@@ -8,6 +8,7 @@ from ._model import Outcome, Reason
 
 __all__ = [
     "ConnectionLost",
+    "Denied",
     "Differ",
     "DrachmaError",
     "IdConflict",
@@ -96,6 +97,17 @@ class Unavailable(NotFinal):
 
 class Unknown(NotFinal):
     """The deadline passed for another reason."""
+
+
+class Denied(DrachmaError):
+    """The user lacks a right, so this attempt had no effect, and the id is not used up.
+
+    It is not final: an earlier attempt, made while the user had other rights, may have taken effect.
+    """
+
+    def __str__(self) -> str:
+        """Includes what to do."""
+        return "denied: the user lacks the role, a ledger or a part of keys; `drachma whoami` shows its rights"
 
 
 class Differ(DrachmaError):

@@ -12,7 +12,7 @@ from typing import Any
 
 from ._cluster import Backoff, CallOf, Changed, Cluster, Deadline, Seconds, seconds
 from ._codec import LONGEST_LIST, encode
-from ._errors import DrachmaError, IdConflict, InvalidRequest, NotFinal, Rejected, Unavailable, Unknown
+from ._errors import Denied, DrachmaError, IdConflict, InvalidRequest, NotFinal, Rejected, Unavailable, Unknown
 from ._ids import Id, new_id, number_of
 from ._messages import (
     CancelCall,
@@ -62,7 +62,7 @@ class Result:
     """The result of a transfer: committed if `error` is `None`."""
 
     id: int
-    error: Rejected | IdConflict | NotFinal | None = None
+    error: Rejected | IdConflict | Denied | NotFinal | None = None
     replayed: bool = False
     # At level `ANY`: the leader's own disk has it. That is not an outcome: a failover may lose it.
     accepted: bool = False
@@ -77,11 +77,11 @@ class Result:
     @property
     def final(self) -> bool:
         """Whether the result is final."""
-        return not isinstance(self.error, NotFinal) and not self.accepted
+        return not isinstance(self.error, Denied | NotFinal) and not self.accepted
 
     @property
     def status(self) -> str:
-        """`committed`, `accepted`, `rejected`, `id_conflict`, `unavailable` or `unknown`."""
+        """`committed`, `accepted`, `rejected`, `id_conflict`, `denied`, `unavailable` or `unknown`."""
         if isinstance(self.error, IdConflict):
             return "id_conflict"
         if self.error is not None:
@@ -95,7 +95,9 @@ class Result:
 
 
 def final_result(identity: int, result: TransferResult, replayed: bool) -> Result | None:
-    """The result of a transfer or transaction, if it is final."""
+    """The result of a transfer or transaction, if a retry cannot change it."""
+    if result is NotYet.DENIED:
+        return Result(identity, Denied())
     if isinstance(result, Verdict):
         return Result(identity, None, replayed)
     if result is Reason.ID_CONFLICT:
@@ -151,7 +153,7 @@ class Ledger(Cluster):
         user_data_32: int = 0,
         timeout: Timeout = Default.TIMEOUT,
     ) -> Result:
-        """Moves an amount, exactly once per id; raises `Rejected`, `IdConflict`, `Unavailable` or `Unknown`.
+        """Moves an amount, exactly once per id; raises `Rejected`, `IdConflict`, `Denied` or `NotFinal`.
 
         `ledger` is that of both accounts. Generate the id with `new_id()`, and store it with the payment before this
         call: then you can repeat the payment after a crash, and it is made once. An id belongs to the debit account:
@@ -187,7 +189,7 @@ class Ledger(Cluster):
             for txn in ids:
                 try:
                     error.outcome = await self._settled(LookupCall, txn, Deadline(CONFLICT_TIMEOUT))
-                except (NotFinal, InvalidRequest):
+                except (Denied, NotFinal, InvalidRequest):
                     continue
                 if error.outcome is not None:
                     error.id = txn.id
@@ -236,7 +238,7 @@ class Ledger(Cluster):
                 todo = self._take(answer, todo, results)
                 if todo:
                     await self._after_items(answer, group, deadline, backoff)
-            except NotFinal as error:
+            except (Denied, NotFinal) as error:
                 for place, transfer in todo.items():
                     results[place] = Result(transfer.id, error)
                 return

@@ -13,7 +13,7 @@ from . import _model as o
 from ._base import MalformedError
 from ._cluster import Backoff, Changed, Deadline, race
 from ._codec import decode, encode
-from ._errors import ConnectionLost, Differ, InvalidRequest, NotFinal, Rejected
+from ._errors import ConnectionLost, Denied, Differ, InvalidRequest, NotFinal, Rejected
 from ._ids import Id, number_of
 from ._ledger import Default, Result, Timeout, unexpected
 from ._messages import (
@@ -296,6 +296,8 @@ class Session:
         if isinstance(answer, Refused):
             if answer.why is Why.MOVED:
                 raise MovedAway(Changed(answer.why, node), group)
+            if answer.why is Why.DENIED:
+                raise Denied
             if answer.why is Why.MALFORMED:
                 raise InvalidRequest("the node refused the request as malformed; does it run another version?")
             return None

@@ -308,6 +308,28 @@ class TokenBody(Growing):
 
 
 @dataclass(frozen=True, slots=True)
+class GrantCall(Record):
+    """Asks for the user of the connection, and its rights."""
+
+
+@dataclass(frozen=True, slots=True)
+class Grant(Record):
+    """A user and its rights; `None` stands for all ledgers, or all keys."""
+
+    user: str
+    roles: U8
+    ledgers: tuple[U32, ...] | None
+    keys: tuple[str, ...] | None
+
+
+@dataclass(frozen=True, slots=True)
+class GrantDone(Bare):
+    """The user of the connection; `None` without TLS."""
+
+    grant: Grant | None
+
+
+@dataclass(frozen=True, slots=True)
 class PingCall(Record):
     """Asks whether the node still works on a request of the same connection."""
 
@@ -405,6 +427,7 @@ class Why(Name):
     EXPIRED = 7
     MALFORMED = 8
     WRONG_NODE = 9
+    DENIED = 10
     LAGGING = 16
     LEVEL = 17
 
@@ -442,6 +465,7 @@ Call = Annotated[
         Operator,
         QueryCall,
         PingCall,
+        GrantCall,
         WriteCall,
         PositionCall,
         ReplicaReadCall,
@@ -456,6 +480,7 @@ Call = Annotated[
             6: Operator,
             7: QueryCall,
             8: PingCall,
+            9: GrantCall,
             16: WriteCall,
             17: PositionCall,
             18: ReplicaReadCall,
@@ -489,6 +514,7 @@ Response = Annotated[
         QueryDone,
         TransactionsDone,
         PingDone,
+        GrantDone,
         TransactionItem,
         WriteDone,
         PositionDone,
@@ -509,6 +535,7 @@ Response = Annotated[
             11: TransactionsDone,
             12: PingDone,
             13: TransactionItem,
+            14: GrantDone,
             16: WriteDone,
             17: PositionDone,
             18: ReplicaReadDone,

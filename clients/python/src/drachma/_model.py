@@ -134,6 +134,7 @@ class NotYet(Name):
     UNAVAILABLE = 66
     UNKNOWN = 67
     WAITING = 68
+    DENIED = 69
 
 
 # The outcome of an id.
@@ -163,6 +164,7 @@ class CreateResult(Name):
     EXISTS_DIFFERENT = 3
     MOVED = 4
     LIMIT = 5
+    DENIED = 6
 
 
 @dataclass(frozen=True, slots=True)
@@ -647,6 +649,8 @@ class Listed(Record):
 
     rows: ListedRows
     next: U64 | None
+    # For operators: the user of each transfer. Empty for other users, and if no row has a user.
+    by: tuple[str | None, ...] = ()
 
 
 Reply = Annotated[

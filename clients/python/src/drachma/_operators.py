@@ -75,6 +75,7 @@ class OutcomesPage(Growing):
 
     outcomes: tuple[Outcome | None, ...]
     applied: Slot
+    by: tuple[str | None, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ import xxhash
 from . import _model as o
 from ._cluster import Backoff, Deadline, Seconds, seconds
 from ._codec import encode
-from ._errors import DrachmaError, IdConflict, InvalidRequest, NotFinal, OtherAccount, Rejected
+from ._errors import Denied, DrachmaError, IdConflict, InvalidRequest, NotFinal, OtherAccount, Rejected
 from ._ids import Id, number_of, refuse_zero
 from ._ledger import Default, Result, Timeout, all_of
 from ._messages import CancelCall, LookupCall
@@ -150,7 +150,7 @@ class Phases(Store):
         except Rejected as error:
             others = Rejected(o.Reason.LINKED_EVENT_FAILED, error.replayed)
             return [*(Result(one, others, error.replayed) for one in ids[:-1]), Result(ids[-1], error, error.replayed)]
-        except NotFinal as error:
+        except (Denied, NotFinal) as error:
             return [Result(one, error) for one in ids]
         return [Result(one, None, done.replayed) for one in ids]
 
