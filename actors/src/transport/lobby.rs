@@ -1,8 +1,8 @@
 //! Shares the handshake thread among callers that have proven nothing yet.
 //!
-//! Callers wait in lanes, by address and by stage. When there are too many, the longest lane loses its oldest caller,
-//! and the lanes take turns at the cryptography. So a flood only delays callers from its own address, a crowd of
-//! clients does not delay nodes even there, and new callers do not displace the few handshakes that are nearly done.
+//! Callers wait in lanes, by stage and by address. When there are too many, the longest lane of the fullest stage loses
+//! its oldest caller, and the lanes take turns at the cryptography. So a flood mainly delays its own addresses, a crowd
+//! of clients does not delay nodes, and new callers do not displace the few handshakes that are nearly done.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -36,13 +36,16 @@ struct Lane {
 #[derive(Default)]
 struct Lanes {
     lanes: BTreeMap<(IpAddr, Stage), Lane>,
-    callers: usize,
+    // The number of callers in each stage.
+    callers: BTreeMap<Stage, usize>,
+    // The first callers of all lanes with the same purpose queue here.
+    turns: BTreeMap<Purpose, Rc<Mutex<()>>>,
     last: u64,
 }
 
 impl Lanes {
     fn insert(&mut self, key: (IpAddr, Stage), number: u64, displaced: CancellationToken) -> &Lane {
-        self.callers += 1;
+        *self.callers.entry(key.1).or_default() += 1;
         let lane = self.lanes.entry(key).or_default();
         lane.callers.insert(number, displaced);
         lane
@@ -54,12 +57,13 @@ impl Lanes {
         if lane.callers.is_empty() {
             self.lanes.remove(&key);
         }
-        self.callers -= 1;
+        *self.callers.get_mut(&key.1)? -= 1;
         Some(displaced)
     }
 
     fn remove_from_longest(&mut self) -> Option<CancellationToken> {
-        let lanes = self.lanes.iter();
+        let (fullest, _) = self.callers.iter().max_by_key(|(_, count)| **count)?;
+        let lanes = self.lanes.iter().filter(|((_, stage), _)| stage == fullest);
         let oldest =
             lanes.filter_map(|(key, lane)| Some((lane.callers.len(), Reverse(*lane.callers.keys().next()?), *key)));
         let (_, Reverse(number), key) = oldest.max()?;
@@ -82,7 +86,7 @@ impl Lobby {
     /// Adds a caller, and displaces another one if the lobby is full.
     pub(crate) fn enter(&self, address: IpAddr) -> Seat {
         let mut lanes = self.lanes.borrow_mut();
-        if lanes.callers >= self.limit
+        if lanes.callers.values().sum::<usize>() >= self.limit
             && let Some(displaced) = lanes.remove_from_longest()
         {
             displaced.cancel();
@@ -104,10 +108,12 @@ pub(crate) struct Seat {
 }
 
 impl Seat {
-    /// Waits until the caller's handshake may begin: one of each lane between two polls of the network.
+    /// Waits until the caller's handshake may begin. Only one for each purpose does between two polls of the network,
+    /// so that accepting keeps up: in the operating system's queue, nodes would wait behind everybody.
     pub(crate) async fn turn(&mut self, purpose: Purpose) {
         let Some(turn) = self.advance(Stage::Waiting(purpose)) else { return };
-        let _turn = turn.lock().await;
+        let of_all = self.lanes.borrow_mut().turns.entry(purpose).or_default().clone();
+        let _turns = (turn.lock().await, of_all.lock().await);
         // Leave the lane first: as its oldest caller, this one would be displaced by the next arrival.
         self.advance(Stage::Answered(purpose));
         tokio::task::yield_now().await;
@@ -160,7 +166,11 @@ mod tests {
         let flood: Vec<Seat> = (0..100).map(|_| enter(1, crowded)).collect();
         assert!(others.iter().all(|seat| !seat.displaced.is_cancelled()));
         assert_eq!(flood.iter().position(|seat| !seat.displaced.is_cancelled()), Some(95));
-        drop((others, flood));
-        assert!(lobby.lanes.borrow().lanes.is_empty() && lobby.lanes.borrow().callers == 0);
+        let spread: Vec<Seat> = (10..110).map(|host| enter(host, crowded)).collect();
+        assert!(others[1..].iter().all(|seat| !seat.displaced.is_cancelled()), "also from many addresses");
+        drop((others, flood, spread));
+        assert!(
+            lobby.lanes.borrow().lanes.is_empty() && lobby.lanes.borrow().callers.values().all(|count| *count == 0)
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Crowds of strangers, of one user, and of honest clients. `DRACHMA_FLOOD=full` uses 10,000 clients.
 
 use std::io::Write;
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use drachma_protocol::ids::NodeId;
@@ -9,7 +10,7 @@ use drachma_protocol::message::hello::Refusal;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::wire::frame::{Kind, LIMIT_HELLO};
 use drachma_tls::{Credentials, Purpose};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -26,10 +27,12 @@ fn one_group() -> String {
     configuration(3, &[&[1, 2, 3]]).replace("\"g2\"", "\"g1\"") + TLS
 }
 
-/// Connects with the timeout and the pauses of the client library, until it is welcomed.
-async fn reconnect(address: String, credentials: Arc<Credentials>, turn: Arc<Mutex<()>>) -> TcpStream {
+/// Connects from 127.0.0.`host` with the timeout and the pauses of the client library, until it is welcomed.
+async fn reconnect(host: u8, address: String, credentials: Arc<Credentials>, turn: Arc<Mutex<()>>) -> TcpStream {
     let attempt = || async {
-        let stream = TcpStream::connect(&address).await.ok()?;
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+        let stream = socket.connect(address.parse().unwrap()).await.ok()?;
         let (mut stream, _) = drachma_tls::connect(stream, &credentials, None, Purpose::Client).await.ok()?;
         drachma_framing::greet(tokio::io::split(&mut stream), &client_hello(), LIMIT_HELLO).await.ok()?;
         Some(stream.into_inner().0)
@@ -45,6 +48,23 @@ async fn reconnect(address: String, credentials: Arc<Credentials>, turn: Arc<Mut
         let _turn = turn.lock().await;
         tokio::task::yield_now().await;
     }
+}
+
+/// Performs a node's handshake ten times a second, until the channel is closed. Returns the longest duration.
+fn connect_as_node(address: &str, identity: &Path, runs: &mpsc::Receiver<()>) -> Duration {
+    let mut config = rustls::ClientConfig::clone(&Credentials::load(identity).unwrap().client());
+    config.alpn_protocols = vec![drachma_tls::PEER_PROTOCOL.to_vec()];
+    let (config, mut slowest) = (Arc::new(config), Duration::ZERO);
+    while runs.recv_timeout(Duration::from_millis(100)) == Err(mpsc::RecvTimeoutError::Timeout) {
+        let begun = Instant::now();
+        // Until its first message arrives, a node looks like the clients of its address, and may be displaced.
+        assert!((0..3).any(|_| {
+            let mut line = Line::open(address).with_tls(config.clone());
+            line.say(&hello_frame(&client_hello())) && matches!(line.hear(), Heard::Welcome)
+        }));
+        slowest = slowest.max(begun.elapsed());
+    }
+    slowest
 }
 
 #[test]
@@ -63,13 +83,18 @@ fn clients_that_reconnect_at_once_cause_no_election() {
     let (before, memory, begun) = (elections(), resident(rig.pid(leader)), Instant::now());
     let credentials = Arc::new(Credentials::load(&rig.identity("owner")).unwrap());
     let turn = Arc::new(Mutex::new(()));
+    let ((running, runs), (address, own)) = (mpsc::channel(), (rig.address(leader), rig.identity("n1")));
+    let node = std::thread::spawn(move || connect_as_node(&address, &own, &runs));
     let _connected = rig.block_on(async {
-        let clients: JoinSet<_> =
-            (0..count).map(|_| reconnect(rig.address(leader), credentials.clone(), turn.clone())).collect();
+        let clients: JoinSet<_> = (0..count)
+            .map(|n| reconnect(1 + (n % 100) as u8, rig.address(leader), credentials.clone(), turn.clone()))
+            .collect();
         timeout(4 * PATIENCE, clients.join_all()).await.expect("all clients get in")
     });
     let grown = resident(rig.pid(leader)).saturating_sub(memory);
     println!("{count} clients in {:?}; the leader has grown by {} bytes for each", begun.elapsed(), grown / count);
+    drop(running);
+    println!("the slowest handshake of a node took {:?}", node.join().expect("a node always gets in"));
     payer.stop();
     assert_eq!(elections(), before);
     assert!(rig.count(leader, "clients_open") >= count);
