@@ -41,6 +41,9 @@ fn build(directory: &Path) -> PathBuf {
     let status = Command::new(env!("CARGO"))
         .args(["build", "--quiet", "--offline", "--target-dir"])
         .arg(target)
+        // As in the workspace, so that the C library of TLS is not compiled again.
+        .args(["--config", "profile.dev.package.aws-lc-sys.opt-level=1", "--config"])
+        .arg(root.join(".cargo/config.toml"))
         .current_dir(directory)
         .status()
         .unwrap();
