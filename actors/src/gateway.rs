@@ -33,15 +33,32 @@ use crate::security::{Audit, Security};
 use crate::shell::Log;
 use crate::transport::{Client, Faults, InboundHandler};
 
-/// The connected clients, by the number of their connection, which is never reused.
+/// The clients, by the number of their connection, which is never reused.
 #[derive(Clone, Default)]
-pub(crate) struct Clients(Rc<RefCell<HashMap<u64, Rc<Client>>>>);
+pub(crate) struct Clients {
+    connected: Rc<RefCell<HashMap<u64, Rc<Client>>>>,
+    // See [`Client::orphan`].
+    orphans: Rc<RefCell<HashMap<u64, Client>>>,
+}
 
 impl Clients {
     fn get(&self, connection: u64) -> Option<Rc<Client>> {
-        self.0.borrow().get(&connection).cloned()
+        self.connected.borrow().get(&connection).cloned()
+    }
+
+    /// Frees the budget of a request whose connection has ended.
+    fn answer_orphan(&self, origin: Origin, response: &Response) {
+        let mut orphans = self.orphans.borrow_mut();
+        let Some(orphan) = orphans.get(&origin.connection) else { return };
+        orphan.answer(origin.correlation, response);
+        if !orphan.waits() {
+            orphans.remove(&origin.connection);
+        }
     }
 }
+
+/// Interval between searches for requests of ended connections that never got a response.
+const ORPHAN_SWEEP: Duration = Duration::from_secs(60);
 
 /// The requests from one read of a socket, and the grant of its user.
 pub(crate) struct Requests(Vec<(Origin, Request)>, Grant);
@@ -117,7 +134,7 @@ impl InboundHandler for Front {
     }
 
     fn on_client(&self, client: Rc<Client>) {
-        self.clients.0.borrow_mut().insert(client.connection(), client);
+        self.clients.connected.borrow_mut().insert(client.connection(), client);
     }
 
     fn on_requests(&self, requests: Vec<(Origin, Request)>) {
@@ -127,7 +144,10 @@ impl InboundHandler for Front {
     }
 
     fn on_client_gone(&self, connection: u64) {
-        self.clients.0.borrow_mut().remove(&connection);
+        if let Some(orphan) = self.clients.connected.borrow_mut().remove(&connection).and_then(|client| client.orphan())
+        {
+            self.clients.orphans.borrow_mut().insert(connection, orphan);
+        }
     }
 }
 
@@ -445,6 +465,7 @@ impl GatewayActor {
             let waiting = client.answer(origin.correlation, response)?;
             Some((client, waiting))
         }) else {
+            self.clients.answer_orphan(origin, response);
             return self.about.counters.responses_unwanted.bump();
         };
         let now = self.about.clock.now();
@@ -462,6 +483,15 @@ impl GatewayActor {
 
 impl Actor for GatewayActor {
     type Context = Context<Self>;
+
+    fn started(&mut self, context: &mut Context<Self>) {
+        context.run_interval(ORPHAN_SWEEP, |gateway, _| {
+            gateway.clients.orphans.borrow_mut().retain(|_, orphan| {
+                orphan.sweep(gateway.about.clock.now());
+                orphan.waits()
+            });
+        });
+    }
 }
 
 impl Handler<Requests> for GatewayActor {

@@ -145,7 +145,7 @@ impl Client {
 
     /// Records activity, which lets the client keep its place.
     pub(crate) fn note(&self, now: Time) {
-        self.place.note(now, !self.waiting.borrow().is_empty());
+        self.place.note(now, self.waits());
     }
 
     /// An outbox for a client.
@@ -190,7 +190,7 @@ impl Client {
     /// Whether so much is unanswered that the connection is not read. One without requests is always read, so that an
     /// owner's busy connections do not block its quiet ones.
     pub(crate) fn is_full(&self) -> bool {
-        self.is_at_limit() || (self.usage().is_full(&self.shared.limits) && !self.waiting.borrow().is_empty())
+        self.is_at_limit() || (self.usage().is_full(&self.shared.limits) && self.waits())
     }
 
     fn is_at_limit(&self) -> bool {
@@ -339,6 +339,26 @@ impl Client {
         }
     }
 
+    /// Whether any request is unanswered.
+    pub(crate) fn waits(&self) -> bool {
+        !self.waiting.borrow().is_empty()
+    }
+
+    /// Moves the unanswered requests of an ended connection to a client without a socket; `None` if there are none. The
+    /// roles still hold them, so they must count until they are answered. Otherwise reconnecting would reset all budgets.
+    pub(crate) fn orphan(&self) -> Option<Client> {
+        if !self.waits() {
+            return None;
+        }
+        let place = Place::new(self.connection(), self.place.address, Client::outbox(), Time(0));
+        let orphan = Client::new(Rc::new(place), self.shared.clone());
+        orphan.waiting.swap(&self.waiting);
+        orphan.waiting.borrow_mut().shrink_to_fit();
+        orphan.bytes.swap(&self.bytes);
+        orphan.is_cut_off.set(true);
+        Some(orphan)
+    }
+
     /// The destination of responses to this client.
     pub(crate) fn origin(&self, correlation: u64) -> Origin {
         Origin { connection: self.connection(), correlation }
@@ -438,6 +458,22 @@ mod tests {
         assert!((500..600).contains(&shared.answers.used()));
         drop(client);
         assert_eq!((shared.requests.used(), shared.answers.used()), (0, 0));
+    }
+
+    #[test]
+    fn requests_count_until_their_responses_even_if_the_connection_ends() {
+        let shared = shared(NodeLimits::default());
+        let client = client(&shared);
+        assert!(client.orphan().is_none());
+        assert_eq!([1, 2].map(|correlation| ask(&client, correlation, 100, 0)), [Admission::Admitted; 2]);
+        let orphan = client.orphan().unwrap();
+        drop(client);
+        let used = || (shared.requests.used(), shared.usage.request_bytes.get(), shared.answers.used());
+        assert_eq!(used(), (200, 200, 0));
+        orphan.answer(1, &sized(500));
+        assert_eq!(used(), (100, 100, 0));
+        orphan.sweep(Time(0) + GIVEN_UP);
+        assert_eq!((used(), orphan.waits()), ((0, 0, 0), false));
     }
 
     #[test]

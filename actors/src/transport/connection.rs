@@ -205,7 +205,7 @@ impl Connection {
     fn receive_plain(&mut self, bytes: &[u8], sealed: usize) -> Result<(), End> {
         let frames = self.talk.frames;
         let result = self.assembler.feed(bytes, &mut self.talk);
-        self.talk.leader_transfer();
+        self.talk.pass_on();
         let goes_on = self.talk.frames > frames;
         if goes_on && matches!(self.talk.side, Side::Peer(_)) {
             self.talk.place.note(self.talk.server.clock.now(), false);
@@ -429,7 +429,7 @@ impl ClientSession {
     }
 
     // Passes on everything from one read, as one message per recipient.
-    fn leader_transfer(&mut self) {
+    fn pass_on(&mut self) {
         for (to, inputs, bytes) in self.messages.drain(..) {
             self.server.handler.on_messages(to, inputs, bytes);
         }

@@ -257,7 +257,8 @@ impl Taken {
                     && let Some((count, _)) = self.owners.get_mut(&place.owner())
                 {
                     *count -= 1;
-                    if *count == 0 {
+                    // A user's requests may outlive its connections. Unlike addresses, users are few.
+                    if *count == 0 && matches!(place.owner(), Owner::Address(_)) {
                         self.owners.remove(&place.owner());
                     }
                 }
