@@ -20,9 +20,9 @@ pub(super) enum AckLevel {
 }
 
 /// Three quarters of the way to a deadline. The leader then reports that a level is not met while the client still
-/// waits.
+/// waits. At most ten minutes, so that a request does not long outlive its connection.
 pub(super) fn give_up(now: Time, deadline: Span) -> Time {
-    now + Span(deadline.0 - deadline.0 / 4)
+    now + Span(deadline.0 - deadline.0 / 4).min(Span::from_millis(600_000))
 }
 
 /// Responses sent when every replica has accepted the log up to a slot, or at their deadline.

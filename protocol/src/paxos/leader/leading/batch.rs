@@ -1,7 +1,8 @@
 //! Commands that wait to be proposed.
 //!
 //! There is no timer: a batch is closed when the pipeline has room. Commands of this node's roles come first, because
-//! they relieve other groups. Then users take turns, and so do the connections of each. So large batches do not starve
+//! they relieve other groups, but they never keep clients out of two entries in a row.
+//! Users take turns, and so do the connections of each. So large batches do not starve
 //! single transfers, and a user gains nothing by opening many connections.
 
 use std::collections::VecDeque;
@@ -84,6 +85,10 @@ pub(super) struct Batch {
 impl Batch {
     pub(super) fn len(&self) -> usize {
         self.internal.len() + self.users.len()
+    }
+
+    pub(super) fn has_clients(&self) -> bool {
+        self.users.len() > 0
     }
 
     pub(super) fn push_internal(&mut self, commands: Vec<Command>) {

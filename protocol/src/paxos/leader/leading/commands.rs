@@ -35,6 +35,8 @@ pub(super) struct Commands {
     waiting: BTreeMap<CommandRef, Waiting>,
     // Commands acknowledged when their entry is on the own disk, in the order of the log.
     unwritten: VecDeque<CommandRef>,
+    // Whether the last entry had no room for any of the waiting clients' commands.
+    clients_first: bool,
 }
 
 /// A client that waits for the response to a command in the log.
@@ -150,10 +152,16 @@ impl Commands {
             [] => usize::MAX,
             _ => ENTRY_BYTES.saturating_sub(bytes),
         };
-        while let Some(command) = self.batch.pop_internal(room(&commands, bytes)) {
-            bytes += command.bytes();
-            commands.push(command);
+        let add_internal = |batch: &mut Batch, commands: &mut Vec<Command>, bytes: &mut usize| {
+            while let Some(command) = batch.pop_internal(room(commands, *bytes)) {
+                *bytes += command.bytes();
+                commands.push(command);
+            }
+        };
+        if !self.clients_first {
+            add_internal(&mut self.batch, &mut commands, &mut bytes);
         }
+        let internal = commands.len();
         while let Some(pending) = self.batch.pop(room(&commands, bytes)) {
             let waited = now.since(pending.arrived);
             if waited >= pending.deadline {
@@ -176,6 +184,8 @@ impl Commands {
             }
             commands.push(pending.into_command(waited));
         }
+        self.clients_first = internal > 0 && commands.len() == internal && self.batch.has_clients();
+        add_internal(&mut self.batch, &mut commands, &mut bytes);
         if commands.is_empty() { None } else { Some(commands) }
     }
 
@@ -219,5 +229,32 @@ impl Commands {
     pub(super) fn into_origins(self) -> impl Iterator<Item = Origin> {
         let proposed = self.waiting.into_values().map(|waiting| waiting.origin);
         proposed.chain(self.batch.into_origins())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{AccountId, Ballot, BundleId, GroupId, NodeId, TransferId, TxnId};
+    use crate::message::address::{Address, RoleKind};
+    use crate::message::command::{Bundle, BundleGrants};
+    use crate::model::Grant;
+
+    #[test]
+    fn large_commands_across_groups_leave_every_second_entry_to_clients() {
+        let mut commands = Commands::default();
+        let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Leader });
+        let id = BundleId { home: GroupId(1), target: GroupId(2), ballot: Ballot::default(), number: 1 };
+        let large = Bundle { id, count: 1, body: vec![0; ENTRY_BYTES].into(), by: BundleGrants::default() };
+        commands.push_internal(vec![Command::Bundle(large); 4]);
+        let has_client = [0, 1, 2, 3].map(|slot| {
+            let command = ClientWork::Cancel(TxnId { id: TransferId(1), first: AccountId(1) });
+            let (origin, by) = (Origin { connection: 1, correlation: slot }, Grant::UNRESTRICTED);
+            let pending =
+                Pending { origin, wanted: AckLevel::Result, arrived: Time(0), deadline: Span(1), command, by };
+            commands.push(pending, &mut effects);
+            matches!(commands.next_entry(Slot(slot), Time(0), &mut effects).unwrap()[0], Command::Cancel(_))
+        });
+        assert_eq!(has_client, [false, true, false, true]);
     }
 }
