@@ -5,7 +5,8 @@
 //! - **A denial is no outcome.** It is not recorded, and says nothing about the id: an earlier attempt, with other rights, may
 //!   have committed.
 //! - **An id belongs to the ledger of its account**, so that a user cannot use up the ids of another ledger. An account that
-//!   does not exist may still get any ledger, so only users of all ledgers may use its ids. The ids of transactions that begin
+//!   does not exist may still get any ledger, so only users of all ledgers may use its ids, and a manager who tries to create it.
+//!   The ids of transactions that begin
 //!   with a key belong to all users with keys in that shard.
 
 use crate::ids::{AccountId, TxnId};
@@ -133,7 +134,7 @@ impl<'a> Access<'a> {
     pub(super) fn operations(self, operations: &[Operation]) -> Result<(), Barred> {
         operations.iter().try_for_each(|operation| {
             let role = operation.role();
-            require(operation.ledger().map_or(self.grant.has(role), |ledger| self.grant.has_in_ledger(role, ledger)))?;
+            require(operation.has_role_in(self.grant))?;
             operation.subjects().into_iter().flatten().try_for_each(|subject| self.subject(role, subject))
         })
     }

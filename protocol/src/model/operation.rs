@@ -4,7 +4,7 @@ use crate::ids::{AccountId, TransferId, TxnId};
 use crate::wire::codec::{to_vec, wire_enum, wire_struct};
 
 use super::account::{Balance, NewAccount};
-use super::grant::UserRole;
+use super::grant::{Grant, UserRole};
 use super::key::{Key, Value};
 use super::list::List;
 use super::pending::{Pend, PostPending, VoidPending};
@@ -234,6 +234,11 @@ impl Operation {
             _ if self.writes() => UserRole::Poster,
             _ => UserRole::Reader,
         }
+    }
+
+    /// Whether a grant has its role, in the ledger that it names.
+    pub(crate) fn has_role_in(&self, by: &Grant) -> bool {
+        self.ledger().map_or(by.has(self.role()), |ledger| by.has_in_ledger(self.role(), ledger))
     }
 
     /// The ledger that it names, if any.

@@ -11,6 +11,7 @@ use crate::ids::{AccountId, TransferId, TxnId};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, to_vec};
 
 use super::account::NewAccount;
+use super::grant::{Grant, UserRole};
 use super::key::{Key, Value};
 use super::operation::{Add, Condition, Operation, Put, Scan, Subject, Swap};
 use super::reply::Reply;
@@ -93,6 +94,21 @@ impl Transaction {
     /// Whether it changes any data.
     pub fn writes(&self) -> bool {
         self.operations.iter().any(Operation::writes)
+    }
+
+    /// Whether a grant has the roles, ledgers and keys that its operations name. Only the state knows the ledgers of accounts.
+    pub(crate) fn is_within(&self, by: &Grant) -> bool {
+        self.operations.iter().all(|operation| {
+            let is_hidden =
+                |subject| matches!(subject, Some(Subject::Key(key)) if !by.has_for_key(operation.role(), key));
+            operation.has_role_in(by) && !operation.subjects().into_iter().any(is_hidden)
+        })
+    }
+
+    /// Whether it runs under its user's id across groups. Even a read gets an outcome there, so with an id of its choice, a
+    /// reader could use up that of a payment.
+    pub(crate) fn keeps_id(&self, by: &Grant) -> bool {
+        self.writes() || by.has_everywhere(UserRole::Poster)
     }
 
     /// Whether `replies` fit the operations. Used to check values from other groups before they take effect.

@@ -11,6 +11,7 @@ mod attempt;
 mod bundles;
 mod decisions;
 mod expiry;
+mod large;
 mod peers;
 mod places;
 #[cfg(any(feature = "planted", debug_assertions))]

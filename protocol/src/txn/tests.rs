@@ -10,6 +10,7 @@ mod bundles;
 mod model;
 mod parse;
 mod show;
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -7,15 +7,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::requests::RequestItem;
 use super::serving::{SLICE, Serving};
+use crate::collections::turns::Turns;
 use crate::ids::{GroupId, TxnId};
-use crate::model::{Action, Expire, TransferResult};
+use crate::model::{Action, Expire, TransferResult, UserName};
 use crate::role::Effect;
 use crate::txn::role::Context;
 
-/// The transactions that wait for a place, by the group that has none.
+/// The transactions that wait for a place, by the group that has none. Users take turns.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queues {
-    queues: BTreeMap<GroupId, VecDeque<Queued>>,
+    queues: BTreeMap<GroupId, Turns<Option<UserName>, VecDeque<Queued>>>,
     /// All pending transfers that are being ended or wait for it.
     pub(super) expiring: BTreeSet<TxnId>,
 }
@@ -31,13 +32,17 @@ enum Queued {
 impl Queues {
     /// Adds an expired pending transfer, whose end needs a place with this group.
     pub(super) fn push_expiry(&mut self, group: GroupId, expire: Expire) {
-        self.queues.entry(group).or_default().push_back(Queued::Expiry(expire));
+        self.push(group, None, Queued::Expiry(expire));
+    }
+
+    fn push(&mut self, group: GroupId, user: Option<UserName>, queued: Queued) {
+        self.queues.entry(group).or_default().push(user, |queue| queue.push_back(queued));
     }
 
     /// The next one for a group, if there is a place, or if the group does not respond and a client waits.
     fn next(&mut self, group: GroupId, has_place: bool, responds: bool) -> Option<Queued> {
         let is_next = |queued: &mut Queued| has_place || (!responds && matches!(queued, Queued::Request(..)));
-        self.queues.get_mut(&group)?.pop_front_if(is_next)
+        self.queues.get_mut(&group)?.pop(|queue| queue.pop_front_if(is_next))
     }
 }
 
@@ -46,8 +51,7 @@ impl Serving {
     /// retry instead.
     pub(super) fn queue_request(&mut self, group: GroupId, waiter: RequestItem, action: Action, cx: &mut Context<'_>) {
         if cx.shared.leaders.responds(group, cx.now) {
-            self.queues.queues.entry(group).or_default().push_back(Queued::Request(waiter, action));
-            return;
+            return self.queues.push(group, self.requests.by(waiter).user().cloned(), Queued::Request(waiter, action));
         }
         let unavailable = cx.shared.leaders.unavailable(group);
         let result = if unavailable { TransferResult::Unavailable } else { TransferResult::Retry };
@@ -69,7 +73,7 @@ impl Serving {
                 left -= 1;
             }
         }
-        self.queues.queues.retain(|_, queue| !queue.is_empty());
+        self.queues.queues.retain(|_, queue| queue.len() > 0);
         if left == 0 {
             cx.effects.push(Effect::Continue);
         }

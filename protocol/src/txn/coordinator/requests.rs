@@ -84,6 +84,11 @@ impl Requests {
         &self.open.get(&waiter.request).expect("a request exists until all its transfers have results").by
     }
 
+    /// Whether the request of a transfer has no response yet.
+    pub(super) fn is_open(&self, waiter: RequestItem) -> bool {
+        self.open.contains_key(&waiter.request)
+    }
+
     /// When preparing of the transfer ends.
     pub(super) fn give_up(&self, waiter: RequestItem) -> Time {
         self.open.get(&waiter.request).map_or(Time(0), |open| open.give_up)

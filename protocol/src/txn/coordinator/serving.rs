@@ -6,6 +6,7 @@ use super::attempt::{AttemptState, Cause};
 use super::bundles::Bundles;
 use super::decisions::{Decided, Decisions, Key};
 use super::expiry::{PATIENCE, TRIES};
+use super::large::LargeTransactions;
 use super::peers::Peers;
 use super::places::Queues;
 use super::requests::{RequestItem, Requests};
@@ -19,7 +20,7 @@ use crate::message::output::{Coordinated, TxnOutput};
 use crate::message::txn::{BundleEnded, Inquire, Resolved, TxnMessage, Vote, VoteKind};
 use crate::model::{
     Action, BATCH_LIMIT, EncodedAction, Grant, Operation, OperationReply, Outcome, REPLIES_LIMIT, Reason, Reply,
-    Transaction, Transfer, TransferResult, UserRole, is_within_share,
+    Transaction, Transfer, TransferResult, is_within_share,
 };
 use crate::placement::Participants;
 use crate::placement::map::ShardMap;
@@ -57,6 +58,7 @@ pub struct Serving {
     backlog: VecDeque<(RequestItem, Action)>,
     pub(super) txns: BTreeMap<TxnId, Txn>,
     pub(super) queues: Queues,
+    large: LargeTransactions,
     timers: BTreeSet<(Time, TxnId)>,
     pub(super) decisions: Decisions,
     pub(super) bundles: Bundles,
@@ -145,6 +147,7 @@ impl Serving {
             backlog: VecDeque::new(),
             txns: BTreeMap::new(),
             queues: Queues::default(),
+            large: LargeTransactions::default(),
             timers: BTreeSet::new(),
             decisions: Decisions::default(),
             bundles: Bundles::default(),
@@ -217,19 +220,29 @@ impl Serving {
             return cx.effects.reply(origin, Response::refused(Why::Malformed));
         };
         let free = cx.shared.limit.saturating_sub(self.requests.waiting().max(self.txns.len()));
-        if asked.len() > free || !is_within_share(by.user().is_some(), self.requests.of_user(&by), free) {
+        let is_in_progress =
+            |request, txn| self.requests.is_open(request) || self.txns.contains_key(&txn) || self.decisions.has(txn);
+        let has_room = asked.len() <= free
+            && is_within_share(by.user().is_some(), self.requests.of_user(&by), free)
+            && (matches!(asked, Asked::Transfers(_)) || self.large.has_room(&by, command.body.len(), is_in_progress));
+        if !has_room {
             let refused = Refused { why: Why::Overloaded, leader: Some(cx.shared.me.node), after: OVERLOADED_FOR };
             return cx.effects.reply(origin, Response::Refused(refused));
         }
         // Reserve a quarter of the deadline for the abort and the response.
         let give_up = cx.now + Span(command.deadline.0 - command.deadline.0 / 4);
         let transfers = match asked {
+            // Otherwise all its groups would log it before they deny it.
+            Asked::Transaction(transaction) if !transaction.is_within(&by) => {
+                return cx.effects.reply(origin, Response::Transaction(TransferResult::Denied.into()));
+            }
             Asked::Transaction(mut transaction) => {
-                // Even a read gets an outcome here. With an id of its choice, a reader could use up that of a payment.
-                if !transaction.writes() && !by.has_everywhere(UserRole::Poster) {
+                if !transaction.keeps_id(&by) {
                     transaction.id = TransferId(cx.shared.rng.next_u128());
                 }
-                return self.backlog.push_back((self.requests.open_alone(origin, by, give_up), transaction.into()));
+                let request = self.requests.open_alone(origin, by.clone(), give_up);
+                self.large.add(request, transaction.txn(&cx.shared.map), &by, command.body.len());
+                return self.backlog.push_back((request, transaction.into()));
             }
             Asked::Transfers(transfers) => transfers,
         };

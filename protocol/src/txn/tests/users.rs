@@ -1,0 +1,49 @@
+//! Tests what one user can make a coordinator hold and log.
+
+use super::*;
+use crate::model::{Put, UserRole};
+
+fn serving() -> (Coordinator, Effects) {
+    let me = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Coordinator };
+    let mut role = Coordinator::new(TxnConfig { limit: 2000, peer_limit: 2000, ..config(me) });
+    let mut effects = Effects::new(me);
+    role.step(Time(0), parse::input(me, "serve ballot=5", &mut parse::Records::default()), &mut effects);
+    (role, effects)
+}
+
+/// Sends a transaction with a value of 256 KiB and a short deadline, `id` seconds after the start. Returns whether it begins.
+fn begins((role, effects): &mut (Coordinator, Effects), id: u64, by: &Grant) -> bool {
+    let put = Put { key: Key::new("orders/1").unwrap(), value: Value::new(vec![0; VALUE_LIMIT]).unwrap() };
+    let operations = vec![Operation::Read(AccountId(1)), Operation::Read(AccountId(101)), Operation::Put(put)];
+    let body = to_vec(&Transaction { id: TransferId(id.into()), conditions: Vec::new(), operations }).into();
+    let (kind, deadline) = (CommandKind::TransactOver, Span(100));
+    let command = ClientCommand { session: None, sequence: 0, deadline, epoch: Epoch(1), kind, count: 1, body };
+    let request = Request { group: GroupId(1), call: Call::Command(command) };
+    let origin = Origin { connection: id, correlation: 1 };
+    for input in [Input::Timer, Input::Request { origin, request, by: by.clone() }, Input::Turn] {
+        role.step(Time(id * 1_000_000), input, effects);
+    }
+    let is_proposal =
+        |effect: &Effect| matches!(effect, Effect::Send { message: Message::Local(LocalMessage::Propose(_)), .. });
+    std::iter::from_fn(|| effects.pop()).filter(is_proposal).count() > 0
+}
+
+fn user(name: &str, role: UserRole, keys: &str) -> Grant {
+    Grant::new(name.parse().unwrap(), &[role], None, Some(vec![keys.to_owned()])).unwrap()
+}
+
+#[test]
+fn a_transaction_that_its_grant_alone_forbids_reaches_no_log() {
+    let mut coordinator = serving();
+    assert!(!begins(&mut coordinator, 1, &user("reader", UserRole::Reader, "orders")));
+    assert!(!begins(&mut coordinator, 1, &user("other", UserRole::Poster, "prices")));
+    assert!(begins(&mut coordinator, 1, &user("shop", UserRole::Poster, "orders")));
+}
+
+#[test]
+fn large_transactions_count_after_their_requests_have_timed_out() {
+    let mut coordinator = serving();
+    let [greedy, modest] = ["greedy", "modest"].map(|name| user(name, UserRole::Poster, "orders"));
+    assert_eq!((1..200).take_while(|id| begins(&mut coordinator, *id, &greedy)).count(), 64);
+    assert!(begins(&mut coordinator, 200, &modest));
+}
