@@ -284,9 +284,8 @@ impl LedgerState {
             return self.end_prepare(txn, vote, outputs);
         }
         let held = self.commits.end(txn, &self.shards).expect("the prepare was just looked up");
-        let mut held = Arc::unwrap_or_clone(held);
-        held.waiting = None;
-        let vote = self.vote_now(held);
+        // Its needs may have grown while it waited: by an account that exists now, or by the amount of a pending transfer.
+        let vote = self.vote_now(Participation { needs, waiting: None, ..Arc::unwrap_or_clone(held) });
         outputs.push(self.voted(txn, attempt, vote));
     }
 
@@ -322,13 +321,18 @@ impl LedgerState {
     ) {
         let date = self.clock.date.max(voted);
         let swapped = swapped_of(&replies);
+        let is_repeatable =
+            |record: &Coordinated| record.action.transaction().is_some_and(|it| it.keeps_id(&record.by));
+        let keeps_replies = self.commits.record(txn).is_some_and(is_repeatable);
         let (attempt, digest, requesters) = self.commits.decide(txn, verdict, date, swapped.clone());
         let held = self.let_go(txn);
         let result = match verdict {
             Verdict::Commit => {
                 let held = held.expect("a commit requires this group's own yes vote");
                 self.take_effect(&held, &swapped, date);
-                self.replies.keep(txn, &replies);
+                if keeps_replies {
+                    self.replies.keep(txn, &replies);
+                }
                 TransferResult::Done(Outcome::Committed)
             }
             Verdict::Abort => TransferResult::Retry,

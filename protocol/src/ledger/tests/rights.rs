@@ -1,5 +1,6 @@
 //! Tests of rights: what a user may change and see, and what the history says about who did it.
 
+use super::keys::Over;
 use super::*;
 use crate::ids::{BundleId, ShardId};
 use crate::ledger::QueryState;
@@ -12,6 +13,7 @@ use crate::model::{
     Add, Balance, BalanceIs, Condition, CreateResult, Key, KeyIs, List, ListOf, Listed, Operation, Pend, PostPending,
     Put, Reply, Scan, Swap, Transaction, UserName, Value, VoidPending,
 };
+use crate::wire::codec::Nothing;
 
 /// A user with these roles in one ledger, and for these parts of keys.
 fn user(name: &str, roles: &[UserRole], ledger: u32, keys: &[&Key]) -> Grant {
@@ -258,4 +260,32 @@ fn a_user_gets_half_of_the_sessions_that_the_others_leave() {
     assert_eq!((fill(&mut world, mallory()), fill(&mut world, alice())), (8, 4));
     world.time += 2 * Limits::default().session_lifetime.0;
     assert_eq!(fill(&mut world, mallory()), 8, "expired sessions no longer count");
+}
+
+#[test]
+fn a_prepare_that_waited_holds_the_account_that_was_created_meanwhile() {
+    let mut world = world();
+    let (create, other_group) = (Operation::Create(account(103, 2)), Operation::Close(AccountId(11)));
+    let credit = |id, debit, amount| Transfer { ledger: 2, ..move_money(id, debit, 103, amount) };
+    let younger = Over::new(transaction(1, &[create.clone(), other_group.clone()]), 2);
+    let older = Over::new(transaction(2, &[create, Operation::Transfer(credit(0, 101, 5)), other_group]), 1);
+    let commit = |over: &Over, operations| over.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); operations]);
+    assert_eq!(votes(&world.one(younger.begin())), [VoteKind::Yes]);
+    assert_eq!(votes(&world.one(older.begin())), []);
+    assert_eq!(votes(&world.one(commit(&younger, 2))), [VoteKind::Yes]);
+    world.one(transfers(&[credit(3, 102, u128::MAX)]));
+    world.one(commit(&older, 3));
+    assert_eq!(world.balance(103), 5, "the credit that would overflow has waited, and is rejected");
+}
+
+#[test]
+fn the_reads_of_a_reader_displace_no_stored_replies() {
+    let over = Over::new(transaction(1, &[1, 11].map(|id| Operation::Read(AccountId(id)))), 1);
+    let replies = over.prepare_both(&mut world(), &mut World::new(G2));
+    for (by, is_kept) in [(Grant::UNRESTRICTED, true), (user("reader", &[Reader], 1, &[]), false)] {
+        let mut world = world();
+        world.one(sent_by(&by, over.begin()));
+        assert_eq!(decided(&world.one(over.decide(Verdict::Commit, replies.clone()))), Some(Verdict::Commit));
+        assert_eq!(world.ledger.replies.of(over.txn).is_some(), is_kept);
+    }
 }
