@@ -108,6 +108,11 @@ impl Access {
         let roles: Vec<UserRole> = roles.collect::<Result<_, _>>()?;
         let keys = user.keys.as_ref().map_or(Ok(Some(Vec::new())), keys)?;
         user.tokens.iter().try_for_each(check_token)?;
+        if roles == [UserRole::Operator]
+            && (user.ledgers.is_some() || keys.as_ref().is_some_and(|keys| !keys.is_empty()))
+        {
+            return Err(wrong(format!("{name} is an operator, who reads everything: omit its ledgers and keys")));
+        }
         let grant = Grant::new(name.clone(), &roles, user.ledgers.clone(), keys)
             .map_err(|form| wrong(format!("the rights of {name}: expected {form}")))?;
         let certified = match &user.certificate {
