@@ -12,18 +12,20 @@ use drachma_tls::{DAY, Proof, WARNING};
 
 use crate::performance::RequestKind;
 
-/// Maximum number of lines between two ticks for one certificate, and for all callers without one together. So a flood
-/// neither fills the disk nor hides another user.
+/// Maximum number of lines of one kind between two ticks for one certificate, and for all callers without one together.
+/// So a flood neither fills the disk nor hides another user.
 const LINES: u64 = 10;
 
-/// The number of events since the last tick, by serial number.
+/// The number of events since the last tick, by kind and serial number.
 #[derive(Default)]
-pub(crate) struct Audit(Mutex<BTreeMap<Option<String>, u64>>);
+pub(crate) struct Audit(Mutex<BTreeMap<Topic, u64>>);
+
+type Topic = (&'static str, Option<String>);
 
 impl Audit {
     /// Logs an accepted Hello.
     pub(crate) fn accepted(&self, from: IpAddr, proof: Option<&Proof>) {
-        if !self.has_room(proof) {
+        if !self.has_room("accepted", proof) {
             return;
         }
         let (name, serial) = fields(proof);
@@ -39,7 +41,7 @@ impl Audit {
 
     /// Logs a refused handshake or Hello, or an open connection that has lost its access.
     pub(crate) fn refused(&self, from: IpAddr, proof: Option<&Proof>, why: &str) {
-        if self.has_room(proof) {
+        if self.has_room("refused", proof) {
             let (name, serial) = fields(proof);
             tracing::warn!(target: "audit", %from, name, serial, why, "refused a connection");
         }
@@ -47,7 +49,7 @@ impl Audit {
 
     /// Logs a request that was denied, wholly or in part.
     pub(crate) fn denied(&self, from: IpAddr, proof: Option<&Proof>, kind: RequestKind) {
-        if self.has_room(proof) {
+        if self.has_room("denied", proof) {
             let (name, serial) = fields(proof);
             tracing::warn!(target: "audit", %from, name, serial, ?kind, "denied a request");
         }
@@ -65,14 +67,14 @@ impl Audit {
     /// Logs how many lines were omitted, and allows new ones.
     pub(crate) fn tick(&self) {
         let events = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
-        for (serial, count) in events.into_iter().filter(|(_, count)| *count > LINES) {
-            tracing::warn!(target: "audit", serial, omitted = count - LINES, "too many events to log each");
+        for ((kind, serial), count) in events.into_iter().filter(|(_, count)| *count > LINES) {
+            tracing::warn!(target: "audit", kind, serial, omitted = count - LINES, "too many events to log each");
         }
     }
 
-    fn has_room(&self, proof: Option<&Proof>) -> bool {
+    fn has_room(&self, kind: &'static str, proof: Option<&Proof>) -> bool {
         let mut events = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = events.entry(proof.map(|proof| proof.serial.clone())).or_default();
+        let count = events.entry((kind, proof.map(|proof| proof.serial.clone()))).or_default();
         *count += 1;
         *count <= LINES
     }
