@@ -81,6 +81,8 @@ impl TlsConfig {
     pub const EXPIRES: &str = "certificate_expires_seconds";
     /// In the same status: the name of the hash of the `access.toml` in force.
     pub const ACCESS_HASH: &str = "access_hash";
+    /// In the same status: the name of the number of files that cannot be reloaded at the moment.
+    pub const UNUSABLE_FILES: &str = "tls_files_unusable";
 }
 
 /// Intervals and timeouts.

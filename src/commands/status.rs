@@ -82,7 +82,8 @@ async fn node_statuses(context: &Context) -> BTreeMap<NodeId, NodeStatus> {
     nodes.iter().zip(answers).filter_map(status).collect()
 }
 
-/// Warns if a node's certificate expires soon, and shows the hash of its `access.toml` if not all have the same.
+/// Warns if a node's certificate expires soon or a reload fails, and shows the hash of its `access.toml` if not all have
+/// the same.
 fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Vec<String> {
     let value = |status: &NodeStatus, name| status.counters.iter().find(|it| it.name == name).map(|it| it.value);
     let hashes: BTreeSet<u64> = nodes.values().filter_map(|status| value(status, TlsConfig::ACCESS_HASH)).collect();
@@ -90,7 +91,9 @@ fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Vec<String
     let expires = own(TlsConfig::EXPIRES).and_then(|left| expiry(left.try_into().ok()?));
     let hash = own(TlsConfig::ACCESS_HASH).filter(|_| hashes.len() > 1);
     let differs = hash.map(|hash| format!("access.toml differs between nodes: {hash:08x}"));
-    expires.map(|expires| format!("certificate {expires}")).into_iter().chain(differs).collect()
+    let unusable = own(TlsConfig::UNUSABLE_FILES).is_some_and(|files| files > 0);
+    let unusable = unusable.then(|| "cannot reload access.toml or the certificate: see the node's log".to_owned());
+    expires.map(|expires| format!("certificate {expires}")).into_iter().chain(differs).chain(unusable).collect()
 }
 
 fn down(group: GroupId, node: NodeId) -> Vec<Cell> {

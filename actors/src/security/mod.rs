@@ -4,6 +4,7 @@ mod audit;
 pub(crate) mod reload;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use drachma_protocol::message::operator::Counter;
 use drachma_tls::{Access, Credentials, Principal, Proof};
@@ -26,6 +27,7 @@ pub(crate) struct Security {
     pub(crate) allows_plain: bool,
     pub(crate) audit: Audit,
     trust: watch::Sender<Trust>,
+    unusable_files: AtomicU64,
 }
 
 impl Security {
@@ -58,9 +60,10 @@ impl Security {
     }
 
     /// The values that `status` checks.
-    pub(crate) fn status(&self) -> [Counter; 2] {
+    pub(crate) fn status(&self) -> [Counter; 3] {
+        let unusable = self.unusable_files.load(Ordering::Relaxed);
         let hash = self.trust.borrow().access.hash().into();
-        [(TlsConfig::EXPIRES, self.expires_in()), (TlsConfig::ACCESS_HASH, hash)]
+        [(TlsConfig::EXPIRES, self.expires_in()), (TlsConfig::ACCESS_HASH, hash), (TlsConfig::UNUSABLE_FILES, unusable)]
             .map(|(name, value)| Counter { name: name.to_owned(), value })
     }
 }

@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use drachma_protocol::ids::NodeId;
@@ -96,7 +97,12 @@ impl Reloader {
         let parse: Parser<Access> = Box::new(move |text, path| Access::parse(text, path, &domain));
         let (access, users) = Watched::load(directory.access(), Protection::Trusted, parse)?;
         let trust = watch::Sender::new(Trust { credentials, access: users });
-        let security = Arc::new(Security { allows_plain: config.allows_plain, audit: Audit::default(), trust });
+        let security = Arc::new(Security {
+            allows_plain: config.allows_plain,
+            audit: Audit::default(),
+            trust,
+            unusable_files: 0.into(),
+        });
         Ok(Reloader { security, identity, access })
     }
 
@@ -117,6 +123,8 @@ impl Reloader {
                 self.warn_of_expiry();
                 counters.tls_reloads.bump();
             }
+            let unusable = u64::from(self.access.error.is_some()) + u64::from(self.identity.error.is_some());
+            self.security.unusable_files.store(unusable, Ordering::Relaxed);
         }
     }
 

@@ -31,6 +31,9 @@ fn a_revoked_or_removed_user_loses_open_connections_and_others_notice_nothing() 
     files::write(&own, &read_to_string(rig.identity("n2")).unwrap()).unwrap();
     until("both files are refused", || rig.count(N1, "tls_reloads_failed") == 2);
     assert!(rig.log(N1).contains("access.toml:2: unknown field") && rig.log(N1).contains("needs the DNS names n1."));
+    until("`status` says so", || {
+        String::from_utf8_lossy(&rig.cli_as("owner", &["status"]).stdout).contains("cannot reload")
+    });
     rig.caller_as("gone", N1);
     assert_eq!(pay(1), Status::Committed);
 
