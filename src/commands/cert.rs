@@ -113,14 +113,21 @@ fn create(directory: &Directory, settings: &Settings) -> Result<Created, FileErr
 
 fn user(directory: &Directory, args: UserArgs) -> Result<Created, FileError> {
     let UserArgs { name, role: roles, ledgers, keys, days } = args;
+    // The file is the only record of the serial number.
+    let old = certificates(&directory.identity(&name)).ok().and_then(|all| all.into_iter().next());
+    let serial = old.map(|old| format!(" ({})", old.serial)).unwrap_or_default();
     if roles.is_empty() {
-        // The file is the only record of the serial number.
-        let old = certificates(&directory.identity(&name)).ok().and_then(|all| all.into_iter().next());
-        let serial = old.map(|old| format!(" ({})", old.serial)).unwrap_or_default();
         let advice = format!("The previous certificate{serial} stays valid unless you revoke it in access.toml");
         return Ok((vec![directory.renew_user(&name, days)?], advice));
     }
-    let advice = format!("Added {name} to {}; copy that to nodes on other machines", directory.access().display());
+    let mut advice = format!(
+        "Added {name} to {}; copy that to nodes on other machines. Nodes read it within two seconds",
+        directory.access().display()
+    );
+    if !serial.is_empty() {
+        advice +=
+            &format!("\nEarlier certificates of {name}{serial} are valid again unless you revoke them in access.toml");
+    }
     let keys = if keys == ["all"] { Keys::All } else { Keys::Parts(keys) };
     Ok((vec![directory.add_user(&NewUser { name, roles, ledgers, keys }, days)?], advice))
 }

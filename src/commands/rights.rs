@@ -26,6 +26,8 @@ pub async fn whoami(context: &Context) -> Outcome {
     output::print(context.format, &["user", "roles", "ledgers", "keys"], &[row])?;
     if grant.user().is_none() {
         output::remark("This connection has no TLS, so it has no user and every right");
+    } else if grant.has(UserRole::Operator) && (grant.ledgers().is_some() || grant.keys().is_some()) {
+        output::remark("An operator may read all ledgers and keys");
     }
     Ok(Exit::Done)
 }
@@ -48,12 +50,20 @@ pub(super) fn denied(what: impl std::fmt::Display) -> Failure {
     Failure::failed(format!("denied: you may not {what}")).hint(HINT)
 }
 
-/// If these operations were denied, says why on standard error.
+/// If these operations were denied, or the identity is no longer accepted, says why on standard error.
 pub(super) async fn explain(context: &Context, status: Status, operations: &[Operation]) {
+    if status == Status::Unavailable
+        && let Some(why) = context.client.refusal()
+    {
+        output::remark(why);
+    }
     if status == Status::Denied
         && let Ok(grant) = context.client.grant(context.timeout).await
     {
-        let unknown = || "use one of these accounts or keys, or debit an account that does not exist".to_owned();
+        let unknown = || match operations {
+            [Operation::Create(new)] => format!("create account {}: that number is taken in another ledger", new.id),
+            _ => "use one of these accounts or keys, or debit an account that does not exist".to_owned(),
+        };
         let what = operations.iter().find_map(|operation| lacking(&grant, operation)).unwrap_or_else(unknown);
         output::remark(format!("{} may not {what}\nhint: {HINT}", name(&grant)));
     }

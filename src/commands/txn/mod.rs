@@ -73,6 +73,7 @@ pub async fn transactions(context: &Context, transactions: Vec<Transaction>, at:
             transaction.id = drachma_client::new_id();
         }
         let done = requests.transact(&transaction).await?;
+        super::rights::explain(context, done.answer.status, &transaction.operations).await;
         let one = outcome(context, &requests, (&transaction, &done), &[])?;
         replies(context, &transaction, done.answer.replies.as_deref().unwrap_or_default())?;
         let worst_first = [Exit::Unavailable, Exit::IdConflict, Exit::Failed];

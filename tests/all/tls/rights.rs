@@ -161,6 +161,7 @@ fn assert_says(output: &Output, status: i32, part: &str) {
 fn the_command_line_says_which_right_is_missing_and_who_moved_money() {
     let mut rig = rig("who", &["payments --role poster --ledgers 1 --keys orders", "ops --role operator"]);
     rig.scratch.file("pay.csv", "from,to,amount\n3,1003,1\n");
+    rig.scratch.file("price.txn", "[[operations]]\ndelete = \"prices/1\"\n");
     let of_payments = [
         ("whoami --output json", 0, r#"{"user":"payments","roles":"poster","ledgers":"1","keys":"orders"}"#),
         ("transfer 1 1001 1", 0, "committed"),
@@ -170,6 +171,7 @@ fn the_command_line_says_which_right_is_missing_and_who_moved_money() {
         ("transfer 100001 200001 1 --ledger 2", 1, "payments may not post in ledger 2"),
         ("put prices/1 0", 1, "payments may not write keys of `prices`"),
         ("get prices/1", 1, "denied"),
+        ("txn price.txn", 1, "payments may not write keys of `prices`"),
         ("get prices/1 --level any", 1, "denied"),
         ("balance 100001", 1, "may not read account 100001"),
         ("transfer list --account 100001", 1, "may not read account 100001"),
