@@ -160,7 +160,7 @@ fn frames_are_independent_of_records() {
     let mut line = rig.caller(N1);
     ping(7).iter().for_each(|byte| assert!(line.say(&[*byte])));
     assert!(matches!(line.hear(), Heard::Answer(7, _)));
-    // So many that the socket fills before the responses are read.
+    // Enough to fill the socket before the responses are read.
     const PINGS: u64 = 200_000;
     line.say(&(0..PINGS).flat_map(ping).collect::<Vec<u8>>());
     until("all are answered", || rig.count(N1, "responses") > PINGS);
