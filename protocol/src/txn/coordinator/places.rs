@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::large::LargeTransactions;
 use super::requests::RequestItem;
 use super::serving::{SLICE, Serving};
 use crate::collections::turns::Turns;
@@ -19,6 +20,8 @@ pub(super) struct Queues {
     queues: BTreeMap<GroupId, Turns<Option<UserName>, VecDeque<Queued>>>,
     /// All pending transfers that are being ended or wait for it.
     pub(super) expiring: BTreeSet<TxnId>,
+    /// All large transactions that are in progress or wait for it.
+    pub(super) large: LargeTransactions,
 }
 
 #[derive(Clone, Debug)]

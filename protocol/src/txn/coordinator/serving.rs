@@ -6,7 +6,6 @@ use super::attempt::{AttemptState, Cause};
 use super::bundles::Bundles;
 use super::decisions::{Decided, Decisions, Key};
 use super::expiry::{PATIENCE, TRIES};
-use super::large::LargeTransactions;
 use super::peers::Peers;
 use super::places::Queues;
 use super::requests::{RequestItem, Requests};
@@ -58,7 +57,6 @@ pub struct Serving {
     backlog: VecDeque<(RequestItem, Action)>,
     pub(super) txns: BTreeMap<TxnId, Txn>,
     pub(super) queues: Queues,
-    large: LargeTransactions,
     timers: BTreeSet<(Time, TxnId)>,
     pub(super) decisions: Decisions,
     pub(super) bundles: Bundles,
@@ -147,7 +145,6 @@ impl Serving {
             backlog: VecDeque::new(),
             txns: BTreeMap::new(),
             queues: Queues::default(),
-            large: LargeTransactions::default(),
             timers: BTreeSet::new(),
             decisions: Decisions::default(),
             bundles: Bundles::default(),
@@ -224,7 +221,8 @@ impl Serving {
             |request, txn| self.requests.is_open(request) || self.txns.contains_key(&txn) || self.decisions.has(txn);
         let has_room = asked.len() <= free
             && is_within_share(by.user().is_some(), self.requests.of_user(&by), free)
-            && (matches!(asked, Asked::Transfers(_)) || self.large.has_room(&by, command.body.len(), is_in_progress));
+            && (matches!(asked, Asked::Transfers(_))
+                || self.queues.large.has_room(&by, command.body.len(), is_in_progress));
         if !has_room {
             let refused = Refused { why: Why::Overloaded, leader: Some(cx.shared.me.node), after: OVERLOADED_FOR };
             return cx.effects.reply(origin, Response::Refused(refused));
@@ -241,7 +239,7 @@ impl Serving {
                     transaction.id = TransferId(cx.shared.rng.next_u128());
                 }
                 let request = self.requests.open_alone(origin, by.clone(), give_up);
-                self.large.add(request, transaction.txn(&cx.shared.map), &by, command.body.len());
+                self.queues.large.add(request, transaction.txn(&cx.shared.map), &by, command.body.len());
                 return self.backlog.push_back((request, transaction.into()));
             }
             Asked::Transfers(transfers) => transfers,
