@@ -9,7 +9,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::role::Role;
-use drachma_protocol::txn::{Coordinator, Participant, TxnConfig};
+use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 use drachma_protocol::wal::record::Recovered;
 
 use crate::config::NodeConfig;
@@ -30,8 +30,8 @@ pub struct RoleInit {
 /// Creates the roles of a group. Called once per group, on the thread that will run them.
 pub trait RoleFactory: Send + Sync {
     /// Returns the roles in the order of [`RoleKind::ALL`](drachma_protocol::message::address::RoleKind::ALL): replica,
-    /// leader, coordinator, participant.
-    fn build(&self, birth: RoleInit) -> [Box<dyn Role>; 4];
+    /// leader, coordinator, participant, mover.
+    fn build(&self, birth: RoleInit) -> [Box<dyn Role>; 5];
 }
 
 /// Creates the real roles of a node.
@@ -43,7 +43,7 @@ pub(crate) fn seed() -> u64 {
 }
 
 impl RoleFactory for RealRoles {
-    fn build(&self, birth: RoleInit) -> [Box<dyn Role>; 4] {
+    fn build(&self, birth: RoleInit) -> [Box<dyn Role>; 5] {
         let RoleInit { group, directory, recovered, ledger } = birth;
         let (config, node) = (&self.0, self.0.node);
         let genesis = config.genesis.iter().find(|genesis| genesis.group == group);
@@ -52,7 +52,7 @@ impl RoleFactory for RealRoles {
         let nodes: Vec<NodeId> = members.expect("a group of this node is in its configuration").1.clone();
         let me = Address { node, group, role: RoleKind::Coordinator };
         let txn = || TxnConfig::new(me, Routes::new(config.groups.clone()), genesis.map.clone(), seed());
-        let (coordinator, participant) = (Coordinator::new(txn()), Participant::new(txn()));
+        let (coordinator, participant, mover) = (Coordinator::new(txn()), Participant::new(txn()), Mover::new(txn()));
         let leader = Leader::new(LeaderConfig {
             node,
             group,
@@ -71,6 +71,6 @@ impl RoleFactory for RealRoles {
             Some(ledger) => Replica::with_ledger(replica, recovered, *ledger),
             None => Replica::new(replica, recovered),
         };
-        [Box::new(replica), Box::new(leader), Box::new(coordinator), Box::new(participant)]
+        [Box::new(replica), Box::new(leader), Box::new(coordinator), Box::new(participant), Box::new(mover)]
     }
 }

@@ -25,7 +25,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::clock::Clock;
 use crate::counters::Counters;
-use crate::mailbox::{EndOfTurn, Gauge, Halt, MailboxRegistry, Replies};
+use crate::mailbox::{EndOfTurn, Gauge, Halt, MailboxRegistry, Owners, Replies};
 use crate::metrics::http::{Page, Scrape};
 use crate::metrics::{self, GroupView, Snapshot};
 use crate::performance::Recorder;
@@ -219,7 +219,9 @@ impl Responder {
                 OperatorCall::LeaderStatus(_) | OperatorCall::LeaderTransfer(_) | OperatorCall::ReplaceDisk(_) => {
                     Responder::Role(RoleKind::Leader)
                 }
+                OperatorCall::Move(_) | OperatorCall::Moves(_) => Responder::Role(RoleKind::Mover),
                 OperatorCall::ReplicaStatus(_)
+                | OperatorCall::Shards(_)
                 | OperatorCall::Accounts(_)
                 | OperatorCall::Keys(_)
                 | OperatorCall::Posted(_)
@@ -518,6 +520,14 @@ impl Handler<Replies> for GatewayActor {
         for (origin, response) in replies {
             self.answer(origin, &response);
         }
+    }
+}
+
+impl Handler<Owners> for GatewayActor {
+    type Result = ();
+
+    fn handle(&mut self, Owners(owners): Owners, _: &mut Context<Self>) {
+        self.about.map.map.learn(owners);
     }
 }
 

@@ -1,4 +1,4 @@
-//! A group on this node: its four actors and its links, all on one thread.
+//! A group on this node: its five actors and its links, all on one thread.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::paxos::{Leader, Replica};
 use drachma_protocol::role::{Input, Role};
-use drachma_protocol::txn::{Coordinator, Participant};
+use drachma_protocol::txn::{Coordinator, Mover, Participant};
 use drachma_protocol::wal::record::Recovered;
 use tokio::sync::{Notify, oneshot};
 
@@ -82,11 +82,12 @@ pub(crate) fn start(plan: GroupPlan) -> StartedGroup {
         recovered: plan.recovered,
         ledger: plan.ledger,
     };
-    let [replica, leader, coordinator, participant] = plan.factory.build(birth);
+    let [replica, leader, coordinator, participant, mover] = plan.factory.build(birth);
     let (replica, halt_replica) = start_role::<Replica>(replica, &shell);
     let (leader, halt_leader) = start_role::<Leader>(leader, &shell);
     let (coordinator, halt_coordinator) = start_role::<Coordinator>(coordinator, &shell);
     let (participant, halt_participant) = start_role::<Participant>(participant, &shell);
+    let (mover, halt_mover) = start_role::<Mover>(mover, &shell);
     let (begin, begun) = oneshot::channel();
     let bells = links.bells();
     let (registry, group, identity, seed) = (plan.registry, plan.group, Rc::new(plan.identity), plan.seed);
@@ -110,8 +111,8 @@ pub(crate) fn start(plan: GroupPlan) -> StartedGroup {
         }
     });
     StartedGroup {
-        mailboxes: [replica, leader, coordinator, participant],
-        halts: vec![halt_leader, halt_coordinator, halt_participant, halt_replica],
+        mailboxes: [replica, leader, coordinator, participant, mover],
+        halts: vec![halt_leader, halt_coordinator, halt_participant, halt_mover, halt_replica],
         bells,
         begin,
     }

@@ -12,11 +12,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use actix::{Message, Recipient};
+use actix::{Actor, Addr, Context, Handler, Message, Recipient};
 use drachma_protocol::ids::{GroupId, Origin};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::operator::ActorStatus;
+use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::role::Input;
 
 /// Maximum size in bytes of the messages from outside that wait in a mailbox. Further messages from peers are dropped.
@@ -52,6 +53,13 @@ impl Message for Halt {
 pub(crate) struct Replies(pub(crate) Vec<(Origin, Response)>);
 
 impl Message for Replies {
+    type Result = ();
+}
+
+/// The owners of shards that have moved, for the gateway's map.
+pub(crate) struct Owners(pub(crate) Vec<Ownership>);
+
+impl Message for Owners {
     type Result = ();
 }
 
@@ -114,19 +122,28 @@ impl Mailbox {
 }
 
 /// The mailboxes of one group, in the order of [`RoleKind::ALL`].
-pub(crate) type GroupMailboxes = [Mailbox; 4];
+pub(crate) type GroupMailboxes = [Mailbox; RoleKind::ALL.len()];
 
 /// The mailbox of the gateway, usable from any thread.
 #[derive(Clone)]
 pub(crate) struct GatewayMailbox {
     recipient: Recipient<Replies>,
+    owners: Recipient<Owners>,
     gauge: Arc<Gauge>,
 }
 
 impl GatewayMailbox {
     /// A mailbox for an actor that reports handled messages to `gauge`.
-    pub(crate) fn new(recipient: Recipient<Replies>, gauge: Arc<Gauge>) -> GatewayMailbox {
-        GatewayMailbox { recipient, gauge }
+    pub(crate) fn new<A>(address: Addr<A>, gauge: Arc<Gauge>) -> GatewayMailbox
+    where
+        A: Actor<Context = Context<A>> + Handler<Replies> + Handler<Owners>,
+    {
+        GatewayMailbox { recipient: address.clone().recipient(), owners: address.recipient(), gauge }
+    }
+
+    /// Delivers the owners of shards.
+    pub(crate) fn learn(&self, owners: Vec<Ownership>) {
+        self.owners.do_send(Owners(owners));
     }
 
     /// Delivers responses.
@@ -194,5 +211,6 @@ pub(crate) fn name(role: RoleKind) -> &'static str {
         RoleKind::Leader => "leader",
         RoleKind::Coordinator => "coordinator",
         RoleKind::Participant => "participant",
+        RoleKind::Mover => "mover",
     }
 }

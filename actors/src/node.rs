@@ -304,7 +304,7 @@ fn wake(config: &NodeConfig, limits: NodeLimits, shared: Shared, started: BTreeM
             bells.entry(node).or_default().push(bell);
         }
     }
-    registry.fill(mailboxes, GatewayMailbox::new(gateway.clone().recipient(), gauge.clone()));
+    registry.fill(mailboxes, GatewayMailbox::new(gateway.clone(), gauge.clone()));
     let (halt, leave, scrape) = (gateway.clone().recipient(), gateway.clone().recipient(), gateway.clone().recipient());
     let front = Front { registry, clients, gateway, gauge, bells, counters: counters.clone() };
     let places = config.places_of_nodes();

@@ -6,10 +6,12 @@
 //! | `RoleActor<Replica>` | Paxos messages | its leader and other replicas |
 //! | | confirmations and data from the log | the log thread |
 //! | `RoleActor<Leader>` | clients' commands and reads, all from one read of a socket at once | the gateway |
-//! | | commands to propose | the coordinator and participant on this node |
+//! | | commands to propose | the other roles on this node |
 //! | `RoleActor<Coordinator>` | transactions | the gateway |
 //! | | votes and acknowledgements | the participants of other groups |
 //! | `RoleActor<Participant>` | prepares and decisions | the coordinators of other groups |
+//! | `RoleActor<Mover>` | orders to move shards | the gateway |
+//! | | pieces of shards | its replica, and the movers of other groups |
 //!
 //! Only the replica persists anything, so only it depends on the log's credit (see [`crate::shell`]).
 //!
@@ -32,7 +34,7 @@ use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, SpawnHand
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::paxos::{Leader, Replica};
 use drachma_protocol::time::{Span, Time};
-use drachma_protocol::txn::{Coordinator, Participant};
+use drachma_protocol::txn::{Coordinator, Mover, Participant};
 
 use crate::clock::duration;
 use crate::mailbox::{EndOfTurn, Gauge, Halt, Inbound};
@@ -61,6 +63,10 @@ impl ActorRole for Coordinator {
 
 impl ActorRole for Participant {
     const KIND: RoleKind = RoleKind::Participant;
+}
+
+impl ActorRole for Mover {
+    const KIND: RoleKind = RoleKind::Mover;
 }
 
 /// The actor of one role of a group. Tests replace the role `R`.

@@ -263,6 +263,7 @@ impl Shell {
             Effect::ReadSnapshot { slot, offset } => self.wiring.log.read_snapshot(self.me.group, slot, offset),
             Effect::RunTask(task) => self.wiring.log.run_task(self.me.group, task),
             Effect::Reply { to, response } => self.replies.push((to, response)),
+            Effect::Owners(owners) => self.wiring.registry.gateway().learn(owners),
             Effect::Continue => self.again = true,
             Effect::Trace(trace) => self.tell(&trace),
         }

@@ -120,15 +120,15 @@ pub(crate) fn idle() -> Box<dyn Role> {
 /// Creates roles with a closure.
 pub(crate) struct Builds<F>(pub(crate) F);
 
-impl<F: Fn(GroupId) -> [Box<dyn Role>; 4] + Send + Sync> RoleFactory for Builds<F> {
-    fn build(&self, birth: RoleInit) -> [Box<dyn Role>; 4] {
+impl<F: Fn(GroupId) -> [Box<dyn Role>; 5] + Send + Sync> RoleFactory for Builds<F> {
+    fn build(&self, birth: RoleInit) -> [Box<dyn Role>; 5] {
         (self.0)(birth.group)
     }
 }
 
 /// A leader that responds to a read of account n with n bytes, and ignores account 0. The other roles do nothing.
 pub(crate) fn parrot() -> Arc<dyn RoleFactory> {
-    Arc::new(Builds(|_| [idle(), acts(answer_by_size), idle(), idle()]))
+    Arc::new(Builds(|_| at(RoleKind::Leader, acts(answer_by_size))))
 }
 
 fn answer_by_size(_: Time, input: Input, effects: &mut Effects, _: &mut Option<Time>) {
@@ -395,8 +395,8 @@ pub(crate) fn read(size: usize) -> Call {
 }
 
 /// The roles of a group, with `played` in place of one of them.
-pub(crate) fn at(role: RoleKind, played: Box<dyn Role>) -> [Box<dyn Role>; 4] {
-    let mut roles = [idle(), idle(), idle(), idle()];
+pub(crate) fn at(role: RoleKind, played: Box<dyn Role>) -> [Box<dyn Role>; 5] {
+    let mut roles = RoleKind::ALL.map(|_| idle());
     roles[role as usize] = played;
     roles
 }

@@ -122,7 +122,7 @@ fn inject(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
             world.honest &= group != OWN || !world.members().contains(&node);
             (Address { node, group, role }, Message::Paxos(message))
         }
-        RoleKind::Coordinator | RoleKind::Participant => {
+        RoleKind::Coordinator | RoleKind::Participant | RoleKind::Mover => {
             let message = draw.txn_message(&world.known);
             world.learn(&message);
             let group = match draw.once_in(8) {

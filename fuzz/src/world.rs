@@ -17,7 +17,7 @@ use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Span, Time};
-use drachma_protocol::txn::{Coordinator, Participant, TxnConfig};
+use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 use drachma_protocol::wal::index::Position;
 use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wal::state::GroupLog;
@@ -223,10 +223,11 @@ fn roles(
         let config = TxnConfig::new(Address { node: id, group: OWN, role }, routes(members), shard_map(), seed);
         TxnConfig { limit: 12, peer_limit: 6, ..config }
     };
-    let others: [(RoleKind, Box<dyn Role>); 3] = [
+    let others: [(RoleKind, Box<dyn Role>); 4] = [
         (RoleKind::Leader, Box::new(leader)),
         (RoleKind::Coordinator, Box::new(Coordinator::new(txn(RoleKind::Coordinator)))),
         (RoleKind::Participant, Box::new(Participant::new(txn(RoleKind::Participant)))),
+        (RoleKind::Mover, Box::new(Mover::new(txn(RoleKind::Mover)))),
     ];
     (Replica::with_ledger(config, recovered, ledger), others.into())
 }
@@ -320,7 +321,7 @@ impl World {
                 over_the_wire::<drachma_protocol::message::client::Response>(&response);
             }
             // Every run ends with a turn.
-            Effect::Continue | Effect::Trace(_) => {}
+            Effect::Continue | Effect::Trace(_) | Effect::Owners(_) => {}
         }
     }
 
@@ -349,6 +350,7 @@ impl World {
             TxnMessage::Redirect(_) | TxnMessage::Probe(_) | TxnMessage::ProbeReply(_) => return,
             TxnMessage::Bundle(_) | TxnMessage::BundleVote(_) => return,
             TxnMessage::BundleEnd(_) | TxnMessage::BundleEnded(_) => return,
+            TxnMessage::Move(_) | TxnMessage::Owners(_) => return,
         };
         if !self.known.contains(&attempt) && self.known.len() < 64 {
             self.known.push(attempt);

@@ -45,7 +45,7 @@ number! {
     ReplicaId(u32) "r",
     /// The unit of placement: a part of the keyspace that one group owns at an epoch.
     ShardId(u16) "s",
-    /// A version of the shard map.
+    /// A version of the shard map: one more than the number of moves that it knows.
     Epoch(u64) "e",
     /// Counts the groups that have owned a shard, from 1: each move to another group raises it. Written `t1`.
     Term(u64) "t",
@@ -219,6 +219,28 @@ impl BundleId {
 impl fmt::Display for BundleId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}->{} {}#{}", self.home, self.target, self.ballot, self.number)
+    }
+}
+
+/// A move of a shard to another group.
+///
+/// Only the owner of a shard begins a move, so the order of the ids is that in which the moves of a shard began.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct MoveId {
+    /// The shard.
+    pub shard: ShardId,
+    /// Its term before the move.
+    pub term: Term,
+    /// The group that gives it away, and decides.
+    pub source: GroupId,
+    /// The slot of the order in that group's log.
+    pub slot: Slot,
+}
+wire_struct!(MoveId { shard, term, source, slot });
+
+impl fmt::Display for MoveId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} of {}#{}", self.shard, self.term, self.source, self.slot)
     }
 }
 

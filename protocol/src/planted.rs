@@ -200,6 +200,29 @@ bugs! {
     ReadUnchecked = "read-unchecked", Safety: "A query is not checked against the user's ledgers and keys.";
     BundleHasOneUser = "bundle-has-one-user", Safety: "All transfers of a bundle get the grant of its first one.";
     DenialIsFinal = "denial-is-final", Safety: "A denied transfer is recorded as rejected.";
+    ServesUndecided = "serves-undecided", Safety:
+        "The target serves a shard as soon as its copy is complete, without the source's decision (hazard G9).";
+    FrozenForGood = "frozen-for-good", Liveness:
+        "A shard that an earlier leader has frozen stays frozen (hazard G10).";
+    OlderSealCounted = "older-seal-counted", Safety:
+        "The copy that was complete in an earlier attempt counts for the present one (hazard G11).";
+    FrozenInDoubt = "frozen-in-doubt", Safety: "A shard is frozen before everything in it is decided (hazard G5).";
+    WrittenWhileFrozen = "written-while-frozen", Safety: "A frozen shard takes transfers within its group (hazard G18).";
+    ImportWithoutCursor = "import-without-cursor", Safety:
+        "A piece is imported even if it is not the next one (hazard G19).";
+    UnequalCopyAccepted = "unequal-copy-accepted", Safety:
+        "A copy that lacks a key counts as complete, because it is not compared with its seal.";
+    ChangesLeftOut = "changes-left-out", Safety: "Later rounds only copy new accounts, not changed ones (hazard G20).";
+    DeletionsLeftOut = "deletions-left-out", Safety: "Keys that are deleted during a move stay in the copy (hazard G20).";
+    OutcomesStay = "outcomes-stay", Safety: "Rejections and cancelled ids do not move with their shard (hazard G6).";
+    RepliesStay = "replies-stay", Safety: "The replies of transactions do not move with their shard.";
+    ExpiresWhileFrozen = "expires-while-frozen", Safety: "Pending transfers of a frozen shard expire (hazard G23).";
+    DepartedRowsCount = "departed-rows-count", Safety:
+        "Lists include the rows that stayed behind when a shard left (hazard G24).";
+    SumsNotCarried = "sums-not-carried", Safety:
+        "The money in an arriving shard does not count as sent or received (hazard G26).";
+    MoveForgottenEarly = "move-forgotten-early", Liveness:
+        "The source deletes the record of a move before the target has acknowledged its end (hazard G31).";
 }
 
 impl Bug {

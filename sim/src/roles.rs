@@ -9,7 +9,7 @@ use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::role::Summary;
 use drachma_protocol::time::{Date, Time};
-use drachma_protocol::txn::{Coordinator, Participant, TxnConfig};
+use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 
 use crate::checkers::Checkers;
 use crate::faults::Swarm;
@@ -47,7 +47,7 @@ macro_rules! hosted {
         }
     )+};
 }
-hosted!(Coordinator, Participant);
+hosted!(Coordinator, Participant, Mover);
 
 impl Hosted for Leader {
     fn date(&self, now: Time) -> Option<Date> {
@@ -115,6 +115,7 @@ impl Assembly for RealRoles {
             (RoleKind::Leader, Box::new(leader)),
             (RoleKind::Coordinator, Box::new(coordinator)),
             (RoleKind::Participant, Box::new(participant)),
+            (RoleKind::Mover, Box::new(Mover::new(self.txn(me(RoleKind::Mover), seed ^ 3)))),
         ]
     }
 
@@ -128,6 +129,7 @@ impl Assembly for RealRoles {
             Call::Operator(
                 OperatorCall::LeaderStatus(_) | OperatorCall::LeaderTransfer(_) | OperatorCall::ReplaceDisk(_),
             ) => RoleKind::Leader,
+            Call::Operator(OperatorCall::Move(_) | OperatorCall::Moves(_)) => RoleKind::Mover,
             Call::Query(query) if !query.confirmed => RoleKind::Replica,
             Call::Lookup(_) | Call::ReplicaRead(_) | Call::Operator(_) => RoleKind::Replica,
             _ => RoleKind::Leader,

@@ -57,7 +57,7 @@ pub struct ListPage {
     pub until: Option<u64>,
     /// Start of the page, as printed with the previous one; only for lists of one account
     #[arg(long)]
-    pub from: Option<u64>,
+    pub from: Option<u128>,
     /// Maximum number of rows
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: u32,
@@ -155,7 +155,7 @@ async fn show(context: &Context, list: List) -> Outcome {
 }
 
 /// The requested number of rows, page by page, from one group.
-async fn pages(context: &Context, group: GroupId, mut list: List) -> Result<(Vec<Listed>, Option<u64>), Failure> {
+async fn pages(context: &Context, group: GroupId, mut list: List) -> Result<(Vec<Listed>, Option<u128>), Failure> {
     let (mut pages, mut left) = (Vec::new(), list.limit);
     loop {
         list.limit = left.min(LIST_LIMIT);
@@ -190,7 +190,7 @@ pub(super) async fn pages_of(
     context: &Context,
     account: AccountId,
     list: List,
-) -> Result<(Vec<Listed>, Option<u64>), Failure> {
+) -> Result<(Vec<Listed>, Option<u128>), Failure> {
     let group = context.client.map().map.owner_of(account).ok_or_else(|| balance::no_account(account))?;
     pages(context, group, list).await
 }

@@ -3,6 +3,7 @@
 //! The simulator converts its runs to [`Row`]s, and the command line the log records of a transaction in real groups.
 //! [`Page`] writes them to a self-contained file for a browser. [`words`] describes messages, records and commands.
 
+mod moves;
 mod page;
 mod row;
 pub mod words;

@@ -12,6 +12,8 @@ use drachma_protocol::model::{Action, EncodedAction, Transaction, Transfer};
 use drachma_protocol::wal::record::Record;
 use drachma_protocol::wire::codec::from_slice;
 
+use crate::moves;
+
 /// Maximum number of parts described, such as the transfers of a batch.
 const PARTS: usize = 64;
 
@@ -208,6 +210,7 @@ impl Words {
                 transfers.iter().for_each(|one| self.add(one.id, text(one)));
             }
             Command::BundleEnd(end) => self.part(bundle_end(end)),
+            Command::Move(command) => self.part(moves::command(command)),
         }
     }
 
@@ -326,6 +329,8 @@ fn of_txn(message: &TxnMessage) -> Words {
         TxnMessage::BundleVote(m) => Words::new(bundle_vote(m)),
         TxnMessage::BundleEnd(m) => Words::new(bundle_end(m)),
         TxnMessage::BundleEnded(m) => Words::new(format!("{} has ended bundle {}", m.id.target, m.id)),
+        TxnMessage::Move(m) => Words::new(moves::message(m)),
+        TxnMessage::Owners(m) => Words::new(moves::owners(&m.shards)),
         TxnMessage::Redirect(m) => {
             let leader = m.leader.map_or("none known".to_owned(), |leader| leader.to_string());
             Words::new(format!("{} is led by {leader}", m.group))
@@ -348,7 +353,14 @@ fn of_local(message: &LocalMessage) -> Words {
         LocalMessage::Answers(answers) => {
             answers.iter().for_each(|answer| words.part(format!("slot {}: {:?}", answer.command.slot, answer.result)));
         }
-        LocalMessage::Members(_) | LocalMessage::Read(_) | LocalMessage::Remembered(_) => {}
+        LocalMessage::Owners(owners) => return Words::new(moves::owners(owners)),
+        LocalMessage::Pull(pull) => return Words::new(pull.stream.id),
+        LocalMessage::Pulled(pulled) => return Words::new(moves::piece(&pulled.piece)),
+        LocalMessage::Release(id) => return Words::new(id),
+        LocalMessage::Members(_)
+        | LocalMessage::Read(_)
+        | LocalMessage::Remembered(_)
+        | LocalMessage::OpenShards(_) => {}
     }
     words.titled(String::new())
 }
@@ -366,6 +378,7 @@ impl Words {
             TxnOutput::Resolved { txn, .. } => self.add(txn.id, format!("resolved {txn}")),
             TxnOutput::BundleVoted(vote) => self.part(bundle_vote(vote)),
             TxnOutput::BundleEnded(end) => self.part(bundle_end(end)),
+            TxnOutput::Move(output) => self.part(moves::output(output)),
         }
     }
 }

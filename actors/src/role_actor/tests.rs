@@ -10,14 +10,15 @@ use drachma_protocol::ids::{DirectoryId, GroupId, NodeId};
 use drachma_protocol::role::{Effect, Effects, Input};
 use drachma_protocol::wal::record::Recovered;
 
-use super::*;
 use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::group::{self, GroupPlan};
-use crate::mailbox::{GatewayMailbox, Mailbox, MailboxRegistry, Replies};
+use crate::mailbox::{GatewayMailbox, Mailbox, MailboxRegistry, Owners, Replies};
 use crate::tasks::Tasks;
 use crate::testing::{Builds, CLUSTER, TestLog, acts, at};
 use crate::transport::Identity;
+
+use super::*;
 
 const GROUP: GroupId = GroupId(1);
 
@@ -30,6 +31,11 @@ impl Actor for Nobody {
 impl Handler<Replies> for Nobody {
     type Result = ();
     fn handle(&mut self, _: Replies, _: &mut Context<Self>) {}
+}
+
+impl Handler<Owners> for Nobody {
+    type Result = ();
+    fn handle(&mut self, _: Owners, _: &mut Context<Self>) {}
 }
 
 // Starts a group whose replica behaves as `act` defines.
@@ -56,7 +62,7 @@ where
         faults: None,
         tasks: Tasks::default(),
     });
-    let gateway = GatewayMailbox::new(Nobody.start().recipient(), Arc::new(Gauge::default()));
+    let gateway = GatewayMailbox::new(Nobody.start(), Arc::new(Gauge::default()));
     let replica = started.mailboxes[0].clone();
     registry.fill(BTreeMap::from([(GROUP, started.mailboxes)]), gateway);
     started.begin.send(()).unwrap();

@@ -16,9 +16,10 @@ use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::role::Effect;
 use drachma_protocol::wire::codec::Nothing;
 
-use super::*;
-use crate::mailbox::{GatewayMailbox, Gauge, Inbound, Mailbox, Replies};
+use crate::mailbox::{GatewayMailbox, Gauge, Inbound, Mailbox, Owners, Replies};
 use crate::testing::{TestLog, acts, sized};
+
+use super::*;
 
 type Seen = Arc<Mutex<Vec<String>>>;
 
@@ -49,6 +50,11 @@ impl Handler<Replies> for Probe {
     }
 }
 
+impl Handler<Owners> for Probe {
+    type Result = ();
+    fn handle(&mut self, _: Owners, _: &mut Context<Self>) {}
+}
+
 const GROUP: GroupId = GroupId(1);
 
 fn me(role: RoleKind) -> Address {
@@ -59,8 +65,8 @@ fn surround(role: RoleKind, pure: Box<dyn Role>, log: &Arc<TestLog>) -> (Shell, 
     let seen = Seen::default();
     let probe = |name| Probe(name, seen.clone()).start();
     let mailbox = |name| Mailbox::new(probe(name).recipient(), Arc::new(Gauge::default()));
-    let mailboxes = ["replica", "leader", "coordinator", "participant"].map(mailbox);
-    let gateway = GatewayMailbox::new(probe("gateway").recipient(), Arc::new(Gauge::default()));
+    let mailboxes = ["replica", "leader", "coordinator", "participant", "mover"].map(mailbox);
+    let gateway = GatewayMailbox::new(probe("gateway"), Arc::new(Gauge::default()));
     let registry = MailboxRegistry::default();
     registry.fill(BTreeMap::from([(GROUP, mailboxes)]), gateway);
     let counters = Arc::new(Counters::default());

@@ -15,7 +15,7 @@ use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Span, Time};
-use drachma_protocol::txn::{Coordinator, Participant, TxnConfig};
+use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 use drachma_protocol::wal::record::Recovered;
 
 use crate::genesis_of;
@@ -80,6 +80,7 @@ impl Cluster {
                 let mut add = |role, it| roles.insert(Address { node, group: *group, role }, it);
                 add(RoleKind::Coordinator, Box::new(Coordinator::new(txn(RoleKind::Coordinator))));
                 add(RoleKind::Participant, Box::new(Participant::new(txn(RoleKind::Participant))));
+                add(RoleKind::Mover, Box::new(Mover::new(txn(RoleKind::Mover))));
                 add(RoleKind::Leader, Box::new(Leader::new(leader)));
                 add(RoleKind::Replica, Box::new(replica(index, genesis)));
             }

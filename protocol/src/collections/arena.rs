@@ -65,6 +65,12 @@ pub(crate) struct Frozen<T, const CHUNK: usize> {
     len: usize,
 }
 
+impl<T, const CHUNK: usize> Default for Frozen<T, CHUNK> {
+    fn default() -> Frozen<T, CHUNK> {
+        Frozen { chunks: Vec::new(), len: 0 }
+    }
+}
+
 impl<T, const CHUNK: usize> Frozen<T, CHUNK> {
     pub(crate) fn len(&self) -> usize {
         self.len
@@ -73,6 +79,15 @@ impl<T, const CHUNK: usize> Frozen<T, CHUNK> {
     /// The row at `position`, which must exist.
     pub(crate) fn at(&self, position: usize) -> &T {
         &self.chunks[position / CHUNK][position % CHUNK]
+    }
+
+    /// The first position from `position` on whose chunk this copy does not share with an `older` one of the same arena.
+    /// Compares at most `chunks` pointers.
+    pub(crate) fn skip_shared(&self, older: &Frozen<T, CHUNK>, position: usize, chunks: usize) -> usize {
+        let first = position / CHUNK;
+        let pairs = self.chunks.iter().zip(&older.chunks).skip(first).take(chunks);
+        let shared = pairs.take_while(|(new, old)| Arc::ptr_eq(new, old)).count();
+        ((first + shared) * CHUNK).clamp(position, self.len)
     }
 
     /// Removes and returns the last chunk, with the position of its first row.

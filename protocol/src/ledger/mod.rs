@@ -16,8 +16,8 @@
 //! (hazard A1); every posting asserts it.
 //!
 //! **Parts of the state**, each using only those before it: [`users`], [`history`], [`shards`], [`admission`],
-//! [`commit`], [`sessions`] and [`replies`]. [`apply`] connects and changes them, [`query`] reads them, and [`snapshot`]
-//! saves and loads them. [`access`] decides what a user may change or read.
+//! [`commit`], [`sessions`], [`replies`] and [`moves`]. [`apply`] connects and changes them, [`query`] reads them, and
+//! [`snapshot`] saves and loads them. [`access`] decides what a user may change or read.
 //!
 //! **Invalid input.** A leader encodes the envelope of an entry, so an undecodable entry is a broken invariant and
 //! panics. A client's command stays opaque until it is applied here; whatever it contains, it produces an output
@@ -30,6 +30,7 @@ pub mod commit;
 mod digest;
 mod genesis;
 mod history;
+mod moves;
 mod query;
 mod replies;
 mod section;
@@ -48,27 +49,27 @@ use std::ops::Deref;
 use bytes::Bytes;
 
 use crate::collections::table::PARTS;
-use crate::ids::{ShardId, Slot, TxnId};
+use crate::ids::{Slot, TxnId};
 use crate::lsm::StorageTask;
 use crate::lsm::file::reads;
 use crate::message::client::Why;
 use crate::message::output::Output;
 use crate::model::{Grant, Operation, Outcome, UserRole};
-use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
 use crate::time::Date;
 use access::Access;
 use apply::batch::Buffers;
 use apply::entry::EntryCursor;
+use shards::accounts::Lookup;
 use snapshot::Snapshot;
 
 pub use commit::bundles::Bundles;
 pub use genesis::{Genesis, Limits};
 pub use history::outcomes::Known;
+pub use query::export::Export;
 pub use query::read::{QueryState, ReadState};
 pub use query::totals::TotalsScan;
 pub(crate) use shards::evaluate::{replies_of, swapped_of};
-pub use shards::moves::MovedShard;
 pub use state::{LedgerState, View};
 
 /// Cost of reading one page of the history, in operations.
@@ -165,10 +166,10 @@ impl Ledger {
         self.entry.is_some()
     }
 
-    /// The next background task for the history: rows to flush, files to merge or pages to read. Call it until it
-    /// returns `None`.
+    /// The next background task for the history: rows to flush, files to merge or pages to read; or a shard to free.
+    /// Call it until it returns `None`.
     pub fn next_task(&mut self) -> Option<StorageTask> {
-        self.state.history.next_task()
+        self.state.history.next_task().or_else(|| self.state.moves.garbage.pop())
     }
 
     /// Frees the memory of rows that have been flushed.
@@ -217,8 +218,11 @@ impl Ledger {
     /// The outcome of an id, for a user.
     ///
     /// # Errors
-    /// If the user may not know it.
+    /// If the id belongs to another group, or the user may not know it.
     pub(crate) fn outcome_for(&self, txn: TxnId, by: &Grant) -> Result<Option<Outcome>, Why> {
+        if self.shards.lookup(txn.first) == Lookup::Remote {
+            return Err(Why::Moved);
+        }
         Access::whole(self, by).ids(UserRole::Reader, txn.first)?;
         Ok(self.view().outcome(txn))
     }
@@ -240,26 +244,12 @@ impl Ledger {
         self.whole().snapshot()
     }
 
-    /// Takes a shard out, for moving it to another group.
+    /// Begins the next round of copying a shard, with its current state.
     ///
     /// # Panics
-    /// If an entry is partly applied, the shard belongs to another group, or anything in it is pending, in doubt or
-    /// waited for.
-    pub fn take_shard(&mut self, shard: ShardId) -> MovedShard {
-        let state = self.whole();
-        let (map, archive) = (state.shards.map(), state.shards.archive(ShardMap::reserved(shard)));
-        let archive = state.history.outcomes_under(|account| map.shard_of(account) == Some(shard), archive);
-        state.shards.take(shard, archive, state.users.clone())
-    }
-
-    /// Puts in a shard that another group has given away.
-    ///
-    /// # Panics
-    /// If an entry is partly applied, or the shard is here.
-    pub fn put_shard(&mut self, shard: MovedShard) {
-        let state = self.whole();
-        state.shards.put(shard, &mut state.users, state.clock.applied);
-        state.check();
+    /// If an entry is partly applied, the export is [within a round](Export::is_in_round), or the shard is not here.
+    pub fn begin_round(&mut self, export: &mut Export) {
+        export.begin_round(self.whole());
     }
 
     /// Flips a bit of the first account's balance, like faulty memory: for tests of the checks that must detect it.

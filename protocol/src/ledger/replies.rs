@@ -22,8 +22,8 @@ const SEGMENT_BYTES: usize = 64 * 1024;
 pub(super) type SnapshotRow = (TxnId, Vec<Reply>);
 
 /// The position of a row: its segment, numbered from the first one ever, and its index there.
-#[derive(Clone, Copy, Default)]
-struct Position {
+#[derive(Clone, Copy, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Position {
     segment: u64,
     row: usize,
 }
@@ -67,6 +67,13 @@ impl Replies {
         }
     }
 
+    /// Stores the replies of a transaction whose shard is arriving, unless they are here from an earlier copy.
+    pub(super) fn import(&mut self, txn: TxnId, replies: &[Reply]) {
+        if self.index.get(&txn).is_none() {
+            self.keep(txn, replies);
+        }
+    }
+
     fn push(&mut self, txn: TxnId, replies: &[Reply]) {
         let full = |last: &Chunk<SnapshotRow>| last.rows().len() >= SEGMENT_ROWS;
         if self.segments.back().is_none_or(full) || self.last_bytes >= SEGMENT_BYTES {
@@ -102,6 +109,21 @@ impl Replies {
         let position = self.index.get(&txn)?;
         let segment = &self.segments[(position.segment - self.oldest.segment) as usize];
         Some(segment.rows()[position.row].1.clone())
+    }
+
+    /// The first stored row at or after a position, and the position after it. Positions differ between replicas.
+    pub(super) fn next(&self, from: Position) -> Option<(&SnapshotRow, Position)> {
+        let Position { segment, row } = from.max(self.oldest);
+        match self.segments.get((segment - self.oldest.segment) as usize)?.rows().get(row) {
+            Some(found) => Some((found, Position { segment, row: row + 1 })),
+            None => self.next(Position { segment: segment + 1, row: 0 }),
+        }
+    }
+
+    /// The position after the last row.
+    pub(super) fn end(&self) -> Position {
+        let segment = self.oldest.segment + self.segments.len().saturating_sub(1) as u64;
+        Position { segment, row: self.segments.back().map_or(0, |last| last.rows().len()) }
     }
 
     /// Asserts the invariants that hold between two entries.

@@ -6,6 +6,7 @@ use crate::ledger::commit::CommitRecords;
 use crate::ledger::digest::DigestSum;
 use crate::ledger::genesis::{Genesis, Limits};
 use crate::ledger::history::History;
+use crate::ledger::moves::Moves;
 use crate::ledger::replies::Replies;
 use crate::ledger::sessions::Sessions;
 use crate::ledger::shards::Shards;
@@ -64,6 +65,7 @@ pub struct LedgerState {
     pub(super) commits: CommitRecords,
     pub(super) sessions: Sessions,
     pub(super) replies: Replies,
+    pub(super) moves: Moves,
 }
 
 /// Read access to the state from outside `apply`.
@@ -86,6 +88,7 @@ impl LedgerState {
             commits: CommitRecords::new(seed),
             sessions: Sessions::new(seed, &limits),
             replies: Replies::new(seed),
+            moves: Moves::default(),
         }
     }
 
@@ -107,6 +110,7 @@ impl LedgerState {
         self.commits.check();
         self.sessions.check();
         self.replies.check();
+        self.moves.check(&self.shards);
         let waiting = self.commits.held_len() - self.commits.prepared_len();
         assert_eq!(self.admission.queue().prepares_len(), waiting, "a held attempt has voted yes, or is in the queue");
     }

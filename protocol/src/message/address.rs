@@ -13,11 +13,14 @@ pub enum RoleKind {
     Coordinator,
     /// Votes on transactions that other groups coordinate.
     Participant,
+    /// Gives shards to other groups, and takes them.
+    Mover,
 }
 
 impl RoleKind {
     /// Every role.
-    pub const ALL: [RoleKind; 4] = [RoleKind::Replica, RoleKind::Leader, RoleKind::Coordinator, RoleKind::Participant];
+    pub const ALL: [RoleKind; 5] =
+        [RoleKind::Replica, RoleKind::Leader, RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover];
 }
 
 /// A role of a group on a node.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, Session, TxnId};
+use crate::message::moves::MoveCommand;
 use crate::model::{EncodedAction, Grant, Member, Members, OperationReply, Reason, Reply, UserName};
 use crate::placement::Participants;
 use crate::time::{Date, LogTime, Span};
@@ -131,10 +132,12 @@ pub enum Command {
     Bundle(Bundle),
     /// Both groups: ends a bundle.
     BundleEnd(BundleEnd),
+    /// Source or target: a step of a shard's move.
+    Move(MoveCommand),
 }
 wire_enum!(Command {
     1 => Client, 2 => Begin, 3 => Prepare, 4 => Decide, 5 => Resolve, 6 => Forget, 7 => Read, 8 => Cancel, 9 => Bundle,
-    10 => BundleEnd,
+    10 => BundleEnd, 11 => Move,
 });
 
 /// Approximate size of a command without its content: an id, an attempt, an age and the head.
@@ -158,7 +161,8 @@ impl Command {
             | Command::Resolve(_)
             | Command::Forget(_)
             | Command::Read(_)
-            | Command::BundleEnd(_) => &[],
+            | Command::BundleEnd(_)
+            | Command::Move(_) => &[],
         }
     }
 
@@ -181,7 +185,8 @@ impl Command {
             Command::Forget(forget) => (forget.ended.len() + forget.bundles.len()) * 64,
             Command::Bundle(bundle) => bundle.body.len(),
             Command::BundleEnd(end) => end.refused.len() * 8 + end.body.len(),
-            Command::Read(_) | Command::Cancel(_) => 0,
+            Command::Move(MoveCommand::Import(piece)) => piece.rows.len(),
+            Command::Read(_) | Command::Cancel(_) | Command::Move(_) => 0,
         };
         COMMAND_BYTES + content + self.grants().iter().map(Grant::bytes).sum::<usize>()
     }

@@ -3,30 +3,30 @@
 
 use std::sync::Arc;
 
-use crate::ids::{AccountId, Ballot, NodeId, Origin, ReplicaId, ShardId, Slot, Term};
+use super::command::{BundleEnd, Command};
+use crate::ids::{AccountId, Ballot, MoveId, NodeId, Origin, ReplicaId, ShardId, Slot};
+use crate::message::moves::{Departure, Pull, Pulled};
 use crate::message::output::{ClientOutput, Coordinated, InDoubt, PreparedBundle, TxnOutput};
-use crate::model::{Grant, Operation};
+use crate::model::{Grant, Members, Operation};
+use crate::placement::map::{Ownership, ShardMap};
 use crate::time::{Date, LogTime, Span};
 use crate::wal::record::Remembered;
-
-use super::command::{BundleEnd, Command};
-use crate::model::Members;
 
 /// A message between the roles of one group on one node.
 #[derive(Clone, Debug)]
 pub enum LocalMessage {
     /// Replica to leader: a heartbeat of this leader has arrived.
     HeartbeatSeen(HeartbeatSeen),
-    /// Replica to leader, coordinator and participant: the first entry of this node's own ballot is applied; start
+    /// Replica to all other roles: the first entry of this node's own ballot is applied; start
     /// serving.
     Serve(Serve),
     /// Replica to leader: this replica has promised another candidate's ballot.
     Promised(Ballot),
     /// Replica to leader: the members of the group, once they are known and whenever they change.
     Members(MembersApplied),
-    /// Leader to coordinator, participant and replica: this node does not lead.
+    /// Leader to all other roles: this node does not lead.
     Follow(Follow),
-    /// Coordinator, participant or replica to leader: append these commands to the log. Never refused by a serving
+    /// Any other role to leader: append these commands to the log. Never refused by a serving
     /// leader, dropped by all others.
     Propose(Vec<Command>),
     /// Leader to replica: these reads are confirmed.
@@ -35,10 +35,20 @@ pub enum LocalMessage {
     Answers(Vec<ClientOutput>),
     /// Replica to leader: progress of applying entries.
     Applied(AppliedTo),
-    /// Replica to coordinator and participant: results of commands of two-phase commit.
+    /// Replica to coordinator, participant and mover: results of their commands.
     Events(Vec<TxnOutput>),
     /// Replica to leader: the other replicas' acknowledged lengths.
     Remembered(Vec<Remembered>),
+    /// Replica to coordinator and mover: the owners of shards that have moved, according to the applied entries.
+    Owners(Vec<Ownership>),
+    /// Mover to leader: the shards that take every write from now on, sorted.
+    OpenShards(Vec<ShardId>),
+    /// Mover to replica: make the next piece of a stream.
+    Pull(Pull),
+    /// Replica to mover: the piece.
+    Pulled(Pulled),
+    /// Mover to replica: no more pieces of this move are needed.
+    Release(MoveId),
 }
 
 macro_rules! kinds {
@@ -54,7 +64,24 @@ macro_rules! kinds {
         }
     };
 }
-kinds!(HeartbeatSeen, Serve, Promised, Members, Follow, Propose, Read, Answers, Applied, Events, Remembered);
+kinds!(
+    HeartbeatSeen,
+    Serve,
+    Promised,
+    Members,
+    Follow,
+    Propose,
+    Read,
+    Answers,
+    Applied,
+    Events,
+    Remembered,
+    Owners,
+    OpenShards,
+    Pull,
+    Pulled,
+    Release
+);
 
 /// A heartbeat has arrived.
 #[derive(Clone, Debug)]
@@ -89,8 +116,8 @@ pub struct Serve {
     pub date: Date,
     /// The group's age counter.
     pub counter: u64,
-    /// For the coordinator: the shards of the group, with their terms.
-    pub shards: Vec<(ShardId, Term)>,
+    /// The shard map according to the log: exact for the shards of this group.
+    pub map: ShardMap,
     /// For the coordinator: transactions that the group coordinates.
     pub coordinated: Vec<Coordinated>,
     /// For the participant: transactions in doubt here that other groups decide.
@@ -99,6 +126,8 @@ pub struct Serve {
     pub bundles: Vec<PreparedBundle>,
     /// For the coordinator: bundles of this group that have ended here, and whose targets may not know it.
     pub bundle_ends: Vec<BundleEnd>,
+    /// For the mover: the moves of which this group is the source.
+    pub departures: Vec<Departure>,
 }
 
 /// This node does not lead.

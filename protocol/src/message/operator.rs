@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot, TxnId};
+use crate::ids::{Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot, Term, TxnId};
 use crate::message::command::Capacity;
 use crate::message::faults::{FaultsCall, FaultsDone};
+use crate::message::moves::{CancelReason, MoveOrder, OrderResult};
 use crate::model::{Account, Key, Outcome, Posted, UserName, Value};
+use crate::placement::map::ShardMap;
 use crate::time::Date;
 use crate::wire::codec::{wire_enum, wire_tags};
 use crate::wire::tolerant::{strict, strict_field, tolerant};
@@ -47,11 +49,17 @@ pub enum OperatorCall {
     Faults(FaultsCall),
     /// What was decided when the cluster was founded. To [`GroupId::NONE`].
     Founding(NoArguments),
+    /// The shards of a group, according to this replica.
+    Shards(NoArguments),
+    /// Start, pause or cancel the move of a shard. Only for the leader of its owner.
+    Move(MoveCall),
+    /// The moves of which a group is the source. Only for the leader.
+    Moves(NoArguments),
 }
 wire_enum!(OperatorCall {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
-    15 => Faults, 16 => Founding,
+    15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves,
 });
 
 /// The response to an operator's request.
@@ -89,18 +97,24 @@ pub enum OperatorAnswer {
     Faults(FaultsDone),
     /// To [`OperatorCall::Founding`].
     Founding(Founding),
+    /// To [`OperatorCall::Shards`].
+    Shards(ShardsPage),
+    /// To [`OperatorCall::Move`].
+    Move(MoveDone),
+    /// To [`OperatorCall::Moves`].
+    Moves(MovesPage),
 }
 wire_enum!(OperatorAnswer {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
-    15 => Faults, 16 => Founding,
+    15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves,
 });
 
-strict_field!(LeaderPhase, LeaderTransferEnd, ReplaceDiskEnd);
+strict_field!(LeaderPhase, LeaderTransferEnd, ReplaceDiskEnd, MoveOrder, OrderResult, MovePhase, CancelReason);
 tolerant! {
     NoArguments, AccountsCall, PageCall, OutcomesCall, LeaderTransferCall, KeysCall, ReplaceDiskCall, LeaderStatus,
     ReplicaStatus, NodeStatus, AccountsPage, PostedPage, PostedDigest, LogPage, InDoubtPage, Totals, OutcomesPage,
-    Performance, LeaderTransferDone, KeysPage, ReplaceDiskDone, Founding,
+    Performance, LeaderTransferDone, KeysPage, ReplaceDiskDone, Founding, ShardsPage, MoveCall, MoveDone, MovesPage,
 }
 
 /// The argument of calls that have none yet.
@@ -246,7 +260,7 @@ pub struct NodeStatus {
 pub struct ActorStatus {
     /// The group; [`GroupId::NONE`] for the gateway, which belongs to the node.
     pub group: GroupId,
-    /// `replica`, `leader`, `coordinator`, `participant`, `gateway`.
+    /// `replica`, `leader`, `coordinator`, `participant`, `mover`, `gateway`.
     pub role: String,
     /// Messages waiting in its mailbox.
     pub depth: u64,
@@ -300,16 +314,23 @@ pub struct PageCall {
 /// A page of posted transfers.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct PostedPage {
-    /// The transfers in the order of posting.
+    /// The transfers in the order of posting, with their sides in the group's present shards. Rows without such a side
+    /// are left out, so a page may be short or empty.
     #[serde(with = "strict")]
     pub rows: Vec<Posted>,
-    /// The number of all posted transfers.
+    /// The number of positions, including those of rows that are left out.
     pub total: u64,
     /// The applied length of the log at that time.
     pub applied: Slot,
     /// The user of each transfer.
     #[serde(default, with = "strict")]
     pub by: Vec<Option<UserName>>,
+    /// The position at which the next page begins.
+    #[serde(default)]
+    pub next: u64,
+    /// Changes whenever the group gets or loses a shard. Pages with different epochs do not belong together.
+    #[serde(default)]
+    pub epoch: Epoch,
 }
 
 /// A digest of a range of posted transfers.
@@ -392,7 +413,7 @@ pub struct Totals {
     pub waiting: u64,
     /// The sums of each ledger.
     pub ledgers: Vec<LedgerTotals>,
-    /// The version of the shard map.
+    /// Changes whenever the group gets or loses a shard.
     pub epoch: Epoch,
 }
 
@@ -555,3 +576,107 @@ pub struct ReplaceDiskDone {
     /// Its ballot.
     pub ballot: Ballot,
 }
+
+/// The shards of a group.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ShardsPage {
+    /// The shard map according to the group's log: exact for its own shards, with the epoch of [`Totals`].
+    #[serde(with = "strict")]
+    pub map: ShardMap,
+    /// Its own shards, sorted.
+    pub shards: Vec<ShardStatus>,
+    /// The replica's applied length.
+    pub applied: Slot,
+}
+
+/// The size of a shard.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ShardStatus {
+    /// The shard.
+    pub shard: ShardId,
+    /// Its term.
+    pub term: Term,
+    /// The number of accounts, without the reserved one.
+    pub accounts: u64,
+    /// The number of keys.
+    pub keys: u64,
+    /// The size of all keys and values in bytes.
+    pub key_bytes: u64,
+}
+
+/// Starts, pauses or cancels the move of a shard. May be repeated.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MoveCall {
+    /// The order.
+    pub order: MoveOrder,
+}
+
+/// The response to [`MoveCall`].
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MoveDone {
+    /// The result.
+    pub result: OrderResult,
+}
+
+/// The moves of which a group is the source.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MovesPage {
+    /// Those in progress, and for each other shard the last one that has ended under this leader. Sorted by shard.
+    pub moves: Vec<MoveStatus>,
+}
+
+/// The progress of a move. The counts begin anew with each leader of the source.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MoveStatus {
+    /// The shard.
+    pub shard: ShardId,
+    /// Its term before the move.
+    pub term: Term,
+    /// The group that gets it.
+    pub target: GroupId,
+    /// What the move does now.
+    pub phase: MovePhase,
+    /// The bytes that the target has acknowledged.
+    pub bytes: u64,
+    /// The rate of copying in the current or last round.
+    pub bytes_per_second: u64,
+    /// The number of completed rounds of copying.
+    pub rounds: u64,
+    /// The number of rows that the current round has yet to examine.
+    pub rows_left: u64,
+    /// The number of attempts to hand the shard over.
+    pub attempts: u64,
+    /// How long the last attempt has kept writes out at the source, in microseconds.
+    pub pause: u64,
+    /// In phase `Waiting`: the group that does not respond, or whose decision something in the shard awaits.
+    pub waits_for: Option<GroupId>,
+    /// In phase `Cancelled`: why.
+    pub cancelled: Option<CancelReason>,
+}
+
+/// What a move does.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub enum MovePhase {
+    /// It copies the shard.
+    Copying,
+    /// An operator has paused it.
+    Paused,
+    /// It waits for another group.
+    Waiting,
+    /// It waits until the source's date is no longer ahead of the target's.
+    DatesDiffer,
+    /// It waits until nothing in the shard is in doubt.
+    Draining,
+    /// It copies the last changes, while writes wait.
+    Frozen,
+    /// The source has given the shard away, and the target has not acknowledged it.
+    Committed,
+    /// The target serves the shard.
+    Done,
+    /// The shard stays.
+    Cancelled,
+}
+wire_tags!(MovePhase {
+    1 => Copying, 2 => Paused, 3 => Waiting, 4 => DatesDiffer, 5 => Draining, 6 => Frozen, 7 => Committed, 8 => Done,
+    9 => Cancelled,
+});

@@ -3,6 +3,7 @@
 use crate::ids::{AccountId, Age, Attempt, Ballot, CommandRef, Session, TxnId};
 use crate::message::client::{TransactionDone, TransactionItem, Why};
 use crate::message::command::{Bundle, BundleEnd, Verdict};
+use crate::message::moves::MoveOutput;
 use crate::message::txn::{BundleVote, VoteKind};
 use crate::model::{Account, Action, CreateResult, Expire, Grant, ItemResult, OperationReply, Outcome, Reply};
 use crate::placement::Participants;
@@ -14,7 +15,7 @@ use crate::wire::codec::wire_struct;
 pub enum Output {
     /// The result of a client's command.
     Client(ClientOutput),
-    /// An event for the coordinator or the participant.
+    /// An event for the coordinator, the participant or the mover.
     Txn(TxnOutput),
     /// The result of a `Read` command, for all reads of the account that wait at the replica.
     Read(AccountId, Option<Account>),
@@ -141,6 +142,8 @@ pub enum TxnOutput {
     BundleVoted(BundleVote),
     /// The end of a bundle is applied here, now or earlier. Contains the transfers, for a target that has no record of them.
     BundleEnded(BundleEnd),
+    /// A step of a shard's move.
+    Move(MoveOutput),
 }
 
 /// A bundle that is prepared here and has not ended.

@@ -1,8 +1,8 @@
 //! Frames between nodes: a message and its address.
 //!
 //! `Paxos`: `[group, sending role, receiving role, message]`. `Txn`: `[receiving group, sending group, sending role,
-//! receiving role, message]`. Roles are replica 1, leader 2, coordinator 3, participant 4. The sending node is known
-//! from Hello.
+//! receiving role, message]`. Roles are replica 1, leader 2, coordinator 3, participant 4, mover 5. The sending node is
+//! known from Hello.
 
 use crate::ids::{GroupId, NodeId};
 use crate::message::address::{Address, RoleKind};

@@ -1,15 +1,20 @@
 //! Session tokens: the positions that a session has seen in each group, as text that clients can store.
+//!
+//! A position says nothing about a shard that the session has used in another group: a lagging replica may still have the
+//! shard from before it moved there (hazard G13). So a token also has the groups in which it has seen each shard. If there is
+//! another one, a read first gets the current position of its group. A replica that has reached it either has the shard with
+//! everything that the session has seen, or says that it has moved.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ClusterId, GroupId, Slot};
+use crate::ids::{ClusterId, GroupId, ShardId, Slot};
 use crate::wire::codec::from_slice;
 use crate::wire::hex::{from_hex, to_hex};
-use crate::wire::tolerant::tolerant;
+use crate::wire::tolerant::{strict, tolerant};
 
 /// The prefix of a token's text, with its version.
 const HEAD: &str = "drachma-session-1:";
@@ -21,6 +26,7 @@ const LONGEST: usize = 1 << 20;
 pub struct SessionToken {
     cluster: ClusterId,
     slots: BTreeMap<GroupId, Slot>,
+    shards: BTreeSet<(ShardId, GroupId)>,
 }
 
 /// The encoded form of a token.
@@ -30,6 +36,9 @@ pub struct TokenBody {
     pub cluster: ClusterId,
     /// The groups, in ascending order, each once.
     pub slots: Vec<GroupSlot>,
+    /// The shards that the session has used, each with the groups in which it has; in ascending order, each pair once.
+    #[serde(default, with = "strict")]
+    pub shards: Vec<(ShardId, GroupId)>,
 }
 tolerant!(TokenBody);
 
@@ -50,7 +59,7 @@ pub struct NoToken;
 impl SessionToken {
     /// The token of a new session.
     pub fn new(cluster: ClusterId) -> SessionToken {
-        SessionToken { cluster, slots: BTreeMap::new() }
+        SessionToken { cluster, slots: BTreeMap::new(), shards: BTreeSet::new() }
     }
 
     /// The cluster that the token belongs to.
@@ -68,12 +77,43 @@ impl SessionToken {
         let known = self.slots.entry(group).or_default();
         *known = slot.max(*known);
     }
+
+    /// Records that the session has written or read a shard in this group. Call it together with [`SessionToken::see`].
+    pub fn see_shard(&mut self, shard: ShardId, group: GroupId) {
+        self.shards.insert((shard, group));
+    }
+
+    /// The other groups in which the session has used a shard.
+    fn others(&self, shard: ShardId, group: GroupId) -> impl Iterator<Item = GroupId> + use<'_> {
+        let all = self.shards.range((shard, GroupId(0))..=(shard, GroupId(u16::MAX)));
+        all.map(|(_, other)| *other).filter(move |other| *other != group)
+    }
+
+    /// Whether the session must [see](SessionToken::see) the current position of `group` before it reads a shard there.
+    pub fn needs_position(&self, shard: ShardId, group: GroupId) -> bool {
+        self.others(shard, group).next().is_some()
+    }
+
+    /// Records that such a read has found the shard in `group`. `before` is the token from before the position was requested:
+    /// what the session has seen elsewhere since then is not covered.
+    pub fn settle(&mut self, shard: ShardId, group: GroupId, before: &SessionToken) {
+        for other in before.others(shard, group) {
+            if self.slot(other) == before.slot(other) {
+                self.shards.remove(&(shard, other));
+            }
+        }
+        self.see_shard(shard, group);
+    }
 }
 
 impl fmt::Display for SessionToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let slots = self.slots.iter().map(|(group, slot)| GroupSlot { group: *group, slot: *slot }).collect();
-        write!(f, "{HEAD}{}", to_hex(&TokenBody { cluster: self.cluster, slots }))
+        write!(
+            f,
+            "{HEAD}{}",
+            to_hex(&TokenBody { cluster: self.cluster, slots, shards: self.shards.iter().copied().collect() })
+        )
     }
 }
 
@@ -84,11 +124,13 @@ impl FromStr for SessionToken {
         let digits = text.strip_prefix(HEAD).filter(|digits| digits.len() <= LONGEST).ok_or(NoToken)?;
         let bytes = from_hex(digits).ok_or(NoToken)?;
         let body: TokenBody = from_slice(&bytes).map_err(|_| NoToken)?;
-        if !body.slots.is_sorted_by(|one, next| one.group < next.group) {
+        if !body.slots.is_sorted_by(|one, next| one.group < next.group)
+            || !body.shards.is_sorted_by(|one, next| one < next)
+        {
             return Err(NoToken);
         }
         let slots = body.slots.into_iter().map(|known| (known.group, known.slot)).collect();
-        Ok(SessionToken { cluster: body.cluster, slots })
+        Ok(SessionToken { cluster: body.cluster, slots, shards: body.shards.into_iter().collect() })
     }
 }
 

@@ -5,7 +5,9 @@
 //! not lead the target group.
 
 use crate::ids::{Attempt, BundleId, GroupId, NodeId, TxnId};
+use crate::message::moves::MoveMessage;
 use crate::model::{OperationReply, Outcome, Reason};
+use crate::placement::map::Ownership;
 use crate::time::Date;
 use crate::wire::codec::{wire_enum, wire_struct};
 
@@ -38,10 +40,14 @@ pub enum TxnMessage {
     BundleEnd(BundleEnd),
     /// Participant: the end of a bundle is applied here.
     BundleEnded(BundleEnded),
+    /// Between movers: a step of a shard's move.
+    Move(MoveMessage),
+    /// Mover, to the coordinators on all nodes: the moves that its group has taken part in. Repeated every second.
+    Owners(Owners),
 }
 wire_enum!(TxnMessage {
     1 => Prepare, 2 => Vote, 3 => Resolve, 4 => Resolved, 5 => Inquire, 6 => Redirect, 7 => Probe, 8 => ProbeReply,
-    9 => Bundle, 10 => BundleVote, 11 => BundleEnd, 12 => BundleEnded,
+    9 => Bundle, 10 => BundleVote, 11 => BundleEnd, 12 => BundleEnded, 13 => Move, 14 => Owners,
 });
 
 impl TxnMessage {
@@ -60,9 +66,21 @@ impl TxnMessage {
             TxnMessage::BundleVote(message) => message.id.target,
             TxnMessage::BundleEnd(message) => message.id.home,
             TxnMessage::BundleEnded(message) => message.id.target,
+            TxnMessage::Move(message) => message.speaks_for(),
+            TxnMessage::Owners(message) => message.group,
         }
     }
 }
+
+/// The owners of shards that have moved.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Owners {
+    /// The group that has them in its log.
+    pub group: GroupId,
+    /// The owners.
+    pub shards: Vec<Ownership>,
+}
+wire_struct!(Owners { group, shards });
 
 /// A vote on a `Prepare`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -50,8 +50,8 @@ pub struct List {
     pub since: Option<Date>,
     /// The date before which rows must be; `None` for no limit.
     pub until: Option<Date>,
-    /// The start of the page: `next` of the previous one.
-    pub from: Option<u64>,
+    /// The start of the page: `next` of the previous one. In the list of an account, it stays valid when the shard moves.
+    pub from: Option<u128>,
     /// Maximum number of rows, up to [`LIST_LIMIT`].
     pub limit: u32,
 }
@@ -63,7 +63,7 @@ pub struct Listed {
     /// The rows, in the requested order.
     pub rows: ListedRows,
     /// The start of the next page, if there are more rows.
-    pub next: Option<u64>,
+    pub next: Option<u128>,
     /// For operators: the user who posted or reserved each transfer. Empty for other users and lists, and if no row has a user.
     pub by: Vec<Option<UserName>>,
 }

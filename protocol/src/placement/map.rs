@@ -1,22 +1,38 @@
 //! The shard map: the layout of the shards, and the group that owns each.
 
-use crate::ids::{AccountId, Epoch, GroupId, ShardId};
+use super::layout::Layout;
+use crate::ids::{AccountId, Epoch, GroupId, ShardId, Term};
 use crate::model::Key;
 use crate::wire::codec::wire_struct;
 
-use super::layout::Layout;
+/// The owner of a shard in one term.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Ownership {
+    /// The shard.
+    pub shard: ShardId,
+    /// The term.
+    pub term: Term,
+    /// The group that owns it in this term.
+    pub owner: GroupId,
+}
+wire_struct!(Ownership { shard, term, owner });
 
-/// The assignment of shards to groups at one epoch.
+/// The assignment of shards to groups, as far as its holder knows.
+///
+/// A map is only a hint: a group that lacks a shard says so, whatever the map says. Two maps are merged shard by shard,
+/// by the greater term, so no map overrules another as a whole (hazard G42).
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ShardMap {
-    /// The version.
+    /// Grows whenever this map learns of a move. Two maps with the same epoch may know different moves.
     pub epoch: Epoch,
     /// How accounts and keys are divided into shards. The same at every epoch.
     pub layout: Layout,
     /// The group that owns each shard, indexed by shard id.
     pub owners: Vec<GroupId>,
+    /// The term of each shard, indexed by shard id.
+    pub terms: Vec<Term>,
 }
-wire_struct!(ShardMap { epoch, layout, owners });
+wire_struct!(ShardMap { epoch, layout, owners, terms });
 
 impl ShardMap {
     /// The map at epoch 1.
@@ -24,7 +40,7 @@ impl ShardMap {
     /// # Panics
     /// If the layout is invalid, or there is not one owner for each shard.
     pub fn new(layout: Layout, owners: Vec<GroupId>) -> ShardMap {
-        let map = ShardMap { epoch: Epoch(1), layout, owners };
+        let map = ShardMap { epoch: Epoch(1), layout, terms: vec![Term(1); owners.len()], owners };
         assert_eq!(map.check(), Ok(()));
         map
     }
@@ -35,7 +51,33 @@ impl ShardMap {
     /// What is wrong. The other functions may then panic.
     pub fn check(&self) -> Result<(), &'static str> {
         self.layout.check()?;
-        if self.owners.len() == self.layout.shards() { Ok(()) } else { Err("there is not one owner for each shard") }
+        let is_complete = self.owners.len() == self.layout.shards() && self.terms.len() == self.owners.len();
+        if is_complete { Ok(()) } else { Err("there is not one owner for each shard") }
+    }
+
+    /// The owner and term of a shard; `None` if there is no such shard.
+    pub fn ownership(&self, shard: ShardId) -> Option<Ownership> {
+        let index = usize::from(shard.0);
+        Some(Ownership { shard, term: *self.terms.get(index)?, owner: self.owners[index] })
+    }
+
+    /// The owners of all shards that have moved.
+    pub fn moved(&self) -> Vec<Ownership> {
+        let all = (0..self.owners.len()).filter_map(|index| self.ownership(ShardId(index as u16)));
+        all.filter(|it| it.term > Term(1)).collect()
+    }
+
+    /// Takes in the owners with a greater term than this map knows. Returns whether there were any.
+    pub fn learn(&mut self, owners: impl IntoIterator<Item = Ownership>) -> bool {
+        let mut is_new = false;
+        for Ownership { shard, term, owner } in owners {
+            let index = usize::from(shard.0);
+            if let Some(known) = self.terms.get_mut(index).filter(|known| **known < term) {
+                self.epoch = Epoch(self.epoch.0.saturating_add(term.0 - known.0));
+                (*known, self.owners[index], is_new) = (term, owner, true);
+            }
+        }
+        is_new
     }
 
     /// The reserved account of a shard, which balances the opening balances of the others.

@@ -171,7 +171,7 @@ trait Sharded {
 impl Sharded for Transaction {
     fn each_shard(&self, map: &ShardMap, each: &mut dyn FnMut(ShardId)) {
         map.shard_of(self.txn(map).first).into_iter().for_each(&mut *each);
-        self.subjects().filter_map(|subject| subject.shard(map)).for_each(each);
+        self.shards(map).for_each(each);
     }
 }
 
@@ -196,6 +196,11 @@ impl Transaction {
             None => AccountId(0),
         };
         TxnId { id: self.id, first }
+    }
+
+    /// The shards of its accounts and keys; they may repeat.
+    pub fn shards<'a>(&'a self, map: &'a ShardMap) -> impl Iterator<Item = ShardId> + use<'a> {
+        self.subjects().filter_map(|subject| subject.shard(map))
     }
 
     /// All participating groups, the coordinator first.

@@ -37,6 +37,11 @@ impl Routes {
         route.nodes.get(route.current).copied()
     }
 
+    /// All groups.
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> + use<'_> {
+        self.groups.keys().copied()
+    }
+
     /// The nodes of a group.
     pub fn nodes(&self, group: GroupId) -> &[NodeId] {
         self.groups.get(&group).map_or(&[], |route| &route.nodes)

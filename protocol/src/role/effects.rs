@@ -9,6 +9,7 @@ use crate::lsm::StorageTask;
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::Response;
 use crate::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
+use crate::placement::map::Ownership;
 use crate::wal::record::Record;
 
 use super::event::{Event, Timer, Trace};
@@ -62,6 +63,8 @@ pub enum Effect {
         /// The response.
         response: Response,
     },
+    /// The role has learned of moves: merge these owners into the map that the node gives to clients.
+    Owners(Vec<Ownership>),
     /// More work is left: provide another [`Turn`](super::Input::Turn), after the inputs that have arrived meanwhile.
     Continue,
     /// Report something to operators and to the simulator's statistics. Has no consequences.

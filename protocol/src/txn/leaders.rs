@@ -65,6 +65,16 @@ impl Leaders {
         contact.last
     }
 
+    /// Whether a group exists.
+    pub(super) fn has(&self, group: GroupId) -> bool {
+        !self.routes.nodes(group).is_empty()
+    }
+
+    /// All groups, each with all its nodes.
+    pub(super) fn all(&self) -> impl Iterator<Item = (GroupId, NodeId)> + use<'_> {
+        self.routes.groups().flat_map(|group| self.routes.nodes(group).iter().map(move |node| (group, *node)))
+    }
+
     /// Whether a message is allowed from this sender: only roles of a group, on nodes with its replicas, may speak for
     /// it.
     pub(super) fn may_say(&self, from: Address, message: &TxnMessage) -> bool {

@@ -54,7 +54,7 @@
 //! new attempt, and begins only after the end of the previous one is applied. So a yes vote of an old attempt never meets
 //! the decision of a new one, nor an old abort a new yes vote (hazard S7).
 //!
-//! **Shards may move** between groups. So the responsible groups are part of an attempt, not looked up: its home, which
+//! **Shards may move** between groups ([`mover`]). So the responsible groups are part of an attempt, not looked up: its home, which
 //! coordinates it, and the participants with their shards. Each group carries out its list and nothing else, even if
 //! it has got more of the transaction's shards since (hazards G1, G2). Votes, acknowledgements and inquiries go to the home
 //! (hazard G4). The outcome of an id moves with the shard of its first account (hazard G6), and may arrive before the
@@ -112,6 +112,7 @@
 mod coordinator;
 mod ends;
 mod leaders;
+pub mod mover;
 mod participant;
 mod recovery;
 mod role;
@@ -119,6 +120,7 @@ mod role;
 mod tests;
 
 pub use coordinator::Coordinator;
+pub use mover::Mover;
 pub use participant::Participant;
 pub use recovery::ROWS as RECOVERY_ROWS;
 
@@ -128,14 +130,14 @@ use crate::placement::map::ShardMap;
 use crate::placement::routes::Routes;
 use crate::time::Span;
 
-/// Configuration of a coordinator or a participant.
+/// Configuration of a coordinator, a participant or a mover.
 #[derive(Clone, Debug)]
 pub struct TxnConfig {
     /// This node and its group; the constructor sets the role.
     pub me: Address,
     /// The nodes of all groups.
     pub routes: Routes,
-    /// Which group owns what.
+    /// Which group owns what when the cluster is founded.
     pub map: ShardMap,
     /// Seed for the jitter of retries; should differ between nodes.
     pub seed: u64,

@@ -14,6 +14,10 @@ mod planted;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bundles::Bundles;
+
+use super::role::{Context, GroupRole, Service, ignore};
+use super::{label, shown};
 use crate::ids::{Attempt, NodeId, TxnId};
 use crate::message::address::{Address, RoleKind};
 use crate::message::command::{Bundle, BundleEnd, Command, Prepare, Resolve};
@@ -23,10 +27,6 @@ use crate::message::txn::{Inquire, PROBE_LIMIT, Probe, ProbeReply, Redirect, Res
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Summary, Timer};
 use crate::time::{Date, Span, Time};
-
-use super::role::{Context, GroupRole, Service, ignore};
-use super::{label, shown};
-use bundles::Bundles;
 
 /// Maximum number of inquiries and votes sent in one step.
 const SLICE: usize = 512;
@@ -267,7 +267,7 @@ impl Service for Serving {
             }
             TxnOutput::BundleVoted(vote) if vote.id.home != cx.shared.me.group => self.bundles.on_voted(vote, cx),
             TxnOutput::BundleEnded(end) if end.id.home != cx.shared.me.group => self.bundles.on_ended(end.id, cx),
-            // These are for the coordinator.
+            // These are for other roles.
             TxnOutput::BundleVoted(_) | TxnOutput::BundleEnded(_) => {}
             TxnOutput::Voted { .. }
             | TxnOutput::Begun { .. }
@@ -275,7 +275,8 @@ impl Service for Serving {
             | TxnOutput::Denied { .. }
             | TxnOutput::Known { .. }
             | TxnOutput::Decided { .. }
-            | TxnOutput::Due(_) => {}
+            | TxnOutput::Due(_)
+            | TxnOutput::Move(_) => {}
         }
     }
 
@@ -303,7 +304,9 @@ impl Service for Serving {
             | TxnMessage::Inquire(_)
             | TxnMessage::ProbeReply(_)
             | TxnMessage::BundleVote(_)
-            | TxnMessage::BundleEnded(_) => unreachable!("these messages are for coordinators"),
+            | TxnMessage::BundleEnded(_)
+            | TxnMessage::Move(_)
+            | TxnMessage::Owners(_) => unreachable!("these messages are for other roles"),
         }
     }
 

@@ -1,22 +1,22 @@
-//! The common part of coordinator and participant: both are active only while their node leads the group.
+//! The common part of coordinator, participant and mover: they are active only while their node leads the group.
 //!
 //! While another node leads, a role holds no data about transactions, and redirects requests to the leader.
 
+use super::TxnConfig;
+use super::leaders::Leaders;
 use crate::ids::{GroupId, NodeId, Origin};
 use crate::message::Message;
 use crate::message::address::{Address, RoleKind};
-use crate::message::client::Request;
+use crate::message::client::{Refused, Request, Why};
 use crate::message::local::{Follow, LocalMessage, Serve};
+use crate::message::moves::Pulled;
 use crate::message::output::TxnOutput;
 use crate::message::txn::{Redirect, TxnMessage};
 use crate::model::Grant;
-use crate::placement::map::ShardMap;
+use crate::placement::map::{Ownership, ShardMap};
 use crate::rng::Rng;
-use crate::role::{Effects, Event, Input, ReplyQueue, Role, Summary};
+use crate::role::{Effect, Effects, Event, Input, ReplyQueue, Role, Summary};
 use crate::time::{Span, Time};
-
-use super::TxnConfig;
-use super::leaders::Leaders;
 
 /// A role of two-phase commit, on one node of a group. `S` is its state while this node leads.
 #[derive(Clone, Debug)]
@@ -38,6 +38,7 @@ pub enum Phase<S> {
 #[derive(Clone, Debug)]
 pub(super) struct Shared {
     pub(super) me: Address,
+    /// The founding map, with the moves in this group's log; for the coordinator, also those that other groups have announced.
     pub(super) map: ShardMap,
     pub(super) leaders: Leaders,
     pub(super) rng: Rng,
@@ -63,7 +64,7 @@ impl Context<'_> {
     /// Sends a message to the role's counterpart in another group: on `node`, or on the probable leader.
     pub(super) fn send(&mut self, group: GroupId, node: Option<NodeId>, message: TxnMessage) {
         let role = receiver(&message).expect("redirections go to the sender of a message");
-        assert_ne!(role, self.shared.me.role, "coordinators only send to participants, and vice versa");
+        assert_eq!(role == self.shared.me.role, role == RoleKind::Mover, "only movers send to their own kind");
         assert_ne!(group, self.shared.me.group, "a group's own part only goes through its log");
         match node.or_else(|| self.shared.leaders.ask(group, self.now)) {
             Some(node) => self.effects.send_txn(Address { node, group, role }, message),
@@ -72,7 +73,7 @@ impl Context<'_> {
     }
 }
 
-/// The role that a message is for; `None` if either may receive it.
+/// The role that a message is for; `None` if any may receive it.
 fn receiver(message: &TxnMessage) -> Option<RoleKind> {
     match message {
         TxnMessage::Prepare(_)
@@ -85,7 +86,9 @@ fn receiver(message: &TxnMessage) -> Option<RoleKind> {
         | TxnMessage::Inquire(_)
         | TxnMessage::ProbeReply(_)
         | TxnMessage::BundleVote(_)
-        | TxnMessage::BundleEnded(_) => Some(RoleKind::Coordinator),
+        | TxnMessage::BundleEnded(_)
+        | TxnMessage::Owners(_) => Some(RoleKind::Coordinator),
+        TxnMessage::Move(_) => Some(RoleKind::Mover),
         TxnMessage::Redirect(_) => None,
     }
 }
@@ -102,6 +105,9 @@ pub trait Service: Sized {
     fn end(&mut self, _: &Follow, _: &mut Context<'_>) {}
     /// Handles an output of an applied entry.
     fn on_event(&mut self, event: TxnOutput, cx: &mut Context<'_>);
+    /// Handles a piece of a shard that it has asked the replica for.
+    fn on_pulled(&mut self, _: Pulled, _: &mut Context<'_>) {}
+
     /// Handles a message. Its sender is allowed to speak for its group.
     fn on_message(&mut self, from: Address, message: TxnMessage, cx: &mut Context<'_>);
     /// Handles a client's request, whether or not this node leads.
@@ -120,6 +126,20 @@ pub trait Service: Sized {
     fn shown(&self) -> Summary;
     /// Asserts its invariants. Takes constant time.
     fn check(&self);
+}
+
+/// The response of a role whose node does not lead.
+pub(super) fn refused(follow: &Follow) -> Refused {
+    let why = if follow.no_quorum { Why::NoQuorum } else { Why::NotLeader };
+    Refused { why, leader: follow.leader, after: Span(0) }
+}
+
+/// Takes in the owners of shards that have moved. The coordinator passes them on to its node, for clients.
+fn learn(owners: Vec<Ownership>, cx: &mut Context<'_>) {
+    let known = owners.into_iter().filter(|it| cx.shared.leaders.has(it.owner));
+    if cx.shared.map.learn(known) && cx.shared.me.role == RoleKind::Coordinator {
+        cx.effects.push(Effect::Owners(cx.shared.map.moved()));
+    }
 }
 
 /// Reports that a message is ignored, and why.
@@ -160,6 +180,7 @@ impl<S: Service> GroupRole<S> {
         let mut cx = Context { now, shared: &mut self.shared, effects };
         match (message, &mut self.phase) {
             (LocalMessage::Serve(serve), phase) => {
+                learn(serve.map.moved(), &mut cx);
                 phase.follow(Follow { leader: Some(cx.shared.me.node), no_quorum: false }, &mut cx);
                 *phase = Phase::Serving(Box::new(S::begin(serve, &mut cx)));
             }
@@ -167,7 +188,9 @@ impl<S: Service> GroupRole<S> {
             (LocalMessage::Events(events), Phase::Serving(serving)) => {
                 events.into_iter().for_each(|event| serving.on_event(event, &mut cx));
             }
-            (LocalMessage::Events(_), Phase::Following(_)) => {}
+            (LocalMessage::Pulled(pulled), Phase::Serving(serving)) => serving.on_pulled(pulled, &mut cx),
+            (LocalMessage::Events(_) | LocalMessage::Pulled(_), Phase::Following(_)) => {}
+            (LocalMessage::Owners(owners), _) => learn(owners, &mut cx),
             (other, _) => cx.effects.trace(S::IGNORED, || format!("{other:?}")),
         }
     }
@@ -180,10 +203,13 @@ impl<S: Service> GroupRole<S> {
             return effects.trace(S::IGNORED, || format!("a message of {from:?}, in the name of another group"));
         }
         if let Some(other) = receiver(&message).filter(|role| *role != S::ROLE) {
-            let other = if other == RoleKind::Coordinator { "coordinator" } else { "participant" };
+            let other = format!("{other:?}").to_lowercase();
             return effects.trace(S::IGNORED, || format!("a {other}'s message from {from:?}"));
         }
         match (&mut self.phase, message) {
+            (_, TxnMessage::Owners(owners)) => {
+                learn(owners.shards, &mut Context { now, shared: &mut self.shared, effects })
+            }
             (Phase::Serving(serving), message) => {
                 serving.on_message(from, message, &mut Context { now, shared: &mut self.shared, effects });
             }

@@ -675,6 +675,7 @@ macro_rules! wire_enum {
                 }
             }
         }
+        #[allow(dead_code, unreachable_pub, reason = "only public messages are listed")]
         impl $name {
             /// The name of every variant with its tag.
             pub const KINDS: &'static [(&'static str, u64)] = &[$((stringify!($variant), $tag)),+];

@@ -27,7 +27,7 @@ const LEDGER: &[&[&str]] = &[
     &["shards"],
     &["admission"],
     &["commit"],
-    &["sessions", "replies"],
+    &["sessions", "replies", "moves"],
     &["state"],
     &["access"],
     &["apply", "query", "snapshot"],

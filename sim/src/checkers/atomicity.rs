@@ -120,8 +120,12 @@ impl Atomicity {
                     return Err(format!("{group} ends bundle {} in another way than before", end.id));
                 }
             }
-            Command::Client(_) | Command::Read(_) | Command::Cancel(_) | Command::Bundle(_) | Command::BundleEnd(_) => {
-            }
+            Command::Client(_)
+            | Command::Read(_)
+            | Command::Cancel(_)
+            | Command::Bundle(_)
+            | Command::BundleEnd(_)
+            | Command::Move(_) => {}
         }
         Ok(())
     }

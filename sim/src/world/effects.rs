@@ -144,6 +144,7 @@ impl World<'_> {
                 self.check(found);
                 self.reply(from, to, &response);
             }
+            Effect::Owners(_) => {}
             Effect::Continue => {
                 let at = self.now + between(&mut self.rng, 1, LONGEST_AGAIN);
                 self.at(at, Event::Again { node, boot, role_slot });

@@ -8,7 +8,7 @@ use drachma_protocol::ledger::{Ledger, QueryState};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::message::operator::{AccountsCall, PageCall};
-use drachma_protocol::model::{Account, Grant, Key, Operation, PendingTransfer, Posted, Reply, Scan, Value};
+use drachma_protocol::model::{Account, Grant, Key, Operation, Posted, Reply, Scan, Value};
 use drachma_protocol::time::{Date, Time};
 use drachma_workload::play::{Play, Rest};
 
@@ -265,17 +265,6 @@ fn all_accounts(ledger: &Ledger) -> Vec<Account> {
     accounts
 }
 
-fn all_pending(ledger: &Ledger) -> Vec<PendingTransfer> {
-    let mut pending = Vec::new();
-    loop {
-        let page = ledger.view().pending_transfers(pending.len() as u64, 1000);
-        if page.is_empty() {
-            return pending;
-        }
-        pending.extend(page);
-    }
-}
-
 /// Every key of the clients; nothing while a transaction is in doubt.
 fn all_keys(ledger: &Ledger, group: GroupId, parts: &[(GroupId, Key)]) -> BTreeMap<Key, Value> {
     let mut keys = BTreeMap::new();
@@ -303,7 +292,8 @@ fn view(node: NodeId, ledger: &Ledger, keys: BTreeMap<Key, Value>) -> ReplicaVie
         posted.extend(page.rows);
         posted_by.extend(page.by);
         if is_last {
-            let (totals, accounts, pending) = (ledger.view().totals(), all_accounts(ledger), all_pending(ledger));
+            let (totals, accounts, pending) =
+                (ledger.view().totals(), all_accounts(ledger), ledger.view().pending_transfers());
             return ReplicaView { node, totals, posted, posted_by, accounts, keys, pending };
         }
     }

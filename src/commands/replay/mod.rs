@@ -316,6 +316,7 @@ impl Replay {
                 let (verdict, swapped) = (resolve.verdict, swapped.collect());
                 self.end(txn, Some(verdict), &swapped, records);
             }
+            TxnOutput::Move(_) => {}
             TxnOutput::BundleVoted(vote) => {
                 let bundle = records.commands.iter().find_map(|command| match command {
                     Command::Bundle(bundle) if bundle.id == vote.id => Some(bundle),

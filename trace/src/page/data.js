@@ -10,7 +10,7 @@ const TXN_MESSAGES = new Set(['Prepare', 'Vote', 'Resolve', 'Resolved', 'Inquire
 const ROUTINE = new Set([
   'Heartbeat', 'HeartbeatAck', 'Commit', 'timer', 'Applied', 'HeartbeatSeen', 'ReadIndex', 'ReadIndexReply', 'persisted', 'Members',
 ]);
-const ROLES = ['node', 'leader', 'replica', 'coordinator', 'participant', 'log'];
+const ROLES = ['node', 'leader', 'replica', 'coordinator', 'participant', 'mover', 'log'];
 
 async function inflate(text) {
   const bytes = Uint8Array.from(atob(text), (character) => character.charCodeAt(0));

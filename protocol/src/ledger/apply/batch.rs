@@ -1,16 +1,17 @@
 //! Batches of transfers, transactions or accounts, decoded and applied in steps.
 
-use super::prefetch;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::prefetch;
 use super::transfer::{AHEAD, Submitted};
 use crate::ids::{CommandRef, Session};
 use crate::ledger::access::Access;
 use crate::ledger::admission::queue::Requester;
 use crate::ledger::apply::entry::{OPERATIONS_PER_STEP, client};
 use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::shards::moves::Closing;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Author;
 use crate::message::client::{TransactionDone, TransactionItem, Why};
@@ -351,8 +352,11 @@ impl LedgerState {
                 Ok(_) => Some(batch),
             };
         }
-        if batch.next == 0 && batch.body.items.iter().any(|new| self.is_being_created(new.id)) {
-            // A transaction in doubt creates the account. Whether it exists will be decided soon, so the client should
+        let must_wait = |new: &NewAccount| {
+            self.is_being_created(new.id) || self.shards.closing_at([new.id]) == Some(Closing::Frozen)
+        };
+        if batch.next == 0 && batch.body.items.iter().any(must_wait) {
+            // A transaction in doubt creates the account, or its shard is frozen. Both end soon, so the client should
             // retry.
             outputs.push(client(batch.command, CommandResult::Refused(Why::Overloaded)));
             return None;

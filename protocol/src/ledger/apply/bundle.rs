@@ -193,23 +193,26 @@ impl Preparing {
         account: Lookup,
         has_room: bool,
     ) -> Result<AccountRef, TransferRow> {
+        // Before all rejections, which only the group of the id may record.
+        let is_home = is_home(state, id);
+        let own = if is_home { transfer.debit } else { transfer.credit };
+        if account == Lookup::Remote {
+            return Err(TransferRow::Moved);
+        }
+        if state.shards.closing_at([own]).is_some() {
+            return Err(TransferRow::Later);
+        }
         if transfer.id == TransferId(0) {
             return Err(TransferRow::No(Reason::ZeroId));
         }
         if let Err(OperationError::Never(reason)) = check_content(transfer) {
             return Err(TransferRow::No(reason));
         }
-        let is_home = is_home(state, id);
-        let place = match account {
-            Lookup::Local(place) => place,
-            Lookup::Remote => return Err(TransferRow::Moved),
-            Lookup::NotFound | Lookup::Unowned => {
-                let own = if is_home { transfer.debit } else { transfer.credit };
-                return Err(match state.missing(own) {
-                    OperationError::Never(reason) => TransferRow::No(reason),
-                    OperationError::Moved | OperationError::Busy => TransferRow::Later,
-                });
-            }
+        let Lookup::Local(place) = account else {
+            return Err(match state.missing(own) {
+                OperationError::Never(reason) => TransferRow::No(reason),
+                OperationError::Moved | OperationError::Busy => TransferRow::Later,
+            });
         };
         if state.shards.row(place).ledger != transfer.ledger {
             return Err(TransferRow::No(Reason::LedgerMismatch));
@@ -321,7 +324,10 @@ impl Ending {
                 let Some(place) = it.place else { return };
                 let places = if is_home { (Some(place), None) } else { (None, Some(place)) };
                 let posting = Posting::new(*transfer, it.digest, places).expect("one account is here");
-                state.post_all(&[posting.named()], Stamp { date: end.date.unwrap_or_default(), by }, None);
+                // The outcome may have come first, with the shard of the debit account (hazard G3).
+                let is_new = is_home || state.view().outcome(txn).is_none();
+                let posting = if is_new { posting.named() } else { posting };
+                state.post_all(&[posting], Stamp { date: end.date.unwrap_or_default(), by }, None);
             }
             Verdict::Reject(reason) => {
                 if is_recorded(Refusal::No(reason)) && state.view().known(txn, it.digest) == Known::Open {

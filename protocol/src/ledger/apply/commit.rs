@@ -16,6 +16,7 @@ use crate::ledger::history::outcomes::Known;
 use crate::ledger::shards::Shards;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::{evaluate_new, evaluate_prepared, has_values_for, replies_to, swapped_of};
+use crate::ledger::shards::moves::{self, Closing};
 use crate::ledger::shards::reserve::check_action;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Stamp, UserNumber};
@@ -36,15 +37,22 @@ fn refusal(error: &OperationError) -> VoteKind {
     }
 }
 
-/// Whether a `Begin` is for this group, its content matches its id and its lists (hazard G1), and it does not come from an
-/// earlier term of its shard (hazard G5). If the shard has left, the vote says so.
+/// Whether a `Begin` is for this group, its content matches its id and its lists (hazard G1), its home shard is here at
+/// the attempt's term (hazard G5), and none of its shards is about to leave (hazard G8).
 fn is_sound(shards: &Shards, Begin { txn, attempt, participants, .. }: &Begin, action: &Action) -> bool {
     let (map, home) = (shards.map(), shards.group());
-    let term = map.shard_of(txn.first).and_then(|shard| shards.own().term(shard));
     attempt.home == home
-        && term.is_none_or(|term| term == attempt.term)
+        && map.shard_of(txn.first).and_then(|shard| moves::term(shards, shard)) == Some(attempt.term)
         && action.txn(map) == *txn
         && participants.are_complete(home, action, map)
+        && shards.closing(participants.shards_of(home).iter().copied()).is_none()
+}
+
+/// Records an outcome that another group has decided. It may have arrived before, with the shard of its id (hazard G3).
+fn record_decided(state: &mut LedgerState, txn: TxnId, digest: Option<u128>, outcome: Outcome, by: UserNumber) {
+    if state.view().outcome(txn).is_none() {
+        state.record(txn, digest, outcome, by);
+    }
 }
 
 /// Whether this group alone decides an operation in progress under the id. Another group that does so, too, is faulty.
@@ -199,6 +207,9 @@ impl LedgerState {
         let listed = held.listed(&self.shards);
         if listed.is_empty() || !listed.iter().all(|shard| self.shards.own().has(*shard)) {
             return Some(VoteKind::Moved); // No other group would lock the rest (hazard G1).
+        }
+        if self.shards.closing(listed.iter().copied()).is_some() {
+            return Some(VoteKind::Expired); // It must not wait, or shards that move towards each other never drain (hazard G8).
         }
         let needs = match LockSetBuilder::of_action(self, &held.action, Some(listed)) {
             Ok(needs) => needs,
@@ -360,7 +371,9 @@ impl LedgerState {
             Action::Transfer(transfer) => {
                 self.post_all(&[alone(transfer, held.digest, &held.needs.effects)], stamp, None);
             }
-            Action::Expire(expire) => self.end_pending(expire.named().txn, PendingState::Expired, 0, date),
+            Action::Expire(expire) => {
+                self.end_pending(expire.named(), Some(held.listed(&self.shards)), (PendingState::Expired, 0), date);
+            }
             Action::Transaction(transaction) => {
                 let examined = evaluate_prepared(held.scope(&self.shards), transaction);
                 let (writes, swapped) = planted!(
@@ -374,8 +387,11 @@ impl LedgerState {
                 self.execute(held.txn, transaction, Some(held.listed(&self.shards)), writes, swapped, stamp);
             }
         }
-        planted!(Bug::OutcomeForgotten => if held.attempt.home != self.shards.group() { return }, else {});
-        self.record(held.txn, Some(held.digest), Outcome::Committed, held.by);
+        if held.attempt.home == self.shards.group() {
+            return self.record(held.txn, Some(held.digest), Outcome::Committed, held.by);
+        }
+        planted!(Bug::OutcomeForgotten => return, else {});
+        record_decided(self, held.txn, Some(held.digest), Outcome::Committed, held.by);
     }
 
     /// Participant: applies the coordinator's decision.
@@ -412,7 +428,7 @@ impl LedgerState {
                 if let Verdict::Reject(reason) = verdict
                     && reason != Reason::IdConflict
                 {
-                    self.record(txn, digest, Outcome::Rejected(reason), by.unwrap_or(UserNumber::NONE));
+                    record_decided(self, txn, digest, Outcome::Rejected(reason), by.unwrap_or(UserNumber::NONE));
                 }
             }
         }
@@ -434,8 +450,9 @@ impl LedgerState {
             Bug::CancelledUnderWay => if settled.is_none() { return super::planted::cancel_unseen(self, txn) },
             else {}
         );
-        if self.commits.is_nested(txn) || self.commits.bundles.is_under_way(txn) {
-            return CommandResult::Refused(Why::Overloaded); // A prepared operation with this id ends soon.
+        let is_frozen = settled.is_none() && self.shards.closing_at([txn.first]) == Some(Closing::Frozen);
+        if self.commits.is_nested(txn) || self.commits.bundles.is_under_way(txn) || is_frozen {
+            return CommandResult::Refused(Why::Overloaded); // A prepared operation with this id, or the move, ends soon.
         }
         let waiting = self.admission.queue().named(txn);
         let cancelled = Outcome::Rejected(Reason::Cancelled);

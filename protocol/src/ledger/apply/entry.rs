@@ -5,16 +5,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::arrival::{self, Importing};
 use super::batch::{AccountBatch, Buffers, TransactionBatch, TransferBatch};
 use super::bundle::{Ending, Preparing};
-use super::prefetch;
+use super::{departure, prefetch};
 use crate::ids::{Attempt, CommandRef, Session, SessionId, Slot, TxnId};
+use crate::ledger::admission::order::QueuePosition;
 use crate::ledger::admission::queue::Requester;
 use crate::ledger::sessions::Sequence;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Author, UserNumber};
 use crate::message::client::Why;
 use crate::message::command::{ClientCommand, Command, CommandKind, LeaderStart, Submission};
+use crate::message::moves::{MoveCommand, MoveOutput};
 use crate::message::output::{ClientOutput, CommandResult, Output};
 use crate::model::{Action, Members, Transaction};
 use crate::planted::{Bug, planted};
@@ -54,7 +57,7 @@ struct NextCommand {
 
 /// A command that takes more than one step.
 #[derive(Clone)]
-enum Job {
+pub(super) enum Job {
     Transfers(Box<TransferBatch>),
     Accounts(Box<AccountBatch>),
     Transactions(Box<TransactionBatch>),
@@ -63,6 +66,9 @@ enum Job {
     Preparing(Box<Preparing>),
     Ending(Box<Ending>),
     Forget(std::vec::IntoIter<(TxnId, Attempt)>),
+    /// The operations that waited when a shard began to drain.
+    Drain(std::vec::IntoIter<QueuePosition>),
+    Importing(Box<Importing>),
     /// The number of steps still to be charged for a large transaction, which runs in one.
     Rest(usize),
 }
@@ -75,7 +81,7 @@ pub(crate) const OPERATIONS_PER_STEP: usize = 4;
 
 /// A transaction within this group.
 #[derive(Clone)]
-struct LoneTransaction {
+pub(super) struct LoneTransaction {
     by: Author,
     requester: Requester,
     sequence: u64,
@@ -182,7 +188,10 @@ impl LedgerState {
         } else {
             self.history.forget_pages();
             match work.next_command() {
-                None => return true,
+                None => {
+                    departure::freeze_drained(self, outputs);
+                    return true;
+                }
                 // It prefetches its own pages when it is opened.
                 Some(next @ NextCommand { command: Command::Client(_), .. }) => {
                     work.job = self.carry_out(next, &mut work.buffers, outputs);
@@ -219,6 +228,7 @@ impl LedgerState {
         assert!(start.ballot >= self.clock.leader, "a leader's first entry follows those of lower ballots");
         self.clock.leader = start.ballot;
         self.capacity = start.capacity;
+        departure::reopen_all(self);
         planted!(Bug::HoldsLostAtFailover => super::planted::lose_holds(self, Date(u64::MAX)), else {});
         if self.clock.members.is_none() {
             self.clock.members = start.members.map(Members::first);
@@ -264,6 +274,7 @@ impl LedgerState {
             }
             Command::Bundle(bundle) => return Preparing::open(self, bundle, outputs).map(Job::Preparing),
             Command::BundleEnd(end) => return Ending::open(self, end, outputs).map(Job::Ending),
+            Command::Move(command) => return carry_out_move(self, command, outputs),
             Command::Read(read) => self.read_in_turn(read, outputs),
             Command::Cancel(cancel) => {
                 let result = self.cancel(cancel, outputs);
@@ -360,12 +371,35 @@ impl LedgerState {
                 self.commits.forget(txn, attempt, self.shards.group());
                 Some(Job::Forget(ended))
             }
+            Job::Drain(mut waiting) => {
+                departure::send_away(self, waiting.next()?, outputs);
+                Some(Job::Drain(waiting))
+            }
+            Job::Importing(job) => job.go_on(self, outputs).map(Job::Importing),
             Job::Preparing(job) => job.go_on(self, outputs).map(Job::Preparing),
             Job::Ending(job) => job.go_on(self, outputs).map(Job::Ending),
             Job::Transaction(lone) => self.carry_out_alone(*lone, outputs),
             Job::Rest(steps) => rest_of(steps.saturating_sub(1) * OPERATIONS_PER_STEP),
         }
     }
+}
+
+fn carry_out_move(state: &mut LedgerState, command: MoveCommand, outputs: &mut Vec<Output>) -> Option<Job> {
+    match command {
+        MoveCommand::Order((number, order)) => {
+            let result = departure::order(state, order, outputs);
+            outputs.push(departure::output(MoveOutput::Ordered(number, result)));
+        }
+        MoveCommand::Drain(handover) => return departure::drain(state, handover, outputs),
+        MoveCommand::Reopen(handover) => departure::reopen(state, handover, outputs),
+        MoveCommand::Commit((handover, summary)) => departure::commit(state, handover, &summary, outputs),
+        MoveCommand::GiveUp((id, reason)) => departure::give_up(state, id, reason, outputs),
+        MoveCommand::Forget(id) => departure::forget(state, id, outputs),
+        MoveCommand::Expect(offer) => arrival::expect(state, offer, outputs),
+        MoveCommand::Import(piece) => return Importing::open(state, piece, outputs).map(Job::Importing),
+        MoveCommand::End(end) => arrival::end(state, end, outputs),
+    }
+    None
 }
 
 fn rest_of(operations: usize) -> Option<Job> {

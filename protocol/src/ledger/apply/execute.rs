@@ -47,7 +47,7 @@ impl LedgerState {
         let post = |(index, operation): (usize, &Operation)| {
             let transfer = match operation {
                 Operation::Transfer(transfer) => *transfer,
-                Operation::Post(post) => post.posted(&self.shards.pending().get(post.named().txn)?.pending.transfer),
+                Operation::Post(post) => post.posted(&scope.pending(post.named())?.pending.transfer),
                 _ => return None,
             };
             let id = if transfer.id == TransferId(0) { unnamed(txn, index) } else { transfer.id };
@@ -79,13 +79,13 @@ impl LedgerState {
         match operation {
             Operation::Pend(pend) => self.begin_pending(pend, listed, stamp),
             Operation::Post(post) => {
-                if let Some(row) = self.shards.pending().get(post.named().txn) {
+                if let Some(row) = self.shards.scope(listed).pending(post.named()) {
                     let posted = post.amount.unwrap_or(row.pending.transfer.amount);
-                    self.end_pending(post.named().txn, PendingState::Posted, posted, stamp.date);
+                    self.end_pending(post.named(), listed, (PendingState::Posted, posted), stamp.date);
                 }
             }
-            Operation::Void(void) if self.shards.pending().get(void.named().txn).is_some() => {
-                self.end_pending(void.named().txn, PendingState::Voided, 0, stamp.date);
+            Operation::Void(void) if self.shards.scope(listed).pending(void.named()).is_some() => {
+                self.end_pending(void.named(), listed, (PendingState::Voided, 0), stamp.date);
             }
             Operation::Close(account) | Operation::Open(account) => {
                 if let Lookup::Local(place) = self.shards.scope(listed).lookup(*account) {

@@ -1,8 +1,10 @@
 //! Applies log entries. This module connects the parts of the state, and only it may change all of them.
 
+mod arrival;
 pub(super) mod batch;
 mod bundle;
 mod commit;
+mod departure;
 pub(super) mod entry;
 mod execute;
 mod needs;

@@ -249,7 +249,7 @@ impl<'a> LockSetBuilder<'a> {
         let lock = Lock::Pending(named.txn);
         let free = !self.state.admission.is_locked(&lock);
         let same = |row: &&PendingRow| row.is_open() && row.pending.transfer.credit == named.credit;
-        let pending = self.state.shards.pending().get(named.txn).filter(|_| free).filter(same);
+        let pending = self.scope.pending(named).filter(|_| free).filter(same);
         let ending = pending.map(|pending| pending.ending(amount)).unwrap_or_default();
         let none = SideChange::default();
         let mut here = false;

@@ -5,12 +5,16 @@ use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::WaitPoint;
 use crate::ledger::admission::order::Ahead;
 use crate::ledger::apply::needs::LockSetBuilder;
-use crate::ledger::shards::AccountRef;
+use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::shards::moves::Closing;
 use crate::ledger::shards::reserve::look_again;
+use crate::ledger::shards::{AccountRef, reserve};
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Stamp;
 use crate::message::output::{Output, TxnOutput};
-use crate::model::{Account, Action, BalancesAt, Expire, Flags, Pend, PendingState, PendingTransfer, Sides, Transfer};
+use crate::model::{
+    Account, Action, BalancesAt, Expire, Flags, Pend, PendingRef, PendingState, PendingTransfer, Transfer,
+};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Span};
 use crate::wire::codec::to_vec;
@@ -44,12 +48,18 @@ impl LedgerState {
         self.changed(places);
     }
 
-    /// Releases the amount of a pending transfer, and records how and when it ended. The caller must post the posted
-    /// part.
-    pub(crate) fn end_pending(&mut self, txn: TxnId, state: PendingState, posted: u128, date: Date) {
-        let places = self.shards.end_pending(txn, state, posted, date);
-        for place in places.into_iter().flatten().filter(|_| state != PendingState::Posted) {
-            self.note_balances(place, txn.id, date); // A posting adds its own row.
+    /// Releases the amount of a pending transfer on the `listed` shards, and records how and when it ended: its new state,
+    /// and the amount posted. The caller must post that.
+    pub(crate) fn end_pending(
+        &mut self,
+        named: PendingRef,
+        listed: Option<&[ShardId]>,
+        end: (PendingState, u128),
+        date: Date,
+    ) {
+        let places = self.shards.end_pending(named, listed, end, date);
+        for place in places.into_iter().flatten().filter(|_| end.0 != PendingState::Posted) {
+            self.note_balances(place, named.txn.id, date); // A posting adds its own row.
         }
         self.changed(places);
     }
@@ -71,17 +81,16 @@ impl LedgerState {
     /// Handles one expired pending transfer; returns false if there is none.
     pub(crate) fn expire_pending(&mut self, outputs: &mut Vec<Output>) -> bool {
         let now = self.clock.date;
-        let Some((time, position, row)) = self.shards.pending().due(now) else { return false };
-        let PendingTransfer { transfer, sides, .. } = row;
+        let Some(due) = reserve::due(&self.shards, now) else { return false };
+        let PendingTransfer { transfer, expires_at, .. } = due.pending;
         let Transfer { id: pending, debit, credit, .. } = transfer;
-        let txn = TxnId::from(&transfer);
-        let id = TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&(txn, time))));
+        let id = TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&(TxnId::from(&transfer), due.date))));
         let expire = Expire { id, pending, debit, credit };
-        if sides == Sides::Debit {
-            planted!(Bug::ExpiredOnOneSide => return super::planted::expire_here(self, txn), else {});
-            let late = now.since(row.expires_at.unwrap_or(now)).0;
+        if self.shards.lookup(credit) == Lookup::Remote {
+            planted!(Bug::ExpiredOnOneSide => return super::planted::expire_here(self, expire), else {});
+            let late = now.since(expires_at.unwrap_or(now)).0;
             let pause = Span(late.clamp(TELL_AGAIN.0, TELL_AGAIN_AT_LAST.0));
-            look_again(&mut self.shards, position, now + pause);
+            look_again(&mut self.shards, &due, now + pause);
             planted!(Bug::ExpiryNotTold => {}, else outputs.push(Output::Txn(TxnOutput::Due(expire))));
             return true;
         }
@@ -89,10 +98,10 @@ impl LedgerState {
             Ok(needs) => self.admission.judge(&self.shards, &needs, Ahead::All) == Fit::Now,
             Err(_) => false,
         };
-        if free {
-            self.end_pending(txn, PendingState::Expired, 0, now);
+        if free && self.shards.closing_at([credit]) != Some(Closing::Frozen) {
+            self.end_pending(expire.named(), None, (PendingState::Expired, 0), now);
         } else {
-            look_again(&mut self.shards, position, now + LOOK_AGAIN);
+            look_again(&mut self.shards, &due, now + LOOK_AGAIN);
         }
         true
     }

@@ -8,7 +8,7 @@ use crate::ledger::shards::evaluate::evaluate_prepared;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::UserNumber;
 use crate::message::output::CommandResult;
-use crate::model::{Outcome, PendingState, Reason};
+use crate::model::{Expire, Outcome, PendingState, Reason};
 use crate::time::{Date, Span};
 
 /// Prepared attempts are released after this time.
@@ -48,8 +48,8 @@ pub(super) fn cancel_unseen(state: &mut LedgerState, txn: TxnId) -> CommandResul
 }
 
 /// Ends an expired pending transfer in this group only. Returns true, because there was one.
-pub(super) fn expire_here(state: &mut LedgerState, txn: TxnId) -> bool {
-    state.end_pending(txn, PendingState::Expired, 0, state.clock.date);
+pub(super) fn expire_here(state: &mut LedgerState, expire: Expire) -> bool {
+    state.end_pending(expire.named(), None, (PendingState::Expired, 0), state.clock.date);
     true
 }
 

@@ -11,6 +11,7 @@ use crate::ledger::admission::queue::{QueuedKind, QueuedTransaction, Requester};
 use crate::ledger::apply::needs::LockSetBuilder;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::{evaluate_new, replies_of};
+use crate::ledger::shards::moves::Closing;
 use crate::ledger::shards::reserve::check_pending_transfers;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Author;
@@ -47,6 +48,10 @@ impl LedgerState {
             Some(_) => return Some(TransferResult::Retry.into()),
             None => {}
         }
+        let closing = self.shards.closing(transaction.shards(self.shards.map()));
+        if closing == Some(Closing::Frozen) {
+            return Some(TransferResult::Retry.into());
+        }
         let it = QueuedTransaction { txn, transaction, digest, by: author.number };
         let needs = match LockSetBuilder::of_transaction(self, &it.transaction, None) {
             Ok(needs) => needs,
@@ -56,7 +61,7 @@ impl LedgerState {
             Fit::Never(reason) => Some(self.in_trouble(&it, &OperationError::Never(reason))),
             Fit::Now => Some(self.carry_out_now(&it)),
             Fit::Later => {
-                if !self.admission.may_queue(&needs) {
+                if !self.admission.may_queue(&needs) || closing.is_some() {
                     return Some(TransferResult::Retry.into());
                 }
                 self.clock.ages = self.clock.ages.saturating_add(1);

@@ -1,8 +1,8 @@
 //! Operations within this group: transfers between two of its accounts, reads through the log, and the queue.
 
-use super::needs;
 use smallvec::SmallVec;
 
+use super::needs;
 use crate::ids::{AccountId, Age, TransferId, TxnId};
 use crate::ledger::access::Access;
 use crate::ledger::admission::Fit;
@@ -10,6 +10,7 @@ use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet,
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
 use crate::ledger::admission::queue::{QueuedKind, QueuedTransfer, Requester};
 use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::shards::moves::Closing;
 use crate::ledger::shards::post;
 use crate::ledger::shards::post::Posting;
 use crate::ledger::state::LedgerState;
@@ -95,6 +96,10 @@ impl LedgerState {
         if let Some(submitted) = attached {
             return submitted;
         }
+        let closing = self.shards.closing_at([transfer.debit, transfer.credit]);
+        if planted!(Bug::WrittenWhileFrozen => false, else closing == Some(Closing::Frozen)) {
+            return Submitted::now(TransferResult::Retry);
+        }
         let effects = match needs::effects_within(self, transfer, accounts) {
             Ok(effects) => effects,
             Err(OperationError::Moved) => return Submitted::now(TransferResult::Moved),
@@ -108,7 +113,7 @@ impl LedgerState {
                 Submitted::Committed
             }
             Fit::Later => {
-                if self.admission.queue().is_full() {
+                if self.admission.queue().is_full() || closing.is_some() {
                     return Submitted::now(TransferResult::Retry);
                 }
                 self.clock.ages = self.clock.ages.saturating_add(1);
@@ -155,8 +160,7 @@ impl LedgerState {
         Submitted::now(TransferResult::Done(Outcome::Rejected(reason)))
     }
 
-    /// Records an outcome of an id in this group's own rows. Those that came with a shard may have it, too: they leave with
-    /// the shard, and late messages still find what this group did (hazard G7).
+    /// Records the first outcome of an id.
     pub(crate) fn record(&mut self, txn: TxnId, digest: Option<u128>, outcome: Outcome, by: UserNumber) {
         self.history.record(txn, digest, outcome, self.clock.stamp(by));
     }
@@ -259,14 +263,7 @@ impl LedgerState {
         let Some(key) = self.admission.queue().expired(self.clock.time) else {
             return self.expire_pending(outputs) || self.sessions.expire_one(self.clock.time);
         };
-        let waiter = self.admission.dequeue(&mut self.shards, key);
-        match waiter.what {
-            QueuedKind::Read(account, _) => outputs.push(Output::ReadExpired(account)),
-            QueuedKind::Prepare(txn) => self.end_prepare(txn, VoteKind::Expired, outputs),
-            QueuedKind::Transfer(_) | QueuedKind::Transaction(_) => {
-                self.tell(&waiter.requesters, false, TransferResult::Retry, None, outputs);
-            }
-        }
+        stop_waiting(self, key, outputs);
         true
     }
 
@@ -287,7 +284,7 @@ impl LedgerState {
             outputs.push(Output::Read(account, Some(self.shards.row(place).account())));
         } else if let Some(key) = self.admission.queue().read(account) {
             self.admission.extend(key, deadline);
-        } else if self.admission.queue().is_full() {
+        } else if self.admission.queue().is_full() || self.shards.closing([place.shard]).is_some() {
             outputs.push(Output::ReadExpired(account));
         } else {
             self.clock.ages = self.clock.ages.saturating_add(1);
@@ -297,6 +294,18 @@ impl LedgerState {
             effects.push(AccountEffect { place, read: true, ..AccountEffect::default() });
             let what = QueuedKind::Read(account, place);
             self.enqueue(PriorityClass::Read, (what, txn_age, Vec::new()), deadline, &effects.into());
+        }
+    }
+}
+
+/// Removes an operation from the queue without an outcome, and tells it to come again.
+pub(super) fn stop_waiting(state: &mut LedgerState, turn: QueuePosition, outputs: &mut Vec<Output>) {
+    let waiter = state.admission.dequeue(&mut state.shards, turn);
+    match waiter.what {
+        QueuedKind::Read(account, _) => outputs.push(Output::ReadExpired(account)),
+        QueuedKind::Prepare(txn) => state.end_prepare(txn, VoteKind::Expired, outputs),
+        QueuedKind::Transfer(_) | QueuedKind::Transaction(_) => {
+            state.tell(&waiter.requesters, false, TransferResult::Retry, None, outputs);
         }
     }
 }

@@ -114,6 +114,11 @@ impl Bundles {
         self.open.get(&id).map(|open| &**open)
     }
 
+    /// All bundles that are prepared here.
+    pub(crate) fn all_open(&self) -> impl Iterator<Item = &OpenBundle> {
+        self.open.values().map(|open| &**open)
+    }
+
     /// Whether the end of a bundle is recorded here.
     pub(crate) fn has_ended(&self, id: BundleId) -> bool {
         self.ended.contains_key(&id)

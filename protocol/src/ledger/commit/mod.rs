@@ -32,7 +32,7 @@ use crate::model::{Action, Operation, OperationReply};
 use crate::placement::Participants;
 use crate::time::Date;
 use crate::wire::codec::{Encode, wire_struct};
-use bundles::Bundles;
+use bundles::{BundledTransfer, Bundles};
 use table::{HeldAttempt, Record, RowCounts};
 
 /// An attempt that is prepared or waits to be prepared.
@@ -156,6 +156,33 @@ impl CommitRecords {
     pub(crate) fn is_any_held(&self, until: Option<Date>, asked: Date, is: impl Fn(&Participation) -> bool) -> bool {
         let in_time = |held: &Participation| held.since <= asked && until.is_none_or(|until| held.since < until);
         self.participations.unsorted().any(|held| held.waiting.is_none() && in_time(held) && is(held))
+    }
+
+    /// Everything that keeps a shard from leaving: what is held or waits there, and undecided operations under its ids.
+    /// Yields the group whose response each awaits, and since when.
+    pub(crate) fn in_progress_at<'a>(
+        &'a self,
+        shards: &'a Shards,
+        shard: ShardId,
+    ) -> impl Iterator<Item = (Date, GroupId)> + use<'a> {
+        let here = shards.group();
+        let is_in = move |txn: TxnId| shards.map().shard_of(txn.first) == Some(shard);
+        let awaited = move |all: &Participants| all.groups().find(|group| *group != here).unwrap_or(here);
+        let held = self.participations.unsorted().filter(move |held| held.listed(shards).contains(&shard));
+        let held = held.map(move |held| (held.since, awaited(&held.participants)));
+        // After its own refusal, a record holds nothing, but may still give the id an outcome.
+        let records = self.coordinated.unsorted().map(|coordination| &coordination.record);
+        let live = records.filter(move |record| record.verdict.is_none() && is_in(record.txn));
+        let live = live.map(move |record| (Date(u64::MAX), awaited(&record.participants)));
+        let uses = move |it: &BundledTransfer| {
+            it.place.is_some_and(|place| place.shard == shard) || (it.in_progress && is_in(TxnId::from(&it.transfer)))
+        };
+        let bundles = self.bundles.all_open().filter(move |open| open.transfers.iter().any(uses));
+        let bundles = bundles.map(move |open| {
+            let id = open.bundle.id;
+            (open.vote.date, if id.home == here { id.target } else { id.home })
+        });
+        held.chain(live).chain(bundles)
     }
 
     /// The number of operations in the attempt held under an id.

@@ -371,6 +371,8 @@ pub fn resolve(known: Known, held: HeldAttempt, verdict: Verdict) -> ResolveRow 
         (HeldAttempt::Older { .. }, ..) => ResolveRow::Other,
         (HeldAttempt::Newer, ..) => planted!(Bug::OlderAbortReleases => ResolveRow::Release, else ResolveRow::Other),
         (HeldAttempt::Nothing, Known::Committed, Verdict::Commit) => ResolveRow::Applied,
+        // Other content has committed since, and its outcome has come with the shard of the id.
+        (HeldAttempt::Nothing, Known::Committed, Verdict::Reject(Reason::IdConflict)) => ResolveRow::Acknowledge,
         (HeldAttempt::Nothing, Known::Committed, Verdict::Reject(_)) => ResolveRow::Contradiction,
         (HeldAttempt::Nothing, Known::Rejected(_), Verdict::Commit) => ResolveRow::Contradiction,
         (HeldAttempt::Nothing, _, Verdict::Commit) => ResolveRow::Unknown,

@@ -13,6 +13,7 @@ use crate::ids::TxnId;
 use crate::ledger::section::Rows;
 use crate::lsm::StorageTask;
 use crate::lsm::row_log::{RowLog, RowsSnapshot};
+use crate::message::moves::HistoryCursor;
 use crate::model::BalancesAt;
 use crate::wire::codec::to_vec;
 use outcomes::OutcomeRow;
@@ -63,6 +64,11 @@ impl History {
     /// The number of rows in all logs.
     pub(crate) fn len(&self) -> u64 {
         self.posted.len() + self.outcomes.len() + self.balances.len()
+    }
+
+    /// The positions after the last rows.
+    pub(crate) fn end(&self) -> HistoryCursor {
+        HistoryCursor { posted: self.posted.len(), outcomes: self.outcomes.len(), balances: self.balances.len() }
     }
 
     /// The number of ids with an outcome.

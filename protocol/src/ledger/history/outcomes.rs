@@ -5,13 +5,13 @@
 
 use super::History;
 use super::posted::PostedRow;
-use crate::ids::{AccountId, TxnId};
+use crate::ids::TxnId;
 use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::section::Fault;
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::lsm::attribute_index::Indexed;
-use crate::model::{Outcome, Posted, Reason};
+use crate::model::{Outcome, Reason};
 use crate::time::Date;
 use crate::wire::codec::wire_struct;
 
@@ -135,32 +135,9 @@ impl History {
         true
     }
 
-    /// The outcomes of the ids under some accounts, here and in `archive`, for the group to which their shard moves.
-    ///
-    /// An id belongs to the shard of its first account, wherever its transaction took effect (hazard G6). So the group that
-    /// is asked about it always has its outcome.
-    pub(crate) fn outcomes_under(&self, is_in: impl Fn(AccountId) -> bool, archive: Option<&History>) -> History {
-        let mut copy = History::new(0, 1);
-        let posted = self.posted.from(0).filter(|row| row.named).map(|row| {
-            let PostedRow { posted: Posted { transfer, posted_at: at, .. }, by, .. } = row;
-            let row =
-                OutcomeRow { digest: transfer.digest(), any: false, outcome: Outcome::Committed, at, posted: 0, by };
-            (TxnId::from(&transfer), row)
-        });
-        let before = archive.into_iter().flat_map(|archive| archive.outcomes.from(0));
-        for (txn, row) in posted.chain(self.outcomes.from(0)).chain(before).filter(|(txn, _)| is_in(txn.first)) {
-            copy.insert(txn, row); // Both may have the same row (hazard G7).
-        }
-        copy
-    }
-
-    /// A copy of the outcomes for a group that numbers its users differently.
-    pub(crate) fn renumbered(&self, mut number: impl FnMut(UserNumber) -> UserNumber) -> History {
-        let mut copy = History::new(0, 1);
-        for (txn, row) in self.outcomes.from(0) {
-            copy.insert(txn, OutcomeRow { by: number(row.by), ..row });
-        }
-        copy
+    /// Adds the outcome of an id that arrives with its shard, unless this group knows it from its own part.
+    pub(crate) fn import_outcome(&mut self, txn: TxnId, row: OutcomeRow) {
+        self.insert(txn, OutcomeRow { posted: self.posted.len(), ..row });
     }
 
     /// Loads the next row of a snapshot.

@@ -1,18 +1,21 @@
 //! Lists: pages of postings, pending transfers and balances, found by [`crate::lsm::attribute_index`].
 
-use crate::ids::{TransferId, TxnId};
+use super::cursor::{At, fingerprint, page, wanted};
+use crate::ids::{AccountId, TransferId, TxnId};
 use crate::ledger::commit::Participation;
 use crate::ledger::commit::bundles::BundledTransfer;
 use crate::ledger::history::attribute::Attribute;
-use crate::ledger::shards::AccountRef;
+use crate::ledger::history::posted::PostedRow;
 use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::state::View;
+use crate::ledger::shards::{AccountRef, moves, reserve};
+use crate::ledger::state::{LedgerState, View};
 use crate::ledger::users::UserNumber;
-use crate::lsm::attribute_index::{Indexed, Wanted};
+use crate::lsm::attribute_index::Indexed;
 use crate::model::{
-    Action, BATCH_LIMIT, Flags, Grant, LIST_LIMIT, List, ListOf, Listed, ListedRows, Operation, PendingTransfer,
-    Posted, Sides, Transfer, UserRole,
+    Action, Flags, Grant, List, ListOf, Listed, ListedRows, Operation, PendingTransfer, Posted, Sides, Transfer,
+    UserRole,
 };
+use crate::planted::{Bug, planted};
 use crate::time::Date;
 
 /// Determines how the rows of a list are found: by an attribute, or by an id.
@@ -27,61 +30,84 @@ fn of(of: ListOf) -> Result<Attribute, TransferId> {
     })
 }
 
-/// The search for a page in a log of `len` rows.
-fn wanted(list: &List, of: Attribute, len: u64) -> Wanted<Attribute> {
-    let positions = match list.from {
-        Some(from) if list.newest => 0..len.min(from.saturating_add(1)),
-        Some(from) => from..len,
-        None => 0..len,
-    };
-    let until = list.until.map_or(Some(Date(u64::MAX)), |until| until.0.checked_sub(1).map(Date));
-    let positions = if until.is_some() { positions } else { 0..0 };
-    let dates = list.since.unwrap_or_default()..=until.unwrap_or_default();
-    Wanted { of, positions, dates, newest: list.newest, limit: list.limit.min(LIST_LIMIT) as usize }
+/// The rows of a page, the cursor of the next one, and the user of each row.
+type Page = (ListedRows, Option<u128>, Vec<UserNumber>);
+
+/// The position in a cursor that has nothing else.
+pub(super) fn position(list: &List) -> Option<u64> {
+    list.from.map(|from| u64::try_from(from).unwrap_or(u64::MAX))
+}
+
+/// A page of the list of an account; `None` if its shard is not here.
+fn of_account(state: &LedgerState, list: &List, account: AccountId, looks: &mut usize) -> Option<Page> {
+    let (shards, of) = (&state.shards, Attribute::Account(account));
+    let shard = shards.map().shard_of(account)?;
+    let (term, since) = (moves::term(shards, shard)?, shards.own().since(shard)?);
+    Some(match list.of {
+        // They keep their positions when they move.
+        ListOf::Pending(_) => {
+            let all = shards.scope(None).pending_at(account)?;
+            let found =
+                all.index().find(wanted(list, of, 0..all.len(), position(list)), looks, |position| all.at(position));
+            let (rows, users) = found.rows.iter().map(|row| (reserve::shown(shards, row), row.by)).unzip();
+            (ListedRows::Pending(rows), found.next.map(u128::from), users)
+        }
+        ListOf::Balances(_) => {
+            let (rows, next) = page(state.history.balances(), (list, of), (term, since.balances), fingerprint, looks);
+            (ListedRows::Balances(rows), next, Vec::new())
+        }
+        _ => {
+            // Not the sides, which a move changes.
+            let content =
+                |row: &PostedRow| fingerprint(&(row.posted.transfer, row.posted.posted_at, row.posted.transaction));
+            let since = planted!(Bug::DepartedRowsCount => 0, else since.posted);
+            let (rows, next) = page(state.history.posted(), (list, of), (term, since), content, looks);
+            let (rows, users) = rows.iter().map(|row| (row.posted, row.by)).unzip();
+            (ListedRows::Posted(rows), next, users)
+        }
+    })
+}
+
+/// A page of the transfers with an attribute that are posted in the shards of this group, and that the user may see.
+fn of_group(state: &LedgerState, list: &List, of: Attribute, by: &Grant, looks: &mut usize) -> Page {
+    let log = state.history.posted();
+    let row = |position| At { position, row: log.at(position) };
+    let found = log.index().find(wanted(list, of, 0..log.len(), position(list)), looks, row);
+    let visible = found.rows.iter().filter(|at| by.has_in_ledger(UserRole::Reader, at.row.posted.transfer.ledger));
+    let counted = |at: &At<PostedRow>| Some((moves::counted(&state.shards, at.position, at.row.posted)?, at.row.by));
+    let (rows, users) = visible.filter_map(counted).unzip();
+    (ListedRows::Posted(rows), found.next.map(u128::from), users)
 }
 
 impl View<'_> {
     /// A pending transfer by its identity.
     pub fn pending(self, txn: TxnId) -> Option<PendingTransfer> {
-        self.state.shards.pending().get(txn).map(|row| row.pending)
+        let shards = &self.state.shards;
+        let row = match shards.scope(None).pending_at(txn.first) {
+            Some(rows) => rows.get(txn),
+            None => shards.own().pending().find_map(|rows| rows.get(txn)),
+        };
+        row.map(|row| reserve::shown(shards, row))
     }
 
-    /// Up to `limit` pending transfers from a position on, in the order of their creation.
-    pub fn pending_transfers(self, from: u64, limit: usize) -> Vec<PendingTransfer> {
-        self.state.shards.pending().from(from).take(limit.min(BATCH_LIMIT)).map(|row| row.pending).collect()
+    /// All pending transfers, shard by shard, in the order of their creation. For tests and checkers.
+    pub fn pending_transfers(self) -> Vec<PendingTransfer> {
+        let shards = &self.state.shards;
+        let rows = shards.own().pending().flat_map(|rows| rows.from(0)).map(|row| (row, reserve::shown(shards, row)));
+        rows.filter(|(row, shown)| row.pending.sides != Sides::Credit || shown.sides == Sides::Credit)
+            .map(|(_, it)| it)
+            .collect()
     }
 
     /// A page of a list. Transactions in doubt are not included. `looks` is the budget for examining rows, shared with
     /// subsequent lists. Transfers of other ledgers than the user's are left out, so a page may be short.
     pub(crate) fn list(self, list: &List, by: &Grant, looks: &mut usize) -> Listed {
-        let of = match of(list.of) {
-            Ok(of) => of,
+        let (rows, next, users) = match of(list.of) {
+            Ok(Attribute::Account(account)) => {
+                of_account(self.state, list, account, looks).expect("only the lists of this group's accounts are read")
+            }
+            Ok(of) => of_group(self.state, list, of, by, looks),
             Err(id) => return self.recorded(id, list, by, looks),
-        };
-        let (rows, next, users): (_, _, Vec<UserNumber>) = match list.of {
-            ListOf::Pending(_) => {
-                let row = |position| self.state.shards.pending().at(position);
-                let found = self.state.shards.pending().index().find(
-                    wanted(list, of, self.state.shards.pending().len()),
-                    looks,
-                    row,
-                );
-                let (rows, users) = found.rows.iter().map(|row| (row.pending, row.by)).unzip();
-                (ListedRows::Pending(rows), found.next, users)
-            }
-            ListOf::Balances(_) => {
-                let log = &self.state.history.balances();
-                let found = log.index().find(wanted(list, of, log.len()), looks, |position| log.at(position));
-                (ListedRows::Balances(found.rows), found.next, Vec::new())
-            }
-            _ => {
-                let log = &self.state.history.posted();
-                let found = log.index().find(wanted(list, of, log.len()), looks, |position| log.at(position));
-                let visible =
-                    found.rows.iter().filter(|row| by.has_in_ledger(UserRole::Reader, row.posted.transfer.ledger));
-                let (rows, users) = visible.map(|row| (row.posted, row.by)).unzip();
-                (ListedRows::Posted(rows), found.next, users)
-            }
         };
         let is_shown = by.has(UserRole::Operator) && users.iter().any(|user| *user != UserNumber::NONE);
         let names = users.into_iter().map(|user| self.state.users.name(user).cloned());
@@ -136,8 +162,8 @@ impl View<'_> {
                 Operation::Post(post) => self
                     .state
                     .shards
-                    .pending()
-                    .get(post.named().txn)
+                    .scope(None)
+                    .pending(post.named())
                     .is_some_and(|row| posts(&post.posted(&row.pending.transfer))),
                 _ => false,
             }),

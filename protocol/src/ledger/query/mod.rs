@@ -1,5 +1,7 @@
 //! Queries of the state outside the log. They never change it.
 
+mod cursor;
+pub(super) mod export;
 mod lists;
 mod pages;
 #[cfg(any(feature = "planted", debug_assertions))]
@@ -8,11 +10,14 @@ pub(super) mod read;
 mod recorded;
 pub(super) mod totals;
 
-use crate::ids::{Ballot, Epoch};
+use crate::ids::Ballot;
 use crate::ledger::commit::table::RowCounts;
+use crate::ledger::shards::reserve;
 use crate::ledger::state::View;
 use crate::message::command::Capacity;
+use crate::message::moves::{CopyProgress, Departure};
 use crate::model::Members;
+use crate::placement::map::ShardMap;
 use crate::time::{Date, LogTime};
 
 impl<'a> View<'a> {
@@ -28,7 +33,7 @@ impl<'a> View<'a> {
 
     /// The date at which the first pending transfer expires.
     pub fn next_due(self) -> Option<Date> {
-        self.state.shards.pending().next_due()
+        reserve::next_due(&self.state.shards)
     }
 
     /// The used part of the group's capacity.
@@ -36,9 +41,20 @@ impl<'a> View<'a> {
         Capacity { accounts: self.state.shards.opened(), key_bytes: self.state.shards.key_sums().bytes }
     }
 
-    /// The version of the shard map.
-    pub fn epoch(self) -> Epoch {
-        self.state.shards.map().epoch
+    /// The shard map according to the log: exact for the shards of this group. Its epoch changes whenever the group gets
+    /// or loses a shard.
+    pub fn map(self) -> &'a ShardMap {
+        self.state.shards.map()
+    }
+
+    /// The moves of which this group is the source.
+    pub fn departures(self) -> Vec<Departure> {
+        self.state.moves.departures.values().copied().collect()
+    }
+
+    /// The copies of shards that are arriving.
+    pub fn arrivals(self) -> Vec<CopyProgress> {
+        self.state.moves.arrivals.values().map(|arrival| arrival.progress).collect()
     }
 
     /// Whether applying must wait for the disk to finish [a task](crate::ledger::Ledger::next_task).

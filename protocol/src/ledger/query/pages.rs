@@ -5,12 +5,11 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::ids::{ShardId, TxnId};
 use crate::ledger::digest::DigestSum;
-use crate::ledger::shards::{AccountRef, keys};
+use crate::ledger::shards::{AccountRef, keys, moves};
 use crate::ledger::state::View;
-
 use crate::message::operator::{
     AccountsCall, AccountsPage, InDoubtPage, InDoubtRow, KeysCall, KeysPage, OutcomesPage, PageCall, PostedDigest,
-    PostedPage,
+    PostedPage, ShardStatus, ShardsPage,
 };
 use crate::model::{BATCH_LIMIT, REPLIES_LIMIT, ROW_BYTES};
 use crate::wire::codec::Encode;
@@ -52,16 +51,31 @@ impl View<'_> {
     /// A page of posted transfers, in order: at most [`BATCH_LIMIT`].
     pub fn posted_page(self, call: &PageCall) -> PostedPage {
         let limit = (call.limit as usize).min(PAGE_LIMIT);
-        let rows = self.state.history.posted().from(call.from).take(limit);
-        let (rows, by) = rows.map(|row| (row.posted, self.state.users.name(row.by).cloned())).unzip();
-        PostedPage { rows, by, total: self.state.history.posted().len(), applied: self.state.clock.applied }
+        let (state, log) = (self.state, self.state.history.posted());
+        let rows = log.from(call.from).take(limit).zip(call.from..u64::MAX);
+        let counted =
+            rows.filter_map(|(row, position)| Some((moves::counted(&state.shards, position, row.posted)?, row.by)));
+        let (rows, by) = counted.map(|(posted, by)| (posted, state.users.name(by).cloned())).unzip();
+        let next = call.from.saturating_add(limit as u64).min(log.len()).max(call.from);
+        PostedPage { rows, by, total: log.len(), applied: state.clock.applied, next, epoch: self.map().epoch }
+    }
+
+    /// The shards of this group, with their sizes.
+    pub fn shards_page(self) -> ShardsPage {
+        let (shards, map) = (&self.state.shards, self.map().clone());
+        let status = |shard: ShardId| {
+            let (term, (accounts, keys)) = (moves::term(shards, shard)?, shards.own().size(shard)?);
+            Some(ShardStatus { shard, term, accounts, keys: keys.len, key_bytes: keys.bytes })
+        };
+        let shards = map.shards_of(shards.group()).into_iter().filter_map(status).collect();
+        ShardsPage { map, shards, applied: self.state.clock.applied }
     }
 
     /// The outcomes of ids, with their users.
     pub(crate) fn outcomes_page(self, ids: &[TxnId]) -> OutcomesPage {
         let state = self.state;
         let found = ids.iter().map(|txn| {
-            let found = state.history.outcome_by(*txn).or_else(|| state.shards.archive(txn.first)?.outcome_by(*txn));
+            let found = state.history.outcome_by(*txn);
             found.map_or((None, None), |(outcome, by)| (Some(outcome), state.users.name(by).cloned()))
         });
         let (outcomes, by) = found.unzip();
@@ -143,6 +157,7 @@ impl View<'_> {
         self.state.shards.digest_all_but_accounts(sum);
         sum.add(self.state.history.sum());
         sum.add(self.state.replies.sum());
+        sum.add(self.state.moves.sum());
         self.state.users.digest(sum);
         self.state.sessions.digest(sum);
         self.state.commits.digest(sum);
@@ -150,6 +165,6 @@ impl View<'_> {
             waiter.digest(*turn, sum);
         }
         let arrivals = self.state.admission.queue().arrivals();
-        self.state.clock.digest(arrivals, self.state.capacity, self.epoch(), sum);
+        self.state.clock.digest(arrivals, self.state.capacity, self.map().epoch, sum);
     }
 }

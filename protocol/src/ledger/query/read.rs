@@ -1,19 +1,19 @@
 //! Reads outside the log, and the status of transactions in progress.
 
-use crate::ids::{AccountId, Attempt, ShardId, Slot, Term, TxnId};
+use crate::ids::{AccountId, Attempt, Epoch, Slot, TxnId};
 use crate::ledger::admission::locks::Lock;
 use crate::ledger::commit::bundles::Bundles;
 use crate::ledger::history::outcomes::Known;
-use crate::ledger::shards::AccountRef;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::replies_to;
-use crate::ledger::shards::keys;
+use crate::ledger::shards::{AccountRef, keys};
 use crate::ledger::state::{LedgerState, View};
 use crate::lsm::attribute_index::LOOKS;
 use crate::message::client::Found;
 use crate::message::output::{Coordinated, InDoubt};
 use crate::message::txn::VoteKind;
 use crate::model::{Account, Grant, Operation, Outcome, REPLIES_LIMIT, Reply, Scan};
+use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
 use crate::time::Date;
 use crate::wire::codec::Nothing;
@@ -113,23 +113,19 @@ impl View<'_> {
             if bytes > REPLIES_LIMIT {
                 return QueryState::InDoubt;
             }
-            found.push(one);
+            found.push(in_term(one, operation, self.map()));
         }
         QueryState::Ready(found)
     }
 
     /// The outcome of an id, according to the applied entries.
     pub fn outcome(self, txn: TxnId) -> Option<Outcome> {
-        let archive = || self.state.shards.archive(txn.first)?.outcome(txn);
-        self.state.history.outcome(txn).or_else(archive)
+        self.state.history.outcome(txn)
     }
 
     /// Whether an id is known, with this content or another one.
     pub(crate) fn known(self, txn: TxnId, digest: u128) -> Known {
-        match (self.state.history.known(txn, digest), self.state.shards.archive(txn.first)) {
-            (Known::Open, Some(archive)) => archive.known(txn, digest),
-            (known, _) => known,
-        }
+        self.state.history.known(txn, digest)
     }
 
     /// All transactions coordinated by this group, in a fixed order.
@@ -153,11 +149,6 @@ impl View<'_> {
         self.state.commits.in_doubt().filter(|row| row.attempt.home != self.state.shards.group()).collect()
     }
 
-    /// The shards of this group, with their terms.
-    pub fn shards(self) -> Vec<(ShardId, Term)> {
-        self.state.shards.own().terms()
-    }
-
     /// One attempt that this group coordinates.
     pub fn coordinated_one(self, txn: TxnId, attempt: Attempt) -> Option<Coordinated> {
         self.state.commits.record(txn).filter(|record| record.attempt == attempt).cloned()
@@ -179,6 +170,21 @@ impl LedgerState {
     pub fn is_under_way(&self, txn: TxnId) -> bool {
         self.admission.queue().named(txn).is_some() || self.commits.is_under_way(txn)
     }
+}
+
+/// Adds the term of the shard to a version, in its upper 16 bits, because two groups may have the same slots (hazard G15).
+fn in_term(found: Found, operation: &Operation, map: &ShardMap) -> Found {
+    if map.epoch == Epoch(1) {
+        return found;
+    }
+    let shard = match operation {
+        Operation::Get(key) | Operation::Scan(Scan { from: key, .. }) => Some(map.shard_of_key(key)),
+        Operation::Read(account) => map.shard_of(*account),
+        Operation::List(list) => list.of.account().and_then(|account| map.shard_of(account)),
+        _ => None,
+    };
+    let moves = shard.and_then(|shard| map.ownership(shard)).map_or(0, |it| it.term.0 - 1);
+    Found { version: Slot(moves << 48 | found.version.0), ..found }
 }
 
 fn is_locked(state: &LedgerState, lock: &Lock) -> bool {

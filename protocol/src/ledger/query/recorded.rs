@@ -53,7 +53,7 @@ impl View<'_> {
     /// second. Both logs only grow, so an outcome from before the first page is always found in one of them.
     pub(crate) fn recorded(self, id: TransferId, list: &List, by: &Grant, looks: &mut usize) -> Listed {
         let mut page = Page { id, limit: list.limit.min(LIST_LIMIT) as usize, looks, rows: Vec::new() };
-        let from = list.from.unwrap_or(0);
+        let from = super::lists::position(list).unwrap_or(0);
         let posted = if from.is_multiple_of(2) {
             page.add(self.state.history.posted(), from / 2, |row, _| {
                 Some(vec![recorded(TxnId::from(&row.posted.transfer), &row.posted)])
@@ -71,7 +71,7 @@ impl View<'_> {
             }
         };
         page.rows.retain(|record| Access::whole(self.state, by).sees(record));
-        Listed { rows: ListedRows::Recorded(page.rows), next, by: Vec::new() }
+        Listed { rows: ListedRows::Recorded(page.rows), next: next.map(u128::from), by: Vec::new() }
     }
 
     /// The record for an outcome, with the transfer that was reserved or posted under it; `None` if the budget is used

@@ -41,6 +41,11 @@ impl RunningTotals {
     fn new(view: View<'_>) -> RunningTotals {
         let mut sum = DigestSum::default();
         view.digest_all_but_accounts(&mut sum);
+        let mut held: BTreeMap<u32, (u128, u128)> = BTreeMap::new();
+        for (ledger, (debits, credits)) in view.state.shards.own().pending().flat_map(|pending| pending.held()) {
+            let sums = held.entry(*ledger).or_default();
+            *sums = (sums.0.wrapping_add(*debits), sums.1.wrapping_add(*credits));
+        }
         let (bundled, ends) = view.state.commits.bundles.counts();
         let totals = Totals {
             applied: view.state.clock.applied,
@@ -55,12 +60,12 @@ impl RunningTotals {
             coordinated: (view.state.commits.records_len() + ends) as u64,
             waiting: view.state.admission.queue().len() as u64,
             ledgers: Vec::new(),
-            epoch: view.epoch(),
+            epoch: view.map().epoch,
         };
         RunningTotals {
             totals,
             ledgers: view.state.shards.flows().map(|totals| (totals.ledger, totals)).collect(),
-            held: view.state.shards.pending().held().clone(),
+            held,
             sum,
         }
     }

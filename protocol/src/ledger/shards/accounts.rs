@@ -183,7 +183,7 @@ impl Shards {
         let accounts = pairs.as_flattened();
         black_box(accounts.iter().fold(0, |all, account| all | self.index.peek(account)));
         let mut likely: SmallVec<[Option<AccountRef>; 64]> = SmallVec::new();
-        let is_here = |number| self.own.has(AccountRef::of_number(number).shard);
+        let is_here = |number| self.has(AccountRef::of_number(number));
         likely.extend(accounts.iter().map(|account| self.index.find(account, is_here).map(AccountRef::of_number)));
         let ends = |row: &AccountRow| row.balances.debits_pending as u64 | u64::from(row.busy); // One in each cache line.
         black_box(likely.iter().flatten().fold(0, |all, place| all | ends(self.row(*place))));
@@ -195,10 +195,10 @@ impl Shards {
     }
 
     pub(super) fn place(&self, account: AccountId) -> Option<AccountRef> {
-        // The index also has the accounts of shards that have left.
+        // The index also has the accounts of shards that have left, or are arriving.
         let is = |number| {
-            let AccountRef { shard, position } = AccountRef::of_number(number);
-            self.own.get(shard).is_some_and(|shard| shard.accounts.at(position as usize).id == account)
+            let place = AccountRef::of_number(number);
+            self.own.get(place.shard).is_some_and(|shard| shard.has_at(place.position, account))
         };
         self.index.find(&account, is).map(AccountRef::of_number)
     }
@@ -250,6 +250,13 @@ impl Shards {
             let rows = shard.accounts.from(start as usize).zip(start..);
             rows.map(move |(row, position)| (AccountRef { shard: id, position }, row))
         })
+    }
+}
+
+impl Shard {
+    /// Whether an account is at this position.
+    pub(super) fn has_at(&self, position: u32, account: AccountId) -> bool {
+        (position as usize) < self.accounts.len() && self.accounts.at(position as usize).id == account
     }
 }
 
@@ -341,7 +348,7 @@ pub(super) fn open(shards: &mut Shards, genesis: &Genesis) {
             }
         }
         Layout::Range(ranges) => {
-            for (shard, _) in shards.own().terms() {
+            for shard in genesis.map.shards_of(genesis.group) {
                 // In range mode there is one range per shard. Configuration loading checks that they are disjoint.
                 let range = ranges[usize::from(shard.0)];
                 for number in range.first.0.max(1)..=range.last.0.min(u128::from(genesis.accounts)) {
@@ -350,7 +357,7 @@ pub(super) fn open(shards: &mut Shards, genesis: &Genesis) {
             }
         }
     }
-    for (shard, _) in shards.own().terms() {
+    for shard in genesis.map.shards_of(genesis.group) {
         let id = ShardMap::reserved(shard);
         let accounts = shards.own.get(shard).map_or(0, |shard| shard.accounts.len()) as u128;
         let debits = accounts.checked_mul(genesis.initial_balance);

@@ -11,7 +11,7 @@ use crate::ledger::section::{Fault, Rows as ImageRows};
 use crate::model::{Key, REPLIES_LIMIT, ROW_BYTES, Rows, SCAN_LIMIT, Scan, Value};
 use crate::wire::codec::Encode;
 
-/// Sums over all keys of a group.
+/// Sums over the keys of a shard or a group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct KeySums {
     /// The number of keys.
@@ -23,16 +23,36 @@ pub(crate) struct KeySums {
 }
 
 impl KeySums {
-    pub(super) fn add(&mut self, key: &Key, value: &Value) {
-        self.len += 1;
-        self.bytes += size(key, value);
-        self.digest = self.digest.wrapping_add(hash(key, value));
+    fn of(key: &Key, value: &Value) -> KeySums {
+        KeySums { len: 1, bytes: size(key, value), digest: hash(key, value) }
     }
 
-    pub(super) fn sub(&mut self, key: &Key, value: &Value) {
-        self.len -= 1;
-        self.bytes -= size(key, value);
-        self.digest = self.digest.wrapping_sub(hash(key, value));
+    pub(super) fn add(&mut self, other: KeySums) {
+        self.len += other.len;
+        self.bytes += other.bytes;
+        self.digest = self.digest.wrapping_add(other.digest);
+    }
+
+    pub(super) fn sub(&mut self, other: KeySums) {
+        self.len -= other.len;
+        self.bytes -= other.bytes;
+        self.digest = self.digest.wrapping_sub(other.digest);
+    }
+}
+
+impl Shard {
+    /// Sets or removes a key.
+    pub(super) fn put_key(&mut self, key: &Key, value: Option<Value>) {
+        if let Some(value) = &value {
+            self.key_sums.add(KeySums::of(key, value));
+        }
+        let before = match value {
+            Some(value) => self.keys.insert(key, value.detached()),
+            None => self.keys.remove(key),
+        };
+        if let Some(before) = before {
+            self.key_sums.sub(KeySums::of(key, &before));
+        }
     }
 }
 
@@ -56,18 +76,10 @@ impl Shards {
     }
 
     fn put_key(&mut self, key: &Key, value: Option<Value>) {
-        let shard = self.own.0[usize::from(self.map.shard_of_key(key).0)].as_mut();
-        let rows = &mut shard.expect("this group owns every key that it writes").keys;
-        if let Some(value) = &value {
-            self.keys.add(key, value);
-        }
-        let before = match value {
-            Some(value) => rows.insert(key, value.detached()),
-            None => rows.remove(key),
-        };
-        if let Some(before) = before {
-            self.keys.sub(key, &before);
-        }
+        let shard = self.own.get_mut(self.map.shard_of_key(key)).expect("this group owns every key that it writes");
+        self.keys.sub(shard.key_sums);
+        shard.put_key(key, value);
+        self.keys.add(shard.key_sums);
     }
 
     /// Records that a key has become in doubt, or is no longer, in the entry at `slot`.

@@ -7,6 +7,7 @@
 //! [`Shards::end_pending`].
 
 pub(crate) mod accounts;
+pub(crate) mod copy;
 pub(crate) mod evaluate;
 pub(crate) mod flows;
 pub(crate) mod keys;
@@ -19,23 +20,23 @@ pub(crate) mod scope;
 mod sorted;
 pub(crate) mod versions;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::collections::arena::Arena;
 use crate::collections::table::Index;
-use crate::ids::{AccountId, GroupId, ShardId, Slot, Term};
+use crate::ids::{GroupId, ShardId, Slot};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::genesis::Genesis;
-use crate::ledger::history::History;
 use crate::ledger::section::Row;
+use crate::message::moves::HistoryCursor;
 use crate::placement::layout::SHARDS_LIMIT;
 use crate::placement::map::ShardMap;
+use crate::time::Date;
 use crate::wire::codec::wire_struct;
 use accounts::{AccountRow, AccountsSnapshot, CHUNK};
 use flows::Flow;
 use keys::{KeySums, KeysSnapshot};
-use moves::ArchivesSnapshot;
+use moves::Closing;
 use own::OwnShards;
 use pending::{PendingSnapshot, PendingTransfers};
 use sorted::Sorted;
@@ -67,21 +68,28 @@ impl AccountRef {
 /// The data of a shard.
 #[derive(Clone)]
 struct Shard {
-    term: Term,
     accounts: Arena<AccountRow, CHUNK>,
-    /// Whether the reserved account is the first row.
+    /// Whether it has its reserved account.
     is_opened: bool,
     keys: Sorted,
-    /// The outcomes of its ids from before it came to this group.
-    archive: Option<Arc<History>>,
+    key_sums: KeySums,
+    pending: PendingTransfers,
+    /// Where its rows begin in this group's history. Earlier ones are left from an earlier stay, or a cancelled move.
+    since: HistoryCursor,
 }
 
-impl Row for (ShardId, Term) {
-    fn digest(&self, sum: &mut DigestSum) {
-        let (shard, term) = self;
-        sum.row(b't', &[shard, term]);
+impl Shard {
+    /// An empty shard of a cluster with `map`. `seed` is for the hash tables.
+    fn new(seed: u64, map: &ShardMap, since: HistoryCursor) -> Shard {
+        // The fewer shards, the larger each may get.
+        let parts = (PENDING_PARTS / map.owners.len()).next_power_of_two();
+        let (keys, key_sums, pending) = (Sorted::default(), KeySums::default(), PendingTransfers::new(seed, parts));
+        Shard { accounts: Arena::new(), is_opened: false, keys, key_sums, pending, since }
     }
 }
+
+/// Parts of the tables of pending transfers, over all shards.
+const PENDING_PARTS: usize = 128;
 
 /// The accounts, keys and pending transfers of a group.
 ///
@@ -90,28 +98,32 @@ impl Row for (ShardId, Term) {
 #[derive(Clone)]
 pub(crate) struct Shards {
     group: GroupId,
+    /// Exact for the shards of this group. For the others, it has the founding and this group's own moves.
     map: ShardMap,
     own: OwnShards,
     /// The number of accounts, including reserved ones.
     accounts: usize,
     /// The number of reserved accounts.
     reserved: usize,
-    /// Whether any shard has an archive. Spares the others the search for it.
-    has_archives: bool,
+    /// The shards that are about to leave.
+    closing: BTreeMap<ShardId, Closing>,
     /// Maps account ids to [`AccountRef`]s.
     index: Index<{ AccountRef::BITS }>,
     keys: KeySums,
-    pending: PendingTransfers,
+    /// The date at which each shard has to look at a pending transfer next, unless it is frozen.
+    due: BTreeSet<(Date, ShardId)>,
     /// Money sent and received, by ledger.
     flows: BTreeMap<u32, Flow>,
     versions: Versions,
+    /// For the hash tables.
+    seed: u64,
 }
 
 /// The data of a group in a snapshot.
 pub(crate) struct ShardsSnapshot {
     pub(crate) accounts: AccountsSnapshot,
     pub(crate) keys: KeysSnapshot,
-    pub(crate) archives: ArchivesSnapshot,
+
     pub(crate) pendings: PendingSnapshot,
     pub(crate) flows: Vec<(u32, Flow)>,
 }
@@ -123,46 +135,39 @@ impl Shards {
     /// # Panics
     /// If the opening balances of a shard do not fit 128 bits; configuration loading rules that out.
     pub(crate) fn new(seed: u64, genesis: &Genesis, parts: usize) -> Shards {
-        let own = genesis.map.shards_of(genesis.group).into_iter().map(|shard| (shard, Term(1)));
-        let mut shards = Shards::empty(seed, genesis.group, genesis.map.clone(), own, Slot(0), parts);
+        let mut shards = Shards::empty(seed, genesis.group, genesis.map.clone(), &[], Slot(0), parts);
         accounts::open(&mut shards, genesis);
         shards
     }
 
-    /// The empty shards of a group, with their terms. All versions are `since`, as if everything had changed right before
-    /// that slot. Shards that the map does not have are ignored.
+    /// The shards that the map gives to a group, empty. `arrived` says where the history of those begins that have moved
+    /// here. All versions are `since`, as if everything had changed right before that slot.
     pub(crate) fn empty(
         seed: u64,
         group: GroupId,
         map: ShardMap,
-        own: impl IntoIterator<Item = (ShardId, Term)>,
+        arrived: &[(ShardId, HistoryCursor)],
         since: Slot,
         parts: usize,
     ) -> Shards {
-        let mut all = vec![None; map.owners.len()];
-        for (id, term) in own {
-            if let Some(shard) = all.get_mut(usize::from(id.0)) {
-                *shard = Some(Shard {
-                    term,
-                    accounts: Arena::new(),
-                    is_opened: false,
-                    keys: Sorted::default(),
-                    archive: None,
-                });
-            }
+        let shard = |owner: &GroupId| (*owner == group).then(|| Shard::new(seed, &map, HistoryCursor::default()));
+        let mut own = OwnShards(map.owners.iter().map(shard).collect());
+        for (id, since) in arrived {
+            own.get_mut(*id).into_iter().for_each(|shard| shard.since = *since);
         }
         Shards {
             group,
-            own: OwnShards(all),
+            own,
             accounts: 0,
             reserved: 0,
-            has_archives: false,
+            closing: BTreeMap::new(),
             map,
             index: Index::new(seed, parts),
             keys: KeySums::default(),
-            pending: PendingTransfers::new(seed),
+            due: BTreeSet::new(),
             flows: BTreeMap::new(),
             versions: Versions::since(since, parts),
+            seed,
         }
     }
 
@@ -172,10 +177,6 @@ impl Shards {
 
     pub(crate) fn map(&self) -> &ShardMap {
         &self.map
-    }
-
-    pub(crate) fn pending(&self) -> &PendingTransfers {
-        &self.pending
     }
 
     /// The versions of the keys.
@@ -188,48 +189,43 @@ impl Shards {
         &self.own
     }
 
-    /// The outcomes that came with the shard of an account.
-    pub(crate) fn archive(&self, account: AccountId) -> Option<&History> {
-        let shard = self.map.shard_of(account).filter(|_| self.has_archives)?;
-        self.own.get(shard)?.archive.as_deref()
-    }
-
-    /// The order-independent digest of the keys, the pending transfers and the archives.
+    /// The order-independent digest of the keys, the pending transfers, and the moves of shards.
     pub(crate) fn sum(&self) -> u128 {
-        let archives = self.own.iter().filter(|_| self.has_archives).filter_map(|(_, shard)| shard.archive.as_ref());
-        let archives = archives.fold(0, |sum: u128, archive| sum.wrapping_add(archive.sum()));
-        self.keys.digest.wrapping_add(self.pending.sum()).wrapping_add(archives)
+        let mut sum = DigestSum::default();
+        sum.row(b't', &[&self.map.moved(), &self.own.arrived()]);
+        sum.add(self.keys.digest);
+        self.own.pending().for_each(|pending| sum.add(pending.sum()));
+        sum.total()
     }
 
     /// Adds everything except the accounts to a digest.
     pub(crate) fn digest_all_but_accounts(&self, sum: &mut DigestSum) {
-        self.own.terms().iter().for_each(|shard| shard.digest(sum));
         self.flows.iter().for_each(|(ledger, flow)| (*ledger, *flow).digest(sum));
         sum.add(self.sum());
     }
 
     /// Captures the current data.
     pub(crate) fn snapshot(&mut self) -> ShardsSnapshot {
-        // The map is in the head of the snapshot, the index and the sums are derived from the rows, and versions are
-        // not part of the replicated state.
+        // The map is in the head of the snapshot, the index, the sums and the dates are derived from the rows, what is
+        // closing from the moves, and versions are not part of the replicated state.
         let Shards {
             group: _,
             map: _,
             own: OwnShards(own),
             accounts: _,
             reserved: _,
-            has_archives: _,
+            closing: _,
             index: _,
             keys: _,
-            pending,
+            due: _,
             flows,
             versions: _,
+            seed: _,
         } = self;
         ShardsSnapshot {
             accounts: AccountsSnapshot::new(own),
             keys: KeysSnapshot::new(own),
-            archives: ArchivesSnapshot::new(own),
-            pendings: pending.snapshot(),
+            pendings: PendingSnapshot::new(own),
             flows: flows.iter().map(|(ledger, flow)| (*ledger, *flow)).collect(),
         }
     }
@@ -246,6 +242,7 @@ impl Shards {
             "a shard has one reserved account"
         );
         self.flows.values().for_each(Flow::check);
-        self.pending.check();
+        assert!(self.due.len() <= self.own.0.len(), "each shard has at most one next date");
+        assert!(self.closing.keys().all(|shard| self.own.has(*shard)), "only a shard that is here can leave");
     }
 }

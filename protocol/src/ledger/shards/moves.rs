@@ -1,135 +1,122 @@
-//! Takes a shard out of one group's data and puts it into another's.
-//!
-//! Nodes do not move shards yet. Tests and the model checker do, in one step for both groups, to show that transactions
-//! survive it.
+//! Closes a shard that is about to move, takes it out of one group's data, and puts its copy into another's.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
+use super::copy::ShardCopy;
 use super::{Shard, Shards};
-use crate::ids::{ShardId, Slot, Term, TxnId};
-use crate::ledger::history::History;
-use crate::ledger::history::outcomes::OutcomeRow;
-use crate::ledger::section::{Fault, Rows};
-use crate::ledger::users::Users;
-use crate::lsm::row_log::RowsSnapshot;
-use crate::wire::codec::{Encode, encode_array_len};
+use crate::ids::{AccountId, GroupId, ShardId, Term};
+use crate::lsm::StorageTask;
+use crate::message::moves::ShardSummary;
+use crate::model::{Posted, Sides};
+use crate::placement::map::Ownership;
+use crate::planted::{Bug, planted};
 
-/// A shard that has left one group and not arrived at another.
-#[derive(Clone)]
-pub struct MovedShard {
-    id: ShardId,
-    shard: Shard,
-    /// The users of the group that it has left, whose numbers its outcomes contain.
-    users: Users,
+/// What a shard that is about to leave keeps out. Whatever it refuses is told to come again.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Closing {
+    /// Whatever would wait or come into doubt there.
+    Draining,
+    /// Every change.
+    Frozen,
 }
 
 impl Shards {
-    /// Takes a shard out, with its accounts and keys. `archive` has the outcomes of its ids.
-    ///
-    /// # Panics
-    /// If the shard belongs to another group, or anything in it is pending, in doubt or waited for.
-    pub(crate) fn take(&mut self, id: ShardId, archive: History, users: Users) -> MovedShard {
-        let mut shard = self.own.0[usize::from(id.0)].take().expect("only the group of a shard gives it away");
-        for row in shard.accounts.from(0) {
-            assert!(!row.busy, "a shard leaves when nothing in it is in doubt or waited for");
-            assert_eq!((row.balances.debits_pending, row.balances.credits_pending), (0, 0), "nothing is pending");
+    /// The strictest closing among some shards. Does not look at them if no shard is about to leave.
+    pub(crate) fn closing(&self, shards: impl IntoIterator<Item = ShardId>) -> Option<Closing> {
+        if self.closing.is_empty() {
+            return None;
         }
-        self.accounts -= shard.accounts.len();
-        self.reserved -= usize::from(shard.is_opened);
-        shard.keys.from(None).for_each(|(key, value)| self.keys.sub(key, value));
-        for (ledger, difference) in differences(&shard) {
-            let flow = self.flows.entry(ledger).or_default();
-            flow.difference = flow.difference.wrapping_sub(difference);
-            flow.received = flow.received.wrapping_add(difference);
-        }
-        (shard.term, shard.archive) = (Term(shard.term.0 + 1), Some(Arc::new(archive)));
-        MovedShard { id, shard, users }
+        shards.into_iter().filter_map(|shard| self.closing.get(&shard).copied()).max()
     }
 
-    /// Puts a shard in, in the entry at `slot`.
-    ///
-    /// # Panics
-    /// If the shard is here already.
-    pub(crate) fn put(&mut self, moved: MovedShard, users: &mut Users, slot: Slot) {
-        let MovedShard { id, mut shard, users: before } = moved;
-        shard.archive = shard.archive.map(|archive| Arc::new(archive.renumbered(|by| users.number(before.name(by)))));
-        self.accounts += shard.accounts.len();
-        self.reserved += usize::from(shard.is_opened);
-        shard.keys.from(None).for_each(|(key, value)| self.keys.add(key, value));
-        for (ledger, difference) in differences(&shard) {
-            let flow = self.flows.entry(ledger).or_default();
-            flow.difference = flow.difference.wrapping_add(difference);
-            flow.sent = flow.sent.wrapping_add(difference);
-        }
-        self.has_archives |= shard.archive.is_some();
-        let rows = shard.accounts.len();
-        let before = self.own.0[usize::from(id.0)].replace(shard);
-        assert!(before.is_none(), "a shard belongs to one group");
-        self.versions.touch_all(slot);
-        for position in 0..rows as u32 {
-            let place = super::AccountRef { shard: id, position };
-            self.touch(place, slot);
-            let account = self.row(place).id;
-            // An account that was here before still has its entry, because its position never changes.
-            if !self.is_reserved(account) && self.place(account).is_none() {
-                self.index.insert(&account, place.number());
-            }
-        }
+    /// As [`Shards::closing`], for the shards of accounts.
+    pub(crate) fn closing_at<const N: usize>(&self, accounts: [AccountId; N]) -> Option<Closing> {
+        self.closing(accounts.into_iter().filter_map(|account| self.map.shard_of(account)))
     }
 }
 
-/// The outcomes that came with shards, in a snapshot.
-pub(crate) struct ArchivesSnapshot(Vec<(ShardId, RowsSnapshot)>);
+/// The term of a shard, if it is in this group.
+pub(crate) fn term(shards: &Shards, shard: ShardId) -> Option<Term> {
+    shards.map.ownership(shard).filter(|it| it.owner == shards.group).map(|it| it.term)
+}
 
-/// A row of a snapshot.
-pub(crate) type SnapshotRow = (ShardId, (TxnId, OutcomeRow));
-
-impl ArchivesSnapshot {
-    /// Captures the current archives.
-    pub(super) fn new(shards: &[Option<Shard>]) -> ArchivesSnapshot {
-        let archive = |(shard, id): (&Option<Shard>, u16)| {
-            let archive = shard.as_ref()?.archive.as_ref()?;
-            Some((ShardId(id), archive.outcomes().snapshot()))
-        };
-        ArchivesSnapshot(shards.iter().zip(0..).filter_map(archive).collect())
+/// Closes or opens a shard. Nothing expires in a frozen one (hazard G23).
+///
+/// # Panics
+/// If the shard belongs to another group.
+pub(crate) fn close(shards: &mut Shards, shard: ShardId, closing: Option<Closing>) {
+    let due = shards.own.get(shard).expect("only the group of a shard closes it").pending.next_due();
+    match closing {
+        Some(closing) => shards.closing.insert(shard, closing),
+        None => shards.closing.remove(&shard),
+    };
+    let Some(due) = due else { return };
+    if planted!(Bug::ExpiresWhileFrozen => false, else closing == Some(Closing::Frozen)) {
+        shards.due.remove(&(due, shard));
+    } else {
+        shards.due.insert((due, shard));
     }
 }
 
-impl Rows for ArchivesSnapshot {
-    fn parts(&self) -> usize {
-        self.0.len()
+/// Takes out a frozen shard with this summary, in a time that does not depend on its size. Returns the task that frees it;
+/// `None` if the summary has other counts, so that the shard stays.
+///
+/// # Panics
+/// If the shard is not frozen.
+pub(crate) fn take(shards: &mut Shards, id: ShardId, target: GroupId, summary: &ShardSummary) -> Option<StorageTask> {
+    let term = Term(term(shards, id).expect("only the group of a shard gives it away").0 + 1);
+    let counts = (summary.accounts, summary.keys, summary.pending);
+    let fits = |shard: &mut Shard| (shard.accounts.len() as u64, shard.key_sums.len, shard.pending.len()) == counts;
+    let shard = shards.own.0[usize::from(id.0)].take_if(fits)?;
+    assert_eq!(shards.closing.remove(&id), Some(Closing::Frozen), "only a frozen shard leaves");
+    shards.map.learn([Ownership { shard: id, term, owner: target }]);
+    shard.pending.next_due().map(|due| shards.due.remove(&(due, id)));
+    shards.accounts -= shard.accounts.len();
+    shards.reserved -= usize::from(shard.is_opened);
+    shards.keys.sub(shard.key_sums);
+    for (ledger, difference) in &summary.differences {
+        let flow = shards.flows.entry(*ledger).or_default();
+        flow.difference = flow.difference.wrapping_sub(*difference);
+        flow.received = flow.received.wrapping_add(*difference);
     }
-
-    fn len(&self, part: usize) -> usize {
-        self.0[part].1.len()
-    }
-
-    fn encode(&self, part: usize, row: usize, out: &mut Vec<u8>) {
-        let (shard, rows) = &self.0[part];
-        encode_array_len(out, 2);
-        shard.encode(out);
-        rows.encode(row, out);
-    }
+    Some(StorageTask::free(shard))
 }
 
-/// Loads the next row of a snapshot.
-pub(crate) fn load(shards: &mut Shards, (shard, row): SnapshotRow) -> Result<(), Fault> {
-    let Some(shard) = shards.own.get_mut(shard) else { return Err("an outcome in a shard of another group") };
-    let archive = shard.archive.get_or_insert_with(|| Arc::new(History::new(0, 1)));
-    Arc::make_mut(archive).load_outcome(row)?;
-    shards.has_archives = true;
-    Ok(())
+/// Makes a complete copy a shard of this group, at `term`, in a time that does not depend on its size.
+///
+/// # Panics
+/// If the shard is here already, or was at this term or a later one.
+pub(crate) fn put(shards: &mut Shards, copy: ShardCopy, term: Term) {
+    for (ledger, difference) in copy.summary().differences {
+        let flow = shards.flows.entry(ledger).or_default();
+        planted!(Bug::SumsNotCarried => continue, else {});
+        flow.difference = flow.difference.wrapping_add(difference);
+        flow.sent = flow.sent.wrapping_add(difference);
+    }
+    let ShardCopy { id, shard, .. } = copy;
+    assert!(shards.map.learn([Ownership { shard: id, term, owner: shards.group }]), "each move raises the term");
+    shards.due.extend(shard.pending.next_due().map(|due| (due, id)));
+    shards.accounts += shard.accounts.len();
+    shards.reserved += usize::from(shard.is_opened);
+    shards.keys.add(shard.key_sums);
+    assert!(shards.own.0[usize::from(id.0)].replace(shard).is_none(), "a shard belongs to one group");
 }
 
-/// Debits less credits posted in a shard, by ledger, modulo 2^128: what has crossed its border, which counts as sent or
-/// received by its group.
-fn differences(shard: &Shard) -> BTreeMap<u32, u128> {
-    let mut sums = BTreeMap::new();
-    for row in shard.accounts.from(0) {
-        let sum: &mut u128 = sums.entry(row.ledger).or_default();
-        *sum = sum.wrapping_add(row.balances.debits_posted).wrapping_sub(row.balances.credits_posted);
-    }
-    sums.retain(|_, sum| *sum != 0);
-    sums
+/// A posted transfer with only those of its sides whose accounts satisfy `counts`; `None` if there are none.
+pub(crate) fn with_sides(posted: Posted, counts: impl Fn(AccountId) -> bool) -> Option<Posted> {
+    let debit = posted.sides != Sides::Credit && counts(posted.transfer.debit);
+    let credit = posted.sides != Sides::Debit && counts(posted.transfer.credit);
+    let sides = match (debit, credit) {
+        (true, true) => Sides::Both,
+        (true, false) => Sides::Debit,
+        (false, true) => Sides::Credit,
+        (false, false) => return None,
+    };
+    Some(Posted { sides, ..posted })
+}
+
+/// The row at `position` of the posted transfers, as far as it counts: a side does if its shard is here, and the row is not
+/// left from an earlier stay or a cancelled move (hazard G24).
+pub(crate) fn counted(shards: &Shards, position: u64, posted: Posted) -> Option<Posted> {
+    planted!(Bug::DepartedRowsCount => return Some(posted), else {});
+    let since = |account| shards.own.since(shards.map.shard_of(account)?);
+    with_sides(posted, |account| since(account).is_some_and(|since| since.posted <= position))
 }

@@ -1,7 +1,10 @@
-//! The shards of this group, with their terms.
+//! The shards of this group.
 
 use super::Shard;
-use crate::ids::{ShardId, Term};
+use super::keys::KeySums;
+use super::pending::PendingTransfers;
+use crate::ids::ShardId;
+use crate::message::moves::HistoryCursor;
 
 /// The shards by id; `None` for those of other groups.
 #[derive(Clone)]
@@ -13,14 +16,25 @@ impl OwnShards {
         self.get(shard).is_some()
     }
 
-    /// The term of a shard, if it is in this group.
-    pub(crate) fn term(&self, shard: ShardId) -> Option<Term> {
-        self.get(shard).map(|shard| shard.term)
+    /// Where the rows of a shard begin in the history, if it is in this group.
+    pub(crate) fn since(&self, shard: ShardId) -> Option<HistoryCursor> {
+        self.get(shard).map(|shard| shard.since)
     }
 
-    /// All of them, with their terms, sorted by id.
-    pub(crate) fn terms(&self) -> Vec<(ShardId, Term)> {
-        self.iter().map(|(id, shard)| (id, shard.term)).collect()
+    /// The shards whose rows do not begin with the history, with their beginnings.
+    pub(crate) fn arrived(&self) -> Vec<(ShardId, HistoryCursor)> {
+        let all = self.iter().map(|(id, shard)| (id, shard.since));
+        all.filter(|(_, since)| *since != HistoryCursor::default()).collect()
+    }
+
+    /// The accounts that clients can use in a shard of this group, and the sums over its keys.
+    pub(crate) fn size(&self, shard: ShardId) -> Option<(u64, KeySums)> {
+        self.get(shard).map(|shard| ((shard.accounts.len() - usize::from(shard.is_opened)) as u64, shard.key_sums))
+    }
+
+    /// The pending transfers of each shard.
+    pub(crate) fn pending(&self) -> impl Iterator<Item = &PendingTransfers> {
+        self.iter().map(|(_, shard)| &shard.pending)
     }
 
     pub(super) fn get(&self, shard: ShardId) -> Option<&Shard> {

@@ -1,7 +1,7 @@
 //! Two-phase transfers: reserved amounts, and how they end.
 //!
-//! A pending transfer has a permanent row in every group that owns one of its accounts, so that a second attempt to end
-//! it learns how it ended. Beginning or ending one locks it, so both groups' rows change by one decision.
+//! A pending transfer has a permanent row in the shard of each of its accounts (hazard G25), so that a second attempt to end
+//! it learns how it ended. Beginning or ending one locks it, so both rows change by one decision.
 //!
 //! **Expiry** is decided only by the date of the debit account's group. If this group owns both accounts, the row ends
 //! at the beginning of an entry, like everything else that expires. Otherwise the group's coordinator begins a separate
@@ -11,33 +11,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Shard;
 use super::accounts::SideChange;
 use crate::collections::arena::{Arena, Frozen};
 use crate::collections::table::Table;
-use crate::ids::TxnId;
+use crate::ids::{ShardId, TxnId};
 use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
-use crate::ledger::section::Rows;
+use crate::ledger::section::{Fault, Rows};
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::{AttributeIndex, Indexed, RUN};
 use crate::model::{PendingState, PendingTransfer, Sides, Transfer};
 use crate::time::Date;
-use crate::wire::codec::Encode;
-use crate::wire::codec::to_vec;
+use crate::wire::codec::{Encode, to_vec, wire_struct};
 
 /// Rows per chunk, the unit of allocation and of copying after a snapshot.
-const CHUNK: usize = 1024;
+pub(super) const CHUNK: usize = 64;
 
 /// A pending transfer with the group's additional data.
-#[derive(Clone)]
+#[derive(Clone, Eq, PartialEq)]
 pub(crate) struct PendingRow {
-    /// The pending transfer, as clients see it.
+    /// The pending transfer, with its sides in this shard.
     pub(crate) pending: PendingTransfer,
     /// The date at which its expiry has to be handled; `None` if it never has to be.
     pub(crate) look_at: Option<Date>,
     /// The user who reserved the amount.
     pub(crate) by: UserNumber,
 }
+wire_struct!(PendingRow { pending, look_at, by });
 
 impl Indexed for &PendingRow {
     type Attribute = Attribute;
@@ -84,7 +85,7 @@ impl PendingRow {
     }
 }
 
-/// The pending transfers of a group, in the order of their creation.
+/// The pending transfers of a shard, in the order of their creation.
 #[derive(Clone)]
 pub(crate) struct PendingTransfers {
     rows: Arena<PendingRow, CHUNK>,
@@ -98,10 +99,11 @@ pub(crate) struct PendingTransfers {
 }
 
 impl PendingTransfers {
-    pub(crate) fn new(seed: u64) -> PendingTransfers {
+    /// No pending transfers. `seed` and `parts` are for the hash table.
+    pub(crate) fn new(seed: u64, parts: usize) -> PendingTransfers {
         PendingTransfers {
             rows: Arena::new(),
-            by_id: Table::new(seed, 64),
+            by_id: Table::new(seed, parts),
             index: AttributeIndex::new(seed, RUN),
             due: BTreeSet::new(),
             held: BTreeMap::new(),
@@ -154,8 +156,8 @@ impl PendingTransfers {
         self.due.first().map(|(time, _)| *time)
     }
 
-    pub(super) fn insert(&mut self, txn: TxnId, row: PendingRow) {
-        let position = self.len();
+    pub(super) fn insert(&mut self, row: PendingRow) {
+        let (txn, position) = (TxnId::from(&row.pending.transfer), self.len());
         self.sum = self.sum.wrapping_add(row.hash(position));
         self.due.extend(row.look_at.map(|time| (time, position)));
         if row.is_open() {
@@ -215,35 +217,64 @@ impl PendingTransfers {
         });
     }
 
-    /// Asserts the invariants that hold between two entries.
-    pub(super) fn check(&self) {
-        assert_eq!(self.by_id.len(), self.rows.len(), "each pending transfer is found by its id");
-        assert!(self.due.len() <= self.rows.len(), "each pending transfer has at most one next date");
+    /// Puts a row of a snapshot or of another group at its position: after the others, or in the place of its earlier
+    /// state.
+    pub(super) fn load(&mut self, position: u64, row: PendingRow) -> Result<(), Fault> {
+        let PendingRow { pending, look_at, .. } = row;
+        if look_at.is_some() != (row.is_open() && pending.expires_at.is_some()) {
+            return Err("a pending transfer that is to be looked at and does not end by itself, or the reverse");
+        }
+        if row.is_open() != pending.ended_at.is_none() {
+            return Err("a pending transfer that has ended and is open, or the reverse");
+        }
+        if pending.posted > pending.transfer.amount {
+            return Err("a pending transfer of which more was posted than reserved");
+        }
+        let is_same = |old: &PendingRow| {
+            let PendingTransfer { state, posted, ended_at, .. } = pending;
+            old.is_open() && PendingTransfer { state, posted, ended_at, ..old.pending } == pending
+        };
+        match self.by_id.get(&TxnId::from(&pending.transfer)) {
+            None if position == self.len() => self.insert(row),
+            Some(known) if *known == position && is_same(self.at(position)) => self.change(position, |old| *old = row),
+            _ => return Err("a pending transfer twice, or out of order"),
+        }
+        Ok(())
+    }
+
+    /// A copy of the current rows, which shares their chunks.
+    pub(super) fn freeze(&mut self) -> Frozen<PendingRow, CHUNK> {
+        // The remaining fields are derived from the rows.
+        let PendingTransfers { rows, by_id: _, index: _, due: _, held: _, sum: _ } = self;
+        rows.freeze()
     }
 }
 
 /// The pending transfers in a snapshot.
-pub(crate) struct PendingSnapshot(Frozen<PendingRow, CHUNK>);
+pub(crate) struct PendingSnapshot(Vec<(ShardId, Frozen<PendingRow, CHUNK>)>);
 
-/// A row of a snapshot: the pending transfer, the date at which its expiry has to be handled, and its user.
-pub(crate) type SnapshotRow = (PendingTransfer, Option<Date>, UserNumber);
+/// A row of a snapshot. Within a shard, rows are in the order of creation.
+pub(crate) type SnapshotRow = (ShardId, PendingRow);
 
-impl Rows for PendingSnapshot {
-    fn len(&self, _part: usize) -> usize {
-        self.0.len()
-    }
-
-    fn encode(&self, _part: usize, row: usize, out: &mut Vec<u8>) {
-        let PendingRow { pending, look_at, by } = self.0.at(row);
-        (pending, look_at, by).encode(out);
+impl PendingSnapshot {
+    /// Captures the current pending transfers.
+    pub(super) fn new(shards: &mut [Option<Shard>]) -> PendingSnapshot {
+        let shards = shards.iter_mut().zip(0..).filter_map(|(shard, id)| Some((ShardId(id), shard.as_mut()?)));
+        PendingSnapshot(shards.map(|(id, shard)| (id, shard.pending.freeze())).collect())
     }
 }
 
-impl PendingTransfers {
-    /// Captures the current pending transfers.
-    pub(crate) fn snapshot(&mut self) -> PendingSnapshot {
-        // The remaining fields are derived from the rows.
-        let PendingTransfers { rows, by_id: _, index: _, due: _, held: _, sum: _ } = self;
-        PendingSnapshot(rows.freeze())
+impl Rows for PendingSnapshot {
+    fn parts(&self) -> usize {
+        self.0.len()
+    }
+
+    fn len(&self, part: usize) -> usize {
+        self.0[part].1.len()
+    }
+
+    fn encode(&self, part: usize, row: usize, out: &mut Vec<u8>) {
+        let (shard, rows) = &self.0[part];
+        (shard, rows.at(row)).encode(out);
     }
 }

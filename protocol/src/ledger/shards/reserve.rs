@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::pending::{PendingRow, SnapshotRow};
+use super::pending::{PendingRow, PendingTransfers, SnapshotRow};
 use super::post::sides;
 use super::scope::Scope;
 use super::{AccountRef, Shards};
-use crate::ids::{AccountId, TxnId};
+use crate::ids::{AccountId, ShardId, TxnId};
 use crate::ledger::section::Fault;
 use crate::ledger::users::Stamp;
 use crate::model::{
@@ -30,7 +30,6 @@ impl Shards {
     ) -> [Option<AccountRef>; 2] {
         const FITS: &str = "what was granted can be applied";
         let Pend { transfer, timeout } = *pend;
-        let Some(sides) = sides(debit, credit) else { return [None; 2] };
         if let Some(place) = debit {
             let account = self.row_mut(place);
             account.balances.debits_pending = account.balances.debits_pending.checked_add(transfer.amount).expect(FITS);
@@ -43,30 +42,32 @@ impl Shards {
         let state = PendingState::Open;
         // `made_at` may come from another group's clock, which may be far ahead of this one's.
         let begun = made_at.min(today);
-        let expires_at = timeout.filter(|_| sides != Sides::Credit).map(|timeout| begun + timeout);
-        let ended_at = None;
-        let pending = PendingTransfer { transfer, sides, made_at, timeout, expires_at, state, ended_at, posted: 0 };
-        self.pending.insert(TxnId::from(&transfer), PendingRow { pending, look_at: expires_at, by });
+        for (shard, sides) in rows(debit, credit) {
+            let (expires_at, ended_at) =
+                (timeout.filter(|_| sides != Sides::Credit).map(|timeout| begun + timeout), None);
+            let pending = PendingTransfer { transfer, sides, made_at, timeout, expires_at, state, ended_at, posted: 0 };
+            change(self, shard, |rows| rows.insert(PendingRow { pending, look_at: expires_at, by }));
+        }
         [debit, credit]
     }
 
-    /// Releases the amount of a pending transfer, and records how and when it ended. Returns the changed accounts. The
-    /// caller must post the posted part.
+    /// Releases the amount of a pending transfer on the `listed` shards, and records how and when it ended. Returns the
+    /// changed accounts. The caller must post the posted part.
     ///
     /// # Panics
     /// If it is not open.
     pub(crate) fn end_pending(
         &mut self,
-        txn: TxnId,
-        state: PendingState,
-        posted: u128,
+        named: PendingRef,
+        listed: Option<&[ShardId]>,
+        (state, posted): (PendingState, u128),
         date: Date,
     ) -> [Option<AccountRef>; 2] {
         const HELD: &str = "what is released was reserved";
-        let PendingTransfer { transfer: Transfer { debit, credit, amount, .. }, sides, .. } =
-            self.pending.get(txn).expect("only an existing pending transfer can end").pending;
-        let (debit, credit) = self.scope(None).places(debit, credit);
-        let (debit, credit) = (debit.filter(|_| sides != Sides::Credit), credit.filter(|_| sides != Sides::Debit));
+        let scope = self.scope(listed);
+        let Transfer { debit, credit, amount, .. } =
+            scope.pending(named).expect("only an existing pending transfer can end").pending.transfer;
+        let (debit, credit) = scope.places(debit, credit);
         let amount = planted!(Bug::RestHeld => if posted > 0 { posted } else { amount }, else amount);
         if let Some(place) = debit {
             let account = self.row_mut(place);
@@ -76,7 +77,9 @@ impl Shards {
             let account = self.row_mut(place);
             account.balances.credits_pending = account.balances.credits_pending.checked_sub(amount).expect(HELD);
         }
-        self.pending.end(txn, state, posted, date);
+        for (shard, _) in rows(debit, credit) {
+            change(self, shard, |rows| rows.end(named.txn, state, posted, date));
+        }
         [debit, credit]
     }
 
@@ -87,9 +90,63 @@ impl Shards {
     }
 }
 
+/// The shards that have a row of a pending transfer between these accounts, each with its sides.
+fn rows(debit: Option<AccountRef>, credit: Option<AccountRef>) -> impl Iterator<Item = (ShardId, Sides)> {
+    let rows = match (debit.map(|place| place.shard), credit.map(|place| place.shard)) {
+        (Some(debit), Some(credit)) if debit == credit => [Some((debit, Sides::Both)), None],
+        (debit, credit) => [debit.map(|shard| (shard, Sides::Debit)), credit.map(|shard| (shard, Sides::Credit))],
+    };
+    rows.into_iter().flatten()
+}
+
+/// Changes the pending transfers of a shard, and with them the date at which it is due.
+fn change<R>(shards: &mut Shards, shard: ShardId, change: impl FnOnce(&mut PendingTransfers) -> R) -> R {
+    let rows = &mut shards.own.get_mut(shard).expect("only pending transfers of this group change").pending;
+    let before = rows.next_due();
+    let result = change(rows);
+    if rows.next_due() != before {
+        before.map(|date| shards.due.remove(&(date, shard)));
+        shards.due.extend(rows.next_due().map(|date| (date, shard)));
+    }
+    result
+}
+
+/// A pending transfer whose expiry has to be handled.
+pub(crate) struct Due {
+    /// Since when.
+    pub(crate) date: Date,
+    /// Its row in the shard of the debit account.
+    pub(crate) pending: PendingTransfer,
+    shard: ShardId,
+    position: u64,
+}
+
+/// The date of the next expiry.
+pub(crate) fn next_due(shards: &Shards) -> Option<Date> {
+    shards.due.first().map(|(date, _)| *date)
+}
+
+/// A pending transfer whose expiry has to be handled by now.
+pub(crate) fn due(shards: &Shards, now: Date) -> Option<Due> {
+    let (_, shard) = *shards.due.first()?;
+    let (date, position, pending) = shards.own.get(shard).expect("a shard that is due is here").pending.due(now)?;
+    Some(Due { date, pending, shard, position })
+}
+
 /// Postpones handling the expiry of a pending transfer that could not end yet.
-pub(crate) fn look_again(shards: &mut Shards, position: u64, date: Date) {
-    shards.pending.look_at(position, date);
+pub(crate) fn look_again(shards: &mut Shards, due: &Due, date: Date) {
+    change(shards, due.shard, |rows| rows.look_at(due.position, date));
+}
+
+/// A pending transfer as clients see it: with all its sides in this group, and its expiry if the debit account is here.
+pub(crate) fn shown(shards: &Shards, row: &PendingRow) -> PendingTransfer {
+    let (transfer, scope) = (row.pending.transfer, shards.scope(None));
+    let of = |account| scope.pending_at(account)?.get(TxnId::from(&transfer)).map(|row| row.pending);
+    match (of(transfer.debit), of(transfer.credit)) {
+        // They differ after one has arrived, while the other still awaits a decision.
+        (Some(debit), Some(credit)) if debit.state == credit.state => PendingTransfer { sides: Sides::Both, ..debit },
+        _ => row.pending,
+    }
 }
 
 /// Whether a transaction's pending transfers can be begun or ended here. Checked when the transaction votes, or
@@ -98,9 +155,10 @@ pub(crate) fn check_pending_transfers(scope: Scope<'_>, transaction: &Transactio
     transaction.operations.iter().try_for_each(|operation| match operation {
         Operation::Post(post) => check_ending(scope, post.named(), post.amount, Some(today)),
         Operation::Void(void) => check_ending(scope, void.named(), None, Some(today)),
-        // The debit account's group decides about the id; in any case there is only one row.
-        Operation::Pend(pend) if scope.shards.pending.get(TxnId::from(&pend.transfer)).is_some() => {
-            Err(Reason::IdConflict)
+        // The debit account's group decides about the id; in any case a shard has only one row for it.
+        Operation::Pend(Pend { transfer, .. }) => {
+            let has = |account| scope.pending_at(account).is_some_and(|rows| rows.get(TxnId::from(transfer)).is_some());
+            if has(transfer.debit) || has(transfer.credit) { Err(Reason::IdConflict) } else { Ok(()) }
         }
         _ => Ok(()),
     })
@@ -121,7 +179,7 @@ fn check_ending(scope: Scope<'_>, named: PendingRef, amount: Option<u128>, now: 
     if ![named.txn.first, named.credit].into_iter().any(|account| scope.lookup(account).is_own()) {
         return Ok(()); // It belongs to other groups.
     }
-    let row = scope.shards.pending.get(named.txn).ok_or(Reason::PendingNotFound)?;
+    let row = scope.pending(named).ok_or(Reason::PendingNotFound)?;
     let Transfer { credit, amount: reserved, .. } = row.pending.transfer;
     if credit != named.credit {
         return Err(Reason::PendingDifferentAccounts);
@@ -145,36 +203,21 @@ fn check_ending(scope: Scope<'_>, named: PendingRef, amount: Option<u128>, now: 
 }
 
 /// Loads the next row of a snapshot.
-pub(crate) fn load(shards: &mut Shards, (pending, look_at, by): SnapshotRow) -> Result<(), Fault> {
-    let transfer = pending.transfer;
-    let (debit, credit) = shards.scope(None).places(transfer.debit, transfer.credit);
+pub(crate) fn load(shards: &mut Shards, (shard, row): SnapshotRow) -> Result<(), Fault> {
+    let transfer = row.pending.transfer;
+    let (debit, credit) = shards.scope(Some(&[shard])).places(transfer.debit, transfer.credit);
     let mut here = [debit, credit].into_iter().flatten();
     let same_ledger = here.all(|place| shards.row(place).ledger == transfer.ledger);
-    if sides(debit, credit) != Some(pending.sides) || !same_ledger {
+    if sides(debit, credit) != Some(row.pending.sides) || !same_ledger {
         return Err("a pending transfer of accounts that are not here, or of another ledger");
     }
-    let row = PendingRow { pending, look_at, by };
-    if look_at.is_some() != (row.is_open() && pending.expires_at.is_some()) {
-        return Err("a pending transfer that is to be looked at and does not end by itself, or the reverse");
-    }
-    if row.is_open() != pending.ended_at.is_none() {
-        return Err("a pending transfer that has ended and is open, or the reverse");
-    }
-    if pending.posted > transfer.amount {
-        return Err("a pending transfer of which more was posted than reserved");
-    }
-    let txn = TxnId::from(&transfer);
-    if shards.pending.get(txn).is_some() {
-        return Err("a pending transfer twice");
-    }
-    shards.pending.insert(txn, row);
-    Ok(())
+    change(shards, shard, |rows| rows.load(rows.len(), row))
 }
 
 /// Whether each account's pending balances equal the amounts of its open pending transfers.
 pub(crate) fn is_pending_what_is_held(shards: &Shards) -> bool {
     let mut held: BTreeMap<AccountId, (u128, u128)> = BTreeMap::new();
-    for row in shards.pending.from(0).filter(|row| row.is_open()) {
+    for row in shards.own.pending().flat_map(|rows| rows.from(0)).filter(|row| row.is_open()) {
         let PendingTransfer { transfer, sides, .. } = row.pending;
         let none = (0, 0);
         let debit = (transfer.debit, if sides == Sides::Credit { none } else { (transfer.amount, 0) });

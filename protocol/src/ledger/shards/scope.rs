@@ -1,9 +1,10 @@
 //! The data that an operation uses in this group.
 
 use super::accounts::{AccountRow, Lookup};
+use super::pending::{PendingRow, PendingTransfers};
 use super::{AccountRef, Shards};
 use crate::ids::{AccountId, ShardId};
-use crate::model::{Key, Value};
+use crate::model::{Key, PendingRef, Value};
 
 /// The shards of this group on which an operation is carried out: all, or those that an attempt lists for this group.
 ///
@@ -48,6 +49,17 @@ impl<'a> Scope<'a> {
 
     pub(crate) fn row(self, place: AccountRef) -> &'a AccountRow {
         self.shards.row(place)
+    }
+
+    /// The pending transfers in the shard of an account, if that is here.
+    pub(crate) fn pending_at(self, account: AccountId) -> Option<&'a PendingTransfers> {
+        let shard = self.shards.map.shard_of(account).filter(|shard| self.has(*shard))?;
+        self.shards.own.get(shard).map(|shard| &shard.pending)
+    }
+
+    /// The row of a pending transfer in the shard of its debit account; if that is not here, in that of its credit account.
+    pub(crate) fn pending(self, named: PendingRef) -> Option<&'a PendingRow> {
+        self.pending_at(named.txn.first).or_else(|| self.pending_at(named.credit))?.get(named.txn)
     }
 
     /// Whether a key is here.

@@ -19,7 +19,7 @@ use crate::collections::chunk::Chunk;
 use crate::model::{Key, Value};
 
 /// Maximum number of rows in a piece.
-const PIECE: usize = 64;
+pub(super) const PIECE: usize = 64;
 
 /// A key with its value.
 #[derive(Clone)]
@@ -190,6 +190,53 @@ impl Sorted {
         let place: &dyn Place = &place;
         self.pieces.range_mut::<dyn Place, _>((Bound::Unbounded, Bound::Included(place))).next_back()
     }
+}
+
+/// A position in the pieces of a frozen copy.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Cursor {
+    pub(crate) piece: usize,
+    row: usize,
+}
+
+impl Cursor {
+    fn row<'a>(&self, pieces: &'a [Arc<Piece>]) -> Option<&'a Row> {
+        pieces.get(self.piece).map(|piece| &piece[self.row])
+    }
+
+    fn advance(&mut self, pieces: &[Arc<Piece>]) {
+        self.row += 1;
+        if self.row == pieces[self.piece].len() {
+            *self = Cursor { piece: self.piece + 1, row: 0 };
+        }
+    }
+}
+
+/// Passes the next key of two frozen copies, or a piece that they share. Returns the key's rows in the old and the new
+/// copy; `None` after the last key.
+pub(crate) fn next_pair<'a>(
+    (old, at_old): (&'a [Arc<Piece>], &mut Cursor),
+    (new, at_new): (&'a [Arc<Piece>], &mut Cursor),
+) -> Option<[Option<&'a Row>; 2]> {
+    let (before, after) = (at_old.row(old), at_new.row(new));
+    let order = match (before, after) {
+        (None, None) => return None,
+        (Some(before), Some(after)) if std::ptr::eq(before, after) => {
+            (*at_old, *at_new) =
+                (Cursor { piece: at_old.piece + 1, row: 0 }, Cursor { piece: at_new.piece + 1, row: 0 });
+            return Some([None; 2]);
+        }
+        (Some(before), Some(after)) => compare(before, after),
+        (Some(_), None) => Ordering::Less,
+        (None, Some(_)) => Ordering::Greater,
+    };
+    if order.is_le() {
+        at_old.advance(old);
+    }
+    if order.is_ge() {
+        at_new.advance(new);
+    }
+    Some([before.filter(|_| order.is_le()), after.filter(|_| order.is_ge())])
 }
 
 fn bound_of(row: &Row) -> LowerBound {

@@ -36,12 +36,6 @@ impl Versions {
         self.parts[part] = slot.next();
     }
 
-    /// Records a change of all keys in the entry at `slot`.
-    pub(crate) fn touch_all(&mut self, slot: Slot) {
-        self.keys.fill(slot.next());
-        self.parts.fill(slot.next());
-    }
-
     /// The version of a key.
     pub(crate) fn of_key(&self, key: &Key) -> Slot {
         self.keys[hash(key.as_bytes(), self.keys.len())]

@@ -15,7 +15,7 @@ use crate::ledger::history::linked::{Linked, Log, RowAt};
 use crate::ledger::section::Fault;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::reserve::is_pending_what_is_held;
-use crate::ledger::shards::{Shards, accounts, flows, keys, moves, reserve};
+use crate::ledger::shards::{Shards, accounts, flows, keys, reserve};
 use crate::ledger::state::{LedgerState, View};
 use crate::ledger::{Genesis, Ledger};
 use crate::lsm::row_log::Lost;
@@ -415,7 +415,7 @@ impl SnapshotDecoder {
                 accounts::load(&mut ledger.shards, decode(reader)?, ledger.clock.applied, &mut self.sum)
             }
             Section::Keys => keys::load(&mut ledger.shards, decode(reader)?),
-            Section::Archives => moves::load(&mut ledger.shards, decode(reader)?),
+
             Section::Ids => ledger.history.load_outcome(decode(reader)?),
             Section::Posted => ledger.history.load_posted(&decode(reader)?),
             Section::Pendings => reserve::load(&mut ledger.shards, decode(reader)?),
@@ -428,6 +428,8 @@ impl SnapshotDecoder {
             Section::BundleEnds => ledger.commits.bundles.load_end(decode(reader)?),
             Section::Queue => ledger.admission.load_waiter(&mut ledger.shards, decode(reader)?),
             Section::Replies => ledger.replies.load(decode(reader)?),
+            Section::Moves => ledger.moves.load(&mut ledger.shards, decode(reader)?),
+            Section::Copies => ledger.moves.load_row(&mut ledger.shards, decode(reader)?, ledger.clock.applied),
             Section::End => {
                 let End { digest } = decode(reader)?;
                 match self.digest.replace(digest) {
@@ -451,8 +453,12 @@ impl SnapshotDecoder {
             return Err(SnapshotDecodeError::Shape("limits"));
         }
         let (map, own) = (&head.map, &genesis.map);
-        // An account or key never changes its shard, but a shard may change its group between epochs.
-        if map.layout != own.layout || map.epoch < own.epoch || (map.epoch == own.epoch && map != own) {
+        // An account or key never changes its shard, and a shard changes its group only with its term.
+        let mut expected = own.clone();
+        if map.check().is_ok() {
+            expected.learn(map.moved());
+        }
+        if *map != expected {
             return Err(SnapshotDecodeError::Shape("shards"));
         }
         if self.loading.is_some() {
@@ -484,7 +490,7 @@ fn decode<T: Decode>(reader: &mut Reader<'_>) -> Result<T, SnapshotDecodeError> 
 /// A state with the clocks and limits of a head, but without rows.
 fn state_of(Tables { seed, parts }: Tables, head: &Head) -> LedgerState {
     let Head { format: _, group, limits, capacity, clock, arrivals, map, shards, counts: _ } = head;
-    let shards = Shards::empty(seed, *group, map.clone(), shards.iter().copied(), clock.applied, parts);
+    let shards = Shards::empty(seed, *group, map.clone(), shards, clock.applied, parts);
     let mut state = LedgerState::new(seed, *limits, shards, parts);
     (state.clock, state.capacity) = (clock.clone(), *capacity);
     state.admission.load_arrivals(*arrivals);
@@ -495,7 +501,8 @@ fn state_of(Tables { seed, parts }: Tables, head: &Head) -> LedgerState {
 fn load_balances(state: &mut LedgerState, row: BalancesAt) -> Result<(), Fault> {
     let kept = match state.shards.lookup(row.account) {
         Lookup::Local(place) => state.shards.row(place).flags.has(Flags::HISTORY),
-        _ => false,
+        Lookup::Remote => true, // Its shard has left, or is arriving.
+        Lookup::NotFound | Lookup::Unowned => false,
     };
     if !kept {
         return Err("balances of an account that keeps no history");

@@ -37,15 +37,18 @@ use super::commit::{CoordinatorRecord, Participation};
 use super::digest::DigestSum;
 use super::history::linked::HistorySnapshot;
 use super::replies::RepliesSnapshot;
-use super::section::{Row, Rows};
+use super::section::Rows;
 use super::sessions::SessionsSnapshot;
-use crate::ids::{Ballot, Epoch, GroupId, ShardId, Slot, Term};
+use crate::ids::{Ballot, Epoch, GroupId, ShardId, Slot};
 use crate::ledger::genesis::Limits;
+use crate::ledger::moves::MoveRecord;
 use crate::ledger::shards::ShardsSnapshot;
+use crate::ledger::shards::copy::CopiesSnapshot;
 use crate::ledger::state::{Clock, LedgerState};
 use crate::ledger::users::UserNumber;
 use crate::lsm::RowFile;
 use crate::message::command::{BundleEnd, Capacity};
+use crate::message::moves::HistoryCursor;
 use crate::model::{Members, UserName};
 use crate::placement::map::ShardMap;
 use crate::time::LogTime;
@@ -56,7 +59,7 @@ pub use decode::{KnownRows, LinkedRows, SnapshotDecodeError, SnapshotDecoder};
 pub use encode::SnapshotEncoder;
 
 /// The format version of snapshots written by this build.
-pub const SNAPSHOT_FORMAT: u8 = 9;
+pub const SNAPSHOT_FORMAT: u8 = 10;
 
 /// Maximum size of a chunk's rows in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -75,7 +78,6 @@ enum Section {
     Users,
     Accounts,
     Keys,
-    Archives,
     Ids,
     Posted,
     Pendings,
@@ -88,12 +90,14 @@ enum Section {
     BundleEnds,
     Queue,
     Replies,
+    Moves,
+    Copies,
     End,
 }
 wire_tags!(Section {
-    1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 3 => Keys, 16 => Archives, 4 => Ids, 5 => Posted, 13 => Pendings,
+    1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 3 => Keys,  4 => Ids, 5 => Posted, 13 => Pendings,
     14 => Balances, 6 => Flows, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 10 => Queue,
-    11 => Replies, 12 => End,
+    11 => Replies, 16 => Moves, 20 => Copies, 12 => End,
 });
 
 /// The first row of a snapshot.
@@ -106,8 +110,8 @@ struct Head {
     clock: Clock,
     arrivals: u64,
     map: ShardMap,
-    /// The shards of the group, with their terms.
-    shards: Vec<(ShardId, Term)>,
+    /// The group's shards whose rows do not begin with its history, with their beginnings.
+    shards: Vec<(ShardId, HistoryCursor)>,
     counts: Counts,
 }
 
@@ -176,7 +180,7 @@ impl Counts {
             keys: state.shards.key_sums().len,
             ids: state.history.ids(),
             posted: state.history.posted().len(),
-            pendings: state.shards.pending().len(),
+            pendings: state.shards.own().pending().map(|pending| pending.len()).sum(),
             balances: state.history.balances().len(),
         }
     }
@@ -193,14 +197,13 @@ impl Head {
             clock: state.clock.clone(),
             arrivals: state.admission.queue().arrivals(),
             map: state.shards.map().clone(),
-            shards: state.shards.own().terms(),
+            shards: state.shards.own().arrived(),
             counts: Counts::of(state),
         }
     }
 
     fn digest(&self, sum: &mut DigestSum) {
         self.clock.digest(self.arrivals, self.capacity, self.map.epoch, sum);
-        self.shards.iter().for_each(|shard| shard.digest(sum));
     }
 }
 
@@ -234,6 +237,8 @@ struct Parts {
     bundle_ends: Vec<Arc<BundleEnd>>,
     queue: Vec<(QueuePosition, Arc<QueuedOperation>)>,
     replies: RepliesSnapshot,
+    moves: Vec<MoveRecord>,
+    copies: CopiesSnapshot,
     /// The sum of the digests that the tables maintain.
     kept: u128,
 }
@@ -247,7 +252,7 @@ impl Parts {
             Section::Users => &self.users,
             Section::Accounts => &self.shards.accounts,
             Section::Keys => &self.shards.keys,
-            Section::Archives => &self.shards.archives,
+
             Section::Ids => &self.history.ids,
             Section::Posted => &self.history.posted,
             Section::Pendings => &self.shards.pendings,
@@ -260,6 +265,8 @@ impl Parts {
             Section::BundleEnds => &self.bundle_ends,
             Section::Queue => &self.queue,
             Section::Replies => &self.replies,
+            Section::Moves => &self.moves,
+            Section::Copies => &self.copies,
             Section::End => return None,
         })
     }
@@ -337,8 +344,10 @@ impl LedgerState {
             commits,
             sessions,
             replies,
+            moves,
         } = self;
-        let sums = [history.sum(), shards.sum(), sessions.sum(), replies.sum()];
+        let sums = [history.sum(), shards.sum(), sessions.sum(), replies.sum(), moves.sum()];
+        let (moves, copies) = moves.snapshot();
         let (records, held) = commits.snapshot();
         let (bundles, bundle_ends) = commits.bundles.snapshot();
         Snapshot(Arc::new(Parts {
@@ -353,6 +362,8 @@ impl LedgerState {
             bundle_ends,
             queue: admission.snapshot(),
             replies: replies.snapshot(),
+            moves,
+            copies,
             kept: sums.into_iter().fold(0, u128::wrapping_add),
         }))
     }

@@ -277,7 +277,11 @@ impl Leader {
             LocalMessage::Promised(ballot) => return self.on_promised(ballot, effects),
             LocalMessage::Members(members) => return self.on_members(members, effects),
             LocalMessage::Remembered(rows) => self.common.memory = rows.into(),
-            LocalMessage::Applied(_) | LocalMessage::Serve(_) | LocalMessage::Propose(_) | LocalMessage::Answers(_) => {
+            LocalMessage::Applied(_)
+            | LocalMessage::Serve(_)
+            | LocalMessage::Propose(_)
+            | LocalMessage::Answers(_)
+            | LocalMessage::OpenShards(_) => {
                 let (state, mut cx) = self.parts(effects);
                 match (state, message) {
                     (LeaderState::Leading(leading), message) => leading.on_local(message, &mut cx),

@@ -4,7 +4,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::ids::{Ballot, GroupId, Slot};
+use super::Replica;
+use super::acceptor::Acceptor;
+use super::common::Context;
+use super::reads::Reads;
+use crate::ids::{Ballot, Epoch, GroupId, Slot};
 use crate::ledger::Ledger;
 use crate::lsm::{Priority, StorageTask};
 use crate::message::LocalMessage;
@@ -16,11 +20,6 @@ use crate::message::txn::BundleVote;
 use crate::role::{Effect, Effects, Event};
 use crate::time::LogTime;
 use crate::wal::record::Record;
-
-use super::Replica;
-use super::acceptor::Acceptor;
-use super::common::Context;
-use super::reads::Reads;
 
 /// Operations per slice: well under a millisecond.
 const SLICE: usize = 512;
@@ -40,13 +39,23 @@ pub(super) struct Executor {
     pub(super) serving: Option<Ballot>,
     // The last progress report to the leader role.
     told: Option<AppliedTo>,
+    // The epoch of the last map that the other roles were told.
+    epoch: Epoch,
     // Empty between two slices, to be used again.
     outputs: Vec<Output>,
 }
 
 impl Executor {
     pub(super) fn new(ledger: Ledger) -> Executor {
-        Executor { ledger, backlog: VecDeque::new(), settled: 0, serving: None, told: None, outputs: Vec::new() }
+        Executor {
+            ledger,
+            backlog: VecDeque::new(),
+            settled: 0,
+            serving: None,
+            told: None,
+            epoch: Epoch(1),
+            outputs: Vec::new(),
+        }
     }
 
     /// Counts a finished storage task.
@@ -83,20 +92,33 @@ impl Executor {
             time: self.ledger.time(),
             date: self.ledger.date(),
             counter: self.ledger.view().counter(),
-            shards: Vec::new(),
+            map: self.ledger.view().map().clone(),
             coordinated: Vec::new(),
             in_doubt: Vec::new(),
             bundles: Vec::new(),
             bundle_ends: Vec::new(),
+            departures: Vec::new(),
         };
         effects.send_local(RoleKind::Leader, LocalMessage::Serve(serve.clone()));
-        let (shards, coordinated) = (self.ledger.view().shards(), self.ledger.view().coordinated());
+        let coordinated = self.ledger.view().coordinated();
         let (bundles, bundle_ends) = (self.ledger.bundles().prepared(group, true), self.ledger.bundles().ends());
-        let coordinated = Serve { shards, coordinated, bundles, bundle_ends, ..serve.clone() };
+        let coordinated = Serve { coordinated, bundles, bundle_ends, ..serve.clone() };
         effects.send_local(RoleKind::Coordinator, LocalMessage::Serve(coordinated));
         let (in_doubt, bundles) = (self.ledger.view().in_doubt(), self.ledger.bundles().prepared(group, false));
-        let in_doubt = Serve { in_doubt, bundles, ..serve };
+        let in_doubt = Serve { in_doubt, bundles, ..serve.clone() };
         effects.send_local(RoleKind::Participant, LocalMessage::Serve(in_doubt));
+        let departures = Serve { departures: self.ledger.view().departures(), ..serve };
+        effects.send_local(RoleKind::Mover, LocalMessage::Serve(departures));
+    }
+
+    /// Tells the coordinator and the mover if the group has got or lost a shard, whether this node leads or not.
+    fn tell_owners(&mut self, effects: &mut Effects) {
+        let map = self.ledger.view().map();
+        if std::mem::replace(&mut self.epoch, map.epoch) != map.epoch {
+            for role in [RoleKind::Coordinator, RoleKind::Mover] {
+                effects.send_local(role, LocalMessage::Owners(map.moved()));
+            }
+        }
     }
 
     /// Reports the progress: a candidate waits for chosen entries to be applied, and a leader must know about expiry
@@ -139,6 +161,7 @@ impl Executor {
         let mut answers: Vec<ClientOutput> = Vec::new();
         let mut coordinator: Vec<TxnOutput> = Vec::new();
         let mut participant: Vec<TxnOutput> = Vec::new();
+        let mut mover: Vec<TxnOutput> = Vec::new();
         let applied = self.ledger.applied();
         for output in self.outputs.drain(..) {
             match output {
@@ -153,6 +176,7 @@ impl Executor {
                         participant.push(event);
                     }
                     TxnOutput::Resolved { .. } => participant.push(event),
+                    TxnOutput::Move(_) => mover.push(event),
                     _ => coordinator.push(event),
                 },
                 Output::Read(account, value) => reads.on_output(account, value, applied, cx),
@@ -162,11 +186,12 @@ impl Executor {
         if !answers.is_empty() {
             cx.effects.send_local(RoleKind::Leader, LocalMessage::Answers(answers));
         }
-        if !coordinator.is_empty() {
-            cx.effects.send_local(RoleKind::Coordinator, LocalMessage::Events(coordinator));
-        }
-        if !participant.is_empty() {
-            cx.effects.send_local(RoleKind::Participant, LocalMessage::Events(participant));
+        let roles =
+            [(RoleKind::Coordinator, coordinator), (RoleKind::Participant, participant), (RoleKind::Mover, mover)];
+        for (role, events) in roles {
+            if !events.is_empty() {
+                cx.effects.send_local(role, LocalMessage::Events(events));
+            }
         }
     }
 }
@@ -187,6 +212,8 @@ impl Replica {
         // Now the acknowledgements only include members of the group.
         self.memory.tell_leader(effects);
         self.apply(effects);
+        // Before the outputs, so that a client that is told `Moved` finds the new owner in this node's map.
+        self.executor.tell_owners(effects);
         // Respond to reads that went through the log first, before others see a later value.
         self.executor.route(&mut self.reads, &mut self.common.with(effects));
         // Applying may have produced rows to flush, or require pages to be read.
@@ -197,6 +224,8 @@ impl Replica {
         let is_restoring = self.is_restoring();
         self.local_reads.serve(&self.executor.ledger, is_restoring, &mut self.common.with(effects));
         self.scans.go_on(&mut self.executor.ledger, self.common.config.parts, effects);
+        // After the outputs, so that the mover knows of a freeze before it gets the seal.
+        self.exports.go_on(&mut self.executor.ledger, effects);
         // Applied entries are no longer needed in memory.
         self.acceptor.trim();
         // Report the progress last, so that it includes everything above.
@@ -220,6 +249,7 @@ impl Replica {
             if done {
                 self.on_state(effects);
                 self.scans.begin(&mut self.executor.ledger);
+                self.exports.begin_rounds(&mut self.executor.ledger);
             }
         }
     }
@@ -278,6 +308,7 @@ impl Replica {
             self.executor.send_serve((leader, self.common.config.group), effects);
         } else if self.executor.serving.take().is_some() {
             self.reads.refuse(&mut self.common.with(effects));
+            self.exports.release_all(effects);
         }
     }
 }

@@ -4,11 +4,12 @@
 //! chosen entries with other replicas. [`executor`] runs the ledger in slices. [`snapshots`] bounds the log, and
 //! [`snapshot_transfer`] writes and fetches snapshots. [`reads`] serves reads that the leader has confirmed,
 //! [`local_reads`] those at other consistency levels, and [`operator`] the command line. [`scans`] computes totals.
-//! [`restore`] rebuilds a lost state.
+//! [`restore`] rebuilds a lost state, and [`exports`] reads shards that move away.
 
 mod acceptor;
 mod common;
 mod executor;
+mod exports;
 mod learner;
 mod local_reads;
 mod log_disk;
@@ -35,6 +36,7 @@ use crate::planted::{Bug, planted};
 use crate::role::{Effects, Event, Input, Role};
 use crate::time::Time;
 use crate::wal::record::Recovered;
+use exports::Exports;
 
 use acceptor::Acceptor;
 use common::Common;
@@ -83,6 +85,7 @@ pub struct Replica {
     transfer: InTransit,
     reads: Reads,
     local_reads: LocalReads,
+    exports: Exports,
 }
 
 impl Replica {
@@ -109,6 +112,7 @@ impl Replica {
             transfer: InTransit::default(),
             reads: Reads::default(),
             local_reads: LocalReads::default(),
+            exports: Exports::default(),
             acceptor: Acceptor::new(recovered),
         }
     }
@@ -281,7 +285,13 @@ impl Replica {
             LocalMessage::Follow(follow) => {
                 cx.common.hint = follow;
                 self.reads.refuse(&mut cx);
+                self.exports.release_all(effects);
             }
+            LocalMessage::Pull(pull) if self.executor.serving == Some(pull.stream.ballot) => {
+                self.exports.on_pull(pull, cx.common.config.parts, effects);
+            }
+            LocalMessage::Pull(_) => {} // Another leader has started, so the mover will be told to follow.
+            LocalMessage::Release(id) => self.exports.release(id, effects),
             _ => effects.trace(Event::IgnoreMisdirected, || "local message".to_owned()),
         }
     }

@@ -21,6 +21,7 @@ impl Replica {
             OperatorCall::Keys(call) => OperatorAnswer::Keys(ledger.view().keys_page(&call)),
             OperatorCall::Posted(call) => OperatorAnswer::Posted(ledger.view().posted_page(&call)),
             OperatorCall::PostedDigest(call) => OperatorAnswer::PostedDigest(ledger.view().posted_digest(&call)),
+            OperatorCall::Shards(_) => OperatorAnswer::Shards(ledger.view().shards_page()),
             OperatorCall::InDoubt(_) => OperatorAnswer::InDoubt(ledger.view().pending_page()),
             OperatorCall::Totals(_) => {
                 let (ledger, parts) = (&mut self.executor.ledger, self.common.config.parts);

@@ -4,7 +4,7 @@
 //! no room here is not lost. But it does so only every few seconds, and any number of transfers may expire at once. So
 //! they wait here for their turn, and an attempt that meets another operation in progress is soon repeated.
 
-use super::serving::Serving;
+use super::serving::{Serving, term_of};
 use crate::model::{Action, Expire};
 use crate::role::Event;
 use crate::time::Span;
@@ -30,7 +30,7 @@ impl Serving {
     pub(super) fn expire(&mut self, expire: Expire, cx: &mut Context<'_>) {
         let action = Action::from(expire);
         let id = action.txn(&cx.shared.map);
-        if self.txns.contains_key(&id) {
+        if self.txns.contains_key(&id) || term_of(id, cx).is_none() {
             self.queues.expiring.remove(&expire.named().txn);
             return;
         }

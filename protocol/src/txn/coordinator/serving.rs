@@ -9,7 +9,7 @@ use super::expiry::{PATIENCE, TRIES};
 use super::peers::Peers;
 use super::places::Queues;
 use super::requests::{RequestItem, Requests};
-use crate::ids::{Age, Attempt, Ballot, GroupId, NodeId, Origin, ShardId, Term, TransferId, TxnId};
+use crate::ids::{Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ShardId, Term, TransferId, TxnId};
 use crate::ledger::{replies_of, swapped_of};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, Refused, Request, Response, TransactionDone, Why};
@@ -27,7 +27,7 @@ use crate::planted::{Bug, planted};
 use crate::role::{Effect, Event, Summary, Timer};
 use crate::time::{Date, LogTime, Span, Time};
 use crate::txn::recovery::{self, Answer, Known, RecoveryAction};
-use crate::txn::role::{Context, Phase, Service};
+use crate::txn::role::{Context, Phase, Service, refused};
 use crate::txn::{label, shown};
 use crate::wire::codec::{Reader, from_slice};
 
@@ -48,8 +48,7 @@ const BACKOFF_DOUBLINGS: u32 = 5;
 #[derive(Clone, Debug)]
 pub struct Serving {
     ballot: Ballot,
-    // The shards of this group, with their terms.
-    shards: BTreeMap<ShardId, Term>,
+
     // The age counter: the last value assigned or received.
     pub(super) counter: u64,
     pub(super) requests: Requests,
@@ -136,10 +135,9 @@ impl Asked {
 }
 
 impl Serving {
-    fn new(ballot: Ballot, shards: BTreeMap<ShardId, Term>, counter: u64) -> Serving {
+    fn new(ballot: Ballot, counter: u64) -> Serving {
         Serving {
             ballot,
-            shards,
             counter,
             requests: Requests::default(),
             backlog: VecDeque::new(),
@@ -270,7 +268,7 @@ impl Serving {
         }
         let own = cx.shared.me.group;
         let within = |transfer: &Transfer| cx.shared.map.owner_of(transfer.credit) == Some(own);
-        if term_of(&self.shards, id, cx).is_none() || matches!(&action, Action::Transfer(it) if within(it)) {
+        if term_of(id, cx).is_none() || matches!(&action, Action::Transfer(it) if within(it)) {
             return self.requests.finish(waiter, &TransferResult::Moved.into(), cx.effects);
         }
         match self.attach(id, waiter, &action) {
@@ -331,11 +329,17 @@ impl Serving {
 
     // Begins a new attempt. Applied state shows that all earlier ones have ended.
     pub(super) fn begin(&mut self, id: TxnId, cx: &mut Context<'_>) {
-        let Some(term) = term_of(&self.shards, id, cx) else {
+        let Some(term) = term_of(id, cx) else {
             return self.finish(id, &TransferResult::Moved.into(), cx);
         };
         let Some(txn) = self.txns.get_mut(&id) else { return };
         assert!(txn.current.is_none(), "a retry begins only when the previous attempt has ended (hazard S7)");
+        // Shards may have moved since the last attempt.
+        if txn.tries > 0 && cx.shared.map.epoch > Epoch(1) {
+            self.peers.sub(txn.others());
+            txn.participants = txn.action.participants(&cx.shared.map);
+            self.peers.add(txn.others(), cx.now + cx.shared.probe_after);
+        }
         let own = matches!(txn.action, Action::Expire(_)).then_some(cx.now + PATIENCE);
         let latest = txn.waiters.iter().map(|waiter| self.requests.give_up(*waiter)).chain(own).max();
         let give_up = latest.unwrap_or(cx.now);
@@ -605,8 +609,8 @@ impl Service for Serving {
     const IGNORED: Event = Event::CoordinatorIgnored;
 
     fn begin(mut serve: Serve, cx: &mut Context<'_>) -> Serving {
-        let (shards, coordinated) = (std::mem::take(&mut serve.shards), std::mem::take(&mut serve.coordinated));
-        let mut serving = Serving::new(serve.ballot, shards.into_iter().collect(), serve.counter);
+        let coordinated = std::mem::take(&mut serve.coordinated);
+        let mut serving = Serving::new(serve.ballot, serve.counter);
         serving.bundles.recover(&mut serve, &mut serving.peers, cx);
         coordinated.into_iter().for_each(|record| serving.recover(record, serve.time, cx));
         serving
@@ -659,8 +663,9 @@ impl Service for Serving {
                 let alone = self.bundles.on_ended_here(end, cx);
                 self.backlog.extend(alone);
             }
-            // These are for the participant.
-            TxnOutput::Voted { .. }
+            // These are for other roles.
+            TxnOutput::Move(_)
+            | TxnOutput::Voted { .. }
             | TxnOutput::Resolved { .. }
             | TxnOutput::BundleVoted(_)
             | TxnOutput::BundleEnded(_) => {}
@@ -697,7 +702,9 @@ impl Service for Serving {
             | TxnMessage::Resolve(_)
             | TxnMessage::Probe(_)
             | TxnMessage::Bundle(_)
-            | TxnMessage::BundleEnd(_) => unreachable!("these messages are for participants"),
+            | TxnMessage::BundleEnd(_)
+            | TxnMessage::Move(_)
+            | TxnMessage::Owners(_) => unreachable!("these messages are handled elsewhere"),
         }
     }
 
@@ -780,11 +787,6 @@ impl Service for Serving {
     }
 }
 
-fn refused(follow: &Follow) -> Refused {
-    let why = if follow.no_quorum { Why::NoQuorum } else { Why::NotLeader };
-    Refused { why, leader: follow.leader, after: Span(0) }
-}
-
 fn undecided((txn, open): (&TxnId, &Txn)) -> String {
     let Some(current) = &open.current else { return format!("{txn}: between two tries") };
     let vote = |(group, vote): (_, &Option<_>)| match vote {
@@ -796,8 +798,9 @@ fn undecided((txn, open): (&TxnId, &Txn)) -> String {
 }
 
 /// The term of a transaction's home shard; `None` if the shard is not in this group.
-fn term_of(shards: &BTreeMap<ShardId, Term>, id: TxnId, cx: &Context<'_>) -> Option<Term> {
-    cx.shared.map.shard_of(id.first).and_then(|shard| shards.get(&shard)).copied()
+pub(super) fn term_of(id: TxnId, cx: &Context<'_>) -> Option<Term> {
+    let home = cx.shared.map.ownership(cx.shared.map.shard_of(id.first)?)?;
+    (home.owner == cx.shared.me.group).then_some(home.term)
 }
 
 /// Whether the left key of a swap is in one of these shards.

@@ -116,11 +116,12 @@ impl Books {
             time: self.ledger.time(),
             date: self.ledger.date(),
             counter: self.ledger.view().counter(),
-            shards: self.ledger.view().shards(),
+            map: self.ledger.view().map().clone(),
             coordinated: self.ledger.view().coordinated(),
             in_doubt: self.ledger.view().in_doubt(),
             bundles: [true, false].map(|own| self.ledger.bundles().prepared(self.group, own)).concat(),
             bundle_ends: self.ledger.bundles().ends(),
+            departures: self.ledger.view().departures(),
         }
     }
 }

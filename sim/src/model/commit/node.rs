@@ -194,7 +194,7 @@ impl Node {
         match role {
             RoleKind::Coordinator => self.coordinator.step(self.now, input, &mut effects),
             RoleKind::Participant => self.participant.step(self.now, input, &mut effects),
-            RoleKind::Leader | RoleKind::Replica => return false,
+            RoleKind::Leader | RoleKind::Replica | RoleKind::Mover => return false,
         }
         let mut again = false;
         while let Some(effect) = effects.pop() {
@@ -208,6 +208,7 @@ impl Node {
                 }
                 Effect::Continue => again = true,
                 Effect::Send { .. }
+                | Effect::Owners(_)
                 | Effect::Persist { .. }
                 | Effect::Fetch { .. }
                 | Effect::Snapshot(_)

@@ -87,6 +87,7 @@ fn show_command(command: &Command) -> String {
         Command::Forget(_) => "Forget".to_owned(),
         Command::Bundle(b) => format!("Bundle {}", b.id),
         Command::BundleEnd(e) => format!("BundleEnd {} {:?}", e.id, e.refused),
+        Command::Move(m) => m.kind().to_owned(),
         Command::Client(_) | Command::Read(_) | Command::Cancel(_) => "a client's command".to_owned(),
     }
 }
@@ -106,6 +107,8 @@ fn show(message: &TxnMessage) -> String {
         TxnMessage::BundleVote(m) => format!("BundleVote {} {:?}", m.id, m.refused),
         TxnMessage::BundleEnd(m) => format!("BundleEnd {} {:?}", m.id, m.refused),
         TxnMessage::BundleEnded(m) => format!("BundleEnded {}", m.id),
+        TxnMessage::Move(m) => m.kind().to_owned(),
+        TxnMessage::Owners(_) => "Owners".to_owned(),
         TxnMessage::ProbeReply(m) => {
             let labels: Vec<String> = m.missing.iter().map(|(txn, of)| label(*txn, *of)).collect();
             format!("ProbeReply {}", labels.join(", "))

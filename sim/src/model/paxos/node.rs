@@ -247,7 +247,7 @@ impl Run<'_> {
         match role {
             RoleKind::Leader => self.node.leader.step(self.node.now, input, &mut effects),
             RoleKind::Replica => self.node.replica.step(self.node.now, input, &mut effects),
-            RoleKind::Coordinator | RoleKind::Participant => return,
+            RoleKind::Coordinator | RoleKind::Participant | RoleKind::Mover => return,
         }
         while let Some(effect) = effects.pop() {
             self.carry_out(me, effect);
@@ -270,7 +270,7 @@ impl Run<'_> {
             Effect::Snapshot(_) | Effect::ReadSnapshot { .. } | Effect::RunTask(_) => {
                 unreachable!("a model's log is short")
             }
-            Effect::Reply { .. } | Effect::Trace(_) => {}
+            Effect::Reply { .. } | Effect::Trace(_) | Effect::Owners(_) => {}
             Effect::Continue => self.again = true,
         }
     }

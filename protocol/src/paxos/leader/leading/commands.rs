@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::open_shards::OpenShards;
 use crate::ids::{CommandRef, Origin, Slot};
 use crate::message::client::{
     CreatedDone, OutcomeDone, Refused, Response, TransactionDone, TransactionItem, TransactionsDone, TransfersDone, Why,
@@ -37,6 +38,7 @@ pub(super) struct Commands {
     unwritten: VecDeque<CommandRef>,
     // Whether the last entry had no room for any of the waiting clients' commands.
     clients_first: bool,
+    pub(super) open: OpenShards,
 }
 
 /// A client that waits for the response to a command in the log.
@@ -162,7 +164,7 @@ impl Commands {
             add_internal(&mut self.batch, &mut commands, &mut bytes);
         }
         let internal = commands.len();
-        while let Some(pending) = self.batch.pop(room(&commands, bytes)) {
+        while let Some(mut pending) = self.batch.pop(room(&commands, bytes)) {
             let waited = now.since(pending.arrived);
             if waited >= pending.deadline {
                 effects.reply(pending.origin, Response::refused(Why::Expired));
@@ -176,6 +178,11 @@ impl Commands {
             bytes += pending.bytes();
             let place = CommandRef { slot, index: commands.len() as u32 };
             let at_once = matches!(&pending.command, ClientWork::Command(it) if it.kind.is_answered_at_once());
+            if let (AckLevel::At(Level::Any, until), ClientWork::Command(command)) = (pending.wanted, &pending.command)
+                && !self.open.take(command)
+            {
+                pending.wanted = AckLevel::At(Level::Session, until); // The client gets the real results.
+            }
             let before = self.waiting.insert(place, Waiting::new(pending.origin, pending.wanted, at_once));
             assert!(before.is_none(), "each command has its own place in the log");
             if matches!(pending.wanted, AckLevel::At(Level::Any, _)) {

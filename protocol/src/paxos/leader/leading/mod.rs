@@ -17,6 +17,7 @@ mod health;
 mod leader_transfer;
 mod log_clock;
 mod member_change;
+mod open_shards;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod reads;
@@ -37,6 +38,7 @@ use crate::planted::{Bug, planted};
 use crate::quorum::Quorum;
 use crate::role::{Effect, Event, Summary, Timer};
 use crate::time::{Date, Time};
+use open_shards::OpenShards;
 
 use super::candidate::{ElectionResult, Promised};
 use super::common::{Common, Context, Next};
@@ -147,6 +149,7 @@ impl Leading {
                 self.health.on_applied(&applied, cx.common.now);
             }
             LocalMessage::Serve(serve) => self.on_serve(&serve, cx),
+            LocalMessage::OpenShards(shards) => self.commands.open.set(shards),
             LocalMessage::Propose(commands) => self.commands.push_internal(commands),
             LocalMessage::Answers(outputs) => {
                 let chosen = self.replication.log().chosen();
@@ -165,6 +168,7 @@ impl Leading {
             return;
         }
         self.replication.clock.start(serve, cx.common.now);
+        self.commands.open = OpenShards::new(&serve.map, cx.common.config.group);
         cx.effects.note(Event::Serve, format!("with {}", serve.ballot));
         self.propose(cx);
     }

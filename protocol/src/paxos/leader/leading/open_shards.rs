@@ -1,0 +1,39 @@
+//! Decides whether a write at level `any` may be acknowledged before it is applied. It may not if it could meet a shard that
+//! is about to leave, or is not here: it would be dropped, although no leader was lost (hazard G29).
+
+use crate::ids::{GroupId, ShardId};
+use crate::message::command::{ClientCommand, CommandKind};
+use crate::model::{BATCH_LIMIT, Transaction, Transfer};
+use crate::placement::map::ShardMap;
+use crate::wire::codec::{Decode, Reader, from_slice};
+
+/// The shards of the group that take every write. None before the leader serves.
+#[derive(Clone, Debug, Default)]
+pub(super) struct OpenShards(Option<(ShardMap, Vec<ShardId>)>);
+
+impl OpenShards {
+    /// All shards of the group.
+    pub(super) fn new(map: &ShardMap, group: GroupId) -> OpenShards {
+        OpenShards(Some((map.clone(), map.shards_of(group))))
+    }
+
+    /// These shards, which are sorted.
+    pub(super) fn set(&mut self, shards: Vec<ShardId>) {
+        if let Some((_, open)) = &mut self.0 {
+            *open = shards;
+        }
+    }
+
+    /// Whether a command uses only open shards.
+    pub(super) fn take(&self, command: &ClientCommand) -> bool {
+        let Some((map, open)) = &self.0 else { return false };
+        let is_open = |shard: ShardId| open.binary_search(&shard).is_ok();
+        if command.kind == CommandKind::Transaction {
+            return from_slice::<Transaction>(&command.body).is_ok_and(|it| it.shards(map).all(is_open));
+        }
+        let mut reader = Reader::new(&command.body);
+        let Some(count) = reader.array_len().ok().filter(|count| *count as usize <= BATCH_LIMIT) else { return false };
+        let takes = |it: Transfer| [it.debit, it.credit].into_iter().filter_map(|id| map.shard_of(id)).all(is_open);
+        (0..count).all(|_| Transfer::decode(&mut reader).is_ok_and(takes))
+    }
+}

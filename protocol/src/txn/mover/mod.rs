@@ -1,0 +1,283 @@
+//! The mover: gives shards to other groups, and takes them, while both serve.
+//!
+//! ```text
+//! operator   source                                                 target
+//! order ---> Order logged
+//!            Offer -----------------------------------------------> Expect logged
+//!            pieces, in rounds -----------------------------------> Import logged, one for each
+//!            Drain logged; frozen once nothing is in doubt
+//!            the last round, with a seal -------------------------> Import logged: the copy is complete
+//!            Commit logged: the shard is gone <-------------------- Progress
+//!            End -------------------------------------------------> End logged: the shard is here
+//!            Forget logged <--------------------------------------- Ended
+//! ```
+//!
+//! **Copying.** The source's leader reads the shard in rounds ([`Export`](crate::ledger::Export)), each with what has
+//! changed since the one before, until a round is short. Everything enters the target through its log, so its replicas,
+//! snapshots and digests need nothing new. A new leader of the source continues the history where the target is, and sends
+//! the tables again.
+//!
+//! **Handing over** is a two-phase commit that the source decides. While the shard *drains*, it takes only writes that the
+//! group can carry out alone and at once; decisions always pass (hazard G8). When nothing in it is in doubt, it is *frozen*:
+//! the source's yes vote. The last round ends with a seal, and the target's vote is that its copy matches the seal. Whatever
+//! the shard keeps out is told to come again, and nothing waits for a move, so there is no deadlock. If either step takes too
+//! long, the shard is opened again, and the next attempt gets twice the time (hazard G22).
+//!
+//! # Why it is safe
+//!
+//! **One owner.** The source loses the shard by `Commit`, and the target only hears of a commit that is applied (hazards G9,
+//! G14). Orders, pauses and cancellations are in the same log, and a shard has one undecided move at a time. So there are
+//! never two targets, and a target drops its copy only when the move can no longer commit (hazard G12).
+//!
+//! **Nothing is lost.** No entry changes a frozen shard: that is checked when commands are applied, not when they arrive
+//! (hazard G18). `Commit` only has an effect in the attempt that it names (hazard G11), and a new leader's first entry ends
+//! every attempt (hazard G10). Pieces apply in order, and only those of the newest stream (hazard G19). A leader sends
+//! nothing after a seal unless the attempt has ended, and begins a stream only when none is in progress. So the copy that the
+//! target has called complete is the one that it will serve.
+//!
+//! **Nothing is doubled.** The outcomes of a shard's ids move with it, and none is undecided when it freezes (hazards G5,
+//! G6). A late copy of a request is refused at the source, and finds its outcome at the target.
+//!
+//! **No wrong answers.** Only the group that has a shard when an entry is applied gives final answers; a copy is invisible
+//! (hazard G16). Maps are hints, which movers spread, and a wrong one costs a retry (hazard G42).
+//!
+//! # Why it terminates
+//!
+//! The source keeps its record until the target has acknowledged the end (hazard G31). While both groups have majorities,
+//! nothing stays in doubt for longer than its deadline and a failover, so an attempt with enough time succeeds. Without the
+//! target's majority the shard keeps serving, unless the move is committed: then it waits for both groups.
+
+mod source;
+mod stream;
+
+use std::collections::BTreeMap;
+
+use super::role::{Context, GroupRole, Phase, Service, ignore, refused};
+use super::shown;
+use crate::ids::{Ballot, Epoch, GroupId, MoveId, NodeId, Origin, ShardId};
+use crate::message::address::{Address, RoleKind};
+use crate::message::client::{Call, Request, Response, Why};
+use crate::message::command::Command;
+use crate::message::local::{Follow, Serve};
+use crate::message::moves::{MoveAction, MoveCommand, MoveMessage, MoveOrder, MoveOutput, OrderResult, Pulled};
+use crate::message::operator::{MoveDone, MoveStatus, MovesPage, OperatorAnswer, OperatorCall};
+use crate::message::output::TxnOutput;
+use crate::message::txn::Owners;
+use crate::message::{LocalMessage, TxnMessage};
+use crate::model::Grant;
+use crate::role::{Event, Summary};
+use crate::time::{Span, Time};
+use source::Source;
+
+/// Interval at which a group repeats its moves to all other nodes, which may have missed them, or restarted.
+const ANNOUNCE_EVERY: Span = Span::from_millis(1_000);
+
+/// Maximum number of orders that wait for the log.
+const ORDERS_LIMIT: usize = 1024;
+
+/// The mover of a group, on one node. Active only while its node leads the group.
+pub type Mover = GroupRole<Serving>;
+
+/// The state of a mover while its node leads. As a target it needs none: it proposes what it gets, and reports the results.
+#[derive(Clone, Debug)]
+pub struct Serving {
+    ballot: Ballot,
+    /// One for each record in the applied state.
+    sources: BTreeMap<MoveId, Source>,
+    /// The last move of each shard whose record is deleted.
+    ended: BTreeMap<ShardId, MoveStatus>,
+    /// The operators who wait, by the number of their order.
+    orders: BTreeMap<u64, Origin>,
+    /// What the leader was last told.
+    open: Vec<ShardId>,
+    /// The epoch that other nodes were last told, and when they are told again.
+    announced: (Epoch, Option<Time>),
+    proposals: Vec<MoveCommand>,
+}
+
+fn answer(origin: Origin, result: OrderResult, cx: &mut Context<'_>) {
+    cx.effects.reply(origin, Response::Operator(OperatorAnswer::Move(MoveDone { result })));
+}
+
+impl Serving {
+    fn on_order(&mut self, origin: Origin, order: MoveOrder, cx: &mut Context<'_>) {
+        if matches!(order.action, MoveAction::Start(to) if !cx.shared.leaders.has(to.target)) {
+            return answer(origin, OrderResult::NoSuchGroup, cx);
+        }
+        if self.orders.len() >= ORDERS_LIMIT {
+            return cx.effects.reply(origin, Response::refused(Why::Overloaded));
+        }
+        cx.shared.number += 1;
+        self.orders.insert(cx.shared.number, origin);
+        self.proposals.push(MoveCommand::Order((cx.shared.number, order)));
+    }
+
+    fn page(&self, cx: &Context<'_>) -> MovesPage {
+        let mut moves = self.ended.clone();
+        moves.extend(self.sources.iter().map(|(id, source)| (id.shard, source.status(cx))));
+        MovesPage { moves: moves.into_values().collect() }
+    }
+
+    fn on_move(&mut self, from: Address, message: MoveMessage, cx: &mut Context<'_>) {
+        let is_new_leader = cx.shared.leaders.heard(from.group, from.node, cx.now);
+        match message {
+            MoveMessage::Offer(offer) => self.proposals.push(MoveCommand::Expect(offer)),
+            MoveMessage::Piece(piece) => self.proposals.push(MoveCommand::Import(piece)),
+            MoveMessage::End(end) => self.proposals.push(MoveCommand::End(end)),
+            MoveMessage::Progress(progress) => {
+                let source = self.sources.get_mut(&progress.stream.id).filter(|source| source.target() == from.group);
+                source.into_iter().for_each(|source| source.on_progress(&progress, &mut self.proposals, cx));
+            }
+            MoveMessage::Ended((id, _)) => {
+                let source = self.sources.get_mut(&id).filter(|source| source.target() == from.group);
+                source.into_iter().for_each(|source| source.on_ended(&mut self.proposals));
+            }
+        }
+        if is_new_leader {
+            self.hurry(|target| target == from.group, cx.now);
+        }
+    }
+
+    /// Messages to these targets may be lost: asks them at once.
+    fn hurry(&mut self, is_lost: impl Fn(GroupId) -> bool, now: Time) {
+        self.sources.values_mut().filter(|source| is_lost(source.target())).for_each(|source| source.hurry(now));
+    }
+
+    /// Tells the coordinators on the nodes of all other groups about this group's moves, if there is news, or it is time.
+    fn announce(&mut self, cx: &mut Context<'_>) {
+        let (epoch, again) = self.announced;
+        if epoch == cx.shared.map.epoch && again.is_none_or(|again| cx.now < again) {
+            return;
+        }
+        self.announced = (cx.shared.map.epoch, Some(cx.now + ANNOUNCE_EVERY));
+        let owners = Owners { group: cx.shared.me.group, shards: cx.shared.map.moved() };
+        for (group, node) in cx.shared.leaders.all().filter(|(group, _)| *group != owners.group) {
+            cx.effects
+                .send_txn(Address { node, group, role: RoleKind::Coordinator }, TxnMessage::Owners(owners.clone()));
+        }
+    }
+
+    /// Tells the leader which shards take every write, before it gets the command that closes one (hazard G29).
+    fn tell_open(&mut self, cx: &mut Context<'_>) {
+        let mut open = cx.shared.map.shards_of(cx.shared.me.group);
+        for (id, _) in self.sources.iter().filter(|(_, source)| source.is_closing()) {
+            open.retain(|shard| *shard != id.shard);
+        }
+        if open != self.open {
+            self.open.clone_from(&open);
+            cx.effects.send_local(RoleKind::Leader, LocalMessage::OpenShards(open));
+        }
+    }
+}
+
+impl Service for Serving {
+    const ROLE: RoleKind = RoleKind::Mover;
+    const IGNORED: Event = Event::MoverIgnored;
+
+    fn begin(serve: Serve, cx: &mut Context<'_>) -> Serving {
+        Serving {
+            ballot: serve.ballot,
+            sources: serve.departures.into_iter().map(|record| (record.id, Source::new(record, cx.now))).collect(),
+            ended: BTreeMap::new(),
+            orders: BTreeMap::new(),
+            open: serve.map.shards_of(cx.shared.me.group),
+            announced: (Epoch(1), None),
+            proposals: Vec::new(),
+        }
+    }
+
+    // Refuses all waiting orders. They may still take effect, and can be repeated.
+    fn end(&mut self, follow: &Follow, cx: &mut Context<'_>) {
+        let refusals =
+            std::mem::take(&mut self.orders).into_values().map(|origin| (origin, Response::Refused(refused(follow))));
+        cx.shared.answers.tell(refusals, cx.effects);
+    }
+
+    fn on_event(&mut self, event: TxnOutput, cx: &mut Context<'_>) {
+        let TxnOutput::Move(event) = event else { return };
+        let here = cx.shared.me.group;
+        match event {
+            MoveOutput::Ordered(number, result) => {
+                self.orders.remove(&number).into_iter().for_each(|origin| answer(origin, result, cx));
+            }
+            MoveOutput::Changed(record) => {
+                let source = self.sources.entry(record.id).or_insert_with(|| Source::new(record, cx.now));
+                source.on_record(record, cx);
+            }
+            MoveOutput::Forgotten(id) => {
+                self.ended.extend(self.sources.remove(&id).map(|source| (id.shard, source.last_status(cx))));
+            }
+            MoveOutput::Progress(it) if it.stream.id.source != here => {
+                cx.send(it.stream.id.source, None, TxnMessage::Move(MoveMessage::Progress(it)));
+            }
+            MoveOutput::Ended(id) if id.source != here => {
+                cx.send(id.source, None, TxnMessage::Move(MoveMessage::Ended((id, here))));
+            }
+            MoveOutput::Progress(_) | MoveOutput::Ended(_) => {}
+        }
+    }
+
+    fn on_pulled(&mut self, pulled: Pulled, cx: &mut Context<'_>) {
+        if let Some(source) = self.sources.get_mut(&pulled.piece.stream.id) {
+            source.on_pulled(pulled, cx);
+        }
+    }
+
+    fn on_message(&mut self, from: Address, message: TxnMessage, cx: &mut Context<'_>) {
+        match message {
+            TxnMessage::Move(message) => self.on_move(from, message, cx),
+            TxnMessage::Redirect(redirect) => {
+                if cx.shared.leaders.redirected(from.node, &redirect, cx.now) {
+                    self.hurry(|target| target == redirect.group, cx.now);
+                }
+            }
+            _ => ignore::<Serving>("a message for another role", cx),
+        }
+    }
+
+    fn on_request(phase: &mut Phase<Serving>, origin: Origin, request: Request, _: Grant, cx: &mut Context<'_>) {
+        let response = match (phase, request.call) {
+            _ if request.group != cx.shared.me.group => Response::refused(Why::WrongNode),
+            (Phase::Following(follow), _) => Response::Refused(refused(follow)),
+            (Phase::Serving(serving), Call::Operator(OperatorCall::Move(call))) => {
+                return serving.on_order(origin, call.order, cx);
+            }
+            (Phase::Serving(serving), Call::Operator(OperatorCall::Moves(_))) => {
+                Response::Operator(OperatorAnswer::Moves(serving.page(cx)))
+            }
+            _ => Response::refused(Why::Malformed),
+        };
+        cx.effects.reply(origin, response);
+    }
+
+    fn on_link_lost(&mut self, node: NodeId, cx: &mut Context<'_>) {
+        self.hurry(|target| cx.shared.leaders.has_asked(target, node), cx.now);
+    }
+
+    fn on_timer(&mut self, cx: &mut Context<'_>) {
+        self.announce(cx);
+        for source in self.sources.values_mut() {
+            source.go_on(self.ballot, &mut self.proposals, cx);
+        }
+    }
+
+    fn on_turn(&mut self, cx: &mut Context<'_>) {
+        self.tell_open(cx);
+        if !self.proposals.is_empty() {
+            let proposals = self.proposals.drain(..).map(Command::Move).collect();
+            cx.effects.send_local(RoleKind::Leader, LocalMessage::Propose(proposals));
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.sources.values().filter_map(Source::deadline).chain(self.announced.1).min()
+    }
+
+    fn shown(&self) -> Summary {
+        vec![("moves", shown(self.sources.len(), self.sources.values().map(Source::shown)))]
+    }
+
+    fn check(&self) {
+        assert!(self.orders.len() <= ORDERS_LIMIT, "the number of waiting orders is limited");
+    }
+}

@@ -1,0 +1,301 @@
+//! One move at its source: copies the shard, attempts to hand it over, and tells the target the decision.
+
+use super::stream::{Need, Repeat, Stream, URGENT};
+use crate::ids::{Ballot, GroupId};
+use crate::message::address::RoleKind;
+use crate::message::moves::{
+    CancelReason, CopyProgress, CopyState, Departure, DeparturePhase, Handover, MoveCommand, MoveEnd, MoveMessage,
+    Pulled, StreamId,
+};
+use crate::message::operator::{MovePhase, MoveStatus};
+use crate::message::{LocalMessage, TxnMessage};
+use crate::planted::{Bug, planted};
+use crate::role::{Event, Timer};
+use crate::time::{Span, Time};
+use crate::txn::role::Context;
+
+/// The time for draining in the first attempt, and again for its last round.
+const FIRST_LIMIT: Span = Span::from_millis(45);
+
+/// The pause after an attempt that has failed because of the dates.
+const FOR_DATES: Span = Span::from_millis(1_000);
+
+/// A move of which this group is the source.
+#[derive(Clone, Debug)]
+pub(super) struct Source {
+    /// As it is applied.
+    record: Departure,
+    stream: Option<Stream>,
+    attempt: Option<Attempt>,
+    /// The last attempt whose end this mover has proposed.
+    reopened: Option<u64>,
+    attempts: u32,
+    /// No attempt begins before this time.
+    rest_until: Time,
+    /// How long the last attempt has kept writes out.
+    pause: Span,
+    dates_differ: bool,
+    /// When the target is told the decision; `None` once a command that ends the move or its record is proposed.
+    tell: Option<Repeat>,
+    due: Option<Time>,
+}
+
+/// An attempt of this mover, from its proposal on.
+#[derive(Clone, Copy, Debug)]
+struct Attempt {
+    number: u64,
+    /// When the shard began to drain.
+    closed: Option<Time>,
+    /// When its current step has taken too long.
+    until: Option<Time>,
+    /// Whether the commit is proposed. From then on only the log decides.
+    is_committing: bool,
+}
+
+impl Source {
+    pub(super) fn new(record: Departure, now: Time) -> Source {
+        Source {
+            record,
+            stream: None,
+            attempt: None,
+            reopened: None,
+            attempts: 0,
+            rest_until: now,
+            pause: Span(0),
+            dates_differ: false,
+            tell: Some(Repeat::at(now)),
+            due: None,
+        }
+    }
+
+    pub(super) fn target(&self) -> GroupId {
+        self.record.to.target
+    }
+
+    /// Whether the shard may refuse writes that are proposed now.
+    pub(super) fn is_closing(&self) -> bool {
+        self.attempt.is_some() || self.record.phase.attempt().is_some()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.due
+    }
+
+    /// Messages to the target may be lost.
+    pub(super) fn hurry(&mut self, now: Time) {
+        self.stream.iter_mut().for_each(|stream| stream.hurry(now));
+        self.tell.iter_mut().for_each(|tell| tell.at = now);
+    }
+
+    /// The time for each step of the current attempt.
+    fn limit(&self) -> Span {
+        Span(FIRST_LIMIT.0 << self.attempts.saturating_sub(1).min(20)).min(self.record.to.longest_pause)
+    }
+
+    fn need(&self) -> Need {
+        match (self.record.phase, self.attempt) {
+            (DeparturePhase::Paused(_), _) => Need::Paused,
+            (DeparturePhase::Frozen(frozen), Some(Attempt { number, .. })) if frozen == number => Need::Seal(number),
+            (_, Some(_)) => Need::Fast,
+            (_, None) => Need::Paced,
+        }
+    }
+
+    /// Handles a change of the record.
+    pub(super) fn on_record(&mut self, record: Departure, cx: &mut Context<'_>) {
+        let before = std::mem::replace(&mut self.record, record);
+        assert!(before == record || !before.phase.is_decided(), "a decision is final");
+        let detail = format!("{} to {}: {}", record.id, record.to.target, record.phase.kind());
+        match record.phase {
+            DeparturePhase::Draining(_) | DeparturePhase::Frozen(_) => cx.effects.trace(Event::Move, || detail),
+            _ => cx.effects.note(Event::Move, detail),
+        }
+        if before.to != record.to {
+            self.stream.iter_mut().for_each(|stream| stream.reset_pace(cx.now));
+        }
+        let limit = self.limit();
+        match &mut self.attempt {
+            Some(attempt) if record.phase.attempt() != Some(attempt.number) => {
+                let is_to_come = attempt.closed.is_none() && matches!(record.phase, DeparturePhase::Copying(_));
+                if !is_to_come {
+                    self.end_attempt(cx.now);
+                }
+            }
+            Some(attempt) if before.phase != record.phase => {
+                attempt.closed.get_or_insert(cx.now);
+                attempt.until = Some(cx.now + limit);
+            }
+            _ => {}
+        }
+        if record.phase.is_decided() {
+            self.tell = Some(Repeat::at(cx.now));
+            cx.effects.send_local(RoleKind::Replica, LocalMessage::Release(record.id));
+        }
+    }
+
+    fn end_attempt(&mut self, now: Time) {
+        if let Some(closed) = self.attempt.take().and_then(|attempt| attempt.closed) {
+            self.pause = now.since(closed);
+        }
+    }
+
+    /// Handles a piece from the replica.
+    pub(super) fn on_pulled(&mut self, pulled: Pulled, cx: &mut Context<'_>) {
+        let (need, is_decided) = (self.need(), self.record.phase.is_decided());
+        if let Some(stream) = self.stream.as_mut().filter(|stream| stream.id() == pulled.piece.stream && !is_decided) {
+            assert!(self.attempt.is_none_or(|attempt| !attempt.is_committing), "nothing follows the seal of a commit");
+            stream.on_pulled(pulled, &self.record, need, cx);
+        }
+    }
+
+    /// Handles a report of the target.
+    pub(super) fn on_progress(
+        &mut self,
+        progress: &CopyProgress,
+        proposals: &mut Vec<MoveCommand>,
+        cx: &mut Context<'_>,
+    ) {
+        let (need, is_decided) = (self.need(), self.record.phase.is_decided());
+        let Some(stream) = self.stream.as_mut().filter(|stream| stream.id() == progress.stream && !is_decided) else {
+            return;
+        };
+        let reason = match progress.state {
+            CopyState::NoRoom => CancelReason::TargetFull,
+            CopyState::Differs => CancelReason::CopyDiffers,
+            CopyState::Partial => return stream.on_progress(progress, need, cx),
+            CopyState::Complete | CopyState::DatesDiffer => {
+                self.dates_differ = progress.state == CopyState::DatesDiffer;
+                stream.on_progress(progress, need, cx);
+                if self.dates_differ && self.attempt.is_some_and(|attempt| !attempt.is_committing) {
+                    self.end_attempt(cx.now);
+                    self.rest_until = cx.now + FOR_DATES;
+                }
+                return;
+            }
+        };
+        if self.tell.take().is_some() {
+            proposals.push(MoveCommand::GiveUp((self.record.id, reason)));
+        }
+    }
+
+    /// The target has applied the decision.
+    pub(super) fn on_ended(&mut self, proposals: &mut Vec<MoveCommand>) {
+        if self.record.phase.is_decided() && self.tell.take().is_some() {
+            proposals.push(MoveCommand::Forget(self.record.id));
+        }
+    }
+
+    /// Does everything that is due.
+    pub(super) fn go_on(&mut self, ballot: Ballot, proposals: &mut Vec<MoveCommand>, cx: &mut Context<'_>) {
+        let Departure { id, phase, .. } = self.record;
+        self.due = None;
+        if phase.is_decided() {
+            self.tell_target(cx);
+            planted!(Bug::MoveForgottenEarly => self.on_ended(proposals), else {});
+            return;
+        }
+        self.hand_over(proposals, cx);
+        // The attempt has failed, or belongs to an earlier service of this leader.
+        if let Some(number) = phase.attempt().filter(|number| self.attempt.is_none_or(|own| own.number != *number))
+            && self.reopened.replace(number) != Some(number)
+        {
+            proposals.push(MoveCommand::Reopen(Handover { id, number }));
+        }
+        // A new stream empties the copy, so no commit may be on its way.
+        if self.stream.is_none() && matches!(phase, DeparturePhase::Copying(_)) {
+            cx.shared.number += 1;
+            self.stream = Some(Stream::new(StreamId { id, ballot, number: cx.shared.number }, cx.now));
+        }
+        let need = self.need();
+        if self.attempt.is_none_or(|attempt| !attempt.is_committing) {
+            let next = self.stream.as_mut().and_then(|stream| stream.go_on(&self.record, need, cx));
+            self.due = next.into_iter().chain(self.attempt.and_then(|attempt| attempt.until)).min();
+        }
+    }
+
+    /// Begins an attempt, commits it, or gives it up.
+    fn hand_over(&mut self, proposals: &mut Vec<MoveCommand>, cx: &mut Context<'_>) {
+        let (Some(stream), id, need) = (&self.stream, self.record.id, self.need()) else { return };
+        let Some(attempt) = &mut self.attempt else {
+            let is_open = matches!(self.record.phase, DeparturePhase::Copying(_));
+            if is_open && stream.rounds.is_ready() && cx.now >= self.rest_until {
+                cx.shared.number += 1;
+                let number = cx.shared.number;
+                self.attempt = Some(Attempt { number, closed: None, until: None, is_committing: false });
+                self.attempts = self.attempts.saturating_add(1);
+                proposals.push(MoveCommand::Drain(Handover { id, number }));
+            }
+            return;
+        };
+        if attempt.is_committing {
+            return;
+        }
+        if let Some(summary) = stream.complete(attempt.number).filter(|_| need == Need::Seal(attempt.number)) {
+            attempt.is_committing = true;
+            proposals.push(MoveCommand::Commit((Handover { id, number: attempt.number }, summary.clone())));
+        } else if attempt.until.is_some_and(|until| until <= cx.now) {
+            cx.effects.timer(Timer::MoverHandover);
+            self.end_attempt(cx.now);
+            // At random, so that moves that hinder each other do not meet again.
+            let rest = 2 * self.limit().0.max(1);
+            self.rest_until = cx.now + Span(rest + cx.shared.rng.below(rest));
+        }
+    }
+
+    fn tell_target(&mut self, cx: &mut Context<'_>) {
+        let Some(tell) = &mut self.tell else { return };
+        if tell.is_due(URGENT, cx.now) {
+            let committed = if let DeparturePhase::Committed(date) = self.record.phase { Some(date) } else { None };
+            let end = MoveEnd { id: self.record.id, committed };
+            cx.send(self.record.to.target, None, TxnMessage::Move(MoveMessage::End(end)));
+        }
+        self.due = Some(tell.at);
+    }
+
+    /// What operators see.
+    pub(super) fn status(&self, cx: &Context<'_>) -> MoveStatus {
+        let Departure { id, to, phase, .. } = self.record;
+        let rounds = self.stream.as_ref().map(|stream| &stream.rounds);
+        let is_silent =
+            self.stream.as_ref().is_some_and(Stream::awaits_target) && !cx.shared.leaders.responds(to.target, cx.now);
+        let waits_for = is_silent.then_some(to.target).or(rounds.and_then(|rounds| rounds.waits_for));
+        let (phase, waits_for, cancelled) = match phase {
+            DeparturePhase::Copying(_) if waits_for.is_some() => (MovePhase::Waiting, waits_for, None),
+            DeparturePhase::Copying(_) if self.dates_differ => (MovePhase::DatesDiffer, None, None),
+            DeparturePhase::Copying(_) => (MovePhase::Copying, None, None),
+            DeparturePhase::Paused(_) => (MovePhase::Paused, None, None),
+            DeparturePhase::Draining(_) => (MovePhase::Draining, None, None),
+            DeparturePhase::Frozen(_) => (MovePhase::Frozen, None, None),
+            DeparturePhase::Committed(_) => (MovePhase::Committed, None, None),
+            DeparturePhase::Cancelled(reason) => (MovePhase::Cancelled, None, Some(reason)),
+        };
+        MoveStatus {
+            shard: id.shard,
+            term: id.term,
+            target: to.target,
+            phase,
+            bytes: self.stream.as_ref().map_or(0, Stream::bytes),
+            bytes_per_second: rounds.map_or(0, |rounds| rounds.rate(cx.now)),
+            rounds: rounds.map_or(0, |rounds| rounds.count),
+            rows_left: rounds.map_or(0, |rounds| rounds.rows_left),
+            attempts: u64::from(self.attempts),
+            pause: self.pause.0,
+            waits_for,
+            cancelled,
+        }
+    }
+
+    /// What operators see once the record is deleted.
+    pub(super) fn last_status(&self, cx: &Context<'_>) -> MoveStatus {
+        let status = self.status(cx);
+        MoveStatus {
+            phase: if status.phase == MovePhase::Committed { MovePhase::Done } else { status.phase },
+            ..status
+        }
+    }
+
+    /// A readable summary.
+    pub(super) fn shown(&self) -> String {
+        format!("{} to {}: {:?}, {} attempts", self.record.id, self.target(), self.record.phase, self.attempts)
+    }
+}

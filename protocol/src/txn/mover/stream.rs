@@ -1,0 +1,260 @@
+//! The pieces of a copy on their way to the target: their pace, their rounds, and the replacement of lost ones.
+//!
+//! A silent target gets the offer again, not the pieces. The offer goes through its log behind all pieces that it has, so the
+//! response shows which are missing.
+
+use std::collections::VecDeque;
+
+use crate::ids::GroupId;
+use crate::message::address::RoleKind;
+use crate::message::moves::{
+    CopyProgress, CopyState, Departure, HistoryCursor, MoveMessage, Offer, Piece, Pull, Pulled, ShardSummary, StreamId,
+};
+use crate::message::{LocalMessage, TxnMessage};
+use crate::planted::{Bug, planted};
+use crate::role::{Event, Timer};
+use crate::time::{Span, Time};
+use crate::txn::role::Context;
+
+/// Maximum number of pieces that the target has not acknowledged.
+const WINDOW: usize = 8;
+
+/// The pause between two rounds, and that while something in the shard waits for another group.
+const BETWEEN_ROUNDS: Span = Span::from_millis(5);
+const WHILE_WAITING: Span = Span::from_millis(200);
+
+/// After a round this short, the next one can be the last.
+const SHORT_ROUND: Span = Span::from_millis(20);
+
+/// After this many rounds that were not clearly shorter than the one before, the rate is no longer limited, and a round of
+/// [`SMALL_ROUND`] bytes counts as short. After twice as many, any round does: the attempts then slow the writes down until
+/// the target has caught up (hazard G22).
+const STALLS: u32 = 3;
+const SMALL_ROUND: u64 = 1 << 20;
+
+/// The first interval for repeating a message on which writes wait, and the longest for any message.
+pub(super) const URGENT: Span = Span::from_millis(10);
+const LONGEST: Span = Span::from_millis(1_000);
+
+/// When a message without a response is repeated.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Repeat {
+    pub(super) at: Time,
+    times: u32,
+}
+
+impl Repeat {
+    pub(super) fn at(at: Time) -> Repeat {
+        Repeat { at, times: 0 }
+    }
+
+    /// Whether it is due. If so, the next interval begins, which doubles each time from `first` on.
+    pub(super) fn is_due(&mut self, first: Span, now: Time) -> bool {
+        if now < self.at {
+            return false;
+        }
+        self.at = now + Span(first.0 << self.times.min(8)).min(LONGEST);
+        self.times = self.times.saturating_add(1);
+        true
+    }
+}
+
+/// The rounds of a stream. A round lasts from its first pull until the target has all of it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Rounds {
+    /// The beginning of the current one, and its bytes so far.
+    current: Option<(Time, u64)>,
+    /// The duration and bytes of the last one.
+    last: Option<(Span, u64)>,
+    stalls: u32,
+    pub(super) count: u64,
+    pub(super) rows_left: u64,
+    pub(super) waits_for: Option<GroupId>,
+}
+
+impl Rounds {
+    fn end(&mut self, now: Time) {
+        let Some((begun, bytes)) = self.current.take() else { return };
+        let took = now.since(begun);
+        let is_stall = took > SHORT_ROUND && self.last.is_some_and(|(before, _)| took.0 > before.0 / 4 * 3);
+        self.stalls = self.stalls.saturating_add(u32::from(is_stall));
+        (self.last, self.count) = (Some((took, bytes)), self.count + 1);
+    }
+
+    /// Whether a round has just ended after which an attempt is worthwhile.
+    pub(super) fn is_ready(&self) -> bool {
+        let Some((took, bytes)) = self.last.filter(|_| self.current.is_none() && self.waits_for.is_none()) else {
+            return false;
+        };
+        took <= SHORT_ROUND || (self.stalls >= STALLS && bytes <= SMALL_ROUND) || self.stalls >= 2 * STALLS
+    }
+
+    /// The rate of the current or last round, in bytes per second.
+    pub(super) fn rate(&self, now: Time) -> u64 {
+        let (took, bytes) =
+            self.current.map(|(begun, bytes)| (now.since(begun), bytes)).or(self.last).unwrap_or_default();
+        bytes.saturating_mul(1_000_000) / took.0.max(1)
+    }
+}
+
+/// How urgently pieces are needed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Need {
+    /// Not at all.
+    Paused,
+    /// At the ordered rate.
+    Paced,
+    /// As fast as possible, because the shard drains.
+    Fast,
+    /// As fast as possible, up to the seal of the attempt with this number.
+    Seal(u64),
+}
+
+/// A stream at the source.
+#[derive(Clone, Debug)]
+pub(super) struct Stream {
+    id: StreamId,
+    /// Where its history begins; `None` until the target has responded to the offer.
+    start: Option<HistoryCursor>,
+    unacknowledged: VecDeque<Piece>,
+    /// The pieces and bytes that the target has acknowledged.
+    acknowledged: (u64, u64),
+    is_pulling: bool,
+    /// The earliest time for the next pull, unless it is urgent.
+    next_pull: Time,
+    /// While a response is missing: when to ask.
+    probe: Option<Repeat>,
+    is_probed: bool,
+    /// The attempt and summary of the last piece, if it has a seal, and whether the target has confirmed it.
+    seal: Option<(u64, ShardSummary, bool)>,
+    pub(super) rounds: Rounds,
+}
+
+impl Stream {
+    /// A stream that is offered at once.
+    pub(super) fn new(id: StreamId, now: Time) -> Stream {
+        Stream {
+            id,
+            start: None,
+            unacknowledged: VecDeque::new(),
+            acknowledged: (0, 0),
+            is_pulling: false,
+            next_pull: now,
+            probe: Some(Repeat::at(now)),
+            is_probed: false,
+            seal: None,
+            rounds: Rounds::default(),
+        }
+    }
+
+    pub(super) fn id(&self) -> StreamId {
+        self.id
+    }
+
+    /// The bytes that the target has acknowledged.
+    pub(super) fn bytes(&self) -> u64 {
+        self.acknowledged.1
+    }
+
+    /// Whether the target owes a response.
+    pub(super) fn awaits_target(&self) -> bool {
+        self.probe.is_some()
+    }
+
+    /// The summary of the shard, if the target's copy is complete in this attempt.
+    pub(super) fn complete(&self, attempt: u64) -> Option<&ShardSummary> {
+        let (sealed, summary, is_confirmed) = self.seal.as_ref()?;
+        (*is_confirmed && planted!(Bug::OlderSealCounted => true, else *sealed == attempt)).then_some(summary)
+    }
+
+    /// Asks the target at once, if it owes a response.
+    pub(super) fn hurry(&mut self, now: Time) {
+        self.probe.iter_mut().for_each(|probe| probe.at = now);
+    }
+
+    /// Forgets the pause that an earlier rate has caused.
+    pub(super) fn reset_pace(&mut self, now: Time) {
+        self.next_pull = self.next_pull.min(now);
+    }
+
+    fn patience(need: Need, cx: &Context<'_>) -> Span {
+        if matches!(need, Need::Seal(_)) { URGENT } else { cx.shared.probe_after }
+    }
+
+    /// Sends a piece that the replica has made.
+    pub(super) fn on_pulled(&mut self, pulled: Pulled, record: &Departure, need: Need, cx: &mut Context<'_>) {
+        let Pulled { piece, rows_left, waits_for } = pulled;
+        let next = self.acknowledged.0 + self.unacknowledged.len() as u64;
+        assert!(self.is_pulling && piece.number == next, "the replica makes each piece once, on request");
+        let bytes = piece.rows.len() as u64;
+        self.is_pulling = false;
+        self.next_pull = self.next_pull + Span(bytes.saturating_mul(1_000_000) / record.to.bytes_per_second.max(1));
+        (self.rounds.rows_left, self.rounds.waits_for) = (rows_left, waits_for);
+        self.rounds.current.iter_mut().for_each(|(_, total)| *total += bytes);
+        let seal = piece.seal.as_ref().map(|seal| (seal.attempt, seal.summary.clone(), false));
+        self.seal = planted!(Bug::OlderSealCounted => seal.or(self.seal.take()), else seal);
+        self.probe.get_or_insert(Repeat::at(cx.now + Stream::patience(need, cx)));
+        cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
+        self.unacknowledged.push_back(piece);
+    }
+
+    /// Handles a report of the target on this stream.
+    pub(super) fn on_progress(&mut self, progress: &CopyProgress, need: Need, cx: &mut Context<'_>) {
+        let Some(new) = progress.pieces.checked_sub(self.acknowledged.0) else { return };
+        if new > self.unacknowledged.len() as u64 || (new == 0 && !self.is_probed) {
+            return;
+        }
+        self.start.get_or_insert(progress.history);
+        let bytes: usize = self.unacknowledged.drain(..new as usize).map(|piece| piece.rows.len()).sum();
+        (self.acknowledged, self.is_probed) = ((progress.pieces, self.acknowledged.1 + bytes as u64), false);
+        for piece in self.unacknowledged.iter().filter(|_| new == 0) {
+            cx.effects.trace(Event::SentAgain, || format!("piece {} of {}", piece.number, self.id.id));
+            cx.send(progress.target, None, TxnMessage::Move(MoveMessage::Piece(piece.clone())));
+        }
+        if !self.unacknowledged.is_empty() {
+            self.probe = Some(Repeat::at(cx.now + Stream::patience(need, cx)));
+            return;
+        }
+        self.probe = None;
+        self.seal.iter_mut().for_each(|(.., is_confirmed)| *is_confirmed |= progress.state == CopyState::Complete);
+        if self.rounds.rows_left == 0 && !self.is_pulling && self.rounds.current.is_some() {
+            self.rounds.end(cx.now);
+            let pause = if self.rounds.waits_for.is_some() { WHILE_WAITING } else { BETWEEN_ROUNDS };
+            self.next_pull = self.next_pull.max(cx.now + pause);
+        }
+    }
+
+    /// Asks a silent target, and pulls the next piece if it may. Returns when it has to be called again.
+    pub(super) fn go_on(&mut self, record: &Departure, need: Need, cx: &mut Context<'_>) -> Option<Time> {
+        let patience = Stream::patience(need, cx);
+        if self.probe.as_mut().is_some_and(|probe| probe.is_due(patience, cx.now)) {
+            cx.effects.timer(Timer::MoverResend);
+            self.is_probed = true;
+            let offer = Offer { stream: self.id, size: record.size };
+            cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Offer(offer)));
+        }
+        let probe = self.probe.map(|probe| probe.at);
+        let Some(history) = self.start.filter(|_| !self.is_pulling && self.unacknowledged.len() < WINDOW) else {
+            return probe;
+        };
+        let is_in_round = self.rounds.rows_left > 0;
+        let at = match need {
+            Need::Paused => return probe,
+            Need::Seal(attempt) if self.seal.as_ref().is_some_and(|(sealed, ..)| *sealed == attempt) => return probe,
+            Need::Seal(_) => cx.now,
+            _ if !is_in_round && !self.unacknowledged.is_empty() => return probe,
+            Need::Fast if is_in_round => cx.now,
+            Need::Paced if is_in_round && self.rounds.stalls >= STALLS => cx.now,
+            Need::Fast | Need::Paced => self.next_pull,
+        };
+        if cx.now < at {
+            return probe.into_iter().chain([at]).min();
+        }
+        // Timers are late by a millisecond or so, which must not lower the rate.
+        self.next_pull = self.next_pull.clamp(Time(cx.now.0.saturating_sub(BETWEEN_ROUNDS.0)), cx.now);
+        self.is_pulling = true;
+        self.rounds.current.get_or_insert((cx.now, 0));
+        cx.effects.send_local(RoleKind::Replica, LocalMessage::Pull(Pull { stream: self.id, history }));
+        probe
+    }
+}

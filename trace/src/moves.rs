@@ -1,0 +1,62 @@
+//! Readable descriptions of the commands and messages that move shards.
+
+use drachma_protocol::message::moves::{
+    CopyProgress, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOrder, MoveOutput, Piece,
+};
+use drachma_protocol::placement::map::Ownership;
+
+pub(crate) fn command(command: &MoveCommand) -> String {
+    match command {
+        MoveCommand::Order((_, MoveOrder { shard, term, action })) => match action {
+            MoveAction::Start(to) => format!("move {shard} {term} to {}", to.target),
+            MoveAction::Pause(_) => format!("pause the move of {shard} {term}"),
+            MoveAction::Cancel(_) => format!("cancel the move of {shard} {term}"),
+        },
+        MoveCommand::Drain(it) => format!("drain {}, attempt {}", it.id, it.number),
+        MoveCommand::Reopen(it) => format!("reopen {}, attempt {}", it.id, it.number),
+        MoveCommand::Commit((it, _)) => format!("give away {}, attempt {}", it.id, it.number),
+        MoveCommand::GiveUp((id, reason)) => format!("give up {id}: {reason:?}"),
+        MoveCommand::Forget(id) => format!("forget {id}"),
+        MoveCommand::Expect(offer) => format!("expect {}", offer.stream.id),
+        MoveCommand::Import(it) => format!("import {}", piece(it)),
+        MoveCommand::End(it) => end(it),
+    }
+}
+
+pub(crate) fn message(message: &MoveMessage) -> String {
+    match message {
+        MoveMessage::Offer(offer) => format!("offers {}", offer.stream.id),
+        MoveMessage::Piece(it) => piece(it),
+        MoveMessage::End(it) => end(it),
+        MoveMessage::Progress(it) => progress(it),
+        MoveMessage::Ended((id, target)) => format!("{target} has ended {id}"),
+    }
+}
+
+pub(crate) fn output(output: &MoveOutput) -> String {
+    match output {
+        MoveOutput::Ordered(_, result) => format!("order: {result:?}"),
+        MoveOutput::Changed(it) => format!("{} to {}: {}", it.id, it.to.target, it.phase.kind()),
+        MoveOutput::Forgotten(id) => format!("forgotten {id}"),
+        MoveOutput::Progress(it) => progress(it),
+        MoveOutput::Ended(id) => format!("ended {id}"),
+    }
+}
+
+pub(crate) fn piece(piece: &Piece) -> String {
+    let seal = piece.seal.as_ref().map_or(String::new(), |seal| format!(", sealed in attempt {}", seal.attempt));
+    format!("piece {} of {}, {} bytes{seal}", piece.number, piece.stream.id, piece.rows.len())
+}
+
+pub(crate) fn owners(owners: &[Ownership]) -> String {
+    let all: Vec<String> = owners.iter().map(|it| format!("{} {} at {}", it.shard, it.term, it.owner)).collect();
+    all.join(", ")
+}
+
+fn end(end: &MoveEnd) -> String {
+    format!("{}: {}", end.id, if end.committed.is_some() { "committed" } else { "cancelled" })
+}
+
+fn progress(it: &CopyProgress) -> String {
+    format!("{} has {} pieces of {}: {:?}", it.target, it.pieces, it.stream.id, it.state)
+}
