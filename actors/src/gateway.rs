@@ -376,7 +376,7 @@ impl GatewayActor {
         }
     }
 
-    /// Requests the status of every leader role and replica.
+    /// Requests the status of every leader role, replica and mover.
     fn poll_status(&mut self, scrape: Scrape, ctx: &mut Context<Self>) {
         if let Some(poll_status) = &mut self.poll_status {
             if poll_status.asked_by.len() < SCRAPES {
@@ -386,10 +386,12 @@ impl GatewayActor {
         }
         let groups: Vec<GroupId> = self.registry.groups().collect();
         let number = self.last_question;
-        let open = groups.len() * 3;
+        use OperatorCall::{InDoubt, LeaderStatus, Moves, ReplicaStatus, Shards};
+        let calls = [LeaderStatus, ReplicaStatus, InDoubt, Shards, Moves];
+        let open = groups.len() * calls.len();
         self.poll_status = Some(StatusPoll { number, open, views: BTreeMap::new(), asked_by: vec![scrape] });
         for group in groups {
-            for call in [OperatorCall::LeaderStatus, OperatorCall::ReplicaStatus, OperatorCall::InDoubt] {
+            for call in calls {
                 self.ask(Question::View(group, number), group, call(NoArguments {}));
             }
         }
@@ -410,6 +412,8 @@ impl GatewayActor {
             Response::Operator(OperatorAnswer::LeaderStatus(status)) => view.leader = Some(status.clone()),
             Response::Operator(OperatorAnswer::ReplicaStatus(status)) => view.replica = Some(status.clone()),
             Response::Operator(OperatorAnswer::InDoubt(page)) => view.pending = Some(page.clone()),
+            Response::Operator(OperatorAnswer::Shards(page)) => view.shards.clone_from(&page.shards),
+            Response::Operator(OperatorAnswer::Moves(page)) => view.moves.clone_from(&page.moves),
             _ => {}
         }
         poll_status.open -= 1;

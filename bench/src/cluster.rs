@@ -64,8 +64,15 @@ impl Cluster {
         data: Option<PathBuf>,
         tls: TlsMode,
     ) -> Result<Cluster, Failure> {
-        let text = configuration(groups, replicas, accounts);
-        let settings = Settings::parse(&text, "the benchmark cluster")?.with_tls(tls);
+        Cluster::of(&configuration(groups, replicas, accounts, "mode = \"hash\""), data, tls).await
+    }
+
+    /// Starts a cluster with this [`configuration`].
+    ///
+    /// # Errors
+    /// If it does not start.
+    pub(crate) async fn of(configuration: &str, data: Option<PathBuf>, tls: TlsMode) -> Result<Cluster, Failure> {
+        let settings = Settings::parse(configuration, "the benchmark cluster")?.with_tls(tls);
         let directory = if data.is_none() { Some(TemporaryDirectory::new()?) } else { None };
         let path = directory.as_ref().map(|directory| directory.path.clone()).or(data);
         let path = path.unwrap_or_default();
@@ -112,10 +119,10 @@ impl Cluster {
     }
 }
 
-/// Groups whose replicas run on separate nodes, and where every account exists.
-fn configuration(groups: u64, replicas: u64, accounts: u64) -> String {
+/// Groups whose replicas run on separate nodes, and where every account exists. `placement` has the keys of that table.
+pub(crate) fn configuration(groups: u64, replicas: u64, accounts: u64, placement: &str) -> String {
     let mut text = format!(
-        "[cluster]\nname = \"bench\"\n[placement]\nmode = \"hash\"\n\
+        "[cluster]\nname = \"bench\"\n[placement]\n{placement}\n\
          [data_set]\naccounts = {accounts}\ninitial_balance = {BALANCE}\n"
     );
     for group in 0..groups {
@@ -191,7 +198,7 @@ mod tests {
     #[test]
     fn a_cluster_of_its_own_has_the_groups_and_replicas_that_were_asked_for() {
         for (groups, replicas) in [(1, 1), (1, 3), (3, 3), (2, 5), (64, 7)] {
-            let settings = Settings::parse(&configuration(groups, replicas, 10), "a test").expect("it is valid");
+            let settings = Settings::parse(&configuration(groups, replicas, 10, "mode = \"hash\""), "a test").expect("it is valid");
             let found = (settings.groups().len() as u64, settings.nodes().len() as u64);
             assert_eq!(found, (groups, groups * replicas));
         }

@@ -3,7 +3,7 @@
 //! [`options`] determines what to measure, on a new [`cluster`] or a running one. The logical clients of a [`clients`]
 //! run a workload and record a [`stats`]; [`cost`] has the resources used by the processes. Together they are a
 //! [`result`], which [`page`] shows as diagrams. [`run`] makes one measurement, or one for each value of a sweep;
-//! [`figures`] makes all measurements that are published.
+//! [`figures`] makes all measurements that are published. [`moves`] measures the move of a shard under load.
 //!
 //! The nodes of a new cluster run this same binary, so they are of the same build: `drachma-bench node` is `drachma
 //! node`.
@@ -15,6 +15,7 @@ mod cluster;
 mod compare;
 mod cost;
 mod figures;
+mod moves;
 mod options;
 mod page;
 mod result;
@@ -37,6 +38,7 @@ fn main() -> ExitCode {
     }
     let outcome = match drachma::cli::parse::<Cli>(std::env::args_os()).unwrap_or_else(|error| error.exit()).command {
         Command::Run(options) => run::main(&options),
+        Command::Move(options) => moves::main(&options),
         Command::Page(options) => page::main(&options),
         Command::Figures(options) => figures::main(&options),
         #[cfg(feature = "compare")]

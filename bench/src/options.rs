@@ -26,6 +26,8 @@ pub(crate) enum Command {
     Page(PageOptions),
     /// Repeat the measurements of docs/performance.md, and print its tables
     Figures(crate::figures::FiguresOptions),
+    /// Move a large shard under load, and measure what its clients and those of other shards notice
+    Move(crate::moves::MoveOptions),
     /// Compare Drachma with etcd and PostgreSQL, if they are installed
     #[cfg(feature = "compare")]
     Compare(crate::compare::CompareOptions),

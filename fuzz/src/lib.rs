@@ -14,6 +14,7 @@ mod draw;
 mod files;
 mod ledger;
 mod log;
+mod moves;
 mod operations;
 mod roles;
 mod snapshot;

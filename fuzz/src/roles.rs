@@ -7,12 +7,13 @@
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, Origin, ReplicaId, Slot};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request};
+use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::message::paxos::{
     Accept, Accepted, Acknowledged, ChosenEntries, Commit, FetchChosen, FetchSnapshot, Heartbeat, HeartbeatAck,
     Missing, PreVoteReply, PreVoteRequest, Prepare, Promise, ReadIndex, ReadIndexReply, Refused, SnapshotPiece,
     StartElection, StateDigest, Synchronise,
 };
-use drachma_protocol::message::{Message, PaxosMessage};
+use drachma_protocol::message::{Message, PaxosMessage, TxnMessage};
 use drachma_protocol::role::Input;
 use drachma_protocol::time::{Date, Time};
 use drachma_protocol::wire::codec::{Encode, encode_array_len, from_slice};
@@ -39,7 +40,7 @@ pub fn coordinator(data: &[u8]) {
     drive(data, RoleKind::Coordinator, 1);
 }
 
-/// The participant of a group with one node.
+/// The participant and the mover of a group with one node.
 pub fn participant(data: &[u8]) {
     drive(data, RoleKind::Participant, 1);
 }
@@ -101,6 +102,7 @@ fn request(world: &mut World, draw: &mut Draw<'_>) {
         Call::Command(command) if command.kind.is_coordinated() => RoleKind::Coordinator,
         Call::Query(query) if !query.confirmed => RoleKind::Replica,
         Call::Lookup(_) | Call::ReplicaRead(_) => RoleKind::Replica,
+        Call::Operator(OperatorCall::Move(_) | OperatorCall::Moves(_)) => RoleKind::Mover,
         Call::Operator(_) => draw.pick(&[RoleKind::Replica, RoleKind::Leader]),
         _ => RoleKind::Leader,
     };
@@ -130,6 +132,10 @@ fn inject(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
                 true => GroupId(draw.pick(&[2, 2, 3, 3, 1, 9])),
             };
             let node = NodeId(group.0 * 10 + u16::from(draw.below(4)));
+            if matches!(message, TxnMessage::Move(_)) {
+                let (from, message) = (Address { node, group, role: RoleKind::Mover }, Message::Txn(message));
+                return world.step(0, RoleKind::Mover, Input::Message { from, message });
+            }
             let other = if kind == RoleKind::Coordinator { RoleKind::Participant } else { RoleKind::Coordinator };
             (Address { node, group, role: other }, Message::Txn(message))
         }

@@ -1,6 +1,7 @@
 //! Values of the protocol, drawn so that they often coincide: few ids, few ballots, small numbers, and sometimes an
 //! extreme one.
 
+use OperatorCall::{InDoubt, Moves, Shards, Totals};
 use bytes::Bytes;
 use drachma_protocol::ids::{
     AccountId, Age, Attempt, Ballot, BundleId, DirectoryId, Epoch, GroupId, NodeId, ReplicaId, Session, SessionId,
@@ -14,7 +15,7 @@ use drachma_protocol::message::command::{
 };
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
 use drachma_protocol::message::operator::{
-    AccountsCall, LeaderTransferCall, NoArguments, OperatorCall, OutcomesCall, PageCall, ReplaceDiskCall,
+    AccountsCall, LeaderTransferCall, MoveCall, NoArguments, OperatorCall, OutcomesCall, PageCall, ReplaceDiskCall,
 };
 use drachma_protocol::message::txn::{
     BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Redirect, Refusal, Resolved, TxnMessage, Vote, VoteKind,
@@ -248,7 +249,8 @@ impl Draw<'_> {
                 })
             }
             19 => Call::Operator(self.pick(&[OperatorCall::LeaderStatus, OperatorCall::ReplicaStatus])(nothing)),
-            _ => Call::Operator(self.pick(&[OperatorCall::InDoubt, OperatorCall::Totals])(nothing)),
+            _ if self.once_in(2) => Call::Operator(OperatorCall::Move(MoveCall { order: self.order() })),
+            _ => Call::Operator(self.pick(&[InDoubt, Totals, Shards, Moves])(nothing)),
         }
     }
 
@@ -279,7 +281,7 @@ impl Draw<'_> {
             (txn, attempt) = *one;
         }
         let group = self.group();
-        match self.below(14) {
+        match self.below(16) {
             0 => TxnMessage::Prepare(self.prepare()),
             1 => {
                 // Another copy of a known message, or another attempt.
@@ -331,6 +333,7 @@ impl Draw<'_> {
                 TxnMessage::BundleVote(BundleVote { id: self.bundle_id(), date: Date(self.number()), refused })
             }
             11 => TxnMessage::BundleEnd(self.bundle_end()),
+            14 | 15 => self.move_message(),
             12 => TxnMessage::BundleEnded(BundleEnded { id: self.bundle_id() }),
             _ => {
                 let leader = self.once_in(2).then(|| NodeId(u16::from(self.below(24))));
@@ -386,7 +389,7 @@ impl Draw<'_> {
 
     /// A command that a leader of this group may write to the log.
     pub(crate) fn command(&mut self, leader: Ballot) -> Command {
-        match self.below(13) {
+        match self.below(16) {
             0..=4 => Command::client(self.client_command(), self.grant()),
             5 => {
                 let Prepare { txn, age, participants, action, deadline, .. } = self.prepare();
@@ -421,7 +424,8 @@ impl Draw<'_> {
                 }
             },
             11 => Command::Bundle(self.bundle()),
-            _ => Command::BundleEnd(self.bundle_end()),
+            12 => Command::BundleEnd(self.bundle_end()),
+            _ => Command::Move(self.move_command()),
         }
     }
 

@@ -15,7 +15,7 @@
 //! | messages | [`message`] |
 //! | replicated state machine | [`ledger`] |
 //! | interface of the roles | [`role`] |
-//! | roles | [`paxos`] replicates the log within a group, [`txn`] commits transactions across groups |
+//! | roles | [`paxos`] replicates the log within a group, [`txn`] commits transactions across groups, and moves shards |
 
 pub mod collections;
 pub mod durable;

@@ -4,6 +4,7 @@
 //! status as the command line does. So metrics cost nothing between two scrapes.
 
 pub(crate) mod http;
+mod moves;
 mod ready;
 
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use std::fmt;
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::{
-    ActorStatus, ClocksStatus, InDoubtPage, LeaderPhase, LeaderStatus, ReplicaStatus,
+    ActorStatus, ClocksStatus, InDoubtPage, LeaderPhase, LeaderStatus, MoveStatus, ReplicaStatus, ShardStatus,
 };
 use drachma_protocol::time::Span;
 use prometheus_client::collector::Collector;
@@ -19,10 +20,10 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, 
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-pub(crate) use ready::judge as readiness;
-
 use crate::performance::KindTotals;
 use crate::storage::SnapshotState;
+
+pub(crate) use ready::judge as readiness;
 
 /// The bounds of the histogram of request latencies.
 pub(crate) const BOUNDS: [Span; 15] = [
@@ -50,9 +51,13 @@ pub(crate) struct GroupView {
     pub(crate) replica: Option<ReplicaStatus>,
     /// The transactions in doubt.
     pub(crate) pending: Option<InDoubtPage>,
+    pub(crate) shards: Vec<ShardStatus>,
+    /// Only on the leader.
+    pub(crate) moves: Vec<MoveStatus>,
 }
 
 /// All data for one scrape.
+#[derive(Default)]
 pub(crate) struct Snapshot {
     /// Microseconds since the node started.
     pub(crate) uptime: u64,
@@ -176,7 +181,9 @@ impl Collector for Snapshot {
         self.requests(&mut writer)?;
         self.leaders(&mut writer)?;
         self.replicas(&mut writer)?;
-        self.in_doubt(&mut writer)
+        self.in_doubt(&mut writer)?;
+        moves::shards(&self.groups, &mut writer)?;
+        moves::moves(&self.groups, &mut writer)
     }
 }
 

@@ -84,7 +84,7 @@ mod tests {
     fn judged(change: impl Fn(&mut LeaderStatus, &mut ReplicaStatus)) -> Result<(), String> {
         let (mut leader, mut replica) = follower();
         change(&mut leader, &mut replica);
-        let view = GroupView { leader: Some(leader), replica: Some(replica), pending: None };
+        let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
         judge([GroupId(1)].into_iter(), &BTreeMap::from([(GroupId(1), view)]))
     }
 

@@ -180,4 +180,20 @@ mod tests {
         }
         assert_eq!(format!("{good}00").parse::<SessionToken>(), Err(NoToken));
     }
+
+    #[test]
+    fn g13_a_shard_that_was_seen_in_another_group_needs_a_position() {
+        let (shard, [g1, g2]) = (ShardId(5), [1, 2].map(GroupId));
+        let mut token = SessionToken::new(ClusterId(1));
+        token.see_shard(shard, g1);
+        assert!(!token.needs_position(shard, g1) && !token.needs_position(ShardId(6), g2));
+        let before: SessionToken = token.to_string().parse().unwrap();
+        assert!(before.needs_position(shard, g2));
+        let mut meanwhile = token.clone();
+        token.settle(shard, g2, &before);
+        assert!(!token.needs_position(shard, g2) && token.needs_position(shard, g1));
+        meanwhile.see(g1, Slot(9)); // The shard has come back, and the session has written there.
+        meanwhile.settle(shard, g2, &before);
+        assert!(meanwhile.needs_position(shard, g2));
+    }
 }

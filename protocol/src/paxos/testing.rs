@@ -7,6 +7,7 @@ mod show;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use disk::Disk;
 
 use super::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use crate::ids::{AccountId, Ballot, DirectoryId, GroupId, NodeId, Origin, ReplicaId, Slot};
@@ -25,8 +26,6 @@ use crate::role::{Effect, Effects, Input, Role, Trace};
 use crate::time::{Date, LogTime, Span, Time};
 use crate::wal::record::Recovered;
 use crate::wire::codec::{from_slice, to_vec};
-
-use disk::Disk;
 pub(super) use script::commands;
 
 const GROUP: GroupId = GroupId(1);
@@ -222,7 +221,7 @@ impl Group {
                 let line = format!("  {} {:?} {event}: {detail}", me.node, me.role);
                 self.say(&line);
             }
-            Effect::Trace(_) => {}
+            Effect::Trace(_) | Effect::Owners(_) => {}
         }
     }
 

@@ -136,4 +136,15 @@ mod tests {
         assert!((400..600).contains(&ones));
         assert!(ShardMap { owners: vec![GroupId(1)], ..hashed }.check().is_err());
     }
+
+    #[test]
+    fn g42_maps_are_merged_shard_by_shard() {
+        let founded = ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]);
+        let at = |shard, term, owner| Ownership { shard: ShardId(shard), term: Term(term), owner: GroupId(owner) };
+        let (mut one, mut two) = (founded.clone(), founded);
+        assert!(one.learn([at(0, 9, 2), at(1, 2, 2), at(7, 2, 2)]) && two.learn([at(1, 3, 3)]));
+        assert!(one.epoch > two.epoch && one.clone().learn(two.moved()));
+        assert!(two.learn(one.moved()) && !two.learn(one.moved()));
+        assert_eq!((two.moved(), two.epoch), (vec![at(0, 9, 2), at(1, 3, 3)], Epoch(11)));
+    }
 }

@@ -14,12 +14,13 @@ use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome}
 use drachma_protocol::message::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
 };
+use drachma_protocol::message::moves::{CancelReason, Destination, MoveAction, MoveOrder, OrderResult};
 use drachma_protocol::message::operator::{
     AccountsCall, AccountsPage, ActorStatus, ClockStatus, ClocksStatus, Counter, Founding, InDoubtPage, InDoubtRow,
     KeysCall, KeysPage, KindPerformance, LeaderPhase, LeaderStatus, LeaderTransferCall, LeaderTransferDone,
-    LeaderTransferEnd, LedgerTotals, LogPage, NoArguments, NodeStatus, OperatorAnswer, OperatorCall, OutcomesCall,
-    OutcomesPage, PageCall, Performance, PostedDigest, PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd,
-    ReplicaStatus, Totals,
+    LeaderTransferEnd, LedgerTotals, LogPage, MoveCall, MoveDone, MovePhase, MoveStatus, MovesPage, NoArguments,
+    NodeStatus, OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage, PageCall, Performance, PostedDigest,
+    PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd, ReplicaStatus, ShardStatus, ShardsPage, Totals,
 };
 use drachma_protocol::message::token::{GroupSlot, TokenBody};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
@@ -168,17 +169,18 @@ fn every_definition_is_the_codes() {
         Attempt, Transaction, KeyIs, BalanceIs, Balance, Put, Add, Swap, Scan, TransactionDone, TransactionsDone,
         TransactionItem, Rows, Swapped, QueryCall, QueryDone, Found, WriteCall, WriteDone, PositionCall, PositionDone,
         ReplicaReadCall, ReplicaReadDone, Pend, PostPending, VoidPending, List, Listed, PendingTransfer, BalancesAt,
-        Recorded, Capacity, PingCall, PingDone,
+        Recorded, Capacity, PingCall, PingDone, MoveOrder, Destination,
     );
     tolerant_records!(definitions, checked:
         NoArguments, Hello, Welcome, Goodbye, MapCall, MapDone, GroupNodes, NodeAddress, AccountsCall, PageCall, OutcomesCall,
         LeaderStatus, ReplicaStatus, NodeStatus, ActorStatus, Counter, AccountsPage, PostedPage, PostedDigest,
         LogPage, InDoubtPage, InDoubtRow, Totals, LedgerTotals, OutcomesPage, Performance, KindPerformance, KeysCall,
         KeysPage, LeaderTransferCall, LeaderTransferDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody, GroupSlot,
-        FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus, Founding,
+        FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus, Founding, ShardsPage, ShardStatus, MoveCall, MoveDone,
+        MovesPage, MoveStatus,
     );
-    choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows);
-    choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep);
+    choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction);
+    choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, OrderResult, MovePhase, CancelReason);
     // These two are encoded by hand; the test vectors have all their values.
     let results = [
         ("Committed", 0),
@@ -197,7 +199,8 @@ fn every_definition_is_the_codes() {
     // A pair of both.
     assert_eq!(definitions["Row"], "[key: Key, value: Value]");
     assert_eq!(definitions["KeyPlace"], "[shard: ShardId, key: Key]");
-    checked.extend(["Row".to_owned(), "KeyPlace".to_owned()]);
+    assert_eq!(definitions["SeenShard"], "[shard: ShardId, group: GroupId]");
+    checked.extend(["Row", "KeyPlace", "SeenShard"].map(str::to_owned));
 
     let numbers = ["u8", "u16", "u32", "u64", "u128", "bytes"];
     let plain = |definition: &String| numbers.contains(&definition.as_str());

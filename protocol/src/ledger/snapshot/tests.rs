@@ -4,6 +4,8 @@ mod story;
 
 use std::collections::BTreeMap;
 
+use story::Story;
+
 use super::encode::Chunk;
 use super::{CHUNK_BYTES, CHUNK_LIMIT, LinkedRows, Snapshot, SnapshotDecodeError, SnapshotDecoder};
 use crate::ids::{AccountId, Epoch, GroupId, Slot, TxnId};
@@ -20,7 +22,6 @@ use crate::model::{Grant, Key, LIST_LIMIT, List, ListOf, Operation, Put, Transac
 use crate::rng::{Rng, rounds};
 use crate::time::{Date, LogTime};
 use crate::wire::codec::to_vec;
-use story::Story;
 
 fn chunks(snapshot: Snapshot) -> Vec<Vec<u8>> {
     let mut encoder = snapshot.encoder();
@@ -48,7 +49,7 @@ fn assert_alike(one: &Ledger, two: &Ledger, what: &str) {
     assert_eq!(one.view().posted_page(&all), two.view().posted_page(&all), "{what}");
     let keys = KeysCall { shard: crate::ids::ShardId(0), from: None, limit: 8190 };
     assert_eq!(one.view().keys_page(&keys), two.view().keys_page(&keys), "{what}");
-    assert_eq!(one.view().pending_transfers(0, 8190), two.view().pending_transfers(0, 8190), "{what}");
+    assert_eq!(one.view().pending_transfers(), two.view().pending_transfers(), "{what}");
     for of in lists() {
         for newest in [false, true] {
             let list = List { of, newest, since: None, until: None, from: None, limit: LIST_LIMIT };
@@ -62,8 +63,8 @@ fn assert_alike(one: &Ledger, two: &Ledger, what: &str) {
         "{what}"
     );
     assert_eq!(
-        (one.view().counter(), one.view().epoch(), one.view().next_expiry()),
-        (two.view().counter(), two.view().epoch(), two.view().next_expiry())
+        (one.view().counter(), one.view().map().epoch, one.view().next_expiry()),
+        (two.view().counter(), two.view().map().epoch, two.view().next_expiry())
     );
 }
 

@@ -6,11 +6,11 @@ use crate::message::command::{BUNDLES_PER_TARGET, Bundle, BundleEnd};
 use crate::message::txn::{Refusal, Refusals};
 
 /// The bundle `number` of the leader of `round` from g1 to g2.
-fn id(round: u64, number: u64) -> BundleId {
+pub(super) fn id(round: u64, number: u64) -> BundleId {
     BundleId { home: G1, target: G2, ballot: Ballot { round, replica: ReplicaId(1) }, number }
 }
 
-fn bundle(id: BundleId, transfers: &[Transfer]) -> Command {
+pub(super) fn bundle(id: BundleId, transfers: &[Transfer]) -> Command {
     Command::Bundle(Bundle {
         id,
         count: transfers.len() as u32,
@@ -20,20 +20,20 @@ fn bundle(id: BundleId, transfers: &[Transfer]) -> Command {
 }
 
 /// An end that commits everything but `refused`.
-fn end(id: BundleId, transfers: &[Transfer], refused: &[(u32, Verdict)]) -> BundleEnd {
+pub(super) fn end(id: BundleId, transfers: &[Transfer], refused: &[(u32, Verdict)]) -> BundleEnd {
     let (count, refused, body) = (transfers.len() as u32, refused.to_vec(), to_vec(transfers).into());
     BundleEnd { id, count, date: Some(Date(0)), refused, body }
 }
 
 /// The refusals in the votes on a bundle; `None` if there is no vote.
-fn refusals(outputs: &[Output]) -> Option<Refusals> {
+pub(super) fn refusals(outputs: &[Output]) -> Option<Refusals> {
     outputs.iter().find_map(|output| match output {
         Output::Txn(TxnOutput::BundleVoted(vote)) => Some(vote.refused.clone()),
         _ => None,
     })
 }
 
-fn is_ended(outputs: &[Output]) -> bool {
+pub(super) fn is_ended(outputs: &[Output]) -> bool {
     outputs.iter().any(|output| matches!(output, Output::Txn(TxnOutput::BundleEnded(_))))
 }
 

@@ -9,9 +9,10 @@ use crate::model::{
 };
 use crate::wire::codec::Nothing;
 
-const ALL: List = List { of: ListOf::Code(1), newest: false, since: None, until: None, from: None, limit: LIST_LIMIT };
+pub(super) const ALL: List =
+    List { of: ListOf::Code(1), newest: false, since: None, until: None, from: None, limit: LIST_LIMIT };
 
-fn listed(world: &World, list: List) -> Option<Listed> {
+pub(super) fn listed(world: &World, list: List) -> Option<Listed> {
     match world.ledger.query(&[Operation::List(list)], &Grant::UNRESTRICTED) {
         QueryState::Ready(found) => match &found[0].reply {
             Reply::Listed(listed) => Some(listed.clone()),
@@ -23,7 +24,7 @@ fn listed(world: &World, list: List) -> Option<Listed> {
 }
 
 /// The ids of a page of postings, and where the next page begins.
-fn ids(world: &World, list: List) -> (Vec<u128>, Option<u64>) {
+pub(super) fn ids(world: &World, list: List) -> (Vec<u128>, Option<u128>) {
     let listed = listed(world, list).expect("nothing is in doubt");
     let ListedRows::Posted(rows) = listed.rows else { panic!("{:?}", listed.rows) };
     (rows.iter().map(|row| row.transfer.id.0).collect(), listed.next)
@@ -91,8 +92,9 @@ fn pages_follow_each_other_in_both_directions_and_within_times() {
     assert_eq!(within(31, 61, true), [6, 5, 4]);
     assert!(within(60, 30, false).is_empty() && within(91, 1000, true).is_empty());
     assert_eq!(ids(&world, List { limit: 0, ..all }), (vec![], Some(0)));
-    assert_eq!(ids(&world, List { from: Some(u64::MAX), ..all }), (vec![], None));
-    assert_eq!(ids(&world, List { from: Some(u64::MAX), newest: true, limit: 1, ..all }), (vec![9], Some(7)));
+    assert_eq!(ids(&world, List { from: Some(u64::MAX.into()), ..all }), (vec![], None));
+    assert_eq!(ids(&world, List { from: Some(u64::MAX.into()), newest: true, limit: 1, ..all }).0, [9]);
+    assert_eq!(ids(&world, List { from: Some(u128::MAX), ..all }), (vec![], None), "its last row is not found");
 }
 
 #[test]

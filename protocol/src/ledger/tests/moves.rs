@@ -1,28 +1,11 @@
-//! Tests the hazards of transactions whose shards move meanwhile, by their numbers. Shards are moved by hand.
+//! Tests the hazards of transactions whose shards move meanwhile, by their numbers.
 
 use super::keys::{Over, of, pay, put};
+use super::moving::{S0, move_shard, reloaded};
 use super::*;
 use crate::ids::ShardId;
-use crate::ledger::snapshot::SnapshotDecoder;
 use crate::model::{Key, Operation};
 use crate::placement::Participant;
-
-/// The shard of accounts 1 to 10, which begins in g1.
-const S0: ShardId = ShardId(0);
-
-/// The same state from its snapshot.
-fn reloaded(world: &mut World, group: GroupId) -> Ledger {
-    let (mut encoder, genesis) = (world.ledger.snapshot().encoder(), genesis(group, Limits::default()));
-    let mut decoder = SnapshotDecoder::with_parts(5, &genesis, 8);
-    while let Some(chunk) = encoder.next_chunk() {
-        decoder.push(&chunk).expect("the next chunk");
-    }
-    decoder.finish().expect("a whole snapshot")
-}
-
-fn move_shard(shard: ShardId, from: &mut World, to: &mut World) {
-    to.ledger.put_shard(from.ledger.take_shard(shard));
-}
 
 #[test]
 fn a_moved_shard_has_its_accounts_and_its_money() {
@@ -33,8 +16,9 @@ fn a_moved_shard_has_its_accounts_and_its_money() {
     assert_eq!(g1.transfer(move_money(2, 1, 2, 1)), Some(TransferResult::Moved));
     assert_eq!(g2.transfer(move_money(2, 1, 11, 1)), Some(COMMITTED));
     assert_eq!((g2.balance(1), g2.balance(2), g2.balance(11)), (5, 14, 11));
-    assert_eq!((g1.ledger.view().shards().len(), g2.ledger.view().shards()[0]), (1, (S0, Term(2))));
-    assert_eq!(reloaded(&mut g2, G2).view().totals(), g2.ledger.view().totals());
+    let shards = |world: &World| world.ledger.view().shards_page().shards;
+    assert_eq!((shards(&g1).len(), shards(&g2)[0].shard, shards(&g2)[0].term), (1, S0, Term(2)));
+    assert_eq!(reloaded(&mut g2).view().totals(), g2.ledger.view().totals());
     move_shard(S0, &mut g2, &mut g1);
     assert_eq!((g1.balance(1), g1.ledger.view().totals().accounts), (5, before.accounts));
     let flow = |world: &World| {
@@ -80,7 +64,8 @@ fn g5_an_attempt_after_a_move_is_newer_whatever_its_ballot() {
 fn g5_a_begin_from_an_earlier_term_of_its_shard_is_void() {
     let (mut g1, mut g2) = (World::new(G1), World::new(G2));
     move_shard(S0, &mut g1, &mut g2);
-    assert_eq!(g1.begin(move_money(1, 1, 11, 4), 1, 1), [VoteKind::Moved], "its coordinator does not know it yet");
+    let outputs = g1.one(begin(move_money(1, 1, 11, 4), 1, 1));
+    assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Void { .. })]), "its coordinator does not know it yet");
     move_shard(S0, &mut g2, &mut g1);
     let outputs = g1.one(begin(move_money(2, 1, 11, 4), 1, 1));
     assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Void { .. })]), "{outputs:?}");
@@ -147,7 +132,7 @@ fn g3_an_outcome_that_arrives_first_does_not_end_what_is_held() {
     g2.prepare(transfer, 1, 1);
     g1.decide(transfer, 1, Verdict::Commit);
     move_shard(S0, &mut g1, &mut g2);
-    for ledger in [&g2.ledger, &reloaded(&mut g2.clone(), G2)] {
+    for ledger in [&g2.ledger, &reloaded(&mut g2.clone())] {
         assert_eq!(ledger.view().outcome(TxnId::from(&transfer)), Some(Outcome::Committed));
     }
     assert_eq!(g2.prepare(transfer, 1, 1), [VoteKind::Yes], "a late copy");
@@ -193,4 +178,26 @@ fn g7_a_group_remembers_what_it_did_when_the_outcome_has_left() {
     assert!(is_resolved(&g2.resolve(transfer, 1, Verdict::Commit)));
     assert_eq!(g2.balance(11), 14);
     assert_eq!(g3.ledger.view().outcome(TxnId::from(&transfer)), Some(Outcome::Committed));
+}
+
+#[test]
+fn g3_a_bundle_ends_at_its_target_after_the_outcomes_have_come_there() {
+    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    let (id, all) = (bundles::id(1, 1), [move_money(1, 1, 11, 4)]);
+    g1.one(bundles::bundle(id, &all));
+    g2.one(bundles::bundle(id, &all));
+    let end = Command::BundleEnd(bundles::end(id, &all, &[]));
+    g1.one(end.clone());
+    move_shard(S0, &mut g1, &mut g2);
+    assert!(bundles::is_ended(&g2.one(end)));
+    assert_eq!((g2.transfer(all[0]), g2.balance(1), g2.balance(11)), (Some(COMMITTED), 6, 14));
+    assert_eq!(reloaded(&mut g2).view().totals().ids, 1, "the id is recorded once");
+}
+
+#[test]
+fn g6_a_bundle_records_nothing_under_an_id_that_has_left() {
+    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    move_shard(S0, &mut g1, &mut g2);
+    let votes = bundles::refusals(&g1.one(bundles::bundle(bundles::id(1, 1), &[move_money(1, 1, 11, 0)])));
+    assert_eq!(votes, Some(vec![(0, crate::message::txn::Refusal::Moved)]), "not `zero_amount`, which would be final");
 }

@@ -9,11 +9,11 @@ use crate::model::{
 const FOR_EVER: Option<Span> = None;
 
 /// A separate pending transfer, under its own id.
-fn pend(id: u128, debit: u128, credit: u128, amount: u128, timeout: impl Into<Option<Span>>) -> Transaction {
+pub(super) fn pend(id: u128, debit: u128, credit: u128, amount: u128, timeout: impl Into<Option<Span>>) -> Transaction {
     of(id, &[Operation::Pend(Pend { transfer: move_money(id, debit, credit, amount), timeout: timeout.into() })])
 }
 
-fn post(id: u128, pending: (u128, u128, u128), amount: Option<u128>) -> Transaction {
+pub(super) fn post(id: u128, pending: (u128, u128, u128), amount: Option<u128>) -> Transaction {
     let (pending, debit, credit) = (TransferId(pending.0), AccountId(pending.1), AccountId(pending.2));
     of(
         id,
@@ -28,7 +28,7 @@ fn post(id: u128, pending: (u128, u128, u128), amount: Option<u128>) -> Transact
     )
 }
 
-fn void(id: u128, pending: (u128, u128, u128)) -> Transaction {
+pub(super) fn void(id: u128, pending: (u128, u128, u128)) -> Transaction {
     let (pending, debit, credit) = (TransferId(pending.0), AccountId(pending.1), AccountId(pending.2));
     of(id, &[Operation::Void(VoidPending { id: TransferId(id), pending, debit, credit })])
 }
@@ -55,7 +55,7 @@ impl World {
     }
 
     /// Pending and posted debits, then pending and posted credits.
-    fn totals_of(&self, account: u128) -> [u128; 4] {
+    pub(super) fn totals_of(&self, account: u128) -> [u128; 4] {
         let it = self.account(account);
         [it.debits_pending, it.debits_posted, it.credits_pending, it.credits_posted]
     }
@@ -577,7 +577,7 @@ fn a_log_with_pending_transfers_replays_in_any_slices() {
         };
         outputs.extend(world.one(command));
     }
-    let ended = world.ledger.shards.pending().from(0).filter(|row| !row.is_open()).count();
+    let ended = world.ledger.view().pending_transfers().iter().filter(|it| it.state != PendingState::Open).count();
     assert!(ended > 25, "{ended} have ended");
     for (budget, seed) in [(1, 3), (2, 4), (512, 5)] {
         world.assert_replays(G1, Limits::default(), &outputs, budget, seed);

@@ -10,7 +10,7 @@ use crate::model::{
     VoidPending,
 };
 
-fn list(id: u128, from: Option<u64>) -> List {
+fn list(id: u128, from: Option<u128>) -> List {
     List { of: ListOf::Id(TransferId(id)), newest: false, since: None, until: None, from, limit: LIST_LIMIT }
 }
 

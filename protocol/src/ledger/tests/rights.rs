@@ -231,7 +231,7 @@ fn a_shard_brings_the_names_of_its_users_along() {
     let (mut g1, mut g2, transfer) = (World::new(G1), World::new(G2), move_money(5, 1, 2, 1));
     pay(&mut g1, &alice(), transfer);
     pay(&mut g2, &user("bob", &[Poster], 1, &[]), move_money(5, 11, 12, 1));
-    g2.ledger.put_shard(g1.ledger.take_shard(ShardId(0)));
+    moving::move_shard(ShardId(0), &mut g1, &mut g2);
     assert_eq!(names(&g2.ledger.view().outcomes_page(&[TxnId::from(&transfer)]).by), ["alice"]);
 }
 

@@ -49,6 +49,8 @@
 
 mod source;
 mod stream;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 

@@ -30,8 +30,7 @@ pub(super) struct Source {
     /// The last attempt whose end this mover has proposed.
     reopened: Option<u64>,
     attempts: u32,
-    /// No attempt begins before this time.
-    rest_until: Time,
+
     /// How long the last attempt has kept writes out.
     pause: Span,
     dates_differ: bool,
@@ -60,7 +59,7 @@ impl Source {
             attempt: None,
             reopened: None,
             attempts: 0,
-            rest_until: now,
+
             pause: Span(0),
             dates_differ: false,
             tell: Some(Repeat::at(now)),
@@ -139,6 +138,11 @@ impl Source {
         }
     }
 
+    fn fail_attempt(&mut self, rest: Span, now: Time) {
+        self.end_attempt(now);
+        self.stream.iter_mut().for_each(|stream| stream.rounds.rest(now + rest));
+    }
+
     /// Handles a piece from the replica.
     pub(super) fn on_pulled(&mut self, pulled: Pulled, cx: &mut Context<'_>) {
         let (need, is_decided) = (self.need(), self.record.phase.is_decided());
@@ -167,8 +171,7 @@ impl Source {
                 self.dates_differ = progress.state == CopyState::DatesDiffer;
                 stream.on_progress(progress, need, cx);
                 if self.dates_differ && self.attempt.is_some_and(|attempt| !attempt.is_committing) {
-                    self.end_attempt(cx.now);
-                    self.rest_until = cx.now + FOR_DATES;
+                    self.fail_attempt(FOR_DATES, cx.now);
                 }
                 return;
             }
@@ -218,7 +221,7 @@ impl Source {
         let (Some(stream), id, need) = (&self.stream, self.record.id, self.need()) else { return };
         let Some(attempt) = &mut self.attempt else {
             let is_open = matches!(self.record.phase, DeparturePhase::Copying(_));
-            if is_open && stream.rounds.is_ready() && cx.now >= self.rest_until {
+            if is_open && stream.rounds.is_ready() {
                 cx.shared.number += 1;
                 let number = cx.shared.number;
                 self.attempt = Some(Attempt { number, closed: None, until: None, is_committing: false });
@@ -235,10 +238,9 @@ impl Source {
             proposals.push(MoveCommand::Commit((Handover { id, number: attempt.number }, summary.clone())));
         } else if attempt.until.is_some_and(|until| until <= cx.now) {
             cx.effects.timer(Timer::MoverHandover);
-            self.end_attempt(cx.now);
             // At random, so that moves that hinder each other do not meet again.
             let rest = 2 * self.limit().0.max(1);
-            self.rest_until = cx.now + Span(rest + cx.shared.rng.below(rest));
+            self.fail_attempt(Span(rest + cx.shared.rng.below(rest)), cx.now);
         }
     }
 

@@ -66,6 +66,9 @@ pub(super) struct Rounds {
     current: Option<(Time, u64)>,
     /// The duration and bytes of the last one.
     last: Option<(Span, u64)>,
+    /// Rounds that end before this time lead to no attempt.
+    rest_until: Time,
+    ended: Time,
     stalls: u32,
     pub(super) count: u64,
     pub(super) rows_left: u64,
@@ -78,12 +81,25 @@ impl Rounds {
         let took = now.since(begun);
         let is_stall = took > SHORT_ROUND && self.last.is_some_and(|(before, _)| took.0 > before.0 / 4 * 3);
         self.stalls = self.stalls.saturating_add(u32::from(is_stall));
-        (self.last, self.count) = (Some((took, bytes)), self.count + 1);
+        (self.last, self.ended, self.count) = (Some((took, bytes)), now, self.count + 1);
+    }
+
+    /// An attempt has failed: the next one follows a round that ends at `until` or later.
+    pub(super) fn rest(&mut self, until: Time) {
+        self.rest_until = until;
+    }
+
+    /// When the next round should begin, unless it is urgent. While the copy keeps up, a rest needs no rounds.
+    fn next(&self) -> Time {
+        let is_short = self.last.is_some_and(|(took, _)| took <= SHORT_ROUND);
+        if is_short { self.rest_until } else { Time(0) }
     }
 
     /// Whether a round has just ended after which an attempt is worthwhile.
     pub(super) fn is_ready(&self) -> bool {
-        let Some((took, bytes)) = self.last.filter(|_| self.current.is_none() && self.waits_for.is_none()) else {
+        let Some((took, bytes)) =
+            self.last.filter(|_| self.current.is_none() && self.waits_for.is_none() && self.ended >= self.rest_until)
+        else {
             return false;
         };
         took <= SHORT_ROUND || (self.stalls >= STALLS && bytes <= SMALL_ROUND) || self.stalls >= 2 * STALLS
@@ -245,6 +261,7 @@ impl Stream {
             _ if !is_in_round && !self.unacknowledged.is_empty() => return probe,
             Need::Fast if is_in_round => cx.now,
             Need::Paced if is_in_round && self.rounds.stalls >= STALLS => cx.now,
+            Need::Paced if !is_in_round => self.next_pull.max(self.rounds.next()),
             Need::Fast | Need::Paced => self.next_pull,
         };
         if cx.now < at {

@@ -9,9 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::config;
-use crate::ids::{
-    AccountId, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ReplicaId, ShardId, Term, TransferId, TxnId,
-};
+use crate::ids::{AccountId, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ReplicaId, TransferId, TxnId};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, Request, Response};
 use crate::message::command::{Begin, ClientCommand, Command, CommandKind, Decide, Prepare, Resolve, Verdict};
@@ -369,7 +367,8 @@ impl World {
             time,
             date: Date(0),
             counter: 1,
-            shards: vec![(ShardId(id.0 - 1), Term(1))],
+            map: super::map(),
+            departures: Vec::new(),
             coordinated: group.ledger.records.values().map(|(record, _)| record.clone()).collect(),
             in_doubt: held
                 .map(|(txn, (attempt, yes))| InDoubt {

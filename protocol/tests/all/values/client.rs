@@ -1,5 +1,6 @@
 //! Arbitrary requests of clients and their responses.
 
+use drachma_protocol::ids::Term;
 use drachma_protocol::message::client::{
     Call, CancelCall, CreatedDone, Found, GroupNodes, MapCall, MapDone, NodeAddress, OutcomeDone, PingCall, PingDone,
     QueryCall, QueryDone, ReadCall, ReadDone, Refused, Request, Response, TransactionDone, TransactionItem,
@@ -22,10 +23,11 @@ use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
 use proptest::option;
+
+use super::operations::{key, operation, reply, row};
+use super::{grant, moves};
 use proptest::prelude::*;
 
-use super::grant;
-use super::operations::{key, operation, reply, row};
 use super::*;
 
 prop_compose! {
@@ -87,6 +89,7 @@ pub(crate) fn operator_call() -> impl Strategy<Value = OperatorCall> {
         Just(OperatorCall::ReplicaStatus(NoArguments {})),
         Just(OperatorCall::NodeStatus(NoArguments {})),
         accounts_call().prop_map(OperatorCall::Accounts),
+        moves::call(),
         page_call().prop_map(OperatorCall::Posted),
         page_call().prop_map(OperatorCall::PostedDigest),
         page_call().prop_map(OperatorCall::Log),
@@ -213,11 +216,8 @@ pub(crate) fn map_done() -> impl Strategy<Value = MapDone> {
     let hash = (any::<u16>(), any::<u8>())
         .prop_map(|(shards, locality_bits)| Layout::Hash(HashLayout { shards, locality_bits }));
     let layout = prop_oneof![vec(range, 0..20).prop_map(Layout::Range), hash];
-    let map = (epoch(), layout, vec(group_id(), 0..20)).prop_map(|(epoch, layout, owners)| ShardMap {
-        epoch,
-        layout,
-        owners,
-    });
+    let map = (epoch(), layout, vec(group_id(), 0..20), vec(u64s().prop_map(Term), 0..20))
+        .prop_map(|(epoch, layout, owners, terms)| ShardMap { epoch, layout, owners, terms });
     let groups = (group_id(), vec(node(), 0..7)).prop_map(|(group, nodes)| GroupNodes { group, nodes });
     let nodes = (node(), text()).prop_map(|(node, address)| NodeAddress { node, address });
     (map, vec(groups, 0..5), vec(nodes, 0..5), text()).prop_map(|(map, groups, nodes, name)| MapDone {
@@ -236,12 +236,10 @@ pub(crate) fn operator_answer() -> impl Strategy<Value = OperatorAnswer> {
         (vec(account(), 0..5), option::of(u64s()), slot()).prop_map(|(accounts, next, applied)| {
             OperatorAnswer::Accounts(AccountsPage { accounts, next, applied })
         }),
-        (vec(posted(), 0..5), u64s(), slot()).prop_map(|(rows, total, applied)| OperatorAnswer::Posted(PostedPage {
-            rows,
-            total,
-            applied,
-            by: Vec::new()
-        })),
+        (vec(posted(), 0..5), u64s(), slot(), u64s(), epoch()).prop_map(|(rows, total, applied, next, epoch)| {
+            OperatorAnswer::Posted(PostedPage { rows, total, applied, by: Vec::new(), next, epoch })
+        }),
+        moves::answer(map_done().prop_map(|done| done.map)),
         (u128s(), u64s(), u64s(), slot()).prop_map(|(digest, rows, total, applied)| {
             OperatorAnswer::PostedDigest(PostedDigest { digest, rows, total, applied })
         }),

@@ -64,6 +64,7 @@ fn command() -> BoxedStrategy<Command> {
             .prop_map(|(ended, bundles)| Command::Forget(Forget { ended, bundles })),
         bundle().prop_map(Command::Bundle),
         bundle_end().prop_map(Command::BundleEnd),
+        moves::command().prop_map(Command::Move),
         (account_id(), span()).prop_map(|(account, deadline)| Command::Read(ReadCommand { account, deadline })),
         (txn(), grant()).prop_map(|(txn, by)| Command::Cancel(Cancel { txn, by })),
     ]
@@ -141,6 +142,7 @@ pub(crate) fn txn_message() -> impl Strategy<Value = TxnMessage> {
         (bundle_id(), date(), vec((any::<u32>(), refusal()), 0..4))
             .prop_map(|(id, date, refused)| TxnMessage::BundleVote(BundleVote { id, date, refused })),
         bundle_end().prop_map(TxnMessage::BundleEnd),
+        moves::message(),
         bundle_id().prop_map(|id| TxnMessage::BundleEnded(BundleEnded { id })),
     ]
 }

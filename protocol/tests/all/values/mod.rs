@@ -2,6 +2,7 @@
 
 mod client;
 mod group;
+mod moves;
 mod operations;
 
 use bytes::Bytes;

@@ -92,7 +92,7 @@ fn list() -> impl Strategy<Value = List> {
         transfer_id().prop_map(ListOf::Id),
     ];
     let times = (option::of(date()), option::of(date()));
-    (of, any::<bool>(), times, option::of(u64s()), u32s()).prop_map(|(of, newest, (since, until), from, limit)| List {
+    (of, any::<bool>(), times, option::of(u128s()), u32s()).prop_map(|(of, newest, (since, until), from, limit)| List {
         of,
         newest,
         since,
@@ -139,7 +139,7 @@ fn listed() -> impl Strategy<Value = Listed> {
         vec(balances, 0..4).prop_map(ListedRows::Balances),
         vec(recorded, 0..4).prop_map(ListedRows::Recorded),
     ];
-    (rows, option::of(u64s()), users()).prop_map(|(rows, next, by)| Listed { rows, next, by })
+    (rows, option::of(u128s()), users()).prop_map(|(rows, next, by)| Listed { rows, next, by })
 }
 
 fn ending() -> impl Strategy<Value = (TransferId, TransferId, AccountId, AccountId)> {

@@ -2,13 +2,13 @@
 //! operations, transactions in doubt of both kinds, cancels, swaps, scans, pending transfers and their ends, chains,
 //! closed and reopened accounts, and balance histories.
 
-use crate::ids::{AccountId, Age, GroupId, SessionId, TransferId, TxnId};
-use crate::ids::{Attempt, Ballot, BundleId, Epoch, ReplicaId, Session};
-use crate::ledger::swapped_of;
+use crate::ids::{
+    AccountId, Age, Attempt, Ballot, BundleId, Epoch, GroupId, ReplicaId, Session, SessionId, TransferId, TxnId,
+};
 use crate::ledger::tests::{
     G1, G2, LONG, World, attempt, attempt_at, client, create, genesis, move_money, register, sent_by,
 };
-use crate::ledger::{Ledger, Limits};
+use crate::ledger::{Ledger, Limits, swapped_of};
 use crate::message::command::{
     Begin, Bundle, BundleEnd, Cancel, ClientCommand, Command, CommandKind, Content, Decide, Forget, LeaderStart,
     Prepare, ReadCommand, Resolve, Verdict,
@@ -142,7 +142,7 @@ impl Seen {
         let closed =
             ledger.view().accounts_page(&all).accounts.into_iter().filter(|account| account.flags.has(Flags::CLOSED));
         self.closed += closed.count() as u64;
-        for pending in ledger.view().pending_transfers(0, 8190) {
+        for pending in ledger.view().pending_transfers() {
             let state = match pending.state {
                 PendingState::Open => 0,
                 PendingState::Posted => 1,
@@ -399,8 +399,9 @@ impl Story {
     fn ending(&mut self) -> Operation {
         let late = |len: u64, back: u64| len.saturating_sub(1 + back);
         let back = self.rng.below(6);
-        let made = self.world.ledger.view().pending_transfers(late(self.world.ledger.shards.pending().len(), back), 1);
-        let pended = match made.first().filter(|_| self.rng.chance(85)) {
+        let mut made = self.world.ledger.view().pending_transfers();
+        made.sort_by_key(|pending| pending.made_at);
+        let pended = match made.get(late(made.len() as u64, back) as usize).filter(|_| self.rng.chance(85)) {
             Some(pending) => pending.transfer,
             None => self.pended.get(late(self.pended.len() as u64, back) as usize).copied().unwrap_or_default(),
         };
@@ -482,7 +483,7 @@ impl Story {
         if let Some(expire) = self.due.pop() {
             return Action::from(expire);
         }
-        let mut made = self.world.ledger.view().pending_transfers(0, 8190).into_iter().rev();
+        let mut made = self.world.ledger.view().pending_transfers().into_iter().rev();
         let of_the_other = |row: &PendingTransfer| row.sides == Sides::Credit && row.state == PendingState::Open;
         match made.find(of_the_other).map(|row| row.transfer) {
             Some(Transfer { id: pending, debit, credit, .. }) => {

@@ -243,9 +243,15 @@ impl Commands {
 mod tests {
     use super::*;
     use crate::ids::{AccountId, Ballot, BundleId, GroupId, NodeId, TransferId, TxnId};
+    use crate::ids::{Epoch, ShardId};
     use crate::message::address::{Address, RoleKind};
     use crate::message::command::{Bundle, BundleGrants};
+    use crate::message::command::{ClientCommand, CommandKind};
     use crate::model::Grant;
+    use crate::model::Transfer;
+    use crate::placement::layout::{AccountRange, Layout};
+    use crate::placement::map::ShardMap;
+    use crate::wire::codec::to_vec;
 
     #[test]
     fn large_commands_across_groups_leave_every_second_entry_to_clients() {
@@ -263,5 +269,28 @@ mod tests {
             matches!(commands.next_entry(Slot(slot), Time(0), &mut effects).unwrap()[0], Command::Cancel(_))
         });
         assert_eq!(has_client, [false, true, false, true]);
+    }
+
+    #[test]
+    fn g29_a_write_that_may_meet_a_closed_shard_is_not_acknowledged_early() {
+        let range = |id| AccountRange { first: AccountId(id), last: AccountId(id) };
+        let map = ShardMap::new(Layout::Range(vec![range(1), range(2)]), vec![GroupId(1); 2]);
+        let mut commands = Commands { open: OpenShards::new(&map, GroupId(1)), ..Commands::default() };
+        let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Leader });
+        let body = to_vec(&vec![Transfer { debit: AccountId(1), credit: AccountId(2), ..Transfer::default() }]).into();
+        let (kind, deadline) = (CommandKind::Transfers, Span(1));
+        let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
+        let (wanted, command) = (AckLevel::At(Level::Any, Time(1)), ClientWork::Command(command));
+        let write =
+            Pending { origin: Origin::default(), wanted, arrived: Time(0), deadline, command, by: Grant::UNRESTRICTED };
+        let mut is_acknowledged = |commands: &mut Commands, slot: Slot| {
+            commands.push(write.clone(), &mut effects);
+            commands.next_entry(slot, Time(0), &mut effects);
+            commands.on_written(slot.next(), &mut effects);
+            effects.pop().is_some()
+        };
+        assert!(is_acknowledged(&mut commands, Slot(0)));
+        commands.open.set(vec![ShardId(0)]);
+        assert!(!is_acknowledged(&mut commands, Slot(1)));
     }
 }

@@ -1,0 +1,112 @@
+//! Metrics of shards and their moves.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::operator::{MovePhase, MoveStatus, ShardStatus};
+
+use super::{GroupView, Writer, seconds};
+
+/// The name and description of a gauge, and how to get its value.
+type Gauge<T> = (&'static str, &'static str, fn(&T) -> f64);
+
+/// Writes gauges with one sample for each row, whose labels have these names.
+fn write<T, const N: usize>(
+    writer: &mut Writer<'_>,
+    gauges: &[Gauge<T>],
+    names: [&'static str; N],
+    rows: &[([String; N], &T)],
+) -> fmt::Result {
+    gauges.iter().try_for_each(|(name, help, value)| {
+        let samples = rows
+            .iter()
+            .map(|(labels, row)| (names.into_iter().zip(labels.iter().map(String::as_str)).collect(), value(row)));
+        writer.gauges((name, help), samples)
+    })
+}
+
+fn name(phase: MovePhase) -> &'static str {
+    match phase {
+        MovePhase::Copying => "copying",
+        MovePhase::Paused => "paused",
+        MovePhase::Waiting => "waiting",
+        MovePhase::DatesDiffer => "dates_differ",
+        MovePhase::Draining => "draining",
+        MovePhase::Frozen => "frozen",
+        MovePhase::Committed => "committed",
+        MovePhase::Done => "done",
+        MovePhase::Cancelled => "cancelled",
+    }
+}
+
+/// The shards that this node's replicas have.
+pub(super) fn shards(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'_>) -> fmt::Result {
+    const GAUGES: [Gauge<ShardStatus>; 3] = [
+        ("shard_term", "Term of a shard in this group: one more than the number of its moves", |it| it.term.0 as f64),
+        ("shard_accounts", "Accounts in a shard", |it| it.accounts as f64),
+        ("shard_key_bytes", "Bytes of keys and values in a shard", |it| it.key_bytes as f64),
+    ];
+    let rows = groups
+        .iter()
+        .flat_map(|(group, view)| view.shards.iter().map(move |it| ([group.to_string(), it.shard.to_string()], it)));
+    write(writer, &GAUGES, ["group", "shard"], &rows.collect::<Vec<_>>())
+}
+
+/// The moves in progress from the groups that this node leads.
+pub(super) fn moves(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'_>) -> fmt::Result {
+    const GAUGES: [Gauge<MoveStatus>; 5] = [
+        ("move_copied_bytes", "Bytes that the target of a move has acknowledged", |it| it.bytes as f64),
+        ("move_bytes_per_second", "Rate of copying in the current or last round", |it| it.bytes_per_second as f64),
+        ("move_rows_left", "Rows that the current round has yet to examine", |it| it.rows_left as f64),
+        ("move_attempts", "Attempts to hand a shard over", |it| it.attempts as f64),
+        ("move_pause_seconds", "Time for which the last attempt has kept writes out", |it| seconds(it.pause)),
+    ];
+    let moves = groups.iter().flat_map(|(group, view)| view.moves.iter().map(move |it| (group, it)));
+    let moves = moves.filter(|(_, it)| !matches!(it.phase, MovePhase::Done | MovePhase::Cancelled));
+    let rows: Vec<_> =
+        moves.map(|(group, it)| ([group.to_string(), it.shard.to_string(), it.target.to_string()], it)).collect();
+    write(writer, &GAUGES, ["group", "shard", "target"], &rows)?;
+    let phases = rows.iter().map(|([group, shard, target], it)| {
+        ([group, shard, target, &name(it.phase).to_owned()].map(String::clone), *it)
+    });
+    let gauge: Gauge<MoveStatus> = ("move_phase", "Always 1; the phase of a move is a label", |_| 1.0);
+    write(writer, &[gauge], ["group", "shard", "target", "phase"], &phases.collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::ids::{ShardId, Term};
+
+    use super::*;
+    use crate::metrics::Snapshot;
+
+    #[test]
+    fn moves_in_progress_have_their_phase_and_rate() {
+        let status = |shard, phase| MoveStatus {
+            shard: ShardId(shard),
+            term: Term(1),
+            target: GroupId(2),
+            phase,
+            bytes: 0,
+            bytes_per_second: 500,
+            rounds: 0,
+            rows_left: 0,
+            attempts: 0,
+            pause: 0,
+            waits_for: None,
+            cancelled: None,
+        };
+        let view = GroupView {
+            moves: vec![status(3, MovePhase::DatesDiffer), status(4, MovePhase::Done)],
+            ..GroupView::default()
+        };
+        let text = Snapshot { groups: [(GroupId(1), view)].into(), ..Snapshot::default() }.into_text();
+        assert!(
+            text.contains(r#"drachma_move_phase{group="g1",shard="s3",target="g2",phase="dates_differ"} 1"#),
+            "{text}"
+        );
+        assert!(text.contains(r#"drachma_move_bytes_per_second{group="g1",shard="s3",target="g2"} 500"#), "{text}");
+        assert!(!text.contains("s4"), "{text}");
+    }
+}

@@ -1,0 +1,162 @@
+//! Moves a shard between two ledgers command by command, as their movers would.
+
+use super::*;
+use crate::ids::{MoveId, ShardId};
+use crate::ledger::Export;
+use crate::ledger::snapshot::SnapshotDecoder;
+use crate::message::moves::{
+    CopyProgress, CopyState, DeparturePhase, Destination, Handover, HistoryCursor, MoveAction, MoveCommand, MoveEnd,
+    MoveOrder, MoveOutput, Offer, OrderResult, Piece, Pull, ShardSummary, StreamId,
+};
+
+/// The shard of accounts 1 to 10, which begins in g1.
+pub(super) const S0: ShardId = ShardId(0);
+
+/// The same state from its snapshot.
+pub(super) fn reloaded(world: &mut World) -> Ledger {
+    let genesis = genesis(world.ledger.shards.group(), Limits::default());
+    let (mut encoder, mut decoder) = (world.ledger.snapshot().encoder(), SnapshotDecoder::with_parts(5, &genesis, 8));
+    while let Some(chunk) = encoder.next_chunk() {
+        decoder.push(&chunk).expect("the next chunk");
+    }
+    decoder.finish().expect("a whole snapshot")
+}
+
+impl World {
+    /// Applies a command of a move, here and after loading a snapshot, which must make no difference.
+    pub(super) fn step(&mut self, command: MoveCommand) -> Vec<Output> {
+        let mut twin = World { ledger: reloaded(self), time: self.time, log: Vec::new() };
+        let outputs = self.one(Command::Move(command.clone()));
+        assert_eq!(twin.one(Command::Move(command)), outputs);
+        assert_eq!(twin.ledger.view().totals(), self.ledger.view().totals());
+        outputs
+    }
+
+    /// Gives an order for the present term of a shard.
+    pub(super) fn order(&mut self, shard: ShardId, action: MoveAction) -> OrderResult {
+        let term = self.ledger.view().map().terms[usize::from(shard.0)];
+        self.order_at(MoveOrder { shard, term, action })
+    }
+
+    pub(super) fn order_at(&mut self, order: MoveOrder) -> OrderResult {
+        match moves(self.step(MoveCommand::Order((1, order)))).pop() {
+            Some(MoveOutput::Ordered(1, result)) => result,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+/// The outputs for the mover.
+pub(super) fn moves(outputs: Vec<Output>) -> Vec<MoveOutput> {
+    let of_move = |output| match output {
+        Output::Txn(TxnOutput::Move(output)) => Some(output),
+        _ => None,
+    };
+    outputs.into_iter().filter_map(of_move).collect()
+}
+
+/// The progress that the target reports.
+pub(super) fn progress(outputs: Vec<Output>) -> Option<CopyProgress> {
+    match moves(outputs)[..] {
+        [MoveOutput::Progress(progress)] => Some(progress),
+        _ => None,
+    }
+}
+
+/// A move in progress.
+pub(super) struct Moving {
+    pub(super) id: MoveId,
+    pub(super) offer: Offer,
+    export: Export,
+    /// The summary in the last seal.
+    pub(super) summary: ShardSummary,
+}
+
+impl Moving {
+    /// Orders a move, and offers its first stream.
+    pub(super) fn start(shard: ShardId, from: &mut World, to: &mut World) -> Moving {
+        let to_target = MoveAction::Start(Destination::new(to.ledger.shards.group()));
+        assert_eq!(from.order(shard, to_target), OrderResult::Accepted);
+        Moving::resume(shard, from, to)
+    }
+
+    /// Offers a stream of the present leader.
+    pub(super) fn resume(shard: ShardId, from: &World, to: &mut World) -> Moving {
+        let offer = Moving::offered(shard, from, HistoryCursor::default()).offer;
+        let progress = progress(to.step(MoveCommand::Expect(offer))).expect("an offer is answered");
+        Moving::offered(shard, from, progress.history)
+    }
+
+    /// A stream of the present leader, for a target that has this much of the history.
+    pub(super) fn offered(shard: ShardId, from: &World, history: HistoryCursor) -> Moving {
+        let record = *from.ledger.moves.undecided().find(|record| record.id.shard == shard).expect("a move");
+        let stream = StreamId { id: record.id, ballot: from.ledger.view().leader(), number: 1 };
+        let (offer, export) = (Offer { stream, size: record.size }, Export::new(Pull { stream, history }, 1));
+        Moving { id: record.id, offer, export, summary: ShardSummary::default() }
+    }
+
+    /// The pieces of the next round.
+    pub(super) fn pieces(&mut self, from: &mut World) -> Vec<Piece> {
+        from.ledger.begin_round(&mut self.export);
+        let mut pieces = Vec::new();
+        while self.export.is_in_round() {
+            pieces.extend(self.export.go_on(&from.ledger, 7).map(|pulled| pulled.piece));
+        }
+        let seal = pieces.last().and_then(|piece| piece.seal.clone());
+        self.summary = seal.map_or(self.summary.clone(), |seal| seal.summary);
+        pieces
+    }
+
+    /// The number of slices of one row that the next round takes.
+    pub(super) fn slices(&mut self, from: &mut World) -> usize {
+        let mut export = self.export.clone();
+        from.ledger.begin_round(&mut export);
+        (1..).find(|_| export.go_on(&from.ledger, 1).is_some_and(|pulled| pulled.rows_left == 0)).expect("it ends")
+    }
+
+    /// Copies the next round; returns the state of the copy.
+    pub(super) fn round(&mut self, from: &mut World, to: &mut World) -> CopyState {
+        let pieces = self.pieces(from).into_iter();
+        let states: Vec<_> = pieces.map(|piece| progress(to.step(MoveCommand::Import(piece)))).collect();
+        states.last().expect("a round has a piece").expect("a piece is answered").state
+    }
+
+    pub(super) fn attempt(&self, number: u64) -> Handover {
+        Handover { id: self.id, number }
+    }
+
+    /// The phase at the source.
+    pub(super) fn phase(&self, from: &World) -> DeparturePhase {
+        from.ledger.moves.departures[&self.id].phase
+    }
+
+    /// Begins an attempt in a shard in which nothing is in doubt.
+    pub(super) fn freeze(&self, from: &mut World, number: u64) {
+        from.step(MoveCommand::Drain(self.attempt(number)));
+        assert_eq!(self.phase(from), DeparturePhase::Frozen(number));
+    }
+
+    /// Commits an attempt; returns the decision if that takes effect.
+    pub(super) fn commit(&self, from: &mut World, number: u64) -> Option<MoveEnd> {
+        from.step(MoveCommand::Commit((self.attempt(number), self.summary.clone())));
+        let DeparturePhase::Committed(date) = self.phase(from) else { return None };
+        Some(MoveEnd { id: self.id, committed: Some(date) })
+    }
+
+    /// Does everything from the freeze on.
+    pub(super) fn finish(mut self, from: &mut World, to: &mut World) -> MoveEnd {
+        self.freeze(from, 99);
+        assert_eq!(self.round(from, to), CopyState::Complete);
+        let end = self.commit(from, 99).expect("a frozen shard can be given away");
+        assert_eq!(moves(to.step(MoveCommand::End(end))), [MoveOutput::Ended(self.id)]);
+        from.step(MoveCommand::Forget(self.id));
+        end
+    }
+}
+
+/// Moves a shard in which nothing is in doubt.
+pub(super) fn move_shard(shard: ShardId, from: &mut World, to: &mut World) -> MoveEnd {
+    let mut moving = Moving::start(shard, from, to);
+    assert_eq!(moving.round(from, to), CopyState::Partial);
+    moving.finish(from, to)
+}

@@ -1,0 +1,348 @@
+//! Plays the scripts of movers: g1 and g2, each a real ledger and a real mover on one node, with a network in between.
+//!
+//! ```text
+//! > move | pause | cancel [to=G] [rate=N]    an order for shard s0, which g1 owns at first
+//! > wait MS                                  time passes
+//! > lose KIND                                the next message of this kind is lost
+//! > cut | heal                               all messages are lost, or none
+//! > hold | release                           a transfer in s0 is prepared for g2, or aborted
+//! > write N                                  g1 applies N transfers in s0
+//! > lead G                                   a new leader starts
+//! > brief                                    from now on, messages are not shown
+//! > status                                    what operators see
+//! ```
+//!
+//! The output has the time, and what each group logs, sends and answers. A proposal is applied at once; a message takes 1 ms.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::Mover;
+use crate::ids::{
+    AccountId, Age, Attempt, Ballot, Epoch, GroupId, MoveId, NodeId, Origin, ReplicaId, ShardId, Term, TransferId,
+    TxnId,
+};
+use crate::ledger::{Export, Genesis, Ledger, Limits};
+use crate::message::address::{Address, RoleKind};
+use crate::message::client::{Call, Request, Response};
+use crate::message::command::{
+    Capacity, ClientCommand, Command, CommandKind, Content, Entry, FORMAT, LeaderStart, Prepare, Resolve, Verdict,
+};
+use crate::message::local::Serve;
+use crate::message::moves::{Destination, MoveAction, MoveCommand, MoveMessage, MoveOrder, MoveOutput, Pull};
+use crate::message::operator::{MoveCall, NoArguments, OperatorAnswer, OperatorCall};
+use crate::message::output::{Output, TxnOutput};
+use crate::message::{LocalMessage, Message, TxnMessage};
+use crate::model::{Action, Grant, Transfer};
+use crate::placement::layout::{AccountRange, Layout};
+use crate::placement::map::ShardMap;
+use crate::placement::routes::Routes;
+use crate::role::{Effect, Effects, Input, Role};
+use crate::time::{Date, LogTime, Span, Time};
+use crate::txn::TxnConfig;
+use crate::wire::codec::{Nothing, to_vec};
+
+const DELAY: Span = Span::from_millis(1);
+
+fn map() -> ShardMap {
+    let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
+    ShardMap::new(Layout::Range(vec![range(1, 10), range(11, 20)]), vec![GroupId(1), GroupId(2)])
+}
+
+fn address(group: usize) -> Address {
+    Address { node: NodeId(group as u16 + 1), group: GroupId(group as u16 + 1), role: RoleKind::Mover }
+}
+
+fn transfer(id: u128, debit: u128, credit: u128) -> Transfer {
+    let (id, debit, credit) = (TransferId(id), AccountId(debit), AccountId(credit));
+    Transfer { id, debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
+}
+
+struct Group {
+    ledger: Ledger,
+    mover: Mover,
+    exports: BTreeMap<MoveId, Export>,
+}
+
+struct World {
+    now: Time,
+    groups: [Group; 2],
+    inputs: VecDeque<(usize, Input)>,
+    network: VecDeque<(Time, usize, TxnMessage)>,
+    is_cut: bool,
+    is_brief: bool,
+    lose: Vec<String>,
+    written: u128,
+    said: Vec<String>,
+}
+
+impl World {
+    fn new() -> World {
+        let group = |index| {
+            let routes = Routes::new([0, 1].map(|index| (address(index).group, vec![address(index).node])));
+            let genesis = Genesis {
+                group: address(index).group,
+                map: map(),
+                accounts: 20,
+                initial_balance: 10,
+                limits: Limits::default(),
+            };
+            let mover = Mover::new(TxnConfig::new(address(index), routes, map(), 7));
+            Group { ledger: Ledger::with_parts(1, &genesis, 1), mover, exports: BTreeMap::new() }
+        };
+        let (inputs, network, lose, said) = (VecDeque::new(), VecDeque::new(), Vec::new(), Vec::new());
+        let mut world = World {
+            now: Time(0),
+            groups: [0, 1].map(group),
+            inputs,
+            network,
+            is_cut: false,
+            is_brief: false,
+            lose,
+            written: 0,
+            said,
+        };
+        (0..2).for_each(|group| world.lead(group));
+        world.settle();
+        world
+    }
+
+    fn say(&mut self, group: usize, text: &str) {
+        self.said.push(format!("  {:>5} ms  g{} {text}", self.now.0 / 1000, group + 1));
+    }
+
+    fn local(&mut self, group: usize, message: LocalMessage) {
+        self.inputs.push_back((group, Input::Message { from: address(group), message: Message::Local(message) }));
+    }
+
+    fn apply(&mut self, group: usize, content: Content) {
+        let (ledger, mut outputs) = (&mut self.groups[group].ledger, Vec::new());
+        let epoch = ledger.view().map().epoch;
+        ledger.begin(
+            ledger.applied(),
+            to_vec(&Entry { format: FORMAT, time: LogTime(self.now.0), date: Date(self.now.0), content }),
+        );
+        while !ledger.apply(512, &mut outputs) {}
+        let map = ledger.view().map().clone();
+        if map.epoch != epoch {
+            self.say(group, &format!("has s0 at {} in {}", map.terms[0], map.owners[0]));
+            self.local(group, LocalMessage::Owners(map.moved()));
+        }
+        for output in outputs {
+            let Output::Txn(event @ TxnOutput::Move(_)) = output else { continue };
+            if let TxnOutput::Move(MoveOutput::Changed(record)) = &event {
+                self.say(group, &format!("is {}", record.phase.kind().to_lowercase()));
+            }
+            self.local(group, LocalMessage::Events(vec![event]));
+        }
+    }
+
+    fn lead(&mut self, group: usize) {
+        let ballot = Ballot { round: self.groups[group].ledger.view().leader().round + 1, replica: ReplicaId(1) };
+        self.apply(group, Content::LeaderStart(LeaderStart { ballot, members: None, capacity: Capacity::default() }));
+        let Group { ledger, exports, .. } = &mut self.groups[group];
+        exports.clear();
+        let serve = Serve {
+            ballot,
+            time: ledger.time(),
+            date: ledger.date(),
+            counter: 0,
+            map: ledger.view().map().clone(),
+            coordinated: Vec::new(),
+            in_doubt: Vec::new(),
+            bundles: Vec::new(),
+            bundle_ends: Vec::new(),
+            departures: ledger.view().departures(),
+        };
+        self.local(group, LocalMessage::Serve(serve));
+    }
+
+    fn pull(&mut self, group: usize, pull: Pull) {
+        let Group { ledger, exports, .. } = &mut self.groups[group];
+        let export = exports.entry(pull.stream.id).or_insert_with(|| Export::new(pull, 1));
+        if !export.is_wanted(ledger) {
+            return;
+        }
+        if !export.is_in_round() {
+            ledger.begin_round(export);
+        }
+        let pulled = export.go_on(ledger, 1 << 20).expect("a small shard");
+        self.local(group, LocalMessage::Pulled(pulled));
+    }
+
+    fn send(&mut self, group: usize, message: TxnMessage) {
+        let (kind, detail) = match &message {
+            TxnMessage::Move(it @ MoveMessage::Piece(piece)) => {
+                (it.kind(), format!(" {}{}", piece.number, if piece.seal.is_some() { ", sealed" } else { "" }))
+            }
+            TxnMessage::Move(it @ MoveMessage::Progress(progress)) => {
+                (it.kind(), format!(" {} {:?}", progress.pieces, progress.state))
+            }
+            TxnMessage::Move(it) => (it.kind(), String::new()),
+            other => (other.kind(), String::new()),
+        };
+        let lost = self.lose.iter().position(|lost| lost == kind).map(|at| self.lose.remove(at));
+        let is_lost = self.is_cut || lost.is_some();
+        if !self.is_brief {
+            self.say(group, &format!("sends {kind}{detail}{}", if is_lost { " (lost)" } else { "" }));
+        }
+        if !is_lost && matches!(message, TxnMessage::Move(_)) {
+            self.network.push_back((self.now + DELAY, 1 - group, message));
+        }
+    }
+
+    fn carry_out(&mut self, group: usize, effect: Effect) {
+        match effect {
+            Effect::Send { message: Message::Txn(message), .. } => self.send(group, message),
+            Effect::Send { message: Message::Local(LocalMessage::Pull(pull)), .. } => self.pull(group, pull),
+            Effect::Send { message: Message::Local(LocalMessage::OpenShards(open)), .. } => {
+                self.say(
+                    group,
+                    &format!("takes early acknowledgements for {:?}", open.iter().map(|it| it.0).collect::<Vec<_>>()),
+                );
+            }
+            Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => {
+                for command in &commands {
+                    match command {
+                        Command::Move(MoveCommand::Import(_) | MoveCommand::Expect(_)) => {}
+                        Command::Move(command) => self.say(group, &format!("logs {}", command.kind())),
+                        other => panic!("{other:?}"),
+                    }
+                }
+                self.apply(group, Content::Commands(commands));
+            }
+            Effect::Reply { response: Response::Operator(OperatorAnswer::Moves(page)), .. } => {
+                for it in page.moves {
+                    let waits = it.waits_for.map_or(String::new(), |group| format!(" for {group}"));
+                    self.say(
+                        group,
+                        &format!(
+                            "shows {} to {}: {:?}{waits}, {} attempts",
+                            it.shard, it.target, it.phase, it.attempts
+                        ),
+                    );
+                }
+            }
+            Effect::Reply { response: Response::Operator(OperatorAnswer::Move(done)), .. } => {
+                self.say(group, &format!("answers {:?}", done.result));
+            }
+            Effect::Reply { response, .. } => panic!("{response:?}"),
+            _ => {}
+        }
+    }
+
+    /// Handles all inputs, each followed by a turn.
+    fn settle(&mut self) {
+        while let Some((group, input)) = self.inputs.pop_front() {
+            let mut effects = Effects::new(address(group));
+            self.groups[group].mover.step(self.now, input, &mut effects);
+            if self.inputs.iter().all(|(other, _)| *other != group) {
+                self.groups[group].mover.step(self.now, Input::Turn, &mut effects);
+                assert!(
+                    self.groups[group].mover.deadline().is_none_or(|due| due > self.now),
+                    "nothing is left that is due"
+                );
+            }
+            while let Some(effect) = effects.pop() {
+                self.carry_out(group, effect);
+            }
+        }
+    }
+
+    fn wait(&mut self, span: Span) {
+        let until = self.now + span;
+        loop {
+            let timers = self.groups.iter().filter_map(|group| group.mover.deadline());
+            let Some(next) = timers.chain(self.network.front().map(|(at, ..)| *at)).min().filter(|next| *next <= until)
+            else {
+                self.now = until;
+                return;
+            };
+            self.now = next;
+            while let Some((_, to, message)) = self.network.pop_front_if(|(at, ..)| *at <= next) {
+                self.inputs.push_back((to, Input::Message { from: address(1 - to), message: Message::Txn(message) }));
+            }
+            self.inputs.extend([(0, Input::Timer), (1, Input::Timer)]);
+            self.settle();
+        }
+    }
+
+    fn call(&mut self, call: OperatorCall) {
+        let request = Request { group: GroupId(1), call: Call::Operator(call) };
+        self.inputs.push_back((0, Input::Request { origin: Origin::default(), request, by: Grant::UNRESTRICTED }));
+    }
+
+    fn order(&mut self, action: MoveAction) {
+        self.call(OperatorCall::Move(MoveCall { order: MoveOrder { shard: ShardId(0), term: Term(1), action } }));
+    }
+
+    /// Prepares a transfer from g2 into the shard, or aborts it.
+    fn hold(&mut self, is_held: bool) {
+        let action = Action::from(transfer(1, 11, 1));
+        let txn = TxnId { id: TransferId(1), first: AccountId(11) };
+        let attempt = Attempt { term: Term(1), home: GroupId(2), ..Attempt::default() };
+        let (participants, age, deadline, by) =
+            (action.participants(&map()), Age::default(), Span(1), Grant::UNRESTRICTED);
+        let command = match is_held {
+            true => Command::Prepare(Prepare { txn, attempt, age, participants, action: action.into(), deadline, by }),
+            false => {
+                Command::Resolve(Resolve { txn, attempt, verdict: Verdict::Abort, date: Date(0), values: Vec::new() })
+            }
+        };
+        self.apply(0, Content::Commands(vec![command]));
+    }
+
+    fn write(&mut self, count: u32) {
+        let ids = self.written + 1..=self.written + u128::from(count);
+        self.written = *ids.end();
+        let body = to_vec(&ids.map(|id| transfer(id, 2 + id % 2, 3 - id % 2)).collect::<Vec<_>>()).into();
+        let kind = CommandKind::Transfers;
+        let command =
+            ClientCommand { kind, session: None, sequence: 0, deadline: Span(1), epoch: Epoch(1), count, body };
+        self.apply(0, Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]));
+    }
+
+    fn command(&mut self, line: &str) -> Vec<String> {
+        let words: Vec<&str> = line.split(' ').collect();
+        let key = |name: &str| words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
+        match words[0] {
+            "move" => {
+                let mut to = Destination::new(key("to").map_or(GroupId(2), |to| to.parse().unwrap()));
+                to.bytes_per_second = key("rate").map_or(to.bytes_per_second, |rate| rate.parse().unwrap());
+                self.order(MoveAction::Start(to));
+            }
+            "pause" => self.order(MoveAction::Pause(Nothing {})),
+            "cancel" => self.order(MoveAction::Cancel(Nothing {})),
+            "status" => self.call(OperatorCall::Moves(NoArguments {})),
+            "wait" => self.wait(Span::from_millis(words[1].parse().unwrap())),
+            "lose" => self.lose.push(words[1].to_owned()),
+            "brief" => self.is_brief = true,
+            "cut" | "heal" => self.is_cut = words[0] == "cut",
+            "hold" | "release" => self.hold(words[0] == "hold"),
+            "write" => self.write(words[1].parse().unwrap()),
+            "lead" => self.lead(usize::from(words[1].parse::<GroupId>().unwrap().0) - 1),
+            other => panic!("no command {other}"),
+        }
+        self.settle();
+        std::mem::take(&mut self.said)
+    }
+}
+
+macro_rules! scripts {
+    ($($name:ident),+ $(,)?) => {$(
+        #[test]
+        fn $name() {
+            let mut world = World::new();
+            crate::golden::script(concat!("txn/mover/scripts/", stringify!($name), ".txt"), |_, line| world.command(line));
+        }
+    )+};
+}
+
+scripts!(
+    a_shard_is_copied_frozen_and_handed_over,
+    lost_pieces_are_sent_again_when_the_target_lacks_them,
+    the_pace_is_kept_and_a_pause_stops_the_copy,
+    g10_a_new_leader_of_the_source_begins_a_new_stream,
+    g11_the_seal_of_a_failed_attempt_does_not_count,
+    g22_each_attempt_gets_twice_the_time,
+    g31_the_decision_is_repeated_until_it_is_acknowledged,
+);
