@@ -261,7 +261,9 @@ impl Replica {
             self.scans.note_quiet(length, ledger, cx.common.now, cx.effects);
             acceptor.choose(chosen);
             let own = acceptor.log().length();
-            let is_unknown = acknowledged.iter().any(|known| Some(known.replica) == cx.common.me && known.length < own);
+            // The list omits replicas without any acknowledgement. Heartbeats for reads have no list.
+            let is_known = acknowledged.iter().any(|known| Some(known.replica) == cx.common.me && known.length >= own);
+            let is_unknown = !is_known && !acknowledged.is_empty();
             if chosen < own || is_unknown {
                 // The acknowledgement may have been lost, and no entry may follow that would cause another one.
                 acceptor.acknowledge(node, cx);
