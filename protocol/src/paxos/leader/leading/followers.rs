@@ -227,6 +227,8 @@ impl Followers {
             return false;
         }
         let Some(follower) = self.all.get_mut(&node) else { return false };
+        // Only a synchronised replica acknowledges. It never asks for a synchronisation, even if it had to promise again.
+        follower.synchronised = true;
         follower.accepted = follower.accepted.max(accepted.length);
         follower.life.iter_mut().for_each(|life| life.acknowledged = life.acknowledged.max(accepted.length));
         true
