@@ -57,6 +57,8 @@ $drachma check paxos --crashes 0 --invariant log-matching
 $drachma check paxos --commands 0
 $drachma check commit --timers 0 --invariant votes-are-applied
 $drachma check commit --bundles
+$drachma check commit --bundles --end-at-once --depth 17
+$drachma check commit --bundles --end-at-once --late-account --timers 0 --depth 17
 $drachma check commit --elections 0 --crashes 0 --timers 0 --commands 2 --duplicating
 
 step "every fault-injection script, simulated"
@@ -110,6 +112,7 @@ if [ "$what" = full ]; then
   $drachma check paxos
   $drachma check commit
   $drachma check commit --elections 2 --timers 0
+  $drachma check commit --bundles --end-at-once --timers 0
   # It does not end within minutes without a limit.
   $drachma check commit --bundles --elections 2 --timers 0 --states 3000000
 

@@ -47,6 +47,12 @@ pub(crate) struct CheckArgs {
     /// Prepare the transfers in bundles, as nodes do; otherwise each is a transaction of its own (only `commit`)
     #[arg(long)]
     pub bundles: bool,
+    /// Propose the end of a bundle at once, instead of after a timeout in each group (only with `--bundles`)
+    #[arg(long, requires = "bundles")]
+    pub end_at_once: bool,
+    /// Create the first transfer's credit account at any time during the run, instead of before it (only `commit`)
+    #[arg(long)]
+    pub late_account: bool,
     /// Also check this invariant: `log-matching` for `paxos`, `votes-are-applied` for `commit`
     #[arg(long, value_name = "NAME")]
     pub invariant: Vec<String>,
@@ -131,6 +137,9 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
     if name == Name::Paxos && args.bundles {
         return Err(Failure::usage("`--bundles` works only with the model `commit`".to_owned()));
     }
+    if name == Name::Paxos && args.late_account {
+        return Err(Failure::usage("`--late-account` works only with the model `commit`".to_owned()));
+    }
     let search = match (args.dfs, args.simulate) {
         (_, true) => Search::Simulation { seed: args.seed },
         (true, _) => Search::Depth,
@@ -146,6 +155,8 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
         timers: args.timers.unwrap_or(usual.timers),
         commands: args.commands.unwrap_or(usual.commands),
         bundles: args.bundles,
+        end_at_once: args.end_at_once,
+        late_account: args.late_account,
         invariants: args.invariant.clone(),
         depth: args.depth,
         states: args.states.or(args.simulate.then_some(SIMULATED_STATES)),

@@ -99,6 +99,12 @@ pub struct Options {
     pub commands: u8,
     /// Whether transfers are prepared in bundles; otherwise each is a transaction of its own. `commit` only.
     pub bundles: bool,
+    /// Whether the end of a bundle is proposed at once. Otherwise that takes one of the `timers` in each group, so that few
+    /// bundles end within the bounds. `commit` only.
+    pub end_at_once: bool,
+    /// Whether the first transfer's credit account is created at any time during the run, so that a new vote on the transfer
+    /// may differ from an earlier one. `commit` only.
+    pub late_account: bool,
     /// Invariants to check in addition to the default ones.
     pub invariants: Vec<String>,
     /// The maximum length of a path.
@@ -131,6 +137,8 @@ impl Options {
             timers,
             commands,
             bundles: false,
+            end_at_once: false,
+            late_account: false,
             invariants: Vec::new(),
             depth: None,
             states: None,

@@ -22,8 +22,14 @@ use super::node::{BALANCE, GROUPS, genesis, node_id, transfer};
 pub(super) struct Books {
     pub(super) group: GroupId,
     pub(super) ledger: Ledger,
+    /// Accounts up to this id began with a balance.
+    funded: u64,
     /// Per transfer: its outcome here, and whether it is held here after a yes to another group.
     pub(super) sides: Vec<(Option<Outcome>, bool)>,
+    /// An attempt is held under an id that has an outcome.
+    pub(super) holds_after_outcome: bool,
+    /// An attempt is held under an id that a bundle holds, too.
+    pub(super) holds_twice: bool,
     /// Nothing is in doubt, waiting, or coordinated.
     pub(super) at_rest: bool,
     /// A bundle of this group has not ended, so clients may know more than its log.
@@ -50,11 +56,11 @@ pub(super) fn ballot(round: u64, leader: usize) -> Ballot {
 
 impl Books {
     /// A group before its first entry.
-    pub(super) fn new(group: usize, commands: u8) -> Books {
-        Books::of(GROUPS[group], Ledger::with_parts(1, &genesis(GROUPS[group]), 1), commands)
+    pub(super) fn new(group: usize, funded: u64, commands: u8) -> Books {
+        Books::of(GROUPS[group], Ledger::with_parts(1, &genesis(GROUPS[group], funded), 1), funded, commands)
     }
 
-    fn of(group: GroupId, ledger: Ledger, commands: u8) -> Books {
+    fn of(group: GroupId, ledger: Ledger, funded: u64, commands: u8) -> Books {
         let (in_doubt, coordinated) = (ledger.view().in_doubt(), ledger.view().coordinated());
         let side = |number| {
             let txn = TxnId::from(&transfer(number));
@@ -65,7 +71,10 @@ impl Books {
         let (leader, totals) = (ledger.view().leader(), ledger.view().totals());
         Books {
             group,
+            funded,
             sides: (0..commands).map(side).collect(),
+            holds_after_outcome: in_doubt.iter().any(|held| ledger.view().outcome(held.txn).is_some()),
+            holds_twice: in_doubt.iter().any(|held| ledger.bundles().is_prepared(held.txn)),
             is_bundling: !ledger.bundles().prepared(group, true).is_empty(),
             at_rest: in_doubt.is_empty()
                 && (totals.in_doubt, totals.coordinated) == (0, 0)
@@ -75,7 +84,7 @@ impl Books {
             decided_for_another: coordinated.iter().any(|r| r.verdict.is_some() && r.attempt.ballot < leader)
                 || ledger.bundles().ends().iter().any(|end| end.id.ballot < leader),
             tried_again: coordinated.iter().any(|record| record.attempt.number > 1),
-            balanced: is_balanced(&ledger, commands),
+            balanced: is_balanced(&ledger, funded, commands),
             ledger,
         }
     }
@@ -91,7 +100,7 @@ impl Books {
             Output::Txn(event) => Some(event),
             Output::Client(_) | Output::Read(..) | Output::ReadExpired(_) => None,
         });
-        (Books::of(self.group, ledger, commands), events.collect())
+        (Books::of(self.group, ledger, self.funded, commands), events.collect())
     }
 
     /// The first entry of a leader. The group's very first entry also names its members.
@@ -125,7 +134,7 @@ impl Books {
     }
 }
 
-fn is_balanced(ledger: &Ledger, commands: u8) -> bool {
+fn is_balanced(ledger: &Ledger, funded: u64, commands: u8) -> bool {
     let all = AccountsCall { from: 0, limit: 100, changed: false, reserved: false };
     let committed: Vec<_> = (0..commands)
         .map(transfer)
@@ -139,6 +148,7 @@ fn is_balanced(ledger: &Ledger, commands: u8) -> bool {
                     |t: &&drachma_protocol::model::Transfer| (if debit { t.debit } else { t.credit }) == account.id;
                 committed.iter().filter(side).map(|transfer| transfer.amount).sum()
             };
-            account.debits_posted == sum(true) && account.credits_posted == BALANCE + sum(false)
+            let initial = if account.id.0 <= u128::from(funded) { BALANCE } else { 0 };
+            account.debits_posted == sum(true) && account.credits_posted == initial + sum(false)
         })
 }

@@ -29,7 +29,7 @@ use super::network::{Envelope, Network};
 use super::shared::{Memo, Shared, digest};
 use super::{Broken, Options, Rule, panic_text};
 use group::{Books, ballot};
-use node::{Answer, GROUPS, Node, Said, Stimulus, transfer};
+use node::{Answer, GROUPS, Node, Said, Stimulus, create_account, transfer};
 
 type Letter = Shared<Envelope<TxnMessage>>;
 type Turn = (Shared<Node>, Arc<Vec<Said>>, Option<String>);
@@ -74,6 +74,8 @@ struct Spent {
     told_again: bool,
     /// A group has lost its leader while it held something for the other one.
     held_over: bool,
+    /// The late account exists.
+    created: bool,
 }
 
 /// A state of the model.
@@ -107,6 +109,8 @@ pub(super) enum Action {
     Timer(usize),
     /// Log time advances, and transactions waiting in the group expire.
     Expire(usize),
+    /// The second group applies an entry that creates the late account.
+    CreateAccount,
 }
 
 /// The model with its bounds.
@@ -120,9 +124,9 @@ pub(super) struct Commit {
 impl Commit {
     pub(super) fn new(options: &Options) -> Commit {
         let commands = options.commands;
-        let nodes = [0, 1, 2, 3].map(|index| Node::new(index, options.bundles));
+        let nodes = [0, 1, 2, 3].map(|index| Node::new(index, options.bundles, options.end_at_once));
         let group = |index: usize| Group {
-            books: Shared::new(Books::new(index, commands)),
+            books: Shared::new(Books::new(index, if options.late_account { 2 } else { 4 }, commands)),
             leader: 2 * index,
             deposed: None,
             round: 0,
@@ -388,6 +392,9 @@ impl Model for Commit {
                 actions.push(Action::Submit(number as u8));
             }
         }
+        if bounds.late_account && !spent.created {
+            actions.push(Action::CreateAccount);
+        }
         if spent.timers < bounds.timers {
             let armed = (0..state.nodes.len()).filter(|index| state.nodes[*index].deadline().is_some());
             actions.extend(armed.map(Action::Timer));
@@ -430,6 +437,12 @@ impl Model for Commit {
                 state.spent.timers += 1;
                 self.expire(&mut state, group);
             }
+            Action::CreateAccount => {
+                state.spent.created = true;
+                let group = &mut state.groups[1];
+                group.pending.insert(0, Shared::new(create_account(group.books.ledger.applied())));
+                self.choose(&mut state, 1);
+            }
         }
         Some(state)
     }
@@ -445,6 +458,9 @@ impl Model for Commit {
                 state.groups.iter().all(|group| group.books.balanced)
             }),
             Property::always("what is answered is what happened", |_, state: &State| told_true(state)),
+            Property::always("no attempt is held under an id with an outcome", |_, state: &State| {
+                state.groups.iter().all(|group| !group.books.holds_after_outcome)
+            }),
             Property::always("the roles' assertions hold", |_, state: &State| state.broken.is_none()),
             Property::always("without faults everything comes to rest", |model: &Commit, state: &State| {
                 !state.is_quiet() || state.broken.is_some() || model.comes_to_rest(state)
@@ -460,15 +476,23 @@ impl Model for Commit {
 /// What should happen, and the bounds that it needs.
 fn sometimes(bounds: &Options) -> Vec<Sometimes<Commit>> {
     let command = |one: Sometimes<Commit>| one.needs("--commands 1", bounds.commands > 0);
-    let commands = |one: Sometimes<Commit>| one.needs("--commands 2", bounds.commands > 1);
+    let commands = |one: Sometimes<Commit>| one.needs("--commands 2", bounds.commands > 1 || bounds.late_account);
     let election = |one: Sometimes<Commit>| one.needs("--elections 1", bounds.elections > 0);
     let timer = |one: Sometimes<Commit>| one.needs("--timers 1", bounds.timers > 0);
     let alone = |one: Sometimes<Commit>| one.needs("no --bundles", !bounds.bundles);
+    let bundled = |one: Sometimes<Commit>| one.needs("--bundles", bounds.bundles);
+    let may_end = !bounds.bundles || bounds.end_at_once || bounds.timers > 1;
     // Preparing ends before anything is sent again, so this needs a copy, or a new coordinator that asks again.
     let copy = |one: Sometimes<Commit>| one.needs("--duplicating 1", bounds.elections + bounds.duplicates > 0);
     vec![
         command(Sometimes::new("a client is told `committed`", |_, state: &State| is_told(state, Answer::Committed))),
-        commands(Sometimes::new("a client is told `rejected`", |_, state: &State| is_told(state, Answer::Rejected))),
+        commands(command(Sometimes::new("a client is told `rejected`", |_, state: &State| {
+            is_told(state, Answer::Rejected)
+        }))),
+        command(Sometimes::new("a transfer ends in both groups", |_, state: &State| {
+            state.groups.iter().all(|group| group.books.sides.iter().any(|(outcome, _)| outcome.is_some()))
+        }))
+        .needs("--end-at-once", may_end),
         election(command(Sometimes::new("a new coordinator decides", |_, state: &State| {
             state.groups.iter().any(|group| group.books.decided_for_another)
         }))),
@@ -481,6 +505,10 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<Commit>> {
         alone(timer(command(Sometimes::new("an aborted transfer is tried again", |_, state: &State| {
             state.groups.iter().any(|group| group.books.tried_again)
         })))),
+        bundled(election(timer(command(Sometimes::new(
+            "a bundle and an attempt hold the same id",
+            |_, state: &State| state.groups.iter().any(|group| group.books.holds_twice),
+        ))))),
         copy(command(Sometimes::new("a vote is told again", |_, state: &State| state.spent.told_again))),
     ]
 }

@@ -2,15 +2,15 @@
 
 use std::collections::VecDeque;
 
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, Origin, TransferId};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, Origin, Session, SessionId, Slot, TransferId};
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::command::{ClientCommand, Command, CommandKind};
+use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Submission};
 use drachma_protocol::message::local::{Follow, LocalMessage, Serve};
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::message::{Message, TxnMessage};
-use drachma_protocol::model::{Grant, Outcome, Transfer, TransferResult};
+use drachma_protocol::model::{Grant, NewAccount, Outcome, Transfer, TransferResult};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::routes::Routes;
@@ -32,6 +32,9 @@ pub(super) const BALANCE: u128 = 10;
 /// Short enough that preparing ends before anything is sent again: one timer less on the way to an abort.
 const DEADLINE: Span = Span::from_millis(40);
 
+/// How long the roles keep the end of a bundle before they propose it.
+const END_DELAY: Span = Span::from_millis(2);
+
 /// The transfers of clients, by number. The second finds insufficient funds if the first commits, the third runs the
 /// other way, the fourth names an account that does not exist.
 pub(super) fn transfer(number: u8) -> Transfer {
@@ -52,9 +55,24 @@ fn map() -> ShardMap {
     ShardMap::new(Layout::Range(vec![range(1, 2), range(3, 5)]), GROUPS.to_vec())
 }
 
-/// The initial state of a group: accounts 1 and 2 in the first one, 3 and 4 in the second.
-pub(super) fn genesis(group: GroupId) -> Genesis {
-    Genesis { group, map: map(), accounts: 4, initial_balance: BALANCE, limits: Limits::default() }
+/// The initial state of a group, with the first `accounts` of these: 1 and 2 in the first group, 3 and 4 in the second.
+pub(super) fn genesis(group: GroupId, accounts: u64) -> Genesis {
+    Genesis { group, map: map(), accounts, initial_balance: BALANCE, limits: Limits::default() }
+}
+
+/// The commands of an entry at `slot` that creates the first transfer's credit account, without money.
+pub(super) fn create_account(slot: Slot) -> Vec<Command> {
+    let session = Session { id: SessionId(1), registered: slot };
+    let account = NewAccount { id: transfer(0).credit, ledger: 1, code: 1, ..NewAccount::default() };
+    let register = command(CommandKind::Register, to_vec(&session.id));
+    let create = command(CommandKind::CreateAccounts, to_vec(&vec![account]));
+    let create = ClientCommand { session: Some(session), sequence: 1, ..create };
+    [register, create].map(|command| Command::Client(Submission { command, by: Grant::UNRESTRICTED })).into()
+}
+
+/// A client's command with one item.
+fn command(kind: CommandKind, body: Vec<u8>) -> ClientCommand {
+    ClientCommand { kind, session: None, sequence: 0, deadline: DEADLINE, epoch: Epoch(1), count: 1, body: body.into() }
 }
 
 /// The node id of an index.
@@ -96,13 +114,14 @@ pub(super) struct Node {
     coordinator: Coordinator,
     participant: Participant,
     bundles: bool,
+    end_at_once: bool,
     // Its own clock, which only advances when a timer fires.
     pub(super) now: Time,
 }
 
 impl Node {
     /// A follower that has just started.
-    pub(super) fn new(index: usize, bundles: bool) -> Node {
+    pub(super) fn new(index: usize, bundles: bool, end_at_once: bool) -> Node {
         let (id, group) = (node_id(index), GROUPS[index / 2]);
         let routes = Routes::new(
             GROUPS.into_iter().enumerate().map(|(n, group)| (group, vec![node_id(2 * n), node_id(2 * n + 1)])),
@@ -111,12 +130,12 @@ impl Node {
         let config = TxnConfig::new(me, routes, map(), u64::from(id.0));
         let config = TxnConfig { bundles: if bundles { config.bundles } else { 0 }, ..config };
         let participant = Participant::new(config.clone());
-        Node { id, group, coordinator: Coordinator::new(config), participant, bundles, now: Time(0) }
+        Node { id, group, coordinator: Coordinator::new(config), participant, bundles, end_at_once, now: Time(0) }
     }
 
     /// Restarts the process; its clock continues.
     pub(super) fn restarted(&self) -> Node {
-        Node { now: self.now, ..Node::new(usize::from(self.id.0) - 1, self.bundles) }
+        Node { now: self.now, ..Node::new(usize::from(self.id.0) - 1, self.bundles, self.end_at_once) }
     }
 
     /// The next deadline of its roles.
@@ -134,6 +153,10 @@ impl Node {
         while self.step(RoleKind::Coordinator, Input::Turn, &mut said)
             | self.step(RoleKind::Participant, Input::Turn, &mut said)
         {}
+        // An end that is lost while a role keeps it is equivalent to a proposal that is not adopted.
+        if self.end_at_once && self.deadline() == Some(self.now + END_DELAY) {
+            said.extend(self.take(&Stimulus::Timer));
+        }
         said
     }
 
@@ -175,15 +198,7 @@ impl Node {
     }
 
     fn request(&self, number: u8) -> Request {
-        let command = ClientCommand {
-            kind: CommandKind::Transact,
-            session: None,
-            sequence: 0,
-            deadline: DEADLINE,
-            epoch: Epoch(1),
-            count: 1,
-            body: to_vec(&vec![transfer(number)]).into(),
-        };
+        let command = command(CommandKind::Transact, to_vec(&vec![transfer(number)]));
         Request { group: self.group, call: Call::Command(command) }
     }
 

@@ -23,6 +23,7 @@ impl Describe for Commit {
             Action::Submit(number) => format!("a client sends t{}", number + 1),
             Action::Timer(index) => format!("{}'s clock reaches its next deadline", node_id(*index)),
             Action::Expire(group) => format!("what waits in {} expires", GROUPS[*group]),
+            Action::CreateAccount => "the credit account of t1 is created".to_owned(),
         }
     }
 
