@@ -142,6 +142,10 @@ bugs! {
     BundlesNotSeen = "bundles-not-seen", Safety: "An attempt does not look into bundles for its id (row B4).";
     BundlesForgotten = "bundles-forgotten", Liveness: "A new leader does not take over open bundles.";
     BundleAborted = "bundle-aborted", Safety: "A new leader ends an open bundle without its votes (hazard S14).";
+    VotesForgotten = "votes-forgotten", Safety:
+        "A target keeps no votes on a bundle that holds nothing there, and votes anew on a copy (row K3).";
+    OutcomeLeavesHeld = "outcome-leaves-held", Safety:
+        "The outcome of a transfer in a bundle does not end an attempt that is held under its id.";
     // The ledger.
     RunLostInMerge = "run-lost-in-merge", Safety: "Of the runs of ids that are merged one is left out.";
     FilterForgets = "filter-forgets", Safety: "The filter of a run does not know all of its ids.";

@@ -68,17 +68,26 @@ impl Drop for Planting {
     }
 }
 
-/// The bugs that need steps in an order so rare that the simulator takes thousands of seeds. The model of commits goes
-/// through all orders, so it looks for these.
-const MODELLED: [Bug; 1] = [Bug::DeposedPresumes];
+/// Some bugs need steps in an order so rare that the simulator takes thousands of seeds. The model of commits goes through
+/// all orders, so it looks for these, within the bounds returned here.
+fn modelled(bug: Bug) -> Option<Options> {
+    let usual = Options::of(Name::Commit);
+    let bundles = Options { bundles: true, end_at_once: true, depth: Some(17), threads: 1, ..usual.clone() };
+    match bug {
+        Bug::DeposedPresumes => Some(usual),
+        Bug::OutcomeLeavesHeld => Some(bundles),
+        Bug::VotesForgotten => Some(Options { late_account: true, timers: 0, ..bundles }),
+        _ => None,
+    }
+}
 
 /// Plants a bug and looks for it. Seeds that also fail without the bug are ignored. A bug that only the model of commits
 /// finds has seed 0, after 0 seeds.
 #[expect(clippy::disallowed_methods, reason = "the duration of a hunt does not affect any run")]
 pub fn hunt(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Finding {
     let begun = Instant::now();
-    if MODELLED.contains(&bug) {
-        let found = by_model(bug).map(|violation| (0, violation));
+    if let Some(bounds) = modelled(bug) {
+        let found = by_model(bug, &bounds).map(|violation| (0, violation));
         return Finding { bug, found, seeds: 0, time: begun.elapsed() };
     }
     let end = seeds.from.saturating_add(seeds.count);
@@ -103,9 +112,9 @@ pub fn look(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Option<(u64,
 }
 
 /// Plants a bug and looks for it in the model of commits, which holds without it.
-fn by_model(bug: Bug) -> Option<Violation> {
+fn by_model(bug: Bug, bounds: &Options) -> Option<Violation> {
     let _planting = Planting::new(Some(bug));
-    let report = model::check(Name::Commit, &Options::of(Name::Commit), &|_| {});
+    let report = model::check(Name::Commit, bounds, &|_| {});
     let broken = report.verdicts.into_iter().find(model::Verdict::is_broken)?;
     Some(Violation { checker: "model", class: Class::Safety, text: broken.name.to_owned() })
 }

@@ -10,6 +10,9 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
     let doubt = Options { doubts: 1, ..paxos.clone() };
     let commit = Options { elections: 1, crashes: 1, timers: 0, commands: 1, ..Options::of(Name::Commit) };
     let votes = Options { invariants: vec!["votes-are-applied".to_owned()], ..commit.clone() };
+    let bundles =
+        Options { bundles: true, end_at_once: true, timers: 1, depth: Some(17), threads: 1, ..commit.clone() };
+    let late = Options { late_account: true, timers: 0, ..bundles.clone() };
     let found = [
         (Name::Paxos, &paxos, Bug::AcceptedBeforeSync, "durable before said", 1),
         (Name::Paxos, &paxos, Bug::PromiseIgnored, "agreement", 9),
@@ -17,6 +20,8 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
         (Name::Commit, &commit, Bug::VotedOnReceipt, "atomicity", 5),
         (Name::Commit, &votes, Bug::VotedOnReceipt, "votes-are-applied", 2),
         (Name::Commit, &commit, Bug::ResolvedOnReceipt, "without faults everything comes to rest", 9),
+        (Name::Commit, &late, Bug::VotesForgotten, "what is answered is what happened", 15),
+        (Name::Commit, &bundles, Bug::OutcomeLeavesHeld, "no attempt is held under an id with an outcome", 15),
     ];
     for (model, bounds, bug, property, steps) in found {
         let report = {

@@ -20,6 +20,7 @@ use crate::message::command::{Bundle, BundleEnd, Verdict};
 use crate::message::output::{Output, TxnOutput};
 use crate::message::txn::{BundleVote, Refusal, Refusals};
 use crate::model::{Grant, Outcome, Reason, Transfer};
+use crate::planted::{Bug, planted};
 
 /// Transfers that are decoded, prepared or ended in one step.
 const STEP: usize = 4;
@@ -139,6 +140,7 @@ impl Preparing {
         let Preparing { bundle, transfers, refused, .. } = *self;
         let vote = BundleVote { id: bundle.id, date: state.clock.date, refused };
         outputs.push(Output::Txn(TxnOutput::BundleVoted(vote.clone())));
+        planted!(Bug::VotesForgotten => if !is_home && vote.refused.len() == transfers.len() { return None }, else {});
         state.commits.bundles.insert(OpenBundle { bundle, vote, transfers });
         None
     }
@@ -312,7 +314,7 @@ impl Ending {
             return;
         }
         // An outcome ends what is held under its id: an attempt whose home has ended it, which is not known here yet.
-        if !is_home && state.commits.held(txn).is_some() {
+        if planted!(Bug::OutcomeLeavesHeld => false, else !is_home && state.commits.held(txn).is_some()) {
             state.let_go(txn);
         }
         match verdict {

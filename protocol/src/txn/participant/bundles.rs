@@ -8,6 +8,7 @@ use crate::message::address::Address;
 use crate::message::command::{BUNDLES_PER_TARGET, Bundle, BundleEnd, Command};
 use crate::message::output::PreparedBundle;
 use crate::message::txn::{BundleEnded, BundleVote, TxnMessage};
+use crate::planted::{Bug, planted};
 use crate::role::Timer;
 use crate::time::{Span, Time};
 use crate::txn::ends::Ends;
@@ -90,9 +91,13 @@ impl Bundles {
 
     /// Handles the votes of this group.
     pub(super) fn on_voted(&mut self, vote: BundleVote, cx: &mut Context<'_>) {
-        let entry = self.entries.entry(vote.id).or_insert_with(|| Entry::new(None, None, cx));
+        let id = vote.id;
+        let entry = self.entries.entry(id).or_insert_with(|| Entry::new(None, None, cx));
         entry.vote = Some(vote);
         entry.tell(cx);
+        if planted!(Bug::VotesForgotten => entry.vote.iter().any(|vote| !vote.refused.is_empty()), else false) {
+            self.entries.remove(&id);
+        }
     }
 
     /// Handles an end that is applied here.
