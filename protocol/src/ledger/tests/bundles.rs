@@ -156,6 +156,20 @@ fn what_is_held_under_an_id_that_commits_is_let_go() {
 
 /// Hazard L14.
 #[test]
+fn a_conflict_in_a_bundle_leaves_the_attempt_with_the_other_content_held() {
+    let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+    let (first, other) = (move_money(1, 1, 11, 4), [move_money(1, 1, 11, 5)]);
+    g1.begin(first, 1, 1);
+    g2.prepare(first, 1, 1);
+    g1.decide(first, 1, Verdict::Commit);
+    assert_eq!(refusals(&g1.one(bundle(id(1, 1), &other))).unwrap(), [(0, Refusal::No(Reason::IdConflict))]);
+    g2.one(bundle(id(1, 1), &other));
+    g2.one(Command::BundleEnd(end(id(1, 1), &other, &[(0, Verdict::Reject(Reason::IdConflict))])));
+    assert!(is_resolved(&g2.resolve(first, 1, Verdict::Commit)), "the decision comes late");
+    assert_eq!((g1.balance(1), g2.balance(11)), (6, 14));
+}
+
+#[test]
 fn l14_a_target_holds_a_limited_number_of_bundles_and_of_transfers() {
     let mut g2 = World::with(G2, Limits { in_doubt_per_group: 2, ..Limits::default() });
     let all = [1, 2, 3].map(|id| move_money(id, 1, 11, 1));
