@@ -58,7 +58,7 @@ $drachma check paxos --commands 0
 $drachma check commit --timers 0 --invariant votes-are-applied
 $drachma check commit --bundles
 $drachma check commit --bundles --end-at-once --depth 17
-$drachma check commit --bundles --end-at-once --late-account --timers 0 --depth 17
+$drachma check commit --bundles --end-at-once --late-account --timers 0 --depth 17 --invariant ends-are-known
 $drachma check commit --elections 0 --crashes 0 --timers 0 --commands 2 --duplicating
 
 step "every fault-injection script, simulated"

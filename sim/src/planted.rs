@@ -77,6 +77,10 @@ fn modelled(bug: Bug) -> Option<Options> {
         Bug::DeposedPresumes => Some(usual),
         Bug::OutcomeLeavesHeld => Some(bundles),
         Bug::VotesForgotten => Some(Options { late_account: true, timers: 0, ..bundles }),
+        // It only matters if the home is faulty.
+        Bug::UnknownBundleEnded => {
+            Some(Options { invariants: vec!["ends-are-known".to_owned()], timers: 0, ..bundles })
+        }
         _ => None,
     }
 }

@@ -53,7 +53,7 @@ pub(crate) struct CheckArgs {
     /// Create the first transfer's credit account at any time during the run, instead of before it (only `commit`)
     #[arg(long)]
     pub late_account: bool,
-    /// Also check this invariant: `log-matching` for `paxos`, `votes-are-applied` for `commit`
+    /// Also check this invariant: `log-matching` for `paxos`, `votes-are-applied` or `ends-are-known` for `commit`
     #[arg(long, value_name = "NAME")]
     pub invariant: Vec<String>,
     /// Number of threads [default: 2; with `--depth` 1, because more threads may skip states at that depth]

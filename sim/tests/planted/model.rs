@@ -13,6 +13,7 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
     let bundles =
         Options { bundles: true, end_at_once: true, timers: 1, depth: Some(17), threads: 1, ..commit.clone() };
     let late = Options { late_account: true, timers: 0, ..bundles.clone() };
+    let ends = Options { invariants: vec!["ends-are-known".to_owned()], timers: 0, ..bundles.clone() };
     let found = [
         (Name::Paxos, &paxos, Bug::AcceptedBeforeSync, "durable before said", 1),
         (Name::Paxos, &paxos, Bug::PromiseIgnored, "agreement", 9),
@@ -22,6 +23,7 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
         (Name::Commit, &commit, Bug::ResolvedOnReceipt, "without faults everything comes to rest", 9),
         (Name::Commit, &late, Bug::VotesForgotten, "what is answered is what happened", 15),
         (Name::Commit, &bundles, Bug::OutcomeLeavesHeld, "no attempt is held under an id with an outcome", 15),
+        (Name::Commit, &ends, Bug::UnknownBundleEnded, "ends-are-known", 4),
     ];
     for (model, bounds, bug, property, steps) in found {
         let report = {

@@ -18,11 +18,11 @@ use stateright::{Model, Property};
 
 use drachma_protocol::ids::{Attempt, TxnId};
 use drachma_protocol::message::TxnMessage;
-use drachma_protocol::message::command::{Command, Content};
+use drachma_protocol::message::command::{Bundle, BundleEnd, Command, Content};
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::model::Outcome;
-use drachma_protocol::time::{LogTime, Time};
+use drachma_protocol::time::{Date, LogTime, Time};
 
 use super::explore::{self, Sometimes};
 use super::network::{Envelope, Network};
@@ -469,6 +469,9 @@ impl Model for Commit {
         if self.keeps_votes() {
             always.push(Property::always(VOTES_ARE_APPLIED, votes_are_applied));
         }
+        if self.options.invariants.iter().any(|name| name == ENDS_ARE_KNOWN) {
+            always.push(Property::always(ENDS_ARE_KNOWN, ends_are_known));
+        }
         explore::properties(self, always)
     }
 }
@@ -535,7 +538,8 @@ impl Commit {
 }
 
 /// The extra invariants of this model.
-pub(super) const INVARIANTS: &[&str] = &[VOTES_ARE_APPLIED];
+pub(super) const INVARIANTS: &[&str] = &[VOTES_ARE_APPLIED, ENDS_ARE_KNOWN];
+const ENDS_ARE_KNOWN: &str = "ends-are-known";
 const VOTES_ARE_APPLIED: &str = "votes-are-applied";
 
 /// No group has posted its side unless the other one has posted its side or holds it.
@@ -576,5 +580,22 @@ fn votes_are_applied(_: &Commit, state: &State) -> bool {
             groups.any(|(id, group)| *id == vote.group && group.voted.contains(&(vote.txn, vote.attempt)))
         }
         _ => true,
+    })
+}
+
+/// A target that has neither held nor posted a transfer would not acknowledge an end that commits it (hazard S11). Only a
+/// faulty home sends such an end, so it is applied to a copy of the target's ledger.
+fn ends_are_known(model: &Commit, state: &State) -> bool {
+    (0..GROUPS.len()).all(|home| {
+        let target = &state.groups[1 - home].books;
+        let open = state.groups[home].books.ledger.bundles().prepared(GROUPS[home], true);
+        target.sides.iter().any(|side| *side != (None, false))
+            || open.into_iter().all(|prepared| {
+                let Bundle { id, count, body, .. } = prepared.bundle;
+                let end = BundleEnd { id, count, date: Some(Date(0)), refused: Default::default(), body };
+                let content = Content::Commands(vec![Command::BundleEnd(end)]);
+                let (_, events) = target.apply(target.ledger.time(), content, model.options.commands);
+                !events.iter().any(|event| matches!(event, TxnOutput::BundleEnded(_)))
+            })
     })
 }
