@@ -198,7 +198,8 @@ mod tests {
     #[test]
     fn a_cluster_of_its_own_has_the_groups_and_replicas_that_were_asked_for() {
         for (groups, replicas) in [(1, 1), (1, 3), (3, 3), (2, 5), (64, 7)] {
-            let settings = Settings::parse(&configuration(groups, replicas, 10, "mode = \"hash\""), "a test").expect("it is valid");
+            let settings = Settings::parse(&configuration(groups, replicas, 10, "mode = \"hash\""), "a test")
+                .expect("it is valid");
             let found = (settings.groups().len() as u64, settings.nodes().len() as u64);
             assert_eq!(found, (groups, groups * replicas));
         }

@@ -10,8 +10,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use drachma::audit::Verdict;
-use drachma::audit::{self, SETTLE};
+use drachma::audit::{self, SETTLE, Verdict};
 use drachma::exit::{Exit, Failure, Outcome};
 use drachma::output::line;
 use drachma::settings::{TlsMode, units};
@@ -243,9 +242,9 @@ async fn measure(options: &MoveOptions) -> Outcome {
     let acknowledged = std::mem::take(&mut load.borrow_mut().acknowledged);
     let audit = audit::audit(&operator, cluster.opening(), acknowledged.into_iter(), SETTLE).await;
     audit.findings.iter().try_for_each(line)?;
-let is_clean = audit.verdict == Verdict::Clean;
-line(format!("audit: {}", if is_clean { "clean" } else { "not clean" }))?;
-Ok(if is_clean && load.borrow().failed == 0 { Exit::Done } else { Exit::Failed })
+    let is_clean = audit.verdict == Verdict::Clean;
+    line(format!("audit: {}", if is_clean { "clean" } else { "not clean" }))?;
+    Ok(if is_clean && load.borrow().failed == 0 { Exit::Done } else { Exit::Failed })
 }
 
 /// `drachma-bench move`.

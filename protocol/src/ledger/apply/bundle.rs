@@ -313,7 +313,9 @@ impl Ending {
         if it.in_progress {
             state.commits.bundles.end(txn);
         }
-        if verdict == Verdict::Abort {
+        // A conflict is no outcome: the id may have committed with other content, whose decision is still to come.
+        if verdict == Verdict::Abort || matches!(verdict, Verdict::Reject(reason) if !is_recorded(Refusal::No(reason)))
+        {
             return;
         }
         // An outcome ends what is held under its id: an attempt whose home has ended it, which is not known here yet.
@@ -332,7 +334,7 @@ impl Ending {
                 state.post_all(&[posting], Stamp { date: end.date.unwrap_or_default(), by }, None);
             }
             Verdict::Reject(reason) => {
-                if is_recorded(Refusal::No(reason)) && state.view().known(txn, it.digest) == Known::Open {
+                if state.view().known(txn, it.digest) == Known::Open {
                     state.record(txn, Some(it.digest), Outcome::Rejected(reason), by);
                 }
             }

@@ -454,10 +454,7 @@ fn g30_importing_unknown_ids_reads_hardly_any_page() {
         |first: u128| (1..=2_000).map(move |n| move_money(id(n + first * 10_000), first + n % 2, first + 1 - n % 2, 1));
     g1.one(transfers(&batch(1).collect::<Vec<_>>()));
     g2.one(transfers(&batch(11).collect::<Vec<_>>()));
-    while let Some(task) = g2.ledger.next_task() {
-        let Ok(()) = task.carry_out(&mut crate::lsm::MemoryDevice::default());
-        g2.ledger.collect_finished();
-    }
+    g2.run_tasks();
     let reads = crate::lsm::file::reads;
     let before = reads();
     assert!(g2.ledger.view().outcome(txn(id(110_001), 12)).is_some() && reads() > before, "its own ids are on disk");

@@ -89,9 +89,21 @@ impl World {
         let entry = to_vec(&Entry { format: FORMAT, time: LogTime(self.time), date: Date(self.time), content });
         let mut outputs = Vec::new();
         self.ledger.begin(self.ledger.applied(), entry.clone());
-        while !self.ledger.apply(512, &mut outputs) {}
+        while !self.ledger.apply(512, &mut outputs) {
+            if self.ledger.is_reading() {
+                self.run_tasks();
+            }
+        }
         self.log.push(entry);
         outputs
+    }
+
+    /// Flushes the history, and reads the pages that an entry waits for.
+    pub(super) fn run_tasks(&mut self) {
+        while let Some(task) = self.ledger.next_task() {
+            let Ok(()) = task.carry_out(&mut crate::lsm::MemoryDevice::default());
+            self.ledger.collect_finished();
+        }
     }
 
     /// Applies one entry with these commands.
