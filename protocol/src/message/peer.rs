@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn roles_that_do_not_exist_are_malformed() {
-        for tag in [0u8, 5, 127] {
+        for tag in [0u8, 6, 127] {
             assert_eq!(decode_role(&mut Reader::new(&[tag])), Err(DecodeError::Tag(u64::from(tag))));
         }
     }

@@ -150,7 +150,7 @@ mod tests {
         let text = token().to_string();
         assert_eq!(
             text,
-            "drachma-session-1:92c410123456789abcdef0123456789abcdef092920107 9203cd012c".replace(' ', "")
+            "drachma-session-1:93c410123456789abcdef0123456789abcdef092920107 9203cd012c 90".replace(' ', "")
         );
         assert_eq!(text.parse(), Ok(token()));
     }

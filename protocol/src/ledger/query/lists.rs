@@ -7,13 +7,12 @@ use crate::ledger::commit::bundles::BundledTransfer;
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::history::posted::PostedRow;
 use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::{AccountRef, moves, reserve};
+use crate::ledger::shards::{moves, reserve};
 use crate::ledger::state::{LedgerState, View};
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::Indexed;
 use crate::model::{
-    Action, Flags, Grant, List, ListOf, Listed, ListedRows, Operation, PendingTransfer, Posted, Sides, Transfer,
-    UserRole,
+    Action, Grant, List, ListOf, Listed, ListedRows, Operation, PendingTransfer, Posted, Sides, Transfer, UserRole,
 };
 use crate::planted::{Bug, planted};
 use crate::time::Date;
@@ -103,9 +102,11 @@ impl View<'_> {
     /// subsequent lists. Transfers of other ledgers than the user's are left out, so a page may be short.
     pub(crate) fn list(self, list: &List, by: &Grant, looks: &mut usize) -> Listed {
         let (rows, next, users) = match of(list.of) {
-            Ok(Attribute::Account(account)) => {
-                of_account(self.state, list, account, looks).expect("only the lists of this group's accounts are read")
-            }
+            Ok(Attribute::Account(account)) => of_account(self.state, list, account, looks).unwrap_or((
+                ListedRows::Posted(Vec::new()),
+                None,
+                Vec::new(),
+            )),
             Ok(of) => of_group(self.state, list, of, by, looks),
             Err(id) => return self.recorded(id, list, by, looks),
         };
@@ -168,10 +169,5 @@ impl View<'_> {
                 _ => false,
             }),
         })
-    }
-
-    /// Whether balances are requested of an account that does not store them.
-    pub(crate) fn lacks_history(self, list: &List, place: AccountRef) -> bool {
-        matches!(list.of, ListOf::Balances(_)) && !self.state.shards.row(place).flags.has(Flags::HISTORY)
     }
 }

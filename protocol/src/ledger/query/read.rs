@@ -12,7 +12,7 @@ use crate::lsm::attribute_index::LOOKS;
 use crate::message::client::Found;
 use crate::message::output::{Coordinated, InDoubt};
 use crate::message::txn::VoteKind;
-use crate::model::{Account, Grant, Operation, Outcome, REPLIES_LIMIT, Reply, Scan};
+use crate::model::{Account, Flags, Grant, List, ListOf, Operation, Outcome, REPLIES_LIMIT, Reply, Scan};
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
 use crate::time::Date;
@@ -97,7 +97,7 @@ impl View<'_> {
                         Found { reply: Reply::Done(Nothing {}), version: Slot(0) }
                     }
                     // Return the account itself, because an empty page would mean that it stores its balances.
-                    Some(Lookup::Local(place)) if self.lacks_history(list, place) => {
+                    Some(Lookup::Local(place)) if lacks_history(self.state, list, place) => {
                         let reply = Reply::Account(self.state.shards.row(place).account());
                         Found { reply, version: self.state.shards.row(place).version }
                     }
@@ -185,6 +185,11 @@ fn in_term(found: Found, operation: &Operation, map: &ShardMap) -> Found {
     };
     let moves = shard.and_then(|shard| map.ownership(shard)).map_or(0, |it| it.term.0 - 1);
     Found { version: Slot(moves << 48 | found.version.0), ..found }
+}
+
+/// Whether balances are requested of an account that does not store them.
+fn lacks_history(state: &LedgerState, list: &List, place: AccountRef) -> bool {
+    matches!(list.of, ListOf::Balances(_)) && !state.shards.row(place).flags.has(Flags::HISTORY)
 }
 
 fn is_locked(state: &LedgerState, lock: &Lock) -> bool {

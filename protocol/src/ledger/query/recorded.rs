@@ -66,45 +66,45 @@ impl View<'_> {
             None => {
                 let from = if from.is_multiple_of(2) { 0 } else { from / 2 };
                 let next =
-                    page.add(self.state.history.outcomes(), from, |(txn, row), looks| self.told_by(*txn, row, looks));
+                    page.add(self.state.history.outcomes(), from, |(txn, row), looks| told_by(self, *txn, row, looks));
                 next.map(|position| position * 2 + 1)
             }
         };
         page.rows.retain(|record| Access::whole(self.state, by).sees(record));
         Listed { rows: ListedRows::Recorded(page.rows), next: next.map(u128::from), by: Vec::new() }
     }
+}
 
-    /// The record for an outcome, with the transfer that was reserved or posted under it; `None` if the budget is used
-    /// up.
-    fn told_by(self, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> Option<Vec<Recorded>> {
-        let OutcomeRow { outcome, at, .. } = *row;
-        let alone = Recorded { txn, outcome, at, transfer: None, state: None };
-        if outcome != Outcome::Committed {
-            return Some(vec![alone]);
-        }
-        if let Some(pending) = self.pending(txn) {
-            let (transfer, state) = (Some(pending.transfer), Some(pending.state));
-            return Some(vec![Recorded { at: pending.made_at, transfer, state, ..alone }]);
-        }
-        let mut told = Vec::new();
-        let mut transaction = None;
-        for position in (0..row.posted.min(self.state.history.posted().len())).rev() {
-            let posted = look(looks, || self.state.history.posted().at(position))?.posted;
-            // Transfers posted together are adjacent, right before the position noted in their outcome.
-            if transaction.is_some() && posted.transaction != transaction {
-                break;
-            }
-            if posted.transaction == Some(txn) || TxnId::from(&posted.transfer) == txn {
-                told.push(recorded(txn, &posted));
-            }
-            if posted.transaction.is_none() {
-                break;
-            }
-            transaction = posted.transaction;
-        }
-        told.reverse();
-        Some(if told.is_empty() { vec![alone] } else { told })
+/// The record for an outcome, with the transfer that was reserved or posted under it; `None` if the budget is used
+/// up.
+fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> Option<Vec<Recorded>> {
+    let OutcomeRow { outcome, at, .. } = *row;
+    let alone = Recorded { txn, outcome, at, transfer: None, state: None };
+    if outcome != Outcome::Committed {
+        return Some(vec![alone]);
     }
+    if let Some(pending) = view.pending(txn) {
+        let (transfer, state) = (Some(pending.transfer), Some(pending.state));
+        return Some(vec![Recorded { at: pending.made_at, transfer, state, ..alone }]);
+    }
+    let mut told = Vec::new();
+    let mut transaction = None;
+    for position in (0..row.posted.min(view.state.history.posted().len())).rev() {
+        let posted = look(looks, || view.state.history.posted().at(position))?.posted;
+        // Transfers posted together are adjacent, right before the position noted in their outcome.
+        if transaction.is_some() && posted.transaction != transaction {
+            break;
+        }
+        if posted.transaction == Some(txn) || TxnId::from(&posted.transfer) == txn {
+            told.push(recorded(txn, &posted));
+        }
+        if posted.transaction.is_none() {
+            break;
+        }
+        transaction = posted.transaction;
+    }
+    told.reverse();
+    Some(if told.is_empty() { vec![alone] } else { told })
 }
 
 fn recorded(txn: TxnId, posted: &Posted) -> Recorded {

@@ -233,12 +233,12 @@ struct Parts {
     sessions: SessionsSnapshot,
     records: Vec<Arc<CoordinatorRecord>>,
     held: Vec<Arc<Participation>>,
-    bundles: Vec<BundleRecord>,
-    bundle_ends: Vec<Arc<BundleEnd>>,
+    /// The open bundles, and the ends.
+    bundles: (Vec<BundleRecord>, Vec<Arc<BundleEnd>>),
     queue: Vec<(QueuePosition, Arc<QueuedOperation>)>,
     replies: RepliesSnapshot,
-    moves: Vec<MoveRecord>,
-    copies: CopiesSnapshot,
+    /// The records of moves, and the rows of the copies.
+    moves: (Vec<MoveRecord>, CopiesSnapshot),
     /// The sum of the digests that the tables maintain.
     kept: u128,
 }
@@ -261,12 +261,12 @@ impl Parts {
             Section::Sessions => &self.sessions,
             Section::Records => &self.records,
             Section::Held => &self.held,
-            Section::Bundles => &self.bundles,
-            Section::BundleEnds => &self.bundle_ends,
+            Section::Bundles => &self.bundles.0,
+            Section::BundleEnds => &self.bundles.1,
             Section::Queue => &self.queue,
             Section::Replies => &self.replies,
-            Section::Moves => &self.moves,
-            Section::Copies => &self.copies,
+            Section::Moves => &self.moves.0,
+            Section::Copies => &self.moves.1,
             Section::End => return None,
         })
     }
@@ -347,9 +347,9 @@ impl LedgerState {
             moves,
         } = self;
         let sums = [history.sum(), shards.sum(), sessions.sum(), replies.sum(), moves.sum()];
-        let (moves, copies) = moves.snapshot();
+
         let (records, held) = commits.snapshot();
-        let (bundles, bundle_ends) = commits.bundles.snapshot();
+
         Snapshot(Arc::new(Parts {
             head,
             users: users.snapshot(),
@@ -358,12 +358,10 @@ impl LedgerState {
             sessions: sessions.snapshot(),
             records,
             held,
-            bundles,
-            bundle_ends,
+            bundles: commits.bundles.snapshot(),
             queue: admission.snapshot(),
             replies: replies.snapshot(),
-            moves,
-            copies,
+            moves: moves.snapshot(),
             kept: sums.into_iter().fold(0, u128::wrapping_add),
         }))
     }
