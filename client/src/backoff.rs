@@ -3,18 +3,20 @@
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
 
-/// The pauses between attempts: each about twice as long as the last, up to a limit.
-#[derive(Debug)]
+/// The pauses between attempts: each longer than the last, up to a limit.
+#[derive(Clone, Debug)]
 pub(crate) struct Backoff {
     least: Duration,
     most: Duration,
-    doublings: u32,
+    // Each pause is longer than the last by this fraction of it.
+    divisor: u32,
+    nominal: Duration,
 }
 
 impl Backoff {
-    /// Pauses from `least` to `most`.
+    /// Pauses that double from `least` to `most`.
     pub(crate) fn new(least: Duration, most: Duration) -> Backoff {
-        Backoff { least, most, doublings: 0 }
+        Backoff { least, most, divisor: 1, nominal: least.min(most) }
     }
 
     /// The pauses between attempts of a request.
@@ -22,10 +24,15 @@ impl Backoff {
         Backoff::new(Duration::from_millis(2), Duration::from_millis(200))
     }
 
+    /// The pauses while a shard is handed over. They grow slowly, so that they add at most a third to the wait.
+    pub(crate) fn of_moves() -> Backoff {
+        Backoff { divisor: 3, ..Backoff::of_requests() }
+    }
+
     /// The next pause: between half of its nominal length and all of it.
     pub(crate) fn pause(&mut self) -> Duration {
-        let nominal = self.least.saturating_mul(1 << self.doublings.min(16)).min(self.most);
-        self.doublings = self.doublings.saturating_add(1);
+        let nominal = self.nominal;
+        self.nominal = nominal.saturating_add(nominal / self.divisor).min(self.most);
         let half = nominal / 2;
         let spread = u64::try_from(half.as_micros()).unwrap_or(u64::MAX).saturating_add(1);
         half + Duration::from_micros(random() % spread)
@@ -33,7 +40,7 @@ impl Backoff {
 
     /// Starts over with the shortest pause, after progress.
     pub(crate) fn reset(&mut self) {
-        self.doublings = 0;
+        self.nominal = self.least.min(self.most);
     }
 }
 
@@ -56,6 +63,15 @@ mod tests {
         }
         backoff.reset();
         assert!(backoff.pause() <= Duration::from_millis(2));
+    }
+
+    #[test]
+    fn a_request_that_waits_for_a_move_adds_little_to_the_wait() {
+        let (mut backoff, mut waited) = (Backoff::of_moves(), Duration::ZERO);
+        while waited < Duration::from_millis(45) {
+            waited += backoff.pause();
+        }
+        assert!(waited < Duration::from_millis(80), "{waited:?}");
     }
 
     #[test]

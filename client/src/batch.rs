@@ -20,10 +20,11 @@ use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
 
-use crate::backoff::Backoff;
 use crate::batcher::{Batchable, Batcher, together};
-use crate::request::{AttemptResult, RetryLoop, USUAL_BYTES, command, status, within};
-use crate::single::{pause, wrong_answer};
+use crate::moves::Follower;
+use crate::race::first;
+use crate::request::{AttemptResult, RetryLoop, USUAL_BYTES, command, status};
+use crate::single::wrong_answer;
 use crate::{Answer, Inner, Status};
 
 /// Maximum encoded size of a transfer: five 128-bit numbers of 18 bytes, numbers of 9, 5, 5 and 3, and the head.
@@ -64,7 +65,7 @@ struct Chunk {
     items: Vec<Item>,
 }
 
-/// The result of a chunk: answers, and transfers whose accounts have moved.
+/// The result of a chunk: answers, and transfers that must be routed again.
 struct Report {
     answers: Vec<(usize, Answer)>,
     moved: Vec<Item>,
@@ -80,7 +81,7 @@ pub(crate) async fn transfers(inner: &Arc<Inner>, transfers: &[Transfer], deadli
     let group = map.map.owner_of(transfer.debit).filter(|group| map.map.owner_of(transfer.credit) == Some(*group));
     let group = group.filter(|_| transfer.id != TransferId(0));
     let Some(group) = group else { return Box::pin(all(inner, transfers, deadline)).await };
-    match together(inner, group, *transfer, deadline).await {
+    match together(inner, (group, map.map.epoch), *transfer, deadline).await {
         (Some(answer), _) => vec![answer],
         (None, sent) => {
             let mut answers = Box::pin(all(inner, transfers, deadline)).await;
@@ -122,26 +123,30 @@ async fn all(inner: &Inner, transfers: &[Transfer], deadline: Option<Instant>) -
     let mut answers = vec![unknown; transfers.len()];
     let item = |index| Item { index, credit: None, attempts: 0, unavailable: false };
     let mut open: Vec<Item> = (0..transfers.len()).map(item).collect();
-    let mut moving = Backoff::of_requests();
-    while !open.is_empty() {
+    let (mut follower, mut running) = (Follower::new(), Vec::new());
+    // Each chunk follows a move on its own, so that none waits for another one's group.
+    loop {
         let (map, seen) = inner.router.map();
-        let chunks = split(&map.map, transfers, open, &mut answers);
-        let reports = join_all(chunks.into_iter().map(|chunk| carry_out(inner, transfers, chunk, deadline))).await;
-        open = Vec::new();
-        let mut node = None;
-        for report in reports {
-            for (index, answer) in report.answers {
-                answers[index] = answer;
-            }
-            open.extend(report.moved);
-            node = node.or(report.node);
+        for chunk in split(&map.map, transfers, open, &mut answers) {
+            let mut follower = follower.clone();
+            running.push(Box::pin(async move {
+                let report = carry_out(inner, transfers, chunk, deadline).await;
+                if !report.moved.is_empty() {
+                    follower.follow(inner, seen, report.node, deadline).await;
+                }
+                (report, follower)
+            }));
         }
-        if !open.is_empty() {
-            within(deadline, inner.router.refresh(seen, node)).await;
-            pause(&mut moving, deadline).await;
+        if running.is_empty() {
+            return answers;
         }
+        let report;
+        (report, follower) = first(&mut running).await;
+        for (index, answer) in report.answers {
+            answers[index] = answer;
+        }
+        open = report.moved;
     }
-    answers
 }
 
 /// Splits transfers into commands. Some get their answer here: an id belongs to its debit account, so if no group owns
@@ -193,7 +198,7 @@ async fn carry_out(inner: &Inner, transfers: &[Transfer], chunk: Chunk, deadline
     report
 }
 
-/// Resends a chunk until all its transfers are final or moved, or the deadline passes.
+/// Resends a chunk until all its transfers are final, one has moved, or the deadline passes.
 async fn retry(
     inner: &Inner,
     transfers: &[Transfer],
@@ -203,7 +208,7 @@ async fn retry(
 ) -> Report {
     let Chunk { group, kind, epoch, mut items } = chunk;
     let needed: BTreeSet<GroupId> = items.iter().filter_map(|item| item.credit).chain([group]).collect();
-    let mut retries = RetryLoop::new(&inner.router, group, needed, deadline);
+    let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(epoch);
     if is_large {
         retries.spare_copies();
     }
@@ -220,10 +225,15 @@ async fn retry(
                 Some(results) => {
                     let before = items.len();
                     items = settle(items, &results, &mut report);
-                    if items.is_empty() {
+                    if items.is_empty() || !report.moved.is_empty() {
+                        report.moved.append(&mut items);
                         break;
                     }
-                    retries.again(items.len() < before);
+                    if items.len() == before && results.iter().all(|(result, _)| *result == TransferResult::Retry) {
+                        retries.again_soon();
+                    } else {
+                        retries.again(items.len() < before);
+                    }
                     if items.len() < before {
                         sent = command(inner, kind, epoch, items.iter().map(|item| &transfers[item.index]));
                     }

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use drachma_protocol::ids::GroupId;
+use drachma_protocol::ids::{Epoch, GroupId};
 use drachma_protocol::message::client::{Call, Response, TransactionDone, TransactionItem, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::TransferResult;
@@ -60,6 +60,8 @@ struct GroupQueue<T: Batchable> {
 /// A request with its waiting caller.
 struct Waiting<T: Batchable> {
     item: T,
+    // The map by which it was routed.
+    epoch: Epoch,
     deadline: Option<Instant>,
     caller: oneshot::Sender<BatchedAnswer<T::Answer>>,
 }
@@ -138,7 +140,8 @@ impl<T: Batchable> Turn<T> {
         let last =
             waiting.iter().map(|waiting| waiting.deadline).max_by_key(|deadline| (deadline.is_none(), *deadline));
         let last = last.flatten();
-        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), last);
+        let routed = waiting.iter().map(|waiting| waiting.epoch).min().unwrap_or(seen.epoch);
+        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), last).routed_by(routed);
         let heard = retries.answer(&|deadline| Call::Command(ClientCommand { deadline, ..command.clone() })).await;
         let attempts = retries.attempts();
         let late: BTreeSet<u32> = match &heard {
@@ -146,9 +149,11 @@ impl<T: Batchable> Turn<T> {
             _ => BTreeSet::new(),
         };
         let denied = || Some(T::over(Status::Denied, attempts));
+        let mut has_moved = matches!(heard, AttemptResult::Refused(Why::Moved));
         let answers = match heard {
             AttemptResult::Answer(response) => {
                 let results = T::results(response, waiting.len());
+                has_moved = results.iter().flatten().any(|done| done.result == TransferResult::Moved);
                 let answer = |done: TransactionDone| match done.result {
                     TransferResult::Denied => denied(),
                     _ => T::answer(done, attempts),
@@ -163,17 +168,15 @@ impl<T: Batchable> Turn<T> {
                 tracing::error!(%group, kind = ?T::KIND, "a node rejected a command as malformed");
                 Some(vec![Some(T::over(Status::Unknown, attempts))])
             }
-            AttemptResult::Refused(Why::Moved) => {
-                within(last, inner.router.refresh(seen, retries.last())).await;
-                None
-            }
             _ => None,
         };
         let answers = answers.into_iter().flatten().chain(std::iter::repeat_with(|| None));
-        let mut patient = BTreeMap::new();
+        let (mut patient, mut moved) = (BTreeMap::new(), Vec::new());
         for ((index, Waiting { caller, .. }), answer) in (0..).zip(waiting).zip(answers) {
             if late.contains(&index) {
                 patient.insert(index, caller);
+            } else if has_moved && answer.is_none() {
+                moved.push(caller);
             } else {
                 // Callers that no longer wait have their answer.
                 let _ = caller.send(BatchedAnswer { answer, attempts });
@@ -181,6 +184,12 @@ impl<T: Batchable> Turn<T> {
         }
         if let Some(results) = retries.take_late() {
             tokio::spawn(pass_on::<T>(results, patient, attempts));
+        }
+        if has_moved {
+            within(last, inner.router.refresh(seen, retries.last())).await;
+            for caller in moved {
+                let _ = caller.send(BatchedAnswer { answer: None, attempts });
+            }
         }
     }
 }
@@ -210,16 +219,16 @@ impl<T: Batchable> Drop for Turn<T> {
     }
 }
 
-/// Executes a request within `group`, together with others. If there is no outcome, the caller has to continue
-/// separately. The second value is how often it was sent.
+/// Executes a request within `group`, together with others. `epoch` is that of the map by which it was routed. If there
+/// is no outcome, the caller has to continue separately. The second value is how often it was sent.
 pub(crate) async fn together<T: Batchable>(
     inner: &Arc<Inner>,
-    group: GroupId,
+    (group, epoch): (GroupId, Epoch),
     item: T,
     deadline: Option<Instant>,
 ) -> (Option<T::Answer>, u32) {
     let (caller, told) = oneshot::channel();
-    let waiting = Waiting { item: item.clone(), deadline, caller };
+    let waiting = Waiting { item: item.clone(), epoch, deadline, caller };
     T::batcher(inner).lanes().entry(group).or_default().waiting.push(waiting);
     match Turn::<T>::take(inner, group) {
         // A single request needs no task.

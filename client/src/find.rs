@@ -11,6 +11,7 @@ use drachma_protocol::model::{LIST_LIMIT, List, ListOf, ListedRows, Outcome, Rec
 use tokio::time::Instant;
 
 use crate::batch::join_all;
+use crate::moves::between_moves;
 use crate::{Client, Inner, Status, single, transaction};
 
 /// The reason why there is no result.
@@ -101,6 +102,20 @@ async fn refuse_other(inner: &Inner, txn: TxnId, until: Option<Instant>) -> Resu
 }
 
 async fn find(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<Vec<Recorded>, Status> {
+    let (found, is_complete) = find_once(inner, id, until).await?;
+    // A group keeps the outcomes of a shard that has left, but not its pending transfers. So a pending transfer that moves
+    // meanwhile looks like a transaction without transfers.
+    if !is_complete || !found.iter().any(|row| row.outcome == Outcome::Committed && row.transfer.is_none()) {
+        return Ok(found);
+    }
+    match between_moves(inner, || until, || find_once(inner, id, until)).await {
+        Ok(Ok((again, true))) => Ok(again),
+        _ => Ok(found),
+    }
+}
+
+/// The records of an id, and whether every group has responded.
+async fn find_once(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<(Vec<Recorded>, bool), Status> {
     let groups: Vec<GroupId> = inner.router.map().0.groups.iter().map(|nodes| nodes.group).collect();
     let answers = join_all(groups.into_iter().map(|group| find_in(inner, group, id, until))).await;
     let (mut found, mut silent) = (Vec::new(), None);
@@ -112,7 +127,7 @@ async fn find(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<V
     }
     match silent {
         Some(status) if found.iter().all(|row| row.outcome != Outcome::Committed) => Err(status),
-        _ => Ok(merged(found)),
+        _ => Ok((merged(found), silent.is_none())),
     }
 }
 
@@ -136,7 +151,8 @@ async fn find_in(
     }
 }
 
-/// Merges the records of several groups, because a transfer between two groups has a record in both.
+/// Merges the records of several groups, because a transfer between two groups has a record in both, and a move
+/// copies records.
 fn merged(found: Vec<Recorded>) -> Vec<Recorded> {
     let mut rows: BTreeMap<(TxnId, Option<TxnId>), Recorded> = BTreeMap::new();
     for row in found {

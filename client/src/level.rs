@@ -8,6 +8,9 @@
 //! Reads at the levels `session` and `any` use the replicas of a group in turn: first those named as endpoints, if
 //! these are not all nodes, then the others in random order. If a replica lags or is slow, the next one is asked, too.
 //! If no replica can serve a session, its leader does.
+//!
+//! A position says nothing about a shard that the session has used in another group. So the token also records in which
+//! groups it has seen each shard, and the first read after a move gets the current position of the new owner (hazard G13).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -15,31 +18,32 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use drachma_protocol::ids::{AccountId, GroupId, Slot, TransferId};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId};
 use drachma_protocol::message::client::{Call, Response, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{Level, PositionCall, PositionDone, WriteCall, WriteResult};
 use drachma_protocol::message::token::SessionToken;
-use drachma_protocol::model::{Account, Operation, Reply, Transaction, Transfer, TransferResult};
+use drachma_protocol::model::{Account, Operation, Reply, Subject, Transaction, Transfer, TransferResult};
+use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::to_vec;
 use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
 
-use crate::backoff::Backoff;
 use crate::batch::{join_all, results};
 use crate::conflict::{explain, explain_transaction};
 use crate::history::{Asked, Ended};
+use crate::moves::{self, Follower, Miss};
 use crate::replicas;
 use crate::request::{AttemptResult, RetryLoop, within};
-use crate::single::{pause, wrong_answer};
-use crate::transaction::{ENVELOPE_BYTES, Shares, plain, shares};
+use crate::single::wrong_answer;
+use crate::transaction::{ENVELOPE_BYTES, plain, shares};
 use crate::{Answer, Client, Inner, Status, TransactionAnswer};
 
 /// The reason why a level is impossible.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum LevelError {
-    /// A write at level `any` involves several groups.
+    /// A write at level `any` involves several groups. A move can separate accounts that were in one group.
     #[error("level `any` works only within one group; this request needs several")]
     SeveralGroups,
 }
@@ -165,17 +169,16 @@ impl Session {
         deadline: Option<Duration>,
     ) -> Result<WithLevel<Answer>, LevelError> {
         let until = self.client.until(deadline);
-        let owners = || {
-            let map = &self.inner().router.map().0.map;
-            // The id 0 is invalid, and refused without sending the transfer.
-            let debit = map.owner_of(transfer.debit).filter(|_| transfer.id != TransferId(0))?;
-            Some((debit, BTreeSet::from_iter([Some(debit), map.owner_of(transfer.credit)].into_iter().flatten())))
-        };
+        let map = self.inner().router.map().0;
+        // The id 0 is invalid, and refused without sending the transfer.
+        let is_sent = map.map.shard_of(transfer.debit).is_some() && transfer.id != TransferId(0);
+        let accounts = [transfer.debit, transfer.credit].into_iter().filter(|_| is_sent);
+        let shards: BTreeSet<ShardId> = accounts.filter_map(|account| map.map.shard_of(account)).collect();
         let write = OneGroup { kind: CommandKind::Transfers, body: Bytes::from(to_vec(&vec![transfer])) };
-        let ended = self.write(owners, &write, level, until).await?;
+        let ended = self.write(&shards, &write, level, until).await?;
         let Some((done, level_met)) = ended else {
             let answer = self.client.transfer_until(transfer, until).await;
-            let level_met = self.see_after(answer.status, owners().map(|(_, all)| all), level, until).await;
+            let level_met = self.see_after(answer.status, &shards, level, until).await;
             return Ok(WithLevel { answer, level_met });
         };
         let TransactionAnswer { status, replayed, attempts, .. } = done;
@@ -211,48 +214,59 @@ impl Session {
         deadline: Option<Duration>,
     ) -> Result<WithLevel<TransactionAnswer>, LevelError> {
         let until = self.client.until(deadline);
-        let owners = || {
-            let map = &self.inner().router.map().0.map;
-            let first = map.owner_of(transaction.txn(map).first).filter(|_| transaction.id != TransferId(0))?;
-            Some((first, transaction.participants(map).groups().collect()))
-        };
+        let map = self.inner().router.map().0;
+        let is_sent = map.map.shard_of(transaction.txn(&map.map).first).is_some() && transaction.id != TransferId(0);
+        let shards: BTreeSet<ShardId> = transaction.shards(&map.map).filter(|_| is_sent).collect();
         let body = Bytes::from(to_vec(transaction));
         let write = OneGroup { kind: CommandKind::Transaction, body };
         let fits = write.body.len() <= LIMIT_CLIENT - ENVELOPE_BYTES;
-        let ended = if fits { self.write(owners, &write, level, until).await? } else { None };
+        let ended = if fits { self.write(&shards, &write, level, until).await? } else { None };
         let Some((done, level_met)) = ended else {
             let answer = self.client.transact_until(transaction, until).await;
-            let level_met = self.see_after(answer.status, owners().map(|(_, all)| all), level, until).await;
+            let level_met = self.see_after(answer.status, &shards, level, until).await;
             return Ok(WithLevel { answer, level_met });
         };
         let replies = done.replies.or_else(|| plain(transaction, done.status));
         Ok(WithLevel { answer: TransactionAnswer { replies, ..done }, level_met })
     }
 
-    /// Sends a write to its group; returns `None` if there are several groups, or none.
+    /// Sends a write to the group of its shards; returns `None` if there are several groups, or none.
     async fn write(
         &self,
-        owners: impl Fn() -> Option<(GroupId, BTreeSet<GroupId>)>,
+        shards: &BTreeSet<ShardId>,
         write: &OneGroup,
         level: Level,
         until: Option<Instant>,
     ) -> Result<Option<(TransactionAnswer, bool)>, LevelError> {
-        let mut moving = Backoff::of_requests();
-        let mut attempts = 0;
+        let router = &self.inner().router;
+        let mut follower = Follower::new();
+        let (mut attempts, mut is_first) = (0, true);
         loop {
-            let seen = self.inner().router.map().1;
-            let Some((group, all)) = owners() else { return Ok(None) };
-            if all.len() > 1 {
-                return if level == Level::Any { Err(LevelError::SeveralGroups) } else { Ok(None) };
+            let (map, seen) = router.map();
+            let groups = owners(&map.map, shards);
+            let Some(group) = groups.first().copied() else { return Ok(None) };
+            if groups.len() > 1 {
+                // If a move has separated the shards meanwhile, the write continues at a stronger level.
+                if level != Level::Any || !is_first {
+                    return Ok(None);
+                }
+                // A move may have brought them together.
+                if router.may_look() {
+                    within(until, router.refresh(seen, None)).await;
+                }
+                if router.map().1.epoch == seen.epoch {
+                    return Err(LevelError::SeveralGroups);
+                }
+                continue;
             }
-            let mut retries = RetryLoop::new(&self.inner().router, group, BTreeSet::from([group]), until);
-            let ended = self.write_in(&mut retries, group, write, level).await;
+            is_first = false;
+            let mut retries = RetryLoop::new(router, group, groups, until).routed_by(seen.epoch);
+            let ended = self.write_in(&mut retries, (group, shards), write, level).await;
             attempts += retries.attempts();
             if let Some((done, level_met)) = ended {
                 return Ok(Some((TransactionAnswer { attempts, ..done }, level_met)));
             }
-            within(until, self.inner().router.refresh(seen, retries.last())).await;
-            pause(&mut moving, until).await;
+            follower.follow(self.inner(), seen, retries.last(), until).await;
         }
     }
 
@@ -260,7 +274,7 @@ impl Session {
     async fn write_in(
         &self,
         retries: &mut RetryLoop<'_>,
-        group: GroupId,
+        (group, shards): (GroupId, &BTreeSet<ShardId>),
         write: &OneGroup,
         level: Level,
     ) -> Option<(TransactionAnswer, bool)> {
@@ -289,12 +303,16 @@ impl Session {
                     };
                     match result {
                         TransferResult::Done(outcome) => {
-                            self.known(|token| token.see(group, done.slot));
+                            self.saw(group, done.slot, shards.iter().copied());
                             let told = TransactionAnswer { status: outcome.into(), replayed, replies, attempts: 0 };
                             return Some((told, done.level_met || level != Level::All));
                         }
                         TransferResult::Moved => return None,
                         TransferResult::Denied => return Some((TransactionAnswer::without(Status::Denied), true)),
+                        TransferResult::Retry => {
+                            unavailable = false;
+                            retries.again_soon();
+                        }
                         result => {
                             unavailable = result == TransferResult::Unavailable;
                             retries.again(false);
@@ -316,46 +334,57 @@ impl Session {
         }
     }
 
-    /// Gets the positions of these groups after a write. Returns whether the level is met.
+    /// Records that the session has used these shards in a group, at this position.
+    fn saw(&self, group: GroupId, slot: Slot, shards: impl IntoIterator<Item = ShardId>) {
+        self.known(|token| {
+            token.see(group, slot);
+            shards.into_iter().for_each(|shard| token.see_shard(shard, group));
+        });
+    }
+
+    /// Gets the positions of the owners of these shards after a write. Returns whether the level is met.
     async fn see_after(
         &self,
         status: Status,
-        groups: Option<BTreeSet<GroupId>>,
+        shards: &BTreeSet<ShardId>,
         level: Level,
         until: Option<Instant>,
     ) -> bool {
-        match groups {
-            Some(groups) if status.is_final() => self.see(&groups, level == Level::All, until).await,
-            _ => true, // It is unknown whether the write took effect.
-        }
+        // Otherwise it is unknown whether the write took effect.
+        !status.is_final() || self.see(shards, level == Level::All, until).await.is_some()
     }
 
-    /// Gets the positions of several groups. Returns whether all have responded, and, if requested, whether every
-    /// replica has reached its group's position.
-    async fn see(&self, groups: &BTreeSet<GroupId>, everywhere: bool, until: Option<Instant>) -> bool {
-        let asked = groups.iter().map(|group| async move { (*group, self.position(*group, everywhere, until).await) });
-        let mut met = true;
-        for (group, told) in join_all(asked).await {
-            met &= told.is_ok_and(|told| told.everywhere || !everywhere);
-            if let Ok(told) = told {
-                self.known(|token| token.see(group, told.slot));
-            }
-        }
-        met
-    }
-
-    /// Gets the position of a group, which includes everything acknowledged before.
-    async fn position(&self, group: GroupId, everywhere: bool, until: Option<Instant>) -> Result<PositionDone, Status> {
-        let epoch = self.inner().router.map().0.map.epoch;
-        let call = |deadline: Span| Call::Position(PositionCall { everywhere, deadline, epoch });
-        let mut retries = RetryLoop::new(&self.inner().router, group, BTreeSet::from([group]), until);
+    /// Gets the positions of the owners of these shards, and returns them. `None` unless all have responded, and, if
+    /// requested, every replica has reached its group's position.
+    ///
+    /// The map may be outdated: a replica at the current position of an earlier owner says that the shard has moved.
+    async fn see(
+        &self,
+        shards: &BTreeSet<ShardId>,
+        everywhere: bool,
+        until: Option<Instant>,
+    ) -> Option<BTreeMap<GroupId, Slot>> {
+        let inner = self.inner();
         loop {
-            match retries.answer(&call).await {
-                AttemptResult::Answer(Response::Position(done)) => return Ok(done),
-                AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
-                AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown),
-                AttemptResult::Refused(_) => retries.again(false),
-                AttemptResult::Over => return Err(retries.status()),
+            let (map, seen) = inner.router.map();
+            let groups = owners(&map.map, shards);
+            let map = &map.map;
+            let asked = groups.iter().map(|group| async move {
+                let (told, leader) = position(inner, *group, everywhere, Some(seen.epoch), until).await?;
+                self.saw(*group, told.slot, shards.iter().copied().filter(|shard| map.owner(*shard) == *group));
+                // The replicas of an earlier owner do not count.
+                if let Some(leader) = leader.filter(|_| everywhere && told.everywhere)
+                    && within(until, inner.router.learn_from(leader)).await != Some(true)
+                {
+                    moves::learn(inner, *group, until).await?;
+                }
+                if everywhere && !told.everywhere { Err(Miss::Over(Status::Unknown)) } else { Ok((*group, told.slot)) }
+            });
+            match join_all(asked).await.into_iter().collect() {
+                Ok(_) if everywhere && owners(&inner.router.map().0.map, shards) != groups => {}
+                Ok(slots) => return Some(slots),
+                Err(Miss::Moved(_)) if inner.router.map().1.epoch != seen.epoch => {}
+                Err(_) => return None,
             }
         }
     }
@@ -407,20 +436,11 @@ impl Session {
         read
     }
 
-    fn shares(&self, operations: &[Operation], replies: &mut [Option<Reply>]) -> (Shares, u64) {
-        let (map, seen) = self.inner().router.map();
-        (shares(&map.map, operations, replies), seen)
-    }
-
     /// Reads linearizably, and records the positions in the session.
     async fn query_leaders(&self, operations: &[Operation], until: Option<Instant>) -> Result<ReadAtLevel, ReadError> {
         let replies = crate::transaction::query(self.inner(), operations, until).await?;
-        let groups: BTreeSet<GroupId> =
-            self.shares(operations, &mut vec![None; operations.len()]).0.into_keys().collect();
-        if !self.see(&groups, false, until).await {
-            return Err(Status::Unknown.into());
-        }
-        let slots = groups.iter().map(|group| (*group, self.known(|token| token.slot(*group)))).collect();
+        let shards = shards_of(&self.inner().router.map().0.map, operations);
+        let slots = self.see(&shards, false, until).await.ok_or(Status::Unknown)?;
         Ok(ReadAtLevel { replies, slots, age: None, level_met: true })
     }
 
@@ -430,19 +450,31 @@ impl Session {
         operations: &[Operation],
         until: Option<Instant>,
     ) -> Result<ReadAtLevel, ReadError> {
-        let mut read = self.query_leaders(operations, until).await?;
-        let (shares, _) = self.shares(operations, &mut vec![None; operations.len()]);
-        let asked = shares.iter().map(|(group, (_, share))| {
-            let after = read.slots.get(group).copied().unwrap_or_default();
-            async move { (*group, replicas::every(self.inner(), *group, share, after, until).await) }
-        });
-        for (group, answers) in join_all(asked).await {
-            read.level_met &= answers.iter().all(Option::is_some);
-            if replicas::differ(answers.iter().flatten()) {
-                return Err(ReadError::Differ(group));
+        let mut follower = Follower::new();
+        loop {
+            let mut read = self.query_leaders(operations, until).await?;
+            let (map, seen) = self.inner().router.map();
+            let shares = shares(&map.map, operations, &mut vec![None; operations.len()]);
+            let slots = &read.slots;
+            let asked = shares.iter().map(|(group, (_, share))| async move {
+                let after = slots.get(group).copied().ok_or(Miss::Moved(None))?;
+                Ok((*group, replicas::every(self.inner(), *group, share, after, until).await?))
+            });
+            let told: Vec<_> = match join_all(asked).await.into_iter().collect() {
+                Ok(told) => told,
+                Err(miss) => {
+                    follower.after(self.inner(), seen, miss, until).await?;
+                    continue;
+                }
+            };
+            for (group, answers) in told {
+                read.level_met &= answers.iter().all(Option::is_some);
+                if replicas::differ(answers.iter().flatten()) {
+                    return Err(ReadError::Differ(group));
+                }
             }
+            return Ok(read);
         }
-        Ok(read)
     }
 
     /// Reads from one replica of each group.
@@ -452,24 +484,23 @@ impl Session {
         settled: bool,
         until: Option<Instant>,
     ) -> Result<ReadAtLevel, ReadError> {
-        let mut moving = Backoff::of_requests();
+        let mut follower = Follower::new();
         loop {
             let mut replies = vec![None; operations.len()];
-            let (shares, seen) = self.shares(operations, &mut replies);
-            let asked = shares.iter().map(|(group, (_, share))| self.query_one(*group, share, settled, until));
-            let told = join_all(asked).await.into_iter().collect::<Result<Option<Vec<_>>, Status>>()?;
-            let Some(told) = told else {
-                within(until, self.inner().router.refresh(seen, None)).await;
-                pause(&mut moving, until).await;
-                if until.is_some_and(|until| until <= Instant::now()) {
-                    return Err(Status::Unknown.into());
+            let (map, seen) = self.inner().router.map();
+            let shares = shares(&map.map, operations, &mut replies);
+            let asked =
+                shares.iter().map(|(group, (_, share))| self.query_one(&map.map, *group, share, settled, until));
+            let told: Vec<_> = match join_all(asked).await.into_iter().collect() {
+                Ok(told) => told,
+                Err(miss) => {
+                    follower.after(self.inner(), seen, miss, until).await?;
+                    continue;
                 }
-                continue;
             };
             let mut read =
                 ReadAtLevel { replies: Vec::new(), slots: BTreeMap::new(), age: Some(Duration::ZERO), level_met: true };
             for ((group, (places, _)), told) in shares.iter().zip(told) {
-                self.known(|token| token.see(*group, told.slot));
                 read.slots.insert(*group, told.slot);
                 read.age = read.age.zip(told.age).map(|(oldest, age)| oldest.max(age));
                 for (place, reply) in places.iter().zip(told.replies) {
@@ -484,24 +515,73 @@ impl Session {
         }
     }
 
-    /// Reads the data of one group from one of its replicas, or finally from its leader; returns `None` if it has
-    /// moved.
+    /// Reads the data of one group from one of its replicas, or finally from its leader, and records that in the session.
     async fn query_one(
         &self,
+        map: &ShardMap,
         group: GroupId,
         share: &[Operation],
         settled: bool,
         until: Option<Instant>,
-    ) -> Result<Option<replicas::ReplicaAnswer>, Status> {
-        let after = if settled { self.known(|token| token.slot(group)) } else { Slot(0) };
-        match replicas::any(self.inner(), group, share, (after, settled), until).await? {
-            replicas::Found::Answer(told) => Ok(Some(told)),
-            replicas::Found::Moved => Ok(None),
-            replicas::Found::Nothing => {
-                let replies = crate::transaction::query(self.inner(), share, until).await?;
-                let slot = self.position(group, false, until).await?.slot;
-                Ok(Some(replicas::ReplicaAnswer { replies, slot, age: None }))
-            }
+    ) -> Result<replicas::ReplicaAnswer, Miss> {
+        let (inner, shards) = (self.inner(), shards_of(map, share));
+        let (mut after, before) = self.known(|token| {
+            let has_moved = settled && shards.iter().any(|shard| token.needs_position(*shard, group));
+            (if settled { token.slot(group) } else { Slot(0) }, has_moved.then(|| token.clone()))
+        });
+        if before.is_some() {
+            after = after.max(position(inner, group, false, Some(map.epoch), until).await?.0.slot);
+        }
+        let Some(told) = replicas::any(inner, (group, map.epoch), share, (after, settled), until).await? else {
+            let replies = crate::transaction::query(inner, share, until).await?;
+            let slot = position(inner, group, false, Some(map.epoch), until).await?.0.slot;
+            self.saw(group, slot, shards);
+            return Ok(replicas::ReplicaAnswer { replies, slot, age: None });
+        };
+        self.saw(group, told.slot, shards.iter().copied());
+        if let Some(before) = before {
+            self.known(|token| shards.iter().for_each(|shard| token.settle(*shard, group, &before)));
+        }
+        Ok(told)
+    }
+}
+
+fn owners(map: &ShardMap, shards: &BTreeSet<ShardId>) -> BTreeSet<GroupId> {
+    shards.iter().map(|shard| map.owner(*shard)).collect()
+}
+
+/// The shards that reads use.
+fn shards_of(map: &ShardMap, reads: &[Operation]) -> BTreeSet<ShardId> {
+    let shard = |read: &Operation| match read.subjects()[0]? {
+        Subject::Account(account) => map.shard_of(account),
+        Subject::Key(key) => Some(map.shard_of_key(key)),
+    };
+    reads.iter().filter_map(shard).collect()
+}
+
+/// Gets the position of a group, which includes everything acknowledged before, and the leader that has reported it. With
+/// the epoch of the map by which the group was chosen, it ends if the group is down and has lost a shard since.
+pub(crate) async fn position(
+    inner: &Inner,
+    group: GroupId,
+    everywhere: bool,
+    routed: Option<Epoch>,
+    until: Option<Instant>,
+) -> Result<(PositionDone, Option<NodeId>), Miss> {
+    let epoch = inner.router.map().1.epoch;
+    let call = |deadline: Span| Call::Position(PositionCall { everywhere, deadline, epoch });
+    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), until);
+    if let Some(routed) = routed {
+        retries = retries.routed_by(routed);
+    }
+    loop {
+        match retries.answer(&call).await {
+            AttemptResult::Answer(Response::Position(done)) => return Ok((done, retries.last())),
+            AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
+            AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(None)),
+            AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown.into()),
+            AttemptResult::Refused(_) => retries.again(false),
+            AttemptResult::Over => return Err(retries.status().into()),
         }
     }
 }

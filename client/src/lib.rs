@@ -55,6 +55,11 @@
 //!
 //! All requests are linearizable, except for those in a [`Session`] with another [`Level`]: see [`Client::session`].
 //!
+//! # Shards that move
+//!
+//! Requests follow a shard to its new group, also if the old one is down. Ids, pending transfers, session tokens and the
+//! cursors of an account's lists stay valid. Only a read of all groups has to notice moves: see [`Client::between_moves`].
+//!
 //! # Histories
 //!
 //! A [`Recorder`] writes the requests and responses of a [`Client::recorded`] handle to a file, for checkers.
@@ -84,6 +89,7 @@ mod id;
 mod identity;
 mod level;
 mod link;
+mod moves;
 mod operators;
 mod race;
 mod replicas;
@@ -120,7 +126,7 @@ use crate::transaction::Small;
 use crate::window::Windows;
 
 // All types that the functions here take and return.
-pub use drachma_protocol::ids::{AccountId, ClusterId, Epoch, GroupId, NodeId, Slot, TransferId, TxnId};
+pub use drachma_protocol::ids::{AccountId, ClusterId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId, TxnId};
 pub use drachma_protocol::message::client::MapDone;
 pub use drachma_protocol::message::level::Level;
 pub use drachma_protocol::message::operator;
@@ -388,7 +394,7 @@ impl Client {
         self.inner.router.map().0.groups.iter().find_map(|group| self.inner.router.refusal(group.group))
     }
 
-    /// The current shard map of this client.
+    /// The shard map of this client. It may lack recent moves: see [`Client::current_map`].
     pub fn map(&self) -> MapDone {
         MapDone::clone(&self.inner.router.map().0)
     }
@@ -503,8 +509,10 @@ impl Client {
         read
     }
 
-    /// Reads a page of a list of one group, linearizably. For an account's list, ask the group that owns the account.
-    /// Waits while the account has transactions in doubt.
+    /// Reads a page of a list of one group, linearizably. Waits while the account has transactions in doubt.
+    ///
+    /// An account's list is read from the group that owns the account now, whatever `group` is, and its cursors survive
+    /// moves. Lists by code or user data cover the shards that `group` has at each page: see [`Client::between_moves`].
     ///
     /// # Errors
     /// `Denied`, `Unavailable` or `Unknown`; `Rejected` with `no_such_account`, or with `no_history` for the balances of an
@@ -527,7 +535,7 @@ impl Client {
             Response::Read(done) if done.account.is_none_or(|found| found.id == account) => Some(done),
             _ => None,
         };
-        let asked = single::ask(&self.inner, account, deadline, call, accept).await;
+        let asked = single::ask(&self.inner, account, self.until(deadline), call, accept).await;
         let attempts = asked.attempts;
         match asked.result {
             Some(Ok(done)) => ReadAnswer { account: Ok(done.account), slot: done.slot, attempts },
@@ -539,8 +547,8 @@ impl Client {
     /// Creates accounts. Returns one result for each, or the status if there is none.
     ///
     /// Each command has a session and a sequence number, which a retry repeats. If a group has lost the session
-    /// meanwhile, a new one is registered, and an account that an earlier attempt created then returns `Exists`. An id
-    /// that is outside all ranges or reserved returns `Moved`.
+    /// meanwhile, a new one is registered, and an account that an earlier attempt created then returns `Exists`; so it
+    /// does if its shard has moved meanwhile. Only an id that is outside all ranges or reserved returns `Moved`.
     pub async fn create_accounts(
         &self,
         accounts: &[NewAccount],
@@ -574,7 +582,7 @@ impl Client {
             Response::Outcome(done) => done.outcome,
             _ => None,
         };
-        let asked = single::ask(&self.inner, txn.first, deadline, call, accept).await;
+        let asked = single::ask(&self.inner, txn.first, self.until(deadline), call, accept).await;
         let attempts = asked.attempts;
         match asked.result {
             Some(Ok(outcome)) => {

@@ -1,9 +1,9 @@
 //! Reads from any replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use drachma_protocol::ids::{GroupId, NodeId, Slot};
+use drachma_protocol::ids::{Epoch, GroupId, NodeId, Slot};
 use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::level::{ReplicaReadCall, ReplicaReadDone};
 use drachma_protocol::model::{Operation, Reason, Reply};
@@ -12,7 +12,9 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::backoff::{Backoff, random};
 use crate::batch::join_all;
+use crate::moves::Miss;
 use crate::race::race;
+use crate::request::within;
 use crate::single::pause;
 use crate::{Inner, Status};
 
@@ -24,16 +26,6 @@ pub(crate) struct ReplicaAnswer {
     pub(crate) replies: Vec<Reply>,
     pub(crate) slot: Slot,
     pub(crate) age: Option<Duration>,
-}
-
-/// The result of asking the replicas of a group.
-pub(crate) enum Found {
-    /// One has responded.
-    Answer(ReplicaAnswer),
-    /// The group no longer owns the data.
-    Moved,
-    /// No replica has applied enough.
-    Nothing,
 }
 
 /// The nodes of a group, in the order in which a read tries them.
@@ -48,23 +40,26 @@ fn in_turn(inner: &Inner, group: GroupId) -> Vec<NodeId> {
 
 /// Asks the replicas in turn, and concurrently if one is slow, until one responds. For a session (`settled`) each is
 /// asked once. Otherwise the rounds are repeated until the deadline, because any reachable replica can respond.
+/// Returns `None` if no replica has applied enough.
 pub(crate) async fn any(
     inner: &Inner,
-    group: GroupId,
+    (group, epoch): (GroupId, Epoch),
     operations: &[Operation],
     (after, settled): (Slot, bool),
     until: Option<Instant>,
-) -> Result<Found, Status> {
+) -> Result<Option<ReplicaAnswer>, Miss> {
     let mut backoff = Backoff::of_requests();
     loop {
         let asked = in_turn(inner, group).into_iter().map(|node| async move {
             match ask(inner, (group, node), operations, (after, settled), until).await? {
                 Response::ReplicaRead(done) if done.slot >= after => {
-                    return Some(told(done, operations.len()).map(Found::Answer));
+                    return Some(told(done, operations.len()).map(Some).map_err(Miss::Over));
                 }
-                Response::Refused(refused) if refused.why == Why::Moved => return Some(Ok(Found::Moved)),
-                Response::Refused(refused) if refused.why == Why::Malformed => return Some(Err(Status::Unknown)),
-                Response::Refused(refused) if refused.why == Why::Denied => return Some(Err(Status::Denied)),
+                Response::Refused(refused) if refused.why == Why::Moved => return Some(Err(Miss::Moved(Some(node)))),
+                Response::Refused(refused) if refused.why == Why::Malformed => {
+                    return Some(Err(Status::Unknown.into()));
+                }
+                Response::Refused(refused) if refused.why == Why::Denied => return Some(Err(Status::Denied.into())),
                 Response::Refused(refused) => {
                     tracing::debug!(%group, %node, why = ?refused.why, "trying the next replica");
                 }
@@ -76,10 +71,16 @@ pub(crate) async fn any(
             return found;
         }
         if until.is_some_and(|until| until <= Instant::now()) {
-            return Err(crate::request::status(&inner.router, [&group]));
+            return Err(crate::request::status(&inner.router, [&group]).into());
         }
         if settled {
-            return Ok(Found::Nothing);
+            return Ok(None);
+        }
+        if inner.router.may_look() {
+            within(until, inner.router.look(group)).await;
+        }
+        if inner.router.has_lost(&BTreeSet::from([group]), epoch) {
+            return Err(Miss::Moved(None));
         }
         pause(&mut backoff, until).await;
     }
@@ -102,9 +103,12 @@ pub(crate) async fn every(
     operations: &[Operation],
     after: Slot,
     until: Option<Instant>,
-) -> Vec<Option<ReplicaReadDone>> {
+) -> Result<Vec<Option<ReplicaReadDone>>, Miss> {
     let nodes = inner.router.nodes(group);
-    join_all(nodes.into_iter().map(|node| one(inner, (group, node), operations, after, until))).await
+    join_all(nodes.into_iter().map(|node| one(inner, (group, node), operations, after, until)))
+        .await
+        .into_iter()
+        .collect()
 }
 
 async fn one(
@@ -113,15 +117,14 @@ async fn one(
     operations: &[Operation],
     after: Slot,
     until: Option<Instant>,
-) -> Option<ReplicaReadDone> {
+) -> Result<Option<ReplicaReadDone>, Miss> {
     let mut backoff = Backoff::of_requests();
     loop {
         match ask(inner, at, operations, (after, true), until).await {
-            Some(Response::ReplicaRead(done)) if done.slot >= after => return Some(done),
-            Some(Response::Refused(refused)) if matches!(refused.why, Why::Moved | Why::Malformed | Why::Denied) => {
-                return None;
-            }
-            _ if until.is_some_and(|until| until <= Instant::now()) => return None,
+            Some(Response::ReplicaRead(done)) if done.slot >= after => return Ok(Some(done)),
+            Some(Response::Refused(refused)) if refused.why == Why::Moved => return Err(Miss::Moved(Some(at.1))),
+            Some(Response::Refused(refused)) if matches!(refused.why, Why::Malformed | Why::Denied) => return Ok(None),
+            _ if until.is_some_and(|until| until <= Instant::now()) => return Ok(None),
             _ => pause(&mut backoff, until).await,
         }
     }

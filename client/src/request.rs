@@ -13,6 +13,8 @@
 //!
 //! The cost: while a request waits and its node is silent, the group's other nodes, which usually refuse it, are asked
 //! in rounds, with pauses that grow to a second. Within the first half second this is limited by the client's budget.
+//!
+//! After a round without a response, another group is asked for its shard map, because the data may have moved.
 
 use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};
@@ -121,6 +123,14 @@ pub(crate) struct RetryLoop<'a> {
     last: Option<NodeId>,
     // The results that follow the last response.
     late: Option<LateResults>,
+    // The epoch of the map by which the request was routed, if the caller can route it again.
+    routed: Option<Epoch>,
+    // Whether a whole round has failed.
+    is_stuck: bool,
+    // A request for another group's map.
+    looking: Option<Pin<Box<dyn Future<Output = ()> + Send + 'a>>>,
+    // The pauses after the result `Retry`.
+    told_to_retry: Backoff,
 }
 
 struct Try {
@@ -190,6 +200,7 @@ impl Try {
 enum Event {
     Over,
     Due,
+    Looked,
     Ended(Box<(Try, Option<Response>)>),
 }
 
@@ -220,7 +231,21 @@ impl<'a> RetryLoop<'a> {
             backoff: Backoff::of_requests(),
             last: None,
             late: None,
+            routed: None,
+            is_stuck: false,
+            looking: None,
+            told_to_retry: Backoff::of_moves(),
         }
+    }
+
+    /// Lets the request end with `Moved` if it gets no response, and one of its groups has lost a shard since the map with
+    /// this epoch.
+    pub(crate) fn routed_by(self, epoch: Epoch) -> RetryLoop<'a> {
+        RetryLoop { routed: Some(epoch), ..self }
+    }
+
+    fn has_moved(&self) -> bool {
+        self.is_stuck && self.routed.is_some_and(|epoch| self.router.has_lost(&self.needed, epoch))
     }
 
     /// Limits copies, because the request is large: the other nodes are asked only after [`PATIENCE`].
@@ -253,6 +278,8 @@ impl<'a> RetryLoop<'a> {
         loop {
             match self.event().await {
                 Event::Over => return AttemptResult::Over,
+                Event::Due | Event::Looked if self.has_moved() => return AttemptResult::Refused(Why::Moved),
+                Event::Looked => {}
                 Event::Due => {
                     if self.may_ask() {
                         self.send(call);
@@ -298,11 +325,23 @@ impl<'a> RetryLoop<'a> {
             self.backoff.reset();
             self.patience = self.router.usual().clamp(PATIENCE, PATIENCE_LIMIT);
         }
+        let pause = self.backoff.pause();
+        self.start_over(pause);
+    }
+
+    /// Retries after the result `Retry`, which a shard returns for the few milliseconds of its handover.
+    pub(crate) fn again_soon(&mut self) {
+        let pause = self.told_to_retry.pause();
+        self.start_over(pause);
+    }
+
+    fn start_over(&mut self, pause: Duration) {
         self.look = self.router.hedge_delay();
         // Later responses to these attempts are irrelevant.
         self.outstanding.clear();
         self.asked.clear();
-        self.due = Instant::now() + self.backoff.pause();
+        self.is_stuck = false;
+        self.due = Instant::now() + pause;
     }
 
     /// The status of a request that has ended without a final result.
@@ -319,9 +358,14 @@ impl<'a> RetryLoop<'a> {
         }
         let wake = self.deadline.map_or(self.due, |deadline| deadline.min(self.due));
         let (outstanding, attempts) = (&mut self.outstanding, &mut self.attempts);
+        let looking = &mut self.looking;
         tokio::select! {
             biased;
             ended = poll_fn(|context| poll_tries(outstanding, attempts, context)) => Event::Ended(Box::new(ended)),
+            () = poll_fn(|context| looking.as_mut().map_or(Poll::Pending, |it| it.as_mut().poll(context))) => {
+                *looking = None;
+                Event::Looked
+            }
             () = sleep_until(wake) => match self.deadline {
                 Some(deadline) if deadline <= Instant::now() => Event::Over,
                 _ => Event::Due,
@@ -436,6 +480,11 @@ impl<'a> RetryLoop<'a> {
 
     /// Begins the next round after a pause of at least `wish`.
     fn rest(&mut self, wish: Duration) {
+        // A node that asks for a pause serves the group.
+        self.is_stuck = wish.is_zero();
+        if self.is_stuck && self.routed.is_some() && self.looking.is_none() && self.router.may_look() {
+            self.looking = Some(Box::pin(self.router.look(self.group)));
+        }
         self.asked.clear();
         let mut pause = self.backoff.pause().max(wish.min(LONGEST_WISH));
         if !self.outstanding.is_empty() {

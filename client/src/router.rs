@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
+use drachma_protocol::ids::{ClusterId, Epoch, GroupId, NodeId};
 use drachma_protocol::message::client::{Call, MapCall, MapDone, Request, Response};
 use drachma_protocol::message::hello::{Caller, Hello};
 use drachma_protocol::placement::routes::Routes;
 use tokio::time::{Instant, timeout_at};
 
+use crate::backoff::random;
 use crate::connection::ConnectionError;
 use crate::dial::Dialer;
 use crate::hedge::Hedging;
@@ -18,6 +19,15 @@ use crate::race::race;
 
 /// Timeout for getting the shard map from a node.
 const MAP_TIMEOUT: Duration = Duration::from_millis(500);
+/// Minimum interval at which a client looks for moves because a group does not respond.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// The version of the map by which a request was routed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seen {
+    pub(crate) epoch: Epoch,
+    refreshes: u64,
+}
 
 /// The shard map, the known leaders, and a link to every node.
 pub(crate) struct Router {
@@ -38,6 +48,9 @@ struct State {
     silent: BTreeSet<NodeId>,
     hedging: Hedging,
     refreshes: u64,
+    // For each group, the epoch of the first map without the shard that it lost last.
+    losses: BTreeMap<GroupId, Epoch>,
+    next_look: Instant,
 }
 
 impl State {
@@ -73,6 +86,8 @@ impl Router {
             silent: BTreeSet::new(),
             hedging: Hedging::new(),
             refreshes: 0,
+            losses: BTreeMap::new(),
+            next_look: Instant::now(),
         };
         let router = Router { state: Arc::new(Mutex::new(state)), dialer, refreshed: tokio::sync::Mutex::new(0) };
         router.lay_links();
@@ -84,10 +99,16 @@ impl Router {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The shard map, and the number of refreshes so far.
-    pub(crate) fn map(&self) -> (Arc<MapDone>, u64) {
+    /// The shard map, and its version.
+    pub(crate) fn map(&self) -> (Arc<MapDone>, Seen) {
         let state = self.state();
-        (Arc::clone(&state.map), state.refreshes)
+        (Arc::clone(&state.map), Seen { epoch: state.map.map.epoch, refreshes: state.refreshes })
+    }
+
+    /// Whether one of these groups is known to have lost a shard since the map with this epoch.
+    pub(crate) fn has_lost(&self, groups: &BTreeSet<GroupId>, since: Epoch) -> bool {
+        let state = self.state();
+        groups.iter().any(|group| state.losses.get(group).is_some_and(|lost| *lost > since))
     }
 
     /// The next node to try for `group`, except for those that are `excluded`: the probable leader, then the others in
@@ -231,35 +252,78 @@ impl Router {
     }
 
     /// Refreshes the shard map, from `first` if possible, unless another request has done so since `seen`.
-    pub(crate) async fn refresh(&self, seen: u64, first: Option<NodeId>) {
+    pub(crate) async fn refresh(&self, seen: Seen, first: Option<NodeId>) {
         let mut refreshed = self.refreshed.lock().await;
-        if *refreshed > seen {
+        if *refreshed > seen.refreshes || self.map().1.epoch > seen.epoch {
             return;
         }
-        let (map, _) = self.map();
-        let mut nodes: Vec<NodeId> = map.nodes.iter().map(|known| known.node).collect();
-        self.by_silence(&mut nodes);
+        let mut nodes = self.in_turn();
         nodes.sort_by_key(|node| Some(*node) != first);
-        let map = &map;
-        let asked = nodes.into_iter().map(|node| async move {
-            let asked = ask_map(&*self.link(node)?, map, Instant::now() + MAP_TIMEOUT).await;
-            asked.inspect_err(|trouble| tracing::debug!(%node, ?trouble, "no map")).ok()
-        });
-        if let Some(newer) = race(asked.collect(), self.hedge_delay()).await {
-            self.adopt(newer);
-        }
+        self.learn_from_any(nodes).await;
         *refreshed += 1;
         self.state().refreshes = *refreshed;
     }
 
-    fn adopt(&self, newer: MapDone) {
+    /// Whether it is time to [look](Router::look) for moves again. The caller then does so for all requests.
+    pub(crate) fn may_look(&self) -> bool {
+        let (mut state, now) = (self.state(), Instant::now());
+        let is_due = state.next_look <= now && state.map.groups.len() > 1;
+        if is_due {
+            state.next_look = now + LOOK_EVERY;
+        }
+        is_due
+    }
+
+    /// Asks another group whether shards have left one that does not respond.
+    pub(crate) async fn look(&self, silent: GroupId) {
+        let (mut nodes, members) = (self.in_turn(), self.nodes(silent));
+        nodes.sort_by_key(|node| members.contains(node));
+        self.learn_from_any(nodes).await;
+    }
+
+    /// All nodes, from a random one on, because any of them may have an outdated map. Silent ones come last.
+    fn in_turn(&self) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = self.map().0.nodes.iter().map(|known| known.node).collect();
+        let turn = usize::try_from(random() % nodes.len().max(1) as u64).unwrap_or(0);
+        nodes.rotate_left(turn);
+        self.by_silence(&mut nodes);
+        nodes
+    }
+
+    async fn learn_from_any(&self, nodes: Vec<NodeId>) {
+        let asked = nodes.into_iter().map(|node| async move { self.learn_from(node).await.then_some(()) });
+        race(asked.collect(), self.hedge_delay()).await;
+    }
+
+    /// Merges the map of a node into this one. Returns whether the node has responded.
+    pub(crate) async fn learn_from(&self, node: NodeId) -> bool {
+        let Some(link) = self.link(node) else { return false };
+        let asked = ask_map(&link, self.map().1.epoch, Instant::now() + MAP_TIMEOUT).await;
+        asked.inspect_err(|trouble| tracing::debug!(%node, ?trouble, "no map")).map(|other| self.merge(other)).is_ok()
+    }
+
+    /// Takes the owners with a greater term from another map. No map replaces this one as a whole, because each may know
+    /// moves that the other does not (hazard G42).
+    fn merge(&self, other: MapDone) {
         let mut state = self.state();
-        if newer.map.epoch <= state.map.map.epoch {
+        let old = Arc::clone(&state.map);
+        let mut map = old.map.clone();
+        if other.map.layout != map.layout || !map.learn(other.map.moved()) {
             return;
         }
-        tracing::info!(epoch = %newer.map.epoch, "a newer map");
-        state.routes = routes(&newer);
-        state.map = Arc::new(newer);
+        let merged = MapDone { map, ..other };
+        if sound(&merged).is_err() {
+            return;
+        }
+        tracing::debug!(epoch = %merged.map.epoch, "shards have moved");
+        let owners = old.map.owners.iter().zip(&merged.map.owners);
+        state
+            .losses
+            .extend(owners.filter(|(before, now)| before != now).map(|(before, _)| (*before, merged.map.epoch)));
+        if merged.groups != old.groups {
+            state.routes = routes(&merged);
+        }
+        state.map = Arc::new(merged);
         drop(state);
         self.lay_links();
     }
@@ -294,9 +358,9 @@ fn routes(map: &MapDone) -> Routes {
     Routes::new(map.groups.iter().map(|group| (group.group, group.nodes.clone())))
 }
 
-/// Gets a shard map from a node that is at least as new as `than`.
-async fn ask_map(link: &Link, than: &MapDone, until: Instant) -> Result<MapDone, ConnectionError> {
-    timeout_at(until, fetch_map(link, MapCall { epoch: than.map.epoch }))
+/// Gets the shard map of a node.
+async fn ask_map(link: &Link, epoch: Epoch, until: Instant) -> Result<MapDone, ConnectionError> {
+    timeout_at(until, fetch_map(link, MapCall { epoch }))
         .await
         .unwrap_or_else(|_| Err(ConnectionError::Silent(format!("{}: no response", link.address()))))
         .map(|(map, ..)| map)
@@ -346,10 +410,10 @@ fn sound(map: &MapDone) -> Result<(), &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::ids::AccountId;
+    use drachma_protocol::ids::{AccountId, ShardId, Term};
     use drachma_protocol::message::client::{GroupNodes, NodeAddress};
     use drachma_protocol::placement::layout::{AccountRange, Layout};
-    use drachma_protocol::placement::map::ShardMap;
+    use drachma_protocol::placement::map::{Ownership, ShardMap};
 
     use super::*;
 
@@ -361,6 +425,22 @@ mod tests {
             nodes: vec![NodeAddress { node: NodeId(1), address: "127.0.0.1:1".to_owned() }],
             name: "test".to_owned(),
         }
+    }
+
+    #[tokio::test]
+    async fn g42_maps_with_the_same_epoch_are_merged_and_an_older_one_changes_nothing() {
+        let groups = [1, 2].map(|group| GroupNodes { group: GroupId(group), nodes: vec![NodeId(1)] }).to_vec();
+        let first = MapDone { map: ShardMap::new(Layout::hash(2), vec![GroupId(1), GroupId(2)]), groups, ..map() };
+        let router = Router::new(first.clone(), Dialer { hello: hello(), identity: None }, NodeId(1));
+        let after = |shard, owner| {
+            let mut map = first.clone();
+            map.map.learn([Ownership { shard: ShardId(shard), term: Term(2), owner: GroupId(owner) }]);
+            map
+        };
+        [after(0, 2), after(1, 1), first.clone()].into_iter().for_each(|map| router.merge(map));
+        assert_eq!(router.map().0.map.owners, [GroupId(2), GroupId(1)]);
+        let has_lost = |group| router.has_lost(&BTreeSet::from([GroupId(group)]), Epoch(2));
+        assert_eq!((has_lost(1), has_lost(2)), (false, true));
     }
 
     #[test]

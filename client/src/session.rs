@@ -18,10 +18,11 @@ use drachma_protocol::wire::codec::{Encode, encode_array_len, to_vec};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::backoff::{Backoff, random};
-use crate::batch::join_all;
+use crate::backoff::random;
+use crate::moves::{Follower, Miss};
+use crate::race::first;
 use crate::request::{AttemptResult, RetryLoop, within};
-use crate::single::{pause, wrong_answer};
+use crate::single::wrong_answer;
 use crate::{Inner, Status};
 
 /// Maximum number of commands in flight per session.
@@ -58,10 +59,10 @@ impl Sessions {
     async fn in_group(
         &self,
         inner: &Inner,
-        group: GroupId,
+        (group, epoch): (GroupId, Epoch),
         lost: Option<Session>,
         deadline: Option<Instant>,
-    ) -> Result<Session, Status> {
+    ) -> Result<Session, Miss> {
         let cell = self.cell(group);
         let over = || crate::request::status(&inner.router, [&group]);
         let mut session = within(deadline, cell.lock()).await.ok_or_else(over)?;
@@ -70,26 +71,31 @@ impl Sessions {
         {
             return Ok(session);
         }
-        let registered = self.register(inner, group, deadline).await?;
+        let registered = self.register(inner, (group, epoch), deadline).await?;
         Ok(*session.insert(registered))
     }
 
-    async fn register(&self, inner: &Inner, group: GroupId, deadline: Option<Instant>) -> Result<Session, Status> {
+    async fn register(
+        &self,
+        inner: &Inner,
+        (group, epoch): (GroupId, Epoch),
+        deadline: Option<Instant>,
+    ) -> Result<Session, Miss> {
         let body = Bytes::from(to_vec(&self.id));
-        let epoch = inner.router.map().0.map.epoch;
         let call = |deadline| {
             let body = body.clone();
             let kind = CommandKind::Register;
             Call::Command(ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count: 1, body })
         };
-        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline);
+        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
         loop {
             match retries.answer(&call).await {
                 AttemptResult::Answer(Response::Registered(session)) if session.id == self.id => return Ok(session),
                 AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
-                AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown),
+                AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(None)),
+                AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown.into()),
                 AttemptResult::Refused(_) => retries.again(false),
-                AttemptResult::Over => return Err(retries.status()),
+                AttemptResult::Over => return Err(retries.status().into()),
             }
         }
     }
@@ -108,10 +114,8 @@ struct Chunk {
 /// The result of a chunk.
 struct Report {
     results: Vec<(usize, Created)>,
-    // Accounts that the group does not own, according to its response.
+    // Accounts that the group does not own.
     moved: Vec<(usize, NewAccount)>,
-    // Accounts in a command that the group refused as a whole.
-    refused: Vec<(usize, NewAccount)>,
     node: Option<NodeId>,
 }
 
@@ -119,42 +123,38 @@ struct Report {
 pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Option<Instant>) -> Vec<Created> {
     let mut results = vec![Ok(CreateResult::Moved); accounts.len()];
     let mut open: Vec<(usize, NewAccount)> = accounts.iter().copied().enumerate().collect();
-    let mut moving = Backoff::of_requests();
+    let (mut follower, mut running) = (Follower::new(), Vec::new());
+    // `Moved` from a group is never the result, however often it comes (hazard G17).
     loop {
         let (map, seen) = inner.router.map();
-        let chunks = split(&map.map, open);
-        let reports = join_all(chunks.into_iter().map(|chunk| carry_out(inner, chunk, deadline))).await;
-        open = Vec::new();
-        let (mut moved, mut node) = (Vec::new(), None);
-        for report in reports {
-            for (index, result) in report.results {
-                results[index] = result;
-            }
-            moved.extend(report.moved);
-            open.extend(report.refused);
-            node = node.or(report.node);
+        for chunk in split(&map.map, open) {
+            let mut follower = follower.clone();
+            running.push(Box::pin(async move {
+                let report = carry_out(inner, chunk, deadline).await;
+                if !report.moved.is_empty() {
+                    follower.follow(inner, seen, report.node, deadline).await;
+                }
+                (report, follower)
+            }));
         }
-        if moved.is_empty() && open.is_empty() {
+        if running.is_empty() {
             return results;
         }
-        within(deadline, inner.router.refresh(seen, node)).await;
-        // If the map has not changed, these ids cannot be created anywhere. The results already say so.
-        if inner.router.map().0.map.epoch != map.map.epoch {
-            open.append(&mut moved);
+        let report;
+        (report, follower) = first(&mut running).await;
+        for (index, result) in report.results {
+            results[index] = result;
         }
-        if open.is_empty() {
-            return results;
-        }
-        pause(&mut moving, deadline).await;
+        open = report.moved;
     }
 }
 
-/// Splits accounts into commands. Those outside all ranges have no owner and stay `Moved`.
+/// Splits accounts into commands. Reserved ids and those outside all ranges cannot be created anywhere, and stay `Moved`.
 fn split(map: &drachma_protocol::placement::map::ShardMap, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
     let mut chunks: Vec<Chunk> = Vec::new();
     let mut filling: BTreeMap<GroupId, usize> = BTreeMap::new();
     for item in items {
-        let Some(group) = map.owner_of(item.1.id) else { continue };
+        let Some(group) = map.owner_of(item.1.id).filter(|_| !map.layout.is_reserved(item.1.id)) else { continue };
         let place = filling.entry(group).or_insert(usize::MAX);
         if chunks.get(*place).is_none_or(|chunk| chunk.items.len() == BATCH_LIMIT) {
             *place = chunks.len();
@@ -175,7 +175,6 @@ async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Re
     let all = |result: Created, node| Report {
         results: items.iter().map(|(index, _)| (*index, result)).collect(),
         moved: Vec::new(),
-        refused: Vec::new(),
         node,
     };
     let Some(_permit) = within(deadline, inner.sessions.window.acquire()).await else {
@@ -183,11 +182,12 @@ async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Re
     };
     let mut lost = None;
     let mut sequence = inner.sessions.sequence();
-    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline);
+    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
     loop {
-        let session = match inner.sessions.in_group(inner, group, lost, deadline).await {
+        let session = match inner.sessions.in_group(inner, (group, epoch), lost, deadline).await {
             Ok(session) => session,
-            Err(status) => return all(Err(status), None),
+            Err(Miss::Moved(node)) => return Report { results: Vec::new(), moved: items, node },
+            Err(Miss::Over(status)) => return all(Err(status), None),
         };
         let call = |deadline| {
             let (kind, session, body) = (CommandKind::CreateAccounts, Some(session), body.clone());
@@ -199,7 +199,7 @@ async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Re
             }
             AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
             AttemptResult::Refused(Why::Moved) => {
-                return Report { results: Vec::new(), moved: Vec::new(), refused: items, node: retries.last() };
+                return Report { results: Vec::new(), moved: items, node: retries.last() };
             }
             AttemptResult::Refused(Why::UnknownSession) => {
                 lost = Some(session);
@@ -221,7 +221,7 @@ async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Re
 }
 
 fn report(items: &[(usize, NewAccount)], results: &[CreateResult], node: Option<NodeId>) -> Report {
-    let mut report = Report { results: Vec::new(), moved: Vec::new(), refused: Vec::new(), node };
+    let mut report = Report { results: Vec::new(), moved: Vec::new(), node };
     for (item, result) in items.iter().zip(results) {
         match result {
             CreateResult::Moved => report.moved.push(*item),

@@ -10,6 +10,7 @@ use drachma_protocol::time::Span;
 use tokio::time::{Instant, sleep};
 
 use crate::backoff::Backoff;
+use crate::moves::Follower;
 use crate::request::{AttemptResult, RetryLoop, deadline_in, within};
 use crate::{Inner, Status};
 
@@ -25,18 +26,17 @@ pub(crate) struct Asked<T> {
 pub(crate) async fn ask<T>(
     inner: &Inner,
     account: AccountId,
-    deadline: Option<Duration>,
+    deadline: Option<Instant>,
     call: impl Fn(Span, Epoch) -> Call + Sync,
     accept: impl Fn(Response) -> Option<T>,
 ) -> Asked<T> {
-    let deadline = deadline_in(deadline.or(inner.deadline));
-    let mut moving = Backoff::of_requests();
+    let mut follower = Follower::new();
     let mut attempts = 0;
     loop {
         let (map, seen) = inner.router.map();
         let Some(group) = map.map.owner_of(account) else { return Asked { result: None, attempts } };
         let epoch = map.map.epoch;
-        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline);
+        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
         let moved = loop {
             match retries.answer(&|remaining| call(remaining, epoch)).await {
                 AttemptResult::Answer(response) => match accept(response) {
@@ -57,8 +57,7 @@ pub(crate) async fn ask<T>(
             }
         };
         attempts += retries.attempts();
-        within(deadline, inner.router.refresh(seen, moved)).await;
-        pause(&mut moving, deadline).await;
+        follower.follow(inner, seen, moved, deadline).await;
     }
 }
 
@@ -69,7 +68,7 @@ pub(crate) async fn lookup(inner: &Inner, txn: TxnId, deadline: Option<Duration>
         Response::Outcome(done) => Some(done.outcome),
         _ => None,
     };
-    let asked = ask(inner, txn.first, deadline, call, accept).await;
+    let asked = ask(inner, txn.first, deadline_in(deadline.or(inner.deadline)), call, accept).await;
     asked.result.unwrap_or(Ok(Some(Outcome::Rejected(Reason::NoSuchAccount))))
 }
 

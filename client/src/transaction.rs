@@ -27,11 +27,12 @@ use drachma_protocol::wire::codec::{Encode, Nothing, to_vec};
 use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
 
-use crate::backoff::{Backoff, random};
+use crate::backoff::random;
 use crate::batch::join_all;
 use crate::batcher::{Batchable, Batcher, together};
-use crate::request::{AttemptResult, RetryLoop, within};
-use crate::single::{pause, wrong_answer};
+use crate::moves::{Follower, Miss};
+use crate::request::{AttemptResult, RetryLoop};
+use crate::single::wrong_answer;
 use crate::{Inner, Status, TransactionAnswer};
 
 /// Maximum difference in bytes between a request and its body.
@@ -102,9 +103,9 @@ pub(crate) async fn transact(
     // A malformed one would invalidate the whole command.
     if body.len() <= SMALL
         && transaction.fault().is_none()
-        && let Some(group) = only_group(&inner.router.map().0.map, transaction)
+        && let Some(route) = only_group(&inner.router.map().0.map, transaction)
     {
-        match together(inner, group, Small(body.clone()), deadline).await {
+        match together(inner, route, Small(body.clone()), deadline).await {
             (Some(done), _) => {
                 let replies = done.replies.or_else(|| plain(transaction, done.status));
                 return TransactionAnswer { replies, ..done };
@@ -117,9 +118,10 @@ pub(crate) async fn transact(
     TransactionAnswer { attempts: done.attempts + sent, ..done }
 }
 
-/// The group that owns all data of a transaction, if there is one.
-fn only_group(map: &ShardMap, transaction: &Transaction) -> Option<GroupId> {
-    map.owner_of(transaction.txn(map).first).filter(|_| !transaction.participants(map).are_several())
+/// The group that owns all data of a transaction, if there is one, and the map's epoch.
+fn only_group(map: &ShardMap, transaction: &Transaction) -> Option<(GroupId, Epoch)> {
+    let group = map.owner_of(transaction.txn(map).first).filter(|_| !transaction.participants(map).are_several())?;
+    Some((group, map.epoch))
 }
 
 async fn alone(inner: &Inner, transaction: &Transaction, body: Bytes, deadline: Option<Instant>) -> TransactionAnswer {
@@ -127,7 +129,7 @@ async fn alone(inner: &Inner, transaction: &Transaction, body: Bytes, deadline: 
         return TransactionAnswer::unsent(Reason::TooLarge);
     }
     let sequence = inner.sequence.fetch_add(1, Ordering::Relaxed);
-    let mut moving = Backoff::of_requests();
+    let mut follower = Follower::new();
     let mut attempts = 0;
     loop {
         let (map, seen) = inner.router.map();
@@ -139,7 +141,7 @@ async fn alone(inner: &Inner, transaction: &Transaction, body: Bytes, deadline: 
         let call = |deadline| {
             Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body: body.clone() })
         };
-        let mut retries = RetryLoop::new(&inner.router, group, needed, deadline);
+        let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(epoch);
         let ended = settle(&mut retries, group, &call).await;
         attempts += retries.attempts();
         match ended {
@@ -147,10 +149,7 @@ async fn alone(inner: &Inner, transaction: &Transaction, body: Bytes, deadline: 
                 let replies = transacted.replies.or_else(|| plain(transaction, transacted.status));
                 return TransactionAnswer { attempts, replies, ..transacted };
             }
-            None => {
-                within(deadline, inner.router.refresh(seen, retries.last())).await;
-                pause(&mut moving, deadline).await;
-            }
+            None => follower.follow(inner, seen, retries.last(), deadline).await,
         }
     }
 }
@@ -174,6 +173,10 @@ async fn settle(
                 TransferResult::Done(outcome) => return Some(TransactionAnswer::of(outcome, done)),
                 TransferResult::Moved => return None,
                 TransferResult::Denied => return Some(TransactionAnswer::without(Status::Denied)),
+                TransferResult::Retry => {
+                    unavailable = false;
+                    retries.again_soon();
+                }
                 result => {
                     unavailable = result == TransferResult::Unavailable;
                     retries.again(false);
@@ -234,11 +237,28 @@ pub(crate) async fn query(
     operations: &[Operation],
     deadline: Option<Instant>,
 ) -> Result<Vec<Reply>, Status> {
-    let (map, _) = inner.router.map();
+    let mut follower = Follower::new();
+    loop {
+        let (map, seen) = inner.router.map();
+        match unlocked(inner, &map.map, operations, deadline).await {
+            Ok(Some(replies)) => return Ok(replies),
+            Ok(None) => return locked(inner, operations, deadline).await,
+            Err(miss) => follower.after(inner, seen, miss, deadline).await?,
+        }
+    }
+}
+
+/// Reads without a transaction; returns `None` if some of the data is in doubt, or keeps changing.
+async fn unlocked(
+    inner: &Inner,
+    map: &ShardMap,
+    operations: &[Operation],
+    deadline: Option<Instant>,
+) -> Result<Option<Vec<Reply>>, Miss> {
     let mut replies = vec![None; operations.len()];
-    let shares = shares(&map.map, operations, &mut replies);
-    let epoch = map.map.epoch;
-    let read = async |confirmed: bool| -> Result<Option<Vec<Vec<Found>>>, Status> {
+    let shares = shares(map, operations, &mut replies);
+    let epoch = map.epoch;
+    let read = async |confirmed: bool| -> Result<Option<Vec<Vec<Found>>>, Miss> {
         let asked = shares.iter().map(|(group, (_, share))| ask(inner, *group, share, (confirmed, epoch), deadline));
         join_all(asked).await.into_iter().collect()
     };
@@ -254,20 +274,20 @@ pub(crate) async fn query(
                 replies[*place] = Some(found.reply);
             }
         }
-        return Ok(replies.into_iter().flatten().collect());
+        return Ok(Some(replies.into_iter().flatten().collect()));
     }
-    locked(inner, operations, deadline).await
+    Ok(None)
 }
 
-/// Reads the data of one group; returns `None` if some of it is in doubt, or has moved.
+/// Reads the data of one group; returns `None` if some of it is in doubt.
 async fn ask(
     inner: &Inner,
     group: GroupId,
     share: &[Operation],
     (confirmed, epoch): (bool, Epoch),
     deadline: Option<Instant>,
-) -> Result<Option<Vec<Found>>, Status> {
-    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline);
+) -> Result<Option<Vec<Found>>, Miss> {
+    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
     let call = |deadline| Call::Query(QueryCall { operations: share.to_vec(), confirmed, deadline, epoch });
     loop {
         match retries.answer(&call).await {
@@ -276,23 +296,39 @@ async fn ask(
                 found => return Ok(found),
             },
             AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
-            AttemptResult::Refused(Why::Moved) => return Ok(None),
-            AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown),
+            AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(retries.last())),
+            AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown.into()),
             AttemptResult::Refused(_) => retries.again(false),
-            AttemptResult::Over => return Err(retries.status()),
+            AttemptResult::Over => return Err(retries.status().into()),
         }
     }
 }
 
-/// Reads a page of a list of one group.
+/// Reads a page of a list: from the owner of its account if it has one, otherwise from `group`.
 pub(crate) async fn list(
     inner: &Inner,
     group: GroupId,
     list: List,
     deadline: Option<Instant>,
 ) -> Result<Listed, Status> {
-    let epoch = inner.router.map().0.map.epoch;
-    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline);
+    let mut follower = Follower::new();
+    loop {
+        let (map, seen) = inner.router.map();
+        let group = list.of.account().and_then(|account| map.map.owner_of(account)).unwrap_or(group);
+        match list_in(inner, (group, seen.epoch), list, deadline).await {
+            Ok(listed) => return Ok(listed),
+            Err(miss) => follower.after(inner, seen, miss, deadline).await?,
+        }
+    }
+}
+
+async fn list_in(
+    inner: &Inner,
+    (group, epoch): (GroupId, Epoch),
+    list: List,
+    deadline: Option<Instant>,
+) -> Result<Listed, Miss> {
+    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
     let operations = vec![Operation::List(list)];
     let call = |deadline| Call::Query(QueryCall { operations: operations.clone(), confirmed: true, deadline, epoch });
     loop {
@@ -301,15 +337,20 @@ pub(crate) async fn list(
             AttemptResult::Answer(Response::Queried(QueryDone { found: Some(found), .. })) => {
                 match <[Found; 1]>::try_from(found) {
                     Ok([Found { reply: Reply::Listed(listed), .. }]) => return Ok(listed),
-                    Ok([Found { reply: Reply::Done(_), .. }]) => return Err(Status::Rejected(Reason::NoSuchAccount)),
-                    Ok([Found { reply: Reply::Account(_), .. }]) => return Err(Status::Rejected(Reason::NoHistory)),
+                    Ok([Found { reply: Reply::Done(_), .. }]) => {
+                        return Err(Status::Rejected(Reason::NoSuchAccount).into());
+                    }
+                    Ok([Found { reply: Reply::Account(_), .. }]) => {
+                        return Err(Status::Rejected(Reason::NoHistory).into());
+                    }
                     _ => wrong_answer(&mut retries, group),
                 }
             }
             AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
-            AttemptResult::Refused(Why::Moved | Why::Malformed) => return Err(Status::Unknown),
+            AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(retries.last())),
+            AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown.into()),
             AttemptResult::Refused(_) => retries.again(false),
-            AttemptResult::Over => return Err(retries.status()),
+            AttemptResult::Over => return Err(retries.status().into()),
         }
     }
 }

@@ -11,6 +11,8 @@ use drachma_protocol::ids::{AccountId, Epoch, GroupId};
 use drachma_protocol::message::client::{CreatedDone, Response, TransactionItem, Why};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{ItemResult, Outcome, Reason, Transfer, TransferResult};
+use drachma_protocol::placement::layout::{AccountRange, Layout};
+use drachma_protocol::placement::map::ShardMap;
 use tokio::sync::Notify;
 
 #[tokio::test]
@@ -154,11 +156,7 @@ async fn moved_fetches_the_map_and_asks_the_new_owner() {
     })
     .await;
     let client = fake.client().await;
-    {
-        let mut map = fake.map.lock().unwrap();
-        map.map.epoch = Epoch(2);
-        map.map.owners = vec![GroupId(2), GroupId(1)];
-    }
+    fake.move_shard(0, 2);
     let answer = client.transfer(transfer(1, 1, 2), None).await;
     assert_eq!((answer.status, answer.attempts), (Status::Committed, 2));
     assert_eq!(client.map().map.epoch, Epoch(2));
@@ -176,19 +174,11 @@ async fn moved_items_are_split_anew() {
         committed()
     })
     .await;
+    let range = |(first, last)| AccountRange { first: AccountId(first), last: AccountId(last) };
+    let layout = Layout::Range([(1, 50), (51, 100), (101, 200)].map(range).to_vec());
+    fake.map.lock().unwrap().map = ShardMap::new(layout, vec![GroupId(1), GroupId(1), GroupId(2)]);
     let client = fake.client().await;
-    {
-        // Accounts 1 to 50 go to g2.
-        let mut map = fake.map.lock().unwrap();
-        map.map.epoch = Epoch(2);
-        let ranges = [(1, 50), (51, 100), (101, 200)];
-        let range = |(first, last)| drachma_protocol::placement::layout::AccountRange {
-            first: AccountId(first),
-            last: AccountId(last),
-        };
-        map.map.layout = drachma_protocol::placement::layout::Layout::Range(ranges.map(range).to_vec());
-        map.map.owners = vec![GroupId(2), GroupId(1), GroupId(2)];
-    }
+    fake.move_shard(0, 2);
     let answers = client.transfers(&[transfer(1, 60, 61), transfer(2, 2, 60)], None).await;
     let statuses: Vec<(Status, u32)> = answers.iter().map(|answer| (answer.status, answer.attempts)).collect();
     assert_eq!(statuses, [(Status::Committed, 1), (Status::Committed, 2)]);

@@ -495,7 +495,7 @@ async fn a_request_without_a_deadline_outlives_a_node_that_was_away() {
 }
 
 #[tokio::test]
-async fn a_refused_creation_is_no_answer_and_a_reserved_id_is_one() {
+async fn g17_a_refused_or_moved_creation_is_no_answer_and_a_reserved_id_is_one() {
     let tries = AtomicU32::new(0);
     let fake = Fake::start(&[&[1]], &[], move |question| {
         if question.command().kind == CommandKind::Register {
@@ -505,10 +505,9 @@ async fn a_refused_creation_is_no_answer_and_a_reserved_id_is_one() {
         match tries.fetch_add(1, Ordering::SeqCst) {
             0 => refused(Why::Moved, None),
             1 => refused(Why::SessionWindow, None),
-            _ => {
-                let results = vec![CreateResult::Created, CreateResult::Moved];
-                Reply::Answer(Response::Created(CreatedDone { results }))
-            }
+            // Hazard G17: the map does not change, as while no group has the shard.
+            2..5 => Reply::Answer(Response::Created(CreatedDone { results: vec![CreateResult::Moved] })),
+            _ => Reply::Answer(Response::Created(CreatedDone { results: vec![CreateResult::Created] })),
         }
     })
     .await;

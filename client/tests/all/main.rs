@@ -8,4 +8,5 @@ mod conflicts;
 mod fake;
 mod hanging;
 mod levels;
+mod moves;
 mod transactions;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use drachma_client::{Client, Options};
 use drachma_framing::{FrameCodec, Received};
-use drachma_protocol::ids::{AccountId, ClusterId, GroupId, NodeId, TransferId};
+use drachma_protocol::ids::{AccountId, ClusterId, GroupId, NodeId, ShardId, Term, TransferId};
 use drachma_protocol::message::client::{
     Call, GroupNodes, MapDone, NodeAddress, PingCall, PingDone, Refused, Request, Response, TransactionDone,
     TransactionItem, TransactionsDone, TransfersDone, Why,
@@ -16,7 +16,7 @@ use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::hello::{Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::model::{ItemResult, Transaction, Transfer, TransferResult};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
-use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::placement::map::{Ownership, ShardMap};
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::from_slice;
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT};
@@ -162,6 +162,13 @@ impl Fake {
             }
         }
         fake
+    }
+
+    /// From now on, the map of the nodes has a shard in another group.
+    pub(crate) fn move_shard(&self, shard: u16, group: u16) {
+        let map = &mut self.map.lock().unwrap().map;
+        let term = Term(map.terms[usize::from(shard)].0 + 1);
+        map.learn([Ownership { shard: ShardId(shard), term, owner: GroupId(group) }]);
     }
 
     fn serve(&mut self, node: u16, listener: TcpListener, handler: Arc<Handler>) {

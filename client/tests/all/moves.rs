@@ -1,0 +1,118 @@
+//! Requests follow shards that move.
+
+use std::sync::{Arc, Mutex};
+
+use drachma_client::{Level, List, ListOf, Listed, ListedRows, NewAccount, Operation, Status};
+use drachma_protocol::ids::{AccountId, GroupId, Session, SessionId, ShardId, Slot};
+use drachma_protocol::message::client::{Call, CreatedDone, Found, QueryDone, Response, TransfersDone, Why};
+use drachma_protocol::message::command::CommandKind;
+use drachma_protocol::message::level::{PositionDone, ReplicaReadDone};
+use drachma_protocol::model::{self, CreateResult, TransferResult};
+use drachma_protocol::wire::codec::{Nothing, from_slice};
+
+use crate::fake::{Fake, Question, Reply, SHORT, committed, item, refused, transfer};
+
+const NOTHING: model::Reply = model::Reply::Done(Nothing {});
+const LIST: List =
+    List { of: ListOf::Account(AccountId(1)), newest: false, since: None, until: None, from: None, limit: 1 };
+
+/// The responses of a group that has every shard, at slot 70.
+fn serve(question: &Question) -> Reply {
+    let (slot, found) = (Slot(70), |reply| Some(vec![Found { reply, version: Slot(1) }]));
+    Reply::Answer(match &question.request.call {
+        Call::Command(command) if command.kind == CommandKind::Register => {
+            let id: SessionId = from_slice(&command.body).unwrap();
+            Response::Registered(Session { id, registered: Slot(1) })
+        }
+        Call::Command(command) if command.kind == CommandKind::CreateAccounts => {
+            Response::Created(CreatedDone { results: vec![CreateResult::Created] })
+        }
+        Call::Command(_) => return committed(),
+        Call::Query(query) if query.operations == [Operation::List(LIST)] => {
+            let page = Listed { rows: ListedRows::Posted(Vec::new()), next: None, by: Vec::new() };
+            Response::Queried(QueryDone { slot, found: found(model::Reply::Listed(page)) })
+        }
+        Call::Query(_) => Response::Queried(QueryDone { slot, found: found(NOTHING) }),
+        Call::ReplicaRead(_) => Response::ReplicaRead(ReplicaReadDone { slot, age: None, found: found(NOTHING) }),
+        Call::Position(_) => Response::Position(PositionDone { slot, everywhere: true }),
+        other => panic!("{other:?}"),
+    })
+}
+
+/// Each kind of request, from a client that does not know yet that shard s0 has left g1.
+async fn every_request_follows(down: &[u16], old_owner: fn() -> Reply) {
+    for kind in 0..8 {
+        let handler = move |question: Question| if question.node == 1 { old_owner() } else { serve(&question) };
+        let fake = Fake::start(&[&[1], &[2]], down, handler).await;
+        let client = fake.client().await;
+        fake.move_shard(0, 2);
+        let (account, transfers) = (AccountId(1), [transfer(1, 1, 2), transfer(2, 1, 2)]);
+        let is_done = match kind {
+            0 => client.transfer(transfers[0], None).await.status == Status::Committed,
+            1 => client.transfers(&transfers, None).await.iter().all(|answer| answer.status == Status::Committed),
+            2 => {
+                let new = NewAccount { id: account, ledger: 1, ..NewAccount::default() };
+                client.create_accounts(&[new], None).await == [Ok(CreateResult::Created)]
+            }
+            3 => client.query(&[Operation::Read(account)], None).await == Ok(vec![NOTHING]),
+            4 => client.list(GroupId(1), LIST, None).await.is_ok(),
+            _ => {
+                let level = [Level::Any, Level::Session, Level::All][kind - 5];
+                client.session().read(account, level, None).await.is_ok_and(|(_, read)| read.level_met)
+            }
+        };
+        assert!(is_done, "request {kind}");
+    }
+}
+
+#[tokio::test]
+async fn every_request_follows_a_move() {
+    every_request_follows(&[], || refused(Why::Moved, None)).await;
+}
+
+#[tokio::test]
+async fn every_request_follows_a_move_if_the_old_owner_is_down() {
+    every_request_follows(&[1], || Reply::HangUp).await;
+}
+
+#[tokio::test]
+async fn every_request_follows_a_move_if_the_old_owner_hangs() {
+    every_request_follows(&[], || Reply::Silence).await;
+}
+
+#[tokio::test]
+async fn a_moved_transfer_does_not_wait_for_the_rest_of_its_batch() {
+    let fake = Fake::start(&[&[1], &[2], &[3]], &[], |question| match question.node {
+        1 => Reply::Answer(Response::Transfers(TransfersDone { items: vec![item(0, TransferResult::Moved)] })),
+        2 => committed(),
+        _ => Reply::Working,
+    })
+    .await;
+    let client = fake.client().await;
+    fake.move_shard(0, 2);
+    let answers = client.transfers(&[transfer(1, 1, 2), transfer(2, 201, 202)], SHORT).await;
+    assert_eq!([answers[0].status, answers[1].status], [Status::Committed, Status::Unknown]);
+}
+
+#[tokio::test]
+async fn g13_a_session_gets_the_position_of_the_new_owner_once() {
+    let asked = Arc::new(Mutex::new(Vec::new()));
+    let log = Arc::clone(&asked);
+    let fake = Fake::start(&[&[1], &[2]], &[], move |question| {
+        let after = if let Call::ReplicaRead(read) = &question.request.call { Some(read.after) } else { None };
+        log.lock().unwrap().push(after);
+        serve(&question)
+    })
+    .await;
+    let client = fake.client().await;
+    // The session has used s0 in g2, from where it has come back.
+    let mut token = client.session().token();
+    token.see(GroupId(2), Slot(5));
+    token.see_shard(ShardId(0), GroupId(2));
+    let session = client.resume(token).unwrap();
+    for _ in 0..2 {
+        session.read(AccountId(1), Level::Session, None).await.unwrap();
+    }
+    assert_eq!(*asked.lock().unwrap(), [None, Some(Slot(70)), Some(Slot(70))]);
+    assert!(session.token().needs_position(ShardId(0), GroupId(2)));
+}
