@@ -1,12 +1,13 @@
 //! Requests to replicas, page by page.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use drachma_client::Client;
 use drachma_protocol::ids::{GroupId, NodeId, TxnId};
 use drachma_protocol::message::client::GroupNodes;
 use drachma_protocol::message::operator::{
-    AccountsCall, NoArguments, OperatorAnswer, OperatorCall, OutcomesCall, PageCall, PostedDigest, Totals,
+    AccountsCall, NoArguments, OperatorAnswer, OperatorCall, OutcomesCall, PageCall, PostedDigest, ShardsPage, Totals,
 };
 use drachma_protocol::model::{Account, Outcome, Posted};
 use tokio::task::JoinSet;
@@ -98,11 +99,26 @@ impl Fetch {
         }
     }
 
-    /// The postings from an index on, as many as fit in a page; empty at the end.
-    pub(super) async fn posted(&self, node: NodeId, group: GroupId, from: u64) -> Result<Vec<Posted>, Silent> {
-        let call = OperatorCall::Posted(PageCall { from, limit: PAGE });
-        match self.ask(node, group, call).await? {
-            OperatorAnswer::Posted(page) => Ok(page.rows),
+    /// The shards of a replica.
+    pub(super) async fn shards(&self, node: NodeId, group: GroupId) -> Result<ShardsPage, Silent> {
+        match self.ask(node, group, OperatorCall::Shards(NoArguments {})).await? {
+            OperatorAnswer::Shards(page) => Ok(page),
+            _ => Err(stray(node, group)),
+        }
+    }
+
+    /// The first page of the postings at these positions, and the start of the next one; that is the same start at the end.
+    /// Postings of shards that have left are not included, so a page may be empty before the end.
+    pub(super) async fn posted(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        positions: Range<u64>,
+    ) -> Result<(Vec<Posted>, u64), Silent> {
+        let from = positions.start;
+        let limit = u32::try_from(positions.end.saturating_sub(from)).unwrap_or(PAGE).min(PAGE);
+        match self.ask(node, group, OperatorCall::Posted(PageCall { from, limit })).await? {
+            OperatorAnswer::Posted(page) => Ok((page.rows, page.next.max(from))),
             _ => Err(stray(node, group)),
         }
     }

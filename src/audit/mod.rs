@@ -14,11 +14,15 @@
 //! - If there are at most [`MATCH_LIMIT`] postings, or if the sums do not agree, the postings of all groups are
 //!   matched: nothing twice, and both sides of every transfer. With more postings, the counts and sums must suffice.
 //!
+//! All this counts only if each shard is in exactly one group, and no group gets or loses a shard meanwhile. Otherwise the
+//! audit begins again.
+//!
 //! The verdict is `incomplete` if something could not be checked, and `violated` if something is wrong.
 
 mod command;
 mod fetch;
 mod judgement;
+mod placement;
 mod postings;
 mod report;
 #[cfg(test)]
@@ -42,6 +46,7 @@ pub use postings::Opening;
 pub use report::{AuditReport, FINDINGS_LIMIT, Verdict};
 
 use judgement::Judgement;
+use placement::Placement;
 use postings::{Comparison, Matching, Recomputed};
 use totals::GroupView;
 
@@ -55,6 +60,8 @@ pub(crate) const ASKED: usize = 512;
 const ANSWER: Duration = Duration::from_secs(2);
 /// How long the replicas may take without getting closer to the same position.
 pub const SETTLE: Duration = Duration::from_secs(10);
+/// Maximum number of times that the audit begins, if shards move meanwhile.
+const PASSES: u32 = 3;
 const ROUND: Duration = Duration::from_millis(50);
 
 /// Audits every replica known to `client`. Without the `opening` balances, accounts are not recomputed. `acknowledged`
@@ -67,18 +74,21 @@ pub async fn audit(
     settle: Duration,
 ) -> AuditReport {
     let audit = Audit { fetch: Fetch::new(client.clone(), ANSWER), map: client.map(), opening };
-    let mut judgement = Judgement::default();
-    let (groups, still) = audit.settle(settle).await;
-    totals::judge(&groups, still, &mut judgement.report);
-    for group in &groups {
-        if let Err(silent) = audit.compare_group(group, &mut judgement).await {
-            judgement.report.incomplete(unseen(&silent));
+    let mut passes = 1;
+    let (round, mut judgement) = loop {
+        let round = audit.settle(settle).await;
+        let judgement = audit.judge(&round).await;
+        let Some(group) = audit.moved_since(&round).await else { break (round, judgement) };
+        if passes == PASSES {
+            let mut judgement = Judgement::default();
+            totals::judge(&round.groups, false, &mut judgement.report);
+            judgement.report.incomplete(format!("{group}: shards keep moving; `drachma shard list` shows the moves"));
+            break (round, judgement);
         }
-    }
-    if let Err(silent) = audit.match_groups(&groups, &mut judgement).await {
-        judgement.report.incomplete(unseen(&silent));
-    }
-    audit.look_for(&groups, acknowledged, &mut judgement).await;
+        passes += 1;
+    };
+    // A group keeps the outcomes of a shard that leaves, so later moves do not matter.
+    audit.look_for(&round, acknowledged, &mut judgement).await;
     judgement.finish()
 }
 
@@ -92,11 +102,66 @@ struct Audit {
     opening: Option<Opening>,
 }
 
+/// The last round of requests for totals.
+struct Round {
+    groups: Vec<GroupView>,
+    /// Whether the round before was the same.
+    still: bool,
+    placement: Placement,
+}
+
 impl Audit {
-    /// The totals of all replicas, and whether the last two rounds were equal. Waits for two equal rounds without
+    /// Checks everything but the acknowledged transfers.
+    async fn judge(&self, Round { groups, still, placement }: &Round) -> Judgement {
+        let mut judgement = Judgement::default();
+        totals::judge(groups, *still && placement.is_whole(), &mut judgement.report);
+        placement.judge(*still && totals::is_quiet(groups), &mut judgement.report);
+        for group in groups {
+            if let Err(silent) = self.compare_group(group, &mut judgement).await {
+                judgement.report.incomplete(unseen(&silent));
+            }
+        }
+        if !placement.is_whole() {
+            if judgement.report.verdict == Verdict::Clean {
+                judgement.report.incomplete("not every group has listed its shards".to_owned());
+            }
+        } else if let Err(silent) = self.match_groups(groups, &mut judgement).await {
+            judgement.report.incomplete(unseen(&silent));
+        }
+        judgement
+    }
+
+    /// The shards of the reference of each group, when it reported these totals.
+    async fn placement(&self, groups: &[GroupView]) -> Placement {
+        let mut listed = Vec::new();
+        for view in groups {
+            let page = match view.reference() {
+                Some((node, totals)) => {
+                    self.fetch.shards(node, view.group).await.ok().filter(|it| it.map.epoch == totals.epoch)
+                }
+                None => None,
+            };
+            listed.push((view.group, page.map(|page| page.shards.iter().map(|status| status.shard).collect())));
+        }
+        Placement::new(self.map.map.owners.len(), listed)
+    }
+
+    /// A group that has got or lost a shard since a round.
+    async fn moved_since(&self, round: &Round) -> Option<GroupId> {
+        for view in &round.groups {
+            for (node, totals) in view.seen() {
+                if self.fetch.shards(node, view.group).await.is_ok_and(|page| page.map.epoch != totals.epoch) {
+                    return Some(view.group);
+                }
+            }
+        }
+        None
+    }
+
+    /// Requests the totals of all replicas. Waits for two equal rounds without
     /// transactions in progress, or until there was no progress within `limit`, so a replica that is far behind has the
     /// time it needs.
-    async fn settle(&self, limit: Duration) -> (Vec<GroupView>, bool) {
+    async fn settle(&self, limit: Duration) -> Round {
         let (mut end, mut least) = (Instant::now() + limit, u64::MAX);
         let mut last: Option<Vec<GroupView>> = None;
         loop {
@@ -107,8 +172,12 @@ impl Audit {
                 (end, least) = (Instant::now() + limit, lag);
             }
             let same = last.as_ref() == Some(&groups);
-            if same && totals::is_quiet(&groups) || Instant::now() >= end {
-                return (groups, same);
+            let is_over = Instant::now() >= end;
+            if same && totals::is_quiet(&groups) || is_over {
+                let placement = self.placement(&groups).await;
+                if placement.is_whole() || is_over {
+                    return Round { groups, still: same, placement };
+                }
             }
             last = Some(groups);
             sleep(ROUND).await;
@@ -199,13 +268,12 @@ impl Audit {
         let mut comparison = Comparison::default();
         let (mut here, mut there) = (start, start);
         loop {
-            let rows = self.posted_before(reference, group, here, counts.0).await?;
-            let others = self.posted_before(other, group, there, counts.1).await?;
-            if rows.is_empty() && others.is_empty() {
+            let (rows, next) = self.fetch.posted(reference, group, here..counts.0).await?;
+            let (others, other_next) = self.fetch.posted(other, group, there..counts.1).await?;
+            if (next, other_next) == (here, there) {
                 break;
             }
-            here += rows.len() as u64;
-            there += others.len() as u64;
+            (here, there) = (next, other_next);
             rows.into_iter().for_each(|row| comparison.reference(row));
             others.into_iter().for_each(|row| comparison.other(row));
         }
@@ -218,17 +286,6 @@ impl Audit {
         }
         judgement.differences(group, (reference, other), differences);
         Ok(())
-    }
-
-    /// A page of postings from an index on, up to `end`.
-    async fn posted_before(&self, node: NodeId, group: GroupId, from: u64, end: u64) -> Result<Vec<Posted>, Silent> {
-        let left = usize::try_from(end.saturating_sub(from)).unwrap_or(usize::MAX);
-        if left == 0 {
-            return Ok(Vec::new());
-        }
-        let mut rows = self.fetch.posted(node, group, from).await?;
-        rows.truncate(left);
-        Ok(rows)
     }
 
     /// Recomputes the accounts of one replica from its postings.
@@ -246,11 +303,11 @@ impl Audit {
     async fn each_posting(&self, node: NodeId, group: GroupId, mut visit: impl FnMut(Posted)) -> Result<(), Silent> {
         let mut from = 0;
         loop {
-            let rows = self.fetch.posted(node, group, from).await?;
-            if rows.is_empty() {
+            let (rows, next) = self.fetch.posted(node, group, from..u64::MAX).await?;
+            if next == from {
                 return Ok(());
             }
-            from += rows.len() as u64;
+            from = next;
             rows.into_iter().for_each(&mut visit);
         }
     }
@@ -275,7 +332,7 @@ impl Audit {
     /// Checks that every replica that must have an acknowledged transfer has it.
     async fn look_for(
         &self,
-        groups: &[GroupView],
+        round: &Round,
         mut acknowledged: impl Iterator<Item = Transfer>,
         judgement: &mut Judgement,
     ) {
@@ -286,7 +343,7 @@ impl Audit {
             }
             judgement.report.acknowledged += batch.len() as u64;
             let mut asked = JoinSet::new();
-            for (group, node, places) in self.askings(groups, &batch) {
+            for (group, node, places) in self.askings(round, &batch) {
                 let ids = places.iter().map(|place| TxnId::from(&batch[*place])).collect();
                 let fetch = self.fetch.clone();
                 asked.spawn(async move { (group, node, places, fetch.outcomes(node, group, ids).await) });
@@ -305,16 +362,17 @@ impl Audit {
 
     /// The requests for a batch: for every replica that responds, the indices of the transfers that its group must
     /// know.
-    fn askings(&self, groups: &[GroupView], batch: &[Transfer]) -> Vec<(GroupId, NodeId, Vec<usize>)> {
+    fn askings(&self, round: &Round, batch: &[Transfer]) -> Vec<(GroupId, NodeId, Vec<usize>)> {
         let mut places: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         for (place, transfer) in batch.iter().enumerate() {
             let owners: BTreeSet<GroupId> = [transfer.debit, transfer.credit]
                 .iter()
-                .filter_map(|account| self.map.map.owner_of(*account))
+                .filter_map(|account| self.map.map.shard_of(*account))
+                .flat_map(|shard| round.placement.groups_of(shard).iter().copied())
                 .collect();
             owners.into_iter().for_each(|group| places.entry(group).or_default().push(place));
         }
-        let seen = groups.iter().flat_map(|view| view.seen().map(|(node, _)| (view.group, node)));
+        let seen = round.groups.iter().flat_map(|view| view.seen().map(|(node, _)| (view.group, node)));
         seen.filter_map(|(group, node)| Some((group, node, places.get(&group)?.clone()))).collect()
     }
 }

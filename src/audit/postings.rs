@@ -1,7 +1,7 @@
 //! Compares postings, transfer by transfer. Has no I/O.
 
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 
 use drachma_protocol::ids::{AccountId, GroupId, TransferId};
 use drachma_protocol::model::{Account, Posted, Sides, Transfer};
@@ -141,10 +141,12 @@ impl Recomputed {
     }
 }
 
-/// Matches the postings of all groups, one replica each: nothing twice, and both sides of every transfer.
+/// Matches the postings of all groups, one replica each: nothing twice, and both sides of every transfer. After a
+/// move, one group may have the two sides as two rows (hazard G27).
 #[derive(Debug, Default)]
 pub(super) struct Matching {
-    seen: HashSet<(GroupId, Key)>,
+    // Whether the debit side, and whether the credit side of a transfer was seen.
+    seen: HashMap<Key, (bool, bool)>,
     // Transfers of which one side was seen: the group and the posting.
     half: HashMap<Key, (GroupId, Posted)>,
     doubled: Vec<(GroupId, Posted)>,
@@ -154,10 +156,13 @@ pub(super) struct Matching {
 impl Matching {
     /// Adds a posting of a group.
     pub(super) fn posted(&mut self, group: GroupId, row: Posted) {
-        if !self.seen.insert((group, key(&row))) {
+        let (debit, credit) = (row.sides != Sides::Credit, row.sides != Sides::Debit);
+        let seen = self.seen.entry(key(&row)).or_default();
+        if debit && seen.0 || credit && seen.1 {
             self.doubled.push((group, row));
             return;
         }
+        *seen = (seen.0 || debit, seen.1 || credit);
         if row.sides == Sides::Both {
             return;
         }
@@ -165,7 +170,7 @@ impl Matching {
             Entry::Vacant(entry) => drop(entry.insert((group, row))),
             Entry::Occupied(entry) => {
                 let half = entry.remove();
-                if half.1.transfer != row.transfer || half.1.sides == row.sides {
+                if half.1.transfer != row.transfer {
                     self.unequal.push((half, (group, row)));
                 }
             }

@@ -1,9 +1,10 @@
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, Slot, TransferId};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId};
 use drachma_protocol::message::operator::{LedgerTotals, Totals};
 use drachma_protocol::model::{Account, Outcome, Posted, Reason, Sides, Transfer};
 use drachma_protocol::time::Date;
 
 use super::judgement::Judgement;
+use super::placement::Placement;
 use super::postings::{Comparison, Difference, Matching, Opening, Recomputed};
 use super::report::{AuditReport, FINDINGS_LIMIT, Verdict};
 use super::totals::{GroupView, ReplicaView, is_quiet, judge, sums_differ};
@@ -291,6 +292,29 @@ fn every_debit_side_has_its_credit_side_in_another_group() {
     let other_amount = posted(1, 1, 5, 3, Sides::Credit);
     assert_eq!(matched(&[(1, debit), (2, other_amount)]).verdict, Verdict::Violated);
     assert_eq!(matched(&[(1, debit), (2, debit)]).verdict, Verdict::Violated);
+}
+
+#[test]
+fn g27_one_group_may_have_both_sides_as_two_rows_but_no_side_twice() {
+    let [debit, credit, both] = [Sides::Debit, Sides::Credit, Sides::Both].map(|sides| posted(1, 1, 5, 2, sides));
+    assert_eq!(matched(&[(3, debit), (3, credit)]), AuditReport::default());
+    assert_eq!(matched(&[(1, both), (3, credit)]).doubled, 1);
+    assert_eq!(matched(&[(1, both), (3, both)]).doubled, 1);
+}
+
+#[test]
+fn g27_a_round_counts_only_if_each_shard_is_in_exactly_one_group() {
+    let judged = |first: &[u16], second: &[u16], at_one_moment| {
+        let own = |shards: &[u16]| Some(shards.iter().copied().map(ShardId).collect());
+        let placement = Placement::new(2, vec![(GroupId(1), own(first)), (GroupId(2), own(second))]);
+        let mut report = AuditReport::default();
+        placement.judge(at_one_moment, &mut report);
+        (placement.is_whole(), report.verdict)
+    };
+    assert_eq!(judged(&[], &[0, 1], true), (true, Verdict::Clean));
+    assert_eq!(judged(&[], &[1], true), (false, Verdict::Incomplete));
+    assert_eq!(judged(&[0], &[0, 1], false), (false, Verdict::Incomplete));
+    assert_eq!(judged(&[0], &[0, 1], true), (false, Verdict::Violated));
 }
 
 #[test]
