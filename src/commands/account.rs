@@ -150,18 +150,27 @@ async fn show(context: &Context, id: AccountId) -> Outcome {
 
 /// Exit status 3 if a group has no leader.
 async fn list(context: &Context, all: bool) -> Outcome {
-    let mut accounts = Vec::new();
-    for group in &context.topology.groups {
-        accounts.extend(group_accounts(context, group.id, all).await?);
-    }
+    let mut accounts = all_accounts(context, all).await?;
     accounts.sort_by_key(|account| account.id);
     let rows: Vec<Vec<Cell>> = accounts.iter().map(row).collect();
     output::print(context.format, &HEADERS, &rows)?;
     Ok(Exit::Done)
 }
 
+/// The accounts of all groups, each once.
+pub(super) async fn all_accounts(context: &Context, reserved: bool) -> Result<Vec<Account>, Failure> {
+    let walk = || async {
+        let mut accounts = Vec::new();
+        for group in &context.topology.groups {
+            accounts.extend(group_accounts(context, group.id, reserved).await?);
+        }
+        Ok(accounts)
+    };
+    context.between_moves(walk).await
+}
+
 /// The accounts of a group, as applied by its leader.
-pub(super) async fn group_accounts(context: &Context, group: GroupId, reserved: bool) -> Result<Vec<Account>, Failure> {
+async fn group_accounts(context: &Context, group: GroupId, reserved: bool) -> Result<Vec<Account>, Failure> {
     let none =
         || Failure::unavailable(format!("{group} has no leader")).hint("`drachma status` shows which nodes are down");
     let (node, _) = context.elected(group).await.ok_or_else(none)?;

@@ -14,7 +14,8 @@ const HEADERS: [&str; 9] = ["node", "group", "id", "debit", "credit", "amount", 
 /// Transfers per request.
 const PAGE: u32 = 1000;
 
-/// Shows the transfers that each replica of a target has applied, in order.
+/// Shows the transfers that each replica of a target has applied, in order. Those of a shard that has moved are shown
+/// at its new group.
 ///
 /// # Errors
 /// Exit status 2 if the target does not exist. The exit status is 3 if a node does not respond.
@@ -34,11 +35,11 @@ pub async fn committed(context: &Context, target: &str) -> Outcome {
                     break;
                 }
             };
-            from += page.rows.len() as u64;
             rows.extend(with_users(&page.rows, &page.by).map(|(posted, by)| row(node, group, posted, by)));
-            if page.rows.is_empty() || from >= page.total {
+            if page.next <= from || page.next >= page.total {
                 break;
             }
+            from = page.next;
         }
     }
     output::print(context.format, &HEADERS, &rows)?;

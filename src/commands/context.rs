@@ -93,6 +93,20 @@ impl Context {
         self.client.operators(asked, self.timeout).await
     }
 
+    /// Runs `walk`, which reads from all groups, and repeats it if a shard has moved meanwhile.
+    ///
+    /// # Errors
+    /// Those of `walk`. Exit status 3 if a group does not respond in time, or shards keep moving.
+    pub async fn between_moves<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        walk: impl Fn() -> F,
+    ) -> Result<T, Failure> {
+        self.client.between_moves(Some(self.timeout), walk).await.map_err(|_| {
+            Failure::unavailable("cannot read all groups: one does not respond, or shards keep moving")
+                .hint("`drachma status` shows why")
+        })?
+    }
+
     /// The state of a node's leader role.
     pub async fn leader_status(&self, node: NodeId, group: GroupId) -> Option<LeaderStatus> {
         match self.ask(node, group, OperatorCall::LeaderStatus(NoArguments {})).await {

@@ -196,8 +196,8 @@ pub(super) async fn pages_of(
 }
 
 async fn show_one(context: &Context, list: List, account: AccountId) -> Outcome {
-    let group = context.client.map().map.owner_of(account).ok_or_else(|| balance::no_account(account))?;
     let (pages, next) = pages_of(context, account, list).await?;
+    let group = context.client.map().map.owner_of(account).ok_or_else(|| balance::no_account(account))?;
     let changes = changes(context, account, &pages).await?;
     let mut rows = Vec::new();
     for page in &pages {
@@ -238,8 +238,8 @@ async fn changes(context: &Context, account: AccountId, pages: &[Listed]) -> Res
     Ok(posted.map(|row| ((row.transfer.id, row.posted_at), row)).collect())
 }
 
-/// Merges the lists of all groups by date; the two sides of a transfer become one row.
-async fn show_all(context: &Context, list: List) -> Outcome {
+/// The rows of all groups, and whether there are more. The two sides of a transfer become one row.
+async fn of_all(context: &Context, list: List) -> Result<(Vec<(GroupId, Posted, Cell)>, bool), Failure> {
     let mut found: BTreeMap<TxnId, (GroupId, Posted, Cell)> = BTreeMap::new();
     let mut is_more = false;
     for group in &context.topology.groups {
@@ -255,7 +255,12 @@ async fn show_all(context: &Context, list: List) -> Outcome {
             }
         }
     }
-    let mut rows: Vec<(GroupId, Posted, Cell)> = found.into_values().collect();
+    Ok((found.into_values().collect(), is_more))
+}
+
+/// Merges the lists of all groups by date.
+async fn show_all(context: &Context, list: List) -> Outcome {
+    let (mut rows, mut is_more) = context.between_moves(|| of_all(context, list)).await?;
     rows.sort_by_key(|(_, row, _)| (row.posted_at, row.transfer.id.0));
     if list.newest {
         rows.reverse();

@@ -29,12 +29,10 @@ pub async fn pending(context: &Context, args: PendingArgs) -> Outcome {
         Some(account) => open = open_at(context, account).await?,
         // Each is listed once, at its debit account.
         None => {
-            for group in &context.topology.groups {
-                let accounts = account::group_accounts(context, group.id, false).await?;
-                for account in accounts.iter().filter(|account| account.debits_pending > 0) {
-                    let here = open_at(context, account.id).await?;
-                    open.extend(here.into_iter().filter(|row| row.transfer.debit == account.id));
-                }
+            let accounts = account::all_accounts(context, false).await?;
+            for account in accounts.iter().filter(|account| account.debits_pending > 0) {
+                let here = open_at(context, account.id).await?;
+                open.extend(here.into_iter().filter(|row| row.transfer.debit == account.id));
             }
         }
     }
