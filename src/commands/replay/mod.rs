@@ -1,11 +1,12 @@
 //! The log as transaction records. Entries are applied again here, to determine outcomes, new balances and new values.
 
+mod arrivals;
 mod rest;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use drachma_protocol::ids::{AccountId, Attempt, CommandRef, GroupId, Slot, TxnId};
+use drachma_protocol::ids::{AccountId, Attempt, CommandRef, GroupId, ShardId, Slot, TxnId};
 use drachma_protocol::ledger::{Genesis, Ledger, QueryState};
 use drachma_protocol::message::client::{Found, TransactionDone, TransactionItem};
 use drachma_protocol::message::command::{Command, CommandKind, Content, Entry, Resolve, Verdict};
@@ -78,8 +79,10 @@ pub struct Replay {
     keys: BTreeMap<Key, Value>,
     // The pending transfers: a post only names them.
     pendings: BTreeMap<TxnId, Transfer>,
-    // Started but not ended.
-    open: BTreeMap<TxnId, Action>,
+    // Started but not ended, with the slot of the start.
+    open: BTreeMap<TxnId, (Action, Slot)>,
+    // The slot at which each shard from another group has last arrived.
+    arrived: BTreeMap<ShardId, Slot>,
     // Prepares without a vote so far.
     prepared: BTreeMap<(TxnId, Attempt), (Action, Option<UserName>)>,
     // Commands that are partly waiting.
@@ -136,6 +139,7 @@ impl Replay {
             keys: BTreeMap::new(),
             pendings: BTreeMap::new(),
             open: BTreeMap::new(),
+            arrived: BTreeMap::new(),
             prepared: BTreeMap::new(),
             waiting: BTreeMap::new(),
         }
@@ -153,6 +157,7 @@ impl Replay {
     pub fn apply(&mut self, entry: &[u8]) -> Result<Vec<LogRecord>, String> {
         let slot = self.next();
         let decoded: Entry = from_slice(entry).map_err(|error| format!("slot {slot} is no entry: {error}"))?;
+        self.take_arrivals(&decoded);
         let commands = match decoded.content {
             Content::LeaderStart(_) | Content::Members(_) => Vec::new(),
             Content::Commands(commands) => commands,
@@ -165,7 +170,7 @@ impl Replay {
                 self.prepared.insert((prepare.txn, prepare.attempt), (action, prepare.by.user().cloned()));
             }
         }
-        let outputs = self.step(slot, entry);
+        let outputs = step(&mut self.ledger, entry.to_vec());
         let late = outputs.iter().filter_map(|output| match output {
             Output::Client(ClientOutput { command, result: CommandResult::Late(item) }) => Some((*command, item.index)),
             _ => None,
@@ -198,14 +203,6 @@ impl Replay {
 
     fn is_settled(&self, txn: TxnId) -> bool {
         self.ledger.view().outcome(txn).is_some()
-    }
-
-    fn step(&mut self, slot: Slot, entry: &[u8]) -> Vec<Output> {
-        const BUDGET: usize = 512;
-        let mut outputs = Vec::new();
-        self.ledger.begin(slot, entry.to_vec());
-        while !self.ledger.apply(BUDGET, &mut outputs) {}
-        outputs
     }
 
     /// Updates the known values of keys. Transactions that were waiting are reported before those that released them in
@@ -406,13 +403,13 @@ impl Replay {
     }
 
     fn begin_unseen(&mut self, txn: TxnId, action: Action, records: &mut EntryRecords<'_>) {
-        self.open.insert(txn, action);
+        self.open.insert(txn, (action, records.slot));
         records.push(txn, Event::Start);
     }
 
     /// Ends an open transaction. Without a verdict, only its waiting ends.
     fn end(&mut self, txn: TxnId, verdict: Option<Verdict>, elsewhere: &Elsewhere, records: &mut EntryRecords<'_>) {
-        let Some(action) = self.open.remove(&txn) else { return };
+        let Some((action, begun)) = self.open.remove(&txn) else { return };
         if matches!(verdict, Some(Verdict::Commit | Verdict::Reject(_))) {
             // It is answered to every request, but happened once.
             records.seen.insert(txn);
@@ -420,12 +417,12 @@ impl Replay {
         match verdict {
             Some(Verdict::Commit) => {
                 match &action {
-                    Action::Transfer(transfer) => self.post_all(txn, std::iter::once(&**transfer), records),
+                    Action::Transfer(transfer) => self.post_all((txn, begun), std::iter::once(&**transfer), records),
                     Action::Expire(_) => {} // No balance changes.
                     Action::Transaction(transaction) => {
                         let transfers = self.posted_by(transaction);
-                        self.post_all(txn, transfers.iter(), records);
-                        self.write_all(txn, transaction, elsewhere, records);
+                        self.post_all((txn, begun), transfers.iter(), records);
+                        self.write_all((txn, begun), transaction, elsewhere, records);
                     }
                 }
                 records.push(txn, Event::Commit);
@@ -459,14 +456,14 @@ impl Replay {
     /// Posts the sides in this group, and records each account's new balance once.
     fn post_all<'a>(
         &mut self,
-        txn: TxnId,
+        (txn, begun): (TxnId, Slot),
         transfers: impl Iterator<Item = &'a Transfer>,
         records: &mut EntryRecords<'_>,
     ) {
         let mut balances: Vec<(AccountId, Balance)> = Vec::new();
         for transfer in transfers {
             for (account, debit) in [(transfer.debit, true), (transfer.credit, false)] {
-                if self.genesis.map.owner_of(account) == Some(self.genesis.group) {
+                if self.genesis.map.shard_of(account).is_some_and(|shard| self.has(shard, begun)) {
                     let balance = self.post(account, transfer.amount, debit);
                     match balances.iter_mut().find(|(known, _)| *known == account) {
                         Some(known) => known.1 = balance,
@@ -491,7 +488,7 @@ impl Replay {
     /// Writes the keys of this group, and records each new value once.
     fn write_all(
         &mut self,
-        txn: TxnId,
+        (txn, begun): (TxnId, Slot),
         transaction: &Transaction,
         elsewhere: &Elsewhere,
         records: &mut EntryRecords<'_>,
@@ -512,7 +509,7 @@ impl Replay {
                 }
                 Operation::Swap(Swap { left, right }) => {
                     let there = elsewhere.get(&place).cloned().unwrap_or_default();
-                    let side = |key, there| if self.owns(key) { held(key) } else { there };
+                    let side = |key, there| if self.owns(key, begun) { held(key) } else { there };
                     vec![(left, side(right, there.right)), (right, side(left, there.left))]
                 }
                 Operation::Transfer(_) | Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) => Vec::new(),
@@ -520,7 +517,7 @@ impl Replay {
                 Operation::Close(_) | Operation::Open(_) | Operation::Create(_) | Operation::List(_) => Vec::new(),
             };
             for (key, value) in values {
-                if !self.owns(key) {
+                if !self.owns(key, begun) {
                     continue;
                 }
                 match value {
@@ -537,8 +534,15 @@ impl Replay {
         }
     }
 
-    fn owns(&self, key: &Key) -> bool {
-        self.genesis.map.owner_of_key(key) == self.genesis.group
+    fn owns(&self, key: &Key, begun: Slot) -> bool {
+        self.has(self.genesis.map.shard_of_key(key), begun)
+    }
+
+    /// Whether this group carries out the part in a shard of a transaction that has begun at this slot. It does not if the
+    /// shard has arrived since, with that part done (hazard G2).
+    fn has(&self, shard: ShardId, begun: Slot) -> bool {
+        let is_here = self.ledger.view().map().owner(shard) == self.genesis.group;
+        is_here && self.arrived.get(&shard).is_none_or(|arrived| *arrived <= begun)
     }
 
     /// The transactions that a command may start.
@@ -555,6 +559,15 @@ impl Replay {
     pub fn group(&self) -> GroupId {
         self.genesis.group
     }
+}
+
+/// Applies the entry of the next slot.
+fn step(ledger: &mut Ledger, entry: Vec<u8>) -> Vec<Output> {
+    const BUDGET: usize = 512;
+    let mut outputs = Vec::new();
+    ledger.begin(ledger.applied(), entry);
+    while !ledger.apply(BUDGET, &mut outputs) {}
+    outputs
 }
 
 /// The actions requested by a client's command.

@@ -1,0 +1,60 @@
+//! Shards that arrive from other groups: their balances and values do not follow from this group's transactions.
+
+use drachma_protocol::ids::{ShardId, TxnId};
+use drachma_protocol::ledger::Ledger;
+use drachma_protocol::message::command::{Command, Content, Entry};
+use drachma_protocol::message::moves::MoveCommand;
+use drachma_protocol::message::operator::{AccountsCall, KeysCall};
+use drachma_protocol::wire::codec::to_vec;
+
+use super::{Replay, step};
+
+/// Accounts or keys per page.
+const PAGE: u32 = 4096;
+
+impl Replay {
+    /// Takes in the shards that arrive with the next entry, as they are before its other commands change them.
+    pub(super) fn take_arrivals(&mut self, entry: &Entry) {
+        let Content::Commands(commands) = &entry.content else { return };
+        let is_end = |command: &&Command| matches!(command, Command::Move(MoveCommand::End(_)));
+        let ends: Vec<Command> = commands.iter().filter(is_end).cloned().collect();
+        if ends.is_empty() {
+            return;
+        }
+        let mut after = self.ledger.clone();
+        step(&mut after, to_vec(&Entry { content: Content::Commands(ends), ..entry.clone() }));
+        let group = self.genesis.group;
+        for shard in after.view().map().shards_of(group) {
+            if self.ledger.view().map().owner(shard) != group {
+                self.arrived.insert(shard, self.next());
+                self.take_accounts(&after, shard);
+                self.take_keys(&after, shard);
+            }
+        }
+        let pendings = after.view().pending_transfers().into_iter();
+        self.pendings.extend(pendings.map(|pending| (TxnId::from(&pending.transfer), pending.transfer)));
+    }
+
+    fn take_accounts(&mut self, ledger: &Ledger, shard: ShardId) {
+        let map = &self.genesis.map;
+        // The upper half of a position is the shard.
+        let mut next = Some(u64::from(shard.0) << 32);
+        while let Some(from) = next.filter(|from| from >> 32 == u64::from(shard.0)) {
+            let page = ledger.view().accounts_page(&AccountsCall { from, limit: PAGE, changed: true, reserved: false });
+            let own = page.accounts.into_iter().filter(|account| map.shard_of(account.id) == Some(shard));
+            self.accounts.extend(own.map(|account| (account.id, account)));
+            next = page.next;
+        }
+    }
+
+    fn take_keys(&mut self, ledger: &Ledger, shard: ShardId) {
+        let map = &self.genesis.map;
+        self.keys.retain(|key, _| map.shard_of_key(key) != shard);
+        let mut next = Some(None);
+        while let Some(from) = next {
+            let page = ledger.view().keys_page(&KeysCall { shard, from, limit: PAGE });
+            self.keys.extend(page.rows.into_iter().filter(|(key, _)| map.shard_of_key(key) == shard));
+            next = page.next.filter(|(of, _)| *of == shard).map(|(_, key)| Some(key));
+        }
+    }
+}
