@@ -254,6 +254,12 @@ mod tests {
             "status --actors --output json",
             "leader",
             "leader move g1 n2 --timeout 1s --output json",
+            "shard list --moving",
+            "shard move s1 s3,s5-s9 g2 --rate 64MiB --longest-pause 100ms --detach",
+            "shard pause s1 s2",
+            "shard cancel all",
+            "shard load shards.csv --dry-run",
+            "shard balance --without g3 --rate 500KiB/s",
             "ping --endpoints 127.0.0.1:1,127.0.0.1:2",
             "pending",
             "pending 5",
@@ -334,6 +340,8 @@ mod tests {
         .into_iter()
         .chain(["log n1 --html page.html", "log n1 --txn ff --follow --html page.html"])
         .chain(["lookup ab --cancel", "lookup ab --at 1 --key a", "get", "put a", "add a b", "mput a", "swap a", "txn"])
+        .chain(["shard", "shard move s1", "shard move g2 s1", "shard move s2-s1 g2", "shard move s1 g2 --rate 0"])
+        .chain(["shard move s1 g2 --longest-pause 0s", "shard move s1 g2 --rate 5", "shard pause", "shard load"])
         .chain(["scan a --limit 0", "scan a --limit 1025", "cas a", "cas a b c d", "put a b --id x"])
         {
             let words = std::iter::once("drachma").chain(line.split(' '));

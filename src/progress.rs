@@ -21,9 +21,18 @@ pub struct Progress {
 impl Progress {
     /// For an operation of this length.
     pub fn new(length: Duration) -> Progress {
+        Progress::with("{bar:30} {msg}", Some(length.as_millis() as u64))
+    }
+
+    /// For an operation whose length is unknown.
+    pub fn without_end() -> Progress {
+        Progress::with("{elapsed:>4} {wide_msg}", None)
+    }
+
+    fn with(template: &str, length: Option<u64>) -> Progress {
         let bar = if std::io::stderr().is_terminal() {
-            let style = ProgressStyle::with_template("{bar:30} {msg}");
-            ProgressBar::with_draw_target(Some(length.as_millis() as u64), ProgressDrawTarget::stderr())
+            let style = ProgressStyle::with_template(template);
+            ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr())
                 .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
         } else {
             ProgressBar::hidden()

@@ -12,6 +12,7 @@ use crate::commands::log::LogArgs;
 use crate::commands::lookup::LookupArgs;
 use crate::commands::nodes::TargetArgs;
 use crate::commands::pending::PendingArgs;
+use crate::commands::shard::ShardCommand;
 use crate::commands::status::StatusArgs;
 use crate::commands::transfer::TransferArgs;
 use crate::commands::txn::TxnArgs;
@@ -25,6 +26,9 @@ pub(crate) enum Ask {
     Status(StatusArgs),
     /// Show the leader of each group, or transfer leadership to another node
     Leader(LeaderArgs),
+    /// List shards, or move them between groups while the cluster serves
+    #[command(subcommand)]
+    Shard(ShardCommand),
     /// Check that every node responds, and how fast
     Ping,
     /// Show your user and its rights
@@ -64,7 +68,7 @@ impl Ask {
     fn is_for_operators(&self) -> bool {
         match self {
             Ask::Status(_) | Ask::Leader(_) | Ask::Ping | Ask::InDoubt | Ask::Performance | Ask::Audit => true,
-            Ask::Db(_) | Ask::Log(_) | Ask::Committed(_) => true,
+            Ask::Db(_) | Ask::Log(_) | Ask::Committed(_) | Ask::Shard(_) => true,
             Ask::Pending(args) => args.account.is_none(),
             Ask::Account(command) => matches!(command, AccountCommand::List { .. }),
             Ask::Whoami | Ask::Balance(_) | Ask::Transfer(_) | Ask::Lookup(_) | Ask::Key(_) | Ask::Txn(_) => false,
@@ -86,6 +90,7 @@ impl Ask {
             Ask::Leader(LeaderArgs { command: Some(LeaderCommand::Move { group, node }) }) => {
                 commands::leader::move_to(context, *group, *node).await
             }
+            Ask::Shard(command) => commands::shard::shard(context, command).await,
             Ask::Ping => commands::ping::ping(context).await,
             Ask::Pending(args) => commands::pending::pending(context, *args).await,
             Ask::InDoubt => commands::in_doubt::in_doubt(context).await,

@@ -24,6 +24,7 @@ pub mod performance;
 pub mod ping;
 pub mod replay;
 pub mod rights;
+pub mod shard;
 pub mod status;
 pub mod text;
 pub mod transfer;

@@ -11,6 +11,7 @@ use drachma_protocol::message::operator::{
 
 use super::Context;
 use super::cert::expiry;
+use super::shard;
 use crate::exit::{Exit, Outcome};
 use crate::output::{self, Cell};
 use crate::settings::Node;
@@ -29,7 +30,8 @@ const WRONG_CLOCK: u64 = 1_000_000;
 const REPLICAS: [&str; 9] = ["group", "node", "state", "ballot", "length", "chosen", "applied", "waiting", "remark"];
 const ACTORS: [&str; 5] = ["node", "group", "role", "depth", "handled"];
 
-/// Shows every replica, or every role actor. Nodes that do not respond are `down`.
+/// Shows every replica, or every role actor. Nodes that do not respond are `down`. Moves of shards are shown at the leader
+/// of their source.
 ///
 /// # Errors
 /// If standard output fails.
@@ -53,17 +55,26 @@ async fn replica_rows(context: &Context) -> Vec<Vec<Cell>> {
     let ask = |call: OperatorCall| {
         context.ask_all(replicas.iter().map(|(node, group)| (*node, *group, call.clone())).collect())
     };
-    let (states, leaders, nodes) = tokio::join!(
+    let (states, leaders, moves, nodes) = tokio::join!(
         ask(OperatorCall::ReplicaStatus(NoArguments {})),
         ask(OperatorCall::LeaderStatus(NoArguments {})),
+        ask(OperatorCall::Moves(NoArguments {})),
         node_statuses(context)
     );
+    let moves: BTreeMap<_, _> = replicas.iter().copied().zip(moves).collect();
+    let remarks = |node: NodeId, group: GroupId| {
+        let mut remarks = tls_remarks(&nodes, node);
+        if let Some(Ok(OperatorAnswer::Moves(page))) = moves.get(&(node, group)) {
+            remarks.extend(page.moves.iter().filter_map(shard::remark));
+        }
+        remarks
+    };
     let row = |((node, group), (state, leader)): (&(NodeId, GroupId), _)| match (state, leader) {
         (Ok(OperatorAnswer::ReplicaStatus(replica)), Ok(OperatorAnswer::LeaderStatus(leader))) => {
-            replica_row(*group, *node, &replica, Some(&leader), tls_remarks(&nodes, *node))
+            replica_row(*group, *node, &replica, Some(&leader), remarks(*node, *group))
         }
         (Ok(OperatorAnswer::ReplicaStatus(replica)), _) => {
-            replica_row(*group, *node, &replica, None, tls_remarks(&nodes, *node))
+            replica_row(*group, *node, &replica, None, remarks(*node, *group))
         }
         _ => down(*group, *node),
     };
@@ -107,7 +118,7 @@ fn replica_row(
     node: NodeId,
     replica: &ReplicaStatus,
     leader: Option<&LeaderStatus>,
-    tls: Vec<String>,
+    more: Vec<String>,
 ) -> Vec<Cell> {
     let differ: Vec<String> = leader.iter().flat_map(|leader| &leader.differ).map(ToString::to_string).collect();
     let remark = match (replica.foreign, replica.maybe_truncated, leader.is_some_and(|leader| leader.no_quorum)) {
@@ -117,7 +128,7 @@ fn replica_row(
         (_, _, true) => Cell::text("no quorum"),
         _ => {
             let clocks = leader.and_then(|leader| leader.clocks.as_ref()).and_then(clocks);
-            let remarks: Vec<String> = clocks.into_iter().chain(nearly_full(replica)).chain(tls).collect();
+            let remarks: Vec<String> = clocks.into_iter().chain(nearly_full(replica)).chain(more).collect();
             if remarks.is_empty() { Cell::None } else { Cell::Text(remarks.join("; ")) }
         }
     };

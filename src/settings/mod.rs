@@ -5,7 +5,7 @@
 //! ([`Settings::joined`]).
 
 mod check;
-mod placement;
+pub(crate) mod placement;
 mod raw;
 pub mod shape;
 #[cfg(test)]

@@ -199,7 +199,8 @@ fn shards_file(text: &str, origin: &str, groups: &[Group]) -> Result<Vec<Owned>,
     }
 }
 
-fn shards_row(line: &str) -> Option<((u128, u128), GroupId)> {
+/// Reads the range and the group in a line of a shard file.
+pub(crate) fn shards_row(line: &str) -> Option<((u128, u128), GroupId)> {
     let mut cells = line.splitn(3, ',').map(str::trim);
     let (_, group, range) = (cells.next()?, cells.next()?, cells.next()?);
     let group = group.trim_matches('"').trim_start_matches(['g', 'G', 'c', 'C']).parse().ok().map(GroupId)?;

@@ -1,0 +1,125 @@
+//! The grammar of `drachma shard`.
+
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use drachma_protocol::ids::{GroupId, ShardId};
+use drachma_protocol::message::moves::Destination;
+
+use crate::settings::units;
+
+/// `drachma shard`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum ShardCommand {
+    /// Show every shard: its group, its size, and its move in progress
+    List {
+        /// Only shards that are moving
+        #[arg(long)]
+        moving: bool,
+    },
+    /// Move shards to a group; no request fails. Also resumes a paused move, or changes its rate
+    Move {
+        /// The shards: s5, s5,s7, s5-s9, or `all`
+        #[arg(required = true, value_delimiter = ',')]
+        shards: Vec<Selection>,
+        /// The group that gets them
+        group: GroupId,
+        /// How to move them
+        #[command(flatten)]
+        options: MoveOptions,
+    },
+    /// Stop copying shards and keep the copies; `shard move` resumes
+    Pause {
+        /// The shards: s5, s5,s7, s5-s9, or `all`
+        #[arg(required = true, value_delimiter = ',')]
+        shards: Vec<Selection>,
+    },
+    /// Cancel moves; the shards stay where they are
+    Cancel {
+        /// The shards: s5, s5,s7, s5-s9, or `all`
+        #[arg(required = true, value_delimiter = ',')]
+        shards: Vec<Selection>,
+    },
+    /// Move shards to the groups named in a file of `Shard,Cluster,Range` lines
+    Load {
+        /// Lines such as `D1,g2,1-3000`: a label, a group, and account ids (placement `range`) or shard numbers (`hash`)
+        file: PathBuf,
+        /// How to move them
+        #[command(flatten)]
+        options: MoveOptions,
+    },
+    /// Give all groups the same number of shards, with the fewest moves
+    Balance {
+        /// Move all shards out of this group
+        #[arg(long, value_name = "GROUP", value_delimiter = ',')]
+        without: Vec<GroupId>,
+        /// How to move them
+        #[command(flatten)]
+        options: MoveOptions,
+    },
+}
+
+/// How shards are moved.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct MoveOptions {
+    /// Maximum copy rate of each move per second, such as `500KiB` or `64MiB` [default: 16MiB]
+    #[arg(long, value_name = "BYTES", value_parser = rate)]
+    pub rate: Option<u64>,
+    /// Time limit for each of the two steps of a handover, during which writes wait; the first attempt gets 45ms [default: 2s]
+    #[arg(long, value_name = "DURATION", value_parser = pause)]
+    pub longest_pause: Option<Duration>,
+    /// Start all moves at once, and return without waiting for them
+    #[arg(long)]
+    pub detach: bool,
+    /// Only show what would move
+    #[arg(long, conflicts_with = "detach")]
+    pub dry_run: bool,
+}
+
+impl MoveOptions {
+    pub(super) fn destination(&self, target: GroupId) -> Destination {
+        let usual = Destination::new(target);
+        Destination {
+            target,
+            bytes_per_second: self.rate.unwrap_or(usual.bytes_per_second),
+            longest_pause: self.longest_pause.map_or(usual.longest_pause, units::span),
+        }
+    }
+}
+
+/// Shards on the command line.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Selection {
+    /// Every shard.
+    All,
+    /// From the first to the last, inclusive.
+    Range(ShardId, ShardId),
+}
+
+impl FromStr for Selection {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Selection, String> {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        match (first.parse(), last.parse()) {
+            (Ok(first), Ok(last)) if first <= last => Ok(Selection::Range(first, last)),
+            _ if text == "all" => Ok(Selection::All),
+            _ => Err("expected a shard such as s5, an ascending range such as s5-s9, or `all`".to_owned()),
+        }
+    }
+}
+
+/// Reads bytes per second.
+fn rate(text: &str) -> Result<u64, String> {
+    let text = text.strip_suffix("/s").unwrap_or(text);
+    let read = |(unit, shift): (&str, u32)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << shift);
+    let rate = [("KiB", 10), ("MiB", 20), ("GiB", 30)].into_iter().find_map(read).filter(|rate| *rate > 0);
+    rate.ok_or_else(|| "expected a whole number above 0 with the unit KiB, MiB or GiB, such as `16MiB`".to_owned())
+}
+
+fn pause(text: &str) -> Result<Duration, String> {
+    let allowed = Duration::from_millis(1)..=Duration::from_secs(60);
+    Some(units::parse(text)?).filter(|pause| allowed.contains(pause)).ok_or_else(|| "expected 1ms to 1m".to_owned())
+}
