@@ -18,7 +18,7 @@ use crate::settings::{Settings, TlsMode};
 use crate::target::Topology;
 
 /// The longest wait for a group to elect a leader.
-const ELECTION: Duration = Duration::from_secs(5);
+pub(super) const ELECTION: Duration = Duration::from_secs(5);
 /// Interval between requests to a group without a leader.
 const PAUSE: Duration = Duration::from_millis(20);
 

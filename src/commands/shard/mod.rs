@@ -138,9 +138,9 @@ async fn move_to(context: &Context, shards: &[Selection], group: GroupId, option
 
 async fn even_out(context: &Context, without: &[GroupId], options: &MoveOptions) -> Outcome {
     without.iter().try_for_each(|group| check_group(context, *group))?;
-    let survey = Survey::take(context).await;
+    let mut survey = Survey::take(context).await;
     let mut groups = groups(context);
-    groups.iter().try_for_each(|group| survey.leader(*group).map(drop))?;
+    survey.await_leaders(context, groups.clone()).await?;
     groups.retain(|group| !without.contains(group));
     // Moves in progress count as done, so that the command continues where it was interrupted.
     let heading = |shard| survey.undecided(shard).map_or(survey.owner(shard).owner, |status| status.target);
@@ -155,14 +155,16 @@ async fn even_out(context: &Context, without: &[GroupId], options: &MoveOptions)
 async fn stop(context: &Context, selections: &[Selection], action: MoveAction) -> Outcome {
     let mut shards = named(context, selections)?;
     let mut survey = Survey::take(context).await;
-    shards.iter().try_for_each(|shard| survey.leader(survey.owner(*shard).owner).map(drop))?;
+    let led = survey.await_leaders(context, survey.owners(&shards)).await;
     let idle: Vec<ShardId> = shards.extract_if(.., |shard| survey.undecided(*shard).is_none()).collect();
-    if selections.contains(&Selection::All) {
-        if shards.is_empty() {
-            output::remark("No shard is moving");
-            return Ok(Exit::Done);
-        }
-    } else if !idle.is_empty() {
+    let is_all = selections.contains(&Selection::All);
+    if is_all && shards.is_empty() {
+        led?;
+        output::remark("No shard is moving");
+        return Ok(Exit::Done);
+    }
+    if !is_all && !idle.is_empty() {
+        led?;
         let failure = Failure::failed(format!("there is no move of {} in progress", words::shards(idle)));
         return Err(failure.hint("`drachma shard list --moving` shows the moves; to undo one, move the shard back"));
     }
@@ -184,5 +186,6 @@ async fn stop(context: &Context, selections: &[Selection], action: MoveAction) -
         rows.push(vec![Cell::text(shard), Cell::text(source), Cell::text(target), Cell::text(result)]);
     }
     output::print(context.format, &["shard", "from", "to", "result"], &rows)?;
-    Ok(exit)
+    // A group without a leader may have further moves.
+    led.map(|()| exit)
 }

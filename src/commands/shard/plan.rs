@@ -32,10 +32,12 @@ impl Planned {
 /// Moves the shards that are not in their target groups yet, or only shows them.
 pub(super) async fn carry_out(
     context: &Context,
-    survey: Survey,
+    mut survey: Survey,
     targets: &BTreeMap<ShardId, GroupId>,
     options: &MoveOptions,
 ) -> Outcome {
+    let leaving = targets.keys().filter(|shard| survey.owner(**shard).owner != targets[shard]);
+    survey.await_leaders(context, survey.owners(leaving)).await?;
     let plan = plan(&survey, targets)?;
     if plan.is_empty() {
         output::remark("Nothing to move");
@@ -65,7 +67,6 @@ fn plan(survey: &Survey, targets: &BTreeMap<ShardId, GroupId>) -> Result<Vec<Pla
             return Err(other_target(shard, Some(other.target)));
         }
         if owner.owner != to {
-            survey.leader(owner.owner)?;
             plan.push(Planned { shard, term: owner.term, from: owner.owner, to });
         }
     }

@@ -1,6 +1,6 @@
 //! The shards and moves of a cluster, as its groups report them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep};
 
 use super::words;
 use crate::commands::Context;
-use crate::commands::context::unexpected;
+use crate::commands::context::{ELECTION, unexpected};
 use crate::exit::Failure;
 
-/// Interval between orders to a group without a leader.
+/// Interval between requests to a group without a leader.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The last report of every group.
@@ -65,6 +65,24 @@ impl Survey {
                 self.groups.insert(*group, report);
             }
         }
+    }
+
+    /// Waits until these groups have leaders: at most for the response timeout, and no longer than an election takes.
+    pub(super) async fn await_leaders(&mut self, context: &Context, groups: BTreeSet<GroupId>) -> Result<(), Failure> {
+        let end = Instant::now() + context.timeout.min(ELECTION);
+        loop {
+            let found = groups.iter().try_for_each(|group| self.leader(*group).map(drop));
+            if found.is_ok() || Instant::now() >= end {
+                return found;
+            }
+            sleep(PAUSE).await;
+            self.update(context, |group| groups.contains(&group)).await;
+        }
+    }
+
+    /// The groups that have these shards.
+    pub(super) fn owners<'a>(&self, shards: impl IntoIterator<Item = &'a ShardId>) -> BTreeSet<GroupId> {
+        shards.into_iter().map(|shard| self.owner(*shard).owner).collect()
     }
 
     pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
