@@ -14,6 +14,7 @@ mod levels;
 mod members;
 mod metrics;
 mod mixtures;
+mod moves;
 mod paused;
 mod planted;
 mod reads;

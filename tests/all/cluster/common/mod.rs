@@ -228,8 +228,9 @@ impl World {
             expected.entry(transfer.debit).or_insert((0, opening)).0 += transfer.amount;
             expected.entry(transfer.credit).or_insert((0, opening)).1 += transfer.amount;
         }
+        let map = self.wait(self.client.current_map(None)).unwrap().map;
         for group in self.groups() {
-            let owner = |account: &AccountId| self.local.settings().shard_map().owner_of(*account) == Some(group);
+            let owner = |account: &AccountId| map.owner_of(*account) == Some(group);
             let expected: BTreeMap<_, _> = expected.iter().filter(|(id, _)| owner(id)).map(|(k, v)| (*k, *v)).collect();
             for node in self.members(group) {
                 let found = self.changed(node, group);

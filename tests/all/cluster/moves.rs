@@ -1,0 +1,229 @@
+//! Shards that move between groups: under load, with failures, and by every command.
+
+use std::process::{Command, Stdio};
+
+use drachma::settings::Settings;
+use drachma_client::{Client, Level, Status};
+use drachma_protocol::ids::{AccountId, GroupId, ShardId, TransferId, TxnId};
+use drachma_protocol::message::operator::{MovePhase, MoveStatus, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::model::{List, ListOf, ListedRows, Outcome, Pend, PendingState, PostPending, Reason, Transfer};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::cluster::common::load::{Answered, Load, Plan, outcomes};
+use crate::cluster::common::{PATIENCE, World, text, transfer};
+
+const G1: GroupId = GroupId(1);
+
+impl World {
+    /// Runs a command line that must end with this status. Returns standard output, then standard error.
+    fn says(&self, status: i32, line: &str) -> String {
+        let timeout = if status == 3 { "1s" } else { "30s" };
+        let words: Vec<&str> = line.split(' ').chain(["--timeout", timeout]).collect();
+        let output = self.drachma(&words);
+        let said = text(&output.stdout) + &text(&output.stderr);
+        assert_eq!(output.status.code(), Some(status), "{line}:\n{said}");
+        said
+    }
+
+    #[track_caller]
+    fn expect(&self, status: i32, line: &str, part: &str) {
+        let said = self.says(status, line);
+        assert!(said.contains(part), "{line}: no `{part}` in:\n{said}");
+    }
+
+    fn owners(&self) -> Vec<u16> {
+        self.wait(self.client.current_map(None)).unwrap().map.owners.iter().map(|group| group.0).collect()
+    }
+
+    /// Waits until the move of a shard from g1 is as wanted.
+    fn await_move(&mut self, shard: u16, is_so: impl Fn(&MoveStatus) -> bool) {
+        let end = std::time::Instant::now() + PATIENCE;
+        loop {
+            let leader = self.leader(G1, None);
+            let found = self.ask(leader, G1, OperatorCall::Moves(NoArguments {}));
+            let is_it = |status: &MoveStatus| status.shard == ShardId(shard) && is_so(status);
+            if matches!(&found, Some(OperatorAnswer::Moves(page)) if page.moves.iter().any(is_it)) {
+                return;
+            }
+            assert!(std::time::Instant::now() < end, "{found:?}");
+        }
+    }
+
+    fn kill_all(&mut self, group: GroupId) {
+        self.local.kill_all(&self.members(group)).unwrap();
+    }
+}
+
+/// Clients that never give up, so that every answer must be final.
+fn load(world: &mut World) -> Load {
+    Load::start(world, Plan { clients: 8, deadline: PATIENCE, ..Plan::default() })
+}
+
+fn assert_no_errors(answers: &[Answered]) {
+    let is_fine = |it: &&Answered| matches!(it.status, Status::Committed | Status::Rejected(Reason::ExceedsCredits));
+    let failed: Vec<&Answered> = answers.iter().filter(|it| !is_fine(it)).collect();
+    assert!(failed.is_empty(), "{failed:?}");
+    println!("{} transfers, the slowest in {:?}", answers.len(), answers.iter().map(|it| it.took).max());
+}
+
+#[test]
+fn shards_move_away_and_back_under_load_and_survive_a_restart() {
+    let mut world = World::start("shards_move_away_and_back_under_load_and_survive_a_restart");
+    let mut expected = world.owners();
+    let load = load(&mut world);
+    for line in ["s0-s2,s30 g3", "s0-s2 g2", "s0,s1 g1"] {
+        load.wait_committed(300);
+        print!("{}", world.says(0, &format!("shard move {line}")));
+    }
+    load.wait_committed(300);
+    let answers = load.stop();
+    assert_no_errors(&answers);
+    world.verify(&outcomes(&answers));
+
+    world.groups().into_iter().for_each(|group| world.kill_all(group));
+    world.verify(&outcomes(&answers));
+    (expected[2], expected[30]) = (2, 3);
+    assert_eq!(world.owners(), expected);
+    assert_eq!(world.says(0, "account list --output json").lines().count(), 9000);
+    let committed = answers.iter().filter(|it| it.status == Status::Committed).count();
+    assert_eq!(world.says(0, "transfer list --code 1 --limit 1000000 --output json").lines().count(), committed);
+}
+
+#[test]
+fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
+    let mut world = World::start("a_move_goes_on_when_the_leaders_of_source_and_target_are_killed");
+    let load = load(&mut world);
+    load.wait_committed(500);
+    world.says(0, "shard move s0-s3 g2 --rate 1KiB --detach");
+    for group in [G1, GroupId(2)] {
+        let leader = world.leader(group, None);
+        world.local.kill(leader).unwrap();
+        world.leader(group, Some(leader));
+        load.wait_committed(100);
+    }
+    world.says(0, "shard move s0-s4 g2");
+    load.wait_committed(100);
+    let answers = load.stop();
+    assert_no_errors(&answers);
+    assert_eq!(world.owners()[..6], [2, 2, 2, 2, 2, 1]);
+    world.verify(&outcomes(&answers));
+}
+
+fn page(world: &World, client: &Client, from: Option<u128>, limit: u32) -> (Vec<u128>, Option<u128>) {
+    let list = List { of: ListOf::Account(AccountId(1)), newest: false, since: None, until: None, from, limit };
+    let listed = world.wait(client.list(G1, list, None)).unwrap();
+    let ListedRows::Posted(rows) = listed.rows else { panic!("{listed:?}") };
+    (rows.iter().map(|row| row.transfer.id.0).collect(), listed.next)
+}
+
+#[test]
+fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_it() {
+    let mut world = World::start("tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_it");
+    // Accounts 1 and 2 are in s0, which moves; 2000 stays in g1.
+    let (session, paid) = (world.client.session(), |id| transfer(id, 1, 2, 1));
+    for id in 1..=5 {
+        let done = world.wait(session.transfer(paid(id), Level::Session, None)).unwrap();
+        assert_eq!(done.answer.status, Status::Committed);
+    }
+    let cancelled = Outcome::Rejected(Reason::Cancelled);
+    assert_eq!(world.wait(world.client.cancel(TxnId::from(&paid(6)), None)), Ok(cancelled));
+    let held = transfer(7, 1, 2000, 3);
+    assert_eq!(world.wait(world.client.pend(Pend { transfer: held, timeout: None }, None)).status, Status::Committed);
+    let (token, (_, cursor)) = (session.token(), page(&world, &world.client, None, 2));
+    // Each has to find out about the move by itself.
+    let clients: [Client; 8] = std::array::from_fn(|first| world.connect(first, Some(PATIENCE)));
+
+    world.says(0, "shard move s0 g3");
+    let resumed = clients[0].resume(token).unwrap();
+    let balance =
+        || world.wait(resumed.read(AccountId(2), Level::Session, None)).unwrap().0.unwrap().balance().magnitude;
+    assert_eq!(balance(), 15);
+    let again = world.wait(clients[1].transfer(paid(1), None));
+    assert_eq!((again.status, again.replayed), (Status::Committed, true));
+    assert_eq!(world.wait(clients[2].transfer(paid(6), None)).status, cancelled.into());
+    assert_eq!(page(&world, &clients[3], cursor, 10), (vec![3, 4, 5], None));
+    let states = || Vec::from_iter(world.wait(clients[4].find(held.id, None)).unwrap().iter().map(|row| row.state));
+    assert_eq!(states(), [Some(PendingState::Open)]);
+    let Transfer { id: pending, debit, credit, .. } = held;
+    let post = PostPending { id: TransferId(8), pending, debit, credit, ..PostPending::default() };
+    assert_eq!(world.wait(clients[5].post(post, None)).status, Status::Committed);
+    assert_eq!(states(), [Some(PendingState::Posted)]);
+    let done = world.wait(resumed.transfer(transfer(9, 3, 2, 4), Level::Session, None)).unwrap();
+    assert_eq!(done.answer.status, Status::Committed);
+    // The log of g3 has none of the transfers that brought account 2 to 15.
+    world.expect(0, "log n7", "Update, 2, 19>");
+    assert_eq!(world.says(0, "committed n1 --output json").lines().count(), 1);
+
+    world.says(0, "shard move s0 g1");
+    assert_eq!(balance(), 19);
+    assert_eq!(page(&world, &clients[3], cursor, 10), (vec![3, 4, 5, 8], None));
+    world.expect(0, "audit", "clean");
+
+    world.says(0, "shard move s0 g2");
+    world.kill_all(G1);
+    assert_eq!(world.wait(clients[6].transfer(paid(10), None)).status, Status::Committed);
+    assert!(world.wait(clients[7].session().read(AccountId(2), Level::Any, None)).is_ok());
+}
+
+#[test]
+fn a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled() {
+    let mut world = World::start("a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled");
+    let founding = world.owners();
+    world.expect(2, "shard move s0 g4", "there is no group g4; the groups are g1, g2, g3");
+    world.expect(2, "shard move s60-s66 g1", "there is no shard s66; the shards are s0 to s65");
+    world.expect(1, "shard move s0 g1", "g1 already has s0");
+    world.expect(1, "shard move s0-s8 g2 --detach", "9 shards would leave g1 at once");
+    world.expect(1, "shard cancel s0", "there is no move of s0 in progress");
+    world.expect(2, "shard balance --without g1,g2,g3", "leaves no group");
+
+    world.kill_all(GroupId(3));
+    world.expect(3, "shard move s65 g1", "g3 has no leader");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
+    command.args(["shard", "move", "s0,s1", "g3", "--config"]).arg(world.local.data().join("cluster.toml"));
+    let waiting = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    world.await_move(0, |status| status.phase == MovePhase::Waiting);
+    kill_process(Pid::from_child(&waiting), Signal::INT).unwrap();
+    let output = waiting.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(130), "{}", text(&output.stderr));
+    world.expect(0, "status", "s0 to g3: waiting (no response from g3)");
+    world.expect(1, "shard move s0 g2", "s0 is already moving to g3");
+    // The moves of g3 are unknown.
+    world.expect(3, "shard pause all", "paused");
+
+    world.start_all();
+    world.expect(0, "shard list --moving --output json", r#""to":"g3","phase":"paused""#);
+    world.expect(0, "shard cancel s0", "cancelled");
+    assert_eq!(world.owners(), founding);
+    world.expect(0, "shard move s0,s1 g3", "moved");
+    world.expect(0, "audit", "clean");
+}
+
+#[test]
+fn a_file_and_balance_place_shards_and_a_full_group_takes_none() {
+    let settings = Settings::parse(&format!("{SMALL}[limits]\naccounts = 450\n"), "small").unwrap();
+    let world = World::start_with("a_file_and_balance_place_shards_and_a_full_group_takes_none", settings);
+    let file = world.local.data().join("shards.csv");
+    let load = format!("shard load {}", file.display());
+    std::fs::write(&file, "Shard,Cluster,Range\nD1,C2,1-150\n").unwrap();
+    world.expect(2, &load, "shards.csv:2: a range must cover whole shards");
+    std::fs::write(&file, "Shard,Cluster,Range\nD1,C2,1-100\nD2,C1,101-300\n").unwrap();
+    world.expect(0, &format!("{load} --dry-run"), "1 of 6 shards would move");
+    assert_eq!(world.owners(), [1, 1, 1, 2, 2, 2]);
+    world.says(0, &load);
+    world.expect(0, &load, "Nothing to move");
+    world.expect(1, "shard move s1 g2 --detach", "g2 has no room for it");
+    world.expect(1, "shard balance --without g1", "g2 has no room for it");
+    assert_eq!(world.owners(), [2, 1, 1, 2, 2, 2]);
+    world.says(0, "shard balance");
+    assert_eq!(world.owners(), [2, 1, 1, 2, 2, 1]);
+    world.expect(0, "audit", "clean");
+}
+
+/// Two groups of one node, with three shards of 100 accounts each.
+const SMALL: &str = r#"
+node = [{ id = "n1" }, { id = "n2" }]
+group = [{ id = "g1", nodes = ["n1"] }, { id = "g2", nodes = ["n2"] }]
+cluster = { name = "small" }
+placement = { mode = "range", shards = 6 }
+data_set = { accounts = 600 }
+"#;
