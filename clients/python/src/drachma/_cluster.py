@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import random
 from collections.abc import Awaitable, Callable, Iterable
@@ -39,6 +40,8 @@ FIRST_MAP = 0.3
 LAST_MAP = 2.0
 # The deadline that is sent to nodes for a request without one.
 NO_DEADLINE = 10.0
+# Minimum interval at which the client looks for moves because a group does not respond.
+LOOK_EVERY = 0.1
 
 T = TypeVar("T")
 # A duration, as callers pass it.
@@ -86,13 +89,18 @@ class Deadline:
 class Backoff:
     """Pauses of 2 ms, doubled each time up to 200 ms, less a random part of at most a half."""
 
-    def __init__(self) -> None:
+    def __init__(self, growth: float = 2.0) -> None:
         """Starts with the shortest pause."""
-        self._pause = FIRST_PAUSE
+        self._pause, self._growth = FIRST_PAUSE, growth
+
+    @classmethod
+    def of_moves(cls) -> Backoff:
+        """Pauses for a request that may meet the handover of a shard: they add at most a third to the wait."""
+        return cls(4 / 3)
 
     def next(self, at_least: float = 0.0) -> float:
         """The next pause."""
-        pause, self._pause = self._pause, min(self._pause * 2, LONGEST_PAUSE)
+        pause, self._pause = self._pause, min(self._pause * self._growth, LONGEST_PAUSE)
         return max(at_least, pause * (1 - random.random() / 2))
 
     async def wait(self, deadline: Deadline) -> None:
@@ -187,7 +195,8 @@ class Changed:
     """A refusal after which the request must be changed."""
 
     why: Why
-    node: int
+    # `None` if no node has refused it: the group does not respond, and has lost a shard.
+    node: int | None
 
 
 class Cluster:
@@ -211,6 +220,10 @@ class Cluster:
         self._hedging = Hedging()
         # Nodes that have left a request unanswered and sent nothing since: they are tried last.
         self._silent: set[int] = set()
+        # For each group, the epoch of the first map without the shard that it lost last.
+        self._losses: dict[int, int] = {}
+        self._looking: asyncio.Future[None] | None = None
+        self._next_look = 0.0
 
     async def _start(self) -> None:
         """Gets the map from the first endpoint that responds; the next one is tried in parallel with a slow one."""
@@ -267,10 +280,14 @@ class Cluster:
         return connection.welcome
 
     def _take_map(self, done: MapDone) -> bool:
-        """Uses a map if it is newer; returns whether it is."""
-        if self._routes is not None and done.map.epoch <= self._routes.epoch:
+        """Merges a map into the known one; returns whether it has news."""
+        routes = Routes(done) if self._routes is None else self._routes.merged(done)
+        if routes is None:
             return False
-        self._routes = Routes(done)
+        if self._routes is not None:
+            owners = zip(self._routes.map.owners, routes.map.owners, strict=True)
+            self._losses |= {before: routes.epoch for before, now in owners if before != now}
+        self._routes = routes
         for node, address in self._routes.addresses.items():
             link = self._links.get(node)
             if link is None or link.address != address:
@@ -287,7 +304,7 @@ class Cluster:
         return self._routes
 
     async def _refresh(self, node: int) -> bool:
-        """Fetches the map from a node; returns whether it is newer than the known one."""
+        """Merges the map of a node into the known one; returns whether the node has responded."""
         link = self._links.get(node)
         if link is None:
             return False
@@ -296,10 +313,34 @@ class Cluster:
             done = await asyncio.wait_for(connection.send(NO_GROUP, MapCall(self._map.epoch)), FIRST_SILENCE)
         except (ConnectionLost, asyncio.TimeoutError):
             return False
-        return isinstance(done, MapDone) and self._take_map(done)
+        if isinstance(done, MapDone):
+            self._take_map(done)
+        return isinstance(done, MapDone)
+
+    def _look_for_moves(self, silent: int | None) -> None:
+        """Asks for a map in the background, unless that was done lately; preferably outside a silent group."""
+        now = asyncio.get_running_loop().time()
+        if now < self._next_look or len(self._map.groups) == 1 or not (self._looking is None or self._looking.done()):
+            return
+        self._next_look = now + LOOK_EVERY
+        members = () if silent is None else self._map.groups.get(silent, ())
+        nodes = random.sample(list(self._links), len(self._links))
+        nodes.sort(key=lambda node: (node in members, node in self._silent or self._links[node].failed))
+
+        async def ask(node: int) -> bool | None:
+            return await self._refresh(node) or None
+
+        async def look() -> None:
+            # Requests report the trouble themselves.
+            with contextlib.suppress(DrachmaError):
+                await race([functools.partial(ask, node) for node in nodes], self._hedging.delay)
+
+        self._looking = asyncio.ensure_future(look())
 
     async def close(self) -> None:
         """Closes all connections."""
+        if self._looking is not None:
+            self._looking.cancel()
         for link in self._links.values():
             link.close()
         await asyncio.sleep(0)
@@ -308,11 +349,13 @@ class Cluster:
         """The connection to one node."""
         return await self._links[node].open(self.cluster)
 
-    async def _ask(self, group: int, call_of: CallOf, deadline: Deadline) -> Any:
+    async def _ask(self, group: int, call_of: CallOf, deadline: Deadline, routed: int | None = None) -> Any:
         """Tries the nodes of a group until one of them responds.
 
-        Returns the response, or `Changed`; raises `Unavailable` or `Unknown` at the deadline.
+        Returns the response, or `Changed`; raises `Unavailable` or `Unknown` at the deadline. `routed` is the epoch of
+        the map by which the group was chosen; by default the present one.
         """
+        routed = self._map.epoch if routed is None else routed
         ask = _Ask(group, call_of, deadline, look=self._hedging.delay)
         try:
             while True:
@@ -321,6 +364,10 @@ class Cluster:
                     return answer
                 if not ask.pending:
                     self._check_identity(group)
+                # A group that is down cannot say that a shard has left it.
+                if self._losses.get(group, 0) > routed:
+                    return Changed(Why.MOVED, None)
+                self._look_for_moves(group)
                 pause = ask.backoff.next()
                 if ask.pending:
                     pause = max(pause, ask.look)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -21,6 +22,8 @@ from ._messages import (
     CreatedDone,
     LookupCall,
     OutcomeDone,
+    PositionCall,
+    PositionDone,
     ReadCall,
     ReadDone,
     Session,
@@ -40,6 +43,7 @@ from ._model import (
     TxnId,
     Verdict,
 )
+from ._routing import TOP
 from ._rules import check_transfers
 
 # A session recognises its last 1,024 sequence numbers, so it may have this number of commands in flight.
@@ -112,6 +116,16 @@ def unexpected(answer: Any) -> DrachmaError:
     return DrachmaError(f"unexpected response: {type(answer).__name__}")
 
 
+class MovedAway(Exception):
+    """A group no longer owns an account or key."""
+
+    def __init__(self, change: Changed, group: int) -> None:
+        """Stores the refusal, and its group."""
+        super().__init__()
+        self.change = change
+        self.group = group
+
+
 class Ledger(Cluster):
     """The calls for accounts and transfers."""
 
@@ -131,10 +145,47 @@ class Ledger(Cluster):
         return Deadline(self.timeout if timeout is Default.TIMEOUT else seconds(timeout, "timeout"))
 
     async def _changed(self, change: Changed, group: int, deadline: Deadline, backoff: Backoff) -> None:
-        """Fetches the map after `Moved`. Pauses if it is no newer, to avoid a busy loop."""
-        if not await self._refresh(change.node):
+        """Fetches the map after `Moved`. Pauses if it has no news, to avoid a busy loop."""
+        if change.node is not None and not await self._has_news(change.node):
             if deadline.passed:
                 raise self._not_final(group)
+            await backoff.wait(deadline)
+
+    async def _has_news(self, node: int | None) -> bool:
+        """Fetches the map from a node; returns whether the known one has changed meanwhile."""
+        epoch = self._map.epoch
+        if node is not None:
+            await self._refresh(node)
+        return self._map.epoch != epoch
+
+    async def _before_retry(self, group: int, has_moved: bool, deadline: Deadline, backoff: Backoff) -> None:
+        """Pauses after results that are not final, unless they lead to a newer map."""
+        if not (has_moved and await self._has_news(self._hints.get(group))):
+            await backoff.wait(deadline)
+
+    async def _position(
+        self, group: int, everywhere: bool, deadline: Deadline, routed: int | None = None
+    ) -> PositionDone:
+        """The position of a group, which includes everything acknowledged before.
+
+        Raises `MovedAway` if the group is down and has lost a shard since the map with the epoch `routed`.
+        """
+        epoch = self._map.epoch
+        answer = await self._ask(group, lambda span: PositionCall(everywhere, span, epoch), deadline, routed)
+        if isinstance(answer, Changed):
+            raise MovedAway(answer, group)
+        if not isinstance(answer, PositionDone):
+            raise unexpected(answer)
+        return answer
+
+    async def _learn(self, group: int, deadline: Deadline) -> None:
+        """Learns every move from or to a group that had ended before this call."""
+        backoff = Backoff()
+        while True:
+            with contextlib.suppress(MovedAway):
+                await self._position(group, False, deadline)
+                if await self._refresh(self._hints[group]):
+                    return
             await backoff.wait(deadline)
 
     # Transfers
@@ -174,7 +225,7 @@ class Ledger(Cluster):
         check_transfers(transfers)
         results: dict[int, Result] = {}
         deadline = self._deadline(timeout)
-        await self._settle(dict(enumerate(transfers)), results, deadline, Backoff())
+        await self._settle(dict(enumerate(transfers)), results, deadline, Backoff.of_moves())
         await self._explain(
             (error, [TxnId(transfer.id, transfer.debit)])
             for place, transfer in enumerate(transfers)
@@ -201,6 +252,7 @@ class Ledger(Cluster):
         self, todo: dict[int, Transfer], results: dict[int, Result], deadline: Deadline, backoff: Backoff
     ) -> None:
         """Splits transfers by group and kind, and sends every part until all of it is final."""
+        epoch = self._map.epoch
         parts: dict[tuple[int, CommandKind], list[int]] = defaultdict(list)
         for place, transfer in todo.items():
             group = self._map.group_of_account(transfer.debit)
@@ -211,7 +263,7 @@ class Ledger(Cluster):
             kind = CommandKind.TRANSFERS if other in (None, group) else CommandKind.TRANSACT
             parts[group, kind].append(place)
         await all_of(
-            self._batch(kind, group, {place: todo[place] for place in chunk}, results, deadline, backoff)
+            self._batch(kind, (group, epoch), {place: todo[place] for place in chunk}, results, deadline, backoff)
             for (group, kind), places in parts.items()
             for chunk in _chunks(places)
         )
@@ -219,14 +271,14 @@ class Ledger(Cluster):
     async def _batch(
         self,
         kind: CommandKind,
-        group: int,
+        route: tuple[int, int],
         todo: dict[int, Transfer],
         results: dict[int, Result],
         deadline: Deadline,
         backoff: Backoff,
     ) -> None:
         """Sends commands until everything is final; splits the rest again if there is a newer map."""
-        epoch = self._map.epoch
+        group, epoch = route
         while todo and epoch == self._map.epoch:
             body = encode(tuple[Transfer, ...], todo.values())
             command = Command(kind, None, next(self._sequence), epoch, len(todo), body)
@@ -267,20 +319,13 @@ class Ledger(Cluster):
     async def _after_items(self, answer: TransfersDone, group: int, deadline: Deadline, backoff: Backoff) -> None:
         """What to do between two attempts of items that are not final."""
         words = {item.result for item in answer.items}
-        await backoff.wait(deadline)
-        if NotYet.MOVED in words:
-            await self._refresh_from(group)
+        await self._before_retry(group, NotYet.MOVED in words, deadline, backoff)
         if deadline.passed:
             raise (
                 Unavailable("a group could not be reached")
                 if NotYet.UNAVAILABLE in words
                 else Unknown("undecided at the deadline")
             )
-
-    async def _refresh_from(self, group: int) -> bool:
-        """Fetches the map from the node that last responded for a group."""
-        node = self._hints.get(group)
-        return node is not None and await self._refresh(node)
 
     # Accounts
 
@@ -289,87 +334,93 @@ class Ledger(Cluster):
     ) -> list[CreateResult]:
         """Creates accounts; returns the results in their order. `MOVED`: the id is reserved, or cannot exist."""
         results: dict[int, CreateResult] = {}
-        await self._create(dict(enumerate(accounts)), results, self._deadline(timeout), Backoff())
+        await self._create(dict(enumerate(accounts)), results, self._deadline(timeout), Backoff.of_moves())
         return [results[place] for place in range(len(accounts))]
 
     async def _create(
         self, todo: dict[int, NewAccount], results: dict[int, CreateResult], deadline: Deadline, backoff: Backoff
     ) -> None:
+        epoch = self._map.epoch
         parts: dict[int, list[int]] = defaultdict(list)
         for place, account in todo.items():
             group = self._map.group_of_account(account.id)
-            if group is None:
+            if group is None or account.id >= TOP - self._map.shards:
                 results[place] = CreateResult.MOVED
             else:
                 parts[group].append(place)
         await all_of(
-            self._create_in(group, {place: todo[place] for place in chunk}, results, deadline, backoff)
+            self._create_in((group, epoch), {place: todo[place] for place in chunk}, results, deadline, backoff)
             for group, places in parts.items()
             for chunk in _chunks(places)
         )
 
     async def _create_in(
         self,
-        group: int,
+        route: tuple[int, int],
         todo: dict[int, NewAccount],
         results: dict[int, CreateResult],
         deadline: Deadline,
         backoff: Backoff,
     ) -> None:
-        body = encode(tuple[NewAccount, ...], todo.values())
-        answer: Any = None
-        while not isinstance(answer, CreatedDone):
-            async with self._creating:
-                session = await self._session(group, deadline)
-                sequence, epoch = next(self._session_sequence), self._map.epoch
-                command = Command(CommandKind.CREATE_ACCOUNTS, session, sequence, epoch, len(todo), body)
-                answer = await self._ask(group, command.call, deadline)
-            if not isinstance(answer, Changed):
-                break
-            if answer.why is Why.UNKNOWN_SESSION:
-                if self._sessions.get(group) == session:
-                    del self._sessions[group]
-                await backoff.wait(deadline)
-            elif answer.why is Why.MOVED:
-                await self._changed(answer, group, deadline, backoff)
-                if self._map.epoch != epoch:
-                    await self._create(todo, results, deadline, backoff)
-                    return
-            else:
-                await backoff.wait(deadline)
-        if not isinstance(answer, CreatedDone):
-            raise unexpected(answer)
-        if len(answer.results) != len(todo):
-            raise DrachmaError("unexpected response: results of other accounts")
-        moved = {}
-        for place, result in zip(todo, answer.results, strict=True):
-            results[place] = result
-            if result is CreateResult.MOVED:
-                moved[place] = todo[place]
-        if moved and await self._refresh_from(group):
-            await self._create(moved, results, deadline, backoff)
-
-    async def _session(self, group: int, deadline: Deadline) -> Session:
-        """This client's session in a group, registered on first use."""
-        async with self._registering[group]:
-            backoff = Backoff()
-            while group not in self._sessions:
-                body = encode(SessionId, self._session_id)
-                command = Command(CommandKind.REGISTER, None, 0, self._map.epoch, 1, body)
-                answer = await self._ask(group, command.call, deadline)
-                if isinstance(answer, Session):
-                    self._sessions[group] = answer
-                elif isinstance(answer, Changed):
+        """Sends commands until no account is `MOVED`; splits the rest again if there is a newer map."""
+        group, epoch = route
+        while todo and epoch == self._map.epoch:
+            answer = await self._send_accounts(route, todo, deadline)
+            if isinstance(answer, Changed):
+                if answer.why is Why.MOVED:
                     await self._changed(answer, group, deadline, backoff)
                 else:
+                    await backoff.wait(deadline)
+                continue
+            if not isinstance(answer, CreatedDone):
+                raise unexpected(answer)
+            if len(answer.results) != len(todo):
+                raise DrachmaError("unexpected response: results of other accounts")
+            results.update(zip(todo, answer.results, strict=True))
+            todo = {place: account for place, account in todo.items() if results[place] is CreateResult.MOVED}
+            if todo:
+                await self._before_retry(group, True, deadline, backoff)
+        if todo:
+            await self._create(todo, results, deadline, backoff)
+
+    async def _send_accounts(self, route: tuple[int, int], todo: dict[int, NewAccount], deadline: Deadline) -> Any:
+        """Sends one command in this client's session."""
+        group, epoch = route
+        body = encode(tuple[NewAccount, ...], todo.values())
+        async with self._creating:
+            session = await self._session(route, deadline)
+            if isinstance(session, Changed):
+                return session
+            command = Command(
+                CommandKind.CREATE_ACCOUNTS, session, next(self._session_sequence), epoch, len(todo), body
+            )
+            answer = await self._ask(group, command.call, deadline, epoch)
+        if isinstance(answer, Changed) and answer.why is Why.UNKNOWN_SESSION and self._sessions.get(group) == session:
+            del self._sessions[group]
+        return answer
+
+    async def _session(self, route: tuple[int, int], deadline: Deadline) -> Session | Changed:
+        """This client's session in a group, registered on first use."""
+        group, epoch = route
+        async with self._registering[group]:
+            if group not in self._sessions:
+                command = Command(CommandKind.REGISTER, None, 0, epoch, 1, encode(SessionId, self._session_id))
+                answer = await self._ask(group, command.call, deadline, epoch)
+                if isinstance(answer, Changed):
+                    return answer
+                if not isinstance(answer, Session):
                     raise unexpected(answer)
+                self._sessions[group] = answer
             return self._sessions[group]
 
     # Reading
 
     async def read(self, account: int, timeout: Timeout = Default.TIMEOUT) -> Account | None:
         """The current account, or `None` if it does not exist: linearizable."""
-        deadline, backoff = self._deadline(timeout), Backoff()
+        return await self._read(account, self._deadline(timeout))
+
+    async def _read(self, account: int, deadline: Deadline) -> Account | None:
+        backoff = Backoff.of_moves()
         while True:
             group = self._map.group_of_account(account)
             if group is None:
@@ -389,7 +440,7 @@ class Ledger(Cluster):
         return found.balance
 
     async def _settled(self, kind: type[CancelCall], txn: TxnId, deadline: Deadline) -> Outcome | None:
-        backoff = Backoff()
+        backoff = Backoff.of_moves()
         while True:
             group = self._map.group_of_account(txn.first)
             if group is None:

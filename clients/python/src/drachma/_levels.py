@@ -15,22 +15,21 @@ from ._cluster import Backoff, Changed, Deadline, race
 from ._codec import decode, encode
 from ._errors import ConnectionLost, Denied, Differ, InvalidRequest, NotFinal, Rejected
 from ._ids import Id, number_of
-from ._ledger import Default, Result, Timeout, unexpected
+from ._ledger import Default, MovedAway, Result, Timeout, unexpected
 from ._messages import (
     Found,
     GroupSlot,
     Level,
-    PositionCall,
-    PositionDone,
     Refused,
     ReplicaReadCall,
     ReplicaReadDone,
+    ShardGroup,
     TokenBody,
     Why,
 )
 from ._model import Account, Got, Nothing, Reason, Transaction, Transfer
 from ._phases import Phases
-from ._store import Committed, Condition, Done, MovedAway, Operation, Read, Reply, Whole, expect
+from ._store import Committed, Condition, Done, Operation, Read, Reply, Whole, expect, shards_of, things_of
 
 TOKEN = "drachma-session-1:"
 # How long a replica may take before the next one is tried.
@@ -67,16 +66,29 @@ class Session:
     def __init__(self, client: Phases, token: str | None = None) -> None:
         """Continues the session of a token; raises `InvalidRequest` for a token of another cluster."""
         self._client = client
-        self._slots: dict[int, int] = {} if token is None else _slots_of(token, client.cluster)
+        body = TokenBody(0, ()) if token is None else _body_of(token, client.cluster)
+        self._slots = {one.group: one.slot for one in body.slots}
+        # The groups in which it has used each shard. A position says nothing about a shard that was used elsewhere: a
+        # lagging replica may still have it from before it moved there.
+        self._shards: dict[int, set[int]] = {}
+        for one in body.shards:
+            self._shards.setdefault(one.shard, set()).add(one.group)
 
     @property
     def token(self) -> str:
-        """What the session has written and read, as text."""
+        """What the session has written and read, as text. It stays valid when shards move."""
         slots = tuple(GroupSlot(group, slot) for group, slot in sorted(self._slots.items()))
-        return TOKEN + encode(TokenBody, TokenBody(self._client.cluster or 0, slots)).hex()
+        pairs = sorted((shard, group) for shard, groups in self._shards.items() for group in groups)
+        shards = tuple(ShardGroup(shard, group) for shard, group in pairs)
+        return TOKEN + encode(TokenBody, TokenBody(self._client.cluster or 0, slots, shards)).hex()
 
-    def _saw(self, group: int, slot: int) -> None:
+    def _saw(self, group: int, slot: int, shards: Iterable[int]) -> None:
         self._slots[group] = max(self._slots.get(group, 0), slot)
+        for shard in shards:
+            self._shards.setdefault(shard, set()).add(group)
+
+    def _shards_of(self, operations: Iterable[Read]) -> set[int]:
+        return shards_of(self._client._map, (things_of(one)[0] for one in operations))
 
     # Writing
 
@@ -116,29 +128,41 @@ class Session:
     async def _write(self, whole: Whole, level: Level, deadline: Deadline) -> tuple[Done, bool]:
         """Runs a command; also returns whether the level was met."""
         done = await self._client._carry_out(whole, deadline, level)
+        shards = shards_of(self._client._map, whole.things)
         if done.slot is not None:
             for group in done.groups:
-                self._saw(group, done.slot)
+                self._saw(group, done.slot, shards)
             return done, done.level_met
         if done.accepted:
             return done, True
         # Several groups: each reports its position, which includes this write.
-        everywhere = level is Level.ALL
-        met = await asyncio.gather(*(self._position(group, everywhere, deadline) for group in done.groups))
-        return done, all(met)
+        return done, await self._see(shards, level is Level.ALL, deadline)
 
-    async def _position(self, group: int, everywhere: bool, deadline: Deadline) -> bool:
-        epoch = self._client._map.epoch
-        try:
-            answer = await self._client._ask(group, lambda span: PositionCall(everywhere, span, epoch), deadline)
-        except NotFinal:
-            return False
-        if isinstance(answer, Changed):
-            return False
-        if not isinstance(answer, PositionDone):
-            raise unexpected(answer)
-        self._saw(group, answer.slot)
-        return answer.everywhere or not everywhere
+    async def _see(self, shards: set[int], everywhere: bool, deadline: Deadline) -> bool:
+        """Gets the positions of the owners of these shards; returns whether the level is met.
+
+        The map may be outdated: a replica at the current position of an earlier owner says that the shard has moved.
+        """
+        client = self._client
+
+        async def see(group: int, own: set[int], epoch: int) -> bool:
+            try:
+                done = await client._position(group, everywhere, deadline, epoch)
+                self._saw(group, done.slot, own)
+                if everywhere and done.everywhere:
+                    # The replicas of an earlier owner do not count.
+                    await client._learn(group, deadline)
+            except (NotFinal, MovedAway):
+                return False
+            return done.everywhere or not everywhere
+
+        while True:
+            groups, epoch = client._map.by_group(shards), client._map.epoch
+            met = all(await asyncio.gather(*(see(group, own, epoch) for group, own in groups.items())))
+            if met and (not everywhere or client._map.by_group(shards) == groups):
+                return True
+            if deadline.passed or client._map.epoch == epoch:
+                return False
 
     # Reading
 
@@ -150,7 +174,7 @@ class Session:
         `LINEARIZABLE` reads one snapshot across all groups, other levels one per group. `ALL` compares all replicas,
         and raises `Differ` if they are not equal.
         """
-        deadline, backoff = self._client._deadline(timeout), Backoff()
+        deadline, backoff = self._client._deadline(timeout), Backoff.of_moves()
         while True:
             try:
                 return await self._query(operations, level, deadline)
@@ -160,12 +184,7 @@ class Session:
     async def _query(self, operations: Sequence[Read], level: Level, deadline: Deadline) -> Seen:
         parts = self._client._split(operations)
         if level is Level.LINEARIZABLE:
-            replies, slots = await self._client._snapshot(operations, deadline)
-            for group in parts.keys() - slots.keys():
-                await self._position(group, False, deadline)
-            for group, slot in slots.items():
-                self._saw(group, slot)
-            return Seen(tuple(replies))
+            return await self._snapshot(operations, deadline)
         read_part = {Level.SESSION: self._as_session, Level.ANY: self._as_any, Level.ALL: self._as_all}[level]
         found = await asyncio.gather(
             *(
@@ -173,13 +192,24 @@ class Session:
                 for group, places in parts.items()
             )
         )
-        replies = [Nothing()] * len(operations)
+        replies: list[Reply] = [Nothing()] * len(operations)
         for places, part in zip(parts.values(), found, strict=True):
             for place, reply in zip(places, part.replies, strict=True):
                 replies[place] = reply
         ages = [part.age for part in found]
         age = None if None in ages else max((age for age in ages if age is not None), default=None)
         return Seen(tuple(replies), age, all(part.level_met for part in found))
+
+    async def _snapshot(self, operations: Sequence[Read], deadline: Deadline) -> Seen:
+        """Reads linearizably, and records the positions."""
+        routes, shards = self._client._map, self._shards_of(operations)
+        replies, slots = await self._client._snapshot(operations, deadline)
+        if slots and self._client._map is routes:
+            for group, own in routes.by_group(shards).items():
+                self._saw(group, slots[group], own)
+        else:
+            await self._see(shards, False, deadline)
+        return Seen(tuple(replies))
 
     async def balance(self, account: int, *, level: Level = Level.SESSION, timeout: Timeout = Default.TIMEOUT) -> int:
         """The balance of an account; raises `Rejected` with `NO_SUCH_ACCOUNT` if there is none."""
@@ -200,17 +230,27 @@ class Session:
 
         Finally from the leader, which always has.
         """
-        done = await self._first_replica(group, operations, self._slots.get(group, 0), True, deadline)
-        if done is not None and done.found is not None:
-            self._saw(group, done.slot)
-            return Seen(_replies(done.found))
-        return await self._from_leader(group, operations, deadline)
+        shards, after = self._shards_of(operations), self._slots.get(group, 0)
+        others = ((shard, other) for shard in shards for other in self._shards.get(shard, ()) if other != group)
+        elsewhere = {(shard, other): self._slots.get(other) for shard, other in others}
+        if elsewhere:
+            # A replica at the current position has all that the session has seen, or says that the shard has moved.
+            after = max(after, (await self._client._position(group, False, deadline)).slot)
+        done = await self._first_replica(group, operations, after, True, deadline)
+        if done is None or done.found is None:
+            return await self._from_leader(group, operations, deadline)
+        self._saw(group, done.slot, shards)
+        for (shard, other), slot in elsewhere.items():
+            # What the session has seen there meanwhile is not covered.
+            if self._slots.get(other) == slot:
+                self._shards[shard].discard(other)
+        return Seen(_replies(done.found))
 
     async def _as_any(self, group: int, operations: tuple[Read, ...], deadline: Deadline) -> Seen:
         """Reads from any replica, from its present state."""
         done = await self._first_replica(group, operations, 0, False, deadline)
         if done is not None and done.found is not None:
-            self._saw(group, done.slot)
+            self._saw(group, done.slot, self._shards_of(operations))
             return Seen(_replies(done.found), None if done.age is None else done.age / 1_000_000)
         # The result is too large, or no replica responds: the leader says which.
         return await self._from_leader(group, operations, deadline)
@@ -222,7 +262,7 @@ class Session:
         if done.found is None:
             replies, _ = await self._client._snapshot(operations, deadline)
             return Seen(tuple(replies), None, False)
-        self._saw(group, done.slot)
+        self._saw(group, done.slot, self._shards_of(operations))
         told = await asyncio.gather(
             *(self._until_told(group, node, operations, done.slot, late) for node in self._replicas(group))
         )
@@ -249,15 +289,10 @@ class Session:
     async def _from_leader(self, group: int, operations: tuple[Read, ...], deadline: Deadline) -> Seen:
         done = await self._client._look_in(group, operations, True, deadline)
         if done.found is not None:
-            self._saw(group, done.slot)
+            self._saw(group, done.slot, self._shards_of(operations))
             return Seen(_replies(done.found))
         # In doubt, or too large: a transaction waits for it, or reports it.
-        replies, slots = await self._client._snapshot(operations, deadline)
-        if group in slots:
-            self._saw(group, slots[group])
-        else:
-            await self._position(group, False, deadline)
-        return Seen(tuple(replies))
+        return await self._snapshot(operations, deadline)
 
     def _replicas(self, group: int) -> list[int]:
         """The replicas in random order, which spreads the load; silent ones come last."""
@@ -314,7 +349,7 @@ def _replies(found: Iterable[Found]) -> tuple[Reply, ...]:
     return tuple(one.reply for one in found)
 
 
-def _slots_of(token: str, cluster: int | None) -> dict[int, int]:
+def _body_of(token: str, cluster: int | None) -> TokenBody:
     """Decodes a token, which has exactly one valid form."""
     if not token.startswith(TOKEN):
         raise InvalidRequest("not a session token")
@@ -325,8 +360,9 @@ def _slots_of(token: str, cluster: int | None) -> dict[int, int]:
     except (ValueError, MalformedError) as error:
         raise InvalidRequest("not a session token") from error
     groups = [one.group for one in body.slots]
-    if data.hex() != digits or groups != sorted(set(groups)):
+    shards = [(one.shard, one.group) for one in body.shards]
+    if data.hex() != digits or groups != sorted(set(groups)) or shards != sorted(set(shards)):
         raise InvalidRequest("not a session token in its one form")
     if body.cluster != cluster:
         raise InvalidRequest("the session token belongs to another cluster")
-    return {one.group: one.slot for one in body.slots}
+    return body

@@ -300,11 +300,20 @@ class GroupSlot(Growing):
 
 
 @dataclass(frozen=True, slots=True)
+class ShardGroup(Record):
+    """A shard, and a group in which a session has used it."""
+
+    shard: U16
+    group: GroupId
+
+
+@dataclass(frozen=True, slots=True)
 class TokenBody(Growing):
     """Everything that a session has seen."""
 
     cluster: ClusterId
     slots: tuple[GroupSlot, ...]
+    shards: tuple[ShardGroup, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -382,11 +391,12 @@ Layout = Annotated[
 
 @dataclass(frozen=True, slots=True)
 class ShardMap(Record):
-    """The group of every shard."""
+    """The group of every shard, and its term, which each move raises."""
 
     epoch: Epoch
     layout: Layout
     owners: tuple[GroupId, ...]
+    terms: tuple[U64, ...]
 
 
 @dataclass(frozen=True, slots=True)

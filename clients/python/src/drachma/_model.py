@@ -445,7 +445,7 @@ class List(Record):
     newest: bool = False
     since: Date | None = None
     until: Date | None = None
-    from_: U64 | None = None
+    from_: U128 | None = None
     limit: U32 = 1024
 
 
@@ -648,7 +648,7 @@ class Listed(Record):
     """A page of a list, and where the next one starts."""
 
     rows: ListedRows
-    next: U64 | None
+    next: U128 | None
     # For operators: the user of each transfer. Empty for other users, and if no row has a user.
     by: tuple[str | None, ...] = ()
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import TypeVar
@@ -13,22 +14,26 @@ import xxhash
 from . import _model as o
 from ._cluster import Backoff, Deadline, Seconds, seconds
 from ._codec import encode
-from ._errors import Denied, DrachmaError, IdConflict, InvalidRequest, NotFinal, OtherAccount, Rejected
+from ._errors import Denied, DrachmaError, IdConflict, InvalidRequest, NotFinal, OtherAccount, Rejected, Unknown
 from ._ids import Id, number_of, refuse_zero
-from ._ledger import Default, Result, Timeout, all_of
+from ._ledger import Default, MovedAway, Result, Timeout, all_of
 from ._messages import CancelCall, LookupCall
+from ._routing import reserved_account
 from ._rules import check_transaction, check_transfers
-from ._store import Committed, MovedAway, Phase, Store, expect
+from ._store import Committed, Phase, Store, expect
 
 # A chain is a transaction, which has at most this number of operations.
 LONGEST_CHAIN = 1_024
 # The maximum number of rows of a page.
 LONGEST_PAGE = 1_024
+# The maximum number of times that a read of all groups begins.
+WALKS = 16
 
 # The possible members of a batch with chains.
 Member = o.Transfer | Phase
 # The attributes by which transfers of all groups can be listed.
 ByContent = o.OfCode | o.OfUserData128 | o.OfUserData64 | o.OfUserData32
+T = TypeVar("T")
 R = TypeVar("R", o.PostedRows, o.PendingRows, o.BalanceRows, o.RecordedRows)
 
 
@@ -131,7 +136,7 @@ class Phases(Store):
             for place, result in zip(places, await self._chain(members, is_open, deadline), strict=True):
                 results[place] = result
 
-        await all_of([self._settle(alone, results, deadline, Backoff()), *map(carry_out, chains)])
+        await all_of([self._settle(alone, results, deadline, Backoff.of_moves()), *map(carry_out, chains)])
         return [results[place] for place in range(len(batch))]
 
     async def _chain(self, members: list[Member], is_open: bool, deadline: Deadline) -> list[Result]:
@@ -197,6 +202,18 @@ class Phases(Store):
             raise OtherAccount(txn.id, others[0])
 
     async def _find(self, identity: int, deadline: Deadline) -> list[o.Recorded]:
+        found, is_complete = await self._find_once(identity, deadline)
+        # A group keeps the outcomes of a shard that has left, but not its pending transfers. So a pending transfer that
+        # moves meanwhile looks like a transaction without transfers.
+        if is_complete and any(row.outcome is o.Verdict.COMMITTED and row.transfer is None for row in found):
+            with contextlib.suppress(NotFinal):
+                again, is_complete = await self._between_moves(lambda: self._find_once(identity, deadline), deadline)
+                return again if is_complete else found
+        return found
+
+    async def _find_once(self, identity: int, deadline: Deadline) -> tuple[list[o.Recorded], bool]:
+        """The records of an id, and whether every group has responded."""
+
         async def find_in(group: int) -> list[o.Recorded] | NotFinal:
             try:
                 pages = [page async for page in self._pages(o.List(o.OfId(identity)), group, deadline)]
@@ -209,15 +226,34 @@ class Phases(Store):
         silent = [answer for answer in answers if isinstance(answer, NotFinal)]
         if silent and all(row.outcome is not o.Verdict.COMMITTED for row in found):
             raise silent[0]
-        return _merged(found)
+        return _merged(found), not silent
+
+    async def _between_moves(self, walk: Callable[[], Awaitable[T]], deadline: Deadline) -> T:
+        """Runs `walk`, which reads from all groups, and repeats it if a shard has moved meanwhile."""
+
+        async def arrival(shard: int) -> None:
+            # Only the owner of an account denies it.
+            with contextlib.suppress(Denied):
+                await self._read(reserved_account(shard), deadline)
+
+        for _ in range(WALKS):
+            known = self._map
+            # A map names the new owner shortly before it has the shard.
+            await all_of(arrival(shard) for shard, term in enumerate(known.map.terms) if term > 1)
+            found = await walk()
+            await all_of(self._learn(group, deadline) for group in known.groups)
+            if self._map.epoch == known.epoch:
+                return found
+        raise Unknown("shards keep moving")
 
     # Lists
 
     async def list_page(self, wanted: o.List, group: int | None = None, timeout: Timeout = Default.TIMEOUT) -> o.Listed:
         """A page of a list, from the account's own group, or else from `group`.
 
-        `next` is where the next page begins: `from_` of its `List`. Raises `Rejected` with `NO_SUCH_ACCOUNT`, or with
-        `NO_HISTORY` for the balances of an account that was created without `HISTORY`.
+        `next` is where the next page begins: `from_` of its `List`. In an account's list, it stays valid when the
+        shard moves; other lists cover the shards that `group` has at each page. Raises `Rejected` with
+        `NO_SUCH_ACCOUNT`, or with `NO_HISTORY` for the balances of an account that was created without `HISTORY`.
         """
         return await self._page(wanted, group, self._deadline(timeout))
 
@@ -253,6 +289,9 @@ class Phases(Store):
     async def posted_with(self, of: ByContent, timeout: Timeout = Default.TIMEOUT) -> list[o.Posted]:
         """The posted transfers of all groups with a code or user data, by date; each transfer once."""
         deadline = self._deadline(timeout)
+        return await self._between_moves(lambda: self._posted_with(of, deadline), deadline)
+
+    async def _posted_with(self, of: ByContent, deadline: Deadline) -> list[o.Posted]:
         found: dict[tuple[int, int], o.Posted] = {}
         for group in self._map.groups:
             async for page in self._pages(o.List(of), group, deadline):
@@ -273,7 +312,7 @@ class Phases(Store):
             wanted, more = replace(wanted, from_=page.next), page.next is not None
 
     async def _page(self, wanted: o.List, named: int | None, deadline: Deadline) -> o.Listed:
-        backoff = Backoff()
+        backoff = Backoff.of_moves()
         while True:
             of = wanted.of
             if isinstance(of, o.OfAccount | o.OfPending | o.OfBalances):
@@ -339,8 +378,8 @@ def _merged(found: list[o.Recorded]) -> list[o.Recorded]:
     for row in found:
         transfer = None if row.transfer is None else o.TxnId(row.transfer.id, row.transfer.debit)
         known = rows.setdefault((row.txn, transfer), row)
-        # One group may have responded before it ended.
-        if known.state is o.PendingState.OPEN:
+        # One group may have responded before it ended, or no longer has its shard.
+        if known.state in (None, o.PendingState.OPEN) and row.state is not None:
             rows[row.txn, transfer] = row
     # A group in which a transaction has posted nothing has only its outcome; another group may have more.
     posted = {txn for txn, transfer in rows if transfer is not None}

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Iterable
+from dataclasses import replace
 
 import xxhash
 
@@ -39,9 +41,24 @@ class Routes:
         nodes: tuple[NodeAddress, ...] = ()
         return cls(MapDone(shard_map, groups, nodes, ""))
 
+    def merged(self, done: MapDone) -> Routes | None:
+        """These routes with the moves of another map; `None` if it knows no further ones.
+
+        Maps are merged shard by shard, by the greater term, because each may know moves that the other does not.
+        """
+        known, other = self.map, done.map
+        if other.layout != known.layout or not len(other.owners) == len(other.terms) == self.shards:
+            return None
+        pairs = zip(
+            zip(known.terms, known.owners, strict=True), zip(other.terms, other.owners, strict=True), strict=True
+        )
+        terms, owners = zip(*(its if its[0] > mine[0] else mine for mine, its in pairs), strict=True)
+        moves = sum(terms) - sum(known.terms)
+        return Routes(replace(done, map=ShardMap(known.epoch + moves, known.layout, owners, terms))) if moves else None
+
     @property
     def epoch(self) -> int:
-        """The version of this map."""
+        """The version of this map: it grows with every move that the client learns of."""
         return self.map.epoch
 
     @property
@@ -70,6 +87,13 @@ class Routes:
         """The group of an account; `None` if it belongs to no shard."""
         shard = self.shard_of_account(account)
         return None if shard is None else self.map.owners[shard]
+
+    def by_group(self, shards: Iterable[int]) -> dict[int, set[int]]:
+        """The groups of some shards, each with those that it owns."""
+        groups: dict[int, set[int]] = {}
+        for shard in shards:
+            groups.setdefault(self.map.owners[shard], set()).add(shard)
+        return groups
 
     def group_of_key(self, key: bytes) -> int:
         """The group of a key."""

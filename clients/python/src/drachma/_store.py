@@ -14,7 +14,7 @@ from ._cluster import Backoff, Changed, Deadline
 from ._codec import encode
 from ._errors import DrachmaError, IdConflict, InvalidRequest, Rejected, Unavailable, Unknown
 from ._ids import Id, new_id, number_of
-from ._ledger import Command, Default, Ledger, Timeout, final_result, unexpected
+from ._ledger import Command, Default, Ledger, MovedAway, Timeout, final_result, unexpected
 from ._routing import Routes, reserved_account
 from ._rules import check_reads, check_transaction, check_transfers
 
@@ -86,6 +86,12 @@ def account_of(routes: Routes, first: Thing) -> int:
 def group_of(routes: Routes, thing: Thing) -> int | None:
     """The group of an account or key."""
     return routes.group_of_account(thing) if isinstance(thing, int) else routes.group_of_key(thing)
+
+
+def shards_of(routes: Routes, things: Iterable[Thing]) -> set[int]:
+    """The shards of accounts and keys."""
+    shards = (routes.shard_of_account(one) if isinstance(one, int) else routes.shard_of_key(one) for one in things)
+    return {shard for shard in shards if shard is not None}
 
 
 @dataclass(frozen=True)
@@ -184,15 +190,15 @@ class Store(Ledger):
 
         With a level, it is sent at that level if it is for one group.
         """
-        backoff = Backoff()
+        backoff = Backoff.of_moves()
+        if level is m.Level.ANY:
+            await self._require_one_group(shards_of(self._map, whole.things), deadline)
         while True:
             group = group_of(self._map, whole.things[0])
             if group is None:
                 raise Rejected(o.Reason.NO_SUCH_ACCOUNT)
             groups = {group} | ({group_of(self._map, thing) for thing in whole.things} - {None})
             is_one = len(groups) == 1
-            if level is m.Level.ANY and not is_one:
-                raise InvalidRequest("level ANY works only within one group")
             kind = whole.one if is_one else whole.over
             command = Command(kind, None, next(self._sequence), self._map.epoch, 1, whole.body)
 
@@ -212,13 +218,21 @@ class Store(Ledger):
                 if result.error is not None:
                     raise result.error
                 return done
-            await backoff.wait(deadline)
-            if done.result is o.NotYet.MOVED:
-                await self._refresh_from(group)
+            await self._before_retry(group, done.result is o.NotYet.MOVED, deadline, backoff)
             if deadline.passed:
                 if done.result is o.NotYet.UNAVAILABLE:
                     raise Unavailable("a group could not be reached")
                 raise Unknown("undecided at the deadline")
+
+    async def _require_one_group(self, shards: set[int], deadline: Deadline) -> None:
+        """Checks a write at level `ANY`. If a move separates its shards later, it continues at a stronger level."""
+        if len(self._map.by_group(shards)) > 1:
+            # A move may have brought them together.
+            self._look_for_moves(None)
+            if self._looking is not None:
+                await asyncio.wait([self._looking], timeout=deadline.left())
+        if len(self._map.by_group(shards)) > 1:
+            raise InvalidRequest("level ANY works only within one group")
 
     # Several things as one snapshot
 
@@ -232,19 +246,23 @@ class Store(Ledger):
 
     async def _snapshot(self, operations: Sequence[Read], deadline: Deadline) -> tuple[list[Reply], dict[int, int]]:
         """As `query`, with the slot of each group that has one."""
-        backoff = Backoff()
+        backoff = Backoff.of_moves()
+        while True:
+            try:
+                return await self._snapshot_once(operations, deadline)
+            except MovedAway as moved:
+                await self._changed(moved.change, moved.group, deadline, backoff)
+
+    async def _snapshot_once(
+        self, operations: Sequence[Read], deadline: Deadline
+    ) -> tuple[list[Reply], dict[int, int]]:
+        parts = self._split(operations)
         slots: dict[int, int] = {}
         first: dict[int, m.Found] | None = None
         for _ in range(SNAPSHOT_TRIES):
-            parts = self._split(operations)
-            try:
-                if first is None and len(parts) > 1:
-                    first = await self._look(parts, operations, False, deadline, slots)
-                second = await self._look(parts, operations, True, deadline, slots)
-            except MovedAway as moved:
-                await self._changed(moved.change, moved.group, deadline, backoff)
-                first = None
-                continue
+            if first is None and len(parts) > 1:
+                first = await self._look(parts, operations, False, deadline, slots)
+            second = await self._look(parts, operations, True, deadline, slots)
             if second is None or (first is None and len(parts) > 1):
                 break
             if len(parts) <= 1 or first == second:
@@ -389,16 +407,6 @@ class Store(Ledger):
     async def _one(self, operation: Operation, timeout: Timeout) -> Reply | None:
         done = await self.transact([], [operation], timeout=timeout)
         return None if done.replies is None else done.replies[0]
-
-
-class MovedAway(Exception):
-    """A group no longer owns an account or key."""
-
-    def __init__(self, change: Changed, group: int) -> None:
-        """Stores the refusal, and its group."""
-        super().__init__()
-        self.change = change
-        self.group = group
 
 
 def expect(kind: type[R], reply: Any) -> R:

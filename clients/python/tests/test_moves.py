@@ -1,0 +1,109 @@
+"""Shards that move while the client uses them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from dataclasses import replace
+
+import pytest
+
+import drachma
+from conftest import Grown, RealCluster, started
+from drachma import CreateResult, Level, NewAccount, Reason, Transfer, new_id
+from drachma import _messages as m
+from drachma import _model as o
+from drachma._routing import Routes
+
+
+@pytest.fixture(scope="module")
+def moving(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
+    """A separate cluster, because its shards move. By hash, so that accounts can be created."""
+    yield from started(tmp_path_factory.mktemp("moving"), 3, 3, "python-moving", "hash")
+
+
+def together(client: drachma.Client, shard: int, count: int, first: int = 1) -> list[int]:
+    """Accounts of one shard."""
+    return [one for one in range(first, first + 9000) if client._map.shard_of_account(one) == shard][:count]
+
+
+async def move(cluster: RealCluster, shard: int, group: int) -> None:
+    await asyncio.to_thread(cluster.run, "shard", "move", f"s{shard}", f"g{group}", "--timeout", "30s")
+
+
+def test_maps_are_merged_shard_by_shard() -> None:
+    def done(owners: tuple[int, int], terms: tuple[int, int]) -> m.MapDone:
+        return m.MapDone(m.ShardMap(sum(terms) - 1, m.Hash(2, 0), owners, terms), (), (), "")
+
+    merged = Routes(done((3, 2), (2, 1))).merged(done((1, 3), (1, 2)))
+    assert merged is not None
+    assert merged.map == done((3, 3), (2, 2)).map
+    assert merged.merged(done((1, 2), (1, 1))) is None
+
+
+async def test_what_was_obtained_before_a_move_is_right_after_it(moving: RealCluster) -> None:
+    async with await drachma.connect(moving.endpoints, timeout=30) as client:
+        (debit, credit), home = together(client, 1, 2), client._map.map.owners[1]
+        session = client.session()
+        paid = [(await session.transfer(debit, credit, 1, ledger=1, code=77)).id for _ in range(5)]
+        cancelled, pending = new_id(), new_id()
+        assert await client.cancel(cancelled, debit) is Reason.CANCELLED
+        await client.pend(debit, credit, 100, ledger=1, id=pending)
+        wanted = o.List(o.OfAccount(debit), limit=2)
+        first = await client.list_page(wanted)
+
+        await move(moving, 1, home % 3 + 1)
+        assert [row.transfer.id for row in await client.posted_with(o.OfCode(77))] == paid
+        rest = await client.list_page(replace(wanted, from_=first.next, limit=10))
+        assert isinstance(rest.rows, o.PostedRows)
+        assert [row.transfer.id for row in rest.rows.rows] == paid[2:]
+        assert await client.session(session.token).balance(credit) == 1005
+        assert (await client.transfer(debit, credit, 1, ledger=1, code=77, id=paid[0])).replayed
+        (late,) = await client.transfers([Transfer(cancelled, debit, credit, 1, ledger=1)])
+        assert late.reason is Reason.CANCELLED
+        assert [row.state for row in await client.find(pending)] == [o.PendingState.OPEN]
+        await client.post(pending, debit, credit)
+        assert await session.balance(credit, level=Level.LINEARIZABLE) == 1105
+
+        await move(moving, 1, home)
+        assert await session.balance(credit) == 1105
+        assert session._shards[1] == {home}
+
+
+async def test_no_request_fails_while_a_shard_moves_away_and_back(moving: RealCluster) -> None:
+    async with await drachma.connect(moving.endpoints, timeout=30) as client:
+        (debit, credit), (other,) = together(client, 2, 2), together(client, 40, 1)
+        home, fresh = client._map.map.owners[2], iter(together(client, 2, 9000, 10_000))
+        session, stop = client.session(), asyncio.Event()
+        rounds: Grown[None] = Grown()
+
+        async def work() -> None:
+            while not stop.is_set():
+                await client.transfer(other, debit, 1, ledger=1)
+                assert (await session.transfer(debit, credit, 1, ledger=1, level=Level.ALL)).level_met
+                assert await session.balance(credit) == 1001
+                await session.transfer(credit, other, 1, ledger=1)
+                assert await session.balance(credit) == 1000
+                if account := next(fresh, None):
+                    assert await client.create_accounts([NewAccount(account, ledger=1)]) == [CreateResult.CREATED]
+                rounds.append(None)
+
+        async def moves() -> None:
+            for group in (home % 3 + 1, (home + 1) % 3 + 1, home):
+                await rounds.by(3)
+                await move(moving, 2, group)
+            await rounds.by(3)
+            stop.set()
+
+        await asyncio.gather(work(), moves())
+
+
+async def test_a_move_is_followed_when_the_old_owner_is_down(moving: RealCluster) -> None:
+    async with await drachma.connect(moving.endpoints, timeout=30) as client:
+        (debit, credit), home = together(client, 3, 2), client._map.map.owners[3]
+        await move(moving, 3, home % 3 + 1)
+        moving.kill(f"g{home}")
+        try:
+            assert (await client.transfer(debit, credit, 1, ledger=1)).committed
+        finally:
+            moving.start(f"g{home}")
