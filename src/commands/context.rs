@@ -18,7 +18,7 @@ use crate::settings::{Settings, TlsMode};
 use crate::target::Topology;
 
 /// The longest wait for a group to elect a leader.
-const ELECTION: Duration = Duration::from_secs(5);
+pub(super) const ELECTION: Duration = Duration::from_secs(5);
 /// Interval between requests to a group without a leader.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -91,6 +91,20 @@ impl Context {
         asked: Vec<(NodeId, GroupId, OperatorCall)>,
     ) -> Vec<Result<OperatorAnswer, ClientError>> {
         self.client.operators(asked, self.timeout).await
+    }
+
+    /// Runs `walk`, which reads from all groups, and repeats it if a shard has moved meanwhile.
+    ///
+    /// # Errors
+    /// Those of `walk`. Exit status 3 if a group does not respond in time, or shards keep moving.
+    pub async fn between_moves<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        walk: impl Fn() -> F,
+    ) -> Result<T, Failure> {
+        self.client.between_moves(Some(self.timeout), walk).await.map_err(|_| {
+            Failure::unavailable("cannot read all groups: one does not respond, or shards keep moving")
+                .hint("`drachma status` shows why")
+        })?
     }
 
     /// The state of a node's leader role.
