@@ -10,6 +10,7 @@ use std::fmt;
 use drachma_protocol::ledger::commit::table::Row;
 use drachma_protocol::message::client::{Call, Response, Why};
 use drachma_protocol::message::command::CommandKind;
+use drachma_protocol::message::moves::{CopyState, DeparturePhase, MoveCommand, OrderResult};
 use drachma_protocol::message::operator::{LeaderTransferEnd, ReplaceDiskEnd};
 use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::message::{LocalMessage, PaxosMessage, TxnMessage};
@@ -38,6 +39,8 @@ names! {
     VOTES, vote of VoteKind: { Yes, No(_), Die, Expired, AlreadyCommitted, Moved, Denied }
     LEADER_TRANSFERS, leader_transfer of LeaderTransferEnd: { Moved, Already, NotMember, Down, Lagging, NotTaken, Busy }
     ADMISSIONS, admission of ReplaceDiskEnd: { Admitted, Already, NotMember, Down, NoQuorum, Busy }
+    ORDERS, order of OrderResult: { Accepted, Outdated, SameGroup, NoSuchGroup, OtherTarget, TooMany, NotMoving }
+    COPIES, copy of CopyState: { Partial, Complete, DatesDiffer, Differs, NoRoom }
     COMMANDS, command of CommandKind: {
         Register, Transfers, Transact, CreateAccounts, Transaction, TransactOver, TransfersAtOnce, TransactionsAtOnce,
     }
@@ -132,6 +135,14 @@ pub enum Kind {
     LeaderTransfer,
     /// Results of replacing lost disks.
     Admission,
+    /// Results of orders to move shards.
+    Order,
+    /// The commands of moves that leaders propose. `Drain` begins an attempt, and `Reopen` gives it up.
+    MoveCommand,
+    /// The phases that moves enter at their sources.
+    MovePhase,
+    /// The states of copies that targets report.
+    Copy,
     /// Timers that fired.
     Timer,
     /// Events logged by roles.
@@ -140,7 +151,7 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, in the order of the report.
-    pub const ALL: [Kind; 18] = [
+    pub const ALL: [Kind; 22] = [
         Kind::Fault,
         Kind::Point,
         Kind::Wire,
@@ -157,6 +168,10 @@ impl Kind {
         Kind::Refusal,
         Kind::LeaderTransfer,
         Kind::Admission,
+        Kind::Order,
+        Kind::MoveCommand,
+        Kind::MovePhase,
+        Kind::Copy,
         Kind::Timer,
         Kind::Event,
     ];
@@ -180,6 +195,10 @@ impl Kind {
             Kind::Refusal => "refusals",
             Kind::LeaderTransfer => "ends of leader transfers",
             Kind::Admission => "ends of admissions",
+            Kind::Order => "results of orders to move",
+            Kind::MoveCommand => "commands of moves",
+            Kind::MovePhase => "phases of moves",
+            Kind::Copy => "states of copies",
             Kind::Timer => "timers",
             Kind::Event => "events",
         }
@@ -205,6 +224,10 @@ impl Kind {
             Kind::Refusal => WHYS.to_vec(),
             Kind::LeaderTransfer => LEADER_TRANSFERS.to_vec(),
             Kind::Admission => ADMISSIONS.to_vec(),
+            Kind::Order => ORDERS.to_vec(),
+            Kind::MoveCommand => first(MoveCommand::KINDS),
+            Kind::MovePhase => first(DeparturePhase::KINDS),
+            Kind::Copy => COPIES.to_vec(),
             Kind::Timer => Timer::ALL.iter().map(|timer| timer.name()).collect(),
             Kind::Event => Event::ALL.iter().map(|event| event.name()).collect(),
         }
@@ -213,9 +236,7 @@ impl Kind {
 
 /// What cannot occur, with the reason. If one of these counts is not 0, the reason is wrong.
 pub const EXCUSED: &[(Kind, &str, &str)] = &[
-    (Kind::Call, "Map", "the gateway's, which is no role"),
     (Kind::Call, "Grant", "the gateway's, which is no role"),
-    (Kind::Response, "Map", "the gateway's, which is no role"),
     (Kind::Response, "Grant", "the gateway's, which is no role"),
     (Kind::Refusal, "WrongNode", "the gateway's, which is no role"),
     (Kind::Row, "R12", "the group of the debit account alone decides an id, once, and others record what it has said"),
@@ -229,7 +250,6 @@ pub const EXCUSED: &[(Kind, &str, &str)] = &[
     ),
     (Kind::Row, "R4", "a commit needs this group's yes to that attempt, after which it does not wait"),
     (Kind::Row, "R11", "a commit needs this group's yes to that attempt, which no other attempt replaces (row P10)"),
-    (Kind::Row, "V4", "all groups have the same map, which nothing changes, and a coordinator looks at it first"),
     (
         Kind::Row,
         "K1",
@@ -241,7 +261,9 @@ pub const EXCUSED: &[(Kind, &str, &str)] = &[
     (Kind::Event, "committed_without_record", "a participant never takes effect before its coordinator has decided"),
     (Kind::Event, "ignore_accepted", "a leader asks for a promise first, and nobody accepts more than it has sent"),
     (Kind::Event, "ignore_short_sync", "every leader's log begins with what is chosen"),
-    (Kind::Vote, "Moved", "all groups have the same map, which nothing changes, and a coordinator looks at it first"),
+    (Kind::Copy, "Differs", "a copy equals its shard, which the checker `moves` demands"),
+    (Kind::Copy, "NoRoom", "no run comes near the capacity of a group"),
+    (Kind::MoveCommand, "GiveUp", "it follows from a copy that differs or has no room"),
     (Kind::Event, "no_ballot_left", "rounds begin at 0, and each candidacy takes the next one: there are 2^64"),
     (Kind::Event, "ignore_snapshot", "a piece is checked where it is read and on the wire, and a slot has one state"),
     (Kind::Event, "no_route", "every group has nodes"),

@@ -143,6 +143,31 @@ pub enum FaultPoint {
     Decided,
     /// A snapshot is written.
     Snapshot,
+    /// A shard moves.
+    Move(MoveStep),
+}
+
+/// A step of a move, in the order in which they happen.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum MoveStep {
+    /// The source sends a piece of the copy.
+    Piece,
+    /// The target acknowledges a piece.
+    Progress,
+    /// The source proposes an attempt to hand the shard over.
+    Drain,
+    /// The source sends the last piece of the frozen shard.
+    Seal,
+    /// The target says that its copy is complete.
+    Complete,
+    /// The source proposes the commit.
+    Commit,
+    /// The source sends the decision.
+    End,
+    /// The target proposes the decision.
+    Arrive,
+    /// The target acknowledges the decision.
+    Ended,
 }
 
 /// A point at which a node can crash or be paused.
@@ -165,7 +190,7 @@ pub enum Point {
 }
 
 /// Every step with the names of the points before and after it.
-const DEEDS: [(FaultPoint, &str, &str); 12] = [
+const DEEDS: [(FaultPoint, &str, &str); 21] = [
     (FaultPoint::Append, "before append", "after append"),
     (FaultPoint::Leaves(FailpointStep::Promise), "before promise", "after promise"),
     (FaultPoint::Leaves(FailpointStep::Accepted), "before accepted", "after accepted"),
@@ -178,6 +203,15 @@ const DEEDS: [(FaultPoint, &str, &str); 12] = [
     (FaultPoint::Leaves(FailpointStep::Resolved), "before resolved", "after resolved"),
     (FaultPoint::Leaves(FailpointStep::Answer), "before acknowledge", "after acknowledge"),
     (FaultPoint::Snapshot, "before snapshot", "after snapshot"),
+    (FaultPoint::Move(MoveStep::Piece), "before piece", "after piece"),
+    (FaultPoint::Move(MoveStep::Progress), "before progress", "after progress"),
+    (FaultPoint::Move(MoveStep::Drain), "before drain", "after drain"),
+    (FaultPoint::Move(MoveStep::Seal), "before seal", "after seal"),
+    (FaultPoint::Move(MoveStep::Complete), "before complete", "after complete"),
+    (FaultPoint::Move(MoveStep::Commit), "before give away", "after give away"),
+    (FaultPoint::Move(MoveStep::End), "before move end", "after move end"),
+    (FaultPoint::Move(MoveStep::Arrive), "before take over", "after take over"),
+    (FaultPoint::Move(MoveStep::Ended), "before move ended", "after move ended"),
 ];
 
 impl Point {
@@ -187,6 +221,11 @@ impl Point {
             vec![Point::BeforeSync, Point::AfterSync, Point::AfterPersisted, Point::AfterRequest, Point::Effects(1)];
         points.extend(DEEDS.into_iter().flat_map(|(deed, ..)| [Point::Before(deed), Point::After(deed)]));
         points
+    }
+
+    /// Whether only a move reaches it.
+    fn is_of_move(self) -> bool {
+        matches!(self, Point::Before(FaultPoint::Move(_)) | Point::After(FaultPoint::Move(_)))
     }
 
     /// Its name in reports and scripts.
@@ -287,6 +326,8 @@ pub struct Swarm {
     pub malformed_client: bool,
     /// Mean time between leadership transfers requested by an operator, in microseconds, if there are any.
     pub moves: Option<u64>,
+    /// Mean time between two turns of an operator who moves shards, in microseconds, if there is one.
+    pub shard_moves: Option<u64>,
     /// Mean time between two checks by an operator who replaces lost disks, in microseconds, if there is one.
     pub repairs: Option<u64>,
     /// Time between two changes of the users' rights, in microseconds; `None` in a run without users.
@@ -302,7 +343,7 @@ impl Swarm {
     /// Draws a run.
     pub fn draw(rng: &mut Rng) -> Swarm {
         let (moves, repairs, wrong_majority) = (moves(rng), repairs(rng), wrong_majority(rng));
-        let rights = rights(rng);
+        let (rights, shard_moves) = (rights(rng), shard_moves(rng));
         let groups = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 3]);
         let shape = Shape::draw(rng, groups);
         let mut mean_gaps = [300_000, 1_000_000, 3_000_000];
@@ -343,13 +384,21 @@ impl Swarm {
             malformed_client: rng.chance(50),
             wrong_majority,
             moves,
+            shard_moves: None,
             repairs,
             rights,
             liveness: None,
             shape,
         };
         swarm.clients.pace = swarm.clients.pace.div_ceil(swarm.client_count.into());
+        swarm.move_shards(shard_moves.filter(|_| groups > 1));
         swarm
+    }
+
+    /// Sets the mean time between two turns of the operator who moves shards, and prepares the clients for it.
+    pub fn move_shards(&mut self, mean: Option<u64>) {
+        self.shard_moves = mean;
+        (self.clients.moving, self.clients.pages) = (mean.is_some(), if mean.is_some() { 8 } else { 0 });
     }
 
     /// The same run on this cluster without random faults: a network with this mean delay in microseconds, good disks
@@ -358,6 +407,7 @@ impl Swarm {
         self.shape = shape;
         self.kinds.clear();
         self.rights = None;
+        self.move_shards(None);
         (self.drift, self.malformed_client, self.moves, self.repairs) = (Drift::None, false, None, None);
         (self.echoes, self.late, self.asked_around) = (0, 0, 0);
         self.network = NetworkOptions::calm(mean_delay);
@@ -394,7 +444,8 @@ impl Swarm {
         // that was ahead runs at half speed.
         let slowness = if self.wrong_majority { 2 } else { 1 };
         let expiry = if self.clients.pending_accounts > 0 { slowness * (2 * LONGEST_TIMEOUT + TOLD_AGAIN) } else { 0 };
-        late + sync + election + expiry + 2 * (request + pause) + 1_000_000
+        let moves = if self.clients.moving { MOVE } else { 0 };
+        late + sync + election + expiry + moves + 2 * (request + pause) + 1_000_000
     }
 }
 
@@ -403,11 +454,19 @@ const NOTICED: u64 = 2_000_000;
 /// The longest time until a coordinator is notified again that a pending transfer has expired, and until one of its own
 /// attempts ends.
 const TOLD_AGAIN: u64 = 10_000_000;
+/// The longest time for a move: the rest after an attempt that has failed, another attempt, and its announcement.
+const MOVE: u64 = 14_000_000;
 
 /// Drawn from a separate stream, so that existing seeds change in nothing else.
 fn moves(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x006d_6f76_6573);
     pick(&mut own, &[None, None, Some(5_000_000), Some(1_000_000), Some(200_000)])
+}
+
+/// Drawn from a separate stream, like [`moves`].
+fn shard_moves(rng: &Rng) -> Option<u64> {
+    let mut own = Rng::new(rng.clone().next_u64() ^ 0x7368_6172_6473);
+    pick(&mut own, &[None, Some(5_000_000), Some(2_000_000), Some(1_000_000), Some(400_000)])
 }
 
 /// Drawn from a separate stream, like [`moves`].
@@ -567,6 +626,7 @@ pub struct Injector {
     nodes: Vec<NodeId>,
     groups: Vec<Vec<NodeId>>,
     clients: u32,
+    has_moves: bool,
 }
 
 impl Injector {
@@ -589,6 +649,7 @@ impl Injector {
             nodes: swarm.shape.nodes(),
             groups: swarm.shape.groups.iter().map(|(_, nodes)| nodes.clone()).collect(),
             clients: swarm.client_count,
+            has_moves: swarm.shard_moves.is_some(),
         }
     }
 
@@ -716,7 +777,9 @@ impl Injector {
     }
 
     fn point(&mut self) -> Point {
-        match pick(&mut self.rng, &Point::all()) {
+        let of_move = self.has_moves && self.rng.chance(50);
+        let points: Vec<Point> = Point::all().into_iter().filter(|point| point.is_of_move() == of_move).collect();
+        match pick(&mut self.rng, &points) {
             Point::Effects(_) => Point::Effects(between(&mut self.rng, 1, 40) as u32),
             point => point,
         }

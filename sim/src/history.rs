@@ -99,6 +99,28 @@ pub struct SessionKnown {
     pub credit: u128,
 }
 
+/// The postings of an account, read page by page.
+#[derive(Clone, Debug)]
+pub struct ListRecord {
+    /// Which account.
+    pub account: AccountId,
+    /// Whether the newest come first.
+    pub newest: bool,
+    /// The pages so far. Each was requested with the cursor of the one before.
+    pub pages: Vec<PageRecord>,
+}
+
+/// A page of a list.
+#[derive(Clone, Debug)]
+pub struct PageRecord {
+    /// When the answered copy of the request was sent.
+    pub invoked: u64,
+    /// Its transfers.
+    pub rows: Vec<TxnId>,
+    /// The cursor of the next page.
+    pub next: Option<u128>,
+}
+
 /// One command to create accounts, as its client saw it.
 #[derive(Clone, Debug)]
 pub struct CreationRecord {
@@ -273,6 +295,8 @@ pub struct History {
     pub creations: Vec<CreationRecord>,
     /// In the order of their responses.
     pub lookups: Vec<LookupRecord>,
+    /// In the order in which they began.
+    pub lists: Vec<ListRecord>,
     /// Ids used with several contents.
     pub contests: BTreeMap<TxnId, ContestRecord>,
     /// Sessions that no group may know.
@@ -333,6 +357,13 @@ impl History {
         let (transaction, answers, settled) = (transaction.clone(), Vec::new(), Vec::new());
         let record = TransactionRecord { transaction, coordinated, invoked: now, answers, settled };
         assert!(self.pending_accounts.insert(txn, record).is_none(), "every transaction has its own id");
+    }
+
+    /// A transaction within one group is sent to a coordinator, because a move has parted its shards.
+    pub fn coordinate(&mut self, txn: TxnId) {
+        if let Some(record) = self.transaction(txn).filter(|record| record.transaction.writes()) {
+            record.coordinated = true;
+        }
     }
 
     fn transaction(&mut self, txn: TxnId) -> Option<&mut TransactionRecord> {

@@ -7,6 +7,7 @@ use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ReplicaId, Slot};
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Request;
+use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{Effects, Input, Role, Summary};
 use drachma_protocol::time::{Date, Time};
@@ -100,7 +101,7 @@ pub struct RoleSlot {
     pub fetched: u64,
     /// The slot up to which the checkers have seen it apply.
     pub applied: Slot,
-    /// The number of its posted transfers that the checkers have seen.
+    /// The number of rows in its log of posted transfers at that time.
     pub posted: u64,
 }
 
@@ -120,6 +121,8 @@ pub struct Node {
     pub busy: bool,
     /// Its roles; none while it is down.
     pub role_slots: Vec<RoleSlot>,
+    /// The map that it gives to clients, once its roles have told it of a move.
+    pub map: Option<ShardMap>,
     /// It is paused.
     pub paused: bool,
     /// Its data was damaged or wiped in this run, so chosen entries may be missing.
@@ -179,6 +182,7 @@ impl Node {
             slow: 0,
             busy: false,
             role_slots: Vec::new(),
+            map: None,
             paused: false,
             damaged: false,
             rotten: false,
@@ -261,6 +265,7 @@ impl Node {
     /// Stops the process; everything in memory is lost.
     pub fn stop(&mut self) {
         self.role_slots.clear();
+        self.map = None;
         self.in_sync.clear();
         self.unsynced.clear();
         self.fetches.clear();

@@ -94,6 +94,7 @@ const KNOBS: &[Knob] = &[
     knob("slow", 1000, |s| s.disk.slow, |s, n| s.disk.slow = n),
     knob("torn", 1000, |s| s.disk.torn, |s, n| s.disk.torn = n),
     knob("moves", 3_600_000_000, |s| s.moves.unwrap_or(0), |s, n| s.moves = (n > 0).then_some(n)),
+    knob("shard-moves", 3_600_000_000, |s| s.shard_moves.unwrap_or(0), |s, n| s.move_shards((n > 0).then_some(n))),
     knob("repairs", 3_600_000_000, |s| s.repairs.unwrap_or(0), |s, n| s.repairs = (n > 0).then_some(n)),
     knob("rights", 3_600_000_000, |s| s.rights.unwrap_or(0), |s, n| s.rights = (n > 0).then_some(n)),
     knob("vary", u64::MAX, |_| 0, |_, _| {}),
@@ -121,6 +122,7 @@ kinds=KIND+KIND (or none) faults=N (only the first N) skip=N+N (not these, count
 to rest: too short, and a sound run fails); \
 loss=N duplicate=N straggler=N (of 1000 messages) slow=N (of 1000 syncs) torn=N (of 1000 power losses); \
 moves=N (microseconds between two leader transfers; 0 for none) \
+shard-moves=N (microseconds between two orders to move shards; 0 for none) \
 repairs=N (microseconds between two looks at the disks, lost ones of which are replaced; 0 for none) \
 rights=N (microseconds between two changes of the users' rights; 0 for no users) \
 vary=N (other draws within the same run)";

@@ -14,6 +14,7 @@ mod late;
 pub mod past;
 mod repair;
 mod scripted;
+mod shards;
 mod strike;
 #[cfg(test)]
 mod tests;
@@ -93,6 +94,7 @@ pub struct World<'a> {
     clients: Vec<Client>,
     malformed_client: MalformedClient,
     leader_mover: LeaderMover,
+    newest: shards::Newest,
     // Determines the users' rights at all times.
     rights_seed: u64,
     injector: Injector,
@@ -191,6 +193,7 @@ impl<'a> World<'a> {
             clients,
             malformed_client: MalformedClient::new(rng.fork()),
             rights_seed: for_moves.clone().next_u64(),
+            newest: shards::Newest::new(swarm, for_moves.clone().fork()),
             leader_mover: LeaderMover::new(for_moves),
             injector: Injector::new(swarm, rng.fork()),
             rng: rng.fork(),
@@ -264,6 +267,9 @@ impl<'a> World<'a> {
         }
         if self.swarm.moves.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::Move);
+        }
+        if self.swarm.shard_moves.is_some() {
+            self.at(self.now + SAMPLE_EVERY, Event::ShardTurn);
         }
         if self.swarm.repairs.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::Repair);
@@ -394,6 +400,8 @@ impl<'a> World<'a> {
             Event::Late { number } => self.on_late(number),
             Event::Strange => self.on_strange(),
             Event::Move => self.on_move(),
+            Event::ShardTurn => self.on_shard_turn(),
+            Event::Order { group, order } => self.order(group, order),
             Event::Repair => self.on_repair(),
             Event::PutBack { node } => self.put_back(node),
             Event::Sample => self.sample(),
@@ -467,7 +475,7 @@ impl<'a> World<'a> {
     /// A client knows that an account has changed. If the account's group has a new leader, another client that knows
     /// only the old leader may hear of the change outside the system.
     fn spread(&mut self, client: u32, account: AccountId) {
-        let deposed = self.swarm.shape.map.owner_of(account).and_then(|group| self.deposed.get(&group));
+        let deposed = self.newest.map.owner_of(account).and_then(|group| self.deposed.get(&group));
         let Some((node, _)) = deposed.copied().filter(|(_, since)| self.now - since < YESTERDAY) else { return };
         if permille(&mut self.rng, self.swarm.clients.hearsay) {
             let client = (client + 1) % self.swarm.client_count;

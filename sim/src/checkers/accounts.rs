@@ -5,19 +5,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{Account, CreateResult, NewAccount, Operation, Outcome};
 
-use super::{Checker, End, Verdict};
+use super::owners::Owners;
+use super::{Checker, End, Shards, Verdict};
+use crate::faults::Swarm;
 use crate::history::CreationRecord;
 use crate::shape::Shape;
 
 /// See the module.
-pub struct Accounts;
+#[derive(Default)]
+pub struct Accounts {
+    owners: Option<Owners>,
+}
 
 impl Checker for Accounts {
     fn name(&self) -> &'static str {
         "accounts"
     }
 
+    fn on_begin(&mut self, swarm: &Swarm) {
+        self.owners = Some(Owners::new(&swarm.shape.map));
+    }
+
+    fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
+        self.owners.iter_mut().for_each(|owners| owners.see(shards));
+        Ok(())
+    }
+
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
+        let Some(owners) = &self.owners else { return Ok(()) };
         let found = found(end)?;
         let mut asked: BTreeMap<AccountId, Vec<NewAccount>> = BTreeMap::new();
         let within = created_within(end).map(|(new, _)| new);
@@ -35,7 +50,7 @@ impl Checker for Accounts {
             let mut own = BTreeSet::new();
             for (at, results) in &creation.answers {
                 for (new, result) in creation.accounts.iter().zip(results) {
-                    is_true(end.shape, &found, creation, new, *result)?;
+                    is_true(owners, &found, (creation, *at), new, *result)?;
                     // A retry may get the response once more that this command created the account.
                     if *result == CreateResult::Created && own.insert(new.id) && !created.insert(new.id) {
                         return Err(format!("{} was created twice, as was answered at {at}: {creation:?}", new.id));
@@ -80,19 +95,20 @@ fn is_opened_by_clients(shape: &Shape, id: AccountId) -> bool {
 }
 
 fn is_true(
-    shape: &Shape,
+    owners: &Owners,
     found: &BTreeMap<AccountId, Account>,
-    creation: &CreationRecord,
+    (creation, answered): (&CreationRecord, u64),
     new: &NewAccount,
     result: CreateResult,
 ) -> Verdict {
     let account = found.get(&new.id);
-    let is_here = shape.map.owner_of(new.id) == Some(creation.group) && !is_reserved(shape, new.id);
+    let (is_ordinary, period) = (!owners.founding().layout.is_reserved(new.id), (creation.invoked, answered));
+    let is_here = is_ordinary && owners.had_once(creation.group, new.id, period);
     let is_right = match result {
         CreateResult::Created | CreateResult::Exists => is_here && account.is_some_and(|account| new.is(account)),
         CreateResult::ExistsDifferent => is_here && account.is_some_and(|account| !new.is(account)),
         CreateResult::Denied => true, // See the checker `grants`.
-        CreateResult::Moved => !is_here,
+        CreateResult::Moved => !(is_ordinary && owners.had_always(creation.group, new.id, period)),
         CreateResult::Limit => false, // No run comes near the limit.
     };
     if is_right { Ok(()) } else { Err(format!("{new:?} was answered {result:?} by {}: {account:?}", creation.group)) }

@@ -12,7 +12,7 @@ use drachma_protocol::collections::table::Table;
 use drachma_protocol::ids::{Attempt, BundleId, GroupId, Slot, TxnId};
 use drachma_protocol::message::command::{Command, Content, Decide, Resolve, Verdict as Ending};
 use drachma_protocol::message::operator::Totals;
-use drachma_protocol::model::{Action, Posted};
+use drachma_protocol::model::{Action, Posted, Sides};
 use drachma_protocol::placement::Participants;
 use drachma_protocol::time::Date;
 use drachma_workload::play::Play;
@@ -20,11 +20,9 @@ use drachma_workload::play::Play;
 use super::pending::is_pending_account;
 use super::{Applied, Checker, Chosen, End, Verdict};
 use crate::faults::Swarm;
-use crate::shape::Shape;
 
 /// See the module.
 pub struct Atomicity {
-    shape: Option<Shape>,
     // Whether all transfers are parts of transactions.
     parts: bool,
     tried: BTreeMap<TxnId, BTreeMap<Attempt, Tried>>,
@@ -44,7 +42,6 @@ impl Default for Atomicity {
         // A table suffices, because the order does not matter, and every posting of every replica is looked up.
         let (posted, paid) = (Table::new(0, 1), Table::new(0, 1));
         Atomicity {
-            shape: None,
             parts: false,
             tried: BTreeMap::new(),
             posted,
@@ -80,10 +77,6 @@ impl Tried {
 }
 
 impl Atomicity {
-    fn coordinator(&self, txn: TxnId) -> Option<GroupId> {
-        self.shape.as_ref().and_then(|shape| shape.map.owner_of(txn.first))
-    }
-
     fn tried(&mut self, txn: TxnId, attempt: Attempt) -> &mut Tried {
         self.tried.entry(txn).or_default().entry(attempt).or_default()
     }
@@ -193,7 +186,8 @@ impl Atomicity {
 
     fn post(&mut self, group: GroupId, row: &Posted) -> Verdict {
         let txn = TxnId::from(&row.transfer);
-        if self.coordinator(txn) != Some(group) {
+        // The group of the debit account coordinates.
+        if row.sides == Sides::Credit {
             let known = self.posted.get(&txn).is_some();
             let text = || format!("{group} posts {:?}, and its coordinator's group has not", row.transfer);
             return if known { Ok(()) } else { Err(text()) };
@@ -214,7 +208,6 @@ impl Checker for Atomicity {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        self.shape = Some(swarm.shape.clone());
         self.parts = matches!(swarm.clients.play, Some(Play::Smallbank(_)));
     }
 
@@ -226,9 +219,6 @@ impl Checker for Atomicity {
     }
 
     fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
-        if self.shape.is_none() {
-            return Ok(());
-        }
         for row in applied.posted {
             self.paid.insert((applied.group, TxnId::from(&row.transfer)), ());
         }
@@ -244,9 +234,10 @@ impl Checker for Atomicity {
         let posted = end.posted();
         for (group, rows) in posted {
             for (txn, row) in rows {
-                for account in [row.transfer.debit, row.transfer.credit] {
-                    let Some(other) = end.shape.map.owner_of(account) else { continue };
-                    if !posted.get(&other).is_some_and(|rows| rows.contains_key(txn)) {
+                for (account, opposite) in [(row.transfer.debit, Sides::Credit), (row.transfer.credit, Sides::Debit)] {
+                    let Some(other) = end.map.owner_of(account) else { continue };
+                    let side = posted.get(&other).and_then(|rows| rows.get(txn));
+                    if !side.is_some_and(|side| side.sides != opposite && side.transfer == row.transfer) {
                         return Err(format!("{group} posted {:?}, and {other} did not", row.transfer));
                     }
                 }

@@ -1,12 +1,18 @@
 //! Property 16: memory, log and messages are bounded per operation, as far as this is visible from outside: messages
 //! and bytes of log per requested operation, entries in flight, transactions in doubt, waiting operations, and the size
 //! of a message. Periodic messages (heartbeats, elections, repeated requests) are allowed in proportion to the elapsed
-//! time. Runs without faults have strict bounds; with faults, resent messages are allowed, too.
+//! time. Runs without faults have strict bounds; with faults, resent messages are allowed, too. What a move sends to its
+//! target counts as requested there, and is bounded by the size and duration of the move.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use drachma_protocol::ids::MoveId;
 use drachma_protocol::message::client::{Call, Request};
-use drachma_protocol::message::{Message, PaxosMessage};
+use drachma_protocol::message::moves::MoveMessage;
+use drachma_protocol::message::operator::OperatorCall;
+use drachma_protocol::message::{Message, PaxosMessage, TxnMessage};
 use drachma_protocol::wal::record::Record;
 
 use super::{Applied, Checker, End, Persisted, Sent, State, Verdict};
@@ -30,6 +36,11 @@ const RECORDS: u64 = 6;
 const BASE: u64 = 20;
 /// With faults, everything in progress may be resent at this interval, in microseconds.
 const AGAIN: u64 = 10_000;
+/// The source of a move may send this many messages, one more for this many bytes, and one more at this interval in
+/// microseconds.
+const MOVE_MESSAGES: u64 = 20;
+const MOVE_BYTES: u64 = 1_000;
+const MOVE_AGAIN: u64 = 1_000;
 
 /// See the module.
 #[derive(Default)]
@@ -43,6 +54,8 @@ pub struct Bounds {
     limits: (u64, u64),
     now: u64,
     seen: Counted,
+    // For each move: when its first message was sent, and its messages and bytes so far.
+    copies: BTreeMap<MoveId, (u64, u64, u64)>,
 }
 
 /// The requested work, and its cost.
@@ -61,7 +74,33 @@ struct Counted {
     records: u64,
 }
 
+impl Counted {
+    fn add_request(&mut self, transfers: u64, is_transaction: bool, bytes: u64) {
+        self.asked += bytes;
+        self.volume += 1 + transfers;
+        self.work += 1 + if is_transaction { transfers } else { 0 };
+    }
+}
+
 impl Bounds {
+    /// Counts a message of a move. Each of the source leads to an entry at the target, and to a response.
+    fn see_move(&mut self, message: &MoveMessage) -> Verdict {
+        let (id, bytes) = match message {
+            MoveMessage::Offer(offer) => (offer.stream.id, 0),
+            MoveMessage::Piece(piece) => (piece.stream.id, piece.rows.len() as u64),
+            MoveMessage::End(end) => (end.id, 0),
+            MoveMessage::Progress(_) | MoveMessage::Ended(_) => return Ok(()),
+        };
+        self.seen.add_request(0, false, bytes);
+        let (since, messages, total) = self.copies.entry(id).or_insert((self.now, 0, 0));
+        (*messages, *total) = (*messages + 1, *total + bytes);
+        let took = self.now - *since;
+        if *messages > MOVE_MESSAGES + *total / MOVE_BYTES + took / MOVE_AGAIN {
+            return Err(format!("{id} has sent {messages} messages with {total} bytes in {took} us"));
+        }
+        Ok(())
+    }
+
     /// Checks the limits, which depend on the operations and the elapsed time.
     fn judge(&self) -> Verdict {
         let (n, seen) = (self.replicas.max(1), &self.seen);
@@ -108,14 +147,22 @@ impl Checker for Bounds {
             }
             _ => (0, false, 0),
         };
-        self.seen.asked += bytes;
-        self.seen.volume += 1 + transfers;
-        self.seen.work += 1 + if is_transaction { transfers } else { 0 };
+        self.seen.add_request(transfers, is_transaction, bytes);
+        Ok(())
+    }
+
+    fn on_copy(&mut self, _client: u32, _correlation: u64, request: &Request) -> Verdict {
+        if let Call::Operator(OperatorCall::Move(_)) = request.call {
+            self.seen.add_request(0, false, 0);
+        }
         Ok(())
     }
 
     fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
         self.now = sent.at;
+        if let Message::Txn(TxnMessage::Move(message)) = sent.message {
+            self.see_move(message)?;
+        }
         if sent.from.node == sent.to.node {
             return Ok(());
         }
@@ -130,6 +177,7 @@ impl Checker for Bounds {
                     return Err(format!("{} has {under_way} entries under way", sent.from.group));
                 }
             }
+            Message::Txn(TxnMessage::Owners(_)) => self.seen.by_time += 1,
             Message::Paxos(PaxosMessage::Accepted(_) | PaxosMessage::Commit(_)) | Message::Txn(_) => {
                 self.seen.messages += 1;
             }

@@ -1,11 +1,12 @@
 //! Property 6: no money is created or lost. In each group and ledger, after every entry, debits less credits equal the
 //! amount sent to other groups less the amount received. At the end, each account has its opening balance plus its
 //! postings, the amounts sent and received match the postings with one account elsewhere, and the sum over all groups
-//! is zero if transfers posted by only one group are counted in both (hazard A1).
+//! is zero if transfers posted by only one group are counted in both (hazard A1). A shard that moves takes the difference of its
+//! debits and credits along (hazard G26), so after a move only the difference of sent and received matches the postings.
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{AccountId, TxnId};
+use drachma_protocol::ids::{AccountId, Epoch, TxnId};
 use drachma_protocol::message::operator::Totals;
 use drachma_protocol::model::Sides;
 
@@ -36,7 +37,8 @@ impl Checker for Conservation {
             let posted = halves(replica);
             for totals in &replica.totals.ledgers {
                 let (sent, received) = posted.get(&totals.ledger).copied().unwrap_or_default();
-                if (sent, received) != (totals.sent, totals.received) {
+                let carried = if replica.totals.epoch == Epoch(1) { 0 } else { totals.sent.wrapping_sub(sent) };
+                if (sent.wrapping_add(carried), received.wrapping_add(carried)) != (totals.sent, totals.received) {
                     return Err(format!("{group} posted {sent} sent and {received} received, and counts {totals:?}"));
                 }
                 let sum = sums.entry(totals.ledger).or_default();
@@ -66,7 +68,7 @@ fn balanced(totals: &Totals) -> Verdict {
     Ok(())
 }
 
-/// The postings with only one account in the group.
+/// The postings with only one side.
 fn halves(replica: &ReplicaView) -> Flows {
     let mut flows = Flows::new();
     for row in &replica.posted {

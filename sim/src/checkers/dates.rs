@@ -61,9 +61,10 @@ impl Checker for Dates {
             }
         }
         let mut posted: BTreeMap<TxnId, (GroupId, Date)> = BTreeMap::new();
-        for (group, rows) in end.posted() {
-            for (txn, row) in rows {
-                let (first, date) = *posted.entry(*txn).or_insert((*group, row.posted_at));
+        for (group, replica) in end.furthest() {
+            for row in &replica.posted {
+                let txn = TxnId::from(&row.transfer);
+                let (first, date) = *posted.entry(txn).or_insert((group, row.posted_at));
                 if date != row.posted_at {
                     return Err(format!(
                         "{txn} was posted at {} in {first}, at {} in {group}",

@@ -1,5 +1,5 @@
 //! Property 3: replicas have the same state at the same position: digest, totals and log time. Log time and date are
-//! the greatest values of all entries so far (hazard S26), so they never go back.
+//! the greatest values of all entries so far (hazard S26), so they never go back. A shard that arrives brings a date, too.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ impl Checker for Digests {
     fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
         let times = &mut self.groups.entry(chosen.group).or_default().times;
         let (time, date) = times.last().copied().unwrap_or_default();
-        times.push((time.max(chosen.entry.time), date.max(chosen.entry.date)));
+        times.push((time.max(chosen.entry.time), date.max(chosen.date())));
         Ok(())
     }
 

@@ -8,13 +8,13 @@ use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::model::{Operation, Outcome, Posted, Transfer};
 
 use super::pending::is_pending_account;
-use super::{Answered, Applied, Checker, End, PostedById, Verdict};
+use super::{Answered, Applied, Checker, End, PostedById, Verdict, sides_of};
 use crate::history::TransferRecord;
 
 /// See the module.
 #[derive(Default)]
 pub struct ExactlyOnce {
-    groups: BTreeMap<GroupId, (u64, BTreeSet<TxnId>)>,
+    groups: BTreeMap<GroupId, BTreeSet<TxnId>>,
 }
 
 impl Checker for ExactlyOnce {
@@ -24,16 +24,11 @@ impl Checker for ExactlyOnce {
 
     fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
         let group = applied.group;
-        let (posted, ids) = self.groups.entry(group).or_default();
-        for (number, row) in (applied.posted_from..).zip(applied.posted) {
-            if number == *posted {
-                *posted += 1;
-                if !ids.insert(TxnId::from(&row.transfer)) {
-                    return Err(format!("{group} on {} posts twice: {:?}", applied.node, row.transfer));
-                }
-            }
+        let ids = self.groups.entry(group).or_default();
+        match applied.posted.iter().find(|row| !ids.insert(TxnId::from(&row.transfer))) {
+            Some(row) => Err(format!("{group} on {} posts twice: {:?}", applied.node, row.transfer)),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     fn on_answer(&mut self, answered: &Answered<'_>) -> Verdict {
@@ -85,7 +80,8 @@ fn content(transfer: &Transfer) -> (AccountId, AccountId, u128) {
 
 fn no_doubles(group: GroupId, posted: &[Posted]) -> Verdict {
     let mut seen = BTreeSet::new();
-    match posted.iter().find(|row| !seen.insert(TxnId::from(&row.transfer))) {
+    // A move may have brought the two sides of a transfer together.
+    match posted.iter().find(|row| !sides_of(row).all(|side| seen.insert((TxnId::from(&row.transfer), side.1)))) {
         Some(row) => Err(format!("{group} posted twice: {:?}", row.transfer)),
         None => Ok(()),
     }
@@ -94,7 +90,7 @@ fn no_doubles(group: GroupId, posted: &[Posted]) -> Verdict {
 fn answered_as_posted(end: &End<'_>, posted: &PostedById, txn: &TxnId, record: &TransferRecord) -> Verdict {
     let Some(outcome) = record.outcome() else { return Ok(()) };
     // Whether the other group did the same is another property.
-    let Some(group) = end.shape.map.owner_of(record.transfer.debit) else { return Ok(()) };
+    let Some(group) = end.map.owner_of(record.transfer.debit) else { return Ok(()) };
     let is_posted = posted.get(&group).is_some_and(|rows| rows.contains_key(txn));
     if is_posted != (outcome == Outcome::Committed) {
         let what = if is_posted { "posted" } else { "did not post" };

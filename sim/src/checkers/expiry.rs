@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::ids::{Attempt, GroupId, TxnId};
 use drachma_protocol::message::command::{Command, CommandKind, Content, Verdict as Decision};
 use drachma_protocol::model::{Action, Operation, Outcome, PendingState, PendingTransfer, Transaction};
-use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::from_slice;
 
-use super::{Checker, Chosen, End, Verdict};
+use super::owners::Owners;
+use super::{Checker, Chosen, End, Shards, Verdict};
 use crate::faults::Swarm;
 
 /// See the module.
 #[derive(Default)]
 pub struct Expiry {
-    map: Option<ShardMap>,
+    owners: Option<Owners>,
     times: BTreeMap<GroupId, Date>,
     // For each pending transfer, the operations that were to end it, with their attempt if they involve several groups,
     // and the date at which the debit account's group first saw each.
@@ -34,7 +34,7 @@ impl Expiry {
                 Operation::Void(void) => TxnId { id: void.pending, first: void.debit },
                 _ => continue,
             };
-            if self.map.as_ref().is_some_and(|map| map.owner_of(pending.first) == Some(group)) {
+            if self.owners.as_ref().is_some_and(|owners| owners.has(group, pending.first)) {
                 self.tries.entry(pending).or_default().entry((txn, attempt)).or_insert(time);
             }
         }
@@ -58,7 +58,12 @@ impl Checker for Expiry {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        self.map = Some(swarm.shape.map.clone());
+        self.owners = Some(Owners::new(&swarm.shape.map));
+    }
+
+    fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
+        self.owners.iter_mut().for_each(|owners| owners.see(shards));
+        Ok(())
     }
 
     fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
@@ -74,8 +79,8 @@ impl Checker for Expiry {
                         _ => continue,
                     };
                     for transaction in batch.unwrap_or_default() {
-                        let Some(map) = &self.map else { continue };
-                        let named = (transaction.txn(map), None);
+                        let Some(owners) = &self.owners else { continue };
+                        let named = (transaction.txn(owners.founding()), None);
                         self.see(chosen.group, named, &transaction);
                     }
                 }
@@ -95,6 +100,7 @@ impl Checker for Expiry {
                 _ => {}
             }
         }
+        self.times.entry(chosen.group).and_modify(|time| *time = chosen.date().max(*time));
         Ok(())
     }
 

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{AccountId, Origin, TxnId};
+use drachma_protocol::ids::{AccountId, Origin, ShardId, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall, Found, Request, Response, TransactionDone};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{WriteCall, WriteResult};
@@ -18,7 +18,8 @@ use drachma_protocol::model::{
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::codec::from_slice;
 
-use super::{Answered, Checker, End, Reply, Sample, Verdict};
+use super::owners::Owners;
+use super::{Answered, Checker, End, Reply, Sample, Shards, Verdict};
 use crate::faults::Swarm;
 use crate::users::Rights;
 
@@ -28,7 +29,7 @@ const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 #[derive(Default)]
 pub struct Grants {
     /// `None` in a run without users.
-    map: Option<ShardMap>,
+    owners: Option<Owners>,
     ledgers: BTreeMap<AccountId, u32>,
     /// The arrivals of each request. There are several if the network has duplicated it.
     arrivals: BTreeMap<Origin, Vec<Arrival>>,
@@ -42,6 +43,9 @@ struct Arrival {
     rights: Rights,
     /// For each transfer, transaction, new account or id of the request. Of a query, for its keys together.
     items: Vec<Allowed>,
+    /// The items with forbidden accounts that were in the group of their first one, with the shards of all of them. Once one of
+    /// these has moved, the accounts may be in another group.
+    may_part: Vec<(usize, Vec<ShardId>)>,
 }
 
 /// How much of an operation its user may do.
@@ -98,7 +102,13 @@ impl Grants {
         }
     }
 
-    fn allowed(&self, rights: &Rights, transaction: &Transaction, map: &ShardMap) -> Allowed {
+    /// `place` tells which accounts are together.
+    fn allowed<P: Eq>(
+        &self,
+        rights: &Rights,
+        (transaction, map): (&Transaction, &ShardMap),
+        place: fn(&ShardMap, AccountId) -> P,
+    ) -> Allowed {
         let Transaction { conditions, operations, .. } = transaction;
         if !operations.iter().all(|operation| has_ledger(rights, role_of(operation), operation.ledger())) {
             return Allowed::Nothing;
@@ -106,10 +116,10 @@ impl Grants {
         let used =
             operations.iter().flat_map(|it| it.subjects().into_iter().flatten().map(|subject| (role_of(it), subject)));
         let used = used.chain(conditions.iter().map(|condition| (Reader, condition.subject())));
-        let home = map.owner_of(transaction.txn(map).first);
+        let home = place(map, transaction.txn(map).first);
         let allowed = used.map(|(role, subject)| match subject {
             _ if self.may_use(rights, role, subject) => Allowed::All,
-            Subject::Account(account) if map.owner_of(account) != home => Allowed::AtHome,
+            Subject::Account(account) if place(map, account) != home => Allowed::AtHome,
             _ => Allowed::Nothing,
         });
         allowed.min().unwrap_or(Allowed::All)
@@ -182,28 +192,40 @@ impl Checker for Grants {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        self.map = swarm.rights.map(|_| swarm.shape.map.clone());
+        self.owners = swarm.rights.map(|_| Owners::new(&swarm.shape.map));
+    }
+
+    fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
+        self.owners.iter_mut().for_each(|owners| owners.see(shards));
+        Ok(())
     }
 
     fn on_sample(&mut self, sample: &Sample<'_>) -> Verdict {
-        let Some(map) = &self.map else { return Ok(()) };
+        let Some(map) = self.owners.as_ref().map(Owners::founding) else { return Ok(()) };
         let ordinary = sample.accounts.iter().filter(|account| !map.layout.is_reserved(account.id));
         self.ledgers.extend(ordinary.map(|account| (account.id, account.ledger)));
         Ok(())
     }
 
     fn on_arrival(&mut self, origin: Origin, request: &Request, rights: &Rights) -> Verdict {
-        let Some(map) = &self.map else { return Ok(()) };
+        let Some(map) = self.owners.as_ref().map(Owners::founding) else { return Ok(()) };
         let whole = |is_allowed| vec![if is_allowed { Allowed::All } else { Allowed::Nothing }];
         let keys = |operations: &[Operation]| {
             let mut keys =
                 operations.iter().filter_map(|it| it.subjects()[0]).filter(|it| matches!(it, Subject::Key(_)));
             whole(keys.all(|key| self.may_use(rights, Reader, key)))
         };
+        let mut may_part = Vec::new();
         let items = match &request.call {
             Call::Command(command) | Call::Write(WriteCall { command, .. }) => {
                 let items = items_of(command);
-                let allowed: Vec<Allowed> = items.iter().map(|item| self.allowed(rights, item, map)).collect();
+                let allowed: Vec<Allowed> =
+                    items.iter().map(|item| self.allowed(rights, (item, map), ShardMap::owner_of)).collect();
+                for (index, item) in items.iter().enumerate() {
+                    if allowed[index] < self.allowed(rights, (item, map), ShardMap::shard_of) {
+                        may_part.push((index, item.shards(map).collect()));
+                    }
+                }
                 let asked = items.iter().zip(&allowed).filter(|(_, allowed)| **allowed == Allowed::All);
                 self.asked.extend(asked.map(|(item, _)| (item.txn(map), rights.user.clone())));
                 allowed
@@ -218,31 +240,35 @@ impl Checker for Grants {
             Call::ReplicaRead(read) => keys(&read.operations),
             _ => Vec::new(),
         };
-        self.arrivals.entry(origin).or_default().push(Arrival { rights: rights.clone(), items });
+        self.arrivals.entry(origin).or_default().push(Arrival { rights: rights.clone(), items, may_part });
         Ok(())
     }
 
     fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
-        let Some(arrivals) = self.arrivals.get(&reply.to) else { return Ok(()) };
+        let (Some(arrivals), Some(owners)) = (self.arrivals.get_mut(&reply.to), &self.owners) else { return Ok(()) };
+        for Arrival { items, may_part, .. } in arrivals.iter_mut() {
+            let parted = may_part.iter().filter(|(_, shards)| shards.iter().any(|shard| owners.has_moved(*shard)));
+            parted.for_each(|(index, _)| items[*index] = Allowed::AtHome);
+        }
         // A session repeats its stored response, whatever the rights are by then. New accounts are checked at the end.
         if matches!(reply.response, Response::Created(_)) || arrivals.iter().any(|it| it.explains(reply.response)) {
             return Ok(());
         }
-        let Arrival { rights, items } = &arrivals[0];
+        let Arrival { rights, items, .. } = &arrivals[0];
         Err(format!("{rights:?} allow {items:?} of request {}, but it got {:?}", reply.to.correlation, reply.response))
     }
 
     fn on_answer(&mut self, answered: &Answered<'_>) -> Verdict {
         let txn = TxnId::from(&answered.record.transfer);
         let is_cancelled = answered.record.answers.iter().any(|(_, it)| *it == Outcome::Rejected(Reason::Cancelled));
-        if self.map.is_some() && is_cancelled && !self.cancelled.contains(&txn) {
+        if self.owners.is_some() && is_cancelled && !self.cancelled.contains(&txn) {
             return Err(format!("{txn} is cancelled, but by no user who may do that"));
         }
         Ok(())
     }
 
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
-        if self.map.is_none() {
+        if self.owners.is_none() {
             return Ok(());
         }
         for (group, replica) in end.furthest() {

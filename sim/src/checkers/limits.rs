@@ -12,16 +12,10 @@ use crate::faults::Swarm;
 /// See the module.
 #[derive(Default)]
 pub struct Limits {
-    groups: BTreeMap<GroupId, Group>,
+    // Computed from the postings.
+    accounts: BTreeMap<AccountId, Account>,
     genesis: u64,
     initial_balance: u128,
-}
-
-/// A group's accounts, computed from its postings.
-#[derive(Default)]
-struct Group {
-    posted: u64,
-    accounts: BTreeMap<AccountId, Account>,
 }
 
 impl Limits {
@@ -43,8 +37,7 @@ impl Limits {
         ];
         for (id, debit, credit, _) in sides.into_iter().filter(|(.., is_here)| *is_here) {
             let opening = self.opening(id);
-            let accounts = &mut self.groups.entry(group).or_default().accounts;
-            let account = accounts.entry(id).or_insert(opening);
+            let account = self.accounts.entry(id).or_insert(opening);
             account.debits_posted = account.debits_posted.wrapping_add(debit);
             account.credits_posted = account.credits_posted.wrapping_add(credit);
             // A chain acts by its net effect, so between two of its postings an account may violate its rules.
@@ -66,23 +59,15 @@ impl Checker for Limits {
     }
 
     fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
-        for (number, row) in (applied.posted_from..).zip(applied.posted) {
-            let posted = &mut self.groups.entry(applied.group).or_default().posted;
-            if number == *posted {
-                *posted += 1;
-                self.post(applied.group, row)?;
-            }
-        }
-        Ok(())
+        applied.posted.iter().try_for_each(|row| self.post(applied.group, row))
     }
 
     fn on_sample(&mut self, sample: &Sample<'_>) -> Verdict {
         for account in sample.accounts {
             within(account).map_err(|text| format!("{} on {}: {text}", sample.group, sample.node))?;
             if !(1..=u128::from(self.genesis)).contains(&account.id.0) {
-                let known = &mut self.groups.entry(sample.group).or_default().accounts;
                 let opening = Account { debits_posted: 0, credits_posted: 0, ..*account };
-                known.entry(account.id).or_insert(opening).flags = account.flags;
+                self.accounts.entry(account.id).or_insert(opening).flags = account.flags;
             }
         }
         Ok(())

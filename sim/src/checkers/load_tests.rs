@@ -58,6 +58,7 @@ impl Story {
     }
 
     fn ask(&self, mut checker: impl Checker) -> Verdict {
+        checker.on_begin(&Swarm { shape: self.shape.clone(), ..Swarm::draw(&mut Rng::new(1)) });
         checker.at_end(&End::new(&self.shape, &self.history, &self.groups, None))
     }
 
@@ -93,22 +94,22 @@ fn unknown_session() -> Response {
 fn an_account_stands_as_it_was_answered() {
     let mut story = Story::new();
     story.creation(Flags::NONE, CreateResult::Created, true);
-    assert_eq!(story.ask(accounts::Accounts), Ok(()));
+    assert_eq!(story.ask(accounts::Accounts::default()), Ok(()));
     story.creation(Flags::HISTORY, CreateResult::ExistsDifferent, false);
-    assert_eq!(story.ask(accounts::Accounts), Ok(()));
+    assert_eq!(story.ask(accounts::Accounts::default()), Ok(()));
     story.creation(Flags::HISTORY, CreateResult::Exists, false);
-    assert!(story.ask(accounts::Accounts).is_err(), "it exists with other rules");
+    assert!(story.ask(accounts::Accounts::default()).is_err(), "it exists with other rules");
 }
 
 #[test]
 fn a_created_account_that_is_missing_or_created_twice_is_found() {
     let mut story = Story::new();
     story.creation(Flags::NONE, CreateResult::Created, false);
-    assert!(story.ask(accounts::Accounts).is_err());
+    assert!(story.ask(accounts::Accounts::default()).is_err());
     let mut story = Story::new();
     story.creation(Flags::NONE, CreateResult::Created, true);
     story.creation(Flags::NONE, CreateResult::Created, true);
-    assert!(story.ask(accounts::Accounts).unwrap_err().contains("twice"));
+    assert!(story.ask(accounts::Accounts::default()).unwrap_err().contains("twice"));
 }
 
 #[test]
@@ -117,11 +118,11 @@ fn an_account_that_nobody_asked_for_or_a_read_that_misses_one_is_found() {
     let new = story.creation(Flags::NONE, CreateResult::Created, true);
     let read = ReadRecord { account: new.id, invoked: 9, completed: 10, found: None };
     story.history.reads.push(read.clone());
-    assert!(story.ask(accounts::Accounts).unwrap_err().contains("missed"));
+    assert!(story.ask(accounts::Accounts::default()).unwrap_err().contains("missed"));
     story.history.reads = vec![ReadRecord { invoked: 2, ..read }];
-    assert_eq!(story.ask(accounts::Accounts), Ok(()), "it began before that was known");
+    assert_eq!(story.ask(accounts::Accounts::default()), Ok(()), "it began before that was known");
     story.history.creations.clear();
-    assert!(story.ask(accounts::Accounts).unwrap_err().contains("nobody asked"));
+    assert!(story.ask(accounts::Accounts::default()).unwrap_err().contains("nobody asked"));
 }
 
 #[test]

@@ -24,6 +24,8 @@
 //! | 9 | pending transfers end once, and in the same way in both groups; chains are atomic; closed accounts stay closed | [`pending`] |
 //! | 9 | no operation ends a pending transfer after it has expired | [`expiry`] |
 //! | 10 | every account has one owner, and only that group posts to it | [`ownership`] |
+//! | 11 | a shard has one owner at a time, and moves only as ordered and decided; no copy differs | [`moves`] |
+//! | 11 | the pages of an account's list have no gaps or repetitions, even across moves | [`lists`] |
 //! | 12 | reads of a client or session never go back, and include its own writes | [`levels`] |
 //! | 12 | reads from replicas meet their consistency level, and are not older than reported | [`replicas`] |
 //! | | accounts are as they were created, and as reported | [`accounts`] |
@@ -34,8 +36,8 @@
 //! | 15 | once faults are healed, everything completes | [`liveness`] |
 //! | 16 | memory, log and messages are bounded | [`bounds`] |
 //!
-//! Numbers 11 and 13 are reserved for moving shards and for streams. [`logs`] and [`versions`] have shared knowledge
-//! about disks and accounts; [`graph`] finds cycles.
+//! Number 13 is reserved for streams. [`logs`], [`owners`] and [`versions`] have shared knowledge about disks, shards and
+//! accounts; [`graph`] finds cycles.
 
 pub mod accounts;
 pub mod agreement;
@@ -56,11 +58,14 @@ pub mod graph;
 pub mod keys;
 pub mod levels;
 pub mod limits;
+pub mod lists;
 pub mod liveness;
 #[cfg(test)]
 mod load_tests;
 pub mod logs;
 pub mod lookups;
+pub mod moves;
+pub mod owners;
 pub mod ownership;
 pub mod pending;
 pub mod prefix;
@@ -76,7 +81,7 @@ pub mod versions;
 pub mod workloads;
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -85,9 +90,11 @@ use drachma_protocol::ids::{AccountId, GroupId, NodeId, Origin, Slot, TxnId};
 use drachma_protocol::message::Message;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Request, Response};
-use drachma_protocol::message::command::Entry;
+use drachma_protocol::message::command::{Command, Content, Entry};
+use drachma_protocol::message::moves::{Departure, MoveCommand};
 use drachma_protocol::message::operator::Totals;
-use drachma_protocol::model::{Account, Key, PendingTransfer, Posted, UserName, Value};
+use drachma_protocol::model::{Account, Key, PendingTransfer, Posted, Sides, UserName, Value};
+use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::{Date, LogTime, Time};
 use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wire::codec::from_slice;
@@ -189,9 +196,7 @@ pub struct Applied<'a> {
     pub begun: Slot,
     /// The entries that have begun, from its log.
     pub entries: &'a [Bytes],
-    /// The number of posted transfers at the previous call.
-    pub posted_from: u64,
-    /// The transfers posted since then.
+    /// The transfers that it has posted before any other replica. Rows that are copied with a shard are not among them.
     pub posted: &'a [Posted],
     /// The state after the last entry; `None` within an entry.
     pub state: Option<State<'a>>,
@@ -218,6 +223,30 @@ pub struct Chosen<'a> {
     pub entry: &'a Entry,
 }
 
+impl Chosen<'_> {
+    /// Its date, or that of a move that it ends, if that is later (hazard G23).
+    fn date(&self) -> Date {
+        let Content::Commands(commands) = &self.entry.content else { return self.entry.date };
+        let committed = |command: &Command| match command {
+            Command::Move(MoveCommand::End(end)) => end.committed,
+            _ => None,
+        };
+        commands.iter().filter_map(committed).fold(self.entry.date, Date::max)
+    }
+}
+
+/// The shards or moves of a group have changed, on a replica that no other one is ahead of.
+pub struct Shards<'a> {
+    /// The group.
+    pub group: GroupId,
+    /// The map according to its log.
+    pub map: &'a ShardMap,
+    /// The moves of which it is the source.
+    pub departures: &'a [Departure],
+    /// The simulated time in microseconds.
+    pub at: u64,
+}
+
 /// The accounts of a replica at some moment.
 pub struct Sample<'a> {
     /// The node.
@@ -226,6 +255,8 @@ pub struct Sample<'a> {
     pub group: GroupId,
     /// All accounts, including reserved ones.
     pub accounts: &'a [Account],
+    /// The map according to the entries that it has applied.
+    pub map: &'a ShardMap,
 }
 
 /// A client has received a final answer, the last one in `record`.
@@ -243,7 +274,7 @@ pub struct ReplicaView {
     pub node: NodeId,
     /// The totals.
     pub totals: Totals,
-    /// Every posted transfer, in the order of posting.
+    /// Every posted transfer with its sides in the shards of the group, in the order of posting or copying.
     pub posted: Vec<Posted>,
     /// The user of each.
     pub posted_by: Vec<Option<UserName>>,
@@ -257,8 +288,12 @@ pub struct ReplicaView {
 
 /// The end of a run.
 pub struct End<'a> {
-    /// The configuration of the cluster.
+    /// The configuration of the cluster, with the map from before all moves.
     pub shape: &'a Shape,
+    /// The map after all moves.
+    pub map: &'a ShardMap,
+    /// The transfers that one group has posted as a whole. A move may have parted their sides since.
+    pub whole: Option<&'a BTreeSet<TxnId>>,
     /// The requests and responses of the clients.
     pub history: &'a History,
     /// All running replicas, by group.
@@ -272,7 +307,7 @@ pub struct End<'a> {
     versions: OnceCell<BTreeMap<AccountId, Versions>>,
 }
 
-/// The posted transfers of each group, by id.
+/// The posted transfers of each group, by id. Two sides that have come together by a move are one row.
 pub type PostedById = BTreeMap<GroupId, BTreeMap<TxnId, Posted>>;
 
 impl<'a> End<'a> {
@@ -283,7 +318,8 @@ impl<'a> End<'a> {
         groups: &'a BTreeMap<GroupId, Vec<ReplicaView>>,
         stuck: Option<&'a str>,
     ) -> End<'a> {
-        End { shape, history, groups, stuck, dates: Vec::new(), posted: OnceCell::new(), versions: OnceCell::new() }
+        let (posted, versions) = (OnceCell::new(), OnceCell::new());
+        End { shape, map: &shape.map, whole: None, history, groups, stuck, dates: Vec::new(), posted, versions }
     }
 
     /// For each group, the replica that has applied the most.
@@ -300,7 +336,12 @@ impl<'a> End<'a> {
     pub fn posted(&self) -> &PostedById {
         self.posted.get_or_init(|| {
             let by_id = |replica: &'a ReplicaView| {
-                replica.posted.iter().map(|row| (TxnId::from(&row.transfer), *row)).collect()
+                let mut rows: BTreeMap<TxnId, Posted> = BTreeMap::new();
+                for row in &replica.posted {
+                    let known = rows.entry(TxnId::from(&row.transfer)).or_insert(*row);
+                    known.sides = if known.sides == row.sides { row.sides } else { Sides::Both };
+                }
+                rows
             };
             self.furthest().map(|(group, replica)| (group, by_id(replica))).collect()
         })
@@ -310,6 +351,12 @@ impl<'a> End<'a> {
     pub fn versions(&self) -> &BTreeMap<AccountId, Versions> {
         self.versions.get_or_init(|| versions::versions(self))
     }
+}
+
+/// The accounts that a row is posted to, each with whether it is debited.
+fn sides_of(row: &Posted) -> impl Iterator<Item = (AccountId, bool)> + use<> {
+    let debit = (row.sides != Sides::Credit).then_some((row.transfer.debit, true));
+    debit.into_iter().chain((row.sides != Sides::Debit).then_some((row.transfer.credit, false)))
 }
 
 /// Checks one property. Each method may return a violation with a description.
@@ -379,6 +426,11 @@ pub trait Checker {
         Ok(())
     }
 
+    /// The shards or moves of a group have changed. Called before the entries that did it are shown.
+    fn on_shards(&mut self, _shards: &Shards<'_>) -> Verdict {
+        Ok(())
+    }
+
     /// The accounts of a replica were sampled.
     fn on_sample(&mut self, _sample: &Sample<'_>) -> Verdict {
         Ok(())
@@ -420,6 +472,7 @@ impl Checkers {
             Box::new(digests::Digests::default()),
             Box::new(grants::Grants::default()),
             Box::new(liveness::Liveness),
+            Box::new(moves::Moves::default()),
             Box::new(ownership::Ownership::default()),
             Box::new(limits::Limits::default()),
             Box::new(exactly_once::ExactlyOnce::default()),
@@ -435,7 +488,8 @@ impl Checkers {
             Box::new(serializable::Serializable),
             Box::new(keys::Keys),
             Box::new(bounds::Bounds::default()),
-            Box::new(accounts::Accounts),
+            Box::new(accounts::Accounts::default()),
+            Box::new(lists::Lists),
             Box::new(pending::Pending),
             Box::new(lookups::Lookups),
             Box::new(contests::Contests),

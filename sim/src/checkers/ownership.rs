@@ -1,19 +1,38 @@
 //! Property 10: every account has exactly one owner. A group posts exactly those sides of a transfer whose accounts it
-//! owns, and has no accounts of other groups. The shard map is fixed today, so there are no entries of older epochs.
+//! owns, unless an earlier owner has posted them (hazard G2). It has no accounts and counts no sides of other groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{AccountId, GroupId};
-use drachma_protocol::model::{Posted, Sides};
+use drachma_protocol::ids::{AccountId, GroupId, TxnId};
+use drachma_protocol::model::Posted;
 use drachma_protocol::placement::map::ShardMap;
 
-use super::{Applied, Checker, End, Sample, Verdict};
+use super::owners::Owners;
+use super::{Applied, Checker, End, Sample, Shards, Verdict, sides_of};
 use crate::faults::Swarm;
 
 /// See the module.
 #[derive(Default)]
 pub struct Ownership {
-    map: Option<ShardMap>,
+    owners: Option<Owners>,
+    // The group that has posted each side.
+    sides: BTreeMap<(TxnId, bool), GroupId>,
+}
+
+impl Ownership {
+    fn post(&mut self, group: GroupId, row: &Posted) -> Verdict {
+        let (Some(owners), txn) = (&self.owners, TxnId::from(&row.transfer)) else { return Ok(()) };
+        for (account, is_debit) in [(row.transfer.debit, true), (row.transfer.credit, false)] {
+            let elsewhere = self.sides.get(&(txn, is_debit)).filter(|other| **other != group);
+            let is_due = owners.has(group, account) && elsewhere.is_none();
+            if is_due != sides_of(row).any(|side| side.1 == is_debit) {
+                let (owns, before) = (owners.has(group, account), elsewhere.map(GroupId::to_string));
+                return Err(format!("{group} posts {row:?}; owns {account}: {owns}; posted there before: {before:?}"));
+            }
+        }
+        self.sides.extend(sides_of(row).map(|(_, is_debit)| ((txn, is_debit), group)));
+        Ok(())
+    }
 }
 
 impl Checker for Ownership {
@@ -22,18 +41,21 @@ impl Checker for Ownership {
     }
 
     fn on_begin(&mut self, swarm: &Swarm) {
-        self.map = Some(swarm.shape.map.clone());
+        self.owners = Some(Owners::new(&swarm.shape.map));
+    }
+
+    fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
+        self.owners.iter_mut().for_each(|owners| owners.see(shards));
+        Ok(())
     }
 
     fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
-        let Some(map) = &self.map else { return Ok(()) };
-        applied.posted.iter().try_for_each(|row| posts_its_own(map, applied.group, row))
+        applied.posted.iter().try_for_each(|row| self.post(applied.group, row))
     }
 
     fn on_sample(&mut self, sample: &Sample<'_>) -> Verdict {
-        let Some(map) = &self.map else { return Ok(()) };
         let ids = sample.accounts.iter().map(|account| account.id);
-        owns(map, sample.group, ids).map_err(|text| format!("{} on {} {text}", sample.group, sample.node))
+        owns(sample.map, sample.group, ids).map_err(|text| format!("{} on {} {text}", sample.group, sample.node))
     }
 
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
@@ -41,9 +63,10 @@ impl Checker for Ownership {
         let mut seen = BTreeSet::new();
         for (group, replica) in end.furthest() {
             seen.insert(group);
-            replica.posted.iter().try_for_each(|row| posts_its_own(&end.shape.map, group, row))?;
+            let sides = replica.posted.iter().flat_map(sides_of).map(|(account, _)| account);
+            owns(end.map, group, sides).map_err(|text| format!("{group} counts a posting as if it {text}"))?;
             let ids = replica.accounts.iter().map(|account| account.id);
-            owns(&end.shape.map, group, ids).map_err(|text| format!("{group} {text}"))?;
+            owns(end.map, group, ids).map_err(|text| format!("{group} {text}"))?;
             for account in &replica.accounts {
                 if let Some(other) = holders.insert(account.id, group) {
                     return Err(format!("account {} is in {other} and in {group}, or twice in one", account.id));
@@ -51,7 +74,7 @@ impl Checker for Ownership {
             }
         }
         for account in (1..=end.shape.accounts).map(|id| AccountId(u128::from(id))) {
-            let owner = end.shape.map.owner_of(account).filter(|owner| seen.contains(owner));
+            let owner = end.map.owner_of(account).filter(|owner| seen.contains(owner));
             if owner.is_some() && !holders.contains_key(&account) {
                 return Err(format!("account {account} is nowhere"));
             }
@@ -65,15 +88,4 @@ fn owns(map: &ShardMap, group: GroupId, mut accounts: impl Iterator<Item = Accou
         Some(account) => Err(format!("holds account {account}, which belongs to {:?}", map.owner_of(account))),
         None => Ok(()),
     }
-}
-
-fn posts_its_own(map: &ShardMap, group: GroupId, row: &Posted) -> Verdict {
-    let owns = |account| map.owner_of(account) == Some(group);
-    let sides = match (owns(row.transfer.debit), owns(row.transfer.credit)) {
-        (true, true) => Some(Sides::Both),
-        (true, false) => Some(Sides::Debit),
-        (false, true) => Some(Sides::Credit),
-        (false, false) => None,
-    };
-    if sides == Some(row.sides) { Ok(()) } else { Err(format!("{group} posts {row:?} and owns {sides:?} of it")) }
 }

@@ -123,7 +123,7 @@ fn partners(end: &End<'_>) -> Verdict {
 
 impl Found<'_> {
     fn owners(&self, transfer: &Transfer) -> BTreeSet<GroupId> {
-        [transfer.debit, transfer.credit].iter().filter_map(|id| self.end.shape.map.owner_of(*id)).collect()
+        [transfer.debit, transfer.credit].iter().filter_map(|id| self.end.map.owner_of(*id)).collect()
     }
 
     /// Checks that the groups of both accounts have the same record.
@@ -145,10 +145,9 @@ impl Found<'_> {
             PendingState::Open if timed => Err(format!("its time is over: {first:?}")),
             PendingState::Expired if !timed => Err(format!("it has no timeout: {first:?}")),
             // Within one group, no operation may hold it after its expiry.
-            PendingState::Posted | PendingState::Voided
-                if timed && first.sides == Sides::Both && self.ended_alone(first) =>
-            {
-                if first.ended_at < first.expires_at {
+            PendingState::Posted | PendingState::Voided if timed && self.ended_alone(first) => {
+                // Only the row of the debit account has the date.
+                if rows.values().any(|row| row.ended_at < row.expires_at) {
                     Ok(())
                 } else {
                     Err(format!("it ended after its time: {first:?}"))

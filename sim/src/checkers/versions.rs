@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{AccountId, TxnId};
-use drachma_protocol::model::Account;
+use drachma_protocol::model::{Account, Sides};
 
-use super::End;
+use super::{End, sides_of};
 use crate::history::History;
 use crate::shape::Shape;
 
@@ -19,7 +19,7 @@ pub struct Step {
     pub debit: u128,
     /// The credited amount.
     pub credit: u128,
-    /// Whether the other account is in another group. Its client may know the outcome before it is posted.
+    /// Whether the other account was in another group. Its client may know the outcome before it is posted.
     pub across: bool,
     /// When it was requested.
     pub invoked: u64,
@@ -98,18 +98,13 @@ impl Versions {
 pub(super) fn versions(end: &End<'_>) -> BTreeMap<AccountId, Versions> {
     let openings = openings(end.shape);
     let mut steps: BTreeMap<AccountId, Vec<Step>> = openings.keys().map(|account| (*account, Vec::new())).collect();
-    for (group, replica) in end.furthest() {
-        for row in &replica.posted {
-            let (debit, credit, amount) = (row.transfer.debit, row.transfer.credit, row.transfer.amount);
-            for (account, debit, credit) in [(debit, amount, 0), (credit, 0, amount)] {
-                if end.shape.map.owner_of(account) == Some(group) {
-                    let (invoked, committed) = known(end.history, TxnId::from(&row.transfer));
-                    let across =
-                        end.shape.map.owner_of(row.transfer.debit) != end.shape.map.owner_of(row.transfer.credit);
-                    let txn = TxnId::from(&row.transfer);
-                    steps.entry(account).or_default().push(Step { txn, debit, credit, across, invoked, committed });
-                }
-            }
+    for row in end.furthest().flat_map(|(_, replica)| &replica.posted) {
+        let (txn, amount) = (TxnId::from(&row.transfer), row.transfer.amount);
+        let (invoked, committed) = known(end.history, txn);
+        let across = row.sides != Sides::Both && !end.whole.is_some_and(|whole| whole.contains(&txn));
+        for (account, is_debit) in sides_of(row) {
+            let (debit, credit) = if is_debit { (amount, 0) } else { (0, amount) };
+            steps.entry(account).or_default().push(Step { txn, debit, credit, across, invoked, committed });
         }
     }
     let opening = |account| openings.get(&account).copied().unwrap_or_default();

@@ -69,7 +69,7 @@ impl Client {
 
     fn look_up(&mut self, now: u64) -> bool {
         let Some(txn) = self.some_id() else { return false };
-        let Some(group) = self.shape.map.owner_of(txn.first) else { return false };
+        let Some(group) = self.map.owner_of(txn.first) else { return false };
         // Any replica can respond.
         if self.rng.chance(50) {
             self.routes.advance(group);
@@ -80,7 +80,7 @@ impl Client {
 
     fn cancel_something(&mut self, now: u64) -> bool {
         let Some(txn) = self.some_id() else { return false };
-        let Some(group) = self.shape.map.owner_of(txn.first) else { return false };
+        let Some(group) = self.map.owner_of(txn.first) else { return false };
         self.lone(now, group, Ask::Cancel { txn });
         true
     }
@@ -117,9 +117,8 @@ impl Client {
 
     fn send_rival(&mut self, now: u64, rival: Transfer, history: &mut History) {
         history.contest(now, rival);
-        let owners = (self.shape.map.owner_of(rival.debit), self.shape.map.owner_of(rival.credit));
-        let group = self.group_of(rival.debit);
-        let ask = self.transfers_ask(group, owners.0.is_some() && owners.0 != owners.1, vec![rival]);
+        let (group, across) = self.route_of(&rival);
+        let ask = self.transfers_ask(group, across, vec![rival]);
         self.lone(now, group, ask);
     }
 
@@ -352,6 +351,11 @@ impl Client {
 
     /// A valid request, sent to a group that does not own its data.
     fn misrouted(&mut self, group: GroupId) -> Option<Bad> {
+        if self.options.moving {
+            // A move may make it valid. So ordinary requests go astray instead, and are retried.
+            self.mistake_owner();
+            return None;
+        }
         let others: Vec<GroupId> = self.groups.iter().copied().filter(|other| *other != group).collect();
         if others.is_empty() {
             return None;

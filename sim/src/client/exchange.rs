@@ -6,12 +6,14 @@ use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, Session, SessionI
 use drachma_protocol::message::client::{Call, CancelCall, QueryCall, ReadCall, Request, TransfersDone};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
-use drachma_protocol::model::{NewAccount, Operation, Outcome, Transaction, Transfer, TransferResult};
+use drachma_protocol::model::{List, NewAccount, Operation, Outcome, Transaction, Transfer, TransferResult};
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::to_vec;
 
+use super::levels::{Change, Look};
+
 /// The content of a request.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Ask {
     Transfers {
         kind: CommandKind,
@@ -55,14 +57,21 @@ pub(super) enum Ask {
     },
     /// A read from any replica.
     Look {
-        account: AccountId,
-        level: Level,
+        look: Look,
         after: Slot,
     },
-    /// A request for the group's position. The session then sees these transfers.
+    /// A request for the group's position. The session then sees these changes, and may go on with a read.
     Position {
         everywhere: bool,
-        covers: Vec<Transfer>,
+        covers: Vec<Change>,
+        then: Option<Look>,
+    },
+    /// A page of an account's list, with the indexes of both in the history.
+    Page {
+        account: AccountId,
+        list: List,
+        record: usize,
+        page: usize,
     },
     Cancel {
         txn: TxnId,
@@ -81,6 +90,20 @@ pub(super) enum Ask {
         call: Call,
         record: usize,
     },
+}
+
+impl Ask {
+    /// Transfers of a session. Those across groups have no other level.
+    pub(super) fn at_level(transfers: Vec<Transfer>, across: bool, level: Level) -> Ask {
+        let (kind, level) =
+            if across { (CommandKind::Transact, Level::Session) } else { (CommandKind::Transfers, level) };
+        Ask::Transfers { kind, transfers, session: None, sequence: 0, level: Some(level) }
+    }
+
+    /// Whether followers respond to it, too.
+    pub(super) fn is_for_any_replica(&self) -> bool {
+        matches!(self, Ask::Lookup { .. } | Ask::Query { confirmed: false, .. } | Ask::Look { .. })
+    }
 }
 
 /// The part of a job that a request belongs to.
@@ -173,7 +196,10 @@ impl Exchange {
                 let (operations, confirmed) = (operations.clone(), *confirmed);
                 Call::Query(QueryCall { operations, confirmed, deadline, epoch })
             }
-            Ask::Look { account, level, after } => {
+            Ask::Page { list, .. } => {
+                Call::Query(QueryCall { operations: vec![Operation::List(*list)], confirmed: true, deadline, epoch })
+            }
+            Ask::Look { look: Look { account, level, .. }, after } => {
                 let (operations, after, settled) = (vec![Operation::Read(*account)], *after, *level != Level::Any);
                 Call::ReplicaRead(ReplicaReadCall { operations, after, settled, deadline, epoch })
             }

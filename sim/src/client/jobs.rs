@@ -1,7 +1,5 @@
 //! Operations of the workloads: splits them into requests to groups, and combines the results.
 
-use std::collections::BTreeMap;
-
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::client::Found;
 use drachma_protocol::message::command::CommandKind;
@@ -10,6 +8,7 @@ use drachma_workload::{Answer, Observed, Operation};
 
 use super::Client;
 use super::exchange::{Ask, Part};
+use super::owners::by_key;
 use super::sessions::Pending;
 use crate::history::{CreationRecord, History, SnapshotRecord};
 
@@ -52,6 +51,8 @@ pub(super) enum PartEnd {
     Read(Option<Account>),
     /// For a query; `None` if data was in doubt.
     Queried(Option<Vec<Found>>),
+    /// For a query: some of its data is in another group.
+    Moved,
     /// The result is unknown.
     Unknown,
 }
@@ -87,15 +88,12 @@ impl Client {
 
     /// The group of an account, or the first group if the account has no owner.
     pub(super) fn group_of(&self, account: AccountId) -> GroupId {
-        self.shape.map.owner_of(account).unwrap_or(self.groups[0])
+        self.map.owner_of(account).unwrap_or(self.groups[0])
     }
 
     fn create_all(&mut self, now: u64, job: u64, accounts: &[NewAccount], history: &mut History) {
         let identity = self.sessions.pick(&mut self.rng);
-        let mut parts: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
-        for (place, account) in accounts.iter().enumerate() {
-            parts.entry(self.group_of(account.id)).or_default().push(place);
-        }
+        let parts = by_key(accounts, |account| self.group_of(account.id));
         self.expect(job, parts.len());
         for (group, places) in parts {
             let accounts = places.iter().map(|place| accounts[*place]).collect();
@@ -126,13 +124,8 @@ impl Client {
     }
 
     fn transfer_all(&mut self, now: u64, job: u64, transfers: &[Transfer], history: &mut History) {
-        let mut parts: BTreeMap<(GroupId, bool), Vec<usize>> = BTreeMap::new();
-        for (place, transfer) in transfers.iter().enumerate() {
-            history.invoke(now, *transfer);
-            let owners = (self.shape.map.owner_of(transfer.debit), self.shape.map.owner_of(transfer.credit));
-            let across = owners.0.is_some() && owners.0 != owners.1;
-            parts.entry((self.group_of(transfer.debit), across)).or_default().push(place);
-        }
+        transfers.iter().for_each(|transfer| history.invoke(now, *transfer));
+        let parts = by_key(transfers, |transfer| self.route_of(transfer));
         self.expect(job, parts.len());
         for ((group, across), places) in parts {
             let transfers = places.iter().map(|place| transfers[*place]).collect();

@@ -3,8 +3,6 @@
 //! Clients do not plan ahead: a client remembers the last value that it has seen of each key, and uses it as the
 //! condition of its next operation.
 
-use std::collections::BTreeMap;
-
 use drachma_protocol::ids::{GroupId, Session, Slot, TransferId, TxnId};
 use drachma_protocol::message::client::{Call, Found, QueryCall, TransactionDone, TransactionsDone};
 use drachma_protocol::message::command::CommandKind;
@@ -18,6 +16,7 @@ use super::Client;
 use super::exchange::{Ask, Part};
 use super::jobs::PartEnd;
 use super::key_ranges::{COUNTERS, KeyRange, LISTS, ODDS, RING, SEATS, TOKEN};
+use super::owners::by_key;
 use crate::draw::{between, pick};
 use crate::history::{BadRecord, History, QueryRecord, TransactionAnswer};
 
@@ -37,7 +36,8 @@ const ROWS: u32 = 1000;
 #[derive(Debug)]
 pub(super) struct Gather {
     operations: Vec<Operation>,
-    shares: Vec<(GroupId, Vec<usize>)>,
+    // Whether the current round asks one group only.
+    alone: bool,
     found: Vec<Option<Found>>,
     before: Option<Vec<Found>>,
     // The first round is not confirmed if there are several groups.
@@ -45,6 +45,7 @@ pub(super) struct Gather {
     left: usize,
     in_doubt: bool,
     failed: bool,
+    moved: bool,
     invoked: u64,
 }
 
@@ -298,7 +299,7 @@ impl Client {
     /// Sends a transaction with a new id.
     pub(super) fn submit(&mut self, now: u64, transaction: Transaction, history: &mut History) {
         self.await_transaction(&transaction);
-        let across = transaction.participants(&self.shape.map).are_several();
+        let across = transaction.participants(&self.map).are_several();
         // A transaction within one group may be coordinated, too.
         let kind = if across || self.rng.chance(5) { CommandKind::TransactOver } else { CommandKind::Transaction };
         let txn = transaction.txn(&self.shape.map);
@@ -429,7 +430,7 @@ impl Client {
         let place = self.rng.below(self.key_ranges.parts.len() as u64) as usize;
         let key = self.list(now, &[place]);
         transaction.operations.push(Operation::Append(Put { key, value: self.token() }));
-        let across = transaction.participants(&self.shape.map).are_several();
+        let across = transaction.participants(&self.map).are_several();
         let kind = if across { CommandKind::TransactOver } else { kind };
         let group = self.group_of(txn.first);
         let call = self.command(kind, None, 1, to_vec(&transaction));
@@ -455,6 +456,8 @@ impl Client {
         let one = to_vec(&made(vec![here.clone()]));
         let kind = pick(&mut self.rng, &[CommandKind::Transaction, CommandKind::TransactOver]);
         let single = CommandKind::Transaction;
+        // A move may make a misrouted request valid.
+        let is_fixed = parts > 1 && !self.options.moving;
         let (what, kind, body) = match self.rng.below(8) {
             0 => ("a truncated transaction", kind, one[..self.rng.below(one.len() as u64) as usize].to_vec()),
             1 => ("a transaction and a byte", kind, [one, vec![0]].concat()),
@@ -465,9 +468,9 @@ impl Client {
                 let call = self.command(kind, None, 2, to_vec(&batch));
                 return self.send_bad_call(now, group, "a transaction beside an empty one", call, history);
             }
-            4 if parts > 1 => ("a transaction elsewhere", kind, to_vec(&made(vec![there]))),
-            5 if parts > 1 => ("a transaction over groups, not told so", single, to_vec(&made(vec![here, there]))),
-            6 if parts > 1 => {
+            4 if is_fixed => ("a transaction elsewhere", kind, to_vec(&made(vec![there]))),
+            5 if is_fixed => ("a transaction over groups, not told so", single, to_vec(&made(vec![here, there]))),
+            6 if is_fixed => {
                 let (operations, confirmed) = (vec![Operation::Get(self.list(now, &[place + 1]))], true);
                 let (deadline, epoch) = (Span(self.options.deadline), self.shape.map.epoch);
                 let call = Call::Query(QueryCall { operations, confirmed, deadline, epoch });
@@ -488,12 +491,7 @@ impl Client {
     /// applied state, then a confirmed read, repeated until nothing has changed in between. Under locks if this does
     /// not succeed.
     pub(super) fn query(&mut self, now: u64, operations: Vec<Operation>, history: &mut History) {
-        let mut shares: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
-        for (place, operation) in operations.iter().enumerate() {
-            let owner = operation.subjects()[0].and_then(|subject| subject.owner(&self.shape.map));
-            shares.entry(owner.unwrap_or(self.groups[0])).or_default().push(place);
-        }
-        if shares.is_empty() {
+        if operations.is_empty() {
             return self.list_transaction(now, history);
         }
         self.open += 1;
@@ -502,12 +500,13 @@ impl Client {
         let gather = Gather {
             found: vec![None; operations.len()],
             operations,
-            round: u32::from(shares.len() == 1),
-            shares: shares.into_iter().collect(),
+            round: 0,
+            alone: false,
             before: None,
             left: 0,
             in_doubt: false,
             failed: false,
+            moved: false,
             invoked: now,
         };
         self.gathers.insert(job, gather);
@@ -515,18 +514,15 @@ impl Client {
     }
 
     fn ask_round(&mut self, now: u64, job: u64) {
-        let Some(gather) = self.gathers.get_mut(&job) else { return };
-        gather.left = gather.shares.len();
-        (gather.in_doubt, gather.failed) = (false, false);
-        let confirmed = gather.round > 0;
-        let asks: Vec<(GroupId, Vec<usize>, Vec<Operation>)> = gather
-            .shares
-            .iter()
-            .map(|(group, places)| {
-                (*group, places.clone(), places.iter().map(|place| gather.operations[*place].clone()).collect())
-            })
-            .collect();
-        for (group, places, operations) in asks {
+        let Some(mut gather) = self.gathers.remove(&job) else { return };
+        let shares = by_key(&gather.operations, |operation| self.group_for(operation));
+        (gather.left, gather.alone) = (shares.len(), shares.len() == 1);
+        (gather.in_doubt, gather.failed, gather.moved) = (false, false, false);
+        gather.round = gather.round.max(u32::from(gather.alone));
+        let (confirmed, all) = (gather.round > 0, gather.operations.clone());
+        self.gathers.insert(job, gather);
+        for (group, places) in shares {
+            let operations = places.iter().map(|place| all[*place].clone()).collect();
             self.exchange(now, group, Ask::Query { operations, confirmed }, Some(Part { job, places }));
         }
     }
@@ -542,6 +538,7 @@ impl Client {
                 }
             }
             PartEnd::Queried(None) => gather.in_doubt = true,
+            PartEnd::Moved => gather.moved = true,
             _ => gather.failed = true,
         }
         if gather.left == 0 {
@@ -554,9 +551,14 @@ impl Client {
         let nothing = vec![None; gather.found.len()];
         let found: Option<Vec<Found>> = std::mem::replace(&mut gather.found, nothing).into_iter().collect();
         let is_quiet = found.is_some() && !gather.in_doubt;
-        let alone = gather.shares.len() == 1;
+        let alone = gather.alone;
         if gather.failed {
             return self.close_unit(now);
+        }
+        if gather.moved {
+            // What it has found before is kept: versions must tell the groups apart (hazard G15).
+            self.gathers.insert(job, gather);
+            return self.ask_round(now, job);
         }
         // Only compare versions, because this is their purpose.
         let versions = |found: &Option<Vec<Found>>| -> Option<Vec<Slot>> {

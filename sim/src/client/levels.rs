@@ -1,20 +1,20 @@
 //! Requests with consistency levels: transfers, reads from any replica, and requests for a group's position.
 //!
-//! Like the client library, a client has one session at a time, with the greatest position that it knows of each group.
-//! It is lost when the client restarts.
+//! Like the client library, a client has one session at a time, with the token that the library has. It is lost
+//! when the client restarts.
 
-use std::collections::BTreeMap;
-
-use drachma_protocol::ids::{AccountId, GroupId, NodeId, Slot, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, ClusterId, GroupId, NodeId, Slot, TransferId, TxnId};
 use drachma_protocol::message::client::Call;
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::level::{Level, PositionDone, ReplicaReadDone, WriteCall, WriteDone, WriteResult};
+use drachma_protocol::message::token::SessionToken;
 use drachma_protocol::model::{Outcome, Reply, Transfer};
 use drachma_protocol::wire::codec::to_vec;
 
 use super::Client;
 use super::exchange::{Ask, outcomes};
 use super::jobs::PartEnd;
+use super::owners::by_key;
 use crate::draw::{between, pick};
 use crate::history::{BadRecord, History, SessionKnown, SessionRead};
 
@@ -22,28 +22,38 @@ use crate::history::{BadRecord, History, SessionKnown, SessionRead};
 const LOOKS: usize = 12;
 
 /// The data of a session.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Known {
     /// Distinguishes it from sessions before the last restarts.
     number: u64,
-    slots: BTreeMap<GroupId, Slot>,
+    token: SessionToken,
+}
+
+impl Default for Known {
+    fn default() -> Known {
+        Known { number: 0, token: SessionToken::new(ClusterId(0)) }
+    }
 }
 
 impl Known {
     /// Ends the session.
     pub(super) fn forget(&mut self) {
-        *self = Known { number: self.number + 1, slots: BTreeMap::new() };
-    }
-
-    fn slot(&self, group: GroupId) -> Slot {
-        self.slots.get(&group).copied().unwrap_or_default()
-    }
-
-    fn see(&mut self, group: GroupId, slot: Slot) {
-        let known = self.slots.entry(group).or_default();
-        *known = slot.max(*known);
+        *self = Known { number: self.number + 1, ..Known::default() };
     }
 }
+
+/// A read of an account from any replica.
+#[derive(Clone, Debug)]
+pub(super) struct Look {
+    pub(super) account: AccountId,
+    pub(super) level: Level,
+    invoked: u64,
+    /// If it needs the position of its group first: the token from before that was requested.
+    before: Option<SessionToken>,
+}
+
+/// An account, with the amounts by which a transfer has debited and credited it.
+pub(super) type Change = (AccountId, u128, u128);
 
 impl Client {
     /// Performs a random operation with a consistency level.
@@ -55,7 +65,7 @@ impl Client {
             15..18 => self.write_at(now, true, history),
             18 => {
                 let (group, everywhere) = (pick(&mut self.rng, &self.groups), self.rng.chance(50));
-                self.lone(now, group, Ask::Position { everywhere, covers: Vec::new() });
+                self.lone(now, group, Ask::Position { everywhere, covers: Vec::new(), then: None });
             }
             _ => self.write_over_at_any(now, history),
         }
@@ -64,9 +74,24 @@ impl Client {
     fn look(&mut self, now: u64, level: Level) {
         // Usually an account with transfers.
         let account = self.transfers.account();
-        let group = self.group_of(account);
-        let after = if level == Level::Session { self.known_slots.slot(group) } else { Slot(0) };
-        self.lone(now, group, Ask::Look { account, level, after });
+        self.look_at(now, account, level);
+    }
+
+    /// Reads an account. A session that has used its shard in another group first gets the position of this one (hazard G13).
+    pub(super) fn look_at(&mut self, now: u64, account: AccountId, level: Level) {
+        let (group, token) = (self.group_of(account), &self.known_slots.token);
+        let has_moved = self.map.shard_of(account).is_some_and(|shard| token.needs_position(shard, group));
+        let before = (level == Level::Session && has_moved).then(|| token.clone());
+        let look = Look { account, level, invoked: now, before };
+        match look.before {
+            Some(_) => self.lone(now, group, Ask::Position { everywhere: false, covers: Vec::new(), then: Some(look) }),
+            None => self.send_look(now, group, look),
+        }
+    }
+
+    fn send_look(&mut self, now: u64, group: GroupId, look: Look) {
+        let after = if look.level == Level::Session { self.known_slots.token.slot(group) } else { Slot(0) };
+        self.lone(now, group, Ask::Look { look, after });
     }
 
     /// A random node of the group, often the current or previous leader.
@@ -94,9 +119,10 @@ impl Client {
         let levels = [Level::Session, Level::Session, Level::All, Level::Any, Level::Linearizable];
         let level = if across { Level::Session } else { pick(&mut self.rng, &levels) };
         transfers.iter().for_each(|transfer| history.invoke(now, *transfer));
-        let kind = if across { CommandKind::Transact } else { CommandKind::Transfers };
-        let (session, sequence, level) = (None, 0, Some(level));
-        self.lone(now, group, Ask::Transfers { kind, transfers, session, sequence, level });
+        for ((group, across), places) in by_key(&transfers, |transfer| self.route_of(transfer)) {
+            let transfers = places.iter().map(|place| transfers[*place]).collect();
+            self.lone(now, group, Ask::at_level(transfers, across, level));
+        }
     }
 
     /// Requests level `any` for a write across groups, which is impossible.
@@ -139,11 +165,11 @@ impl Client {
                 history.tell_transfers((self.number, correlation), &transfers, told);
                 let outcomes = outcomes(transfers.len(), told);
                 if done.slot > Slot(0) {
-                    self.known_slots.see(group, done.slot);
+                    self.known_slots.token.see(group, done.slot);
                 }
                 if !over && done.slot > Slot(0) && outcomes.iter().all(Option::is_some) {
                     let committed = committed(&transfers, &outcomes, history);
-                    self.learn_own(now, group, &committed, history);
+                    self.learn_own(now, group, &changes(&committed), history);
                 }
                 self.on_outcomes(now, correlation, &transfers, outcomes, history)
             }
@@ -162,48 +188,40 @@ impl Client {
         outcomes: &[Option<Outcome>],
         history: &History,
     ) {
-        let covers = committed(transfers, outcomes, history);
-        let owners = covers.iter().flat_map(|transfer| [transfer.debit, transfer.credit]);
-        let mut groups: Vec<GroupId> = owners.filter_map(|account| self.shape.map.owner_of(account)).collect();
-        groups.sort_unstable();
-        groups.dedup();
-        for group in groups {
-            self.lone(now, group, Ask::Position { everywhere: false, covers: covers.clone() });
+        let changes = changes(&committed(transfers, outcomes, history));
+        for (group, places) in by_key(&changes, |(account, ..)| self.group_of(*account)) {
+            let covers = places.iter().map(|place| changes[*place]).collect();
+            self.lone(now, group, Ask::Position { everywhere: false, covers, then: None });
         }
     }
 
     /// Handles a group's position.
     pub(super) fn on_position(&mut self, now: u64, number: usize, done: &PositionDone, history: &mut History) {
         let exchange = &self.exchanges[number];
-        let Ask::Position { covers, .. } = &exchange.ask else { return };
-        let (group, covers, over) = (exchange.group, covers.clone(), exchange.over);
-        self.known_slots.see(group, done.slot);
+        let Ask::Position { covers, then, .. } = exchange.ask.clone() else { return };
+        let (group, over) = (exchange.group, exchange.over);
+        self.known_slots.token.see(group, done.slot);
         if !over {
             self.learn_own(now, group, &covers, history);
+            then.into_iter().for_each(|look| self.send_look(now, group, look));
             self.close(now, number, PartEnd::Unknown, history);
         }
     }
 
-    /// Records that the session now sees these transfers, as far as the group is involved.
-    fn learn_own(&mut self, now: u64, group: GroupId, transfers: &[Transfer], history: &mut History) {
-        for transfer in transfers {
-            for (account, debit, credit) in
-                [(transfer.debit, transfer.amount, 0), (transfer.credit, 0, transfer.amount)]
-            {
-                if self.shape.map.owner_of(account) == Some(group) {
-                    let session = (self.number, self.known_slots.number);
-                    history.session_known.push(SessionKnown { session, at: now, account, debit, credit });
-                }
-            }
+    /// Records that the session now sees these changes, because it has a later position of the group.
+    fn learn_own(&mut self, now: u64, group: GroupId, changes: &[Change], history: &mut History) {
+        for (account, debit, credit) in changes.iter().copied() {
+            self.map.shard_of(account).into_iter().for_each(|shard| self.known_slots.token.see_shard(shard, group));
+            let session = (self.number, self.known_slots.number);
+            history.session_known.push(SessionKnown { session, at: now, account, debit, credit });
         }
     }
 
     /// Handles the response to a read from a replica.
     pub(super) fn on_look(&mut self, now: u64, number: usize, done: &ReplicaReadDone, history: &mut History) {
         let exchange = &self.exchanges[number];
-        let (Ask::Look { account, level, .. }, false) = (&exchange.ask, exchange.over) else { return };
-        let (account, level, group): (AccountId, Level, GroupId) = (*account, *level, exchange.group);
-        let invoked = exchange.copies.first().copied().unwrap_or(now);
+        let (Ask::Look { look, .. }, false) = (&exchange.ask, exchange.over) else { return };
+        let (Look { account, level, invoked, before }, group) = (look.clone(), exchange.group);
         let found = match done.found.as_deref() {
             Some([found]) => match &found.reply {
                 Reply::Account(found) if found.id == account => Some(*found),
@@ -214,7 +232,13 @@ impl Client {
                 None
             }
         };
-        self.known_slots.see(group, done.slot);
+        let token = &mut self.known_slots.token;
+        token.see(group, done.slot);
+        match (self.map.shard_of(account), before) {
+            (Some(shard), Some(before)) => token.settle(shard, group, &before),
+            (Some(shard), None) => token.see_shard(shard, group),
+            (None, _) => {}
+        }
         let session = (self.number, self.known_slots.number);
         history.session_reads.push(SessionRead { session, level, account, invoked, completed: now, found });
         self.close(now, number, PartEnd::Unknown, history);
@@ -235,4 +259,8 @@ fn committed(transfers: &[Transfer], outcomes: &[Option<Outcome>], history: &His
     let pairs = transfers.iter().zip(outcomes);
     let good = pairs.filter(|(transfer, outcome)| **outcome == Some(Outcome::Committed) && history.is_sole(transfer));
     good.map(|(transfer, _)| *transfer).collect()
+}
+
+fn changes(transfers: &[Transfer]) -> Vec<Change> {
+    transfers.iter().flat_map(|it| [(it.debit, it.amount, 0), (it.credit, 0, it.amount)]).collect()
 }

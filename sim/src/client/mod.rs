@@ -5,7 +5,8 @@
 //! groups, whose results are combined (`jobs`). A request goes to the probable leader; a refusal redirects it, and
 //! without a response it goes to the next node. Every retry has the same id and body. Sometimes a second copy is sent
 //! to another node at once, or arrives long after. Sometimes the client abandons a request, or restarts and only knows
-//! its ids. It then retries, looks up or cancels them, and at the end of the run it settles all of them.
+//! its ids. It then retries, looks up or cancels them, and at the end of the run it settles all of them. If
+//! shards move, it follows them (`owners`).
 
 mod adversarial;
 pub mod client_accounts;
@@ -14,7 +15,9 @@ mod jobs;
 pub mod key_ranges;
 mod keys;
 mod levels;
+mod lists;
 mod options;
+mod owners;
 pub mod pending_accounts;
 mod playing;
 mod sessions;
@@ -25,6 +28,7 @@ use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, TxnId};
 use drachma_protocol::message::client::{Refused, Request, Response, TransactionItem, TransfersDone, Why};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{ItemResult, Key, Outcome, Transaction, Transfer, TransferResult, Value};
+use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Span;
@@ -101,6 +105,8 @@ pub enum Alarm {
 pub struct Client {
     options: ClientOptions,
     shape: Shape,
+    // The owners, as far as it knows. Operations are drawn by the map of the shape.
+    map: ShardMap,
     client_accounts: ClientAccounts,
     key_ranges: KeyRanges,
     pending_accounts: PendingAccounts,
@@ -128,6 +134,8 @@ pub struct Client {
     // The client's number.
     number: u64,
     known_slots: Known,
+    // The index in the history of the list that it reads.
+    list: Option<usize>,
     // Unfinished jobs, and requests without a job.
     open: u64,
     begun: u64,
@@ -168,6 +176,7 @@ impl Client {
             groups: shape.groups.iter().map(|(group, _)| *group).filter(owned).collect(),
             routes: Routes::new(shape.groups.iter().cloned()),
             shape: shape.clone(),
+            map: shape.map.clone(),
             sessions: Sessions::new(&mut rng, options.sessions),
             rng,
             exchanges: Vec::new(),
@@ -179,6 +188,7 @@ impl Client {
             known: BTreeMap::new(),
             number: 0,
             known_slots: Known::default(),
+            list: None,
             open: 0,
             begun: 0,
             rests_until: 0,
@@ -226,6 +236,10 @@ impl Client {
             self.begun += 1;
             if self.rng.chance(self.options.adversarial) {
                 self.adversarial(now, history);
+                continue;
+            }
+            if self.options.pages > 0 && self.rng.chance(self.options.pages) {
+                self.next_page(now, history);
                 continue;
             }
             if self.options.pending_accounts > 0 && self.rng.chance(self.options.pending_accounts) {
@@ -336,7 +350,7 @@ impl Client {
 
     /// Gets the final outcome of an id, or cancels it, if any group is responsible.
     fn cancel(&mut self, now: u64, txn: TxnId) {
-        match self.shape.map.owner_of(txn.first) {
+        match self.map.owner_of(txn.first) {
             Some(group) => self.lone(now, group, Ask::Cancel { txn }),
             None => {
                 self.orphans.remove(&txn);
@@ -354,7 +368,7 @@ impl Client {
         let hurried = !self.stopped && permille(&mut self.rng, self.options.hurried);
         let deadline = if hurried { between(&mut self.rng, 50, 5_000) } else { self.options.deadline };
         // The version of the shard map does not matter as long as the group owns the data.
-        let epoch = if self.rng.chance(2) { Epoch(self.rng.below(9)) } else { self.shape.map.epoch };
+        let epoch = if self.rng.chance(2) { Epoch(self.rng.below(9)) } else { self.map.epoch };
         let (deadline, copies, over, known, asked) = (Span(deadline), Vec::new(), false, Vec::new(), None);
         let number = self.exchanges.len();
         self.exchanges.push(Exchange { group, ask, part, deadline, epoch, hurried, copies, asked, over, known });
@@ -419,6 +433,9 @@ impl Client {
             if self.routes.target(group) == asked {
                 self.routes.unanswered(group);
             }
+        }
+        if self.options.moving && self.reroute(now, number, history) {
+            return;
         }
         if !self.rng.chance(50) || !self.narrow(now, number, history) {
             self.send(now, number);
@@ -528,6 +545,7 @@ impl Client {
         self.gathers.clear();
         self.together.clear();
         self.known.clear();
+        self.map = self.shape.map.clone();
         self.open = 0;
         self.sessions = Sessions::new(&mut self.rng, self.options.sessions);
         self.generators = generators(&self.client_accounts, &mut self.rng);
@@ -543,6 +561,7 @@ impl Client {
         response: &Response,
         history: &mut History,
     ) -> Vec<(TxnId, Outcome)> {
+        self.learn_owners(from, response);
         let number = (correlation / COPIES) as usize;
         if number < self.forgotten || number >= self.exchanges.len() {
             return Vec::new();
@@ -552,12 +571,7 @@ impl Client {
             return Vec::new();
         }
         let sent = self.exchanges[number].copies[(correlation % COPIES) as usize];
-        // Any replica can respond to these.
-        let any = matches!(
-            self.exchanges[number].ask,
-            Ask::Lookup { .. } | Ask::Query { confirmed: false, .. } | Ask::Look { .. }
-        );
-        if !any {
+        if !self.exchanges[number].ask.is_for_any_replica() {
             self.routes.confirm(self.exchanges[number].group, from);
         }
         let request = (self.number, correlation);
@@ -578,8 +592,17 @@ impl Client {
                 self.on_look(now, number, done, history);
                 Vec::new()
             }
-            (Ask::Create { record, .. }, Response::Created(done)) => {
+            (Ask::Page { .. }, Response::Queried(done)) => {
+                self.on_page((sent, now), number, done, history);
+                Vec::new()
+            }
+            (Ask::Create { record, accounts, .. }, Response::Created(done)) => {
                 history.creations[*record].answers.push((now, done.results.clone()));
+                let mut results = accounts.iter().zip(&done.results);
+                if self.options.moving && results.any(|(new, result)| self.is_elsewhere(new, *result)) {
+                    self.on_moved(now, correlation);
+                    return Vec::new();
+                }
                 let end = if response.has_denial() { PartEnd::Unknown } else { PartEnd::Created(done.results.clone()) };
                 self.close(now, number, end, history);
                 Vec::new()
@@ -756,6 +779,9 @@ impl Client {
             // Its rights will be back.
             Why::Denied => return self.retry_soon(now, correlation, Span(0), 30_000),
             Why::Lagging => return self.on_lagging(now, correlation, history),
+            Why::Moved if self.options.moving && !matches!(exchange.ask, Ask::Later { .. } | Ask::Bad { .. }) => {
+                return self.on_moved(now, correlation);
+            }
             Why::UnknownSession | Why::SessionWindow | Why::Malformed | Why::Moved | Why::Level => {}
         }
         match (&exchange.ask, refused.why) {

@@ -81,6 +81,10 @@ pub struct ClientOptions {
     pub levels: u64,
     /// Of 1,000 transfers that a new leader commits, the number that another client learns of at once, and reads.
     pub hearsay: u64,
+    /// Whether shards may move, so that valid requests may be told `Moved`.
+    pub moving: bool,
+    /// Percentage of operations that read a page of a list.
+    pub pages: u64,
     /// If set, the clients play only this workload.
     pub play: Option<Play>,
 }
@@ -126,6 +130,8 @@ impl ClientOptions {
             lists: between(rng, 1, 3),
             levels: 0, // Drawn from a separate stream.
             hearsay: pick(&mut own, &[0, 1000, 1000]),
+            moving: false,
+            pages: 0,
             play: None,
         }
     }

@@ -2,6 +2,7 @@
 //! must report the node. All other checks are off, because responses of that replica may now be wrong.
 
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::ledger::Ledger;
 
 use super::World;
 use crate::checkers::{Checkers, Class};
@@ -34,13 +35,14 @@ impl World<'_> {
         self.is_named()
     }
 
-    /// Corrupts the state of a replica that can be compared with others; false if there is none.
+    /// Corrupts the state of a replica that has accounts and can be compared with others; false if there is none.
     fn alter_a_state(&mut self) -> bool {
         if self.violation.is_some() || self.unrest().is_some() {
             return false;
         }
+        let has_accounts = |(_, ledger, _): &(_, &Ledger, _)| ledger.view().used().accounts > 0;
         let replicas: Vec<(GroupId, NodeId)> =
-            self.healthy_replicas().map(|(node, _, group)| (group, node.id)).collect();
+            self.healthy_replicas().filter(has_accounts).map(|(node, _, group)| (group, node.id)).collect();
         let has_others =
             |(group, _): &&(GroupId, NodeId)| replicas.iter().filter(|(other, _)| other == group).count() > 1;
         let compared: Vec<(GroupId, NodeId)> = replicas.iter().filter(has_others).copied().collect();

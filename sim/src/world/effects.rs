@@ -6,8 +6,9 @@ use drachma_protocol::lsm::Priority;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::faults::FailpointStep;
+use drachma_protocol::message::moves::{CopyState, MoveCommand, MoveMessage};
 use drachma_protocol::message::output::TxnOutput;
-use drachma_protocol::message::{LocalMessage, Message};
+use drachma_protocol::message::{LocalMessage, Message, TxnMessage};
 use drachma_protocol::role::{self, Effect, Input, Trace};
 use drachma_protocol::wal::record::Record;
 
@@ -17,7 +18,7 @@ use crate::checkers::{Class, Persisted, Reply, Sent};
 use crate::client::ClientAction;
 use crate::coverage::{self, Kind, Wire};
 use crate::draw::{between, exponential, permille};
-use crate::faults::{FaultPoint, Point};
+use crate::faults::{FaultPoint, MoveStep, Point};
 use crate::node::{RoleSlot, Wanted};
 use crate::trace_event::{Content, Passing, TraceEvent};
 
@@ -39,7 +40,29 @@ fn deed(effect: &Effect) -> Option<FaultPoint> {
         Effect::Send { message, .. } => match message {
             Message::Local(LocalMessage::Propose(commands)) if is_decide(commands) => Some(FaultPoint::Decide),
             Message::Local(LocalMessage::Events(events)) if is_decided(events) => Some(FaultPoint::Decided),
-            message => FailpointStep::of(message).map(FaultPoint::Leaves),
+            message => move_step(message).map(FaultPoint::Move).or(FailpointStep::of(message).map(FaultPoint::Leaves)),
+        },
+        _ => None,
+    }
+}
+
+/// The step of a move that a message belongs to, if any.
+fn move_step(message: &Message) -> Option<MoveStep> {
+    match message {
+        Message::Local(LocalMessage::Propose(commands)) => commands.iter().find_map(|command| match command {
+            Command::Move(MoveCommand::Drain(_)) => Some(MoveStep::Drain),
+            Command::Move(MoveCommand::Commit(_)) => Some(MoveStep::Commit),
+            Command::Move(MoveCommand::End(_)) => Some(MoveStep::Arrive),
+            _ => None,
+        }),
+        Message::Txn(TxnMessage::Move(message)) => match message {
+            MoveMessage::Piece(piece) => Some(if piece.seal.is_some() { MoveStep::Seal } else { MoveStep::Piece }),
+            MoveMessage::Progress(it) => {
+                Some(if it.state == CopyState::Complete { MoveStep::Complete } else { MoveStep::Progress })
+            }
+            MoveMessage::End(_) => Some(MoveStep::End),
+            MoveMessage::Ended(_) => Some(MoveStep::Ended),
+            MoveMessage::Offer(_) => None,
         },
         _ => None,
     }
@@ -70,7 +93,10 @@ impl World<'_> {
                 match &message {
                     Message::Paxos(message) => self.count(Kind::Paxos, message.kind()),
                     Message::Txn(message) => self.count(Kind::Txn, message.kind()),
-                    Message::Local(message) => self.count(Kind::Local, message.kind()),
+                    Message::Local(message) => {
+                        self.count(Kind::Local, message.kind());
+                        self.count_moves(message);
+                    }
                 }
                 if !matches!(message, Message::Local(_)) {
                     self.show_message(from, to, &message, 0);
@@ -144,7 +170,9 @@ impl World<'_> {
                 self.check(found);
                 self.reply(from, to, &response);
             }
-            Effect::Owners(_) => {}
+            Effect::Owners(owners) => {
+                self.nodes[node].map.get_or_insert_with(|| self.swarm.shape.map.clone()).learn(owners);
+            }
             Effect::Continue => {
                 let at = self.now + between(&mut self.rng, 1, LONGEST_AGAIN);
                 self.at(at, Event::Again { node, boot, role_slot });

@@ -5,9 +5,10 @@ use std::collections::{BTreeSet, BinaryHeap};
 
 use bytes::Bytes;
 
-use drachma_protocol::ids::{NodeId, Slot};
+use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::message::address::Address;
+use drachma_protocol::message::moves::MoveOrder;
 use drachma_protocol::role::Input;
 
 use crate::client::Alarm;
@@ -129,6 +130,13 @@ pub(super) enum Event {
     Strange,
     /// An operator transfers a leadership.
     Move,
+    /// An operator decides which shards to move.
+    ShardTurn,
+    /// It sends an order.
+    Order {
+        group: GroupId,
+        order: MoveOrder,
+    },
     /// An operator checks for lost disks.
     Repair,
     /// The operator puts back a disk that was taken out of a node.

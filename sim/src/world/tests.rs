@@ -102,6 +102,7 @@ fn calm() -> Swarm {
     let mut swarm = Swarm::draw(&mut Rng::new(1));
     swarm.shape = crate::shape::Shape::draw(&mut Rng::new(2), 1);
     swarm.kinds.clear();
+    swarm.move_shards(None);
     swarm.client_count = 0;
     (swarm.network, swarm.drift) = (NetworkOptions::calm(300), Drift::None);
     (swarm.quorum_only, swarm.malformed_client, swarm.moves) = (false, false, None);

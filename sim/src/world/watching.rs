@@ -8,7 +8,7 @@ use drachma_protocol::ledger::{Ledger, QueryState};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::command::Entry;
 use drachma_protocol::message::operator::{AccountsCall, PageCall};
-use drachma_protocol::model::{Account, Grant, Key, Operation, Posted, Reply, Scan, Value};
+use drachma_protocol::model::{Account, Grant, Key, Operation, Reply, Scan, Value};
 use drachma_protocol::time::{Date, Time};
 use drachma_workload::play::{Play, Rest};
 
@@ -83,7 +83,10 @@ impl World<'_> {
             // The state came from a snapshot and not from these entries.
             entries = known.get(from.0 as usize..begun.0 as usize).unwrap_or(entries);
         }
-        let posted = posted_from(ledger, place.posted);
+        let is_first = begun.0 as usize >= known.len();
+        let shards = if is_first { self.newest.see(group, ledger, self.now) } else { None };
+        let found = shards.map_or(Ok(()), |shards| self.checkers.ask(|checker| checker.on_shards(&shards)));
+        let posted = self.newest.posted(group, ledger);
         let seen = Applied {
             node: host.id,
             group,
@@ -91,13 +94,12 @@ impl World<'_> {
             until,
             begun,
             entries,
-            posted_from: place.posted,
             posted: &posted,
             state: totals.as_ref().map(|totals| State { totals, time: ledger.time(), date: ledger.date() }),
         };
-        let found = self.checkers.applied(&seen);
+        let found = found.and_then(|()| self.checkers.applied(&seen));
         let place = &mut self.nodes[node].role_slots[role_slot];
-        (place.applied, place.posted) = (until, place.posted + posted.len() as u64);
+        (place.applied, place.posted) = (until, total);
         members.into_iter().for_each(|members| self.on_members(node, group, members));
         self.on_recovery(node);
         self.check(found);
@@ -123,7 +125,7 @@ impl World<'_> {
         let mut found = Ok(());
         for (node, ledger, group) in self.replicas() {
             let accounts = all_accounts(ledger);
-            let sample = Sample { node: node.id, group, accounts: &accounts };
+            let sample = Sample { node: node.id, group, accounts: &accounts, map: ledger.view().map() };
             found = found.and_then(|()| checkers.ask(|checker| checker.on_sample(&sample)));
         }
         self.checkers = checkers;
@@ -148,7 +150,7 @@ impl World<'_> {
             groups.entry(group).or_default().push(view(node.id, ledger, all_keys(ledger, group, &parts)));
         }
         let mut end = End::new(&self.swarm.shape, &self.history, &groups, stuck.as_deref());
-        end.dates = self.dates();
+        (end.map, end.whole, end.dates) = (&self.newest.map, Some(&self.newest.whole), self.dates());
         let found = self.checkers.ask(|checker| checker.at_end(&end));
         self.check(found);
         true
@@ -167,7 +169,7 @@ impl World<'_> {
 
     /// The first key of each part used by the clients, with its owner.
     fn parts(&self) -> Vec<(GroupId, Key)> {
-        let map = &self.swarm.shape.map;
+        let map = &self.newest.map;
         match self.swarm.clients.play.as_ref().map(Play::rest) {
             Some(Rest::Keys(keys) | Rest::Parts(keys)) => {
                 keys.into_iter().map(|key| (map.owner_of_key(&key), key)).collect()
@@ -175,7 +177,7 @@ impl World<'_> {
             Some(Rest::Accounts(_)) => Vec::new(),
             None => {
                 let parts = KeyRanges::of(&self.swarm.shape).parts.into_iter();
-                parts.filter_map(|(group, part)| Some((group, Key::new(part)?))).collect()
+                parts.filter_map(|(_, part)| Key::new(part)).map(|key| (map.owner_of_key(&key), key)).collect()
             }
         }
     }
@@ -239,6 +241,10 @@ impl World<'_> {
             if totals.in_doubt + totals.coordinated + totals.waiting > 0 {
                 return Some(format!("{group} on {} is not at rest: {totals:?}", node.id));
             }
+            let (departures, arrivals) = (ledger.view().departures(), ledger.view().arrivals());
+            if !departures.is_empty() || !arrivals.is_empty() {
+                return Some(format!("{group} on {} still has moves: {departures:?} {arrivals:?}", node.id));
+            }
             if ledger.view().next_expiry().is_some() || ledger.view().next_due().is_some() {
                 return Some(format!("{group} on {} holds what is to expire", node.id));
             }
@@ -285,29 +291,14 @@ fn all_keys(ledger: &Ledger, group: GroupId, parts: &[(GroupId, Key)]) -> BTreeM
 }
 
 fn view(node: NodeId, ledger: &Ledger, keys: BTreeMap<Key, Value>) -> ReplicaView {
-    let (mut posted, mut posted_by) = (Vec::new(), Vec::new());
-    loop {
-        let page = ledger.view().posted_page(&PageCall { from: posted.len() as u64, limit: 1000 });
-        let is_last = page.rows.is_empty();
+    let (mut posted, mut posted_by, mut from) = (Vec::new(), Vec::new(), 0);
+    let totals = ledger.view().totals();
+    while from < totals.posted {
+        let page = ledger.view().posted_page(&PageCall { from, limit: 1000 });
+        from = page.next;
         posted.extend(page.rows);
         posted_by.extend(page.by);
-        if is_last {
-            let (totals, accounts, pending) =
-                (ledger.view().totals(), all_accounts(ledger), ledger.view().pending_transfers());
-            return ReplicaView { node, totals, posted, posted_by, accounts, keys, pending };
-        }
     }
-}
-
-/// The posted transfers from this index on.
-fn posted_from(ledger: &Ledger, from: u64) -> Vec<Posted> {
-    let mut posted = Vec::new();
-    loop {
-        let page = ledger.view().posted_page(&PageCall { from: from + posted.len() as u64, limit: 1000 });
-        let is_last = page.rows.is_empty();
-        posted.extend(page.rows);
-        if is_last {
-            return posted;
-        }
-    }
+    let (accounts, pending) = (all_accounts(ledger), ledger.view().pending_transfers());
+    ReplicaView { node, totals, posted, posted_by, accounts, keys, pending }
 }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use drachma_protocol::ids::{GroupId, NodeId, Origin};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::client::{Request, Response, Why};
-use drachma_protocol::message::operator::OperatorAnswer;
+use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
 use drachma_protocol::model::Grant;
 use drachma_protocol::role::Input;
@@ -139,6 +139,9 @@ impl World<'_> {
         if let Response::Operator(OperatorAnswer::LeaderTransfer(done)) = response {
             self.count(coverage::Kind::LeaderTransfer, coverage::leader_transfer(done.end));
         }
+        if let Response::Operator(OperatorAnswer::Move(done)) = response {
+            self.count(coverage::Kind::Order, coverage::order(done.result));
+        }
         let frame = self.frame(|out| frame::encode(out, frame::NEWEST, Kind::Response, to.correlation, response));
         let link = (Endpoint::Node(from.node), Endpoint::Client(to.connection as u32));
         let content = Content::Response(to.correlation, response);
@@ -148,7 +151,7 @@ impl World<'_> {
     /// Sends a client's request.
     pub(super) fn ask(&mut self, client: u32, node: NodeId, correlation: u64, request: &Request) {
         self.count(coverage::Kind::Call, request.call.kind());
-        if let drachma_protocol::message::client::Call::Command(command) = &request.call {
+        if let Call::Command(command) = &request.call {
             self.count(coverage::Kind::Command, coverage::command(command.kind));
         }
         let found = self.checkers.ask(|checker| checker.on_copy(client, correlation, request));
@@ -330,6 +333,13 @@ impl World<'_> {
                     return self.reply(to, origin, &Response::refused(Why::Denied));
                 }
                 let Some(node) = self.index_of(node) else { return };
+                match request.call {
+                    Call::Map(_) if self.nodes[node].paused => return,
+                    Call::Map(_) => return self.reply(to, origin, &self.map_of(node)),
+                    // A late order could move the state that was altered on purpose.
+                    Call::Operator(OperatorCall::Move(_)) if self.altered.is_some() => return,
+                    _ => {}
+                }
                 self.nodes[node].put(to, Input::Request { origin, request, by });
                 self.run_node(node);
                 if self.nodes[node].is_up() && self.is_trapped_at(node, Point::AfterRequest) {

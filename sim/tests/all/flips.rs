@@ -77,6 +77,7 @@ fn swarm(groups: u16, operations: u64) -> Swarm {
         nodes.clone_from(&members);
     }
     swarm.kinds.clear();
+    swarm.move_shards(None);
     swarm.network = NetworkOptions::calm(300);
     (swarm.disk.mean_sync, swarm.disk.slow, swarm.drift) = (300, 0, Drift::None);
     (swarm.malformed_client, swarm.echoes, swarm.late, swarm.quorum_only) = (false, 0, 0, false);

@@ -362,17 +362,8 @@ fn applying_what_the_log_does_not_have_is_found() {
     let mut story = Story::new();
     story.happens(|checker| {
         let (node, from, until) = (NodeId(1), Slot(0), Slot(0));
-        let seen = Applied {
-            node,
-            group: G1,
-            from,
-            until,
-            begun: until,
-            entries: &[word("a")],
-            posted_from: 0,
-            posted: &[],
-            state: None,
-        };
+        let seen =
+            Applied { node, group: G1, from, until, begun: until, entries: &[word("a")], posted: &[], state: None };
         checker.on_applied(&seen)
     });
     assert_eq!(story.found(), ["prefix"]);
@@ -397,7 +388,6 @@ fn state(story: &mut Story, node: u16, until: u64, digest: u128, time: u64) {
             until: at,
             begun: at,
             entries: &[],
-            posted_from: 0,
             posted: &[],
             state,
         })
@@ -458,17 +448,7 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
         checker.on_entry(&Chosen { group: G1, slot: Slot(1), entry: &change })?;
         let until = Slot(1 + u64::from(has_applied));
         let (node, entries, posted) = (NodeId(1), &[][..], &[][..]);
-        checker.on_applied(&Applied {
-            node,
-            group: G1,
-            from: slot,
-            until,
-            begun: until,
-            entries,
-            posted_from: 0,
-            posted,
-            state: None,
-        })
+        checker.on_applied(&Applied { node, group: G1, from: slot, until, begun: until, entries, posted, state: None })
     });
     let mut says = |from: Address, to: u16, message: PaxosMessage| {
         let (to, message) = (address(G1, to, RoleKind::Replica), Message::Paxos(message));

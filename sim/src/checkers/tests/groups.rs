@@ -37,7 +37,6 @@ fn money_made_in_a_group_is_found_when_it_is_made() {
                 until,
                 begun: until,
                 entries: &[],
-                posted_from: 0,
                 posted: &[],
                 state,
             })
@@ -166,7 +165,6 @@ fn logs(steps: &[(GroupId, Command, Option<Sides>)]) -> Vec<&'static str> {
                 until,
                 begun: until,
                 entries: &[],
-                posted_from: 0,
                 posted: &posted,
                 state: Some(State { totals: &totals, time: LogTime(0), date: Date(0) }),
             })
@@ -266,7 +264,10 @@ fn a_commit_that_is_forgotten_too_early_is_found() {
 fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
     let sample = |account: Account| {
         let mut story = Story::new();
-        story.happens(move |checker| checker.on_sample(&Sample { node: NodeId(1), group: G1, accounts: &[account] }));
+        let map = story.swarm.shape.map.clone();
+        story.happens(move |checker| {
+            checker.on_sample(&Sample { node: NodeId(1), group: G1, accounts: &[account], map: &map })
+        });
         story.found()
     };
     assert_eq!(sample(account(AccountId(1), 11, 10)), ["limits"]);
@@ -293,7 +294,6 @@ fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
                 until,
                 begun: until,
                 entries: &[],
-                posted_from: 0,
                 posted: &posted,
                 state: None,
             })
@@ -329,7 +329,6 @@ fn accounts_and_postings_in_the_wrong_group_are_found() {
                 until,
                 begun: until,
                 entries: &[],
-                posted_from: 0,
                 posted: &[row],
                 state: None,
             })

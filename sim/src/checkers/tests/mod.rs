@@ -6,6 +6,7 @@ mod disks;
 mod groups;
 mod keys;
 mod levels;
+mod moves;
 mod orders;
 mod whole;
 
@@ -103,6 +104,8 @@ struct Story {
     entries: BTreeMap<GroupId, u64>,
     groups: BTreeMap<GroupId, Vec<ReplicaView>>,
     stuck: Option<&'static str>,
+    // The final map, if shards have moved.
+    map: Option<ShardMap>,
     // Additional observations, such as reads of several accounts.
     extra: Vec<serializable::Observation>,
 }
@@ -126,7 +129,7 @@ impl Story {
             groups.insert(*group, nodes.iter().map(view).collect());
         }
         let (checks, entries, extra) = (Vec::new(), BTreeMap::new(), Vec::new());
-        Story { swarm, history: History::default(), checks, entries, groups, stuck: None, extra }
+        Story { swarm, history: History::default(), checks, entries, groups, stuck: None, map: None, extra }
     }
 
     fn happens(&mut self, check: impl Fn(&mut dyn Checker) -> Verdict + 'static) -> &mut Story {
@@ -155,18 +158,9 @@ impl Story {
             for (slot, entry) in &new {
                 checker.on_entry(&Chosen { group, slot: Slot(*slot), entry })?;
             }
-            let (node, from, posted_from) = (NodeId(node), Slot(from), 0);
-            let seen = Applied {
-                node,
-                group,
-                from,
-                until,
-                begun: until,
-                entries: &entries,
-                posted_from,
-                posted: &posted,
-                state: None,
-            };
+            let (node, from) = (NodeId(node), Slot(from));
+            let seen =
+                Applied { node, group, from, until, begun: until, entries: &entries, posted: &posted, state: None };
             checker.on_applied(&seen)
         })
     }
@@ -227,7 +221,8 @@ impl Story {
     }
 
     fn end(&self) -> End<'_> {
-        End::new(&self.swarm.shape, &self.history, &self.groups, self.stuck)
+        let end = End::new(&self.swarm.shape, &self.history, &self.groups, self.stuck);
+        End { map: self.map.as_ref().unwrap_or(end.map), ..end }
     }
 
     fn tell(&self, checker: &mut dyn Checker) -> Verdict {

@@ -107,7 +107,6 @@ fn more_that_waits_than_was_asked_for_is_found() {
                 until: at,
                 begun: at,
                 entries: &[],
-                posted_from: 0,
                 posted: &[],
                 state,
             })

@@ -1,0 +1,47 @@
+//! Property 11: the pages of an account's list are its postings in order, without gaps or repetitions, even if its shard moves
+//! between two pages (hazard G28). A list includes everything that was acknowledged before its newest end was read.
+
+use super::versions::Versions;
+use super::{Checker, End, Verdict};
+use crate::history::ListRecord;
+
+/// See the module.
+pub struct Lists;
+
+impl Checker for Lists {
+    fn name(&self) -> &'static str {
+        "lists"
+    }
+
+    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+        let none = Versions::default();
+        let mut lists = end.history.lists.iter();
+        lists.try_for_each(|list| judge(list, end.versions().get(&list.account).unwrap_or(&none)))
+    }
+}
+
+fn judge(list: &ListRecord, versions: &Versions) -> Verdict {
+    let (Some(first), Some(last)) = (list.pages.first(), list.pages.last()) else { return Ok(()) };
+    let mut places = Vec::new();
+    for txn in list.pages.iter().flat_map(|page| &page.rows) {
+        let place = versions.steps.iter().position(|step| step.txn == *txn);
+        places.push(place.ok_or_else(|| format!("a list has {txn}, which was not posted to its account: {list:?}"))?);
+    }
+    let is_complete = last.next.is_none();
+    // The rows that it must have, and the time at which it read the newest of them, if it did.
+    let (range, newest) = if list.newest {
+        places.reverse();
+        let end = places.last().map_or(0, |newest| newest + 1);
+        let start = if is_complete { 0 } else { end.saturating_sub(places.len()) };
+        (start..end, (is_complete || end > 0).then_some(first.invoked))
+    } else {
+        (0..places.len(), is_complete.then_some(last.invoked))
+    };
+    if !places.iter().copied().eq(range.clone()) {
+        return Err(format!("a list has the postings {places:?} of its account, not {range:?}: {list:?}"));
+    }
+    match newest.map(|invoked| versions.least(invoked)).filter(|least| range.end < *least) {
+        Some(least) => Err(format!("a list ends after {} postings, and {least} were known: {list:?}", range.end)),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,113 @@
+//! Property 11: shards move only as ordered and decided. A shard has one owner in each term, and never two at a time. It
+//! leaves a group only by a committed move, and arrives only at the target of that move, afterwards. A decision is final, and
+//! no copy ever differs from its shard. An order that was accepted is in the log. At the end every shard has an owner.
+//!
+//! That every move ends, and leaves no record or copy behind, is part of [`liveness`](super::liveness).
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{GroupId, MoveId, ShardId, Term};
+use drachma_protocol::message::client::{Call, Request, Response};
+use drachma_protocol::message::moves::{CancelReason, Departure, DeparturePhase, MoveAction, MoveOrder, OrderResult};
+use drachma_protocol::message::operator::{MoveDone, OperatorAnswer, OperatorCall};
+use drachma_protocol::placement::map::Ownership;
+
+use super::owners::Owners;
+use super::{Checker, End, Reply, Shards, Verdict};
+use crate::faults::Swarm;
+
+/// See the module.
+#[derive(Default)]
+pub struct Moves {
+    owners: Option<Owners>,
+    /// The owner in each term that a commit has begun.
+    terms: BTreeMap<(ShardId, Term), GroupId>,
+    /// Every move, with its decision once it has one.
+    records: BTreeMap<MoveId, Departure>,
+    /// By client and number of the request.
+    orders: BTreeMap<(u64, u64), MoveOrder>,
+}
+
+impl Moves {
+    fn see_record(&mut self, record: Departure) -> Verdict {
+        let Departure { id, to, phase, .. } = record;
+        if phase == DeparturePhase::Cancelled(CancelReason::CopyDiffers) {
+            return Err(format!("the copy of {id} at {} differs from the shard", to.target));
+        }
+        let known = self.records.entry(id).or_insert(record);
+        if known.to.target != to.target || (known.phase.is_decided() && phase.is_decided() && known.phase != phase) {
+            return Err(format!("a move was {known:?}, and is {record:?}"));
+        }
+        if known.phase.is_decided() && *known != record {
+            return Ok(()); // A replica in the middle of the entry with the decision.
+        }
+        *known = record;
+        if let DeparturePhase::Committed(_) = phase {
+            let owner = *self.terms.entry((id.shard, Term(id.term.0 + 1))).or_insert(to.target);
+            if owner != to.target {
+                return Err(format!("{id} is committed to {}, and another move of this term to {owner}", to.target));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Checker for Moves {
+    fn name(&self) -> &'static str {
+        "moves"
+    }
+
+    fn on_begin(&mut self, swarm: &Swarm) {
+        self.owners = Some(Owners::new(&swarm.shape.map));
+    }
+
+    fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
+        shards.departures.iter().try_for_each(|record| self.see_record(*record))?;
+        let Some(owners) = &mut self.owners else { return Ok(()) };
+        owners.see(shards);
+        for Ownership { shard, term, owner } in shards.map.moved() {
+            let decided = self.terms.get(&(shard, term));
+            if decided != Some(&owner) {
+                let group = shards.group;
+                return Err(format!(
+                    "{group} has {owner} as the owner of {shard} in {term:?}; committed is {decided:?}"
+                ));
+            }
+            if owners.of(shard).count() > 1 {
+                return Err(format!("{shard} is in {:?} at once", owners.of(shard).collect::<Vec<_>>()));
+            }
+        }
+        Ok(())
+    }
+
+    fn on_copy(&mut self, client: u32, correlation: u64, request: &Request) -> Verdict {
+        if let Call::Operator(OperatorCall::Move(call)) = &request.call {
+            self.orders.insert((client.into(), correlation), call.order);
+        }
+        Ok(())
+    }
+
+    fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
+        let Response::Operator(OperatorAnswer::Move(MoveDone { result: OrderResult::Accepted })) = reply.response
+        else {
+            return Ok(());
+        };
+        let Some(order) = self.orders.get(&(reply.to.connection, reply.to.correlation)) else { return Ok(()) };
+        let is_meant = |Departure { id, to, .. }: &Departure| {
+            (id.shard, id.term, id.source) == (order.shard, order.term, reply.from.group)
+                && !matches!(order.action, MoveAction::Start(wanted) if wanted.target != to.target)
+        };
+        match self.records.values().any(is_meant) {
+            true => Ok(()),
+            false => Err(format!("{} accepts {order:?}, and has no such move", reply.from.group)),
+        }
+    }
+
+    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+        let Some(owners) = &self.owners else { return Ok(()) };
+        match end.map.moved().into_iter().find(|it| !owners.of(it.shard).eq([it.owner])) {
+            Some(it) => Err(format!("{} has not arrived at {}, which owns it in {:?}", it.shard, it.owner, it.term)),
+            None => Ok(()),
+        }
+    }
+}

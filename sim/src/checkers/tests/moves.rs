@@ -1,0 +1,129 @@
+//! Shards that move.
+
+use drachma_protocol::ids::{MoveId, ShardId, Term};
+use drachma_protocol::message::moves::{CancelReason, DeparturePhase, Destination};
+use drachma_protocol::placement::map::Ownership;
+
+use super::*;
+use crate::history::{ListRecord, PageRecord};
+
+const NOTHING: [&str; 0] = [];
+const COMMITTED: DeparturePhase = DeparturePhase::Committed(Date(0));
+
+/// The founding map, or that after the first shard has moved to the second group.
+fn map(has_moved: bool) -> ShardMap {
+    let mut map = swarm().shape.map;
+    map.learn(has_moved.then_some(Ownership { shard: ShardId(0), term: Term(2), owner: G2 }));
+    map
+}
+
+impl Story {
+    /// A group has this map, and a record of that move in this phase.
+    fn shards(&mut self, group: GroupId, has_moved: bool, phase: Option<DeparturePhase>) -> &mut Story {
+        let id = MoveId { shard: ShardId(0), term: Term(1), source: G1, slot: Slot(1) };
+        let record = phase.map(|phase| Departure { id, to: Destination::new(G2), size: Default::default(), phase });
+        let map = map(has_moved);
+        self.happens(move |checker| {
+            checker.on_shards(&Shards { group, map: &map, departures: record.as_slice(), at: 50 })
+        })
+    }
+
+    /// The final state has the accounts and postings of the first group in the second.
+    fn merged(&mut self) -> &mut Story {
+        for index in 0..3 {
+            let empty = ReplicaView {
+                totals: Totals { epoch: Epoch(2), ..totals(9) },
+                posted: Vec::new(),
+                accounts: Vec::new(),
+                ..self.replica(G1, index).clone()
+            };
+            let gone = std::mem::replace(self.replica(G1, index), empty);
+            let target = self.replica(G2, index);
+            target.accounts.extend(gone.accounts);
+            target.posted.extend(gone.posted);
+            let (sums, more) = (&mut target.totals.ledgers[0], &gone.totals.ledgers[0]);
+            (sums.debits, sums.sent) = (sums.debits + more.debits, sums.sent + more.sent);
+            (sums.credits, sums.received) = (sums.credits + more.credits, sums.received + more.received);
+            target.totals.epoch = Epoch(2);
+        }
+        self.map = Some(map(true));
+        self
+    }
+
+    /// A transfer from the first group to the second, and then the move.
+    fn moved() -> Story {
+        let mut story = Story::new();
+        story.across(transfer(1, 1, 6, 3), 10, 20);
+        story.shards(G1, true, Some(COMMITTED)).shards(G2, true, None).merged();
+        story
+    }
+}
+
+#[test]
+fn a_shard_arrives_once_after_its_commit() {
+    assert_eq!(Story::moved().found(), NOTHING);
+    assert_eq!(Story::new().shards(G2, true, None).merged().found(), ["moves"], "without a commit");
+    assert_eq!(Story::new().shards(G1, true, Some(COMMITTED)).merged().found(), ["moves"], "it never arrives");
+    let mut twice = Story::new();
+    twice.shards(G1, false, Some(COMMITTED)).shards(G2, true, None).shards(G1, true, None).merged();
+    assert_eq!(twice.found(), ["moves"], "the source still has it");
+}
+
+#[test]
+fn a_decision_is_final_and_no_copy_differs() {
+    let cancelled = |reason| Some(DeparturePhase::Cancelled(reason));
+    assert_eq!(Story::new().shards(G1, false, cancelled(CancelReason::Ordered)).found(), NOTHING);
+    assert_eq!(Story::new().shards(G1, false, cancelled(CancelReason::CopyDiffers)).found(), ["moves"]);
+    assert_eq!(Story::moved().shards(G1, true, cancelled(CancelReason::Ordered)).found(), ["moves"]);
+}
+
+#[test]
+fn a_side_that_a_move_loses_doubles_or_leaves_behind_is_found() {
+    let changed = |change: fn(&mut Story, usize, Posted)| {
+        let mut story = Story::moved();
+        let debit = story.replica(G2, 0).posted[1];
+        (0..3).for_each(|index| change(&mut story, index, debit));
+        story.found()
+    };
+    assert!(changed(|story, index, _| story.replica(G2, index).posted.truncate(1)).contains(&"atomicity"));
+    assert!(changed(|story, index, row| story.replica(G2, index).posted.push(row)).contains(&"exactly once"));
+    assert!(changed(|story, index, row| story.replica(G1, index).posted.push(row)).contains(&"ownership"));
+}
+
+#[test]
+fn the_target_posts_only_the_side_that_the_source_has_not() {
+    let posts = |sides| {
+        let row = |sides| Posted { transfer: transfer(1, 1, 6, 3), sides, posted_at: Date(0), transaction: None };
+        let mut story = Story::new();
+        story.across(transfer(1, 1, 6, 3), 10, 20).applied(G1, 1, 0, Vec::new(), vec![row(Sides::Debit)]);
+        story.shards(G1, true, Some(COMMITTED)).shards(G2, true, None).merged();
+        story.applied(G2, 4, 0, Vec::new(), vec![row(sides)]).found()
+    };
+    assert_eq!(posts(Sides::Credit), NOTHING);
+    assert_eq!(posts(Sides::Both), ["ownership"]);
+}
+
+#[test]
+fn pages_with_a_gap_or_a_repetition_or_without_the_newest_row_are_found() {
+    let listed = |newest, pages: &[&[u128]], is_complete: bool| {
+        let mut story = Story::new();
+        (1..=3).for_each(|id| _ = story.within(transfer(id, 1, 2, 1), 10, 20));
+        let page = |(number, ids): (usize, &&[u128])| PageRecord {
+            invoked: 30,
+            rows: ids.iter().map(|id| TxnId::from(&transfer(*id, 1, 2, 1))).collect(),
+            next: (!is_complete || number + 1 < pages.len()).then_some(1),
+        };
+        let pages = pages.iter().enumerate().map(page).collect();
+        story.history.lists.push(ListRecord { account: AccountId(1), newest, pages });
+        story.found()
+    };
+    assert_eq!(listed(false, &[&[1], &[], &[2, 3]], true), NOTHING);
+    assert_eq!(listed(false, &[&[1], &[2]], false), NOTHING);
+    assert_eq!(listed(true, &[&[3], &[2]], false), NOTHING);
+    assert_eq!(listed(false, &[&[1], &[3]], false), ["lists"]);
+    assert_eq!(listed(false, &[&[1, 2], &[2, 3]], true), ["lists"]);
+    assert_eq!(listed(false, &[&[1], &[2]], true), ["lists"]);
+    assert_eq!(listed(true, &[&[2], &[1]], true), ["lists"]);
+    assert_eq!(listed(true, &[&[3], &[2]], true), ["lists"]);
+    assert_eq!(listed(true, &[&[4]], false), ["lists"]);
+}

@@ -1,0 +1,209 @@
+//! Follows shards that move. Like the client library, a client that is told `Moved` asks that node for its map, and retries
+//! wherever the merged map says (hazard G17). Copies of the request may still be on their way to the earlier owner.
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardId, Term};
+use drachma_protocol::message::client::{Call, MapCall, Request, Response, Why};
+use drachma_protocol::message::command::CommandKind;
+use drachma_protocol::message::level::{Level, WriteResult};
+use drachma_protocol::model::{CreateResult, NewAccount, Operation, Transfer, TransferResult};
+use drachma_protocol::time::Span;
+
+use super::exchange::{Ask, Part};
+use super::jobs::PartEnd;
+use super::sessions::Pending;
+use super::{COPIES, Client, ClientAction};
+use crate::draw::pick;
+use crate::history::History;
+
+/// The correlation id of all requests for a map. They are not repeated: the next `Moved` leads to another one.
+const MAP: u64 = u64::MAX;
+/// Mean pause before a retry after `Moved`, in microseconds.
+const MOVED_PAUSE: u64 = 10_000;
+
+/// Whether a response says that something is in another group.
+fn says_moved(response: &Response) -> bool {
+    let is_moved = |result: TransferResult| result == TransferResult::Moved;
+    match response {
+        Response::Refused(refused) => refused.why == Why::Moved,
+        Response::Transfers(done) => done.items.iter().any(|item| is_moved(item.result)),
+        Response::Written(done) => {
+            matches!(&done.result, WriteResult::Transfers(done) if done.items.iter().any(|item| is_moved(item.result)))
+        }
+        Response::Transaction(done) => is_moved(done.result),
+        Response::Transactions(done) => done.items.iter().any(|item| is_moved(item.done.result)),
+        Response::Created(done) => done.results.contains(&CreateResult::Moved),
+        _ => false,
+    }
+}
+
+impl Client {
+    /// Takes in a node's map, or asks for it if a response calls for that.
+    pub(super) fn learn_owners(&mut self, from: NodeId, response: &Response) {
+        if let Response::Map(done) = response {
+            let shards = (0..done.map.owners.len() as u16).map(ShardId);
+            self.map.learn(shards.filter_map(|shard| done.map.ownership(shard)));
+        } else if self.options.moving && says_moved(response) {
+            let request = Request { group: GroupId::NONE, call: Call::Map(MapCall { epoch: self.map.epoch }) };
+            self.wishes.push(ClientAction::Send { node: from, correlation: MAP, request });
+        }
+    }
+
+    /// Believes that the shard of some account is in a random group, until a node says otherwise.
+    pub(super) fn mistake_owner(&mut self) {
+        let Some(shard) = self.map.shard_of(self.transfers.account()) else { return };
+        let shard = usize::from(shard.0);
+        (self.map.owners[shard], self.map.terms[shard]) = (pick(&mut self.rng, &self.groups), Term(0));
+    }
+
+    /// Handles the refusal `Moved` of a valid request.
+    pub(super) fn on_moved(&mut self, now: u64, correlation: u64) {
+        let exchange = &self.exchanges[(correlation / COPIES) as usize];
+        if exchange.ask.is_for_any_replica() {
+            self.routes.advance(exchange.group); // This one may lag for ever.
+        }
+        self.retry_soon(now, correlation, Span(0), MOVED_PAUSE);
+    }
+
+    /// Whether an account that is to be created was refused although some group would take it.
+    pub(super) fn is_elsewhere(&self, new: &NewAccount, result: CreateResult) -> bool {
+        result == CreateResult::Moved && self.map.shard_of(new.id).is_some() && !self.map.layout.is_reserved(new.id)
+    }
+
+    /// The group that gets a transfer, and whether it needs another one.
+    pub(super) fn route_of(&self, transfer: &Transfer) -> (GroupId, bool) {
+        let owners = (self.map.owner_of(transfer.debit), self.map.owner_of(transfer.credit));
+        (self.group_of(transfer.debit), owners.0.is_some() && owners.0 != owners.1)
+    }
+
+    /// The group that gets an operation of a query.
+    pub(super) fn group_for(&self, operation: &Operation) -> GroupId {
+        operation.subjects()[0].and_then(|subject| subject.owner(&self.map)).unwrap_or(self.groups[0])
+    }
+
+    /// Replaces a request that is about to be retried, if the map now says something else. Returns whether it did.
+    pub(super) fn reroute(&mut self, now: u64, number: usize, history: &mut History) -> bool {
+        let exchange = &self.exchanges[number];
+        let (group, ask) = (exchange.group, exchange.ask.clone());
+        let elsewhere = |account: AccountId| Some(self.group_of(account)).filter(|owner| *owner != group);
+        match ask {
+            Ask::Transfers { kind, transfers, level, .. } => {
+                if transfers.iter().all(|transfer| self.route_of(transfer) == (group, kind.is_coordinated())) {
+                    return false;
+                }
+                self.split_transfers(now, number, (&transfers, level), history);
+            }
+            Ask::Transaction { kind, txn, transaction, .. } => {
+                let is_parted = !kind.is_coordinated() && transaction.participants(&self.map).are_several();
+                if !is_parted && elsewhere(txn.first).is_none() {
+                    return false;
+                }
+                if is_parted {
+                    history.coordinate(txn);
+                }
+                self.send_transaction(now, if is_parted { CommandKind::TransactOver } else { kind }, transaction);
+                self.hand_on(number);
+            }
+            Ask::Create { accounts, record, .. } => {
+                let mut answers = history.creations[record].answers.iter();
+                if !answers.any(|(_, results)| results.contains(&CreateResult::Moved)) {
+                    return false;
+                }
+                self.create_again(now, number, &accounts, history);
+            }
+            Ask::Query { operations, .. } => {
+                if operations.iter().all(|operation| self.group_for(operation) == group) {
+                    return false;
+                }
+                self.close(now, number, PartEnd::Moved, history);
+            }
+            Ask::Look { look, .. } if elsewhere(look.account).is_some() => {
+                self.look_at(now, look.account, look.level);
+                self.hand_on(number);
+            }
+            Ask::Read { account } | Ask::Page { account, .. } => return self.send_to(now, number, elsewhere(account)),
+            Ask::Cancel { txn } | Ask::Lookup { txn } => return self.send_to(now, number, elsewhere(txn.first)),
+            _ => return false,
+        }
+        true
+    }
+
+    /// Ends a request without a job, which new ones have replaced.
+    fn hand_on(&mut self, number: usize) {
+        self.exchanges[number].over = true;
+        self.open -= 1;
+    }
+
+    /// Replaces a request by the same one to another group, if there is one.
+    fn send_to(&mut self, now: u64, number: usize, group: Option<GroupId>) -> bool {
+        let Some(group) = group else { return false };
+        let exchange = &mut self.exchanges[number];
+        exchange.over = true;
+        let (ask, part) = (exchange.ask.clone(), exchange.part.clone());
+        self.exchange(now, group, ask, part);
+        true
+    }
+
+    /// Sends the transfers of a request again, in one request for each route. Those with an outcome are sent, too: the new
+    /// owner must repeat it.
+    fn split_transfers(
+        &mut self,
+        now: u64,
+        number: usize,
+        (transfers, level): (&[Transfer], Option<Level>),
+        history: &mut History,
+    ) {
+        let part = self.exchanges[number].part.clone();
+        for ((group, across), places) in by_key(transfers, |transfer| self.route_of(transfer)) {
+            let transfers = places.iter().map(|place| transfers[*place]).collect();
+            let ask = match level {
+                Some(level) => Ask::at_level(transfers, across, level),
+                None => self.transfers_ask(group, across, transfers),
+            };
+            let share = self.share(part.as_ref(), &places);
+            self.exchange(now, group, ask, share);
+        }
+        self.end_replaced(now, number, history);
+    }
+
+    /// Creates the accounts of a request with new ones, because a session would repeat its response.
+    fn create_again(&mut self, now: u64, number: usize, accounts: &[NewAccount], history: &mut History) {
+        if self.stopped {
+            return self.close(now, number, PartEnd::Unknown, history);
+        }
+        let (part, identity) = (self.exchanges[number].part.clone(), self.sessions.pick(&mut self.rng));
+        for (group, places) in by_key(accounts, |account| self.group_of(account.id)) {
+            let accounts = places.iter().map(|place| accounts[*place]).collect();
+            let part = self.share(part.as_ref(), &places);
+            self.create(now, Pending { identity, group, accounts, part }, history);
+        }
+        self.end_replaced(now, number, history);
+    }
+
+    /// Counts a new request for some places of another one, and returns its part of their job.
+    fn share(&mut self, of: Option<&Part>, places: &[usize]) -> Option<Part> {
+        let Some(of) = of else {
+            self.open += 1;
+            return None;
+        };
+        self.add_part(of.job);
+        Some(Part { job: of.job, places: places.iter().map(|place| of.places[*place]).collect() })
+    }
+
+    /// Ends a request after others have got its shares.
+    fn end_replaced(&mut self, now: u64, number: usize, history: &mut History) {
+        let Some(part) = self.exchanges[number].part.clone() else { return self.hand_on(number) };
+        self.exchanges[number].over = true;
+        self.end_part(now, &part, PartEnd::Unknown, history);
+    }
+}
+
+/// The places of items, by a key of each.
+pub(super) fn by_key<T, K: Ord>(items: &[T], key: impl Fn(&T) -> K) -> BTreeMap<K, Vec<usize>> {
+    let mut places: BTreeMap<K, Vec<usize>> = BTreeMap::new();
+    for (place, item) in items.iter().enumerate() {
+        places.entry(key(item)).or_default().push(place);
+    }
+    places
+}

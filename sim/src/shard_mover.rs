@@ -1,0 +1,167 @@
+//! Simulates an operator who keeps moving shards during the run: away and back, towards each other, all out of a group, at
+//! any pace. It also pauses, resumes and cancels, and gives orders that contradict each other or are out of date.
+
+use drachma_protocol::ids::{AccountId, GroupId, ShardId, Term};
+use drachma_protocol::message::moves::{Departure, DeparturePhase, Destination, MoveAction, MoveOrder};
+use drachma_protocol::model::Key;
+use drachma_protocol::placement::map::{Ownership, ShardMap};
+use drachma_protocol::rng::Rng;
+use drachma_protocol::time::Span;
+use drachma_protocol::wire::codec::Nothing;
+
+use crate::client::key_ranges::KeyRanges;
+use crate::client::pending_accounts::PendingAccounts;
+use crate::draw::{exponential, pick};
+use crate::faults::Swarm;
+
+/// An order, the group that gets it, and the time until it is sent, in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Order {
+    /// The delay.
+    pub after: u64,
+    /// The group.
+    pub group: GroupId,
+    /// The order.
+    pub order: MoveOrder,
+}
+
+/// See the module.
+pub struct ShardMover {
+    rng: Rng,
+    groups: Vec<GroupId>,
+    /// The shards with keys and pending transfers, and those of the first accounts.
+    busy: Vec<ShardId>,
+    /// About how long a move of a small shard takes, in microseconds.
+    duration: u64,
+    /// The group that it empties, and for how many more turns.
+    emptied: Option<(GroupId, u32)>,
+}
+
+impl ShardMover {
+    /// The operator of a run.
+    pub fn new(swarm: &Swarm, rng: Rng) -> ShardMover {
+        let shape = &swarm.shape;
+        let parts = KeyRanges::of(shape).parts.into_iter().filter_map(|(_, part)| Key::new(part));
+        let pending: Vec<AccountId> = PendingAccounts::of(shape).accounts().map(|new| new.id).step_by(3).collect();
+        let accounts = pending.into_iter().chain((1..=4).map(AccountId)).filter_map(|id| shape.map.shard_of(id));
+        ShardMover {
+            rng,
+            groups: shape.groups.iter().map(|(group, _)| *group).collect(),
+            busy: parts.map(|part| shape.map.shard_of_key(&part)).chain(accounts).collect(),
+            duration: 20 * (swarm.network.mean_delay + swarm.disk.mean_sync),
+            emptied: None,
+        }
+    }
+
+    /// How long until its next turn, in microseconds.
+    pub fn pause(&mut self, mean: u64) -> u64 {
+        1 + exponential(&mut self.rng, mean)
+    }
+
+    /// The orders of a turn, given the newest owners and the moves that are not decided.
+    pub fn orders(&mut self, map: &ShardMap, open: &[Departure]) -> Vec<Order> {
+        let mut orders = Vec::new();
+        for record in open {
+            let is_paused = matches!(record.phase, DeparturePhase::Paused(_));
+            if self.rng.chance(if is_paused { 50 } else { 10 }) {
+                let action = if self.rng.chance(75) { self.start(record.to.target) } else { self.stop() };
+                orders.push(about(record, action));
+            }
+        }
+        if let Some((group, turns)) = self.emptied.take().filter(|(_, turns)| *turns > 0) {
+            self.emptied = Some((group, turns - 1));
+            let all = map.shards_of(group).into_iter().filter_map(|shard| map.ownership(shard));
+            orders.extend(all.map(|shard| self.away(shard)));
+        } else {
+            orders.extend(self.new_orders(map));
+        }
+        orders
+    }
+
+    fn new_orders(&mut self, map: &ShardMap) -> Vec<Order> {
+        let shard = self.shard(map);
+        let (target, first) = (self.other(shard.owner), shard.owner);
+        let start = order(shard, self.start(target));
+        let soon = exponential(&mut self.rng, self.duration);
+        match self.rng.below(100) {
+            0..40 => vec![start],
+            // Back at once, with a few tries.
+            40..55 => {
+                let back = order(Ownership { term: Term(shard.term.0 + 1), owner: target, ..shard }, self.start(first));
+                [start].into_iter().chain([1, 2, 4].map(|times| Order { after: times * soon, ..back })).collect()
+            }
+            // In opposite directions (hazard G8).
+            55..65 => {
+                let opposite = (0..8).map(|_| self.shard(map)).find(|other| other.owner == target);
+                [start].into_iter().chain(opposite.map(|other| order(other, self.start(first)))).collect()
+            }
+            // Perhaps to two targets (hazard G12).
+            65..72 => vec![start, self.away(shard)],
+            72..82 => vec![start, Order { after: soon, ..order(shard, self.stop()) }],
+            // Stopped and started again, while messages of the first try are on their way.
+            82..92 => {
+                let again = soon + exponential(&mut self.rng, self.duration / 4);
+                vec![
+                    start,
+                    Order { after: soon, ..order(shard, self.stop()) },
+                    Order { after: again, ..self.away(shard) },
+                ]
+            }
+            92..98 => vec![self.mistake(shard)],
+            _ => {
+                self.emptied = Some((first, 4));
+                Vec::new()
+            }
+        }
+    }
+
+    /// An order that must change nothing, unless a move makes it valid before it arrives.
+    fn mistake(&mut self, shard: Ownership) -> Order {
+        match self.rng.below(5) {
+            0 => self.away(Ownership { term: Term(shard.term.0 - 1), ..shard }),
+            1 => Order { group: self.other(shard.owner), ..self.away(shard) },
+            2 => self.away(Ownership { shard: ShardId(u16::MAX), ..shard }),
+            3 => order(shard, self.start(shard.owner)),
+            _ => order(shard, self.start(GroupId(u16::MAX))),
+        }
+    }
+
+    fn shard(&mut self, map: &ShardMap) -> Ownership {
+        let any = ShardId(self.rng.below(map.owners.len() as u64) as u16);
+        let shard = if self.rng.chance(60) && !self.busy.is_empty() { pick(&mut self.rng, &self.busy) } else { any };
+        map.ownership(shard).expect("all maps have the same shards")
+    }
+
+    /// Another group, if there is one.
+    fn other(&mut self, group: GroupId) -> GroupId {
+        let others: Vec<GroupId> = self.groups.iter().copied().filter(|other| *other != group).collect();
+        if others.is_empty() { group } else { pick(&mut self.rng, &others) }
+    }
+
+    fn away(&mut self, shard: Ownership) -> Order {
+        let target = self.other(shard.owner);
+        order(shard, self.start(target))
+    }
+
+    fn start(&mut self, target: GroupId) -> MoveAction {
+        let usual = Destination::new(target);
+        let bytes_per_second = pick(&mut self.rng, &[5_000, 100_000, usual.bytes_per_second, usual.bytes_per_second]);
+        // Some are so short that most attempts fail.
+        let short = Span(self.duration / 4);
+        let longest_pause = pick(&mut self.rng, &[short, Span(100_000), usual.longest_pause, usual.longest_pause]);
+        MoveAction::Start(Destination { target, bytes_per_second, longest_pause })
+    }
+
+    fn stop(&mut self) -> MoveAction {
+        if self.rng.chance(50) { MoveAction::Pause(Nothing {}) } else { MoveAction::Cancel(Nothing {}) }
+    }
+}
+
+fn order(Ownership { shard, term, owner }: Ownership, action: MoveAction) -> Order {
+    Order { after: 0, group: owner, order: MoveOrder { shard, term, action } }
+}
+
+/// An order for a move in progress.
+pub fn about(record: &Departure, action: MoveAction) -> Order {
+    order(Ownership { shard: record.id.shard, term: record.id.term, owner: record.id.source }, action)
+}

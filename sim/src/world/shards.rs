@@ -1,0 +1,165 @@
+//! Shards that move: the operator's orders, the maps that nodes give to clients, and what the checkers see of both.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::{Epoch, GroupId, TxnId};
+use drachma_protocol::ledger::Ledger;
+use drachma_protocol::message::LocalMessage;
+use drachma_protocol::message::client::{Call, MapDone, Request, Response};
+use drachma_protocol::message::command::Command;
+use drachma_protocol::message::moves::{Departure, DeparturePhase, Destination, MoveAction, MoveOrder, MoveOutput};
+use drachma_protocol::message::operator::{MoveCall, OperatorCall, PageCall};
+use drachma_protocol::message::output::TxnOutput;
+use drachma_protocol::model::{Posted, Sides};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::rng::Rng;
+use drachma_protocol::time::{Date, Span};
+use drachma_protocol::wire::codec::Nothing;
+
+use super::World;
+use super::events::Event;
+use crate::checkers::Shards;
+use crate::clock::EPOCH;
+use crate::coverage::{self, Kind};
+use crate::draw::pick;
+use crate::faults::Swarm;
+use crate::shard_mover::{Order, ShardMover, about};
+
+/// Interval at which the operator looks after the remaining moves once the cluster is healed, in microseconds.
+const FINISH_EVERY: u64 = 300_000;
+/// A move from a group whose date is further ahead than this waits for the dates to agree, which may take hours.
+const AHEAD: Span = Span::from_millis(900);
+
+/// The newest state of the shards, on any replica, and their operator.
+pub(super) struct Newest {
+    /// The owners according to all commits.
+    pub(super) map: ShardMap,
+    /// The transfers that one group has posted as a whole.
+    pub(super) whole: BTreeSet<TxnId>,
+    groups: BTreeMap<GroupId, Group>,
+    operator: ShardMover,
+    rng: Rng,
+    asked: u64,
+}
+
+struct Group {
+    epoch: Epoch,
+    departures: Vec<Departure>,
+    /// The number of rows in its log of posted transfers.
+    rows: u64,
+}
+
+impl Newest {
+    pub(super) fn new(swarm: &Swarm, mut rng: Rng) -> Newest {
+        let group = || Group { epoch: swarm.shape.map.epoch, departures: Vec::new(), rows: 0 };
+        Newest {
+            map: swarm.shape.map.clone(),
+            whole: BTreeSet::new(),
+            groups: swarm.shape.groups.iter().map(|(id, _)| (*id, group())).collect(),
+            operator: ShardMover::new(swarm, rng.fork()),
+            rng,
+            asked: 0,
+        }
+    }
+
+    /// Takes in the state of a replica that has begun the newest entry; returns its shards if they have changed.
+    pub(super) fn see<'a>(&'a mut self, group: GroupId, ledger: &'a Ledger, at: u64) -> Option<Shards<'a>> {
+        let (known, map, departures) = (self.groups.get_mut(&group)?, ledger.view().map(), ledger.view().departures());
+        if map.epoch < known.epoch || (map.epoch == known.epoch && departures == known.departures) {
+            return None;
+        }
+        (known.epoch, known.departures) = (map.epoch, departures);
+        self.map.learn(map.moved());
+        Some(Shards { group, map, departures: &known.departures, at })
+    }
+
+    /// The transfers that a replica has posted before any other. Rows of a copy do not count yet when they are first seen: the
+    /// move is committed only after a replica has applied them.
+    pub(super) fn posted(&mut self, group: GroupId, ledger: &Ledger) -> Vec<Posted> {
+        let (Some(known), mut posted) = (self.groups.get_mut(&group), Vec::new()) else { return Vec::new() };
+        while known.rows < ledger.view().posted_page(&PageCall { from: 0, limit: 0 }).total {
+            let page = ledger.view().posted_page(&PageCall { from: known.rows, limit: 1000 });
+            known.rows = page.next;
+            posted.extend(page.rows);
+        }
+        self.whole.extend(posted.iter().filter(|row| row.sides == Sides::Both).map(|row| TxnId::from(&row.transfer)));
+        posted
+    }
+
+    fn undecided(&self) -> Vec<Departure> {
+        let all = self.groups.values().flat_map(|group| &group.departures);
+        all.filter(|record| !record.phase.is_decided()).copied().collect()
+    }
+}
+
+impl World<'_> {
+    /// The operator's turn.
+    pub(super) fn on_shard_turn(&mut self) {
+        let Some(mean) = self.swarm.shard_moves else { return };
+        let open = self.newest.undecided();
+        let (orders, pause) = if self.healed {
+            (open.iter().filter_map(|record| self.finish(record)).collect(), FINISH_EVERY)
+        } else {
+            let Newest { operator, map, .. } = &mut self.newest;
+            (operator.orders(map, &open), operator.pause(mean))
+        };
+        for Order { after, group, order } in orders {
+            self.at(self.now + after, Event::Order { group, order });
+        }
+        self.at(self.now + pause.min(self.until_healing()), Event::ShardTurn);
+    }
+
+    fn until_healing(&self) -> u64 {
+        if self.healed { u64::MAX } else { (self.since + self.swarm.safety + 1).saturating_sub(self.now) }
+    }
+
+    /// The order that lets a move end in time, if it needs one. It is only cancelled if it waits for the dates.
+    fn finish(&self, record: &Departure) -> Option<Order> {
+        let mut source = self.healthy_replicas().filter(|(.., group)| *group == record.id.source);
+        if source.any(|(_, ledger, _)| ledger.date() > Date(EPOCH + self.now) + AHEAD) {
+            return Some(about(record, MoveAction::Cancel(Nothing {})));
+        }
+        let usual = Destination::new(record.to.target);
+        let is_hindered = record.to != usual || matches!(record.phase, DeparturePhase::Paused(_));
+        is_hindered.then(|| about(record, MoveAction::Start(usual)))
+    }
+
+    /// Sends an order, mostly to the leader.
+    pub(super) fn order(&mut self, group: GroupId, order: MoveOrder) {
+        let Newest { rng, asked, .. } = &mut self.newest;
+        let leader = self.leaders.get(&group).copied().filter(|_| self.scripted.is_some() || rng.chance(90));
+        let node = leader.unwrap_or_else(|| pick(rng, self.swarm.shape.members(group)));
+        *asked += 1;
+        let (correlation, call) = (*asked, Call::Operator(OperatorCall::Move(MoveCall { order })));
+        self.ask(self.swarm.client_count + 2, node, correlation, &Request { group, call });
+    }
+
+    /// A node's response to a request for its map.
+    pub(super) fn map_of(&self, node: usize) -> Response {
+        let map = self.nodes[node].map.as_ref().unwrap_or(&self.swarm.shape.map).clone();
+        Response::Map(MapDone { map, groups: Vec::new(), nodes: Vec::new(), name: String::new() })
+    }
+
+    /// Counts the steps of moves that a message within a node shows.
+    pub(super) fn count_moves(&mut self, message: &LocalMessage) {
+        match message {
+            LocalMessage::Propose(commands) => {
+                for command in commands {
+                    if let Command::Move(command) = command {
+                        self.count(Kind::MoveCommand, command.kind());
+                    }
+                }
+            }
+            LocalMessage::Events(events) => {
+                for event in events {
+                    match event {
+                        TxnOutput::Move(MoveOutput::Changed(it)) => self.count(Kind::MovePhase, it.phase.kind()),
+                        TxnOutput::Move(MoveOutput::Progress(it)) => self.count(Kind::Copy, coverage::copy(it.state)),
+                        _ => {}
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}
