@@ -425,8 +425,11 @@ impl LedgerState {
             }
             ResolveRow::Release | ResolveRow::TakeOut | ResolveRow::ReleaseOlder | ResolveRow::Record => {
                 let (digest, by) = self.let_go(txn).map(|held| (held.digest, held.by)).unzip();
+                // The shard of the id may come here, and the row then answers clients. So it must have the content that was
+                // rejected, which only this attempt shows; a cancellation holds for any.
+                let has_content = matches!(held, HeldAttempt::This { .. });
                 if let Verdict::Reject(reason) = verdict
-                    && reason != Reason::IdConflict
+                    && (reason == Reason::Cancelled || (has_content && reason != Reason::IdConflict))
                 {
                     record_decided(self, txn, digest, Outcome::Rejected(reason), by.unwrap_or(UserNumber::NONE));
                 }

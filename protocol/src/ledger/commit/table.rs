@@ -126,7 +126,7 @@ pub enum ResolveRow {
     Premature,
     /// R5: nothing is held, and nothing has to be done: acknowledge.
     Acknowledge,
-    /// R6: nothing is held: record the rejection, acknowledge.
+    /// R6: a rejection, and nothing is held: record it if it is a cancellation, which needs no content; acknowledge.
     Record,
     /// R7: the commit was applied before: acknowledge, without applying it again (hazard S8).
     Applied,
@@ -136,7 +136,7 @@ pub enum ResolveRow {
     /// nothing (hazard S7). This can be an attempt that never began, even after an older one was committed.
     Other,
     /// R10: the id was rejected under a newer attempt than the one held, so no attempt can ever commit: release the
-    /// held one, record the rejection, acknowledge.
+    /// held one, continue as in R6.
     ReleaseOlder,
     /// R11: a commit of another attempt than the one held: do not acknowledge.
     OtherCommit,

@@ -43,6 +43,24 @@ fn g4_a_decision_is_acknowledged_to_the_home_that_the_attempt_names() {
 }
 
 #[test]
+fn a_rejection_has_its_content_in_a_group_that_missed_its_prepare() {
+    let (rejected, other) = (move_money(1, 1, 11, 40), move_money(1, 1, 11, 4));
+    for holds_other in [false, true] {
+        let (mut g1, mut g2) = (World::new(G1), World::new(G2));
+        if holds_other {
+            g2.prepare(other, 1, 1);
+        }
+        let verdict = Verdict::Reject(Reason::ExceedsCredits);
+        g1.begin(rejected, 2, 1);
+        g1.decide(rejected, 2, verdict);
+        assert!(is_resolved(&g2.resolve(rejected, 2, verdict)));
+        move_shard(S0, &mut g1, &mut g2);
+        assert_eq!(g2.transfer(rejected), Some(super::rejected(Reason::ExceedsCredits)));
+        assert_eq!(g2.transfer(other), Some(super::rejected(Reason::IdConflict)));
+    }
+}
+
+#[test]
 fn g5_an_attempt_after_a_move_is_newer_whatever_its_ballot() {
     let mut g2 = World::new(G2);
     let transfer = move_money(1, 1, 11, 4);

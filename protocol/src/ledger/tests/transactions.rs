@@ -130,7 +130,7 @@ fn names_that_do_not_fit_are_voted_down() {
     assert_eq!(votes(&world.one(prepare(move_money(1, 12, 11, 4), 1, 1))), [], "this group decides that itself");
     assert_eq!(world.ledger.view().totals().in_doubt, 0);
     assert_eq!(world.resolve(move_money(1, 12, 11, 4), 1, Verdict::Reject(Reason::Closed)), []);
-    let outputs = world.resolve(move_money(1, 77, 11, 4), 1, Verdict::Reject(Reason::Closed));
+    let outputs = world.resolve(move_money(1, 77, 11, 4), 1, Verdict::Reject(Reason::Cancelled));
     assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Resolved { .. })]), "its home is another group: {outputs:?}");
     assert_eq!(world.ledger.view().totals().ids, 1, "a late copy finds the rejection");
 }
