@@ -200,6 +200,7 @@ impl Source {
         self.hand_over(proposals, cx);
         // The attempt has failed, or belongs to an earlier service of this leader.
         if let Some(number) = phase.attempt().filter(|number| self.attempt.is_none_or(|own| own.number != *number))
+            && planted!(Bug::FrozenForGood => self.attempts > 0, else true)
             && self.reopened.replace(number) != Some(number)
         {
             proposals.push(MoveCommand::Reopen(Handover { id, number }));
