@@ -12,7 +12,7 @@ use drachma::output;
 /// `drachma check`. What is not given has the model's own default.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CheckArgs {
-    /// The model: `paxos` or `commit`
+    /// The model: `paxos`, `commit` or `move`
     pub model: String,
     /// Maximum number of steps of a path [default: all]
     #[arg(long, value_name = "N")]
@@ -20,12 +20,18 @@ pub(crate) struct CheckArgs {
     /// Stop after about this many states [default: all; a simulation: 1000000]
     #[arg(long, value_name = "N")]
     pub states: Option<usize>,
-    /// Number of elections after the first; for `commit`, failures of leaders
+    /// Number of elections after the first; for `commit` and `move`, failures of leaders
     #[arg(long, value_name = "N")]
     pub elections: Option<u8>,
     /// Number of leader transfers (only `paxos`)
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "1")]
     pub moves: Option<u8>,
+    /// Number of orders to start, pause or cancel a move (only `move`) [default: 1]
+    #[arg(long, value_name = "N")]
+    pub orders: Option<u8>,
+    /// Send the transfers to a second shard, in the other group (only `move`)
+    #[arg(long)]
+    pub across: bool,
     /// Number of crashes
     #[arg(long, value_name = "N")]
     pub crashes: Option<u8>,
@@ -44,7 +50,7 @@ pub(crate) struct CheckArgs {
     /// Number of client commands, at most 4
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=4))]
     pub commands: Option<u8>,
-    /// Prepare the transfers in bundles, as nodes do; otherwise each is a transaction of its own (only `commit`)
+    /// Prepare the transfers in bundles, as nodes do; otherwise each is a transaction of its own (not for `paxos`)
     #[arg(long)]
     pub bundles: bool,
     /// Propose the end of a bundle at once, instead of after a timeout in each group (only with `--bundles`)
@@ -94,7 +100,7 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
         Failure::usage(format!(
             "unknown model `{}`; expected one of {}",
             args.model,
-            Name::ALL.map(Name::as_str).join(" and ")
+            Name::ALL.map(Name::as_str).join(", ")
         ))
     })?;
     let options = options(name, args)?;
@@ -125,19 +131,22 @@ pub(crate) fn check(args: &CheckArgs) -> Outcome {
 fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
     let usual = Options::of(name);
     if let Some(unknown) = args.invariant.iter().find(|wanted| !name.invariants().contains(&wanted.as_str())) {
-        let known = name.invariants().join(", ");
+        let known = if name.invariants().is_empty() { "none".to_owned() } else { name.invariants().join(", ") };
         return Err(Failure::usage(format!("unknown invariant `{unknown}` of {}; expected {known}", name.as_str())));
     }
-    if name == Name::Commit && args.doubt.is_some() {
+    if name != Name::Paxos && args.doubt.is_some() {
         return Err(Failure::usage("`--doubt` works only with the model `paxos`".to_owned()));
     }
-    if name == Name::Commit && args.moves.is_some() {
+    if name != Name::Paxos && args.moves.is_some() {
         return Err(Failure::usage("`--moves` works only with the model `paxos`".to_owned()));
     }
     if name == Name::Paxos && args.bundles {
-        return Err(Failure::usage("`--bundles` works only with the model `commit`".to_owned()));
+        return Err(Failure::usage("`--bundles` works only with the models `commit` and `move`".to_owned()));
     }
-    if name == Name::Paxos && args.late_account {
+    if name != Name::Move && (args.orders.is_some() || args.across) {
+        return Err(Failure::usage("`--orders` and `--across` work only with the model `move`".to_owned()));
+    }
+    if name != Name::Commit && args.late_account {
         return Err(Failure::usage("`--late-account` works only with the model `commit`".to_owned()));
     }
     let search = match (args.dfs, args.simulate) {
@@ -148,6 +157,8 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
     Ok(Options {
         elections: args.elections.unwrap_or(usual.elections),
         moves: args.moves.unwrap_or(usual.moves),
+        orders: args.orders.unwrap_or(usual.orders),
+        across: args.across,
         crashes: args.crashes.unwrap_or(usual.crashes),
         doubts: args.doubt.unwrap_or(usual.doubts),
         duplicates: args.duplicating.unwrap_or(usual.duplicates),
@@ -170,8 +181,10 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
 fn bounds(name: Name, options: &Options) -> String {
     let Options { elections, moves, crashes, doubts, timers, drops, duplicates, commands, .. } = options;
     let depth = options.depth.map_or("any depth".to_owned(), |depth| format!("at most {depth} steps"));
+    let orders =
+        if name == Name::Move { format!("{} orders", options.orders) } else { format!("{moves} leader transfers") };
     format!(
-        "{}: {commands} commands, {elections} elections, {moves} leader transfers, {crashes} crashes, {doubts} of them \
+        "{}: {commands} commands, {elections} elections, {orders}, {crashes} crashes, {doubts} of them \
          with a damaged log, {timers} timers, {drops} losses, {duplicates} duplicates, {depth}, {} threads",
         name.as_str(),
         options.threads

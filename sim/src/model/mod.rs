@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `paxos/` | one group: three replicas, leaders that do not know of each other |
 //! | `commit/` | two groups that commit transfers together, over idealised logs |
+//! | `commit/moves` | the same groups, while a shard moves between them |
 //! | `shared` | states made of digests, and cached steps |
 //! | `network` | messages in flight, in no order |
 //! | `explore` | the search and its report |
@@ -35,17 +36,20 @@ pub enum Name {
     Paxos,
     /// Two-phase commit between groups.
     Commit,
+    /// The move of a shard between groups.
+    Move,
 }
 
 impl Name {
     /// Every model.
-    pub const ALL: [Name; 2] = [Name::Paxos, Name::Commit];
+    pub const ALL: [Name; 3] = [Name::Paxos, Name::Commit, Name::Move];
 
     /// Its name on the command line.
     pub const fn as_str(self) -> &'static str {
         match self {
             Name::Paxos => "paxos",
             Name::Commit => "commit",
+            Name::Move => "move",
         }
     }
 
@@ -59,6 +63,7 @@ impl Name {
         match self {
             Name::Paxos => paxos::INVARIANTS,
             Name::Commit => commit::INVARIANTS,
+            Name::Move => &[],
         }
     }
 }
@@ -80,10 +85,14 @@ pub enum Search {
 /// The bounds of a model and of its search.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Options {
-    /// Elections after the first one; in `commit`, changes of leadership of either group.
+    /// Elections after the first one; in `commit` and `move`, changes of leadership of either group.
     pub elections: u8,
     /// Leadership transfers; `paxos` only.
     pub moves: u8,
+    /// Orders to start, pause or cancel a move; `move` only.
+    pub orders: u8,
+    /// Whether the transfers need a second shard, in the other group; `move` only.
+    pub across: bool,
     /// Crashes.
     pub crashes: u8,
     /// Crashes, out of `crashes`, after which the last record of the node's log is lost although it was synced; `paxos`
@@ -97,10 +106,10 @@ pub struct Options {
     pub timers: u8,
     /// Client commands, at most 8.
     pub commands: u8,
-    /// Whether transfers are prepared in bundles; otherwise each is a transaction of its own. `commit` only.
+    /// Whether transfers are prepared in bundles; otherwise each is a transaction of its own. Not for `paxos`.
     pub bundles: bool,
     /// Whether the end of a bundle is proposed at once. Otherwise that takes one of the `timers` in each group, so that few
-    /// bundles end within the bounds. `commit` only.
+    /// bundles end within the bounds. Not for `paxos`.
     pub end_at_once: bool,
     /// Whether the first transfer's credit account is created at any time during the run, so that a new vote on the transfer
     /// may differ from an earlier one. `commit` only.
@@ -126,10 +135,13 @@ impl Options {
         let (elections, crashes, doubts, timers, commands) = match model {
             Name::Paxos => (1, 1, 1, 0, 1),
             Name::Commit => (1, 1, 0, 1, 1),
+            Name::Move => (1, 1, 0, 0, 1),
         };
         Options {
             elections,
             moves: 0,
+            orders: u8::from(model == Name::Move),
+            across: false,
             crashes,
             doubts,
             duplicates: 0,
@@ -191,7 +203,7 @@ pub fn check(model: Name, options: &Options, tell: &(dyn Fn(Progress) + Sync)) -
     panic::set_hook(Box::new(|_| {}));
     let report = match model {
         Name::Paxos => explore::explore(&|| paxos::Paxos::new(options), options, tell),
-        Name::Commit => explore::explore(&|| commit::Commit::new(options), options, tell),
+        Name::Commit | Name::Move => explore::explore(&|| commit::Commit::new(model, options), options, tell),
     };
     panic::set_hook(hook);
     report
@@ -204,6 +216,6 @@ pub fn check(model: Name, options: &Options, tell: &(dyn Fn(Progress) + Sync)) -
 pub fn serve(model: Name, options: &Options, address: SocketAddr) {
     match model {
         Name::Paxos => explore::serve(paxos::Paxos::new(options), options, address),
-        Name::Commit => explore::serve(commit::Commit::new(options), options, address),
+        Name::Commit | Name::Move => explore::serve(commit::Commit::new(model, options), options, address),
     }
 }

@@ -10,20 +10,19 @@ use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::command::{Content, Entry, FORMAT, LeaderStart};
 use drachma_protocol::message::local::Serve;
 use drachma_protocol::message::operator::AccountsCall;
-use drachma_protocol::message::output::{Output, TxnOutput};
+use drachma_protocol::message::output::{ClientOutput, CommandResult, Output, TxnOutput};
 use drachma_protocol::model::{Member, Outcome};
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::node::{BALANCE, GROUPS, genesis, node_id, transfer};
+use super::moves::Holdings;
+use super::node::{Answer, BALANCE, GROUPS, Setup, answer_of, node_id, transfer};
 
 /// The applied state of a group, with what the properties need to know of it.
 #[derive(Clone)]
 pub(super) struct Books {
     pub(super) group: GroupId,
     pub(super) ledger: Ledger,
-    /// Accounts up to this id began with a balance.
-    funded: u64,
     /// Per transfer: its outcome here, and whether it is held here after a yes to another group.
     pub(super) sides: Vec<(Option<Outcome>, bool)>,
     /// An attempt is held under an id that has an outcome.
@@ -40,6 +39,15 @@ pub(super) struct Books {
     pub(super) tried_again: bool,
     /// The balances are those of the committed transfers, each applied once.
     pub(super) balanced: bool,
+    pub(super) holdings: Holdings,
+}
+
+/// The results of an entry.
+#[derive(Default)]
+pub(super) struct Results {
+    pub(super) events: Vec<TxnOutput>,
+    /// The final response to a transfer within the group, if the entry has one and gives it at once.
+    pub(super) answer: Option<Answer>,
 }
 
 /// The ledger determines all other fields.
@@ -56,11 +64,11 @@ pub(super) fn ballot(round: u64, leader: usize) -> Ballot {
 
 impl Books {
     /// A group before its first entry.
-    pub(super) fn new(group: usize, funded: u64, commands: u8) -> Books {
-        Books::of(GROUPS[group], Ledger::with_parts(1, &genesis(GROUPS[group], funded), 1), funded, commands)
+    pub(super) fn new(group: usize, setup: Setup) -> Books {
+        Books::of(GROUPS[group], Ledger::with_parts(1, &setup.genesis(GROUPS[group]), 1), setup)
     }
 
-    fn of(group: GroupId, ledger: Ledger, funded: u64, commands: u8) -> Books {
+    fn of(group: GroupId, ledger: Ledger, Setup { funded, commands, .. }: Setup) -> Books {
         let (in_doubt, coordinated) = (ledger.view().in_doubt(), ledger.view().coordinated());
         let side = |number| {
             let txn = TxnId::from(&transfer(number));
@@ -71,7 +79,6 @@ impl Books {
         let (leader, totals) = (ledger.view().leader(), ledger.view().totals());
         Books {
             group,
-            funded,
             sides: (0..commands).map(side).collect(),
             holds_after_outcome: in_doubt.iter().any(|held| ledger.view().outcome(held.txn).is_some()),
             holds_twice: in_doubt.iter().any(|held| ledger.bundles().is_prepared(held.txn)),
@@ -85,22 +92,31 @@ impl Books {
                 || ledger.bundles().ends().iter().any(|end| end.id.ballot < leader),
             tried_again: coordinated.iter().any(|record| record.attempt.number > 1),
             balanced: is_balanced(&ledger, funded, commands),
+            holdings: Holdings::of(&ledger, commands),
             ledger,
         }
     }
 
-    /// Applies an entry; returns its results for transactions.
-    pub(super) fn apply(&self, time: LogTime, content: Content, commands: u8) -> (Books, Vec<TxnOutput>) {
+    /// Applies an entry; returns its results.
+    pub(super) fn apply(&self, time: LogTime, content: Content, setup: Setup) -> (Books, Results) {
         let mut ledger = self.ledger.clone();
-        let entry = to_vec(&Entry { format: FORMAT, time, date: Date(time.0), content });
+        // A move waits while the dates of its groups differ, and the clocks of the model drift apart without limit.
+        let date = Date(if setup.moves { 0 } else { time.0 });
+        let entry = to_vec(&Entry { format: FORMAT, time, date, content });
         let mut outputs = Vec::new();
         ledger.begin(ledger.applied(), entry);
         while !ledger.apply(usize::MAX, &mut outputs) {}
-        let events = outputs.into_iter().filter_map(|output| match output {
-            Output::Txn(event) => Some(event),
-            Output::Client(_) | Output::Read(..) | Output::ReadExpired(_) => None,
-        });
-        (Books::of(self.group, ledger, self.funded, commands), events.collect())
+        let mut results = Results::default();
+        for output in outputs {
+            match output {
+                Output::Txn(event) => results.events.push(event),
+                Output::Client(ClientOutput { result: CommandResult::Transfers { items, waiting: 0 }, .. }) => {
+                    results.answer = answer_of(&items);
+                }
+                Output::Client(_) | Output::Read(..) | Output::ReadExpired(_) => {}
+            }
+        }
+        (Books::of(self.group, ledger, setup), results)
     }
 
     /// The first entry of a leader. The group's very first entry also names its members.

@@ -5,8 +5,11 @@
 //! The log between them is idealised, since the other model checks it: proposals of a leader are chosen in their order
 //! or lost when the leader fails, and its successor's first entry comes before any other proposal of the successor. A
 //! deposed leader may continue until it learns of its successor.
+//!
+//! The model `move` is the same with a shard that moves: see [`moves`].
 
 mod group;
+mod moves;
 mod node;
 mod show;
 
@@ -19,6 +22,7 @@ use stateright::{Model, Property};
 use drachma_protocol::ids::{Attempt, TxnId};
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::command::{Bundle, BundleEnd, Command, Content};
+use drachma_protocol::message::moves::MoveOrder;
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::model::Outcome;
@@ -27,13 +31,14 @@ use drachma_protocol::time::{Date, LogTime, Time};
 use super::explore::{self, Sometimes};
 use super::network::{Envelope, Network};
 use super::shared::{Memo, Shared, digest};
-use super::{Broken, Options, Rule, panic_text};
-use group::{Books, ballot};
-use node::{Answer, GROUPS, Node, Said, Stimulus, create_account, transfer};
+use super::{Broken, Name, Options, Rule, panic_text};
+use group::{Books, Results, ballot};
+use moves::{Copying, Facts};
+use node::{Answer, GROUPS, Node, Said, Setup, Stimulus, create_account, transfer};
 
 type Letter = Shared<Envelope<TxnMessage>>;
 type Turn = (Shared<Node>, Arc<Vec<Said>>, Option<String>);
-type Applied = (Shared<Books>, Arc<Vec<TxnOutput>>, Option<String>);
+type Applied = (Shared<Books>, Arc<Results>, Option<String>);
 
 /// The number of times that a client sends its request.
 const SENDS: u8 = 2;
@@ -53,6 +58,8 @@ struct Group {
     pending: Vec<Shared<Vec<Command>>>,
     /// Every yes vote that an applied entry has produced here. Kept only for the invariant about it.
     voted: BTreeSet<(TxnId, Attempt)>,
+    /// What the replica of its leader reads of a shard that leaves.
+    copying: Option<Shared<Copying>>,
 }
 
 /// A client with its transfer.
@@ -62,6 +69,10 @@ struct Client {
     /// The node that must answer it.
     waits: Option<usize>,
     answer: Option<Answer>,
+    /// If shards move: the groups that it has asked.
+    asked: [bool; 2],
+    /// It has got two different final responses.
+    is_confused: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
@@ -71,6 +82,7 @@ struct Spent {
     duplicates: u8,
     drops: u8,
     timers: u8,
+    orders: u8,
     told_again: bool,
     /// A group has lost its leader while it held something for the other one.
     held_over: bool,
@@ -86,6 +98,7 @@ pub(super) struct State {
     network: Network<TxnMessage>,
     clients: Vec<Client>,
     spent: Spent,
+    facts: Facts,
     broken: Option<Broken>,
 }
 
@@ -109,6 +122,12 @@ pub(super) enum Action {
     Timer(usize),
     /// Log time advances, and transactions waiting in the group expire.
     Expire(usize),
+    /// A client sends its transfer to a group, whether that has the shard or not.
+    SubmitTo(u8, usize),
+    /// An operator gives an order to the leader of a group.
+    Order(usize, MoveOrder),
+    /// The replica of a group's leader makes the piece that was requested.
+    Export(usize),
     /// The second group applies an entry that creates the late account.
     CreateAccount,
 }
@@ -116,23 +135,29 @@ pub(super) enum Action {
 /// The model with its bounds.
 pub(super) struct Commit {
     options: Options,
+    setup: Setup,
     initial: State,
     turns: Memo<Turn>,
     entries: Memo<Applied>,
+    pieces: Memo<moves::Made>,
 }
 
 impl Commit {
-    pub(super) fn new(options: &Options) -> Commit {
-        let commands = options.commands;
-        let nodes = [0, 1, 2, 3].map(|index| Node::new(index, options.bundles, options.end_at_once));
+    pub(super) fn new(name: Name, options: &Options) -> Commit {
+        let (commands, moves) = (options.commands, name == Name::Move);
+        let (bundles, end_at_once) = (options.bundles, options.end_at_once);
+        let funded = if options.late_account { 2 } else { 4 };
+        let setup = Setup { commands, funded, bundles, end_at_once, moves, across: options.across || !moves };
+        let nodes = [0, 1, 2, 3].map(|index| Node::new(index, setup));
         let group = |index: usize| Group {
-            books: Shared::new(Books::new(index, if options.late_account { 2 } else { 4 }, commands)),
+            books: Shared::new(Books::new(index, setup)),
             leader: 2 * index,
             deposed: None,
             round: 0,
             clock: (LogTime(0), Time(0)),
             pending: Vec::new(),
             voted: BTreeSet::new(),
+            copying: None,
         };
         let empty = State {
             groups: [group(0), group(1)],
@@ -140,10 +165,11 @@ impl Commit {
             network: Network::new(),
             clients: vec![Client::default(); usize::from(commands)],
             spent: Spent::default(),
+            facts: Facts::default(),
             broken: None,
         };
-        let (turns, entries) = (Memo::new(), Memo::new());
-        let mut model = Commit { options: options.clone(), initial: empty.clone(), turns, entries };
+        let (turns, entries, pieces) = (Memo::new(), Memo::new(), Memo::new());
+        let mut model = Commit { options: options.clone(), setup, initial: empty.clone(), turns, entries, pieces };
         model.initial = empty;
         for group in 0..GROUPS.len() {
             let mut state = model.initial.clone();
@@ -178,20 +204,22 @@ impl Commit {
         let group = &mut state.groups[index / 2];
         for one in said.iter() {
             match one {
+                Said::Send(letter) if self.is_superfluous(letter) => {}
                 Said::Send(letter) => state.network.add(letter.clone()),
                 Said::Propose(commands) if group.leader == index => group.pending.push(commands.clone()),
-                Said::Propose(_) => {} // Its leader role no longer leads.
+                Said::Pull(pull) if group.leader == index => group.pull(*pull),
+                Said::Propose(_) | Said::Pull(_) => {} // Its leader role no longer leads.
                 Said::Answer(number, answer) => state.clients[usize::from(*number)].take(*answer),
             }
         }
     }
 
     /// Chooses and applies an entry; returns its results.
-    fn apply(&self, state: &mut State, index: usize, time: LogTime, content: Content) -> Arc<Vec<TxnOutput>> {
+    fn apply(&self, state: &mut State, index: usize, time: LogTime, content: Content) -> Arc<Results> {
         let books = &state.groups[index].books;
         let key = digest(&(books.digest(), time, &content));
         let (books, events, panic) = self.entries.get(key, || {
-            let step = || books.apply(time, content.clone(), self.options.commands);
+            let step = || books.apply(time, content.clone(), self.setup);
             match catch_unwind(AssertUnwindSafe(step)) {
                 Ok((next, events)) => (Shared::new(next), Arc::new(events), None),
                 Err(panic) => (books.clone(), Arc::default(), Some(panic_text(panic.as_ref()))),
@@ -200,7 +228,10 @@ impl Commit {
         let group = &mut state.groups[index];
         group.books = books;
         if self.keeps_votes() {
-            group.keep_votes(&events);
+            group.keep_votes(&events.events);
+        }
+        if self.setup.moves {
+            state.note_facts(index);
         }
         if let Some(text) = panic {
             state.breaks(text);
@@ -212,7 +243,7 @@ impl Commit {
     fn lead(&self, state: &mut State, index: usize, leader: usize) {
         let group = &mut state.groups[index];
         group.round += 1;
-        group.leader = leader;
+        (group.leader, group.copying) = (leader, None);
         let content = group.books.start(index, ballot(group.round, leader));
         self.apply(state, index, LogTime(0), content);
         let group = &mut state.groups[index];
@@ -224,8 +255,16 @@ impl Commit {
     fn choose(&self, state: &mut State, index: usize) {
         let commands = state.groups[index].pending.remove(0);
         let time = state.log_time(index);
-        let events = self.apply(state, index, time, Content::Commands((*commands).clone()));
-        self.pass_on(state, index, &events);
+        let epoch = state.groups[index].books.ledger.view().map().epoch;
+        let results = self.apply(state, index, time, Content::Commands((*commands).clone()));
+        let Group { books, leader, .. } = state.groups[index].clone();
+        if books.ledger.view().map().epoch != epoch {
+            self.give(state, leader, &Stimulus::Owners(books.ledger.view().map().moved()));
+        }
+        if let [Command::Client(submission)] = commands.as_slice() {
+            state.clients[submission.command.sequence as usize].take(results.answer);
+        }
+        self.pass_on(state, index, &results.events);
     }
 
     fn pass_on(&self, state: &mut State, index: usize, events: &[TxnOutput]) {
@@ -262,8 +301,8 @@ impl Commit {
 
     fn expire(&self, state: &mut State, index: usize) {
         let time = state.groups[index].books.ledger.view().next_expiry().unwrap_or_default();
-        let events = self.apply(state, index, time, Content::Commands(Vec::new()));
-        self.pass_on(state, index, &events);
+        let results = self.apply(state, index, time, Content::Commands(Vec::new()));
+        self.pass_on(state, index, &results.events);
     }
 
     /// Delivers, chooses and learns everything until nothing is in doubt. False if that does not end.
@@ -280,12 +319,13 @@ impl Commit {
                 while !state.groups[group].pending.is_empty() {
                     self.choose(&mut state, group);
                 }
+                self.export(&mut state, group);
             }
             if !state.is_quiet() {
                 continue;
             }
-            if state.groups.iter().all(|group| group.books.at_rest) {
-                return state.broken.is_none() && atomic(&state);
+            if state.groups.iter().all(|group| group.books.at_rest) && state.has_no_move() {
+                return state.broken.is_none() && (self.setup.moves || atomic(&state));
             }
             let waiting =
                 (0..GROUPS.len()).find(|group| state.groups[*group].books.ledger.view().next_expiry().is_some());
@@ -324,6 +364,7 @@ impl Group {
 impl Client {
     fn take(&mut self, answer: Option<Answer>) {
         self.waits = None;
+        self.is_confused |= self.answer.zip(answer).is_some_and(|(first, next)| first != next);
         self.answer = self.answer.or(answer);
     }
 }
@@ -341,7 +382,7 @@ impl State {
 
     /// No messages are in flight, within groups or between them.
     fn is_quiet(&self) -> bool {
-        self.network.is_empty() && self.groups.iter().all(|group| group.pending.is_empty())
+        self.network.is_empty() && self.groups.iter().all(|group| group.pending.is_empty() && !group.is_pulled())
     }
 }
 
@@ -386,7 +427,10 @@ impl Model for Commit {
                 }
             }
         }
-        for (number, client) in state.clients.iter().enumerate() {
+        if self.setup.moves {
+            self.move_actions(state, actions);
+        }
+        for (number, client) in state.clients.iter().enumerate().filter(|_| !self.setup.moves) {
             let leader = state.groups[home(number as u8)].leader;
             if client.answer.is_none() && client.sends < SENDS && client.waits != Some(leader) {
                 actions.push(Action::Submit(number as u8));
@@ -437,6 +481,13 @@ impl Model for Commit {
                 state.spent.timers += 1;
                 self.expire(&mut state, group);
             }
+            Action::SubmitTo(number, group) => self.submit_to(&mut state, number, group),
+            Action::Order(group, order) => {
+                state.spent.orders += 1;
+                let leader = state.groups[group].leader;
+                self.give(&mut state, leader, &Stimulus::Order(order));
+            }
+            Action::Export(group) => self.export(&mut state, group),
             Action::CreateAccount => {
                 state.spent.created = true;
                 let group = &mut state.groups[1];
@@ -452,20 +503,24 @@ impl Model for Commit {
     }
 
     fn properties(&self) -> Vec<Property<Commit>> {
-        let mut always = vec![
+        let commit = vec![
             Property::always("atomicity", |_, state: &State| atomic(state)),
             Property::always("conservation, and nothing takes effect twice", |_, state: &State| {
                 state.groups.iter().all(|group| group.books.balanced)
             }),
             Property::always("what is answered is what happened", |_, state: &State| told_true(state)),
+            // Not so if shards move: the outcome may arrive with the shard of its id (hazard G3).
             Property::always("no attempt is held under an id with an outcome", |_, state: &State| {
                 state.groups.iter().all(|group| !group.books.holds_after_outcome)
             }),
+        ];
+        let mut always = if self.setup.moves { moves::always() } else { commit };
+        always.extend([
             Property::always("the roles' assertions hold", |_, state: &State| state.broken.is_none()),
             Property::always("without faults everything comes to rest", |model: &Commit, state: &State| {
                 !state.is_quiet() || state.broken.is_some() || model.comes_to_rest(state)
             }),
-        ];
+        ]);
         if self.keeps_votes() {
             always.push(Property::always(VOTES_ARE_APPLIED, votes_are_applied));
         }
@@ -594,8 +649,8 @@ fn ends_are_known(model: &Commit, state: &State) -> bool {
                 let Bundle { id, count, body, .. } = prepared.bundle;
                 let end = BundleEnd { id, count, date: Some(Date(0)), refused: Default::default(), body };
                 let content = Content::Commands(vec![Command::BundleEnd(end)]);
-                let (_, events) = target.apply(target.ledger.time(), content, model.options.commands);
-                !events.iter().any(|event| matches!(event, TxnOutput::BundleEnded(_)))
+                let (_, results) = target.apply(target.ledger.time(), content, model.setup);
+                !results.events.iter().any(|event| matches!(event, TxnOutput::BundleEnded(_)))
             })
     })
 }

@@ -1,4 +1,4 @@
-//! A node of the model: the real coordinator and participant of its group.
+//! A node of the model: the real coordinator, participant and mover of its group.
 
 use std::collections::VecDeque;
 
@@ -8,15 +8,17 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Submission};
 use drachma_protocol::message::local::{Follow, LocalMessage, Serve};
+use drachma_protocol::message::moves::{MoveOrder, Pull, Pulled};
+use drachma_protocol::message::operator::{MoveCall, OperatorCall};
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::message::{Message, TxnMessage};
-use drachma_protocol::model::{Grant, NewAccount, Outcome, Transfer, TransferResult};
+use drachma_protocol::model::{Grant, ItemResult, NewAccount, Outcome, Transfer, TransferResult};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
-use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::placement::map::{Ownership, ShardMap};
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
 use drachma_protocol::time::{Span, Time};
-use drachma_protocol::txn::{Coordinator, Participant, TxnConfig};
+use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 use drachma_protocol::wire::codec::to_vec;
 
 use super::Letter;
@@ -35,6 +37,9 @@ const DEADLINE: Span = Span::from_millis(40);
 /// How long the roles keep the end of a bundle before they propose it.
 const END_DELAY: Span = Span::from_millis(2);
 
+/// The connection of the operator. Its responses are ignored.
+const OPERATOR: u64 = 2;
+
 /// The transfers of clients, by number. The second finds insufficient funds if the first commits, the third runs the
 /// other way, the fourth names an account that does not exist.
 pub(super) fn transfer(number: u8) -> Transfer {
@@ -50,16 +55,6 @@ pub(super) fn transfer(number: u8) -> Transfer {
     }
 }
 
-fn map() -> ShardMap {
-    let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
-    ShardMap::new(Layout::Range(vec![range(1, 2), range(3, 5)]), GROUPS.to_vec())
-}
-
-/// The initial state of a group, with the first `accounts` of these: 1 and 2 in the first group, 3 and 4 in the second.
-pub(super) fn genesis(group: GroupId, accounts: u64) -> Genesis {
-    Genesis { group, map: map(), accounts, initial_balance: BALANCE, limits: Limits::default() }
-}
-
 /// The commands of an entry at `slot` that creates the first transfer's credit account, without money.
 pub(super) fn create_account(slot: Slot) -> Vec<Command> {
     let session = Session { id: SessionId(1), registered: slot };
@@ -73,6 +68,39 @@ pub(super) fn create_account(slot: Slot) -> Vec<Command> {
 /// A client's command with one item.
 fn command(kind: CommandKind, body: Vec<u8>) -> ClientCommand {
     ClientCommand { kind, session: None, sequence: 0, deadline: DEADLINE, epoch: Epoch(1), count: 1, body: body.into() }
+}
+
+/// The command with a transfer, which has the number of that as its own.
+pub(super) fn submit(kind: CommandKind, number: u8) -> ClientCommand {
+    ClientCommand { sequence: number.into(), ..command(kind, to_vec(&vec![transfer(number)])) }
+}
+
+/// What the groups and their nodes are configured with.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Setup {
+    pub(super) commands: u8,
+    /// Accounts up to this id begin with a balance.
+    pub(super) funded: u64,
+    pub(super) bundles: bool,
+    pub(super) end_at_once: bool,
+    /// Whether the first shard moves.
+    pub(super) moves: bool,
+    /// Whether there is a second shard, in the second group.
+    pub(super) across: bool,
+}
+
+impl Setup {
+    fn map(self) -> ShardMap {
+        let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
+        let ranges = if self.across { vec![range(1, 2), range(3, 5)] } else { vec![range(1, 5)] };
+        let owners = GROUPS[..ranges.len()].to_vec();
+        ShardMap::new(Layout::Range(ranges), owners)
+    }
+
+    /// The initial state of a group. Accounts 1 and 2 are in the first shard, 3 and 4 in the last.
+    pub(super) fn genesis(self, group: GroupId) -> Genesis {
+        Genesis { group, map: self.map(), accounts: self.funded, initial_balance: BALANCE, limits: Limits::default() }
+    }
 }
 
 /// The node id of an index.
@@ -93,6 +121,7 @@ pub(super) enum Said {
     Send(Letter),
     Propose(Shared<Vec<Command>>),
     Answer(u8, Option<Answer>),
+    Pull(Pull),
 }
 
 /// An input of a node.
@@ -103,6 +132,9 @@ pub(super) enum Stimulus {
     Events(Vec<TxnOutput>),
     Serve(Box<Serve>),
     Follow(NodeId),
+    Order(MoveOrder),
+    Owners(Vec<Ownership>),
+    Pulled(Pulled),
     Timer,
 }
 
@@ -113,34 +145,39 @@ pub(super) struct Node {
     group: GroupId,
     coordinator: Coordinator,
     participant: Participant,
-    bundles: bool,
-    end_at_once: bool,
+    // Only if shards move.
+    mover: Option<Mover>,
+    setup: Setup,
     // Its own clock, which only advances when a timer fires.
     pub(super) now: Time,
 }
 
 impl Node {
     /// A follower that has just started.
-    pub(super) fn new(index: usize, bundles: bool, end_at_once: bool) -> Node {
+    pub(super) fn new(index: usize, setup: Setup) -> Node {
         let (id, group) = (node_id(index), GROUPS[index / 2]);
         let routes = Routes::new(
             GROUPS.into_iter().enumerate().map(|(n, group)| (group, vec![node_id(2 * n), node_id(2 * n + 1)])),
         );
         let me = Address { node: id, group, role: RoleKind::Coordinator };
-        let config = TxnConfig::new(me, routes, map(), u64::from(id.0));
-        let config = TxnConfig { bundles: if bundles { config.bundles } else { 0 }, ..config };
+        let config = TxnConfig::new(me, routes, setup.map(), u64::from(id.0));
+        let config = TxnConfig { bundles: if setup.bundles { config.bundles } else { 0 }, ..config };
         let participant = Participant::new(config.clone());
-        Node { id, group, coordinator: Coordinator::new(config), participant, bundles, end_at_once, now: Time(0) }
+        let mover = setup.moves.then(|| Mover::new(config.clone()));
+        Node { id, group, coordinator: Coordinator::new(config), participant, mover, setup, now: Time(0) }
     }
 
     /// Restarts the process; its clock continues.
     pub(super) fn restarted(&self) -> Node {
-        Node { now: self.now, ..Node::new(usize::from(self.id.0) - 1, self.bundles, self.end_at_once) }
+        Node { now: self.now, ..Node::new(usize::from(self.id.0) - 1, self.setup) }
     }
 
     /// The next deadline of its roles.
     pub(super) fn deadline(&self) -> Option<Time> {
-        [self.coordinator.deadline(), self.participant.deadline()].into_iter().flatten().min()
+        [self.coordinator.deadline(), self.participant.deadline(), self.mover.as_ref().and_then(Mover::deadline)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Processes an input, then runs the roles until none has anything left to do.
@@ -152,16 +189,17 @@ impl Node {
         }
         while self.step(RoleKind::Coordinator, Input::Turn, &mut said)
             | self.step(RoleKind::Participant, Input::Turn, &mut said)
+            | self.step(RoleKind::Mover, Input::Turn, &mut said)
         {}
         // An end that is lost while a role keeps it is equivalent to a proposal that is not adopted.
-        if self.end_at_once && self.deadline() == Some(self.now + END_DELAY) {
+        if self.setup.end_at_once && self.deadline() == Some(self.now + END_DELAY) {
             said.extend(self.take(&Stimulus::Timer));
         }
         said
     }
 
     fn inputs(&mut self, stimulus: &Stimulus) -> VecDeque<(RoleKind, Input)> {
-        let both = [RoleKind::Coordinator, RoleKind::Participant];
+        let all = [RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover];
         let local = |role, message| {
             let from = Address { node: self.id, group: self.group, role: RoleKind::Replica };
             (role, Input::Message { from, message: Message::Local(message) })
@@ -175,11 +213,18 @@ impl Node {
                 let origin = Origin { connection: 1, correlation: u64::from(*number) };
                 VecDeque::from([(
                     RoleKind::Coordinator,
-                    Input::Request { origin, request: self.request(*number), by: Grant::UNRESTRICTED },
+                    Input::Request {
+                        origin,
+                        request: Request {
+                            group: self.group,
+                            call: Call::Command(submit(CommandKind::Transact, *number)),
+                        },
+                        by: Grant::UNRESTRICTED,
+                    },
                 )])
             }
-            Stimulus::Events(events) => both.map(|role| local(role, LocalMessage::Events(events.clone()))).into(),
-            Stimulus::Serve(serve) => both
+            Stimulus::Events(events) => all.map(|role| local(role, LocalMessage::Events(events.clone()))).into(),
+            Stimulus::Serve(serve) => all
                 .map(|role| {
                     let mut serve = (**serve).clone();
                     serve.bundles.retain(|it| (it.bundle.id.home == self.group) == (role == RoleKind::Coordinator));
@@ -188,28 +233,34 @@ impl Node {
                 .into(),
             Stimulus::Follow(leader) => {
                 let follow = Follow { leader: Some(*leader), no_quorum: false };
-                both.map(|role| local(role, LocalMessage::Follow(follow))).into()
+                all.map(|role| local(role, LocalMessage::Follow(follow))).into()
             }
+            Stimulus::Order(order) => {
+                let call = Call::Operator(OperatorCall::Move(MoveCall { order: *order }));
+                let (origin, request) =
+                    (Origin { connection: OPERATOR, correlation: 0 }, Request { group: self.group, call });
+                VecDeque::from([(RoleKind::Mover, Input::Request { origin, request, by: Grant::UNRESTRICTED })])
+            }
+            Stimulus::Owners(owners) => [RoleKind::Coordinator, RoleKind::Mover]
+                .map(|role| local(role, LocalMessage::Owners(owners.clone())))
+                .into(),
+            Stimulus::Pulled(pulled) => VecDeque::from([local(RoleKind::Mover, LocalMessage::Pulled(pulled.clone()))]),
             Stimulus::Timer => {
                 self.now = self.deadline().map_or(self.now, |at| at.max(self.now));
-                both.map(|role| (role, Input::Timer)).into()
+                all.map(|role| (role, Input::Timer)).into()
             }
         }
-    }
-
-    fn request(&self, number: u8) -> Request {
-        let command = command(CommandKind::Transact, to_vec(&vec![transfer(number)]));
-        Request { group: self.group, call: Call::Command(command) }
     }
 
     /// Returns whether the role wants another step.
     fn step(&mut self, role: RoleKind, input: Input, said: &mut Vec<Said>) -> bool {
         let me = Address { node: self.id, group: self.group, role };
         let mut effects = Effects::new(me);
-        match role {
-            RoleKind::Coordinator => self.coordinator.step(self.now, input, &mut effects),
-            RoleKind::Participant => self.participant.step(self.now, input, &mut effects),
-            RoleKind::Leader | RoleKind::Replica | RoleKind::Mover => return false,
+        match (role, &mut self.mover) {
+            (RoleKind::Mover, Some(mover)) => mover.step(self.now, input, &mut effects),
+            (RoleKind::Coordinator, _) => self.coordinator.step(self.now, input, &mut effects),
+            (RoleKind::Participant, _) => self.participant.step(self.now, input, &mut effects),
+            (RoleKind::Leader | RoleKind::Replica | RoleKind::Mover, _) => return false,
         }
         let mut again = false;
         while let Some(effect) = effects.pop() {
@@ -218,6 +269,8 @@ impl Node {
                 Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => {
                     said.push(Said::Propose(Shared::new(commands)));
                 }
+                Effect::Send { message: Message::Local(LocalMessage::Pull(pull)), .. } => said.push(Said::Pull(pull)),
+                Effect::Reply { to, .. } if to.connection == OPERATOR => {}
                 Effect::Reply { to, response } => {
                     said.push(Said::Answer(to.correlation as u8, answer(&response)));
                 }
@@ -242,7 +295,12 @@ fn send(from: Address, to: Address, message: TxnMessage) -> Said {
 
 fn answer(response: &Response) -> Option<Answer> {
     let Response::Transfers(done) = response else { return None };
-    match done.items.first().map(|item| item.result) {
+    answer_of(&done.items)
+}
+
+/// The answer to a batch of one transfer, given its listed results.
+pub(super) fn answer_of(items: &[ItemResult]) -> Option<Answer> {
+    match items.first().map(|item| item.result) {
         None | Some(TransferResult::Done(Outcome::Committed)) => Some(Answer::Committed),
         Some(TransferResult::Done(Outcome::Rejected(_))) => Some(Answer::Rejected),
         Some(_) => None,

@@ -23,12 +23,15 @@ impl Describe for Commit {
             Action::Submit(number) => format!("a client sends t{}", number + 1),
             Action::Timer(index) => format!("{}'s clock reaches its next deadline", node_id(*index)),
             Action::Expire(group) => format!("what waits in {} expires", GROUPS[*group]),
+            Action::SubmitTo(number, group) => format!("a client sends t{} to {}", number + 1, GROUPS[*group]),
+            Action::Order(group, order) => format!("an operator tells {}: {}", GROUPS[*group], order.action.kind()),
+            Action::Export(group) => format!("the leader of {} reads the next piece", GROUPS[*group]),
             Action::CreateAccount => "the credit account of t1 is created".to_owned(),
         }
     }
 
     fn sometimes(&self) -> Vec<Sometimes<Commit>> {
-        super::sometimes(&self.options)
+        if self.setup.moves { super::moves::sometimes(&self.options) } else { super::sometimes(&self.options) }
     }
 
     fn changes(&self, before: &State, after: &State) -> Vec<String> {
@@ -72,7 +75,8 @@ fn show_group(group: &Group) -> String {
         group.pending.iter().map(|commands| commands.iter().map(show_command).collect::<Vec<_>>().join(" and "));
     let (sides, pending) = (sides.collect::<Vec<_>>().join(", "), pending.collect::<Vec<_>>().join(", "));
     let (leader, applied) = (node_id(group.leader), group.books.ledger.applied());
-    format!("led by {leader}, {applied} entries applied: {sides}; proposed [{pending}]")
+    let moves = group.books.holdings.shown();
+    format!("led by {leader}, {applied} entries applied: {sides}{moves}; proposed [{pending}]")
 }
 
 fn label(txn: TxnId, attempt: Attempt) -> String {

@@ -1,0 +1,326 @@
+//! The model `move`: the first shard moves between the two groups, while clients send transfers to both.
+//!
+//! Nodes also have the real [`Mover`](drachma_protocol::txn::Mover), and the replica of a leader the real [`Export`]. A deposed
+//! leader gets no further pieces, but those that it has sent may still arrive.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use stateright::Property;
+
+use drachma_protocol::ids::{AccountId, ShardId, Term, TxnId};
+use drachma_protocol::ledger::{Export, Ledger};
+use drachma_protocol::message::TxnMessage;
+use drachma_protocol::message::command::{Command, CommandKind, Submission};
+use drachma_protocol::message::moves::{
+    CancelReason, CopyProgress, CopyState, Departure, DeparturePhase, Destination, MoveAction, MoveOrder, Pull, Pulled,
+};
+use drachma_protocol::message::operator::{AccountsCall, PageCall};
+use drachma_protocol::model::{Grant, Outcome, Sides};
+use drachma_protocol::wire::codec::Nothing;
+
+use super::node::{Answer, BALANCE, GROUPS, Stimulus, submit, transfer};
+use super::{Action, Commit, Group, Letter, State, index_of, is_told};
+use crate::model::explore::Sometimes;
+use crate::model::shared::{Shared, digest};
+use crate::model::{Options, panic_text};
+
+/// The shard that moves.
+const SHARD: ShardId = ShardId(0);
+/// Maximum number of transfers.
+const TRANSFERS: usize = 4;
+
+/// An export after its next piece, with that piece; or the text of a panic.
+pub(super) type Made = Result<(Shared<Copying>, Pulled), String>;
+
+/// An export, and whether a piece is requested of it.
+#[derive(Clone, Debug)]
+pub(super) struct Copying {
+    export: Export,
+    is_pulled: bool,
+}
+
+/// What the properties need to know of a ledger with shards that move.
+#[derive(Clone)]
+pub(super) struct Holdings {
+    /// The term of the shard, if it is here.
+    term: Option<Term>,
+    departures: Vec<Departure>,
+    arrivals: Vec<CopyProgress>,
+    /// How often each transfer counts here on the side of its debit, and on that of its credit.
+    posted: Vec<[u8; 2]>,
+    /// The balances are those of the postings, and the totals agree with them.
+    is_balanced: bool,
+}
+
+impl Holdings {
+    pub(super) fn of(ledger: &Ledger, commands: u8) -> Holdings {
+        let view = ledger.view();
+        let rows = view.posted_page(&PageCall { from: 0, limit: 100 }).rows;
+        let sides = |opposite: Sides| rows.iter().filter(move |row| row.sides != opposite).map(|row| row.transfer);
+        let count = |number, opposite| sides(opposite).filter(|it| *it == transfer(number)).count() as u8;
+        let accounts = view.accounts_page(&AccountsCall { from: 0, limit: 100, changed: false, reserved: false });
+        let is_as_posted = accounts.accounts.iter().all(|account| {
+            let debits: u128 = sides(Sides::Credit).filter(|it| it.debit == account.id).map(|it| it.amount).sum();
+            let credits: u128 = sides(Sides::Debit).filter(|it| it.credit == account.id).map(|it| it.amount).sum();
+            (account.debits_posted, account.credits_posted) == (debits, BALANCE + credits)
+        });
+        let ledgers = view.totals().ledgers;
+        let adds_up = ledgers.iter().all(|it| it.debits.wrapping_sub(it.credits) == it.sent.wrapping_sub(it.received));
+        Holdings {
+            term: view.shards_page().shards.iter().find(|it| it.shard == SHARD).map(|it| it.term),
+            departures: view.departures(),
+            arrivals: view.arrivals(),
+            posted: (0..commands).map(|number| [count(number, Sides::Credit), count(number, Sides::Debit)]).collect(),
+            is_balanced: is_as_posted && adds_up,
+        }
+    }
+
+    fn undecided(&self) -> Option<&Departure> {
+        self.departures.iter().find(|record| !record.phase.is_decided())
+    }
+
+    /// The moves, for a step of a path.
+    pub(super) fn shown(&self) -> String {
+        let term = self.term.filter(|term| *term > Term(1)).map(|term| format!("; has {SHARD} in term {}", term.0));
+        let leaves = self.departures.iter().map(|it| format!("; move to {}: {}", it.to.target, it.phase.kind()));
+        let copies = self.arrivals.iter().map(|it| format!("; copy of {} pieces: {:?}", it.pieces, it.state));
+        term.into_iter().chain(leaves).chain(copies).collect()
+    }
+}
+
+/// What has happened in any group, and must stay true wherever the shard goes.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+pub(super) struct Facts {
+    /// For each transfer: whether its debit was posted, and its credit.
+    posted: [[bool; 2]; TRANSFERS],
+    /// Its first outcome at the owner of its debit account.
+    outcomes: [Option<Answer>; TRANSFERS],
+}
+
+impl Group {
+    /// Handles the mover's request for a piece.
+    pub(super) fn pull(&mut self, pull: Pull) {
+        let before = self.copying.as_ref().map(|it| it.export.clone()).filter(|it| it.stream() == pull.stream);
+        let export = before.unwrap_or_else(|| Export::new(pull, 1));
+        self.copying = Some(Shared::new(Copying { export, is_pulled: true }));
+    }
+
+    /// Whether its replica owes a piece.
+    pub(super) fn is_pulled(&self) -> bool {
+        self.copying.as_ref().is_some_and(|it| it.is_pulled)
+    }
+
+    fn has(&self, account: AccountId) -> bool {
+        self.books.ledger.view().map().owner_of(account) == Some(self.books.group)
+    }
+
+    fn outcome(&self, number: usize) -> Option<Answer> {
+        let (outcome, _) = self.books.sides[number];
+        outcome.map(|outcome| if outcome == Outcome::Committed { Answer::Committed } else { Answer::Rejected })
+    }
+}
+
+impl State {
+    /// Notes what a group has just applied, and ends an export whose move is decided.
+    pub(super) fn note_facts(&mut self, index: usize) {
+        let group = &mut self.groups[index];
+        for (number, sides) in group.books.holdings.posted.iter().enumerate() {
+            for (fact, count) in self.facts.posted[number].iter_mut().zip(sides) {
+                *fact |= *count > 0;
+            }
+            let outcome = group.outcome(number).filter(|_| group.has(transfer(number as u8).debit));
+            self.facts.outcomes[number] = self.facts.outcomes[number].or(outcome);
+        }
+        group.copying = group.copying.take().filter(|it| it.export.is_wanted(&group.books.ledger));
+    }
+
+    fn holdings(&self) -> impl Iterator<Item = &Holdings> {
+        self.groups.iter().map(|group| &group.books.holdings)
+    }
+
+    fn has_phase(&self, is: fn(DeparturePhase) -> bool) -> bool {
+        self.holdings().flat_map(|it| &it.departures).any(|record| is(record.phase))
+    }
+
+    /// Whether no record or copy is left, unless an operator has paused the move.
+    pub(super) fn has_no_move(&self) -> bool {
+        self.holdings().all(|it| it.departures.is_empty() && it.arrivals.is_empty())
+            || self.has_phase(|phase| matches!(phase, DeparturePhase::Paused(_)))
+    }
+}
+
+impl Commit {
+    /// Whether a message would only multiply the states: an announcement of owners matters only to coordinators, and the
+    /// first node of a group leads unless there are elections.
+    pub(super) fn is_superfluous(&self, letter: &Letter) -> bool {
+        let is_idle = !self.setup.across || (index_of(letter) % 2 == 1 && self.options.elections == 0);
+        is_idle && matches!(letter.message, TxnMessage::Owners(_))
+    }
+
+    pub(super) fn move_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        for (index, group) in state.groups.iter().enumerate() {
+            if group.is_pulled() {
+                actions.push(Action::Export(index));
+            }
+            // Once to each group, even after an answer: a copy of the request may be late.
+            let unasked = (0..).zip(&state.clients).filter(|(_, client)| !client.asked[index]);
+            let holdings = &group.books.holdings;
+            let is_likely = |number: u8| {
+                group.has(transfer(number).debit) || !holdings.arrivals.is_empty() || !holdings.departures.is_empty()
+            };
+            actions.extend(
+                unasked.filter(|(number, _)| is_likely(*number)).map(|(number, _)| Action::SubmitTo(number, index)),
+            );
+            let Some(term) = holdings.term.filter(|_| state.spent.orders < self.options.orders) else { continue };
+            let start = MoveAction::Start(Destination::new(GROUPS[1 - index]));
+            let possible = match holdings.undecided().map(|record| record.phase) {
+                None => vec![start],
+                Some(DeparturePhase::Paused(_)) => vec![start, MoveAction::Cancel(Nothing {})],
+                Some(_) => vec![MoveAction::Pause(Nothing {}), MoveAction::Cancel(Nothing {})],
+            };
+            let order = |action| Action::Order(index, MoveOrder { shard: SHARD, term, action });
+            actions.extend(possible.into_iter().map(order));
+        }
+    }
+
+    /// A transfer goes to the coordinator if the group has only its debit account; otherwise straight into the log.
+    pub(super) fn submit_to(&self, state: &mut State, number: u8, index: usize) {
+        state.clients[usize::from(number)].asked[index] = true;
+        let group = &mut state.groups[index];
+        if group.has(transfer(number).debit) && !group.has(transfer(number).credit) {
+            let leader = group.leader;
+            return self.give(state, leader, &Stimulus::Request(number));
+        }
+        let submission = Submission { command: submit(CommandKind::Transfers, number), by: Grant::UNRESTRICTED };
+        group.pending.push(Shared::new(vec![Command::Client(submission)]));
+    }
+
+    /// Makes the piece that a group's mover has requested, if it has.
+    pub(super) fn export(&self, state: &mut State, index: usize) {
+        let group = &mut state.groups[index];
+        let Some(copying) = group.copying.take_if(|it| it.is_pulled) else { return };
+        if !copying.export.is_wanted(&group.books.ledger) {
+            return;
+        }
+        let make = || {
+            let (mut ledger, mut export) = (group.books.ledger.clone(), copying.export.clone());
+            if !export.is_in_round() {
+                ledger.begin_round(&mut export);
+            }
+            let pulled = export.go_on(&ledger, usize::MAX / 2).expect("it may examine all rows");
+            (Shared::new(Copying { export, is_pulled: false }), pulled)
+        };
+        let key = digest(&(group.books.digest(), copying.digest()));
+        match self.pieces.get(key, || catch_unwind(AssertUnwindSafe(make)).map_err(|it| panic_text(it.as_ref()))) {
+            Ok((copying, pulled)) => {
+                group.copying = Some(copying);
+                let leader = group.leader;
+                self.give(state, leader, &Stimulus::Pulled(pulled));
+            }
+            Err(text) => state.breaks(text),
+        }
+    }
+}
+
+/// What must always hold.
+pub(super) fn always() -> Vec<Property<Commit>> {
+    vec![
+        Property::always("one owner, or a complete copy after the commit", |_, state: &State| has_one_owner(state)),
+        Property::always("nothing is lost or doubled", |_, state: &State| keeps_facts(state)),
+        Property::always("atomicity", |_, state: &State| is_atomic(state)),
+        Property::always("no copy differs", |_, state: &State| {
+            !state.has_phase(|phase| phase == DeparturePhase::Cancelled(CancelReason::CopyDiffers))
+                && state.holdings().flat_map(|it| &it.arrivals).all(|copy| copy.state != CopyState::Differs)
+        }),
+        Property::always("what is answered is what happened", |_, state: &State| told_true(state)),
+    ]
+}
+
+fn has_one_owner(state: &State) -> bool {
+    match state.holdings().filter(|it| it.term.is_some()).count() {
+        0 => state.holdings().flat_map(|it| &it.arrivals).any(|copy| {
+            let commits = |it: &Departure| it.id == copy.stream.id && matches!(it.phase, DeparturePhase::Committed(_));
+            copy.state == CopyState::Complete && state.holdings().flat_map(|it| &it.departures).any(commits)
+        }),
+        owners => owners == 1,
+    }
+}
+
+/// The owner of an account has every side that was ever posted to it, once, and the first outcome of each of its ids.
+fn keeps_facts(state: &State) -> bool {
+    let keeps = |group: &Group, number: usize| {
+        let (it, holdings) = (transfer(number as u8), &group.books.holdings);
+        let expected = |side: usize, account| u8::from(group.has(account) && state.facts.posted[number][side]);
+        holdings.posted[number] == [expected(0, it.debit), expected(1, it.credit)]
+            && (!group.has(it.debit) || group.outcome(number) == state.facts.outcomes[number])
+    };
+    let is_kept = |group: &Group| (0..state.clients.len()).all(|number| keeps(group, number));
+    state.groups.iter().all(|group| group.books.holdings.is_balanced && is_kept(group))
+}
+
+/// No side is posted unless the transfer is committed, and a side that is not posted then is held by its owner.
+fn is_atomic(state: &State) -> bool {
+    (0..state.clients.len()).all(|number| {
+        let it = transfer(number as u8);
+        let is_held = state.groups.iter().any(|group| group.has(it.credit) && group.books.sides[number].1);
+        match (state.facts.outcomes[number], state.facts.posted[number]) {
+            (Some(Answer::Committed), [debit, credit]) => debit && (credit || is_held),
+            (_, posted) => posted == [false; 2],
+        }
+    })
+}
+
+/// All responses to a transfer are its outcome. Those about a bundle come before its end.
+fn told_true(state: &State) -> bool {
+    (0..).zip(&state.clients).all(|(number, client)| {
+        let txn = TxnId::from(&transfer(number));
+        let is_bundled = state.groups.iter().any(|group| group.books.ledger.bundles().is_prepared(txn));
+        let outcome = state.facts.outcomes[usize::from(number)];
+        !client.is_confused
+            && (client.answer.is_none() || client.answer == outcome || (outcome.is_none() && is_bundled))
+    })
+}
+
+/// What should happen, and the bounds that it needs.
+pub(super) fn sometimes(bounds: &Options) -> Vec<Sometimes<Commit>> {
+    let order = |one: Sometimes<Commit>| one.needs("--orders 1", bounds.orders > 0);
+    let orders = |one: Sometimes<Commit>| one.needs("--orders 2", bounds.orders > 1);
+    let command = |one: Sometimes<Commit>| order(one.needs("--commands 1", bounds.commands > 0));
+    let election = |one: Sometimes<Commit>| order(one.needs("--elections 1", bounds.elections > 0));
+    let across = |one: Sometimes<Commit>| command(one.needs("--across", bounds.across));
+    vec![
+        order(Sometimes::new("the shard arrives, and nothing is left of its move", |_, state: &State| {
+            state.groups[1].books.holdings.term.is_some() && state.has_no_move()
+        })),
+        command(Sometimes::new("a committed transfer is in the shard that has arrived", |_, state: &State| {
+            let is_copied = !state.clients[0].asked[1] && state.groups[1].books.holdings.posted[0][0] == 1;
+            is_copied && is_told(state, Answer::Committed)
+        })),
+        command(Sometimes::new("the target commits a transfer that the source has refused", |_, state: &State| {
+            let is_refused = state.clients[0].asked[0] && state.groups[0].outcome(0).is_none();
+            is_refused && state.groups[0].pending.is_empty() && is_told(state, Answer::Committed)
+        })),
+        across(Sometimes::new("a shard drains while a transfer is in doubt", |_, state: &State| {
+            state.has_phase(|phase| matches!(phase, DeparturePhase::Draining(_)))
+        })),
+        election(Sometimes::new(
+            "a new leader of the source opens the shard of a complete copy",
+            |_, state: &State| {
+                let is_complete =
+                    state.groups[1].books.holdings.arrivals.iter().any(|it| it.state == CopyState::Complete);
+                is_complete
+                    && state.groups[0].round > 1
+                    && state.has_phase(|it| matches!(it, DeparturePhase::Copying(_)))
+            },
+        )),
+        election(Sometimes::new("the target fails over while no group has the shard", |_, state: &State| {
+            state.groups[1].deposed.is_some() && state.holdings().all(|it| it.term.is_none())
+        })),
+        orders(Sometimes::new("a move is cancelled", |_, state: &State| {
+            state.has_phase(|phase| matches!(phase, DeparturePhase::Cancelled(_)))
+        })),
+        orders(Sometimes::new("the shard comes back", |_, state: &State| {
+            state.groups[0].books.holdings.term == Some(Term(3))
+        })),
+    ]
+}
