@@ -605,6 +605,8 @@ pub enum Act {
     Resume(NodeId),
     /// An operator transfers the leadership of this group.
     LeaderTransfer(GroupId),
+    /// An operator moves a shard from the first group to the second. The number, modulo that of its shards, says which.
+    MoveShard(GroupId, GroupId, usize),
 }
 
 /// Chooses the faults of a run.

@@ -193,12 +193,23 @@ impl Director {
                 let groups = self.groups.iter().filter(|(_, nodes)| whom.iter().any(|node| nodes.contains(node)));
                 groups.map(|(group, _)| Act::LeaderTransfer(*group)).collect()
             }
+            Verb::MoveShard => self.move_shard(whom).into_iter().collect(),
             Verb::JumpClock => each(&|node| Act::ClockJump(node, step.by)),
             Verb::DriftClock => {
                 whom.iter().map(|node| Act::ClockDrift(*node, Drift::Usual.draw(&mut self.rng))).collect()
             }
             Verb::SetClocks => vec![Act::WallClock],
         }
+    }
+
+    /// The move of a shard from a group of these nodes to another group, if there is one.
+    fn move_shard(&mut self, whom: &[NodeId]) -> Option<Act> {
+        let meant = self.groups.iter().filter(|(_, nodes)| whom.iter().any(|node| nodes.contains(node)));
+        let sources: Vec<GroupId> = meant.map(|(group, _)| *group).collect();
+        let source = (!sources.is_empty()).then(|| pick(&mut self.rng, &sources))?;
+        let targets: Vec<GroupId> = self.groups.iter().map(|(group, _)| *group).filter(|it| *it != source).collect();
+        let target = (!targets.is_empty()).then(|| pick(&mut self.rng, &targets))?;
+        Some(Act::MoveShard(source, target, self.rng.below(1 << 16) as usize))
     }
 
     /// Every link between nodes that starts or ends at one of these.

@@ -6,7 +6,7 @@ use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Span;
 use drachma_workload::play::Play;
 
-use super::Script;
+use super::{Script, Verb};
 use crate::clock::Drift;
 use crate::faults::Swarm;
 use crate::shape::Shape;
@@ -29,6 +29,7 @@ pub fn swarm(script: &Script, shape: Shape, rng: &mut Rng) -> Swarm {
     (clients.operations, clients.pace) = (u64::MAX, u64::MAX);
     (clients.timeout, clients.deadline, clients.sessions) = (PATIENCE, 2_000_000, 1);
     clients.play = Some(Play::new(script.workload, accounts));
+    clients.moving = script.steps.iter().any(|step| step.verbs.contains(&Verb::MoveShard));
     swarm.client_count = script.clients;
     swarm.safety = script.length;
     (swarm.drift, swarm.repairs) = (Drift::Usual, Some(REPAIRS));

@@ -59,6 +59,8 @@ pub enum Verb {
     Wipe,
     /// The leadership is transferred to another node.
     Move,
+    /// A shard moves to another group.
+    MoveShard,
     /// The monotonic clock jumps forward.
     JumpClock,
     /// The monotonic clock runs at a different rate.
@@ -72,7 +74,7 @@ struct Entry(Verb, &'static str, &'static [u8], Option<&'static str>);
 
 const NO_CLOCK: Option<&str> = Some("no process can be given a clock of its own");
 
-const ENTRIES: [Entry; 31] = [
+const ENTRIES: [Entry; 32] = [
     Entry(Verb::Lose, "lose", &[1], None),
     Entry(Verb::Duplicate, "duplicate", &[2], None),
     Entry(Verb::Delay, "delay", &[3], None),
@@ -106,6 +108,7 @@ const ENTRIES: [Entry; 31] = [
     Entry(Verb::FailSync, "fail-sync", &[23], Some("no file system fails a sync on demand")),
     Entry(Verb::Wipe, "wipe", &[24, 26], None),
     Entry(Verb::Move, "move", &[26], None),
+    Entry(Verb::MoveShard, "move-shard", &[26], None),
     Entry(Verb::JumpClock, "jump-clock", &[25], NO_CLOCK),
     Entry(Verb::DriftClock, "drift-clock", &[25], NO_CLOCK),
     Entry(Verb::SetClocks, "set-clocks", &[25], NO_CLOCK),

@@ -99,6 +99,7 @@ impl World<'_> {
             }),
             Act::Resume(node) => self.with(node, |world, node| world.resume(node)),
             Act::LeaderTransfer(group) => self.leader_transfer(group),
+            Act::MoveShard(source, target, number) => self.move_shard(source, target, number),
             Act::WallClock => self.set_clocks(),
         }
     }

@@ -11,7 +11,7 @@ use drachma_protocol::message::moves::{Departure, DeparturePhase, Destination, M
 use drachma_protocol::message::operator::{MoveCall, OperatorCall, PageCall};
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::model::{Posted, Sides};
-use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::placement::map::{Ownership, ShardMap};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wire::codec::Nothing;
@@ -122,6 +122,15 @@ impl World<'_> {
         let usual = Destination::new(record.to.target);
         let is_hindered = record.to != usual || matches!(record.phase, DeparturePhase::Paused(_));
         is_hindered.then(|| about(record, MoveAction::Start(usual)))
+    }
+
+    /// Orders the move of one of a group's shards, if it has any.
+    pub(super) fn move_shard(&mut self, source: GroupId, target: GroupId, number: usize) {
+        let shards = self.newest.map.shards_of(source);
+        let shard = number.checked_rem(shards.len()).and_then(|place| self.newest.map.ownership(shards[place]));
+        if let Some(Ownership { shard, term, .. }) = shard {
+            self.order(source, MoveOrder { shard, term, action: MoveAction::Start(Destination::new(target)) });
+        }
     }
 
     /// Sends an order, mostly to the leader.

@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 use drachma_client::Client;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::faults::{Failpoint, FailpointStep};
-use drachma_protocol::message::operator::{LeaderTransferCall, OperatorCall};
+use drachma_protocol::message::moves::{Destination, MoveAction, MoveOrder};
+use drachma_protocol::message::operator::{LeaderTransferCall, MoveCall, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::rng::Rng;
 use drachma_sim::faults::{Act, Harm, Point};
 use drachma_sim::network::Link;
@@ -29,7 +30,7 @@ use super::leaders::Leaders;
 use drachma::exit::Failure;
 use drachma::local::{LocalCluster, data};
 
-/// Timeout of a leadership transfer.
+/// Timeout of a leadership transfer, and of an order to move a shard.
 const MOVES: Duration = Duration::from_secs(2);
 /// The file size limit of a node with a full disk, in bytes.
 const FULL: u64 = 4096;
@@ -192,6 +193,7 @@ impl Nodes {
             }
             Act::Damage(node, harm, length) => self.damage(node, harm, length)?,
             Act::LeaderTransfer(group) => self.leader_transfer(group),
+            Act::MoveShard(source, target, number) => self.move_shard(source, target, number),
             // These only exist in the simulator; the parser has refused such scripts.
             Act::Slow(..) | Act::CrashLoop(..) | Act::ClockJump(..) | Act::ClockDrift(..) | Act::WallClock => {}
         }
@@ -287,6 +289,20 @@ impl Nodes {
             let call = OperatorCall::LeaderTransfer(LeaderTransferCall { target: None });
             // The result is visible in who leads.
             drop(client.operator(leader, group, call, MOVES).await);
+        });
+    }
+
+    /// Orders the move of one of a group's shards, if it has any. The order is lost if the leader is.
+    fn move_shard(&mut self, source: GroupId, target: GroupId, number: usize) {
+        let Some(leader) = self.leaders.known().get(&source).copied() else { return };
+        let client = self.client.clone();
+        tokio::spawn(async move {
+            let shards = client.operator(leader, source, OperatorCall::Shards(NoArguments {}), MOVES).await;
+            let Ok(OperatorAnswer::Shards(page)) = shards else { return };
+            let Some(shard) = number.checked_rem(page.shards.len()).map(|place| page.shards[place]) else { return };
+            let action = MoveAction::Start(Destination::new(target));
+            let order = MoveOrder { shard: shard.shard, term: shard.term, action };
+            drop(client.operator(leader, source, OperatorCall::Move(MoveCall { order }), MOVES).await);
         });
     }
 
