@@ -59,6 +59,9 @@ pub(crate) struct CheckArgs {
     /// Create the first transfer's credit account at any time during the run, instead of before it (only `commit`)
     #[arg(long)]
     pub late_account: bool,
+    /// How often a client may ask to cancel the first transfer, at any time (not `paxos`)
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub cancels: u8,
     /// Also check this invariant: `log-matching` for `paxos`, `votes-are-applied` or `ends-are-known` for `commit`
     #[arg(long, value_name = "NAME")]
     pub invariant: Vec<String>,
@@ -146,6 +149,9 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
     if name != Name::Move && (args.orders.is_some() || args.across) {
         return Err(Failure::usage("`--orders` and `--across` work only with the model `move`".to_owned()));
     }
+    if name == Name::Paxos && args.cancels > 0 {
+        return Err(Failure::usage("`--cancels` works only with the models `commit` and `move`".to_owned()));
+    }
     if name != Name::Commit && args.late_account {
         return Err(Failure::usage("`--late-account` works only with the model `commit`".to_owned()));
     }
@@ -168,6 +174,7 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
         bundles: args.bundles,
         end_at_once: args.end_at_once,
         late_account: args.late_account,
+        cancels: args.cancels,
         invariants: args.invariant.clone(),
         depth: args.depth,
         states: args.states.or(args.simulate.then_some(SIMULATED_STATES)),

@@ -7,6 +7,7 @@ use std::fmt;
 
 use drachma_protocol::ids::{Ballot, DirectoryId, GroupId, ReplicaId, TxnId};
 use drachma_protocol::ledger::Ledger;
+use drachma_protocol::message::client::Why;
 use drachma_protocol::message::command::{Content, Entry, FORMAT, LeaderStart};
 use drachma_protocol::message::local::Serve;
 use drachma_protocol::message::operator::AccountsCall;
@@ -46,8 +47,10 @@ pub(super) struct Books {
 #[derive(Default)]
 pub(super) struct Results {
     pub(super) events: Vec<TxnOutput>,
-    /// The final response to a transfer within the group, if the entry has one and gives it at once.
+    /// The final response to a cancellation or to a transfer within the group, if the entry has one and gives it at once.
     pub(super) answer: Option<Answer>,
+    /// The command was told to come again.
+    pub(super) is_deferred: bool,
 }
 
 /// The ledger determines all other fields.
@@ -112,6 +115,13 @@ impl Books {
                 Output::Txn(event) => results.events.push(event),
                 Output::Client(ClientOutput { result: CommandResult::Transfers { items, waiting: 0 }, .. }) => {
                     results.answer = answer_of(&items);
+                }
+                Output::Client(ClientOutput { result: CommandResult::Outcome(outcome), .. }) => {
+                    results.answer =
+                        Some(if outcome == Outcome::Committed { Answer::Committed } else { Answer::Rejected });
+                }
+                Output::Client(ClientOutput { result: CommandResult::Refused(Why::Overloaded), .. }) => {
+                    results.is_deferred = true;
                 }
                 Output::Client(_) | Output::Read(..) | Output::ReadExpired(_) => {}
             }

@@ -25,7 +25,7 @@ use drachma_protocol::message::command::{Bundle, BundleEnd, Command, Content};
 use drachma_protocol::message::moves::MoveOrder;
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::message::txn::VoteKind;
-use drachma_protocol::model::Outcome;
+use drachma_protocol::model::{Outcome, Reason};
 use drachma_protocol::time::{Date, LogTime, Time};
 
 use super::explore::{self, Sometimes};
@@ -34,7 +34,7 @@ use super::shared::{Memo, Shared, digest};
 use super::{Broken, Name, Options, Rule, panic_text};
 use group::{Books, Results, ballot};
 use moves::{Copying, Facts};
-use node::{Answer, GROUPS, Node, Said, Setup, Stimulus, create_account, transfer};
+use node::{Answer, GROUPS, Node, Said, Setup, Stimulus, cancel, create_account, transfer};
 
 type Letter = Shared<Envelope<TxnMessage>>;
 type Turn = (Shared<Node>, Arc<Vec<Said>>, Option<String>);
@@ -88,6 +88,9 @@ struct Spent {
     held_over: bool,
     /// The late account exists.
     created: bool,
+    cancels: u8,
+    /// A cancellation was told to come again.
+    cancel_deferred: bool,
 }
 
 /// A state of the model.
@@ -128,6 +131,8 @@ pub(super) enum Action {
     Order(usize, MoveOrder),
     /// The replica of a group's leader makes the piece that was requested.
     Export(usize),
+    /// The leader of a group proposes to cancel the id of the first transfer.
+    Cancel(usize),
     /// The second group applies an entry that creates the late account.
     CreateAccount,
 }
@@ -264,6 +269,10 @@ impl Commit {
         if let [Command::Client(submission)] = commands.as_slice() {
             state.clients[submission.command.sequence as usize].take(results.answer);
         }
+        if let [Command::Cancel(_)] = commands.as_slice() {
+            state.spent.cancel_deferred |= results.is_deferred;
+            state.clients[0].learn(results.answer);
+        }
         self.pass_on(state, index, &results.events);
     }
 
@@ -364,6 +373,11 @@ impl Group {
 impl Client {
     fn take(&mut self, answer: Option<Answer>) {
         self.waits = None;
+        self.learn(answer);
+    }
+
+    /// Notes a response to the transfer or to its cancellation.
+    fn learn(&mut self, answer: Option<Answer>) {
         self.is_confused |= self.answer.zip(answer).is_some_and(|(first, next)| first != next);
         self.answer = self.answer.or(answer);
     }
@@ -436,6 +450,10 @@ impl Model for Commit {
                 actions.push(Action::Submit(number as u8));
             }
         }
+        if spent.cancels < bounds.cancels && !state.clients.is_empty() {
+            // If shards move, the client may ask either group.
+            actions.extend((0..if self.setup.moves { GROUPS.len() } else { 1 }).map(Action::Cancel));
+        }
         if bounds.late_account && !spent.created {
             actions.push(Action::CreateAccount);
         }
@@ -488,6 +506,10 @@ impl Model for Commit {
                 self.give(&mut state, leader, &Stimulus::Order(order));
             }
             Action::Export(group) => self.export(&mut state, group),
+            Action::Cancel(group) => {
+                state.spent.cancels += 1;
+                state.groups[group].pending.push(Shared::new(vec![cancel(0)]));
+            }
             Action::CreateAccount => {
                 state.spent.created = true;
                 let group = &mut state.groups[1];
@@ -509,6 +531,9 @@ impl Model for Commit {
                 state.groups.iter().all(|group| group.books.balanced)
             }),
             Property::always("what is answered is what happened", |_, state: &State| told_true(state)),
+            Property::always("a final response never changes", |_, state: &State| {
+                state.clients.iter().all(|client| !client.is_confused)
+            }),
             // Not so if shards move: the outcome may arrive with the shard of its id (hazard G3).
             Property::always("no attempt is held under an id with an outcome", |_, state: &State| {
                 state.groups.iter().all(|group| !group.books.holds_after_outcome)
@@ -539,6 +564,7 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<Commit>> {
     let timer = |one: Sometimes<Commit>| one.needs("--timers 1", bounds.timers > 0);
     let alone = |one: Sometimes<Commit>| one.needs("no --bundles", !bounds.bundles);
     let bundled = |one: Sometimes<Commit>| one.needs("--bundles", bounds.bundles);
+    let cancels = |one: Sometimes<Commit>| one.needs("--cancels 1", bounds.cancels > 0);
     let may_end = !bounds.bundles || bounds.end_at_once || bounds.timers > 1;
     // Preparing ends before anything is sent again, so this needs a copy, or a new coordinator that asks again.
     let copy = |one: Sometimes<Commit>| one.needs("--duplicating 1", bounds.elections + bounds.duplicates > 0);
@@ -567,6 +593,12 @@ fn sometimes(bounds: &Options) -> Vec<Sometimes<Commit>> {
             "a bundle and an attempt hold the same id",
             |_, state: &State| state.groups.iter().any(|group| group.books.holds_twice),
         ))))),
+        cancels(command(Sometimes::new("a transfer is cancelled", |_, state: &State| {
+            state.groups[0].books.sides.first().is_some_and(|side| side.0 == Some(Outcome::Rejected(Reason::Cancelled)))
+        }))),
+        cancels(bundled(command(Sometimes::new("a cancellation must wait for a bundle", |_, state: &State| {
+            state.spent.cancel_deferred
+        })))),
         copy(command(Sometimes::new("a vote is told again", |_, state: &State| state.spent.told_again))),
     ]
 }

@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, Origin, Session, SessionId, Slot, TransferId};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, Origin, Session, SessionId, Slot, TransferId, TxnId};
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::command::{ClientCommand, Command, CommandKind, Submission};
+use drachma_protocol::message::command::{Cancel, ClientCommand, Command, CommandKind, Submission};
 use drachma_protocol::message::local::{Follow, LocalMessage, Serve};
 use drachma_protocol::message::moves::{MoveOrder, Pull, Pulled};
 use drachma_protocol::message::operator::{MoveCall, OperatorCall};
@@ -63,6 +63,11 @@ pub(super) fn create_account(slot: Slot) -> Vec<Command> {
     let create = command(CommandKind::CreateAccounts, to_vec(&vec![account]));
     let create = ClientCommand { session: Some(session), sequence: 1, ..create };
     [register, create].map(|command| Command::Client(Submission { command, by: Grant::UNRESTRICTED })).into()
+}
+
+/// The command that cancels the id of a transfer.
+pub(super) fn cancel(number: u8) -> Command {
+    Command::Cancel(Cancel { txn: TxnId::from(&transfer(number)), by: Grant::UNRESTRICTED })
 }
 
 /// A client's command with one item.

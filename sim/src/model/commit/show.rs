@@ -26,6 +26,7 @@ impl Describe for Commit {
             Action::SubmitTo(number, group) => format!("a client sends t{} to {}", number + 1, GROUPS[*group]),
             Action::Order(group, order) => format!("an operator tells {}: {}", GROUPS[*group], order.action.kind()),
             Action::Export(group) => format!("the leader of {} reads the next piece", GROUPS[*group]),
+            Action::Cancel(group) => format!("a client tells {} to cancel t1", GROUPS[*group]),
             Action::CreateAccount => "the credit account of t1 is created".to_owned(),
         }
     }
