@@ -41,7 +41,7 @@ wire_enum!(ShardRow { 1 => User, 2 => Posted, 3 => Outcome, 4 => Balances, 5 => 
 #[derive(Clone)]
 pub(crate) struct Arrival {
     pub(crate) progress: CopyProgress,
-    /// The room that is set aside for it.
+    /// Its size when it was offered. Further offers must leave room for it.
     pub(crate) size: Capacity,
     pub(crate) copy: ShardCopy,
 }

@@ -158,18 +158,23 @@ impl Importing {
     /// Counts the piece, and compares the copy with its seal, if it has one.
     fn finish(&self, state: &mut LedgerState, is_sound: bool, outputs: &mut Vec<Output>) -> Option<Box<Importing>> {
         let Piece { stream, history, seal, .. } = &self.piece;
-        let Arrival { progress, copy, .. } =
-            state.moves.arrivals.get_mut(&stream.id.shard).expect("a piece is imported into a copy");
+        let shard = stream.id.shard;
+        let mut arrival = state.moves.arrivals.remove(&shard).expect("a piece is imported into a copy");
+        let Arrival { progress, copy, .. } = &mut arrival;
         let differs = |seal: &Seal| planted!(Bug::UnequalCopyAccepted => false, else copy.summary() != seal.summary);
         progress.state = match seal {
             _ if !is_sound => CopyState::Differs,
             None => CopyState::Partial,
             Some(seal) if differs(seal) => CopyState::Differs,
+            // The shard and this group may both have grown since the offer.
+            Some(_) if !has_room(state, copy.size()) => CopyState::NoRoom,
             Some(seal) if seal.date > state.clock.date + DATES_WITHIN => CopyState::DatesDiffer,
             Some(_) => CopyState::Complete,
         };
         (progress.pieces, progress.history) = (progress.pieces + 1, *history);
-        outputs.push(output(MoveOutput::Progress(*progress)));
+        let progress = *progress;
+        state.moves.arrivals.insert(shard, arrival);
+        outputs.push(output(MoveOutput::Progress(progress)));
         planted!(
             Bug::ServesUndecided => if progress.state == CopyState::Complete { arrive(state, stream.id, Date(0)) },
             else {}

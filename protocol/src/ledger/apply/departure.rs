@@ -3,7 +3,7 @@
 use super::entry::Job;
 use crate::ids::{MoveId, ShardId};
 use crate::ledger::admission::order::QueuePosition;
-use crate::ledger::admission::queue::QueuedKind;
+use crate::ledger::admission::queue::{QueuedKind, QueuedOperation};
 use crate::ledger::moves::closing;
 use crate::ledger::shards::moves;
 use crate::ledger::state::LedgerState;
@@ -79,7 +79,7 @@ fn start(state: &mut LedgerState, order: MoveOrder, to: Destination, outputs: &m
     OrderResult::Accepted
 }
 
-/// Begins an attempt. Returns the job of sending away the operations that wait in the shard.
+/// Begins an attempt. Returns the job of sending away the prepares and reads that wait in the shard.
 pub(super) fn drain(
     state: &mut LedgerState,
     Handover { id, number }: Handover,
@@ -93,12 +93,12 @@ pub(super) fn drain(
     Some(Job::Drain(waiting.into_iter()))
 }
 
-/// Tells a waiting operation to come again if it uses a shard that is about to leave.
+/// Tells a waiting prepare or read to come again if it uses a shard that is about to leave. Writes within the group keep their
+/// place, because they may have been acknowledged at level `any` (hazard G29).
 pub(super) fn send_away(state: &mut LedgerState, turn: QueuePosition, outputs: &mut Vec<Output>) {
     let (Some(waiter), shards) = (state.admission.queue().get(turn), &state.shards) else { return };
     let closing = match &waiter.what {
-        QueuedKind::Transfer(it) => shards.closing_at([it.transfer.debit, it.transfer.credit]),
-        QueuedKind::Transaction(it) => shards.closing(it.transaction.shards(shards.map())),
+        QueuedKind::Transfer(_) | QueuedKind::Transaction(_) => None,
         QueuedKind::Read(account, _) => shards.closing_at([*account]),
         QueuedKind::Prepare(txn) => {
             let held = state.commits.held(*txn).expect("a waiting prepare is held");
@@ -110,14 +110,26 @@ pub(super) fn send_away(state: &mut LedgerState, turn: QueuePosition, outputs: &
     }
 }
 
-/// Freezes the draining shards in which nothing is in doubt any more. Called at the end of each entry.
+/// Whether nothing is in doubt in a shard, and no write waits for it.
+fn is_drained(state: &LedgerState, shard: ShardId) -> bool {
+    planted!(Bug::FrozenInDoubt => return true, else {});
+    let map = state.shards.map();
+    let is_in = |account| map.shard_of(account) == Some(shard);
+    let waits = |(_, waiter): (_, &QueuedOperation)| match &waiter.what {
+        QueuedKind::Transfer(it) => is_in(it.transfer.debit) || is_in(it.transfer.credit),
+        QueuedKind::Transaction(it) => it.transaction.shards(map).any(|other| other == shard),
+        QueuedKind::Prepare(_) | QueuedKind::Read(..) => false,
+    };
+    state.commits.in_progress_at(&state.shards, shard).next().is_none() && !state.admission.queue().iter().any(waits)
+}
+
+/// Freezes the shards that have drained. Called at the end of each entry.
 pub(super) fn freeze_drained(state: &mut LedgerState, outputs: &mut Vec<Output>) {
     if state.moves.departures.is_empty() {
         return;
     }
-    let is_drained = |shard: ShardId| planted!(Bug::FrozenInDoubt => true, else state.commits.in_progress_at(&state.shards, shard).next().is_none());
     let drained = state.moves.departures.values().filter_map(|departure| match departure.phase {
-        DeparturePhase::Draining(number) if is_drained(departure.id.shard) => Some((departure.id, number)),
+        DeparturePhase::Draining(number) if is_drained(state, departure.id.shard) => Some((departure.id, number)),
         _ => None,
     });
     for (id, number) in drained.collect::<Vec<_>>() {

@@ -254,6 +254,11 @@ impl Shards {
 }
 
 impl Shard {
+    /// Its accounts, without the reserved one.
+    pub(super) fn opened(&self) -> u64 {
+        (self.accounts.len() - usize::from(self.is_opened)) as u64
+    }
+
     /// Whether an account is at this position.
     pub(super) fn has_at(&self, position: u32, account: AccountId) -> bool {
         (position as usize) < self.accounts.len() && self.accounts.at(position as usize).id == account

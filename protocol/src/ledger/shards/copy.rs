@@ -18,6 +18,7 @@ use crate::collections::arena::Frozen;
 use crate::ids::{ShardId, Slot};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::section::{Fault, Rows};
+use crate::message::command::Capacity;
 use crate::message::moves::{HistoryCursor, ShardSummary};
 use crate::model::{Account, Key, Value};
 use crate::planted::{Bug, planted};
@@ -271,6 +272,11 @@ impl ShardCopy {
         self.sums.replace_account(self.id, position, None, &row);
         shard.accounts.push(row);
         Ok(())
+    }
+
+    /// The part of the group's capacity that it needs.
+    pub(crate) fn size(&self) -> Capacity {
+        Capacity { accounts: self.shard.opened(), key_bytes: self.shard.key_sums.bytes }
     }
 
     /// What it contains.

@@ -29,7 +29,7 @@ impl OwnShards {
 
     /// The accounts that clients can use in a shard of this group, and the sums over its keys.
     pub(crate) fn size(&self, shard: ShardId) -> Option<(u64, KeySums)> {
-        self.get(shard).map(|shard| ((shard.accounts.len() - usize::from(shard.is_opened)) as u64, shard.key_sums))
+        self.get(shard).map(|shard| (shard.opened(), shard.key_sums))
     }
 
     /// The pending transfers of each shard.

@@ -90,6 +90,15 @@ fn a_full_target_takes_no_copy() {
 }
 
 #[test]
+fn a_target_that_has_lost_its_room_meanwhile_confirms_no_copy() {
+    let (mut g1, mut g2) = pair();
+    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    g2.lead_with(2, Capacity { accounts: 19, ..Capacity::default() });
+    moving.freeze(&mut g1, 1);
+    assert_eq!(moving.round(&mut g1, &mut g2), CopyState::NoRoom);
+}
+
+#[test]
 fn g8_shards_that_move_towards_each_other_drain_because_decisions_pass() {
     let (mut g1, mut g2) = pair();
     let (east, west) = (move_money(1, 1, 11, 4), move_money(2, 12, 2, 3));
@@ -111,19 +120,33 @@ fn g8_shards_that_move_towards_each_other_drain_because_decisions_pass() {
 }
 
 #[test]
-fn g8_what_waits_in_a_draining_shard_is_told_to_come_again() {
+fn g8_prepares_that_wait_in_a_draining_shard_are_told_to_come_again() {
     let (mut g1, mut g2) = pair();
     g1.begin(move_money(1, 1, 11, 10), 1, 5);
-    assert_eq!(g1.transfer(move_money(2, 1, 101, 1)), None);
     assert_eq!(g1.begin(move_money(3, 1, 12, 1), 1, 1), []);
     let moving = Moving::start(S0, &mut g1, &mut g2);
     let outputs = g1.step(MoveCommand::Drain(moving.attempt(1)));
-    assert_eq!((votes(&outputs), late(&outputs)[0].2), (vec![VoteKind::Expired], TransferResult::Retry));
+    assert_eq!(votes(&outputs), [VoteKind::Expired]);
     assert_eq!((g1.transfer(move_money(2, 1, 101, 1)), g1.ledger.view().totals().waiting), (RETRY, 0));
     g1.decide(move_money(1, 1, 11, 10), 1, Verdict::Abort);
     assert_eq!(moving.phase(&g1), DeparturePhase::Draining(1), "G5: an undecided id may still get an outcome");
     g1.decide(move_money(3, 1, 12, 1), 1, Verdict::Abort);
     assert_eq!(moving.phase(&g1), DeparturePhase::Frozen(1));
+}
+
+#[test]
+fn g29_a_write_that_waits_keeps_its_place_and_the_shard_open() {
+    let (mut g1, mut g2) = pair();
+    // The doubt is in the shard that stays.
+    let (held, waiting) = (move_money(1, 1, 11, 10), move_money(2, 1, 101, 1));
+    g1.begin(held, 1, 1);
+    assert_eq!(g1.transfer(waiting), None);
+    let shard = g1.ledger.view().map().shard_of(waiting.credit).unwrap();
+    let moving = Moving::start(shard, &mut g1, &mut g2);
+    assert_eq!(late(&g1.step(MoveCommand::Drain(moving.attempt(1)))), []);
+    assert_eq!(moving.phase(&g1), DeparturePhase::Draining(1));
+    g1.decide(held, 1, Verdict::Abort);
+    assert_eq!((moving.phase(&g1), g1.balance(101)), (DeparturePhase::Frozen(1), 1));
 }
 
 #[test]
