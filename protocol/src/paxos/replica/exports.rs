@@ -10,14 +10,17 @@ use crate::message::address::RoleKind;
 use crate::message::moves::Pull;
 use crate::role::{Effect, Effects};
 
-/// Rows examined per turn: about as much work as half a slice of applying, so that it outruns any load.
-const SLICE: usize = 1024;
+/// Rows examined per turn, in addition to twice those that the history has got since the last turn. So an export outruns any
+/// load (hazard G22).
+const SLICE: u64 = 1024;
 
 /// The exports of this node, while it leads.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Exports {
     /// Each with whether a piece is requested.
     all: BTreeMap<MoveId, (Export, bool)>,
+    /// The rows of the history at the last turn.
+    history_rows: u64,
 }
 
 impl Exports {
@@ -55,12 +58,14 @@ impl Exports {
 
     /// Works on the requested pieces, and hands over those that are complete.
     pub(super) fn go_on(&mut self, ledger: &mut Ledger, effects: &mut Effects) {
+        let before = std::mem::replace(&mut self.history_rows, ledger.view().history_rows());
+        let slice = SLICE + 2 * self.history_rows.saturating_sub(before);
         self.begin_rounds(ledger);
         for (export, is_requested) in self.all.values_mut() {
             if !*is_requested || !export.is_in_round() {
                 continue;
             }
-            let Some(pulled) = export.go_on(ledger, SLICE) else {
+            let Some(pulled) = export.go_on(ledger, slice as usize) else {
                 effects.push(Effect::Continue);
                 continue;
             };
