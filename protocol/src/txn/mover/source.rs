@@ -112,6 +112,10 @@ impl Source {
         if before.to != record.to {
             self.stream.iter_mut().for_each(|stream| stream.reset_pace(cx.now));
         }
+        if matches!(before.phase, DeparturePhase::Paused(_)) {
+            // The last round says nothing about what was written during the pause.
+            self.stream.iter_mut().for_each(|stream| stream.rounds.rest(cx.now));
+        }
         let limit = self.limit();
         match &mut self.attempt {
             Some(attempt) if record.phase.attempt() != Some(attempt.number) => {

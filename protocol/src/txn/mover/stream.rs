@@ -84,7 +84,7 @@ impl Rounds {
         (self.last, self.ended, self.count) = (Some((took, bytes)), now, self.count + 1);
     }
 
-    /// An attempt has failed: the next one follows a round that ends at `until` or later.
+    /// The next attempt follows a round that ends at `until` or later.
     pub(super) fn rest(&mut self, until: Time) {
         self.rest_until = until;
     }

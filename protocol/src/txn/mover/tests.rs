@@ -341,6 +341,7 @@ scripts!(
     a_shard_is_copied_frozen_and_handed_over,
     lost_pieces_are_sent_again_when_the_target_lacks_them,
     the_pace_is_kept_and_a_pause_stops_the_copy,
+    a_resumed_move_catches_up_before_it_stops_writes,
     g10_a_new_leader_of_the_source_begins_a_new_stream,
     g11_the_seal_of_a_failed_attempt_does_not_count,
     g22_each_attempt_gets_twice_the_time,
