@@ -21,8 +21,8 @@ use crate::planted::{Bug, planted};
 use crate::time::{Date, Span};
 use crate::wire::codec::Encode;
 
-/// Size of a piece in bytes. Its last rows may exceed that.
-const PIECE_BYTES: usize = 64 * 1024;
+/// Size of a piece in bytes: about two milliseconds of the target's time. Its last rows may exceed that.
+const PIECE_BYTES: usize = 32 * 1024;
 
 /// Ledgers with small tables, as in the simulator, have smaller pieces, but not below this size.
 const SMALLEST_PIECE: usize = 1024;

@@ -17,7 +17,11 @@ use crate::time::{Span, Time};
 use crate::txn::role::Context;
 
 /// Maximum number of pieces that the target has not acknowledged.
-const WINDOW: usize = 8;
+const WINDOW: u64 = 16;
+
+/// While the copy keeps up, the window has one piece for each this many bytes per second of the ordered rate. The target's own
+/// clients wait behind the pieces in its log, and a small window slows the copy down whenever the target is busy.
+const RATE_PER_PIECE: u64 = 16 << 20;
 
 /// The pause between two rounds, and that while something in the shard waits for another group.
 const BETWEEN_ROUNDS: Span = Span::from_millis(5);
@@ -250,7 +254,10 @@ impl Stream {
             cx.send(record.to.target, None, TxnMessage::Move(MoveMessage::Offer(offer)));
         }
         let probe = self.probe.map(|probe| probe.at);
-        let Some(history) = self.start.filter(|_| !self.is_pulling && self.unacknowledged.len() < WINDOW) else {
+        let is_gentle = need == Need::Paced && self.rounds.stalls == 0;
+        let window = if is_gentle { (record.to.bytes_per_second / RATE_PER_PIECE).clamp(1, WINDOW) } else { WINDOW };
+        let Some(history) = self.start.filter(|_| !self.is_pulling && (self.unacknowledged.len() as u64) < window)
+        else {
             return probe;
         };
         let is_in_round = self.rounds.rows_left > 0;

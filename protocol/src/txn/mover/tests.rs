@@ -342,6 +342,7 @@ scripts!(
     lost_pieces_are_sent_again_when_the_target_lacks_them,
     the_pace_is_kept_and_a_pause_stops_the_copy,
     a_resumed_move_catches_up_before_it_stops_writes,
+    the_window_grows_with_the_rate,
     g10_a_new_leader_of_the_source_begins_a_new_stream,
     g11_the_seal_of_a_failed_attempt_does_not_count,
     g22_each_attempt_gets_twice_the_time,
