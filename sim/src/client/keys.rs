@@ -3,7 +3,7 @@
 //! Clients do not plan ahead: a client remembers the last value that it has seen of each key, and uses it as the
 //! condition of its next operation.
 
-use drachma_protocol::ids::{GroupId, Session, Slot, TransferId, TxnId};
+use drachma_protocol::ids::{GroupId, Session, ShardId, Slot, TransferId, TxnId};
 use drachma_protocol::message::client::{Call, Found, QueryCall, TransactionDone, TransactionsDone};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{
@@ -16,7 +16,7 @@ use super::Client;
 use super::exchange::{Ask, Part};
 use super::jobs::PartEnd;
 use super::key_ranges::{COUNTERS, KeyRange, LISTS, ODDS, RING, SEATS, TOKEN};
-use super::owners::by_key;
+use super::owners::{DRAWS, by_key};
 use crate::draw::{between, pick};
 use crate::history::{BadRecord, History, QueryRecord, TransactionAnswer};
 
@@ -290,6 +290,15 @@ impl Client {
         self.transact(now, Vec::new(), operations, history);
     }
 
+    /// Writes or deletes a key in a shard, if that has any.
+    pub(super) fn change_key_in(&mut self, now: u64, shard: ShardId, history: &mut History) {
+        let mut keys = self.key_ranges.everywhere(KeyRange::Odd).into_iter();
+        let Some(key) = keys.find(|key| self.map.shard_of_key(key) == shard) else { return };
+        let operation =
+            if self.rng.chance(50) { Operation::Delete(key) } else { Operation::Put(Put { key, value: self.token() }) };
+        self.transact(now, Vec::new(), vec![operation], history);
+    }
+
     /// A new transaction.
     fn transact(&mut self, now: u64, conditions: Vec<Condition>, operations: Vec<Operation>, history: &mut History) {
         let transaction = Transaction { id: TransferId(self.rng.next_u128()), conditions, operations };
@@ -414,6 +423,15 @@ impl Client {
         match self.recent_transaction() {
             Some((kind, transaction)) => self.send_transaction(now, kind, transaction),
             None => self.list_transaction(now, history),
+        }
+    }
+
+    /// Resends a recent transaction whose id belongs to a shard, if there is one.
+    pub(super) fn ask_again_in(&mut self, now: u64, shard: ShardId) {
+        let recent: Vec<_> = (0..DRAWS).filter_map(|_| self.recent_transaction()).collect();
+        let is_in = |(_, it): &(_, Transaction)| self.map.shard_of(it.txn(&self.map).first) == Some(shard);
+        if let Some((kind, transaction)) = recent.into_iter().find(is_in) {
+            self.send_transaction(now, kind, transaction);
         }
     }
 

@@ -24,7 +24,7 @@ mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, TxnId};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, ShardId, TxnId};
 use drachma_protocol::message::client::{Refused, Request, Response, TransactionItem, TransfersDone, Why};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{ItemResult, Key, Outcome, Transaction, Transfer, TransferResult, Value};
@@ -99,6 +99,8 @@ pub enum Alarm {
     Late(u64),
     /// Another client reports a transfer to this account, and which node it considers the leader.
     Hearsay(AccountId, NodeId),
+    /// The move of this shard has entered another phase.
+    Moving(ShardId),
 }
 
 /// A client.
@@ -407,6 +409,10 @@ impl Client {
                 return self.send_together(now);
             }
             Alarm::Hearsay(account, node) => return self.hear(now, account, node, history),
+            Alarm::Moving(shard) => {
+                self.disturb(now, shard, history);
+                return self.send_together(now);
+            }
             Alarm::Silence(correlation) | Alarm::Refused(correlation) | Alarm::Late(correlation) => correlation,
         };
         let number = (correlation / COPIES) as usize;

@@ -22,6 +22,9 @@ const MAP: u64 = u64::MAX;
 /// Mean pause before a retry after `Moved`, in microseconds.
 const MOVED_PAUSE: u64 = 10_000;
 
+/// How often an operation is drawn to find one in a given shard.
+pub(super) const DRAWS: usize = 8;
+
 /// Whether a response says that something is in another group.
 fn says_moved(response: &Response) -> bool {
     let is_moved = |result: TransferResult| result == TransferResult::Moved;
@@ -55,6 +58,26 @@ impl Client {
         let Some(shard) = self.map.shard_of(self.transfers.account()) else { return };
         let shard = usize::from(shard.0);
         (self.map.owners[shard], self.map.terms[shard]) = (pick(&mut self.rng, &self.groups), Term(0));
+    }
+
+    /// Uses a shard while it moves. Its last rounds are so short that other operations rarely meet them.
+    pub(super) fn disturb(&mut self, now: u64, shard: ShardId, history: &mut History) {
+        if self.stopped || self.playing.is_some() || self.begun >= self.options.operations {
+            return;
+        }
+        self.begun += 1;
+        let drawn: Vec<Transfer> = (0..DRAWS).map(|_| self.draw_transfers()[0]).collect();
+        let is_in = |it: &Transfer| [it.debit, it.credit].iter().any(|id| self.map.shard_of(*id) == Some(shard));
+        if let Some(transfer) = drawn.into_iter().find(is_in) {
+            self.start_job(now, None, drachma_workload::Operation::Transfers(vec![transfer]), history);
+        }
+        if self.options.keys > 0 {
+            self.change_key_in(now, shard, history);
+            self.ask_again_in(now, shard);
+        }
+        if self.options.pending_accounts > 0 {
+            self.pend_in(now, shard, history);
+        }
     }
 
     /// Handles the refusal `Moved` of a valid request.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use drachma_protocol::ids::{AccountId, GroupId, TransferId};
+use drachma_protocol::ids::{AccountId, GroupId, ShardId, TransferId};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{
     Balance, BalanceIs, Condition, Flags, NewAccount, Operation, Pend, PostPending, Transaction, Transfer, VoidPending,
@@ -11,6 +11,7 @@ use drachma_protocol::model::{
 use drachma_protocol::time::Span;
 
 use super::Client;
+use super::owners::DRAWS;
 use crate::draw::{between, pick};
 use crate::history::History;
 use crate::shape::Shape;
@@ -170,6 +171,16 @@ impl Client {
             self.reserved.remove(0);
         }
         Pend { transfer, timeout }
+    }
+
+    /// Reserves an amount of an account in a shard, if that has one, for about as long as a handover takes.
+    pub(super) fn pend_in(&mut self, now: u64, shard: ShardId, history: &mut History) {
+        let drawn: Vec<Transfer> = (0..DRAWS).map(|_| self.pending_transfer(CODE)).collect();
+        if let Some(transfer) = drawn.into_iter().find(|it| self.map.shard_of(it.debit) == Some(shard)) {
+            let longest = pick(&mut self.rng, &[3_000, 10_000, 50_000]);
+            let timeout = Some(Span(between(&mut self.rng, 1, longest)));
+            self.alone(now, Operation::Pend(Pend { transfer, timeout }), history);
+        }
     }
 
     /// A recent pending transfer, possibly ended already, or one that never existed.

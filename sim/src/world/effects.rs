@@ -95,7 +95,7 @@ impl World<'_> {
                     Message::Txn(message) => self.count(Kind::Txn, message.kind()),
                     Message::Local(message) => {
                         self.count(Kind::Local, message.kind());
-                        self.count_moves(message);
+                        self.follow_moves(message);
                     }
                 }
                 if !matches!(message, Message::Local(_)) {

@@ -19,9 +19,10 @@ use drachma_protocol::wire::codec::Nothing;
 use super::World;
 use super::events::Event;
 use crate::checkers::Shards;
+use crate::client::Alarm;
 use crate::clock::EPOCH;
 use crate::coverage::{self, Kind};
-use crate::draw::pick;
+use crate::draw::{exponential, pick};
 use crate::faults::Swarm;
 use crate::shard_mover::{Order, ShardMover, about};
 
@@ -149,8 +150,18 @@ impl World<'_> {
         Response::Map(MapDone { map, groups: Vec::new(), nodes: Vec::new(), name: String::new() })
     }
 
-    /// Counts the steps of moves that a message within a node shows.
-    pub(super) fn count_moves(&mut self, message: &LocalMessage) {
+    /// May let a client use a shard whose move has just entered a phase.
+    fn disturb(&mut self, record: &Departure) {
+        let (rng, swarm) = (&mut self.newest.rng, self.swarm);
+        if swarm.client_count > 0 && rng.chance(40) {
+            let client = rng.below(swarm.client_count.into()) as u32;
+            let at = self.now + exponential(rng, swarm.network.mean_delay + swarm.disk.mean_sync);
+            self.at(at, Event::Alarm { client, alarm: Alarm::Moving(record.id.shard) });
+        }
+    }
+
+    /// Follows the steps of moves that a message within a node shows.
+    pub(super) fn follow_moves(&mut self, message: &LocalMessage) {
         match message {
             LocalMessage::Propose(commands) => {
                 for command in commands {
@@ -162,7 +173,10 @@ impl World<'_> {
             LocalMessage::Events(events) => {
                 for event in events {
                     match event {
-                        TxnOutput::Move(MoveOutput::Changed(it)) => self.count(Kind::MovePhase, it.phase.kind()),
+                        TxnOutput::Move(MoveOutput::Changed(it)) => {
+                            self.count(Kind::MovePhase, it.phase.kind());
+                            self.disturb(it);
+                        }
                         TxnOutput::Move(MoveOutput::Progress(it)) => self.count(Kind::Copy, coverage::copy(it.state)),
                         _ => {}
                     }
