@@ -48,9 +48,9 @@ pub struct Destination {
 wire_struct!(Destination { target, bytes_per_second, longest_pause });
 
 impl Destination {
-    /// The defaults: 16 MiB/s, and 2 s.
+    /// The defaults: 4 MiB/s, which takes about a quarter of the time of each replica of the target, and 2 s.
     pub fn new(target: GroupId) -> Destination {
-        Destination { target, bytes_per_second: 16 << 20, longest_pause: Span::from_millis(2_000) }
+        Destination { target, bytes_per_second: 4 << 20, longest_pause: Span::from_millis(2_000) }
     }
 }
 
