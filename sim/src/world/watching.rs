@@ -67,7 +67,7 @@ impl World<'_> {
         let group = place.address.group;
         let known = self.chosen.entry(group).or_default();
         let total = ledger.view().posted_page(&PageCall { from: 0, limit: 0 }).total;
-        if until == from && begun.0 as usize <= known.len() && total == place.posted {
+        if until == from && !ledger.is_busy() && total == place.posted {
             return;
         }
         let is_due = until < ALWAYS_SUMMED || until.0.is_multiple_of(SUMMED_EVERY);
