@@ -24,7 +24,7 @@
 //! | 9 | pending transfers end once, and in the same way in both groups; chains are atomic; closed accounts stay closed | [`pending`] |
 //! | 9 | no operation ends a pending transfer after it has expired | [`expiry`] |
 //! | 10 | every account has one owner, and only that group posts to it | [`ownership`] |
-//! | 11 | a shard has one owner at a time, and moves only as ordered and decided; no copy differs | [`moves`] |
+//! | 11 | a shard has one owner at a time, and moves only as ordered and decided; it does not change while frozen; no copy differs | [`moves`] |
 //! | 11 | the pages of an account's list have no gaps or repetitions, even across moves | [`lists`] |
 //! | 12 | reads of a client or session never go back, and include its own writes | [`levels`] |
 //! | 12 | reads from replicas meet their consistency level, and are not older than reported | [`replicas`] |
@@ -86,7 +86,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::ids::{AccountId, GroupId, NodeId, Origin, Slot, TxnId};
+use drachma_protocol::ids::{AccountId, Ballot, GroupId, NodeId, Origin, Slot, TxnId};
 use drachma_protocol::message::Message;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Request, Response};
@@ -243,6 +243,10 @@ pub struct Shards<'a> {
     pub map: &'a ShardMap,
     /// The moves of which it is the source.
     pub departures: &'a [Departure],
+    /// The accounts of its frozen shards.
+    pub frozen: &'a [Account],
+    /// The ballot of the last leader in its log.
+    pub leader: Ballot,
     /// The simulated time in microseconds.
     pub at: u64,
 }

@@ -1,15 +1,17 @@
 //! Property 11: shards move only as ordered and decided. A shard has one owner in each term, and never two at a time. It
-//! leaves a group only by a committed move, and arrives only at the target of that move, afterwards. A decision is final, and
-//! no copy ever differs from its shard. An order that was accepted is in the log. At the end every shard has an owner.
+//! leaves a group only by a committed move, and arrives only at the target of that move, afterwards. A decision is final, no
+//! account of a frozen shard changes, and no copy ever differs from its shard. An order that was accepted is in the log.
+//! At the end every shard has an owner.
 //!
 //! That every move ends, and leaves no record or copy behind, is part of [`liveness`](super::liveness).
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{GroupId, MoveId, ShardId, Term};
+use drachma_protocol::ids::{Ballot, GroupId, MoveId, ShardId, Term};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::moves::{CancelReason, Departure, DeparturePhase, MoveAction, MoveOrder, OrderResult};
 use drachma_protocol::message::operator::{MoveDone, OperatorAnswer, OperatorCall};
+use drachma_protocol::model::Account;
 use drachma_protocol::placement::map::Ownership;
 
 use super::owners::Owners;
@@ -24,11 +26,26 @@ pub struct Moves {
     terms: BTreeMap<(ShardId, Term), GroupId>,
     /// Every move, with its decision once it has one.
     records: BTreeMap<MoveId, Departure>,
+    /// The accounts of the shard in each attempt that has frozen it.
+    frozen: BTreeMap<(MoveId, Ballot, u64), Vec<Account>>,
     /// By client and number of the request.
     orders: BTreeMap<(u64, u64), MoveOrder>,
 }
 
 impl Moves {
+    fn see_frozen(&mut self, shards: &Shards<'_>) -> Verdict {
+        for Departure { id, phase, .. } in shards.departures {
+            let DeparturePhase::Frozen(attempt) = *phase else { continue };
+            let now = || shards.frozen.iter().filter(|account| shards.map.shard_of(account.id) == Some(id.shard));
+            let first = self.frozen.entry((*id, shards.leader, attempt)).or_insert_with(|| now().copied().collect());
+            if !now().eq(first.iter()) {
+                let changed = now().find(|account| !first.contains(account));
+                return Err(format!("the shard of {id} is frozen, and changes: {changed:?}"));
+            }
+        }
+        Ok(())
+    }
+
     fn see_record(&mut self, record: Departure) -> Verdict {
         let Departure { id, to, phase, .. } = record;
         if phase == DeparturePhase::Cancelled(CancelReason::CopyDiffers) {
@@ -63,6 +80,7 @@ impl Checker for Moves {
 
     fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
         shards.departures.iter().try_for_each(|record| self.see_record(*record))?;
+        self.see_frozen(shards)?;
         let Some(owners) = &mut self.owners else { return Ok(()) };
         owners.see(shards);
         for Ownership { shard, term, owner } in shards.map.moved() {

@@ -10,7 +10,7 @@ use drachma_protocol::message::command::Command;
 use drachma_protocol::message::moves::{Departure, DeparturePhase, Destination, MoveAction, MoveOrder, MoveOutput};
 use drachma_protocol::message::operator::{MoveCall, OperatorCall, PageCall};
 use drachma_protocol::message::output::TxnOutput;
-use drachma_protocol::model::{Posted, Sides};
+use drachma_protocol::model::{Account, Posted, Sides};
 use drachma_protocol::placement::map::{Ownership, ShardMap};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::{Date, Span};
@@ -18,6 +18,7 @@ use drachma_protocol::wire::codec::Nothing;
 
 use super::World;
 use super::events::Event;
+use super::watching::all_accounts;
 use crate::checkers::Shards;
 use crate::client::Alarm;
 use crate::clock::EPOCH;
@@ -46,13 +47,15 @@ pub(super) struct Newest {
 struct Group {
     epoch: Epoch,
     departures: Vec<Departure>,
+    /// The accounts of its frozen shards.
+    frozen: Vec<Account>,
     /// The number of rows in its log of posted transfers.
     rows: u64,
 }
 
 impl Newest {
     pub(super) fn new(swarm: &Swarm, mut rng: Rng) -> Newest {
-        let group = || Group { epoch: swarm.shape.map.epoch, departures: Vec::new(), rows: 0 };
+        let group = || Group { epoch: swarm.shape.map.epoch, departures: Vec::new(), frozen: Vec::new(), rows: 0 };
         Newest {
             map: swarm.shape.map.clone(),
             whole: BTreeSet::new(),
@@ -66,12 +69,21 @@ impl Newest {
     /// Takes in the state of a replica that has begun the newest entry; returns its shards if they have changed.
     pub(super) fn see<'a>(&'a mut self, group: GroupId, ledger: &'a Ledger, at: u64) -> Option<Shards<'a>> {
         let (known, map, departures) = (self.groups.get_mut(&group)?, ledger.view().map(), ledger.view().departures());
-        if map.epoch < known.epoch || (map.epoch == known.epoch && departures == known.departures) {
+        let frozen = frozen_accounts(ledger, &departures);
+        let is_same = map.epoch == known.epoch && departures == known.departures && frozen == known.frozen;
+        if map.epoch < known.epoch || is_same {
             return None;
         }
-        (known.epoch, known.departures) = (map.epoch, departures);
+        (known.epoch, known.departures, known.frozen) = (map.epoch, departures, frozen);
         self.map.learn(map.moved());
-        Some(Shards { group, map, departures: &known.departures, at })
+        Some(Shards {
+            group,
+            map,
+            departures: &known.departures,
+            frozen: &known.frozen,
+            leader: ledger.view().leader(),
+            at,
+        })
     }
 
     /// The transfers that a replica has posted before any other. Rows of a copy do not count yet when they are first seen: the
@@ -91,6 +103,13 @@ impl Newest {
         let all = self.groups.values().flat_map(|group| &group.departures);
         all.filter(|record| !record.phase.is_decided()).copied().collect()
     }
+}
+
+fn frozen_accounts(ledger: &Ledger, departures: &[Departure]) -> Vec<Account> {
+    let frozen = || departures.iter().filter(|it| matches!(it.phase, DeparturePhase::Frozen(_))).map(|it| it.id.shard);
+    let mut accounts = if frozen().next().is_some() { all_accounts(ledger) } else { Vec::new() };
+    accounts.retain(|account| frozen().any(|shard| ledger.view().map().shard_of(account.id) == Some(shard)));
+    accounts
 }
 
 impl World<'_> {

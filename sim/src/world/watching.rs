@@ -260,7 +260,7 @@ impl World<'_> {
     }
 }
 
-fn all_accounts(ledger: &Ledger) -> Vec<Account> {
+pub(super) fn all_accounts(ledger: &Ledger) -> Vec<Account> {
     let mut accounts = Vec::new();
     let mut next = Some(0);
     while let Some(from) = next {

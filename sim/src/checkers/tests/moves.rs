@@ -20,11 +20,29 @@ fn map(has_moved: bool) -> ShardMap {
 impl Story {
     /// A group has this map, and a record of that move in this phase.
     fn shards(&mut self, group: GroupId, has_moved: bool, phase: Option<DeparturePhase>) -> &mut Story {
+        self.shards_with(group, has_moved, phase, Vec::new())
+    }
+
+    /// The same with the accounts of a frozen shard.
+    fn shards_with(
+        &mut self,
+        group: GroupId,
+        has_moved: bool,
+        phase: Option<DeparturePhase>,
+        frozen: Vec<Account>,
+    ) -> &mut Story {
         let id = MoveId { shard: ShardId(0), term: Term(1), source: G1, slot: Slot(1) };
         let record = phase.map(|phase| Departure { id, to: Destination::new(G2), size: Default::default(), phase });
         let map = map(has_moved);
         self.happens(move |checker| {
-            checker.on_shards(&Shards { group, map: &map, departures: record.as_slice(), at: 50 })
+            checker.on_shards(&Shards {
+                group,
+                map: &map,
+                departures: record.as_slice(),
+                frozen: &frozen,
+                leader: Ballot::default(),
+                at: 50,
+            })
         })
     }
 
@@ -75,6 +93,17 @@ fn a_decision_is_final_and_no_copy_differs() {
     assert_eq!(Story::new().shards(G1, false, cancelled(CancelReason::Ordered)).found(), NOTHING);
     assert_eq!(Story::new().shards(G1, false, cancelled(CancelReason::CopyDiffers)).found(), ["moves"]);
     assert_eq!(Story::moved().shards(G1, true, cancelled(CancelReason::Ordered)).found(), ["moves"]);
+}
+
+#[test]
+fn an_account_of_a_frozen_shard_changes_only_between_attempts() {
+    let changed = |attempt| {
+        let mut story = Story::new();
+        story.shards_with(G1, false, Some(DeparturePhase::Frozen(1)), vec![account(AccountId(1), 0, 10)]);
+        story.shards_with(G1, false, Some(DeparturePhase::Frozen(attempt)), vec![account(AccountId(1), 1, 10)]).found()
+    };
+    assert_eq!(changed(2), NOTHING);
+    assert_eq!(changed(1), ["moves"]);
 }
 
 #[test]
