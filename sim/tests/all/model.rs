@@ -58,6 +58,13 @@ fn of_two_transfers_that_do_not_fit_together_one_is_rejected() {
 }
 
 #[test]
+fn a_shard_moves_and_comes_back_with_all_that_happened_to_it() {
+    let bounds = Options { elections: 0, crashes: 0, ..Options::of(Name::Move) };
+    assert_good(&check(Name::Move, &Options { orders: 2, ..bounds.clone() }));
+    assert_good(&check(Name::Move, &Options { across: true, ..bounds }));
+}
+
+#[test]
 fn what_the_bounds_rule_out_is_named_and_not_missed() {
     let bounds = Options { elections: 0, crashes: 0, doubts: 0, commands: 0, ..Options::of(Name::Paxos) };
     let report = check(Name::Paxos, &bounds);

@@ -14,6 +14,9 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
         Options { bundles: true, end_at_once: true, timers: 1, depth: Some(17), threads: 1, ..commit.clone() };
     let late = Options { late_account: true, timers: 0, ..bundles.clone() };
     let ends = Options { invariants: vec!["ends-are-known".to_owned()], timers: 0, ..bundles.clone() };
+    let moving = Options { elections: 0, crashes: 0, ..Options::of(Name::Move) };
+    let across = Options { across: true, ..moving.clone() };
+    let failover = Options { commands: 0, ..Options::of(Name::Move) };
     let found = [
         (Name::Paxos, &paxos, Bug::AcceptedBeforeSync, "durable before said", 1),
         (Name::Paxos, &paxos, Bug::PromiseIgnored, "agreement", 9),
@@ -24,6 +27,10 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
         (Name::Commit, &late, Bug::VotesForgotten, "what is answered is what happened", 15),
         (Name::Commit, &bundles, Bug::OutcomeLeavesHeld, "no attempt is held under an id with an outcome", 15),
         (Name::Commit, &ends, Bug::UnknownBundleEnded, "ends-are-known", 4),
+        (Name::Move, &moving, Bug::ServesUndecided, "one owner, or a complete copy after the commit", 13),
+        (Name::Move, &moving, Bug::WrittenWhileFrozen, "nothing is lost or doubled", 19),
+        (Name::Move, &across, Bug::FrozenInDoubt, "nothing is lost or doubled", 21),
+        (Name::Move, &failover, Bug::FrozenForGood, "without faults everything comes to rest", 10),
     ];
     for (model, bounds, bug, property, steps) in found {
         let report = {
