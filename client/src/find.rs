@@ -10,8 +10,8 @@ use drachma_protocol::ids::{AccountId, GroupId, TransferId, TxnId};
 use drachma_protocol::model::{LIST_LIMIT, List, ListOf, ListedRows, Outcome, Recorded};
 use tokio::time::Instant;
 
+use crate::all_groups::between_moves;
 use crate::batch::join_all;
-use crate::moves::between_moves;
 use crate::{Client, Inner, Status, single, transaction};
 
 /// The reason why there is no result.

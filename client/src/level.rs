@@ -18,14 +18,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId};
+use drachma_protocol::ids::{AccountId, GroupId, ShardId, Slot, TransferId};
 use drachma_protocol::message::client::{Call, Response, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
-use drachma_protocol::message::level::{Level, PositionCall, PositionDone, WriteCall, WriteResult};
+use drachma_protocol::message::level::{Level, WriteCall, WriteResult};
 use drachma_protocol::message::token::SessionToken;
 use drachma_protocol::model::{Account, Operation, Reply, Subject, Transaction, Transfer, TransferResult};
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::to_vec;
 use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
@@ -33,7 +32,8 @@ use tokio::time::Instant;
 use crate::batch::{join_all, results};
 use crate::conflict::{explain, explain_transaction};
 use crate::history::{Asked, Ended};
-use crate::moves::{self, Follower, Miss};
+use crate::moves::{Follower, Miss};
+use crate::position::{learn, position};
 use crate::replicas;
 use crate::request::{AttemptResult, RetryLoop, within};
 use crate::single::wrong_answer;
@@ -376,7 +376,7 @@ impl Session {
                 if let Some(leader) = leader.filter(|_| everywhere && told.everywhere)
                     && within(until, inner.router.learn_from(leader)).await != Some(true)
                 {
-                    moves::learn(inner, *group, until).await?;
+                    learn(inner, *group, until).await?;
                 }
                 if everywhere && !told.everywhere { Err(Miss::Over(Status::Unknown)) } else { Ok((*group, told.slot)) }
             });
@@ -557,31 +557,4 @@ fn shards_of(map: &ShardMap, reads: &[Operation]) -> BTreeSet<ShardId> {
         Subject::Key(key) => Some(map.shard_of_key(key)),
     };
     reads.iter().filter_map(shard).collect()
-}
-
-/// Gets the position of a group, which includes everything acknowledged before, and the leader that has reported it. With
-/// the epoch of the map by which the group was chosen, it ends if the group is down and has lost a shard since.
-pub(crate) async fn position(
-    inner: &Inner,
-    group: GroupId,
-    everywhere: bool,
-    routed: Option<Epoch>,
-    until: Option<Instant>,
-) -> Result<(PositionDone, Option<NodeId>), Miss> {
-    let epoch = inner.router.map().1.epoch;
-    let call = |deadline: Span| Call::Position(PositionCall { everywhere, deadline, epoch });
-    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), until);
-    if let Some(routed) = routed {
-        retries = retries.routed_by(routed);
-    }
-    loop {
-        match retries.answer(&call).await {
-            AttemptResult::Answer(Response::Position(done)) => return Ok((done, retries.last())),
-            AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
-            AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(None)),
-            AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown.into()),
-            AttemptResult::Refused(_) => retries.again(false),
-            AttemptResult::Over => return Err(retries.status().into()),
-        }
-    }
 }

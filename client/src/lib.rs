@@ -75,6 +75,7 @@
 //! into commands of at most 4,096 transfers. The client sends as many of them concurrently as the group can execute
 //! soon, but at least one.
 
+mod all_groups;
 mod backoff;
 mod batch;
 mod batcher;
@@ -91,6 +92,7 @@ mod level;
 mod link;
 mod moves;
 mod operators;
+mod position;
 mod race;
 mod replicas;
 mod request;

@@ -1,0 +1,80 @@
+//! Reads of all groups, which must notice shards that move meanwhile.
+
+use std::future::Future;
+use std::time::Duration;
+
+use drachma_protocol::ids::{Epoch, GroupId};
+use drachma_protocol::message::client::{Call, MapDone, ReadCall, Response};
+use drachma_protocol::placement::map::ShardMap;
+use tokio::time::Instant;
+
+use crate::batch::join_all;
+use crate::position::learn;
+use crate::{Client, Inner, Status, single};
+
+/// Maximum number of times that a read of all groups begins.
+const WALKS: u32 = 16;
+
+impl Client {
+    /// The shard map with every move that had ended before this call. Asks the leaders of all groups.
+    ///
+    /// # Errors
+    /// `Unavailable` or `Unknown` if a group does not respond in time.
+    pub async fn current_map(&self, deadline: Option<Duration>) -> Result<MapDone, Status> {
+        learn_all(&self.inner, self.until(deadline)).await?;
+        Ok(self.map())
+    }
+
+    /// Runs `walk`, which reads from all groups, and repeats it if a shard has moved meanwhile. So it sees each shard
+    /// exactly once. Use it for lists by code or user data. `deadline` applies to each check, not to `walk`. An error
+    /// of `walk` is returned at once, as the inner result.
+    ///
+    /// # Errors
+    /// `Unavailable` or `Unknown` if a group does not respond in time; `Unknown` if shards have moved during each of 16
+    /// walks.
+    pub async fn between_moves<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        deadline: Option<Duration>,
+        walk: impl Fn() -> F,
+    ) -> Result<Result<T, E>, Status> {
+        between_moves(&self.inner, || self.until(deadline), walk).await
+    }
+}
+
+/// See [`Client::between_moves`]. `until` returns the deadline of a check that begins now.
+pub(crate) async fn between_moves<T, E, F: Future<Output = Result<T, E>>>(
+    inner: &Inner,
+    until: impl Fn() -> Option<Instant>,
+    walk: impl Fn() -> F,
+) -> Result<Result<T, E>, Status> {
+    for _ in 0..WALKS {
+        let (map, seen) = inner.router.map();
+        await_arrivals(inner, &map.map, until()).await?;
+        let found = walk().await;
+        if found.is_err() || learn_all(inner, until()).await? == seen.epoch {
+            return Ok(found);
+        }
+    }
+    Err(Status::Unknown)
+}
+
+/// Waits until the shards that have moved are served again: a map names the new owner shortly before it has the shard.
+async fn await_arrivals(inner: &Inner, map: &ShardMap, until: Option<Instant>) -> Result<(), Status> {
+    let asked = map.moved().into_iter().map(|moved| {
+        let account = ShardMap::reserved(moved.shard);
+        let call = move |deadline, epoch| Call::Read(ReadCall { account, deadline, epoch });
+        single::ask(inner, account, until, call, |response| matches!(response, Response::Read(_)).then_some(()))
+    });
+    // Only the owner of an account denies it.
+    let failed =
+        join_all(asked).await.into_iter().find_map(|asked| asked.result?.err().filter(|it| *it != Status::Denied));
+    failed.map_or(Ok(()), Err)
+}
+
+/// Learns the moves of every group from its leader. Returns the epoch of the resulting map.
+async fn learn_all(inner: &Inner, until: Option<Instant>) -> Result<Epoch, Status> {
+    let groups: Vec<GroupId> = inner.router.map().0.groups.iter().map(|nodes| nodes.group).collect();
+    let learned = join_all(groups.into_iter().map(|group| learn(inner, group, until))).await;
+    learned.into_iter().collect::<Result<(), Status>>()?;
+    Ok(inner.router.map().1.epoch)
+}

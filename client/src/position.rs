@@ -1,0 +1,56 @@
+//! Asks the leader of a group how far its log is, and which shards it has.
+
+use std::collections::BTreeSet;
+
+use drachma_protocol::ids::{Epoch, GroupId, NodeId};
+use drachma_protocol::message::client::{Call, Response, Why};
+use drachma_protocol::message::level::{PositionCall, PositionDone};
+use drachma_protocol::time::Span;
+use tokio::time::Instant;
+
+use crate::backoff::Backoff;
+use crate::moves::Miss;
+use crate::request::{AttemptResult, RetryLoop, within};
+use crate::single::{pause, wrong_answer};
+use crate::{Inner, Status};
+
+/// Gets the position of a group, which includes everything acknowledged before, and the leader that has reported it. With
+/// the epoch of the map by which the group was chosen, it ends if the group is down and has lost a shard since.
+pub(crate) async fn position(
+    inner: &Inner,
+    group: GroupId,
+    everywhere: bool,
+    routed: Option<Epoch>,
+    until: Option<Instant>,
+) -> Result<(PositionDone, Option<NodeId>), Miss> {
+    let epoch = inner.router.map().1.epoch;
+    let call = |deadline: Span| Call::Position(PositionCall { everywhere, deadline, epoch });
+    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), until);
+    if let Some(routed) = routed {
+        retries = retries.routed_by(routed);
+    }
+    loop {
+        match retries.answer(&call).await {
+            AttemptResult::Answer(Response::Position(done)) => return Ok((done, retries.last())),
+            AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
+            AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(None)),
+            AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown.into()),
+            AttemptResult::Refused(_) => retries.again(false),
+            AttemptResult::Over => return Err(retries.status().into()),
+        }
+    }
+}
+
+/// Learns every move from or to a group that had ended before this call.
+pub(crate) async fn learn(inner: &Inner, group: GroupId, until: Option<Instant>) -> Result<(), Status> {
+    let mut backoff = Backoff::of_requests();
+    loop {
+        match position(inner, group, false, None, until).await {
+            Ok((_, Some(leader))) if within(until, inner.router.learn_from(leader)).await == Some(true) => {
+                return Ok(());
+            }
+            Err(Miss::Over(status)) => return Err(status),
+            _ => pause(&mut backoff, until).await,
+        }
+    }
+}
