@@ -6,7 +6,9 @@ use drachma::settings::Settings;
 use drachma_client::{Client, Level, Status};
 use drachma_protocol::ids::{AccountId, GroupId, ShardId, TransferId, TxnId};
 use drachma_protocol::message::operator::{MovePhase, MoveStatus, NoArguments, OperatorAnswer, OperatorCall};
-use drachma_protocol::model::{List, ListOf, ListedRows, Outcome, Pend, PendingState, PostPending, Reason, Transfer};
+use drachma_protocol::model::{
+    Key, List, ListOf, ListedRows, Outcome, Pend, PendingState, PostPending, Reason, Transfer,
+};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::common::load::{Answered, Load, Plan, outcomes};
@@ -54,6 +56,15 @@ impl World {
     }
 }
 
+/// A key of shard s0, and the part of further ones.
+fn part_in_s0(world: &World) -> String {
+    let map = world.client.map().map;
+    (0..)
+        .map(|n| format!("k{n}"))
+        .find(|name| map.shard_of_key(&Key::new(name.clone()).unwrap()) == ShardId(0))
+        .unwrap()
+}
+
 /// Clients that never give up, so that every answer must be final.
 fn load(world: &mut World) -> Load {
     Load::start(world, Plan { clients: 8, deadline: PATIENCE, ..Plan::default() })
@@ -94,8 +105,12 @@ fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     let mut world = World::start("a_move_goes_on_when_the_leaders_of_source_and_target_are_killed");
     let load = load(&mut world);
     load.wait_committed(500);
+    // At this rate, s0 takes minutes.
+    let (part, value) = (part_in_s0(&world), "x".repeat(60_000));
+    (0..8).for_each(|number| drop(world.says(0, &format!("put {part}/{number} {value}"))));
     world.says(0, "shard move s0-s3 g2 --rate 1KiB --detach");
     for group in [G1, GroupId(2)] {
+        world.await_move(0, |status| status.phase == MovePhase::Copying && status.bytes > 0);
         let leader = world.leader(group, None);
         world.local.kill(leader).unwrap();
         world.leader(group, Some(leader));
@@ -106,6 +121,7 @@ fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     let answers = load.stop();
     assert_no_errors(&answers);
     assert_eq!(world.owners()[..6], [2, 2, 2, 2, 2, 1]);
+    (0..8).for_each(|number| world.expect(0, &format!("get {part}/{number}"), &value));
     world.verify(&outcomes(&answers));
 }
 
@@ -130,6 +146,8 @@ fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_i
     let held = transfer(7, 1, 2000, 3);
     assert_eq!(world.wait(world.client.pend(Pend { transfer: held, timeout: None }, None)).status, Status::Committed);
     let (token, (_, cursor)) = (session.token(), page(&world, &world.client, None, 2));
+    let key = part_in_s0(&world);
+    world.says(0, &format!("add {key} 40"));
     // Each has to find out about the move by itself.
     let clients: [Client; 8] = std::array::from_fn(|first| world.connect(first, Some(PATIENCE)));
 
@@ -151,7 +169,10 @@ fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_i
     let done = world.wait(resumed.transfer(transfer(9, 3, 2, 4), Level::Session, None)).unwrap();
     assert_eq!(done.answer.status, Status::Committed);
     // The log of g3 has none of the transfers that brought account 2 to 15.
+    world.says(0, &format!("add {key} 2 --level all"));
     world.expect(0, "log n7", "Update, 2, 19>");
+    world.expect(0, "log n7", &format!("Update, {key}, 42>"));
+    world.expect(0, "audit", "clean");
     assert_eq!(world.says(0, "committed n1 --output json").lines().count(), 1);
 
     world.says(0, "shard move s0 g1");
@@ -187,12 +208,14 @@ fn a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled() {
     assert_eq!(output.status.code(), Some(130), "{}", text(&output.stderr));
     world.expect(0, "status", "s0 to g3: waiting (no response from g3)");
     world.expect(1, "shard move s0 g2", "s0 is already moving to g3");
+    world.says(0, "shard move s1-s7 g3 --detach");
+    world.expect(1, "shard move s8 g2", "g1 is already moving 8 shards");
     // The moves of g3 are unknown.
     world.expect(3, "shard pause all", "paused");
 
     world.start_all();
     world.expect(0, "shard list --moving --output json", r#""to":"g3","phase":"paused""#);
-    world.expect(0, "shard cancel s0", "cancelled");
+    world.expect(0, "shard cancel s0-s7", "cancelled");
     assert_eq!(world.owners(), founding);
     world.expect(0, "shard move s0,s1 g3", "moved");
     world.expect(0, "audit", "clean");
