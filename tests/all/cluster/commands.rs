@@ -215,8 +215,8 @@ fn shows_its_actors(up: &Up) {
         let of = actors.iter().filter(|row| row["node"] == *node && row["group"] == *group);
         let roles: Vec<&Value> = of.collect();
         let names: BTreeSet<&str> = roles.iter().map(|row| row["role"].as_str().unwrap()).collect();
-        assert_eq!(names, ["coordinator", "leader", "participant", "replica"].into(), "{node}: {actors:?}");
-        assert_eq!(roles.len(), 4, "{node}");
+        assert_eq!(names, ["coordinator", "leader", "mover", "participant", "replica"].into(), "{node}: {actors:?}");
+        assert_eq!(roles.len(), 5, "{node}");
         assert!(roles.iter().all(|row| row["depth"].is_u64() && row["handled"].as_u64() > Some(0)), "{roles:?}");
     }
     let table = up.table(0, "status --actors");
