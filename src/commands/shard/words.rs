@@ -50,9 +50,9 @@ pub(super) fn detail(status: &MoveStatus) -> Option<String> {
     let copied = format!("{} copied", bytes(status.bytes));
     Some(match (status.phase, status.waits_for, status.cancelled) {
         (MovePhase::Copying, ..) => {
-            let failed = if attempts > 0 { format!(", handover timed out {attempts}x") } else { String::new() };
+            let tried = if attempts > 0 { format!(", handover attempts: {attempts}") } else { String::new() };
             format!(
-                "{copied} at {}/s, round {}, {} rows left{failed}",
+                "{copied} at {}/s, round {}, {} rows left{tried}",
                 bytes(status.bytes_per_second),
                 status.rounds + 1,
                 status.rows_left
