@@ -201,7 +201,7 @@ impl Source {
             planted!(Bug::MoveForgottenEarly => self.on_ended(proposals), else {});
             return;
         }
-        self.hand_over(proposals, cx);
+        self.advance_attempt(proposals, cx);
         // The attempt has failed, or belongs to an earlier service of this leader.
         if let Some(number) = phase.attempt().filter(|number| self.attempt.is_none_or(|own| own.number != *number))
             && planted!(Bug::FrozenForGood => self.attempts > 0, else true)
@@ -222,7 +222,7 @@ impl Source {
     }
 
     /// Begins an attempt, commits it, or gives it up.
-    fn hand_over(&mut self, proposals: &mut Vec<MoveCommand>, cx: &mut Context<'_>) {
+    fn advance_attempt(&mut self, proposals: &mut Vec<MoveCommand>, cx: &mut Context<'_>) {
         let (Some(stream), id, need) = (&self.stream, self.record.id, self.need()) else { return };
         let Some(attempt) = &mut self.attempt else {
             let is_open = matches!(self.record.phase, DeparturePhase::Copying(_));
