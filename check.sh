@@ -60,7 +60,10 @@ $drachma check commit --bundles
 $drachma check commit --bundles --end-at-once --depth 17
 $drachma check commit --bundles --end-at-once --late-account --timers 0 --depth 17 --invariant ends-are-known
 $drachma check commit --elections 0 --crashes 0 --timers 0 --commands 2 --duplicating
+$drachma check commit --timers 0 --cancels 1
+$drachma check commit --bundles --end-at-once --timers 0 --cancels 2 --depth 14
 $drachma check move
+$drachma check move --elections 0 --cancels 1
 $drachma check move --elections 0 --lossy --duplicating
 $drachma check move --elections 0 --orders 2
 $drachma check move --elections 0 --across --bundles --end-at-once

@@ -559,7 +559,8 @@ impl Model for Commit {
 /// What should happen, and the bounds that it needs.
 fn sometimes(bounds: &Options) -> Vec<Sometimes<Commit>> {
     let command = |one: Sometimes<Commit>| one.needs("--commands 1", bounds.commands > 0);
-    let commands = |one: Sometimes<Commit>| one.needs("--commands 2", bounds.commands > 1 || bounds.late_account);
+    let may_reject = bounds.commands > 1 || bounds.late_account || bounds.cancels > 0;
+    let commands = |one: Sometimes<Commit>| one.needs("--commands 2", may_reject);
     let election = |one: Sometimes<Commit>| one.needs("--elections 1", bounds.elections > 0);
     let timer = |one: Sometimes<Commit>| one.needs("--timers 1", bounds.timers > 0);
     let alone = |one: Sometimes<Commit>| one.needs("no --bundles", !bounds.bundles);
