@@ -98,7 +98,9 @@ impl LedgerState {
             Ok(needs) => self.admission.judge(&self.shards, &needs, Ahead::All) == Fit::Now,
             Err(_) => false,
         };
-        if free && self.shards.closing_at([credit]) != Some(Closing::Frozen) {
+        if free
+            && planted!(Bug::ExpiresWhileFrozen => true, else self.shards.closing_at([credit]) != Some(Closing::Frozen))
+        {
             self.end_pending(expire.named(), None, (PendingState::Expired, 0), now);
         } else {
             look_again(&mut self.shards, &due, now + LOOK_AGAIN);
