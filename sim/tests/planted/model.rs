@@ -17,6 +17,7 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
     let moving = Options { elections: 0, crashes: 0, ..Options::of(Name::Move) };
     let across = Options { across: true, ..moving.clone() };
     let failover = Options { commands: 0, ..Options::of(Name::Move) };
+    let cancel = Options { cancels: 1, timers: 0, ..bundles.clone() };
     let found = [
         (Name::Paxos, &paxos, Bug::AcceptedBeforeSync, "durable before said", 1),
         (Name::Paxos, &paxos, Bug::PromiseIgnored, "agreement", 9),
@@ -27,6 +28,7 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
         (Name::Commit, &late, Bug::VotesForgotten, "what is answered is what happened", 15),
         (Name::Commit, &bundles, Bug::OutcomeLeavesHeld, "no attempt is held under an id with an outcome", 15),
         (Name::Commit, &ends, Bug::UnknownBundleEnded, "ends-are-known", 4),
+        (Name::Commit, &cancel, Bug::CancelNotRecorded, "what is answered is what happened", 2),
         (Name::Move, &moving, Bug::ServesUndecided, "one owner, or a complete copy after the commit", 13),
         (Name::Move, &moving, Bug::WrittenWhileFrozen, "nothing is lost or doubled", 19),
         (Name::Move, &across, Bug::FrozenInDoubt, "nothing is lost or doubled", 21),
