@@ -80,7 +80,7 @@ pub(crate) struct Moves {
     pub(crate) garbage: Vec<StorageTask>,
 }
 
-/// What a shard keeps out in a phase of its move.
+/// What a shard refuses in a phase of its move.
 pub(crate) fn closing(phase: DeparturePhase) -> Option<Closing> {
     match phase {
         DeparturePhase::Draining(_) => Some(Closing::Draining),

@@ -1,4 +1,4 @@
-//! Follows shards that move. Like the client library, a client that is told `Moved` asks that node for its map, and retries
+//! Follows shards that move. Like the client library, a client that gets `Moved` asks that node for its map, and retries
 //! wherever the merged map says (hazard G17). Copies of the request may still be on their way to the earlier owner.
 
 use std::collections::BTreeMap;
@@ -84,7 +84,7 @@ impl Client {
     pub(super) fn on_moved(&mut self, now: u64, correlation: u64) {
         let exchange = &self.exchanges[(correlation / COPIES) as usize];
         if exchange.ask.is_for_any_replica() {
-            self.routes.advance(exchange.group); // This one may lag for ever.
+            self.routes.advance(exchange.group); // This one may lag permanently.
         }
         self.retry_soon(now, correlation, Span(0), MOVED_PAUSE);
     }

@@ -93,7 +93,7 @@ pub(super) fn drain(
     Some(Job::Drain(waiting.into_iter()))
 }
 
-/// Tells a waiting prepare or read to come again if it uses a shard that is about to leave. Writes within the group keep their
+/// Refuses a waiting prepare or read if it uses a shard that is about to leave. Writes within the group keep their
 /// place, because they may have been acknowledged at level `any` (hazard G29).
 pub(super) fn send_away(state: &mut LedgerState, turn: QueuePosition, outputs: &mut Vec<Output>) {
     let (Some(waiter), shards) = (state.admission.queue().get(turn), &state.shards) else { return };

@@ -9,7 +9,7 @@ use crate::model::{Posted, Sides};
 use crate::placement::map::Ownership;
 use crate::planted::{Bug, planted};
 
-/// What a shard that is about to leave keeps out. Whatever it refuses is told to come again.
+/// What a shard refuses while it is about to leave. Refused requests may be retried.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Closing {
     /// Whatever would wait or come into doubt there.

@@ -212,7 +212,7 @@ impl Replica {
         // Now the acknowledgements only include members of the group.
         self.memory.tell_leader(effects);
         self.apply(effects);
-        // Before the outputs, so that a client that is told `Moved` finds the new owner in this node's map.
+        // Before the outputs, so that a client that gets `Moved` finds the new owner in this node's map.
         self.executor.tell_owners(effects);
         // Respond to reads that went through the log first, before others see a later value.
         self.executor.route(&mut self.reads, &mut self.common.with(effects));

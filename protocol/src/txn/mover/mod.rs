@@ -20,7 +20,7 @@
 //! **Handing over** is a two-phase commit that the source decides. While the shard *drains*, it takes only writes that the
 //! group can carry out alone and at once; decisions always pass (hazard G8). When nothing in it is in doubt or waits, it is *frozen*:
 //! the source's yes vote. The last round ends with a seal, and the target's vote is that its copy matches the seal. Whatever
-//! the shard keeps out is told to come again, and nothing waits for a move, so there is no deadlock. If either step takes too
+//! the shard refuses is retried by its sender, and nothing waits for a move, so there is no deadlock. If either step takes too
 //! long, the shard is opened again, and the next attempt gets twice the time (hazard G22).
 //!
 //! # Why it is safe

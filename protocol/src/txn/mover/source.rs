@@ -34,7 +34,7 @@ pub(super) struct Source {
     /// How long the last attempt has kept writes out.
     pause: Span,
     dates_differ: bool,
-    /// When the target is told the decision; `None` once a command that ends the move or its record is proposed.
+    /// When to send the decision to the target; `None` once a command that ends the move or its record is proposed.
     tell: Option<Repeat>,
     due: Option<Time>,
 }

@@ -49,7 +49,7 @@ pub(super) struct Results {
     pub(super) events: Vec<TxnOutput>,
     /// The final response to a cancellation or to a transfer within the group, if the entry has one and gives it at once.
     pub(super) answer: Option<Answer>,
-    /// The command was told to come again.
+    /// The command was refused, and may be retried.
     pub(super) is_deferred: bool,
 }
 

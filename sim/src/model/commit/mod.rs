@@ -89,7 +89,7 @@ struct Spent {
     /// The late account exists.
     created: bool,
     cancels: u8,
-    /// A cancellation was told to come again.
+    /// A cancellation was refused for now.
     cancel_deferred: bool,
 }
 
