@@ -33,8 +33,8 @@ struct OnDisk {
     written: Pair,
     durable: Pair,
     pending: VecDeque<(PersistToken, Pair)>,
-    // It restarted with an older copy of its disk.
-    is_old_copy: bool,
+    // The greatest promise that it has lost by restarting with an older copy of its disk.
+    forgotten: Option<Ballot>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -104,7 +104,7 @@ impl Checker for Ballots {
         let found = Pair { promise: recovered.promise, accepted: recovered.accepted };
         let (least, most) = (disk.durable, disk.written);
         (disk.written, disk.durable) = (found, found);
-        disk.is_old_copy = found.promise < least.promise;
+        disk.forgotten = disk.forgotten.max((found.promise < least.promise).then_some(least.promise));
         if damaged {
             return Ok(());
         }
@@ -151,7 +151,7 @@ impl Checker for Ballots {
                 let ballot = prepare.ballot;
                 // An old copy of a disk has forgotten its ballots, too, and may stand under one that it has led. The others
                 // must see that. If they do not, it leads, which is checked below.
-                if !self.disks.get(&(node, group)).is_some_and(|disk| disk.is_old_copy) {
+                if !self.disks.get(&(node, group)).is_some_and(|disk| Some(ballot) <= disk.forgotten) {
                     self.leads(node, group, ballot)?;
                 }
                 self.told(node, group, "asks others to promise", ballot, |disk| disk.durable.promise >= ballot)
