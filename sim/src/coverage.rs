@@ -240,7 +240,6 @@ pub const EXCUSED: &[(Kind, &str, &str)] = &[
     (Kind::Response, "Grant", "the gateway's, which is no role"),
     (Kind::Refusal, "WrongNode", "the gateway's, which is no role"),
     (Kind::Row, "D4", "a coordinator proposes a commit on its own yes only, which nothing but a decision takes back"),
-    (Kind::Row, "P4", "a group decides only what begins with an account of its own, which nobody prepares there"),
     (Kind::Row, "B3", "a coordinator proposes each attempt once, and its leader once; late ones come once, too"),
     (
         Kind::Row,
