@@ -538,7 +538,7 @@ fn what_is_not_here_is_refused_and_the_nodes_own_is_answered() {
     assert_eq!((map.map.epoch, map.groups.len(), map.nodes.len()), (Epoch(1), 1, 1));
     let status = client.status();
     let actors: Vec<&str> = status.actors.iter().map(|actor| actor.role.as_str()).collect();
-    assert_eq!(actors, ["replica", "leader", "coordinator", "participant", "gateway"]);
+    assert_eq!(actors, ["replica", "leader", "coordinator", "participant", "mover", "gateway"]);
     assert_eq!((status.node, status.process), (NodeId(1), std::process::id()));
     assert!(status.actors[4].handled >= 3);
 }
@@ -552,7 +552,7 @@ fn g45_group_0_is_a_group_and_not_the_node() {
     client.request(1, 0, read(3));
     assert_eq!(client.response(), (1, sized(3)));
     let groups: Vec<GroupId> = client.status().actors.iter().map(|actor| actor.group).collect();
-    assert_eq!(groups, [GroupId(0), GroupId(0), GroupId(0), GroupId(0), GroupId::NONE]);
+    assert_eq!(groups, [GroupId(0), GroupId(0), GroupId(0), GroupId(0), GroupId(0), GroupId::NONE]);
 }
 
 #[test]
@@ -580,7 +580,7 @@ fn each_of_several_groups_answers() {
         client.request(correlation, 1 + (correlation % 2) as u16, read(50));
         assert_eq!(client.response().0, correlation);
     }
-    assert_eq!(client.status().actors.len(), 9);
+    assert_eq!(client.status().actors.len(), 11);
 }
 
 #[test]
