@@ -244,6 +244,12 @@ impl Ledger {
         self.whole().snapshot()
     }
 
+    /// The rows in all logs of the history, which an [`Export`] has to examine.
+    pub fn history_rows(&self) -> u64 {
+        let end = self.state.history.end();
+        end.posted + end.outcomes + end.balances
+    }
+
     /// Begins the next round of copying a shard, with its current state.
     ///
     /// # Panics

@@ -36,12 +36,6 @@ impl<'a> View<'a> {
         reserve::next_due(&self.state.shards)
     }
 
-    /// The rows in all logs of the history.
-    pub fn history_rows(self) -> u64 {
-        let end = self.state.history.end();
-        end.posted + end.outcomes + end.balances
-    }
-
     /// The used part of the group's capacity.
     pub fn used(self) -> Capacity {
         Capacity { accounts: self.state.shards.opened(), key_bytes: self.state.shards.key_sums().bytes }

@@ -58,7 +58,7 @@ impl Exports {
 
     /// Works on the requested pieces, and hands over those that are complete.
     pub(super) fn go_on(&mut self, ledger: &mut Ledger, effects: &mut Effects) {
-        let before = std::mem::replace(&mut self.history_rows, ledger.view().history_rows());
+        let before = std::mem::replace(&mut self.history_rows, ledger.history_rows());
         let slice = SLICE + 2 * self.history_rows.saturating_sub(before);
         self.begin_rounds(ledger);
         for (export, is_requested) in self.all.values_mut() {
