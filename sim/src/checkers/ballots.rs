@@ -151,7 +151,7 @@ impl Checker for Ballots {
                 let ballot = prepare.ballot;
                 // An old copy of a disk has forgotten its ballots, too, and may stand under one that it has led. The others
                 // must see that. If they do not, it leads, which is checked below.
-                if !self.disks.get(&(node, group)).is_some_and(|disk| Some(ballot) <= disk.forgotten) {
+                if self.disks.get(&(node, group)).is_none_or(|disk| Some(ballot) > disk.forgotten) {
                     self.leads(node, group, ballot)?;
                 }
                 self.told(node, group, "asks others to promise", ballot, |disk| disk.durable.promise >= ballot)
