@@ -540,7 +540,7 @@ fn what_is_not_here_is_refused_and_the_nodes_own_is_answered() {
     let actors: Vec<&str> = status.actors.iter().map(|actor| actor.role.as_str()).collect();
     assert_eq!(actors, ["replica", "leader", "coordinator", "participant", "mover", "gateway"]);
     assert_eq!((status.node, status.process), (NodeId(1), std::process::id()));
-    assert!(status.actors[4].handled >= 3);
+    assert!(status.actors[5].handled >= 3);
 }
 
 #[test]
