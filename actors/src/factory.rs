@@ -44,7 +44,7 @@ pub(crate) fn seed() -> u64 {
 
 impl RoleFactory for RealRoles {
     fn build(&self, birth: RoleInit) -> [Box<dyn Role>; 5] {
-        let RoleInit { group, directory, recovered, ledger } = birth;
+        let RoleInit { group, recovered, ledger, .. } = birth;
         let (config, node) = (&self.0, self.0.node);
         let genesis = config.genesis.iter().find(|genesis| genesis.group == group);
         let genesis = genesis.expect("every group has a genesis").clone();
@@ -56,8 +56,9 @@ impl RoleFactory for RealRoles {
         let leader = Leader::new(LeaderConfig {
             node,
             group,
-            nodes: nodes.clone(),
-            directory,
+            may_found: true,
+            founders: nodes.clone(),
+            incarnation: recovered.incarnation,
             heartbeat: config.timers.heartbeat,
             leader_timeout: config.timers.leader_timeout,
             promise: recovered.promise,
@@ -66,7 +67,16 @@ impl RoleFactory for RealRoles {
         });
         let snapshot_every = config.storage.snapshot_every_bytes;
         let (parts, seed) = (PARTS, seed());
-        let replica = ReplicaConfig { node, group, nodes, directory, genesis, snapshot_every, parts, seed };
+        let replica = ReplicaConfig {
+            node,
+            group,
+            founders: nodes,
+            incarnation: recovered.incarnation,
+            genesis,
+            snapshot_every,
+            parts,
+            seed,
+        };
         let replica = match ledger {
             Some(ledger) => Replica::with_ledger(replica, recovered, *ledger),
             None => Replica::new(replica, recovered),

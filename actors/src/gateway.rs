@@ -215,11 +215,16 @@ impl Responder {
                 OperatorCall::NodeStatus(_)
                 | OperatorCall::Performance(_)
                 | OperatorCall::Faults(_)
-                | OperatorCall::Founding(_) => Responder::Gateway,
-                OperatorCall::LeaderStatus(_) | OperatorCall::LeaderTransfer(_) | OperatorCall::ReplaceDisk(_) => {
-                    Responder::Role(RoleKind::Leader)
+                | OperatorCall::Founding(_)
+                | OperatorCall::Cluster(_)
+                | OperatorCall::ChangeCluster(_) => Responder::Gateway,
+                OperatorCall::LeaderStatus(_)
+                | OperatorCall::LeaderTransfer(_)
+                | OperatorCall::ReplaceDisk(_)
+                | OperatorCall::ChangeMembers(_) => Responder::Role(RoleKind::Leader),
+                OperatorCall::Move(_) | OperatorCall::Moves(_) | OperatorCall::Close(_) => {
+                    Responder::Role(RoleKind::Mover)
                 }
-                OperatorCall::Move(_) | OperatorCall::Moves(_) => Responder::Role(RoleKind::Mover),
                 OperatorCall::ReplicaStatus(_)
                 | OperatorCall::Shards(_)
                 | OperatorCall::Accounts(_)

@@ -400,7 +400,12 @@ fn patience(config: &NodeConfig) -> Duration {
 
 fn map_of(config: &NodeConfig) -> MapDone {
     let map = config.genesis.first().map(|genesis| genesis.map.clone());
-    let groups = config.groups.iter().map(|(group, nodes)| GroupNodes { group: *group, nodes: nodes.clone() });
+    let groups = config.groups.iter().map(|(group, nodes)| GroupNodes {
+        group: *group,
+        nodes: nodes.clone(),
+        read_only: Vec::new(),
+        witnesses: Vec::new(),
+    });
     let nodes = config.nodes.iter().map(|(node, address)| NodeAddress { node: *node, address: address.clone() });
     MapDone {
         map: map.expect("a cluster has at least one group, and every group a genesis"),

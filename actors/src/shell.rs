@@ -264,6 +264,7 @@ impl Shell {
             Effect::RunTask(task) => self.wiring.log.run_task(self.me.group, task),
             Effect::Reply { to, response } => self.replies.push((to, response)),
             Effect::Owners(owners) => self.wiring.registry.gateway().learn(owners),
+            Effect::Group(_) => {}
             Effect::Continue => self.again = true,
             Effect::Trace(trace) => self.tell(&trace),
         }

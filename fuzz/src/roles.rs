@@ -19,7 +19,7 @@ use drachma_protocol::time::{Date, Time};
 use drachma_protocol::wire::codec::{Encode, encode_array_len, from_slice};
 
 use crate::draw::Draw;
-use crate::values::{OWN, directory};
+use crate::values::{OWN, incarnation};
 use crate::world::World;
 
 /// Maximum number of steps per input, so that a run takes milliseconds.
@@ -172,7 +172,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
     let (slot, chosen, start) = (slot_near(world, draw), slot_near(world, draw), slot_near(world, draw));
     let entries: Vec<_> = (0..draw.below(4)).map(|_| draw.entry_bytes(accepted)).collect();
     let last = !draw.once_in(4);
-    let directory = if draw.once_in(16) { directory(NodeId(9)) } else { directory(node) };
+    let incarnation = if draw.once_in(16) { incarnation(NodeId(9)) } else { incarnation(node) };
     let for_leader = if to == RoleKind::Leader { !draw.once_in(8) } else { draw.once_in(8) };
     match (for_leader, draw.below(9)) {
         (true, 0) => PaxosMessage::PreVoteRequest(PreVoteRequest { round: draw.number(), ballot }),
@@ -188,7 +188,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 entries,
                 last,
                 maybe_truncated: draw.once_in(4),
-                directory,
+                incarnation,
                 clock: Date(draw.number()),
                 reached: slot_near(world, draw),
                 question: u64::from(draw.below(4)),
@@ -208,7 +208,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
         }
         (true, 6) => {
             let (promised, reached) = (ballot_near(world, draw, node), draw.once_in(2).then_some(slot));
-            PaxosMessage::Refused(Refused { ballot, promised, directory, accepted, reached })
+            PaxosMessage::Refused(Refused { ballot, promised, incarnation, accepted, reached })
         }
         (true, _) => {
             let synchronised = draw.once_in(2);
@@ -220,7 +220,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
         }
         (false, 0) => {
             let (reached, question) = (draw.once_in(2).then_some(start), u64::from(draw.below(4)));
-            PaxosMessage::Prepare(Prepare { ballot, accepted, length: slot, chosen, directory, reached, question })
+            PaxosMessage::Prepare(Prepare { ballot, accepted, length: slot, chosen, incarnation, reached, question })
         }
         (false, 1) => {
             let from = if draw.once_in(4) { slot } else { start };

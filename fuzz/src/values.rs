@@ -4,7 +4,7 @@
 use OperatorCall::{InDoubt, Moves, Shards, Totals};
 use bytes::Bytes;
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, BundleId, DirectoryId, Epoch, GroupId, NodeId, ReplicaId, Session, SessionId,
+    AccountId, Age, Attempt, Ballot, BundleId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, Session, SessionId,
     ShardId, Slot, Term, TransferId, TxnId,
 };
 use drachma_protocol::ledger::{Genesis, Limits};
@@ -52,8 +52,8 @@ pub(crate) fn genesis() -> Genesis {
 }
 
 /// The directory id of a node.
-pub(crate) fn directory(node: NodeId) -> DirectoryId {
-    DirectoryId(0xd0 + u128::from(node.0))
+pub(crate) fn incarnation(node: NodeId) -> Incarnation {
+    Incarnation(0xd0 + u128::from(node.0))
 }
 
 impl Draw<'_> {

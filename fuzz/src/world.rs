@@ -23,7 +23,7 @@ use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wal::state::GroupLog;
 use drachma_protocol::wire::codec::from_slice;
 
-use crate::values::{OWN, directory, genesis, over_the_wire, shard_map};
+use crate::values::{OWN, genesis, incarnation, over_the_wire, shard_map};
 
 /// Maximum number of messages in flight; others are lost, as in any network.
 const NETWORK: usize = 256;
@@ -201,8 +201,9 @@ fn roles(
     let leader = Leader::new(LeaderConfig {
         node: id,
         group: OWN,
-        nodes: members.to_vec(),
-        directory: directory(id),
+        may_found: true,
+        founders: members.to_vec(),
+        incarnation: incarnation(id),
         heartbeat: Span::from_millis(20),
         leader_timeout: Span::from_millis(100),
         promise: recovered.promise,
@@ -212,8 +213,8 @@ fn roles(
     let config = ReplicaConfig {
         node: id,
         group: OWN,
-        nodes: members.to_vec(),
-        directory: directory(id),
+        founders: members.to_vec(),
+        incarnation: incarnation(id),
         genesis: genesis(),
         snapshot_every: 500,
         parts: PARTS,
@@ -282,6 +283,7 @@ impl World {
 
     fn carry_out(&mut self, node: usize, me: Address, effect: Effect) {
         match effect {
+            Effect::Group(_) => {}
             Effect::Send { to, message } if to.node == me.node => {
                 assert_eq!(to.group, OWN, "a node has replicas of one group here");
                 self.check_promise(node, &message);

@@ -140,6 +140,32 @@ hex_id! {
     Incarnation,
 }
 
+impl Incarnation {
+    // A replica never changes its kind, so its id tells it to its own log, to leaders and to the members alike.
+    const WITNESS: u128 = 1 << 127;
+
+    /// The id of a new replica, from a random number.
+    pub fn new(random: u128, is_witness: bool) -> Incarnation {
+        let kind = if is_witness { Incarnation::WITNESS } else { 0 };
+        Incarnation((random & !Incarnation::WITNESS).max(1) | kind)
+    }
+
+    /// Whether the replica is a witness: it votes and keeps the newest entries, but has no state.
+    pub fn is_witness(self) -> bool {
+        self.0 & Incarnation::WITNESS != 0
+    }
+
+    /// Stands in for a replica of the same kind that is no longer trusted. No replica has this id.
+    pub fn vacated(self) -> Incarnation {
+        Incarnation(self.0 & Incarnation::WITNESS)
+    }
+
+    /// Whether it is [such a stand-in](Incarnation::vacated).
+    pub fn is_vacant(self) -> bool {
+        self == self.vacated()
+    }
+}
+
 /// (round, replica), totally ordered.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Ballot {

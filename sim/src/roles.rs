@@ -92,8 +92,9 @@ impl Assembly for RealRoles {
         let leader = Leader::new(LeaderConfig {
             node,
             group,
-            nodes: nodes.clone(),
-            directory,
+            may_found: true,
+            founders: nodes.clone(),
+            incarnation: drachma_protocol::ids::Incarnation(directory.0),
             heartbeat: self.shape.heartbeat,
             leader_timeout: self.shape.leader_timeout,
             promise: recovered.promise,
@@ -102,7 +103,16 @@ impl Assembly for RealRoles {
         });
         let genesis = self.shape.genesis(group);
         let snapshot_every = self.shape.snapshot_every;
-        let config = ReplicaConfig { node, group, nodes, directory, genesis, snapshot_every, parts: PARTS, seed };
+        let config = ReplicaConfig {
+            node,
+            group,
+            founders: nodes,
+            incarnation: drachma_protocol::ids::Incarnation(directory.0),
+            genesis,
+            snapshot_every,
+            parts: PARTS,
+            seed,
+        };
         let replica = match ledger {
             Some(ledger) => Replica::with_ledger(config, recovered, *ledger),
             None => Replica::new(config, recovered),

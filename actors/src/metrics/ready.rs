@@ -64,6 +64,8 @@ mod tests {
             elections: 0,
             clocks: None,
             differ: Vec::new(),
+            followers: Vec::new(),
+            members: None,
         };
         let nothing = Capacity { accounts: 0, key_bytes: 0 };
         let replica = ReplicaStatus {
@@ -77,6 +79,9 @@ mod tests {
             capacity: nothing,
             used: nothing,
             announced: Some(Slot(5_010)),
+            read_only: false,
+            start: Slot(0),
+            witness: false,
         };
         (leader, replica)
     }

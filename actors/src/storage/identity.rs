@@ -34,7 +34,7 @@ pub fn format(data: &Path, identity: &Identity, groups: &[GroupId]) -> Result<Di
     for part in [layout.log(), layout.promises(), layout.snapshots()] {
         private::make_directory(&part).map_err(StorageError::io(&part))?;
     }
-    let groups = groups.iter().map(|group| Ok((*group, Incarnation(draw()?))));
+    let groups = groups.iter().map(|group| Ok((*group, Incarnation::new(draw()?, false))));
     let groups = groups.collect::<Result<Vec<(GroupId, Incarnation)>, StorageError>>()?;
     store::format(Files::new(layout.clone()), owner, &groups, FIRST_SEGMENT)?;
     let stored = Stored { owner, founding: identity.founding.clone() };

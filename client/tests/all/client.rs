@@ -389,6 +389,8 @@ async fn an_operator_call_goes_to_one_node_once() {
         elections: 1,
         clocks: None,
         differ: Vec::new(),
+        followers: Vec::new(),
+        members: None,
     };
     let answer = OperatorAnswer::LeaderStatus(status);
     let told = answer.clone();

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use drachma_protocol::ids::{Ballot, DirectoryId, GroupId, NodeId, Origin};
+use drachma_protocol::ids::{Ballot, GroupId, Incarnation, NodeId, Origin};
 use drachma_protocol::ledger::Genesis;
 use drachma_protocol::lsm::MemoryDevice;
 use drachma_protocol::message::Message;
@@ -44,8 +44,8 @@ pub(crate) fn replica(index: usize, genesis: Genesis) -> Replica {
     let config = ReplicaConfig {
         node,
         group: genesis.group,
-        directory: DirectoryId(seed.into()),
-        nodes,
+        incarnation: Incarnation(seed.into()),
+        founders: nodes,
         genesis,
         snapshot_every: u64::MAX,
         parts: 1024,
@@ -69,8 +69,9 @@ impl Cluster {
                 let leader = LeaderConfig {
                     node,
                     group: *group,
-                    nodes: nodes(*group),
-                    directory: DirectoryId(seed.into()),
+                    may_found: true,
+                    founders: nodes(*group),
+                    incarnation: Incarnation(seed.into()),
                     heartbeat: Span::from_millis(50),
                     leader_timeout: Span::from_millis(300),
                     promise: Ballot::default(),

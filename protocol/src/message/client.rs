@@ -321,8 +321,14 @@ pub struct MapDone {
 pub struct GroupNodes {
     /// The group.
     pub group: GroupId,
-    /// The nodes with a replica of it.
+    /// The nodes of its voters.
     pub nodes: Vec<NodeId>,
+    /// The witnesses among them, which never lead and serve no reads.
+    #[serde(default)]
+    pub witnesses: Vec<NodeId>,
+    /// Further nodes that serve reads at the levels `session` and `any`.
+    #[serde(default)]
+    pub read_only: Vec<NodeId>,
 }
 
 /// The address of a node.

@@ -6,8 +6,11 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot, Term, TxnId};
 use crate::message::command::Capacity;
 use crate::message::faults::{FaultsCall, FaultsDone};
+use crate::message::members::{
+    CloseDone, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
+};
 use crate::message::moves::{CancelReason, MoveOrder, OrderResult};
-use crate::model::{Account, Key, Outcome, Posted, UserName, Value};
+use crate::model::{Account, Key, Members, Outcome, Posted, UserName, Value};
 use crate::placement::map::ShardMap;
 use crate::time::Date;
 use crate::wire::codec::{wire_enum, wire_tags};
@@ -55,11 +58,20 @@ pub enum OperatorCall {
     Move(MoveCall),
     /// The moves of which a group is the source. Only for the leader.
     Moves(NoArguments),
+    /// Change the members of a group. Only for the leader.
+    ChangeMembers(MembersCall),
+    /// The node's cluster map. To [`GroupId::NONE`].
+    Cluster(NoArguments),
+    /// Add or remove a node, or found a group. To [`GroupId::NONE`].
+    ChangeCluster(ClusterCall),
+    /// End a group that has given away all its shards. Only for the leader.
+    Close(NoArguments),
 }
 wire_enum!(OperatorCall {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
-    15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves,
+    15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
+    22 => ChangeCluster, 23 => Close,
 });
 
 /// The response to an operator's request.
@@ -103,11 +115,20 @@ pub enum OperatorAnswer {
     Move(MoveDone),
     /// To [`OperatorCall::Moves`].
     Moves(MovesPage),
+    /// To [`OperatorCall::ChangeMembers`].
+    ChangeMembers(MembersDone),
+    /// To [`OperatorCall::Cluster`].
+    Cluster(ClusterPage),
+    /// To [`OperatorCall::ChangeCluster`].
+    ChangeCluster(ClusterDone),
+    /// To [`OperatorCall::Close`].
+    Close(CloseDone),
 }
 wire_enum!(OperatorAnswer {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
-    15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves,
+    15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
+    22 => ChangeCluster, 23 => Close,
 });
 
 strict_field!(LeaderPhase, LeaderTransferEnd, ReplaceDiskEnd, MoveOrder, OrderResult, MovePhase, CancelReason);
@@ -192,6 +213,12 @@ pub struct LeaderStatus {
     /// On the leader: nodes whose state differs from the others'. The group stops writing while there are any.
     #[serde(default)]
     pub differ: Vec<NodeId>,
+    /// The members, according to the entries applied on this node; `None` before the first one, and on a witness.
+    #[serde(default)]
+    pub members: Option<Members>,
+    /// On the leader: all replicas of the group, including its own.
+    #[serde(default)]
+    pub followers: Vec<FollowerStatus>,
 }
 
 /// The date of a group, and the wall clocks of its members.
@@ -229,7 +256,7 @@ pub struct ReplicaStatus {
     pub applied: Slot,
     /// Whether its log may be truncated; if so, it does not vote.
     pub maybe_truncated: bool,
-    /// Whether its data directory is not a member of the group; if so, it does not vote.
+    /// Whether it is not a voter of the group, as far as it knows. Never set for a witness, which does not know the members.
     pub foreign: bool,
     /// The memory limits of the group.
     pub capacity: Capacity,
@@ -238,6 +265,15 @@ pub struct ReplicaStatus {
     /// The chosen length according to the leader's last heartbeat; `None` if there was none since the node started.
     #[serde(default)]
     pub announced: Option<Slot>,
+    /// Whether it is a witness, which applies nothing.
+    #[serde(default)]
+    pub witness: bool,
+    /// The position of the first entry in its log.
+    #[serde(default)]
+    pub start: Slot,
+    /// Whether it is a read-only member.
+    #[serde(default)]
+    pub read_only: bool,
 }
 
 /// The status of a node.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::durable::Durable;
-use crate::ids::{Ballot, DirectoryId, ReplicaId, Slot};
+use crate::ids::{Ballot, Incarnation, ReplicaId, Slot};
 use crate::time::{Date, Time};
 use crate::wire::codec::{wire_enum, wire_newtype, wire_struct};
 
@@ -132,8 +132,8 @@ pub struct Prepare {
     pub length: Slot,
     /// The candidate's chosen length. Promises contain no entries below it.
     pub chosen: Slot,
-    /// The candidate's data directory.
-    pub directory: DirectoryId,
+    /// The id of the candidate's replica.
+    pub incarnation: Incarnation,
     /// The greatest length at which the candidate's log was accepted under that ballot. A length smaller than the
     /// acknowledged one reveals an old copy of a disk. `None` if the log may be truncated.
     pub reached: Option<Slot>,
@@ -141,7 +141,7 @@ pub struct Prepare {
     /// had answered must have started later.
     pub question: u64,
 }
-wire_struct!(Prepare { ballot, accepted, length, chosen, directory, reached, question });
+wire_struct!(Prepare { ballot, accepted, length, chosen, incarnation, reached, question });
 
 /// The response to [`Prepare`], with the end of the replica's log, possibly in parts.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -164,8 +164,8 @@ pub struct Promise {
     /// Whether this replica's log may be truncated. If so, the promise counts only together with those of all other
     /// replicas (hazard S28).
     pub maybe_truncated: bool,
-    /// This replica's data directory.
-    pub directory: DirectoryId,
+    /// The id of this replica.
+    pub incarnation: Incarnation,
     /// The current wall-clock time of its node.
     pub clock: Date,
     /// The greatest length at which this replica's log was accepted under that ballot. Entries that were only learned
@@ -187,7 +187,7 @@ wire_struct!(Promise {
     entries,
     last,
     maybe_truncated,
-    directory,
+    incarnation,
     clock,
     reached,
     question,
@@ -315,14 +315,14 @@ pub struct Refused {
     pub ballot: Ballot,
     /// The ballot that this replica has promised.
     pub promised: Ballot,
-    /// This replica's data directory.
-    pub directory: DirectoryId,
+    /// The id of this replica.
+    pub incarnation: Incarnation,
     /// The ballot under which this replica's log was last accepted.
     pub accepted: Ballot,
     /// As in [`Promise::reached`]; `None` if the log may be truncated.
     pub reached: Option<Slot>,
 }
-wire_struct!(Refused { ballot, promised, directory, accepted, reached });
+wire_struct!(Refused { ballot, promised, incarnation, accepted, reached });
 
 /// Reports what a replica still needs from its leader.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -398,11 +398,11 @@ pub struct Learner {
     /// The leader's ballot.
     pub ballot: Ballot,
     /// The replica's data directory.
-    pub directory: DirectoryId,
+    pub incarnation: Incarnation,
     /// The applied length.
     pub applied: Slot,
 }
-wire_struct!(Learner { ballot, directory, applied });
+wire_struct!(Learner { ballot, incarnation, applied });
 
 /// Requests the current chosen length, so that a replica can tell the age of its state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -1,11 +1,17 @@
-//! The members of a group.
+//! The members of a group, and how they change.
+//!
+//! A change takes three entries, each with all [`Members`] after it. The first records the [`MemberChange`], so that every
+//! later leader goes on with it, and the nodes that join create their replicas. The second exchanges the voters. The third
+//! releases the removed ones, which may then delete their replicas.
 
-use crate::ids::{DirectoryId, NodeId, ReplicaId};
+use crate::ids::{Incarnation, NodeId, ReplicaId};
 use crate::planted::{Bug, planted};
 use crate::wire::codec::{DecodeError, wire_struct};
 
-/// The maximum number of replicas of a group.
+/// The maximum number of voters of a group, and also of its read-only members.
 pub const REPLICAS_LIMIT: usize = 7;
+/// The maximum number of removed voters that wait to be released.
+pub const RETIRED_LIMIT: usize = 2 * REPLICAS_LIMIT;
 
 /// A voting member of a group.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -14,59 +20,123 @@ pub struct Member {
     pub replica: ReplicaId,
     /// The node on which it runs.
     pub node: NodeId,
-    /// The data directory that was admitted. All others are refused (hazard S25).
-    pub directory: DirectoryId,
+    /// The replica that was admitted. No other one on this node counts (hazards S25, G35).
+    pub incarnation: Incarnation,
 }
-wire_struct!(Member { replica, node, directory });
+wire_struct!(Member { replica, node, incarnation });
 
-impl Member {
-    /// Replaces the id of a directory that is no longer trusted. No directory has this id.
-    pub const NO_DIRECTORY: DirectoryId = DirectoryId(0);
+/// A change of the voters that is ordered and not made yet.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct MemberChange {
+    /// Nodes that become voters with a full replica. Until then they are learners.
+    pub add: Vec<NodeId>,
+    /// Nodes that become witnesses.
+    pub add_witnesses: Vec<NodeId>,
+    /// Voters that are removed in the same entry (hazard G37).
+    pub remove: Vec<NodeId>,
+}
+wire_struct!(MemberChange { add, add_witnesses, remove });
+
+impl MemberChange {
+    /// Whether it changes nothing.
+    pub fn is_empty(&self) -> bool {
+        *self == MemberChange::default()
+    }
+
+    /// The nodes that become voters.
+    pub fn joining(&self) -> impl Iterator<Item = NodeId> + use<'_> {
+        self.add.iter().chain(&self.add_witnesses).copied()
+    }
 }
 
 /// The members of a group.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Members {
-    /// The highest replica id that the group has ever used. The next admission gets the following one (hazard S25).
+    /// The highest replica id that the group has ever used. Every change raises it, so it is also the version of the
+    /// members (hazards S25, G38).
     pub last: ReplicaId,
     /// All voting members; at least one, each on a different node.
     pub voters: Vec<Member>,
+    /// Nodes whose replicas follow the log and serve reads, but never vote.
+    pub read_only: Vec<NodeId>,
+    /// The change in progress; empty if there is none.
+    pub change: MemberChange,
+    /// Removed voters that keep their replicas until a majority of the voters has their removal on disk (hazard G36).
+    pub retired: Vec<NodeId>,
 }
-wire_struct!(Members { last, voters });
+wire_struct!(Members { last, voters, read_only, change, retired });
 
 impl Members {
     /// The first members of a group.
     pub fn first(voters: Vec<Member>) -> Members {
         let last = voters.iter().map(|member| member.replica).max().unwrap_or_default();
-        Members { last, voters }
+        Members { last, voters, ..Members::default() }
     }
 
-    /// Admits the directory of a node, replacing its previous one, if any. The replica gets a new id.
-    pub fn admit(&self, node: NodeId, directory: DirectoryId) -> Members {
-        let mut voters = self.voters.clone();
-        let next = ReplicaId(self.last.0 + 1);
-        let replica = planted!(
-            Bug::OldIdAdmitted => voters.iter().find(|member| member.node == node).map_or(next, |old| old.replica),
-            else next
-        );
-        let member = Member { replica, node, directory };
-        match voters.iter_mut().find(|member| member.node == node) {
+    /// The voter on a node.
+    pub fn voter(&self, node: NodeId) -> Option<&Member> {
+        self.voters.iter().find(|member| member.node == node)
+    }
+
+    /// All nodes that have a replica or shall get one, the voters first.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<'_> {
+        let voters = self.voters.iter().map(|member| member.node);
+        voters.chain(self.change.joining()).chain(self.read_only.iter().chain(&self.retired).copied())
+    }
+
+    /// Whether no change is in progress, and the last one is complete.
+    pub fn is_settled(&self) -> bool {
+        self.change.is_empty() && self.retired.is_empty()
+    }
+
+    /// The same members with the next version.
+    pub fn next(&self) -> Members {
+        Members { last: ReplicaId(self.last.0 + 1), ..self.clone() }
+    }
+
+    /// Makes a replica a voter, in place of the previous one on its node, if any. It gets a new id.
+    pub fn admit(&self, node: NodeId, incarnation: Incarnation) -> Members {
+        let mut next = self.next();
+        let replica =
+            planted!(Bug::OldIdAdmitted => self.voter(node).map_or(next.last, |old| old.replica), else next.last);
+        let member = Member { replica, node, incarnation };
+        match next.voters.iter_mut().find(|member| member.node == node) {
             Some(place) => *place = member,
-            None => voters.push(member),
+            None => next.voters.push(member),
         }
-        Members { last: replica.max(self.last), voters }
+        next.change.add.retain(|other| *other != node);
+        next.change.add_witnesses.retain(|other| *other != node);
+        next
+    }
+
+    /// Removes a voter that the change in progress names.
+    pub fn retire(&self, node: NodeId) -> Members {
+        let mut next = self.next();
+        next.voters.retain(|member| member.node != node);
+        next.change.remove.retain(|other| *other != node);
+        next.retired.push(node);
+        next
     }
 
     // An empty quorum would decide anything, and no replica may count twice.
     pub(crate) fn check(&self) -> Result<(), DecodeError> {
-        let twice = |(index, member): (usize, &Member)| {
-            let same = |other: &Member| other.node == member.node || other.replica == member.replica;
-            member.replica > self.last || self.voters[..index].iter().any(same)
-        };
-        let sound = !self.voters.is_empty() && self.voters.len() <= REPLICAS_LIMIT && self.last.0 < u32::MAX;
-        if sound && !self.voters.iter().enumerate().any(twice) {
-            return Ok(());
-        }
-        Err(DecodeError::Expected("members of a group"))
+        let MemberChange { add, add_witnesses, remove } = &self.change;
+        let counts = [self.voters.len(), self.read_only.len(), add.len() + add_witnesses.len(), remove.len()];
+        let is_bounded = counts.iter().all(|count| *count <= REPLICAS_LIMIT) && self.retired.len() <= RETIRED_LIMIT;
+        let is_sound = is_bounded
+            && self.last.0 < u32::MAX - 4 * REPLICAS_LIMIT as u32
+            && self.voters.iter().any(|member| !member.incarnation.is_witness())
+            && self.voters.iter().all(|member| member.replica <= self.last)
+            && remove.iter().all(|node| self.voter(*node).is_some())
+            && are_distinct(self.voters.iter().map(|member| member.replica))
+            && are_distinct(remove.iter())
+            && are_distinct(self.nodes());
+        if is_sound { Ok(()) } else { Err(DecodeError::Expected("members of a group")) }
     }
+}
+
+/// Whether no item occurs twice.
+pub(crate) fn are_distinct<T: Ord>(items: impl IntoIterator<Item = T>) -> bool {
+    let mut seen = std::collections::BTreeSet::new();
+    items.into_iter().all(|item| seen.insert(item))
 }

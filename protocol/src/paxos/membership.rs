@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 
-use crate::ids::{DirectoryId, NodeId, ReplicaId, Slot};
+use crate::ids::{Incarnation, NodeId, ReplicaId, Slot};
 use crate::message::command::Entry;
 use crate::model::{Member, Members};
 use crate::planted::{Bug, planted};
@@ -61,16 +61,16 @@ impl Membership {
 
     /// The replica id of a member. Before the first entry, all first members are accepted without a check. Later, a
     /// node with another directory than the admitted one is not a member (hazard S25).
-    pub(super) fn replica(&self, node: NodeId, directory: DirectoryId) -> Option<ReplicaId> {
+    pub(super) fn replica(&self, node: NodeId, incarnation: Incarnation) -> Option<ReplicaId> {
         let Some(members) = self.known() else { return founder(&self.nodes, node) };
-        let same = |member: &Member| member.directory == directory && directory != Member::NO_DIRECTORY;
+        let same = |member: &Member| member.incarnation == incarnation && incarnation != Incarnation(0);
         let admits = |member: &&Member| planted!(Bug::NonMemberVotes => true, else same(member));
         members.voters.iter().filter(|member| member.node == node).find(admits).map(|member| member.replica)
     }
 
     /// Whether a node has no valid member, because its directory is no longer trusted.
     pub(super) fn is_vacant(&self, node: NodeId) -> bool {
-        let vacant = |member: &Member| member.node == node && member.directory == Member::NO_DIRECTORY;
+        let vacant = |member: &Member| member.node == node && member.incarnation == Incarnation(0);
         self.known().is_some_and(|members| members.voters.iter().any(vacant))
     }
 
@@ -142,8 +142,8 @@ mod tests {
     use crate::time::{Date, LogTime};
     use crate::wire::codec::to_vec;
 
-    fn member(replica: u32, node: u16, directory: u128) -> Member {
-        Member { replica: ReplicaId(replica), node: NodeId(node), directory: DirectoryId(directory) }
+    fn member(replica: u32, node: u16, incarnation: u128) -> Member {
+        Member { replica: ReplicaId(replica), node: NodeId(node), incarnation: Incarnation(incarnation) }
     }
 
     fn entry(content: Content) -> Bytes {
@@ -168,19 +168,20 @@ mod tests {
         group.expect(&[entry(Content::LeaderStart(start))]);
         assert!(group.is_quorum(of(&[1, 2])), "the first entry lists the admitted directories");
 
-        group.apply(Members { last: ReplicaId(3), voters: first.clone() });
-        let changed = Members { last: ReplicaId(4), voters: vec![first[0], member(4, 2, 22), first[2]] };
+        group.apply(Members { last: ReplicaId(3), voters: first.clone(), ..Members::default() });
+        let changed =
+            Members { last: ReplicaId(4), voters: vec![first[0], member(4, 2, 22), first[2]], ..Members::default() };
         group.expect(&[entry(Content::Members(changed.clone()))]);
         assert!(!group.is_quorum(of(&[1, 2])), "1 and 2 are a majority of the old members alone");
         assert!(!group.is_quorum(of(&[1, 4])), "1 and 4 of the new ones alone");
         assert!(group.is_quorum(of(&[1, 3])) && group.is_quorum(of(&[1, 2, 4])));
         let accepted = |replica: ReplicaId| Slot([0, 9, 8, 4, 9][replica.0 as usize]);
         assert_eq!(group.length(accepted), Slot(8));
-        assert_eq!(group.replica(NodeId(2), DirectoryId(22)), None, "a change counts once it is applied");
+        assert_eq!(group.replica(NodeId(2), Incarnation(22)), None, "a change counts once it is applied");
 
         group.apply(changed);
-        assert_eq!(group.replica(NodeId(2), DirectoryId(22)), Some(ReplicaId(4)));
-        assert_eq!(group.replica(NodeId(2), DirectoryId(2)), None, "a replaced member does not count any more");
+        assert_eq!(group.replica(NodeId(2), Incarnation(22)), Some(ReplicaId(4)));
+        assert_eq!(group.replica(NodeId(2), Incarnation(2)), None, "a replaced member does not count any more");
         assert!(group.is_quorum(of(&[1, 4])) && !group.is_quorum(of(&[1, 2])));
     }
 

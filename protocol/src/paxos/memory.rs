@@ -73,7 +73,7 @@ impl From<Vec<Remembered>> for Memory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{DirectoryId, NodeId};
+    use crate::ids::{Incarnation, NodeId};
     use crate::model::Member;
 
     fn ballot(round: u64) -> Ballot {
@@ -98,8 +98,12 @@ mod tests {
     fn replicas_are_forgotten_that_were_replaced_and_not_those_that_came_later() {
         let mut memory = Memory::default();
         (1..=5).for_each(|replica| memory.note(ReplicaId(replica), (ballot(3), Slot(10))));
-        let member = |replica| Member { replica: ReplicaId(replica), node: NodeId(1), directory: DirectoryId(1) };
-        memory.keep(&Members { last: ReplicaId(4), voters: vec![member(1), member(2), member(4)] });
+        let member = |replica| Member { replica: ReplicaId(replica), node: NodeId(1), incarnation: Incarnation(1) };
+        memory.keep(&Members {
+            last: ReplicaId(4),
+            voters: vec![member(1), member(2), member(4)],
+            ..Members::default()
+        });
         let left: Vec<u32> = memory.rows().iter().map(|row| row.replica.0).collect();
         assert_eq!(left, [1, 2, 4, 5]);
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use disk::Disk;
 
 use super::{Leader, LeaderConfig, Replica, ReplicaConfig};
-use crate::ids::{AccountId, Ballot, DirectoryId, GroupId, NodeId, Origin, ReplicaId, Slot};
+use crate::ids::{AccountId, Ballot, GroupId, Incarnation, NodeId, Origin, ReplicaId, Slot};
 use crate::ledger::{Genesis, Ledger, Limits};
 use crate::lsm::{MemoryDevice, Priority};
 use crate::message::address::{Address, RoleKind};
@@ -101,8 +101,8 @@ pub(super) fn lone_config() -> ReplicaConfig {
     ReplicaConfig {
         node: NodeId(1),
         group: GROUP,
-        nodes: vec![NodeId(1)],
-        directory: DirectoryId(1),
+        founders: vec![NodeId(1)],
+        incarnation: Incarnation(1),
         genesis: genesis(),
         snapshot_every: u64::MAX,
         parts: 16,
@@ -128,7 +128,7 @@ impl Group {
         };
         let all: Vec<NodeId> = (1..=count).map(NodeId).collect();
         for node in &all {
-            let mut disk = Disk { directory: u128::from(node.0), ..Disk::default() };
+            let mut disk = Disk { incarnation: u128::from(node.0), ..Disk::default() };
             let (leader, replica) = boot(*node, &all, &mut disk, u64::MAX);
             group.nodes.insert(
                 *node,
@@ -211,6 +211,7 @@ impl Group {
                 self.say(&line);
                 self.answers.push(response);
             }
+            Effect::Group(_) => {}
             Effect::Continue => self.step(me.node, me.role, Input::Turn),
             Effect::Trace(Trace::Timer(timer)) => {
                 let (_, name) = timer.name().split_once('/').expect("a trace has the role and the timer's purpose");
@@ -418,9 +419,9 @@ impl Group {
 
     /// Replaces the disk by an empty one with another directory.
     fn wipe(&mut self, node: NodeId) {
-        let directory = u128::from(node.0) + 1000;
+        let incarnation = u128::from(node.0) + 1000;
         let node = self.node(node);
-        let disk = Disk { directory, starts: node.disk.starts + 50, ..Disk::default() };
+        let disk = Disk { incarnation, starts: node.disk.starts + 50, ..Disk::default() };
         node.replaced = std::mem::replace(&mut node.disk, disk);
     }
 
@@ -497,7 +498,7 @@ impl Group {
 fn boot(node: NodeId, all: &[NodeId], disk: &mut Disk, snapshot_every: u64) -> (Leader, Replica) {
     disk.snapshot = None;
     let (recovered, _) = disk.recover();
-    let directory = DirectoryId(disk.directory);
+    let incarnation = Incarnation(disk.incarnation);
     disk.starts += 1;
     let seed = u64::from(node.0) + 100 * disk.starts;
     let promise = recovered.promise;
@@ -509,8 +510,8 @@ fn boot(node: NodeId, all: &[NodeId], disk: &mut Disk, snapshot_every: u64) -> (
     let replica = ReplicaConfig {
         node,
         group: GROUP,
-        nodes: all.to_vec(),
-        directory,
+        founders: all.to_vec(),
+        incarnation,
         genesis: genesis(),
         snapshot_every,
         parts: 16,
@@ -519,8 +520,9 @@ fn boot(node: NodeId, all: &[NodeId], disk: &mut Disk, snapshot_every: u64) -> (
     let leader = LeaderConfig {
         node,
         group: GROUP,
-        nodes: all.to_vec(),
-        directory,
+        may_found: true,
+        founders: all.to_vec(),
+        incarnation,
         heartbeat: Span::from_millis(50),
         leader_timeout: Span::from_millis(250),
         promise,

@@ -1,5 +1,6 @@
 //! Determines which group owns which data.
 
+pub mod cluster;
 pub mod layout;
 pub mod map;
 mod participants;

@@ -9,6 +9,7 @@ use crate::lsm::StorageTask;
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::Response;
 use crate::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
+use crate::placement::cluster::GroupFact;
 use crate::placement::map::Ownership;
 use crate::wal::record::Record;
 
@@ -65,6 +66,8 @@ pub enum Effect {
     },
     /// The role has learned of moves: merge these owners into the map that the node gives to clients.
     Owners(Vec<Ownership>),
+    /// The replica has new members on its disk, or its group is closed: merge this into the node's cluster map.
+    Group(GroupFact),
     /// More work is left: provide another [`Turn`](super::Input::Turn), after the inputs that have arrived meanwhile.
     Continue,
     /// Report something to operators and to the simulator's statistics. Has no consequences.

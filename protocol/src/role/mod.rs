@@ -20,6 +20,7 @@ use crate::message::Message;
 use crate::message::address::Address;
 use crate::message::client::Request;
 use crate::model::Grant;
+use crate::placement::cluster::GroupFact;
 use crate::time::{Date, Span, Time};
 
 /// How often replicas get the wall-clock time of their node.
@@ -81,6 +82,8 @@ pub enum Input {
         /// Whether the node is reachable now.
         up: bool,
     },
+    /// All groups in the node's cluster map. Coordinators, participants and movers get them when they start, and after each change.
+    Groups(Vec<GroupFact>),
     /// The time of [`Role::deadline`] has come.
     Timer,
     /// The current wall-clock time of the node. Replicas get it when they start, and then every [`CLOCK_EVERY`] while

@@ -262,6 +262,7 @@ impl<S: Service> Role for GroupRole<S> {
             | Input::Snapshotted { .. }
             | Input::TaskDone
             | Input::Clock(_)
+            | Input::Groups(_)
             | Input::SnapshotDue
             | Input::SnapshotRead { .. } => {
                 ignore::<S>("an input of another role", &mut Context { now, shared: &mut self.shared, effects });

@@ -47,6 +47,7 @@ impl Model {
             leader: Ballot::default(),
             reached: Slot(self.reached as u64),
             remembered: self.remembered.clone(),
+            incarnation: self.incarnation,
         }
     }
 

@@ -123,6 +123,8 @@ wire_struct!(BaseRecord {
 /// The recovered state of a group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Recovered {
+    /// The id of the replica, from when the group entered.
+    pub incarnation: Incarnation,
     /// The first slot of the log; the snapshot at this slot has the state before it. 0 means that there is no snapshot.
     pub start: Slot,
     /// The highest promise.

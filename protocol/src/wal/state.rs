@@ -231,6 +231,7 @@ impl GroupLog {
     /// The state from which a replica starts.
     pub fn recovered(&self) -> Recovered {
         Recovered {
+            incarnation: self.incarnation,
             start: self.start,
             promise: self.promise,
             accepted: self.accepted,

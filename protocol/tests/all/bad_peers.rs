@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use drachma_protocol::ids::{
-    AccountId, Attempt, Ballot, DirectoryId, Epoch, GroupId, NodeId, Origin, ReplicaId, Slot, Term, TransferId, TxnId,
+    AccountId, Attempt, Ballot, Epoch, GroupId, Incarnation, NodeId, Origin, ReplicaId, Slot, Term, TransferId, TxnId,
 };
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::message::address::{Address, RoleKind};
@@ -38,8 +38,8 @@ fn replica_of(recovered: Recovered) -> Replica {
     let config = ReplicaConfig {
         node: NodeId(1),
         group: GROUP,
-        nodes: vec![NodeId(1), NodeId(2), NodeId(3)],
-        directory: DirectoryId(1),
+        founders: vec![NodeId(1), NodeId(2), NodeId(3)],
+        incarnation: Incarnation(1),
         genesis,
         snapshot_every: u64::MAX,
         parts: 16,
@@ -159,8 +159,9 @@ fn leader(promise: Ballot) -> Leader {
     Leader::new(LeaderConfig {
         node: NodeId(1),
         group: GROUP,
-        nodes: vec![NodeId(1), NodeId(2), NodeId(3)],
-        directory: DirectoryId(1),
+        may_found: true,
+        founders: vec![NodeId(1), NodeId(2), NodeId(3)],
+        incarnation: Incarnation(1),
         heartbeat: Span::from_millis(50),
         leader_timeout: Span::from_millis(300),
         promise,
@@ -205,7 +206,7 @@ fn no_answer_of_a_peer_uses_up_the_ballots() {
         PaxosMessage::Refused(Refused {
             ballot: BALLOT,
             promised: LAST,
-            directory: DirectoryId(2),
+            incarnation: Incarnation(2),
             accepted: BALLOT,
             reached: None,
         }),
@@ -219,9 +220,9 @@ fn no_answer_of_a_peer_uses_up_the_ballots() {
 }
 
 fn prepare(ballot: Ballot) -> PaxosMessage {
-    let (accepted, length, directory) = (Ballot::default(), Slot(0), DirectoryId(2));
+    let (accepted, length, incarnation) = (Ballot::default(), Slot(0), Incarnation(2));
     let (reached, question) = (Some(length), 0);
-    PaxosMessage::Prepare(Prepare { ballot, accepted, length, chosen: length, directory, reached, question })
+    PaxosMessage::Prepare(Prepare { ballot, accepted, length, chosen: length, incarnation, reached, question })
 }
 
 fn heartbeat(ballot: Ballot) -> PaxosMessage {

@@ -419,8 +419,18 @@ fn map() -> MapDone {
     MapDone {
         map: ShardMap::new(Layout::Range(vec![range(1, 3000), range(3001, 6000)]), vec![GroupId(1), GroupId(2)]),
         groups: vec![
-            GroupNodes { group: GroupId(1), nodes: vec![NodeId(1), NodeId(2), NodeId(3)] },
-            GroupNodes { group: GroupId(2), nodes: vec![NodeId(4), NodeId(5), NodeId(6)] },
+            GroupNodes {
+                group: GroupId(1),
+                nodes: vec![NodeId(1), NodeId(2), NodeId(3)],
+                read_only: Vec::new(),
+                witnesses: Vec::new(),
+            },
+            GroupNodes {
+                group: GroupId(2),
+                nodes: vec![NodeId(4), NodeId(5), NodeId(6)],
+                read_only: Vec::new(),
+                witnesses: Vec::new(),
+            },
         ],
         nodes: vec![NodeAddress { node: NodeId(1), address: "127.0.0.1:4001".to_owned() }],
         name: "sample".to_owned(),

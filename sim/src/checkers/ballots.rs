@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::ids::{Ballot, DirectoryId, GroupId, NodeId, ReplicaId};
+use drachma_protocol::ids::{Ballot, GroupId, Incarnation, NodeId, ReplicaId};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::command::Content;
 use drachma_protocol::message::{Message, PaxosMessage};
@@ -20,7 +20,7 @@ use crate::shape::Shape;
 #[derive(Default)]
 pub struct Ballots {
     // The directory of each replica id. The first members are known before the first entry lists them.
-    members: BTreeMap<(GroupId, ReplicaId), (NodeId, DirectoryId)>,
+    members: BTreeMap<(GroupId, ReplicaId), (NodeId, Incarnation)>,
     disks: BTreeMap<(NodeId, GroupId), OnDisk>,
     // The leader of each ballot, and the life of its process.
     leaders: BTreeMap<(GroupId, Ballot), (NodeId, u32)>,
@@ -80,17 +80,20 @@ impl Checker for Ballots {
     fn on_begin(&mut self, swarm: &Swarm) {
         for (group, nodes) in &swarm.shape.groups {
             for (replica, node) in (1..).map(ReplicaId).zip(nodes) {
-                self.members.insert((*group, replica), (*node, Shape::directory(*node)));
+                self.members.insert((*group, replica), (*node, Incarnation(Shape::directory(*node).0)));
             }
         }
     }
 
     fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
         let Content::Members(members) = &chosen.entry.content else { return Ok(()) };
-        for Member { replica, node, directory } in &members.voters {
-            let owner = *self.members.entry((chosen.group, *replica)).or_insert((*node, *directory));
-            if owner != (*node, *directory) {
-                return Err(format!("{} gives {replica}, which is {owner:?}, to {directory} on {node}", chosen.group));
+        for Member { replica, node, incarnation } in &members.voters {
+            let owner = *self.members.entry((chosen.group, *replica)).or_insert((*node, *incarnation));
+            if owner != (*node, *incarnation) {
+                return Err(format!(
+                    "{} gives {replica}, which is {owner:?}, to {incarnation} on {node}",
+                    chosen.group
+                ));
             }
         }
         Ok(())
@@ -143,7 +146,7 @@ impl Checker for Ballots {
             (RoleKind::Leader, PaxosMessage::Prepare(_)) if sent.to.node == node => Ok(()),
             // A newly formatted directory has forgotten its ballots, but no replica that knows the members accepts it.
             (RoleKind::Leader, PaxosMessage::Prepare(prepare))
-                if self.members.get(&(group, prepare.ballot.replica)) != Some(&(node, prepare.directory)) =>
+                if self.members.get(&(group, prepare.ballot.replica)) != Some(&(node, prepare.incarnation)) =>
             {
                 Ok(())
             }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{Ballot, DirectoryId, GroupId, NodeId, Slot};
+use drachma_protocol::ids::{Ballot, GroupId, Incarnation, NodeId, Slot};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::command::Content;
 use drachma_protocol::message::paxos::Promise;
@@ -32,14 +32,14 @@ struct Admitted {
     // The highest ballot that had led when the entry was first applied. It was chosen under this ballot or an older
     // one.
     ballot: Ballot,
-    directories: BTreeMap<NodeId, DirectoryId>,
+    incarnations: BTreeMap<NodeId, Incarnation>,
 }
 
 /// A complete promise.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Promised {
     node: NodeId,
-    directory: DirectoryId,
+    incarnation: Incarnation,
     maybe_truncated: bool,
 }
 
@@ -58,10 +58,10 @@ impl Checker for Elections {
             Content::Members(members) => &members.voters,
             _ => return Ok(()),
         };
-        let directories = voters.iter().map(|member| (member.node, member.directory)).collect();
+        let incarnations = voters.iter().map(|member| (member.node, member.incarnation)).collect();
         let led = self.led.range(..(GroupId(chosen.group.0 + 1), Ballot::default())).next_back();
         let ballot = led.filter(|(group, _)| *group == chosen.group).map_or(Ballot::default(), |(_, ballot)| *ballot);
-        self.admitted.entry(chosen.group).or_default().push(Admitted { slot: chosen.slot, ballot, directories });
+        self.admitted.entry(chosen.group).or_default().push(Admitted { slot: chosen.slot, ballot, incarnations });
         Ok(())
     }
 
@@ -80,8 +80,12 @@ impl Checker for Elections {
         let (node, group) = (sent.from.node, sent.from.group);
         match (sent.from.role, message) {
             (RoleKind::Replica, PaxosMessage::Promise(promise)) if promise.get().last => {
-                let Promise { ballot, directory, maybe_truncated, .. } = *promise.get();
-                self.promised.entry((group, ballot)).or_default().insert(Promised { node, directory, maybe_truncated });
+                let Promise { ballot, incarnation, maybe_truncated, .. } = *promise.get();
+                self.promised.entry((group, ballot)).or_default().insert(Promised {
+                    node,
+                    incarnation,
+                    maybe_truncated,
+                });
                 Ok(())
             }
             (RoleKind::Leader, PaxosMessage::Synchronise(message)) => {
@@ -101,7 +105,7 @@ impl Elections {
         let applied = self.applied.get(&(group, leader)).copied().unwrap_or_default();
         let known = admitted.partition_point(|of| of.slot < applied).saturating_sub(1);
         let is_of =
-            |promised: &Promised, of: &Admitted| of.directories.get(&promised.node) == Some(&promised.directory);
+            |promised: &Promised, of: &Admitted| of.incarnations.get(&promised.node) == Some(&promised.incarnation);
         // A new group accepts all directories.
         let belongs =
             |promised: &Promised| admitted.is_empty() || admitted[known..].iter().any(|of| is_of(promised, of));

@@ -173,6 +173,7 @@ impl World<'_> {
             Effect::Owners(owners) => {
                 self.nodes[node].map.get_or_insert_with(|| self.swarm.shape.map.clone()).learn(owners);
             }
+            Effect::Group(_) => {}
             Effect::Continue => {
                 let at = self.now + between(&mut self.rng, 1, LONGEST_AGAIN);
                 self.at(at, Event::Again { node, boot, role_slot });

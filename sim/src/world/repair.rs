@@ -188,20 +188,19 @@ impl World<'_> {
     pub(super) fn admits(&self, group: GroupId, node: NodeId) -> bool {
         let directory = self.nodes.iter().find(|other| other.id == node).map(|other| other.directory);
         let Some(members) = self.members.get(&group) else { return true }; // The first leader accepts all directories.
-        members.voters.iter().any(|member| member.node == node && Some(member.directory) == directory)
+        members.voters.iter().any(|member| member.node == node && Some(DirectoryId(member.incarnation.0)) == directory)
     }
 
     /// The replica id of a node in a group, if it is a member with a directory.
     fn replica_of(&self, group: GroupId, node: NodeId) -> Option<ReplicaId> {
-        let mut voters =
-            self.members.get(&group)?.voters.iter().filter(|member| member.directory != Member::NO_DIRECTORY);
+        let mut voters = self.members.get(&group)?.voters.iter().filter(|member| !member.incarnation.is_vacant());
         voters.find(|member| member.node == node).map(|member| member.replica)
     }
 
     /// The members of a group have changed; the replica on node `first` is the first to know.
     pub(super) fn on_members(&mut self, first: usize, group: GroupId, members: Members) {
         let is_good = |member: &&Member| self.nodes.iter().any(|node| node.id == member.node && !node.damaged);
-        let dismissed = members.voters.iter().filter(|member| member.directory == Member::NO_DIRECTORY).find(is_good);
+        let dismissed = members.voters.iter().filter(|member| member.incarnation.is_vacant()).find(is_good);
         if let Some(Member { node, .. }) = dismissed {
             let text = format!("{group} has dismissed {node}, whose disk has all that it ever had");
             return self.fail("members", Class::Safety, text);

@@ -380,8 +380,11 @@ fn l15_only_replicas_that_may_vote_make_a_healed_quorum() {
         let fakes = Fakes { abstains: Some(nodes[0]), ..ping_pong() };
         let mut world = World::new(&swarm, &fakes, Checkers::none(), &mut Rng::new(seed), 0);
         (0..world.nodes.len()).for_each(|node| world.start(node));
-        let member =
-            |host: &Node| Member { replica: ReplicaId(host.id.0.into()), node: host.id, directory: host.directory };
+        let member = |host: &Node| Member {
+            replica: ReplicaId(host.id.0.into()),
+            node: host.id,
+            incarnation: drachma_protocol::ids::Incarnation(host.directory.0),
+        };
         let members = Members::first(world.nodes.iter().map(member).collect());
         world.members.insert(group, members);
         world.heal();

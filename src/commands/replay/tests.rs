@@ -26,7 +26,7 @@ fn participants(transfer: Transfer) -> Participants {
 /// The log of a group of the sample, after its first leader's entry and one session.
 fn log(group: u16) -> Replay {
     let mut replay = Replay::new(Settings::by_range().genesis(GroupId(group)));
-    let member = |n| Member { replica: ReplicaId(n), node: NodeId(n as u16), directory: Default::default() };
+    let member = |n| Member { replica: ReplicaId(n), node: NodeId(n as u16), incarnation: Default::default() };
     let start = LeaderStart {
         ballot: BALLOT,
         members: Some((1..=3).map(member).collect()),

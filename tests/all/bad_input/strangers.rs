@@ -27,12 +27,12 @@ fn entry(content: Content) -> Bytes {
 
 /// Messages in the name of the leader of `ballot`, to a replica whose log ends at `slot`.
 fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
-    let (last, directory) = (Ballot { round: u64::MAX, ..ballot }, DirectoryId(0xe711));
+    let (last, incarnation) = (Ballot { round: u64::MAX, ..ballot }, drachma_protocol::ids::Incarnation(0xe711));
     let (accepted, length, chosen, reached) = (ballot, slot, Slot(slot.0 + 1), Some(slot));
     let learn = |entry| PaxosMessage::ChosenEntries(ChosenEntries { start: slot, entries: vec![entry], chosen });
     let start = LeaderStart { ballot: Ballot::default(), members: None, capacity: Capacity::default() };
     let forged = entry(Content::Commands(Vec::new()));
-    let prepare = Prepare { ballot: last, accepted, length, chosen, directory, reached, question: 0 };
+    let prepare = Prepare { ballot: last, accepted, length, chosen, incarnation, reached, question: 0 };
     let (higher, succession, acknowledged) = (Ballot { round: 1_000, ..ballot }, Vec::new(), Vec::new());
     let heartbeat = Heartbeat { ballot: higher, round: 1, length, chosen: slot, succession, acknowledged };
     let paxos = [
@@ -40,8 +40,8 @@ fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
         ("an entry that cannot be applied", learn(entry(Content::LeaderStart(start)))),
         ("an entry that was not chosen", learn(forged.clone())),
         ("an entry under the leader's ballot", PaxosMessage::Accept(Accept { ballot, slot, chosen, entry: forged })),
-        ("a foreign directory", PaxosMessage::Learner(Learner { ballot, directory, applied: Slot(1_000_000_000) })),
-        ("a refusal", PaxosMessage::Refused(Refused { ballot, promised: last, directory, accepted, reached })),
+        ("a foreign incarnation", PaxosMessage::Learner(Learner { ballot, incarnation, applied: Slot(1_000_000_000) })),
+        ("a refusal", PaxosMessage::Refused(Refused { ballot, promised: last, incarnation, accepted, reached })),
         ("the heartbeat of a false leader", PaxosMessage::Heartbeat(heartbeat)),
     ];
     let (txn, attempt) =

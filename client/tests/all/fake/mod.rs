@@ -243,7 +243,12 @@ impl Fake {
 }
 
 pub(crate) fn group(number: u16, nodes: &[u16]) -> GroupNodes {
-    GroupNodes { group: GroupId(number), nodes: nodes.iter().map(|node| NodeId(*node)).collect() }
+    GroupNodes {
+        group: GroupId(number),
+        nodes: nodes.iter().map(|node| NodeId(*node)).collect(),
+        read_only: Vec::new(),
+        witnesses: Vec::new(),
+    }
 }
 
 async fn serve(node: u16, connection: u64, stream: TcpStream, map: Arc<Mutex<MapDone>>, handler: Arc<Handler>) {

@@ -222,10 +222,10 @@ fn the_end_of_a_newer_attempt_ends_an_orphan_too() {
 
 #[test]
 fn members_and_leaders_are_recorded() {
-    use crate::ids::{DirectoryId, NodeId};
+    use crate::ids::{Incarnation, NodeId};
     use crate::model::Member;
     let mut ledger = Ledger::new(1, &genesis(G1, Limits::default()));
-    let member = |n| Member { replica: ReplicaId(n), node: NodeId(n as u16), directory: DirectoryId(u128::from(n)) };
+    let member = |n| Member { replica: ReplicaId(n), node: NodeId(n as u16), incarnation: Incarnation(u128::from(n)) };
     for (slot, members) in [Some(vec![member(1), member(2)]), None, Some(vec![member(3)])].into_iter().enumerate() {
         let ballot = Ballot { round: slot as u64 + 1, replica: ReplicaId(1) };
         let content = Content::LeaderStart(LeaderStart { ballot, members, capacity: Capacity::default() });

@@ -182,8 +182,8 @@ impl Candidate {
             None => (Ballot::default(), Slot(0), Slot(0)),
         };
         let reached = own.filter(|own| !own.promise.maybe_truncated).map(|own| own.promise.reached);
-        let (ballot, directory) = (self.ballot, config.directory);
-        let prepare = Prepare { ballot, accepted, length, chosen, directory, reached, question: 0 };
+        let (ballot, incarnation) = (self.ballot, config.incarnation);
+        let prepare = Prepare { ballot, accepted, length, chosen, incarnation, reached, question: 0 };
         cx.send(node, PaxosMessage::Prepare(prepare));
     }
 
@@ -200,7 +200,7 @@ impl Candidate {
             self.again = now + ASK_AGAIN;
             let own = cx.common.config.node;
             let is_open = |node: &NodeId| !self.promises.get(node).is_some_and(|partial| partial.whole);
-            let all = if is_open(&own) { vec![own] } else { cx.common.config.nodes.clone() };
+            let all = if is_open(&own) { vec![own] } else { cx.common.config.founders.clone() };
             for node in all.into_iter().filter(is_open) {
                 self.send_prepare(node, cx);
             }
@@ -250,7 +250,7 @@ impl Candidate {
         // The adopted log must continue the state that these members come from.
         self.note_applied(applied, applied, leader);
         let membership = &cx.common.membership;
-        self.promises.retain(|node, partial| membership.replica(*node, partial.promise.directory).is_some());
+        self.promises.retain(|node, partial| membership.replica(*node, partial.promise.incarnation).is_some());
         self.judge(cx)
     }
 
@@ -294,7 +294,7 @@ impl Candidate {
 
     /// Wins the election if a quorum has promised.
     fn count(&self, common: &Common) -> Next {
-        let replica = |(node, promise): (&NodeId, &Promise)| common.membership.replica(*node, promise.directory);
+        let replica = |(node, promise): (&NodeId, &Promise)| common.membership.replica(*node, promise.incarnation);
         let old_copies = self.old_copies(common);
         let sure = |node: &NodeId, promise: &Promise| {
             planted!(Bug::TruncatedLogVotes => true, else !promise.maybe_truncated) && !old_copies.contains(node)
@@ -340,7 +340,7 @@ impl Candidate {
     fn old_copies(&self, common: &Common) -> BTreeSet<NodeId> {
         let own = self.reached(common.config.node);
         let is_old = |(node, promise): &(&NodeId, &Promise)| {
-            let replica = common.membership.replica(**node, promise.directory);
+            let replica = common.membership.replica(**node, promise.incarnation);
             let shown = (promise.accepted, promise.reached);
             let contradicts = |replica| common.memory.contradicts(replica, self.ballot, shown, own);
             **node != common.config.node && !promise.maybe_truncated && replica.is_some_and(contradicts)
@@ -361,10 +361,10 @@ impl Candidate {
         assert_eq!(self.applied, start, "a leader knows the members, so it has applied all chosen entries");
         let first = start == Slot(0) && entries.is_empty();
         assert!(!first || all, "the first leader of a group has promises from all replicas");
-        let replica = |node: &NodeId, promise: &Promise| membership.replica(*node, promise.directory);
+        let replica = |node: &NodeId, promise: &Promise| membership.replica(*node, promise.incarnation);
         let members = first.then(|| {
             let member = |(node, promise): (&NodeId, &Promise)| {
-                Some(Member { replica: replica(node, promise)?, node: *node, directory: promise.directory })
+                Some(Member { replica: replica(node, promise)?, node: *node, incarnation: promise.incarnation })
             };
             self.whole().filter_map(member).collect()
         });

@@ -242,7 +242,7 @@ fn at(micros: i128) -> Date {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{Ballot, DirectoryId, GroupId, NodeId};
+    use crate::ids::{Ballot, GroupId, Incarnation, NodeId};
     use crate::message::command::Capacity;
     use crate::model::{Member, Members};
     use crate::paxos::{Leader, LeaderConfig};
@@ -254,12 +254,13 @@ mod tests {
     /// The state of a leader in a group with this many members, at 5 s.
     fn common(count: u32) -> Common {
         let nodes: Vec<NodeId> = (1..=count as u16).map(NodeId).collect();
-        let member = |id: u32| Member { replica: ReplicaId(id), node: NodeId(id as u16), directory: DirectoryId(1) };
+        let member = |id: u32| Member { replica: ReplicaId(id), node: NodeId(id as u16), incarnation: Incarnation(1) };
         let mut common = Leader::new(LeaderConfig {
             node: NodeId(1),
             group: GroupId(1),
-            nodes,
-            directory: DirectoryId(1),
+            may_found: true,
+            founders: nodes,
+            incarnation: Incarnation(1),
             heartbeat: Span(0),
             leader_timeout: Span::from_millis(250),
             promise: Ballot::default(),
@@ -267,7 +268,11 @@ mod tests {
             seed: 1,
         })
         .common;
-        common.membership.apply(Members { last: ReplicaId(count), voters: (1..=count).map(member).collect() });
+        common.membership.apply(Members {
+            last: ReplicaId(count),
+            voters: (1..=count).map(member).collect(),
+            ..Members::default()
+        });
         common.now = Time(5 * SECOND);
         common
     }

@@ -66,17 +66,17 @@ pub(super) enum Next {
 impl Common {
     /// This replica's id; `None` if its directory is not a member of the group.
     pub(super) fn me(&self) -> Option<ReplicaId> {
-        self.membership.replica(self.config.node, self.config.directory)
+        self.membership.replica(self.config.node, self.config.incarnation)
     }
 
     pub(super) fn others(&self) -> impl Iterator<Item = NodeId> + use<'_> {
-        self.config.nodes.iter().copied().filter(|node| *node != self.config.node)
+        self.config.founders.iter().copied().filter(|node| *node != self.config.node)
     }
 
     /// Whether this many nodes are a majority of the group's. Only for hints and suspicions; all decisions depend on
     /// the members.
     pub(super) fn is_majority(&self, nodes: usize) -> bool {
-        Quorum::new(self.config.nodes.len()).is_quorum(nodes)
+        Quorum::new(self.config.founders.len()).is_quorum(nodes)
     }
 
     /// The response to requests that require the leader.
@@ -100,7 +100,7 @@ impl Common {
 
     /// The member that refuses, and the last accepted ballot and length in its refusal, if any.
     pub(super) fn shown_by(&self, node: NodeId, refused: &Refused) -> Option<(ReplicaId, Reached)> {
-        let replica = self.membership.replica(node, refused.directory)?;
+        let replica = self.membership.replica(node, refused.incarnation)?;
         Some((replica, (refused.accepted, refused.reached?)))
     }
 }

@@ -175,7 +175,7 @@ impl Context<'_> {
 
 #[cfg(test)]
 mod tests {
-    use crate::ids::{Ballot, DirectoryId, GroupId, NodeId, ReplicaId, Slot};
+    use crate::ids::{Ballot, GroupId, Incarnation, NodeId, ReplicaId, Slot};
     use crate::message::address::{Address, RoleKind};
     use crate::message::command::Capacity;
     use crate::message::local::{HeartbeatSeen, LocalMessage, MembersApplied};
@@ -196,14 +196,15 @@ mod tests {
         let member = |node: &NodeId| Member {
             replica: ReplicaId(node.0.into()),
             node: *node,
-            directory: DirectoryId(node.0.into()),
+            incarnation: Incarnation(node.0.into()),
         };
         let members = Members::first(nodes.iter().map(member).collect());
         let mut leader = Leader::new(LeaderConfig {
             node: NodeId(1),
             group: GroupId(1),
-            nodes,
-            directory: DirectoryId(1),
+            may_found: true,
+            founders: nodes,
+            incarnation: Incarnation(1),
             heartbeat: Span::from_millis(50),
             leader_timeout: Span::from_millis(300),
             promise: highest,

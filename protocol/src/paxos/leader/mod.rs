@@ -14,7 +14,7 @@ mod leading;
 mod planted;
 mod summary;
 
-use crate::ids::{Ballot, DirectoryId, GroupId, NodeId, Origin};
+use crate::ids::{Ballot, GroupId, Incarnation, NodeId, Origin};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, Request, Response};
 use crate::message::command::{Capacity, Entry};
@@ -44,9 +44,11 @@ pub struct LeaderConfig {
     /// The group.
     pub group: GroupId,
     /// The nodes of the group's first members, in the order of their replica ids.
-    pub nodes: Vec<NodeId>,
-    /// Its node's data directory.
-    pub directory: DirectoryId,
+    pub founders: Vec<NodeId>,
+    /// Whether the group is not known to have begun. Otherwise replicas with empty logs elect nobody (hazard G35).
+    pub may_found: bool,
+    /// The id of the group's replica on this node.
+    pub incarnation: Incarnation,
     /// Interval between heartbeats.
     pub heartbeat: Span,
     /// Silence after which a leader is suspected. Increases with measured delays.
@@ -86,11 +88,11 @@ impl Leader {
     pub fn new(config: LeaderConfig) -> Leader {
         let mut rng = Rng::new(config.seed);
         // The first members have staggered timeouts, so that a new group's first election has a single candidate.
-        let place = config.nodes.iter().position(|node| *node == config.node).expect("a node of the group") as u64;
+        let place = config.founders.iter().position(|node| *node == config.node).expect("a node of the group") as u64;
         let patience = config.leader_timeout.0 / 4 * place + rng.below(config.leader_timeout.0 / 8 + 1);
         let until = Time(0) + config.heartbeat + Span(patience);
         let common = Common {
-            membership: Membership::new(config.nodes.clone()),
+            membership: Membership::new(config.founders.clone()),
             memory: Memory::default(),
             rng,
             now: Time(0),
@@ -189,7 +191,7 @@ impl Leader {
 
     fn on_paxos(&mut self, from: Address, message: PaxosMessage, effects: &mut Effects) -> Next {
         let common = &mut self.common;
-        if from.group != common.config.group || !common.config.nodes.contains(&from.node) {
+        if from.group != common.config.group || !common.config.founders.contains(&from.node) {
             effects.trace(Event::IgnoreNonMember, || format!("{} from {from:?}", message.kind()));
             return Next::Stay;
         }
@@ -234,7 +236,7 @@ impl Leader {
 
     fn on_promise(&mut self, node: NodeId, promise: Promise, effects: &mut Effects) -> Next {
         let (state, mut cx) = self.parts(effects);
-        let Some(voter) = cx.common.membership.replica(node, promise.directory) else {
+        let Some(voter) = cx.common.membership.replica(node, promise.incarnation) else {
             let detail = format!("{node} promises with a directory that was not admitted");
             cx.effects.note(Event::IgnoreNotMember, detail);
             if let LeaderState::Leading(leading) = state {
@@ -451,6 +453,7 @@ impl Role for Leader {
             | Input::SnapshotRead { .. }
             | Input::TaskDone
             | Input::Clock(_)
+            | Input::Groups(_)
             | Input::SnapshotDue => {
                 effects.trace(Event::IgnoreMisdirected, || "disk".to_owned());
                 Next::Stay

@@ -52,6 +52,8 @@ impl Leader {
             elections: common.elections,
             clocks: None,
             differ: Vec::new(),
+            members: common.membership.known().cloned(),
+            followers: Vec::new(),
         };
         match &self.state {
             LeaderState::Following { .. } => status,

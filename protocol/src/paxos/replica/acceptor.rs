@@ -176,7 +176,7 @@ impl Acceptor {
                 entries,
                 last: index + 1 == count,
                 maybe_truncated: self.maybe_truncated,
-                directory: cx.common.config.directory,
+                incarnation: cx.common.config.incarnation,
                 clock: cx.common.clock(),
                 reached: self.reached,
                 question: prepare.question,
@@ -202,9 +202,9 @@ impl Acceptor {
 
     /// Refuses a candidate's or leader's ballot, because it is not the promised one.
     pub(super) fn refuse(&self, node: NodeId, ballot: Ballot, led: Ballot, cx: &mut Context<'_>) {
-        let (promised, directory, accepted) = (self.highest_known(led), cx.common.config.directory, self.accepted);
+        let (promised, incarnation, accepted) = (self.highest_known(led), cx.common.config.incarnation, self.accepted);
         let reached = (!self.maybe_truncated).then_some(self.reached);
-        let refused = Refused { ballot, promised, directory, accepted, reached };
+        let refused = Refused { ballot, promised, incarnation, accepted, reached };
         cx.send_leader(node, PaxosMessage::Refused(refused));
     }
 

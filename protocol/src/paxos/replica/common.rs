@@ -42,9 +42,9 @@ pub(super) struct Context<'a> {
 
 impl Common {
     pub(super) fn new(config: ReplicaConfig) -> Common {
-        let membership = Membership::new(config.nodes.clone());
+        let membership = Membership::new(config.founders.clone());
         Common {
-            me: membership.replica(config.node, config.directory),
+            me: membership.replica(config.node, config.incarnation),
             membership,
             now: Time(0),
             clock: (Date(0), Time(0)),
@@ -73,12 +73,12 @@ impl Common {
 
     pub(super) fn set_members(&mut self, members: Members) {
         self.membership.apply(members);
-        self.me = self.membership.replica(self.config.node, self.config.directory);
+        self.me = self.membership.replica(self.config.node, self.config.incarnation);
     }
 
     /// Whether a candidate is a member with its admitted directory, as far as this replica knows.
     pub(super) fn admits(&self, node: NodeId, prepare: &Prepare) -> bool {
-        let is_member = || self.membership.replica(node, prepare.directory) == Some(prepare.ballot.replica);
+        let is_member = || self.membership.replica(node, prepare.incarnation) == Some(prepare.ballot.replica);
         // Before the first entry, other replicas know, and no candidate wins without them.
         planted!(Bug::NonMemberVotes => true, else self.membership.known().is_none() || is_member())
     }
@@ -89,7 +89,7 @@ impl Common {
     }
 
     pub(super) fn others(&self) -> impl Iterator<Item = NodeId> + use<'_> {
-        self.config.nodes.iter().copied().filter(|node| *node != self.config.node)
+        self.config.founders.iter().copied().filter(|node| *node != self.config.node)
     }
 
     /// The response to requests that require the leader.

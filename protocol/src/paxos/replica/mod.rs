@@ -24,7 +24,7 @@ mod snapshot_transfer;
 mod snapshots;
 mod summary;
 
-use crate::ids::{Ballot, DirectoryId, GroupId, NodeId, Origin, Slot};
+use crate::ids::{Ballot, GroupId, Incarnation, NodeId, Origin, Slot};
 use crate::ledger::{Genesis, Ledger};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, CancelCall, OutcomeDone, Request, Response, Why};
@@ -57,9 +57,9 @@ pub struct ReplicaConfig {
     /// Its group.
     pub group: GroupId,
     /// The nodes of the group's first members, in the order of their replica ids.
-    pub nodes: Vec<NodeId>,
-    /// Its node's data directory.
-    pub directory: DirectoryId,
+    pub founders: Vec<NodeId>,
+    /// The id of the group's replica on this node.
+    pub incarnation: Incarnation,
     /// The initial state of the group.
     pub genesis: Genesis,
     /// A snapshot is taken after about this many bytes of applied entries.
@@ -154,7 +154,7 @@ impl Replica {
     }
 
     fn on_paxos(&mut self, from: Address, message: PaxosMessage, effects: &mut Effects) {
-        if from.group != self.common.config.group || !self.common.config.nodes.contains(&from.node) {
+        if from.group != self.common.config.group || !self.common.config.founders.contains(&from.node) {
             effects.trace(Event::IgnoreNonMember, || format!("{} from {from:?}", message.kind()));
             return;
         }
@@ -250,7 +250,7 @@ impl Replica {
         cx.effects.send_local(RoleKind::Leader, LocalMessage::HeartbeatSeen(heard));
         if cx.common.me.is_none() {
             // A replica that is not a member does not confirm the leader. It learns, and reports its progress.
-            let report = LearnerReport { ballot, directory: cx.common.config.directory, applied: ledger.applied() };
+            let report = LearnerReport { ballot, incarnation: cx.common.config.incarnation, applied: ledger.applied() };
             return cx.send_leader(node, PaxosMessage::Learner(report));
         }
         if !planted!(Bug::HeartbeatBelowPromise => true, else acceptor.has_promised(node, ballot, led, cx)) {
@@ -356,6 +356,7 @@ impl Role for Replica {
                     self.retry_catch_up(effects);
                 }
             }
+            Input::Groups(_) => effects.trace(Event::IgnoreMisdirected, || "groups".to_owned()),
             Input::Clock(date) => self.common.set_clock(date),
             Input::Timer => {
                 self.retry_catch_up(effects);

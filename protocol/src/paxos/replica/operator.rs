@@ -37,6 +37,7 @@ impl Replica {
 
     fn status(&self) -> ReplicaStatus {
         let (acceptor, ledger) = (&self.acceptor, &self.executor.ledger);
+        let witness = self.common.config.incarnation.is_witness();
         ReplicaStatus {
             promise: acceptor.promise(),
             accepted: acceptor.accepted(),
@@ -44,7 +45,13 @@ impl Replica {
             chosen: acceptor.log().chosen(),
             applied: ledger.applied(),
             maybe_truncated: acceptor.is_maybe_truncated(),
-            foreign: self.common.me.is_none(),
+            foreign: self.common.me.is_none() && !witness,
+            witness,
+            start: self.snapshots.start(),
+            read_only: ledger
+                .view()
+                .members()
+                .is_some_and(|members| members.read_only.contains(&self.common.config.node)),
             capacity: ledger.view().capacity(),
             used: ledger.view().used(),
             announced: self.common.announced,

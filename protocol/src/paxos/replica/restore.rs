@@ -58,7 +58,7 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{AccountId, Ballot, DirectoryId, Epoch, GroupId, ReplicaId, TransferId};
+    use crate::ids::{AccountId, Ballot, Epoch, GroupId, Incarnation, ReplicaId, TransferId};
     use crate::ledger::{Genesis, Ledger, Limits};
     use crate::message::address::{Address, RoleKind};
     use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT, LeaderStart};
@@ -105,7 +105,7 @@ mod tests {
 
     fn log() -> Vec<Bytes> {
         let member =
-            |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), directory: DirectoryId(n.into()) };
+            |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(n.into()) };
         let ballot = Ballot { round: 1, replica: ReplicaId(1) };
         let start = LeaderStart {
             ballot,
@@ -127,12 +127,12 @@ mod tests {
             expected.begin(Slot(slot), entry.clone());
             assert!(expected.apply(usize::MAX, &mut Vec::new()));
         }
-        let (node, directory, nodes) = (NodeId(3), DirectoryId(3), (1..=3).map(NodeId).collect());
+        let (node, incarnation, nodes) = (NodeId(3), Incarnation(3), (1..=3).map(NodeId).collect());
         let config = ReplicaConfig {
             node,
             group: GROUP,
-            nodes,
-            directory,
+            founders: nodes,
+            incarnation,
             genesis: genesis(),
             snapshot_every: u64::MAX,
             parts: 16,

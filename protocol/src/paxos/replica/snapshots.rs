@@ -89,7 +89,7 @@ impl OwnSnapshots {
 
     /// The number of bytes to apply between two snapshots. Replicas take turns, and the leader comes last.
     fn patience(&self, common: &Common) -> u64 {
-        let nodes = &common.config.nodes;
+        let nodes = &common.config.founders;
         let place = |node: NodeId| nodes.iter().position(|other| *other == node).unwrap_or(0);
         let leader = common.leader_node().map_or(0, place);
         let turn = (place(common.config.node) + nodes.len() - leader - 1) % nodes.len();

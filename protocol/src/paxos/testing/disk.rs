@@ -17,7 +17,7 @@ use super::{GROUP, genesis};
 /// Records in order. Those up to `synced` survive a crash.
 #[derive(Default)]
 pub(super) struct Disk {
-    pub(super) directory: u128,
+    pub(super) incarnation: u128,
     pub(super) records: Vec<Record>,
     pub(super) synced: usize,
     // Set if the end is unreadable; true if that part was synced.
@@ -98,7 +98,7 @@ impl Disk {
     /// the original.
     pub(super) fn copy(&self) -> Disk {
         Disk {
-            directory: self.directory,
+            incarnation: self.incarnation,
             records: self.records[..self.synced].to_vec(),
             synced: self.synced,
             starts: self.starts + 50,

@@ -218,7 +218,12 @@ pub(crate) fn map_done() -> impl Strategy<Value = MapDone> {
     let layout = prop_oneof![vec(range, 0..20).prop_map(Layout::Range), hash];
     let map = (epoch(), layout, vec(group_id(), 0..20), vec(u64s().prop_map(Term), 0..20))
         .prop_map(|(epoch, layout, owners, terms)| ShardMap { epoch, layout, owners, terms });
-    let groups = (group_id(), vec(node(), 0..7)).prop_map(|(group, nodes)| GroupNodes { group, nodes });
+    let groups = (group_id(), vec(node(), 0..7)).prop_map(|(group, nodes)| GroupNodes {
+        group,
+        nodes,
+        read_only: Vec::new(),
+        witnesses: Vec::new(),
+    });
     let nodes = (node(), text()).prop_map(|(node, address)| NodeAddress { node, address });
     (map, vec(groups, 0..5), vec(nodes, 0..5), text()).prop_map(|(map, groups, nodes, name)| MapDone {
         map,
@@ -283,7 +288,7 @@ prop_compose! {
         waiting in u64s(), in_flight in u64s(), elections in u64s(), clocks in option::of(clocks()),
         differ in vec(node(), 0..7),
     ) -> LeaderStatus {
-        LeaderStatus { phase, ballot, leader, no_quorum, waiting, in_flight, elections, clocks, differ }
+        LeaderStatus { phase, ballot, leader, no_quorum, waiting, in_flight, elections, clocks, differ, followers: Vec::new(), members: None }
     }
 }
 
@@ -303,7 +308,7 @@ prop_compose! {
         maybe_truncated in any::<bool>(), foreign in any::<bool>(), capacity in capacity(), used in capacity(),
         announced in option::of(slot()),
     ) -> ReplicaStatus {
-        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity, used, announced }
+        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity, used, announced, read_only: false, start: Slot(0), witness: false }
     }
 }
 

@@ -39,9 +39,15 @@ prop_compose! {
 
 // Boxed, here and below, because a strategy contains all its parts, which would overflow the stack in debug builds.
 fn content() -> BoxedStrategy<Content> {
-    let member =
-        || (replica(), node(), directory()).prop_map(|(replica, node, directory)| Member { replica, node, directory });
-    let members = (replica(), vec(member(), 0..7)).prop_map(|(last, voters)| Members { last, voters });
+    let member = || {
+        (replica(), node(), incarnation()).prop_map(|(replica, node, incarnation)| Member {
+            replica,
+            node,
+            incarnation,
+        })
+    };
+    let members =
+        (replica(), vec(member(), 0..7)).prop_map(|(last, voters)| Members { last, voters, ..Members::default() });
     prop_oneof![
         members.prop_map(Content::Members),
         (ballot(), option::of(vec(member(), 0..7)), capacity())
@@ -225,9 +231,9 @@ fn election() -> impl Strategy<Value = PaxosMessage> {
             lost,
             ballot
         })),
-        (ballot(), ballot(), slot(), slot(), directory(), option::of(slot()), u64s()).prop_map(
-            |(ballot, accepted, length, chosen, directory, reached, question)| {
-                PaxosMessage::Prepare(Prepare { ballot, accepted, length, chosen, directory, reached, question })
+        (ballot(), ballot(), slot(), slot(), incarnation(), option::of(slot()), u64s()).prop_map(
+            |(ballot, accepted, length, chosen, incarnation, reached, question)| {
+                PaxosMessage::Prepare(Prepare { ballot, accepted, length, chosen, incarnation, reached, question })
             }
         ),
         promise().prop_map(|promise| PaxosMessage::Promise(durable(&promise))),
@@ -242,11 +248,11 @@ fn election() -> impl Strategy<Value = PaxosMessage> {
 prop_compose! {
     fn promise()(
         (ballot, accepted) in (ballot(), ballot()), (length, chosen, start) in (slot(), slot(), slot()),
-        entries in entries(), last in any::<bool>(), maybe_truncated in any::<bool>(), directory in directory(), clock in date(),
+        entries in entries(), last in any::<bool>(), maybe_truncated in any::<bool>(), incarnation in incarnation(), clock in date(),
         (reached, question, life, recovered) in (slot(), u64s(), u64s(), ballot()),
     ) -> paxos::Promise {
         paxos::Promise {
-            ballot, accepted, length, chosen, start, entries, last, maybe_truncated, directory, clock, reached, question,
+            ballot, accepted, length, chosen, start, entries, last, maybe_truncated, incarnation, clock, reached, question,
             life, recovered,
         }
     }
@@ -278,9 +284,9 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
                 PaxosMessage::HeartbeatAck(HeartbeatAck { ballot, round, chosen, life, clock, digest })
             }
         ),
-        (ballot(), directory(), slot()).prop_map(|(ballot, directory, applied)| PaxosMessage::Learner(Learner {
+        (ballot(), incarnation(), slot()).prop_map(|(ballot, incarnation, applied)| PaxosMessage::Learner(Learner {
             ballot,
-            directory,
+            incarnation,
             applied
         })),
     ]
@@ -289,9 +295,9 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
 fn catching_up() -> impl Strategy<Value = PaxosMessage> {
     use paxos::{ChosenEntries, FetchChosen, FetchSnapshot, Missing, Refused, SnapshotPiece};
     prop_oneof![
-        (ballot(), ballot(), directory(), ballot(), option::of(slot())).prop_map(
-            |(ballot, promised, directory, accepted, reached)| {
-                PaxosMessage::Refused(Refused { ballot, promised, directory, accepted, reached })
+        (ballot(), ballot(), incarnation(), ballot(), option::of(slot())).prop_map(
+            |(ballot, promised, incarnation, accepted, reached)| {
+                PaxosMessage::Refused(Refused { ballot, promised, incarnation, accepted, reached })
             }
         ),
         (ballot(), any::<bool>(), slot(), u64s()).prop_map(|(ballot, synchronised, from, life)| {

@@ -7,8 +7,8 @@ mod operations;
 
 use bytes::Bytes;
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, ClusterId, DirectoryId, Epoch, GroupId, NodeId, ReplicaId, Session, SessionId,
-    ShardId, Slot, Term, TransferId, TxnId,
+    AccountId, Age, Attempt, Ballot, ClusterId, DirectoryId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, Session,
+    SessionId, ShardId, Slot, Term, TransferId, TxnId,
 };
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
@@ -74,6 +74,7 @@ ids! {
     transfer_id: u128s => TransferId,
     session_id: u128s => SessionId,
     cluster: u128s => ClusterId,
+    incarnation: u128s => Incarnation,
     directory: u128s => DirectoryId,
     span: u64s => Span,
     log_time: u64s => LogTime,

@@ -1,7 +1,7 @@
 //! Tests the checkers of properties 1 to 3, which concern disks and applied entries.
 
 use drachma_protocol::durable::{Durable, Gate};
-use drachma_protocol::ids::{Ballot, DirectoryId, ReplicaId};
+use drachma_protocol::ids::{Ballot, Incarnation, ReplicaId};
 use drachma_protocol::message::command::LeaderStart;
 use drachma_protocol::message::paxos::{Accepted, Commit, HeartbeatAck, PaxosMessage, Prepare, Promise, Synchronise};
 use drachma_protocol::model::{Member, Members};
@@ -166,7 +166,7 @@ fn what_is_told_before_it_is_on_disk_is_found() {
             disks.syncs(1);
         }
         let (ballot, accepted, slot) = (ballot(3, 2), Ballot::default(), Slot(0));
-        let (entries, directory) = (Vec::new(), DirectoryId(1));
+        let (entries, incarnation) = (Vec::new(), Incarnation(1));
         let promise = Promise {
             ballot,
             accepted,
@@ -176,7 +176,7 @@ fn what_is_told_before_it_is_on_disk_is_found() {
             entries,
             last: true,
             maybe_truncated: false,
-            directory,
+            incarnation,
             clock: Date(0),
             reached: slot,
             question: 0,
@@ -205,9 +205,9 @@ fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
         if is_synced {
             disks.syncs(1);
         }
-        let (accepted, slot, directory) = (Ballot::default(), Slot(0), Shape::directory(NodeId(1)));
+        let (accepted, slot, incarnation) = (Ballot::default(), Slot(0), Incarnation(Shape::directory(NodeId(1)).0));
         let (ballot, reached, question) = (ballot(3, 1), Some(slot), 0);
-        let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, directory, reached, question };
+        let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, question };
         disks.sends(1, RoleKind::Leader, PaxosMessage::Prepare(prepare));
         disks.found()
     };
@@ -247,9 +247,9 @@ fn an_old_copy_may_stand_under_a_ballot_that_it_has_led_but_not_lead() {
         disks.sends(1, RoleKind::Leader, commit.clone());
         disks.recovers(1, if is_old_copy { recovered(0, 0, 0, "") } else { recovered(3, 0, 0, "") }, is_old_copy);
         disks.stores(1, Record::Promise(ballot(3, 1)));
-        let (accepted, slot, directory) = (Ballot::default(), Slot(0), Shape::directory(NodeId(1)));
+        let (accepted, slot, incarnation) = (Ballot::default(), Slot(0), Incarnation(Shape::directory(NodeId(1)).0));
         let (ballot, reached, question) = (ballot(3, 1), Some(slot), 0);
-        let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, directory, reached, question };
+        let prepare = Prepare { ballot, accepted, length: slot, chosen: slot, incarnation, reached, question };
         disks.sends(1, RoleKind::Leader, if leads { commit } else { PaxosMessage::Prepare(prepare) });
         disks.found()
     };
@@ -427,7 +427,7 @@ fn elected(promises: &[(u16, u128, bool)], to: u16) -> Vec<&'static str> {
 fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) -> Vec<&'static str> {
     let mut story = Story::new();
     let member =
-        |n: u16| Member { replica: ReplicaId(u32::from(n)), node: NodeId(n), directory: DirectoryId(u128::from(n)) };
+        |n: u16| Member { replica: ReplicaId(u32::from(n)), node: NodeId(n), incarnation: Incarnation(u128::from(n)) };
     let members = Some((1..=3).map(member).collect());
     let content = Content::LeaderStart(LeaderStart {
         ballot: ballot(1, 1),
@@ -442,8 +442,8 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
         }
         checker.on_entry(&Chosen { group: G1, slot, entry: &first })?;
         let Some(has_applied) = change else { return Ok(()) };
-        let new = Member { directory: DirectoryId(33), replica: ReplicaId(4), ..member(3) };
-        let members = Members { last: new.replica, voters: vec![member(1), member(2), new] };
+        let new = Member { incarnation: Incarnation(33), replica: ReplicaId(4), ..member(3) };
+        let members = Members { last: new.replica, voters: vec![member(1), member(2), new], ..Members::default() };
         let change = Entry { content: Content::Members(members), ..first.clone() };
         checker.on_entry(&Chosen { group: G1, slot: Slot(1), entry: &change })?;
         let until = Slot(1 + u64::from(has_applied));
@@ -459,7 +459,7 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
             checker.on_message(&Sent { from, to, message: &message, bytes: 1, at: 0 })
         });
     };
-    for (node, directory, maybe_truncated) in promises {
+    for (node, incarnation, maybe_truncated) in promises {
         let promise = Promise {
             ballot: ballot(2, 1),
             accepted: Ballot::default(),
@@ -469,7 +469,7 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
             entries: Vec::new(),
             last: true,
             maybe_truncated: *maybe_truncated,
-            directory: DirectoryId(*directory),
+            incarnation: Incarnation(*incarnation),
             clock: Date(0),
             reached: slot,
             question: 0,

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use drachma_protocol::ids::{Ballot, DirectoryId, GroupId, ReplicaId, TxnId};
+use drachma_protocol::ids::{Ballot, GroupId, Incarnation, ReplicaId, TxnId};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::client::Why;
 use drachma_protocol::message::command::{Content, Entry, FORMAT, LeaderStart};
@@ -134,7 +134,7 @@ impl Books {
         let member = |place: usize| Member {
             replica: ReplicaId(place as u32 + 1),
             node: node_id(2 * group + place),
-            directory: DirectoryId(place as u128 + 1),
+            incarnation: Incarnation(place as u128 + 1),
         };
         let members = self.ledger.view().members().is_none().then(|| vec![member(0), member(1)]);
         Content::LeaderStart(LeaderStart {

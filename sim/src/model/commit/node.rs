@@ -279,6 +279,7 @@ impl Node {
                 Effect::Reply { to, response } => {
                     said.push(Said::Answer(to.correlation as u8, answer(&response)));
                 }
+                Effect::Group(_) => {}
                 Effect::Continue => again = true,
                 Effect::Send { .. }
                 | Effect::Owners(_)

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use drachma_protocol::ids::{AccountId, Ballot, DirectoryId, Epoch, GroupId, NodeId, Origin, Slot, TransferId};
+use drachma_protocol::ids::{AccountId, Ballot, Epoch, GroupId, Incarnation, NodeId, Origin, Slot, TransferId};
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
@@ -106,13 +106,14 @@ impl Node {
 
     fn start(id: NodeId, disk: Disk, starts: u64, drive: Drive) -> (Node, Vec<Said>) {
         let recovered = disk.recovered();
-        let directory = DirectoryId(u128::from(id.0));
+        let incarnation = Incarnation(u128::from(id.0));
         let seed = u64::from(id.0) + 100 * (starts + 1);
         let leader = Leader::new(LeaderConfig {
             node: id,
             group: GROUP,
-            nodes: NODES.to_vec(),
-            directory,
+            may_found: true,
+            founders: NODES.to_vec(),
+            incarnation,
             heartbeat: Span::from_millis(50),
             leader_timeout: Span::from_millis(250),
             promise: recovered.promise,
@@ -122,8 +123,16 @@ impl Node {
         let (group, nodes) = (GROUP, NODES.to_vec());
         // Every state has its own copy, so it is kept small.
         let (snapshot_every, parts) = (u64::MAX, 1);
-        let config =
-            ReplicaConfig { node: id, group, nodes, directory, genesis: genesis(), snapshot_every, parts, seed };
+        let config = ReplicaConfig {
+            node: id,
+            group,
+            founders: nodes,
+            incarnation,
+            genesis: genesis(),
+            snapshot_every,
+            parts,
+            seed,
+        };
         let replica = Replica::new(config, recovered);
         let mut node = Node { id, leader, replica, disk, now: Time(0), starts };
         let said = node.run(drive, false, VecDeque::from([(RoleKind::Replica, Input::Turn)]));
@@ -271,6 +280,7 @@ impl Run<'_> {
                 unreachable!("a model's log is short")
             }
             Effect::Reply { .. } | Effect::Trace(_) | Effect::Owners(_) => {}
+            Effect::Group(_) => {}
             Effect::Continue => self.again = true,
         }
     }

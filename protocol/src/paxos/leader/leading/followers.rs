@@ -102,7 +102,7 @@ impl Life {
 impl Followers {
     /// No promises yet.
     pub(super) fn new(common: &Common) -> Followers {
-        let all = common.config.nodes.iter().map(|node| (*node, Follower::new(common.now))).collect();
+        let all = common.config.founders.iter().map(|node| (*node, Follower::new(common.now))).collect();
         Followers { own: common.config.node, all, questions: 0 }
     }
 
@@ -293,7 +293,7 @@ impl Followers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::DirectoryId;
+    use crate::ids::Incarnation;
     use crate::time::Date;
 
     fn promise(question: u64, life: u64) -> Promise {
@@ -306,7 +306,7 @@ mod tests {
             entries: Vec::new(),
             last: true,
             maybe_truncated: false,
-            directory: DirectoryId(1),
+            incarnation: Incarnation(1),
             clock: Date(0),
             reached: Slot(0),
             question,

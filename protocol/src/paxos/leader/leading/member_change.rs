@@ -19,12 +19,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{DirectoryId, NodeId, Origin, Slot};
+use crate::ids::{Incarnation, NodeId, Origin, Slot};
 use crate::message::client::Response;
 use crate::message::command::Content;
 use crate::message::operator::{OperatorAnswer, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd};
 use crate::message::paxos::Learner;
-use crate::model::Member;
 use crate::paxos::leader::common::{Common, Context};
 use crate::role::Event;
 use crate::time::{Span, Time};
@@ -39,7 +38,7 @@ const REQUESTERS_LIMIT: usize = 64;
 /// A directory on a node of the group that is not a member.
 #[derive(Clone, Copy, Debug)]
 struct NonMember {
-    directory: DirectoryId,
+    incarnation: Incarnation,
     applied: Slot,
     heard: Time,
 }
@@ -48,7 +47,7 @@ struct NonMember {
 #[derive(Clone, Debug)]
 struct MemberChange {
     node: NodeId,
-    directory: DirectoryId,
+    incarnation: Incarnation,
     requesters: Vec<Origin>,
     step: Step,
 }
@@ -78,7 +77,7 @@ enum Action {
 impl MemberChange {
     /// Whether the change only removes a member.
     fn is_dismissal(&self) -> bool {
-        self.directory == Member::NO_DIRECTORY
+        self.incarnation == Incarnation(0)
     }
 }
 
@@ -132,7 +131,7 @@ impl MemberChanges {
             return false;
         }
         let node = call.node;
-        let end = if !cx.common.config.nodes.contains(&node) {
+        let end = if !cx.common.config.founders.contains(&node) {
             ReplaceDiskEnd::NotMember
         } else if let Some(open) = &mut self.open {
             if open.node == node && !open.is_dismissal() && open.requesters.len() < REQUESTERS_LIMIT {
@@ -140,10 +139,10 @@ impl MemberChanges {
                 return false;
             }
             ReplaceDiskEnd::Busy
-        } else if let Some(NonMember { directory, .. }) = self.non_member(cx.common, node) {
+        } else if let Some(NonMember { incarnation, .. }) = self.non_member(cx.common, node) {
             let step = Step::Learn { target: replication.log().chosen(), since: cx.common.now };
-            self.open = Some(MemberChange { node, directory, requesters: vec![origin], step });
-            cx.effects.note(Event::Admit, format!("{node} with directory {directory}"));
+            self.open = Some(MemberChange { node, incarnation, requesters: vec![origin], step });
+            cx.effects.note(Event::Admit, format!("{node} with directory {incarnation}"));
             return true;
         } else if replication.followers.hears(cx.common, node) {
             ReplaceDiskEnd::Already
@@ -162,9 +161,9 @@ impl MemberChanges {
         replication: &Replication,
         cx: &mut Context<'_>,
     ) {
-        let Learner { directory, applied, .. } = *learner;
-        if cx.common.membership.replica(node, directory).is_none() {
-            self.non_members.insert(node, NonMember { directory, applied, heard: cx.common.now });
+        let Learner { incarnation, applied, .. } = *learner;
+        if cx.common.membership.replica(node, incarnation).is_none() {
+            self.non_members.insert(node, NonMember { incarnation, applied, heard: cx.common.now });
         } else if applied < replication.log().chosen() {
             // It is a member, but does not know it yet. If it promised before it knew the members, no other replica
             // tells it.
@@ -202,8 +201,8 @@ impl MemberChanges {
         let Some(node) = self.old_copies.first().copied() else { return };
         let is_ready = self.open.is_none() && replication.is_serving();
         if is_ready && replication.followers.hears_quorum(&common.membership, common) {
-            let directory = Member::NO_DIRECTORY;
-            self.open = Some(MemberChange { node, directory, requesters: Vec::new(), step: Step::Drain });
+            let incarnation = Incarnation(0);
+            self.open = Some(MemberChange { node, incarnation, requesters: Vec::new(), step: Step::Drain });
         }
     }
 
@@ -216,7 +215,7 @@ impl MemberChanges {
     ) -> Action {
         let (now, timeout) = (common.now, common.config.leader_timeout);
         let non_member = self.non_member(common, open.node);
-        let non_member = non_member.filter(|non_member| non_member.directory == open.directory);
+        let non_member = non_member.filter(|non_member| non_member.incarnation == open.incarnation);
         let drained = replication.in_flight() == 0 && replication.is_serving();
         match (open.step, non_member) {
             (Step::Change, _) => Action::Wait,
@@ -244,7 +243,7 @@ impl MemberChanges {
         assert_eq!(replication.in_flight(), 0, "all entries before a member change are chosen");
         assert!(self.is_exclusive(), "nothing follows a member change");
         let (Some(open), Some(known)) = (&self.open, cx.common.membership.known()) else { return false };
-        let members = known.admit(open.node, open.directory);
+        let members = known.admit(open.node, open.incarnation);
         let next = cx.common.membership.with(members.clone());
         if !replication.followers.hears_quorum(&next, cx.common) {
             return self.end(ReplaceDiskEnd::NoQuorum, replication, cx);
@@ -272,14 +271,14 @@ impl MemberChanges {
     /// being synchronised. Returns whether other entries can be proposed again.
     pub(super) fn on_applied(&mut self, common: &Common) -> bool {
         let membership = &common.membership;
-        self.non_members.retain(|node, non_member| membership.replica(*node, non_member.directory).is_none());
+        self.non_members.retain(|node, non_member| membership.replica(*node, non_member.incarnation).is_none());
         self.old_copies.retain(|node| !membership.is_vacant(*node));
         let Some(open) = &mut self.open else { return false };
         if open.is_dismissal() && membership.is_vacant(open.node) {
             self.open = None;
             return true;
         }
-        let is_admitted = membership.replica(open.node, open.directory).is_some();
+        let is_admitted = membership.replica(open.node, open.incarnation).is_some();
         if is_admitted {
             open.step = Step::Count { since: common.now };
         }
@@ -288,10 +287,10 @@ impl MemberChanges {
 
     /// Ends the change, and tells the operators. Returns whether it has failed.
     fn end(&mut self, end: ReplaceDiskEnd, replication: &Replication, cx: &mut Context<'_>) -> bool {
-        let Some(MemberChange { node, directory, requesters, .. }) = self.open.take() else { return false };
+        let Some(MemberChange { node, incarnation, requesters, .. }) = self.open.take() else { return false };
         let is_admitted = end == ReplaceDiskEnd::Admitted;
         if is_admitted {
-            cx.effects.note(Event::Admitted, format!("{directory} on {node}"));
+            cx.effects.note(Event::Admitted, format!("{incarnation} on {node}"));
         } else {
             cx.effects.note(Event::NotAdmitted, format!("{node}: {end:?}"));
         }

@@ -379,7 +379,7 @@ impl Leading {
     fn distrust(&mut self, node: NodeId, cx: &mut Context<'_>) {
         if self.members.add_old_copy(node) {
             self.replication.followers.forget(node, cx.common.now);
-            self.digests.forget(node, Quorum::new(cx.common.config.nodes.len()));
+            self.digests.forget(node, Quorum::new(cx.common.config.founders.len()));
             let detail = format!("{node} has less than it had acknowledged: it counts as a lost disk");
             cx.effects.note(Event::OldDisk, detail);
         }
@@ -417,7 +417,7 @@ impl Leading {
             cx.effects.note(Event::Deposed, format!("{leader} has led"));
             return Next::Follow { until: cx.common.back_off(), tell: false };
         }
-        let quorum = Quorum::new(cx.common.config.nodes.len());
+        let quorum = Quorum::new(cx.common.config.founders.len());
         for node in self.replication.followers.keep_members(&cx.common.membership, cx.common.now) {
             self.digests.forget(node, quorum);
         }

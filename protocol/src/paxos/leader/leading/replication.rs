@@ -143,7 +143,7 @@ impl Replication {
             accepted: self.ballot, // No log can be better than this one, so the promise needs no entries.
             length: self.log.length(),
             chosen: self.log.chosen(),
-            directory: cx.common.config.directory,
+            incarnation: cx.common.config.incarnation,
             reached: Some(self.log.length()),
             question: self.followers.next_question(),
         };
@@ -277,7 +277,7 @@ impl Replication {
     /// Sends a round of heartbeats to all, with what each member has acknowledged. Also requests missing promises.
     pub(super) fn beat(&mut self, round: u64, cx: &mut Context<'_>) {
         self.clock.clocks.begin_round(round, cx.common.now);
-        self.send_heartbeats(round, cx.common.config.nodes.clone(), self.followers.acknowledged(), cx);
+        self.send_heartbeats(round, cx.common.config.founders.clone(), self.followers.acknowledged(), cx);
         let late = self.followers.iter().filter(|(_, follower)| follower.voter.is_none());
         let late: Vec<NodeId> = late.map(|(node, _)| node).collect();
         late.into_iter().for_each(|node| self.prepare_late(node, cx));

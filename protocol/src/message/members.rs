@@ -1,0 +1,126 @@
+//! Operators' requests that change the shape of a cluster: the members of a group, its nodes and its groups.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{NodeId, ReplicaId};
+use crate::model::Members;
+use crate::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult};
+use crate::wire::codec::wire_tags;
+use crate::wire::tolerant::{strict, strict_field, tolerant};
+
+strict_field!(MembersResult, CloseResult, Members);
+tolerant!(MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone);
+
+/// Orders a change of a group's members. The response comes when the order is in the log; from then on every leader goes
+/// on with it, until [`Members::is_settled`].
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MembersCall {
+    /// The [`Members::last`] for which the order was made (hazard G38).
+    pub after: ReplicaId,
+    /// Nodes that become voters with a full replica; they may be read-only members now.
+    pub add: Vec<NodeId>,
+    /// Nodes that become witnesses.
+    pub add_witnesses: Vec<NodeId>,
+    /// Nodes that become read-only members.
+    pub add_read_only: Vec<NodeId>,
+    /// Voters and read-only members that are removed.
+    pub remove: Vec<NodeId>,
+    /// Whether the group may be left with an even number of voters.
+    pub even: bool,
+    /// Whether to give up the change in progress instead. All lists are then empty.
+    pub cancel: bool,
+}
+
+/// The result of a [`MembersCall`]. Only `Ordered` changes anything.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub enum MembersResult {
+    /// The order is in the log.
+    Ordered,
+    /// It was made for other members than the present ones. That is also the result of repeating it.
+    Outdated,
+    /// Another change is in progress, or a node to add is still retired.
+    Busy,
+    /// A node to add is a member already.
+    AlreadyMember,
+    /// A node to remove is not a member.
+    NotMember,
+    /// It names a node twice, or changes nothing.
+    Invalid,
+    /// The group would have more than seven voters, or read-only members.
+    TooMany,
+    /// The group would have an even number of voters.
+    Even,
+    /// The group would have no voter, or a majority of witnesses.
+    NoState,
+    /// Too few of the voters that would be left can be reached.
+    NoQuorum,
+}
+wire_tags!(MembersResult {
+    1 => Ordered, 2 => Outdated, 3 => Busy, 4 => AlreadyMember, 5 => NotMember, 6 => Invalid, 7 => TooMany, 8 => Even,
+    9 => NoState, 10 => NoQuorum,
+});
+
+/// The response to [`MembersCall`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MembersDone {
+    /// The result.
+    pub result: MembersResult,
+    /// The present members.
+    pub members: Members,
+}
+
+/// What a leader knows about the replica on a node.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct FollowerStatus {
+    /// The node.
+    pub node: NodeId,
+    /// Whether the replica has responded recently.
+    pub is_heard: bool,
+    /// Whether it counts as a voter.
+    pub votes: bool,
+    /// The number of chosen entries that it lacks.
+    pub lag: u64,
+}
+
+/// A node's cluster map.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ClusterPage {
+    /// The map.
+    #[serde(with = "strict")]
+    pub map: ClusterMap,
+}
+
+/// Changes a node's cluster map, from where the change spreads.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ClusterCall {
+    /// The order.
+    #[serde(with = "strict")]
+    pub order: ClusterOrder,
+}
+
+/// The response to [`ClusterCall`], once the map is on the node's disk.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ClusterDone {
+    /// The result.
+    #[serde(with = "strict")]
+    pub result: ClusterResult,
+}
+
+/// The result of an order to close a group (hazard G31).
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub enum CloseResult {
+    /// The group is closed, now or before.
+    Closed,
+    /// It has a shard, or one is arriving.
+    HasShards,
+    /// Something is in doubt or waits, or another group has not acknowledged a decision. Try again.
+    Busy,
+}
+wire_tags!(CloseResult { 1 => Closed, 2 => HasShards, 3 => Busy });
+
+/// The response to an order to close a group.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct CloseDone {
+    /// The result.
+    pub result: CloseResult,
+}

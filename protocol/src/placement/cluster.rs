@@ -1,0 +1,404 @@
+//! The cluster map: the nodes of a cluster, its groups, and the owners of its shards, as far as a node knows them.
+//!
+//! Each fact has one source and a version that only grows: a node's address comes from the node, a group's members from the
+//! group's log, a shard's owner from the logs of its owners. Two maps are merged fact by fact, so none overrules another as a
+//! whole (hazard G42). No vote and no applied entry depends on a map.
+//!
+//! A node creates and deletes replicas only because its map says so ([`ClusterMap::duties`]), after the map is on its disk.
+//! So a map never falls behind what its node has done, and a crash at any step only repeats the step.
+
+use super::layout::SHARDS_LIMIT;
+use super::map::Ownership;
+use crate::ids::{DirectoryId, GroupId, Incarnation, NodeId, ReplicaId};
+use crate::model::{Members, REPLICAS_LIMIT, RETIRED_LIMIT, are_distinct};
+use crate::quorum::Quorum;
+use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
+
+/// The maximum number of nodes that a cluster ever has, including removed ones.
+pub const NODES_LIMIT: usize = 4096;
+/// The maximum number of groups that a cluster ever has, including closed ones.
+pub const GROUPS_LIMIT: usize = 4096;
+/// The maximum length of a node's address in bytes.
+pub const ADDRESS_LIMIT: usize = 260;
+
+/// What is known about a node.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct NodeFact {
+    /// The node.
+    pub node: NodeId,
+    /// Whether it has left the cluster for good. Its id is never used again.
+    pub is_removed: bool,
+    /// 0 at the founding, 1 when it joins; the node raises it when its address changes.
+    pub version: u64,
+    /// Host and port.
+    pub address: String,
+    /// The data directory with which it has joined; `None` for the cluster's first nodes.
+    pub joined_with: Option<DirectoryId>,
+}
+wire_struct!(NodeFact { node, is_removed, version, address, joined_with });
+
+/// The stage in the life of a group.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum GroupStage {
+    /// An operator has asked for its id. It has no replicas yet.
+    Reserved,
+    /// It works.
+    Open,
+    /// It has given everything away and ended. Its id is never used again.
+    Closed,
+}
+wire_tags!(GroupStage { 1 => Reserved, 2 => Open, 3 => Closed });
+
+/// What is known about a group.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct GroupFact {
+    /// The group.
+    pub group: GroupId,
+    /// Its stage.
+    pub stage: GroupStage,
+    /// [`Members::last`]; 0 until the group has chosen its first entry.
+    pub version: ReplicaId,
+    /// The nodes of its first members, in the order of their replica ids.
+    pub founders: Vec<NodeId>,
+    /// The nodes of its voters, including witnesses.
+    pub voters: Vec<NodeId>,
+    /// Learners that will become voters.
+    pub joining: Vec<NodeId>,
+    /// The witnesses among the voters and those who join.
+    pub witnesses: Vec<NodeId>,
+    /// See [`Members::read_only`].
+    pub read_only: Vec<NodeId>,
+    /// See [`Members::retired`].
+    pub retired: Vec<NodeId>,
+}
+wire_struct!(GroupFact { group, stage, version, founders, voters, joining, witnesses, read_only, retired });
+
+impl GroupFact {
+    /// The order to found a group. `witnesses` are among the `founders`.
+    pub fn founding(group: GroupId, founders: Vec<NodeId>, witnesses: Vec<NodeId>) -> GroupFact {
+        let (stage, version, voters) = (GroupStage::Open, ReplicaId(0), founders.clone());
+        let (joining, read_only, retired) = (Vec::new(), Vec::new(), Vec::new());
+        GroupFact { group, stage, version, founders, voters, joining, witnesses, read_only, retired }
+    }
+
+    /// An open group with these members.
+    pub fn of(group: GroupId, founders: Vec<NodeId>, members: &Members) -> GroupFact {
+        let witnesses = members.voters.iter().filter(|member| member.incarnation.is_witness());
+        GroupFact {
+            group,
+            stage: GroupStage::Open,
+            version: members.last,
+            founders,
+            voters: members.voters.iter().map(|member| member.node).collect(),
+            joining: members.change.joining().collect(),
+            witnesses: witnesses
+                .map(|member| member.node)
+                .chain(members.change.add_witnesses.iter().copied())
+                .collect(),
+            read_only: members.read_only.clone(),
+            retired: members.retired.clone(),
+        }
+    }
+
+    /// Whether the group is not known to have begun, so that replicas with empty logs may found it (hazard G35).
+    pub fn may_found(&self) -> bool {
+        self.version == ReplicaId(0)
+    }
+
+    /// All nodes that have a replica or shall get one, the voters first.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<'_> {
+        [&self.voters, &self.joining, &self.read_only, &self.retired].into_iter().flatten().copied()
+    }
+
+    fn is_sound(&self) -> bool {
+        let lists = [&self.founders, &self.voters, &self.joining, &self.read_only];
+        self.group != GroupId::NONE
+            && lists.iter().all(|list| list.len() <= REPLICAS_LIMIT)
+            && self.retired.len() <= RETIRED_LIMIT
+            && !self.founders.is_empty()
+            && self.voters.iter().any(|node| !self.witnesses.contains(node))
+            && self.witnesses.iter().all(|node| self.voters.contains(node) || self.joining.contains(node))
+            && [&self.founders, &self.witnesses].into_iter().all(are_distinct)
+            && are_distinct(self.nodes())
+    }
+}
+
+/// The nodes, groups and shard owners of a cluster.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct ClusterMap {
+    /// All nodes, sorted.
+    pub nodes: Vec<NodeFact>,
+    /// All groups, sorted.
+    pub groups: Vec<GroupFact>,
+    /// The owners of the shards that have moved, sorted.
+    pub owners: Vec<Ownership>,
+}
+wire_struct!(ClusterMap { nodes, groups, owners });
+
+/// The result of a merge.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Merged {
+    /// Whether the map has changed.
+    pub is_new: bool,
+    /// Descriptions of facts that were refused, because they concern another node or group of the same name (hazard G43).
+    pub conflicts: Vec<String>,
+}
+
+/// What a node has to do so that its replicas match its map.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Duty {
+    /// Create an empty replica with a new incarnation.
+    Enter {
+        /// The group.
+        group: GroupId,
+        /// Whether it is a witness.
+        is_witness: bool,
+    },
+    /// Stop the replica of this group, and delete it.
+    Leave(GroupId),
+}
+
+/// An operator's change of the map.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum ClusterOrder {
+    /// Add a node, with its address and data directory.
+    Join((NodeId, String, DirectoryId)),
+    /// Remove a node that no group names.
+    RemoveNode(NodeId),
+    /// Reserve a group's id for the founders in this [founding order](GroupFact::founding). A node agrees to only one, so at
+    /// most one order gets a majority of the nodes (hazard G43).
+    ReserveGroup(GroupFact),
+    /// Found a group whose id a majority of the nodes has reserved.
+    FoundGroup(GroupFact),
+}
+wire_enum!(ClusterOrder { 1 => Join, 2 => RemoveNode, 3 => ReserveGroup, 4 => FoundGroup });
+
+/// The result of a [`ClusterOrder`]. Only `Done` changes anything.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum ClusterResult {
+    /// It is carried out, now or before.
+    Done(Nothing),
+    /// Another node or group has or had this id.
+    IdTaken(Nothing),
+    /// This node has the address.
+    AddressTaken(NodeId),
+    /// This node is unknown, or removed.
+    NoSuchNode(NodeId),
+    /// This group still names the node.
+    InUse(GroupId),
+    /// The order makes no sense, or the cluster would exceed a limit.
+    Invalid(Nothing),
+}
+wire_enum!(ClusterResult { 1 => Done, 2 => IdTaken, 3 => AddressTaken, 4 => NoSuchNode, 5 => InUse, 6 => Invalid });
+
+impl ClusterMap {
+    /// The map of a new cluster.
+    pub fn founding(
+        nodes: impl IntoIterator<Item = (NodeId, String)>,
+        groups: impl IntoIterator<Item = GroupFact>,
+    ) -> ClusterMap {
+        let fact = |(node, address)| NodeFact { node, is_removed: false, version: 0, address, joined_with: None };
+        let (nodes, groups) = (nodes.into_iter().map(fact).collect(), groups.into_iter().collect());
+        let mut map = ClusterMap { nodes, groups, owners: Vec::new() };
+        map.nodes.sort_by_key(|fact| fact.node);
+        map.groups.sort_by_key(|fact| fact.group);
+        map
+    }
+
+    /// Checks a map received from elsewhere.
+    ///
+    /// # Errors
+    /// What is wrong. It must not be used or merged then.
+    pub fn check(&self) -> Result<(), &'static str> {
+        let is_sorted = self.nodes.is_sorted_by(|one, two| one.node < two.node)
+            && self.groups.is_sorted_by(|one, two| one.group < two.group)
+            && self.owners.is_sorted_by(|one, two| one.shard < two.shard);
+        let is_bounded = self.nodes.len() <= NODES_LIMIT
+            && self.groups.len() <= GROUPS_LIMIT
+            && self.nodes.iter().all(|fact| fact.address.len() <= ADDRESS_LIMIT)
+            && self.owners.iter().all(|it| usize::from(it.shard.0) < SHARDS_LIMIT);
+        match (is_sorted, is_bounded, self.groups.iter().all(GroupFact::is_sound)) {
+            (false, ..) => Err("its facts are not sorted, or occur twice"),
+            (_, false, _) => Err("it exceeds a limit"),
+            (.., false) => Err("a group has impossible members"),
+            _ => Ok(()),
+        }
+    }
+
+    /// What is known about a node, even a removed one.
+    pub fn node(&self, node: NodeId) -> Option<&NodeFact> {
+        self.nodes.binary_search_by_key(&node, |fact| fact.node).ok().map(|at| &self.nodes[at])
+    }
+
+    /// What is known about a group, at any stage.
+    pub fn group(&self, group: GroupId) -> Option<&GroupFact> {
+        self.groups.binary_search_by_key(&group, |fact| fact.group).ok().map(|at| &self.groups[at])
+    }
+
+    /// The nodes that are not removed.
+    pub fn present_nodes(&self) -> impl Iterator<Item = &NodeFact> {
+        self.nodes.iter().filter(|fact| !fact.is_removed)
+    }
+
+    /// The groups that work.
+    pub fn open_groups(&self) -> impl Iterator<Item = &GroupFact> {
+        self.groups.iter().filter(|fact| fact.stage == GroupStage::Open)
+    }
+
+    /// Takes in the newer facts of a [valid](Self::check) map.
+    pub fn merge(&mut self, other: &ClusterMap) -> Merged {
+        let mut merged = Merged::default();
+        other.nodes.iter().for_each(|fact| self.merge_node(fact, &mut merged));
+        other.groups.iter().for_each(|fact| self.merge_group(fact, &mut merged));
+        merged.is_new |= self.learn_owners(other.owners.iter().copied());
+        merged
+    }
+
+    /// Takes in a fact from a replica of the group.
+    pub fn learn_group(&mut self, fact: &GroupFact) -> Merged {
+        let mut merged = Merged::default();
+        self.merge_group(fact, &mut merged);
+        merged
+    }
+
+    /// Takes in the owners with a greater term than this map knows. Returns whether there were any.
+    pub fn learn_owners(&mut self, owners: impl IntoIterator<Item = Ownership>) -> bool {
+        let mut is_new = false;
+        for owner in owners {
+            match self.owners.binary_search_by_key(&owner.shard, |known| known.shard) {
+                Ok(at) if self.owners[at].term >= owner.term => continue,
+                Ok(at) => self.owners[at] = owner,
+                Err(at) => self.owners.insert(at, owner),
+            }
+            is_new = true;
+        }
+        is_new
+    }
+
+    fn merge_node(&mut self, fact: &NodeFact, merged: &mut Merged) {
+        match self.nodes.binary_search_by_key(&fact.node, |known| known.node) {
+            Err(_) if self.nodes.len() >= NODES_LIMIT => return,
+            Err(at) => self.nodes.insert(at, fact.clone()),
+            Ok(at) => {
+                let known = &mut self.nodes[at];
+                // A removal ends the conflict, whichever of the two it names.
+                if known.joined_with != fact.joined_with && !known.is_removed && !fact.is_removed {
+                    let (node, one, two) = (fact.node, &known.address, &fact.address);
+                    return merged.conflicts.push(format!("two nodes have joined as {node}, at {one} and at {two}"));
+                }
+                if (fact.is_removed, fact.version) <= (known.is_removed, known.version) {
+                    return;
+                }
+                *known = fact.clone();
+            }
+        }
+        merged.is_new = true;
+    }
+
+    fn merge_group(&mut self, fact: &GroupFact, merged: &mut Merged) {
+        match self.groups.binary_search_by_key(&fact.group, |known| known.group) {
+            Err(_) if self.groups.len() >= GROUPS_LIMIT => return,
+            Err(at) => self.groups.insert(at, fact.clone()),
+            Ok(at) => {
+                let known = &mut self.groups[at];
+                if known.founders != fact.founders && known.stage.min(fact.stage) > GroupStage::Reserved {
+                    return merged.conflicts.push(format!("two groups were founded as {}", fact.group));
+                }
+                if (fact.stage, fact.version) <= (known.stage, known.version) {
+                    return;
+                }
+                *known = fact.clone();
+            }
+        }
+        merged.is_new = true;
+    }
+
+    /// Records a node's own address when it starts. Returns whether it is a new one.
+    pub fn assert_address(&mut self, node: NodeId, address: &str) -> bool {
+        let fact = self.nodes.iter_mut().find(|fact| fact.node == node && fact.address != address);
+        fact.map(|fact| (fact.version, fact.address) = (fact.version.saturating_add(1), address.to_owned())).is_some()
+    }
+
+    /// Carries out an operator's order, or changes nothing. Every order may be repeated.
+    pub fn order(&mut self, order: ClusterOrder) -> ClusterResult {
+        let judged = match order {
+            ClusterOrder::Join((node, address, directory)) => self.join(node, address, directory),
+            ClusterOrder::RemoveNode(node) => self.remove(node),
+            ClusterOrder::ReserveGroup(fact) => self.found(fact, GroupStage::Reserved),
+            ClusterOrder::FoundGroup(fact) => self.found(fact, GroupStage::Open),
+        };
+        judged.err().unwrap_or(ClusterResult::Done(Nothing {}))
+    }
+
+    fn join(&mut self, node: NodeId, address: String, directory: DirectoryId) -> Result<(), ClusterResult> {
+        if let Some(known) = self.node(node) {
+            let is_repeated = known.joined_with == Some(directory) && !known.is_removed;
+            return if is_repeated { Ok(()) } else { Err(ClusterResult::IdTaken(Nothing {})) };
+        }
+        if let Some(other) = self.present_nodes().find(|other| other.address == address) {
+            return Err(ClusterResult::AddressTaken(other.node));
+        }
+        if node == NodeId(0) || address.is_empty() || address.len() > ADDRESS_LIMIT || self.nodes.len() >= NODES_LIMIT {
+            return Err(ClusterResult::Invalid(Nothing {}));
+        }
+        let fact = NodeFact { node, is_removed: false, version: 1, address, joined_with: Some(directory) };
+        self.merge_node(&fact, &mut Merged::default());
+        Ok(())
+    }
+
+    fn remove(&mut self, node: NodeId) -> Result<(), ClusterResult> {
+        if let Some(user) = self.open_groups().find(|fact| fact.nodes().any(|other| other == node)) {
+            return Err(ClusterResult::InUse(user.group));
+        }
+        let fact = self.nodes.iter_mut().find(|fact| fact.node == node).ok_or(ClusterResult::NoSuchNode(node))?;
+        fact.is_removed = true;
+        Ok(())
+    }
+
+    fn found(&mut self, fact: GroupFact, stage: GroupStage) -> Result<(), ClusterResult> {
+        let is_order = fact == GroupFact::founding(fact.group, fact.founders.clone(), fact.witnesses.clone());
+        let has_room = self.groups.len() < GROUPS_LIMIT || self.group(fact.group).is_some();
+        // Every majority must have a replica with the state.
+        let is_sound = fact.is_sound() && !Quorum::new(fact.voters.len()).is_quorum(fact.witnesses.len());
+        if !is_order || !is_sound || !has_room || fact.group == GroupId(0) {
+            return Err(ClusterResult::Invalid(Nothing {}));
+        }
+        if let Some(node) = fact.founders.iter().find(|node| self.node(**node).is_none_or(|known| known.is_removed)) {
+            return Err(ClusterResult::NoSuchNode(*node));
+        }
+        // The reservation of a minority gives way to the order that a majority has agreed to.
+        let is_taken = |known: &GroupFact| {
+            let gives_way = (known.stage, stage) == (GroupStage::Reserved, GroupStage::Open);
+            known.stage == GroupStage::Closed || known.founders != fact.founders && !gives_way
+        };
+        if self.group(fact.group).is_some_and(is_taken) {
+            return Err(ClusterResult::IdTaken(Nothing {}));
+        }
+        self.learn_group(&GroupFact { stage, ..fact });
+        Ok(())
+    }
+
+    /// What a node with the replicas `hosted` has to do, in order.
+    pub fn duties(&self, node: NodeId, hosted: impl IntoIterator<Item = (GroupId, Incarnation)>) -> Vec<Duty> {
+        let is_needed = |(group, incarnation): &(GroupId, Incarnation)| {
+            // Only knowledge deletes a replica, never the lack of it.
+            let Some(fact) = self.group(*group) else { return true };
+            // The node was away while it was removed, and then added as the other kind.
+            let is_wrong_kind = fact.joining.contains(&node)
+                && fact.witnesses.contains(&node) != incarnation.is_witness()
+                || fact.read_only.contains(&node) && incarnation.is_witness();
+            let is_named = fact.may_found() || fact.nodes().any(|other| other == node) && !is_wrong_kind;
+            fact.stage != GroupStage::Closed && is_named
+        };
+        let (kept, gone): (Vec<_>, Vec<_>) = hosted.into_iter().partition(is_needed);
+        let is_missing = |fact: &&GroupFact| {
+            let is_wanted = fact.nodes().any(|other| other == node) && !fact.retired.contains(&node);
+            is_wanted && !kept.iter().any(|(group, _)| *group == fact.group)
+        };
+        let enter = |fact: &GroupFact| Duty::Enter { group: fact.group, is_witness: fact.witnesses.contains(&node) };
+        gone.iter()
+            .map(|(group, _)| Duty::Leave(*group))
+            .chain(self.open_groups().filter(is_missing).map(enter))
+            .collect()
+    }
+}
