@@ -21,8 +21,9 @@ use drachma_protocol::ids::{DirectoryId, GroupId, Slot};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::ledger::snapshot::file::SnapshotName;
 use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::message::client::{GroupNodes, MapDone, NodeAddress};
+use drachma_protocol::message::client::MapDone;
 use drachma_protocol::message::operator::Founding;
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::role::Input;
 use drachma_protocol::wal::record::Recovered;
 use tokio::net::TcpListener;
@@ -400,19 +401,10 @@ fn patience(config: &NodeConfig) -> Duration {
 
 fn map_of(config: &NodeConfig) -> MapDone {
     let map = config.genesis.first().map(|genesis| genesis.map.clone());
-    let groups = config.groups.iter().map(|(group, nodes)| GroupNodes {
-        group: *group,
-        nodes: nodes.clone(),
-        read_only: Vec::new(),
-        witnesses: Vec::new(),
-    });
-    let nodes = config.nodes.iter().map(|(node, address)| NodeAddress { node: *node, address: address.clone() });
-    MapDone {
-        map: map.expect("a cluster has at least one group, and every group a genesis"),
-        groups: groups.collect(),
-        nodes: nodes.collect(),
-        name: config.name.clone(),
-    }
+    let map = map.expect("a cluster has at least one group, and every group a genesis");
+    let groups = config.groups.iter().map(|(group, nodes)| GroupFact::founding(*group, nodes.clone(), Vec::new()));
+    let nodes = config.nodes.iter().map(|(node, address)| (*node, address.clone()));
+    MapDone::of(&ClusterMap::founding(nodes, groups), map, config.name.clone())
 }
 
 // Different for each node and group, so that their pauses differ; a directory's id is random.

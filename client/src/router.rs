@@ -421,12 +421,9 @@ mod tests {
         let range = AccountRange { first: AccountId(1), last: AccountId(9) };
         MapDone {
             map: ShardMap::new(Layout::Range(vec![range]), vec![GroupId(1)]),
-            groups: vec![GroupNodes {
-                group: GroupId(1),
-                nodes: vec![NodeId(1)],
-                read_only: Vec::new(),
-                witnesses: Vec::new(),
-            }],
+            groups: vec![GroupNodes { group: GroupId(1), nodes: vec![NodeId(1)], ..GroupNodes::default() }],
+            closed: Vec::new(),
+            removed: Vec::new(),
             nodes: vec![NodeAddress { node: NodeId(1), address: "127.0.0.1:1".to_owned() }],
             name: "test".to_owned(),
         }
@@ -435,12 +432,7 @@ mod tests {
     #[tokio::test]
     async fn g42_maps_with_the_same_epoch_are_merged_and_an_older_one_changes_nothing() {
         let groups = [1, 2]
-            .map(|group| GroupNodes {
-                group: GroupId(group),
-                nodes: vec![NodeId(1)],
-                read_only: Vec::new(),
-                witnesses: Vec::new(),
-            })
+            .map(|group| GroupNodes { group: GroupId(group), nodes: vec![NodeId(1)], ..GroupNodes::default() })
             .to_vec();
         let first = MapDone { map: ShardMap::new(Layout::hash(2), vec![GroupId(1), GroupId(2)]), groups, ..map() };
         let router = Router::new(first.clone(), Dialer { hello: hello(), identity: None }, NodeId(1));

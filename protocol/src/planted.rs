@@ -227,6 +227,8 @@ bugs! {
         "The money in an arriving shard does not count as sent or received (hazard G26).";
     MoveForgottenEarly = "move-forgotten-early", Liveness:
         "The source deletes the record of a move before the target has acknowledged its end (hazard G31).";
+    ClosedWithRecord = "closed-with-record", Safety:
+        "A group closes although another one has not acknowledged one of its decisions (hazard G31).";
 }
 
 impl Bug {

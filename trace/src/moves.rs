@@ -20,6 +20,7 @@ pub(crate) fn command(command: &MoveCommand) -> String {
         MoveCommand::Expect(offer) => format!("expect {}", offer.stream.id),
         MoveCommand::Import(it) => format!("import {}", piece(it)),
         MoveCommand::End(it) => end(it),
+        MoveCommand::Close(_) => "close the group".to_owned(),
     }
 }
 
@@ -40,6 +41,7 @@ pub(crate) fn output(output: &MoveOutput) -> String {
         MoveOutput::Forgotten(id) => format!("forgotten {id}"),
         MoveOutput::Progress(it) => progress(it),
         MoveOutput::Ended(id) => format!("ended {id}"),
+        MoveOutput::Closed(_, result) => format!("close: {result:?}"),
     }
 }
 

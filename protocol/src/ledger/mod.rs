@@ -161,6 +161,11 @@ impl Ledger {
         self.last_work
     }
 
+    /// Whether the group has ended (hazard G31).
+    pub fn is_closed(&self) -> bool {
+        self.state.moves.is_closed
+    }
+
     /// Whether an entry is partly applied.
     pub fn is_busy(&self) -> bool {
         self.entry.is_some()

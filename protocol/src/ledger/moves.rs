@@ -17,7 +17,7 @@ use crate::lsm::StorageTask;
 use crate::message::command::Capacity;
 use crate::message::moves::{CopyProgress, Departure, DeparturePhase, HistoryCursor};
 use crate::model::{BalancesAt, Posted, Reply, UserName};
-use crate::wire::codec::{wire_enum, wire_struct};
+use crate::wire::codec::{Nothing, wire_enum, wire_struct};
 
 /// A row of a piece. Users have their numbers in the source.
 #[derive(Clone)]
@@ -59,8 +59,9 @@ pub(crate) enum MoveRecord {
     Departure(Departure),
     Arrival(ArrivalHead),
     Cancelled(MoveId),
+    Closed(Nothing),
 }
-wire_enum!(MoveRecord { 1 => Departure, 2 => Arrival, 3 => Cancelled });
+wire_enum!(MoveRecord { 1 => Departure, 2 => Arrival, 3 => Cancelled, 4 => Closed });
 
 /// [`Moves::sum`] covers the records.
 impl Row for MoveRecord {
@@ -76,6 +77,8 @@ pub(crate) struct Moves {
     pub(crate) arrivals: BTreeMap<ShardId, Arrival>,
     /// As target: the last move of each shard that was cancelled, so that a late offer begins no copy.
     pub(crate) cancelled: BTreeMap<ShardId, MoveId>,
+    /// Whether the group has ended, so that no shard arrives any more.
+    pub(crate) is_closed: bool,
     /// Tasks that free shards and copies. Not part of the replicated state.
     pub(crate) garbage: Vec<StorageTask>,
 }
@@ -95,13 +98,18 @@ impl Moves {
         self.departures.values().filter(|departure| !departure.phase.is_decided())
     }
 
+    /// Whether a shard is in this group, or arriving.
+    pub(crate) fn has_shards(&self, shards: &Shards) -> bool {
+        !shards.own().is_empty() || !self.arrivals.is_empty()
+    }
+
     /// Drops the copy of a shard, if there is one.
     pub(crate) fn drop_copy(&mut self, shard: ShardId) {
         self.garbage.extend(self.arrivals.remove(&shard).map(StorageTask::free));
     }
 
     fn records(&self) -> Vec<MoveRecord> {
-        let Moves { departures, arrivals, cancelled, garbage: _ } = self;
+        let Moves { departures, arrivals, cancelled, is_closed, garbage: _ } = self;
         let head = |Arrival { progress, size, copy }: &Arrival| {
             MoveRecord::Arrival(ArrivalHead { progress: *progress, size: *size, since: copy.since() })
         };
@@ -109,6 +117,7 @@ impl Moves {
         departures
             .chain(arrivals.values().map(head))
             .chain(cancelled.values().copied().map(MoveRecord::Cancelled))
+            .chain(is_closed.then_some(MoveRecord::Closed(Nothing {})))
             .collect()
     }
 
@@ -129,7 +138,14 @@ impl Moves {
 
     /// Loads the next record of a snapshot.
     pub(crate) fn load(&mut self, shards: &mut Shards, record: MoveRecord) -> Result<(), Fault> {
+        if self.is_closed {
+            return Err("a record of a move in a closed group");
+        }
         let is_new = match record {
+            MoveRecord::Closed(_) if self.has_shards(shards) || !self.departures.is_empty() => {
+                return Err("a closed group with a shard or a move");
+            }
+            MoveRecord::Closed(_) => !std::mem::replace(&mut self.is_closed, true),
             MoveRecord::Departure(departure @ Departure { id, phase, .. }) => {
                 if !phase.is_decided() {
                     let is_second = self.undecided().any(|other| other.id.shard == id.shard);
@@ -166,6 +182,7 @@ impl Moves {
             assert_eq!(shards.closing([id.shard]), closing(*phase), "a shard is closed as its move says");
         }
         assert!(self.arrivals.keys().all(|shard| !shards.own().has(*shard)), "a shard that is here does not arrive");
+        assert!(!self.is_closed || !self.has_shards(shards), "a closed group gets no shard");
     }
 }
 

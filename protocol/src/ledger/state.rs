@@ -127,11 +127,6 @@ impl LedgerState {
         self.history.flush_lags()
     }
 
-    /// Whether the group has ended.
-    pub fn is_closed(&self) -> bool {
-        false
-    }
-
     /// The number of completely applied entries.
     pub fn applied(&self) -> Slot {
         self.clock.applied

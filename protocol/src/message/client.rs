@@ -2,11 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{AccountId, Epoch, GroupId, NodeId, Session, Slot, TxnId};
+use crate::ids::{AccountId, Epoch, GroupId, NodeId, ReplicaId, Session, Slot, TxnId};
 use crate::model::{
     Account, CreateResult, Grant, ItemResult, OPERATIONS_LIMIT, Operation, Outcome, Reply, Scan, TransferResult,
     UserRole,
 };
+use crate::placement::cluster::{ClusterMap, GroupFact, GroupStage, NodeFact};
 use crate::placement::map::ShardMap;
 use crate::time::Span;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
@@ -308,16 +309,39 @@ pub struct MapDone {
     /// The group that owns each shard.
     #[serde(with = "strict")]
     pub map: ShardMap,
-    /// Every group with its nodes.
+    /// Every open group with its nodes.
     pub groups: Vec<GroupNodes>,
-    /// Every node with its address.
+    /// Every node that is not removed, with its address.
     pub nodes: Vec<NodeAddress>,
     /// The cluster's name. Unlike its id, a client knows it from the configuration, and so notices another cluster.
     pub name: String,
+    /// The groups that have ended. A group that is merely missing from `groups` may be newer than this map.
+    #[serde(default)]
+    pub closed: Vec<GroupId>,
+    /// The nodes that have left the cluster.
+    #[serde(default)]
+    pub removed: Vec<NodeId>,
+}
+
+impl MapDone {
+    /// What a node tells clients about its cluster map. `map` is the founding shard map, or a later one.
+    pub fn of(cluster: &ClusterMap, mut map: ShardMap, name: String) -> MapDone {
+        map.learn(cluster.owners.iter().copied());
+        let address = |fact: &NodeFact| NodeAddress { node: fact.node, address: fact.address.clone() };
+        let closed = cluster.groups.iter().filter(|fact| fact.stage == GroupStage::Closed);
+        MapDone {
+            map,
+            groups: cluster.open_groups().map(GroupNodes::from).collect(),
+            nodes: cluster.present_nodes().map(address).collect(),
+            name,
+            closed: closed.map(|fact| fact.group).collect(),
+            removed: cluster.nodes.iter().filter(|fact| fact.is_removed).map(|fact| fact.node).collect(),
+        }
+    }
 }
 
 /// The nodes of a group.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct GroupNodes {
     /// The group.
     pub group: GroupId,
@@ -329,6 +353,21 @@ pub struct GroupNodes {
     /// Further nodes that serve reads at the levels `session` and `any`.
     #[serde(default)]
     pub read_only: Vec<NodeId>,
+    /// Grows with every change of the members. Of two maps, the one with the greater version has the newer members.
+    #[serde(default)]
+    pub version: ReplicaId,
+}
+
+impl From<&GroupFact> for GroupNodes {
+    fn from(fact: &GroupFact) -> GroupNodes {
+        GroupNodes {
+            group: fact.group,
+            nodes: fact.voters.clone(),
+            witnesses: fact.witnesses.iter().copied().filter(|node| fact.voters.contains(node)).collect(),
+            read_only: fact.read_only.clone(),
+            version: fact.version,
+        }
+    }
 }
 
 /// The address of a node.

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::command::Capacity;
+use super::members::CloseResult;
 use crate::ids::{Ballot, GroupId, MoveId, ShardId, Term};
 use crate::time::{Date, Span};
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
@@ -63,7 +64,7 @@ pub enum OrderResult {
     Outdated,
     /// The target owns the shard already.
     SameGroup,
-    /// The target does not exist.
+    /// The target does not exist, or is closed.
     NoSuchGroup,
     /// The shard is on its way to another group.
     OtherTarget,
@@ -76,7 +77,7 @@ wire_tags!(OrderResult {
     1 => Accepted, 2 => Outdated, 3 => SameGroup, 4 => NoSuchGroup, 5 => OtherTarget, 6 => TooMany, 7 => NotMoving,
 });
 
-/// A command of a move. The first six are for the log of the source, the others for that of the target.
+/// A command of a move. The first six are for the log of the source, the next three for that of the target.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum MoveCommand {
     /// Carries out an order. The number identifies the request at the leader.
@@ -97,9 +98,12 @@ pub enum MoveCommand {
     Import(Piece),
     /// Makes the copy a shard of this group, or drops it.
     End(MoveEnd),
+    /// Ends a group that has nothing left (hazard G31). The number identifies the request at the leader.
+    Close(u64),
 }
 wire_enum!(MoveCommand {
     1 => Order, 2 => Drain, 3 => Reopen, 4 => Commit, 5 => GiveUp, 6 => Forget, 7 => Expect, 8 => Import, 9 => End,
+    10 => Close,
 });
 
 /// One attempt to hand a shard over.
@@ -168,8 +172,10 @@ pub enum CancelReason {
     TargetFull,
     /// The copy differs from the shard, because of a bug or faulty memory.
     CopyDiffers,
+    /// The target was closed before the copy began.
+    TargetClosed,
 }
-wire_tags!(CancelReason { 1 => Ordered, 2 => TargetFull, 3 => CopyDiffers });
+wire_tags!(CancelReason { 1 => Ordered, 2 => TargetFull, 3 => CopyDiffers, 4 => TargetClosed });
 
 /// The pieces that one leader of the source sends for a move. A stream with a greater id replaces the others.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -332,6 +338,8 @@ pub enum MoveOutput {
     Progress(CopyProgress),
     /// Target: the decision is applied, now or earlier.
     Ended(MoveId),
+    /// The result of the order to close the group with this number.
+    Closed(u64, CloseResult),
 }
 
 /// Asks the replica for the next piece of a stream.

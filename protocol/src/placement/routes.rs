@@ -12,9 +12,12 @@ pub struct Routes {
     down: BTreeSet<NodeId>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Route {
+    // The voters that may lead.
     nodes: Vec<NodeId>,
+    // The other voters. They only count for the majority.
+    witnesses: Vec<NodeId>,
     // An index into `nodes`.
     current: usize,
     // Nodes that reported no quorum since the last successful response.
@@ -26,9 +29,25 @@ struct Route {
 impl Routes {
     /// Routes for the given groups and their nodes.
     pub fn new(groups: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>) -> Routes {
-        let route = |nodes| Route { nodes, current: 0, no_quorum: BTreeSet::new(), vain: BTreeSet::new() };
+        let route = |nodes| Route { nodes, ..Route::default() };
         let groups = groups.into_iter().map(|(group, nodes)| (group, route(nodes))).collect();
         Routes { groups, down: BTreeSet::new() }
+    }
+
+    /// Adds a group, or changes its voters. The probable leader stays the same if it is still among them.
+    pub fn set(&mut self, group: GroupId, voters: &[NodeId], witnesses: &[NodeId]) {
+        let before = self.target(group);
+        let route = self.groups.entry(group).or_default();
+        (route.witnesses, route.nodes) = voters.iter().partition(|node| witnesses.contains(node));
+        route.no_quorum.retain(|node| voters.contains(node));
+        route.vain.retain(|node| voters.contains(node));
+        let kept = route.nodes.iter().position(|node| Some(*node) == before);
+        route.current = kept.or(route.nodes.iter().position(|node| !self.down.contains(node))).unwrap_or(0);
+    }
+
+    /// Removes a group that is closed.
+    pub fn remove(&mut self, group: GroupId) {
+        self.groups.remove(&group);
     }
 
     /// The node to contact next; `None` if the group is unknown.
@@ -42,9 +61,14 @@ impl Routes {
         self.groups.keys().copied()
     }
 
-    /// The nodes of a group.
+    /// The nodes that may lead a group: its voters, except for witnesses.
     pub fn nodes(&self, group: GroupId) -> &[NodeId] {
         self.groups.get(&group).map_or(&[], |route| &route.nodes)
+    }
+
+    /// The voters of a group, including witnesses.
+    pub fn voters(&self, group: GroupId) -> impl Iterator<Item = NodeId> + use<'_> {
+        self.groups.get(&group).into_iter().flat_map(|route| route.nodes.iter().chain(&route.witnesses)).copied()
     }
 
     /// Follows a node's hint about the leader. Without a usable hint, selects the next reachable node.
@@ -110,13 +134,14 @@ impl Routes {
         }
     }
 
-    /// Whether the group seems unavailable: fewer than a majority of its nodes are reachable, or all reachable ones
-    /// reported no quorum.
+    /// Whether the group seems unavailable: fewer than a majority of its voters are reachable, or all reachable ones
+    /// that may lead reported no quorum.
     pub fn unavailable(&self, group: GroupId) -> bool {
         let Some(route) = self.groups.get(&group) else { return true };
-        let reached: Vec<&NodeId> = route.nodes.iter().filter(|node| !self.down.contains(node)).collect();
-        let quorum = Quorum::new(route.nodes.len().max(1));
-        !quorum.is_quorum(reached.len()) || reached.iter().all(|node| route.no_quorum.contains(node))
+        let is_up = |node: &NodeId| !self.down.contains(node);
+        let quorum = Quorum::new(self.voters(group).count().max(1));
+        !quorum.is_quorum(self.voters(group).filter(is_up).count())
+            || route.nodes.iter().all(|node| !is_up(node) || route.no_quorum.contains(node))
     }
 }
 
@@ -165,6 +190,29 @@ mod tests {
         assert_eq!(routes.target(g), Some(NodeId(2)));
         routes.redirect(g, NodeId(2), Some(NodeId(1)), false);
         assert_eq!(routes.target(g), Some(NodeId(3)));
+    }
+
+    #[test]
+    fn new_members_keep_the_leader_if_it_stays() {
+        let (mut routes, g) = (routes(), GroupId(1));
+        routes.confirm(g, NodeId(3));
+        routes.set(g, &[3, 4, 5].map(NodeId), &[]);
+        assert_eq!(routes.target(g), Some(NodeId(3)));
+        routes.link(NodeId(4), false);
+        routes.set(g, &[4, 5, 6].map(NodeId), &[]);
+        assert_eq!(routes.target(g), Some(NodeId(5)));
+        routes.remove(g);
+        assert_eq!(routes.target(g), None);
+    }
+
+    #[test]
+    fn a_witness_is_never_contacted_but_counts_for_the_majority() {
+        let (mut routes, g) = (routes(), GroupId(1));
+        routes.set(g, &[1, 2, 3].map(NodeId), &[NodeId(2)]);
+        routes.link(NodeId(1), false);
+        assert_eq!((routes.target(g), routes.unavailable(g)), (Some(NodeId(3)), false));
+        routes.link(NodeId(2), false);
+        assert!(routes.unavailable(g));
     }
 
     #[test]

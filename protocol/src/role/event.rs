@@ -127,6 +127,7 @@ Event {
     SnapshotLinked = "snapshot_linked",
     SnapshotRows = "snapshot_rows",
     Stand = "stand",
+    StandIn = "stand_in",
     StartElection = "start_election",
     StepDown = "step_down",
     Suspect = "suspect",

@@ -1,11 +1,12 @@
 //! Selects the nodes of other groups to contact.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{GroupId, NodeId};
 use crate::message::TxnMessage;
 use crate::message::address::Address;
 use crate::message::txn::Redirect;
+use crate::placement::cluster::{GroupFact, GroupStage};
 use crate::placement::routes::Routes;
 use crate::time::{Span, Time};
 
@@ -13,6 +14,9 @@ use crate::time::{Span, Time};
 #[derive(Clone, Debug)]
 pub(super) struct Leaders {
     routes: Routes,
+    // The nodes of each open group that have a replica, voters or not. A map may lag: any of them may lead by now, or still.
+    hosts: BTreeMap<GroupId, Vec<NodeId>>,
+    closed: BTreeSet<GroupId>,
     contacts: BTreeMap<GroupId, Contact>,
     patience: Span,
 }
@@ -45,7 +49,31 @@ const DOUBLINGS: u32 = 6;
 impl Leaders {
     /// A group that has not responded for `patience` is contacted at another node.
     pub(super) fn new(routes: Routes, patience: Span) -> Leaders {
-        Leaders { routes, contacts: BTreeMap::new(), patience }
+        let hosts = routes.groups().map(|group| (group, routes.voters(group).collect())).collect();
+        Leaders { routes, hosts, closed: BTreeSet::new(), contacts: BTreeMap::new(), patience }
+    }
+
+    /// Takes in a group of the node's cluster map.
+    pub(super) fn update(&mut self, fact: &GroupFact) {
+        let group = fact.group;
+        match fact.stage {
+            GroupStage::Open if !self.is_closed(group) => {
+                self.routes.set(group, &fact.voters, &fact.witnesses);
+                self.hosts.insert(group, fact.nodes().collect());
+            }
+            GroupStage::Closed => {
+                self.routes.remove(group);
+                self.hosts.remove(&group);
+                self.contacts.remove(&group);
+                self.closed.insert(group);
+            }
+            GroupStage::Open | GroupStage::Reserved => {}
+        }
+    }
+
+    /// Whether a group is known to be closed.
+    pub(super) fn is_closed(&self, group: GroupId) -> bool {
+        self.closed.contains(&group)
     }
 
     /// The node to send a message to; `None` if the group is unknown. A response is expected from now on. If the group
@@ -65,20 +93,21 @@ impl Leaders {
         contact.last
     }
 
-    /// Whether a group exists.
+    /// Whether a group is known, and open.
     pub(super) fn has(&self, group: GroupId) -> bool {
         !self.routes.nodes(group).is_empty()
     }
 
-    /// All groups, each with all its nodes.
+    /// All open groups, each with all its nodes.
     pub(super) fn all(&self) -> impl Iterator<Item = (GroupId, NodeId)> + use<'_> {
-        self.routes.groups().flat_map(|group| self.routes.nodes(group).iter().map(move |node| (group, *node)))
+        self.hosts.iter().flat_map(|(group, nodes)| nodes.iter().map(|node| (*group, *node)))
     }
 
-    /// Whether a message is allowed from this sender: only roles of a group, on nodes with its replicas, may speak for
+    /// Whether a message is allowed from this sender: only roles of an open group, on nodes with its replicas, may speak for
     /// it.
     pub(super) fn may_say(&self, from: Address, message: &TxnMessage) -> bool {
-        message.speaks_for() == from.group && self.routes.nodes(from.group).contains(&from.node)
+        message.speaks_for() == from.group
+            && self.hosts.get(&from.group).is_some_and(|nodes| nodes.contains(&from.node))
     }
 
     /// The node for the `turn`-th attempt: the probable leader, then each node of the group in turn, whatever the hints
@@ -108,10 +137,10 @@ impl Leaders {
         heard.is_some_and(|(speaker, at)| Some(speaker) == node && now.since(at) < patience)
     }
 
-    /// Whether the group has responded recently.
+    /// Whether the group has responded recently. The answers in place of a closed one always come.
     pub(super) fn responds(&self, group: GroupId, now: Time) -> bool {
         let heard = self.contacts.get(&group).and_then(|contact| contact.heard);
-        heard.is_some_and(|(_, at)| now.since(at) <= RECENT) && !self.unavailable(group)
+        self.is_closed(group) || (heard.is_some_and(|(_, at)| now.since(at) <= RECENT) && !self.unavailable(group))
     }
 
     /// Whether this node was contacted last for the group.
@@ -156,7 +185,7 @@ impl Leaders {
 
     /// Whether the group seems unavailable.
     pub(super) fn unavailable(&self, group: GroupId) -> bool {
-        self.routes.unavailable(group)
+        !self.is_closed(group) && self.routes.unavailable(group)
     }
 }
 

@@ -60,6 +60,9 @@
 //! (hazard G4). The outcome of an id moves with the shard of its first account (hazard G6), and may arrive before the
 //! decision for what a group still holds: what is held is judged first (hazard G3).
 //!
+//! **Groups may close.** A group only closes when it holds nothing and all its decisions are acknowledged. From then on the
+//! others answer in its place (`closed.rs`, hazard G31).
+//!
 //! **Presumed abort** (Mohan, Lindsay and Obermarck 1986). A group without a record of an attempt may answer that it
 //! was aborted. The original protocol does not force a log record for an abort, so its coordinator must know that no
 //! commit can follow. Here ballots guarantee this. A leader serves after its first entry, which contains its ballot, is
@@ -109,6 +112,7 @@
 //! While a target is lost, the transfers that it has voted on stay in doubt, as in any two-phase commit. So a bundle begins
 //! only with a group that has been heard a moment ago.
 
+mod closed;
 mod coordinator;
 mod ends;
 mod leaders;
@@ -135,7 +139,7 @@ use crate::time::Span;
 pub struct TxnConfig {
     /// This node and its group; the constructor sets the role.
     pub me: Address,
-    /// The nodes of all groups.
+    /// The nodes of all groups, until [`Input::Groups`](crate::role::Input::Groups) changes them.
     pub routes: Routes,
     /// Which group owns what when the cluster is founded.
     pub map: ShardMap,

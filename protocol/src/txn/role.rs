@@ -3,6 +3,7 @@
 //! While another node leads, a role holds no data about transactions, and redirects requests to the leader.
 
 use super::TxnConfig;
+use super::closed::StandIn;
 use super::leaders::Leaders;
 use crate::ids::{GroupId, NodeId, Origin};
 use crate::message::Message;
@@ -41,6 +42,7 @@ pub(super) struct Shared {
     /// The founding map, with the moves in this group's log; for the coordinator, also those that other groups have announced.
     pub(super) map: ShardMap,
     pub(super) leaders: Leaders,
+    pub(super) stand_in: StandIn,
     pub(super) rng: Rng,
     /// The number of the next attempt. Never reset, so that attempts are unique even if a ballot were served twice.
     pub(super) number: u64,
@@ -61,11 +63,16 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Sends a message to the role's counterpart in another group: on `node`, or on the probable leader.
+    /// Sends a message to the role's counterpart in another group: on `node`, or on the probable leader. If the group is
+    /// closed, the answer is made here instead, and arrives with the next turn.
     pub(super) fn send(&mut self, group: GroupId, node: Option<NodeId>, message: TxnMessage) {
         let role = receiver(&message).expect("redirections go to the sender of a message");
         assert_eq!(role == self.shared.me.role, role == RoleKind::Mover, "only movers send to their own kind");
         assert_ne!(group, self.shared.me.group, "a group's own part only goes through its log");
+        if self.shared.leaders.is_closed(group) {
+            self.effects.trace(Event::StandIn, || format!("{group} {}", message.kind()));
+            return self.shared.stand_in.answer(Address { group, role, ..self.shared.me }, message);
+        }
         match node.or_else(|| self.shared.leaders.ask(group, self.now)) {
             Some(node) => self.effects.send_txn(Address { node, group, role }, message),
             None => self.effects.trace(Event::NoRoute, || format!("{group}")),
@@ -116,6 +123,8 @@ pub trait Service: Sized {
     }
     /// The connection to a node was lost, and messages with it.
     fn on_link_lost(&mut self, _: NodeId, _: &mut Context<'_>) {}
+    /// The groups or their members have changed.
+    fn on_groups(&mut self, _: &mut Context<'_>) {}
     /// Does everything that is due.
     fn on_timer(&mut self, cx: &mut Context<'_>);
     /// Called when no more inputs are waiting.
@@ -136,8 +145,7 @@ pub(super) fn refused(follow: &Follow) -> Refused {
 
 /// Takes in the owners of shards that have moved. The coordinator passes them on to its node, for clients.
 fn learn(owners: Vec<Ownership>, cx: &mut Context<'_>) {
-    let known = owners.into_iter().filter(|it| cx.shared.leaders.has(it.owner));
-    if cx.shared.map.learn(known) && cx.shared.me.role == RoleKind::Coordinator {
+    if cx.shared.map.learn(owners) && cx.shared.me.role == RoleKind::Coordinator {
         cx.effects.push(Effect::Owners(cx.shared.map.moved()));
     }
 }
@@ -156,6 +164,7 @@ impl<S: Service> GroupRole<S> {
             me: Address { role: S::ROLE, ..me },
             map,
             leaders: Leaders::new(routes, patience),
+            stand_in: StandIn::default(),
             rng: Rng::new(seed),
             number: 0,
             answers: ReplyQueue::default(),
@@ -199,6 +208,10 @@ impl<S: Service> GroupRole<S> {
         if from.group == self.shared.me.group {
             return effects.trace(S::IGNORED, || format!("a message of {from:?}, of this group itself"));
         }
+        if self.shared.leaders.is_closed(from.group) {
+            return effects
+                .trace(Event::StandIn, || format!("{} is closed: dropped its {}", from.group, message.kind()));
+        }
         if !self.shared.leaders.may_say(from, &message) {
             return effects.trace(S::IGNORED, || format!("a message of {from:?}, in the name of another group"));
         }
@@ -207,7 +220,9 @@ impl<S: Service> GroupRole<S> {
             return effects.trace(S::IGNORED, || format!("a {other}'s message from {from:?}"));
         }
         match (&mut self.phase, message) {
-            (_, TxnMessage::Owners(owners)) => {
+            (_, TxnMessage::Owners(mut owners)) => {
+                // An owner that is not known yet is left out for now: it repeats its announcement every second.
+                owners.shards.retain(|it| self.shared.leaders.has(it.owner));
                 learn(owners.shards, &mut Context { now, shared: &mut self.shared, effects })
             }
             (Phase::Serving(serving), message) => {
@@ -227,6 +242,7 @@ impl<S: Service> Phase<S> {
         if let Phase::Serving(serving) = self {
             serving.end(&follow, cx);
         }
+        cx.shared.stand_in = StandIn::default();
         *self = Phase::Following(follow);
     }
 }
@@ -246,13 +262,25 @@ impl<S: Service> Role for GroupRole<S> {
                     serving.on_link_lost(node, &mut Context { now, shared: &mut self.shared, effects });
                 }
             }
+            Input::Groups(groups) => {
+                groups.iter().for_each(|fact| self.shared.leaders.update(fact));
+                if let Phase::Serving(serving) = &mut self.phase {
+                    serving.on_groups(&mut Context { now, shared: &mut self.shared, effects });
+                }
+            }
             Input::Timer | Input::Turn => {
                 self.shared.answers.on_turn(effects);
                 if let Phase::Serving(serving) = &mut self.phase {
                     let mut cx = Context { now, shared: &mut self.shared, effects };
+                    for (from, message) in cx.shared.stand_in.take() {
+                        serving.on_message(from, message, &mut cx);
+                    }
                     serving.on_timer(&mut cx);
                     if matches!(input, Input::Turn) {
                         serving.on_turn(&mut cx);
+                        if cx.shared.stand_in.has_more() {
+                            cx.effects.push(Effect::Continue);
+                        }
                     }
                 }
             }
@@ -262,7 +290,6 @@ impl<S: Service> Role for GroupRole<S> {
             | Input::Snapshotted { .. }
             | Input::TaskDone
             | Input::Clock(_)
-            | Input::Groups(_)
             | Input::SnapshotDue
             | Input::SnapshotRead { .. } => {
                 ignore::<S>("an input of another role", &mut Context { now, shared: &mut self.shared, effects });

@@ -419,21 +419,19 @@ fn map() -> MapDone {
     MapDone {
         map: ShardMap::new(Layout::Range(vec![range(1, 3000), range(3001, 6000)]), vec![GroupId(1), GroupId(2)]),
         groups: vec![
-            GroupNodes {
-                group: GroupId(1),
-                nodes: vec![NodeId(1), NodeId(2), NodeId(3)],
-                read_only: Vec::new(),
-                witnesses: Vec::new(),
-            },
+            GroupNodes { group: GroupId(1), nodes: vec![NodeId(1), NodeId(2), NodeId(3)], ..GroupNodes::default() },
             GroupNodes {
                 group: GroupId(2),
                 nodes: vec![NodeId(4), NodeId(5), NodeId(6)],
-                read_only: Vec::new(),
-                witnesses: Vec::new(),
+                witnesses: vec![NodeId(6)],
+                read_only: vec![NodeId(7)],
+                version: ReplicaId(5),
             },
         ],
         nodes: vec![NodeAddress { node: NodeId(1), address: "127.0.0.1:4001".to_owned() }],
         name: "sample".to_owned(),
+        closed: vec![GroupId(3)],
+        removed: vec![NodeId(8)],
     }
 }
 

@@ -166,7 +166,7 @@ impl World<'_> {
     /// A node's response to a request for its map.
     pub(super) fn map_of(&self, node: usize) -> Response {
         let map = self.nodes[node].map.as_ref().unwrap_or(&self.swarm.shape.map).clone();
-        Response::Map(MapDone { map, groups: Vec::new(), nodes: Vec::new(), name: String::new() })
+        Response::Map(MapDone::of(&Default::default(), map, String::new()))
     }
 
     /// May let a client use a shard whose move has just entered a phase.

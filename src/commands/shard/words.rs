@@ -70,6 +70,7 @@ pub(super) fn detail(status: &MoveStatus) -> Option<String> {
         (MovePhase::Cancelled, _, Some(CancelReason::CopyDiffers)) => {
             "the copy differed from the shard; run `drachma audit`".to_owned()
         }
+        (MovePhase::Cancelled, _, Some(CancelReason::TargetClosed)) => format!("{target} is closed"),
         (MovePhase::Cancelled, ..) => "by an operator".to_owned(),
         (MovePhase::Done, ..) => return None,
     })

@@ -144,6 +144,8 @@ impl Fake {
                 .map(|(node, socket)| NodeAddress { node: NodeId(*node), address: address(socket) })
                 .collect(),
             name: "fake".to_owned(),
+            closed: Vec::new(),
+            removed: Vec::new(),
         };
         let mut fake = Fake {
             map: Arc::new(Mutex::new(map)),
@@ -246,8 +248,7 @@ pub(crate) fn group(number: u16, nodes: &[u16]) -> GroupNodes {
     GroupNodes {
         group: GroupId(number),
         nodes: nodes.iter().map(|node| NodeId(*node)).collect(),
-        read_only: Vec::new(),
-        witnesses: Vec::new(),
+        ..GroupNodes::default()
     }
 }
 

@@ -28,6 +28,9 @@ const DATES_WITHIN: Span = Span::from_millis(1_000);
 
 /// Begins a copy, continues one with another stream, or repeats its progress.
 pub(super) fn expect(state: &mut LedgerState, Offer { stream, size }: Offer, outputs: &mut Vec<Output>) {
+    if state.moves.is_closed {
+        return; // The source cancels the move once it knows.
+    }
     let (id, shard) = (stream.id, stream.id.shard);
     let is_cancelled = state.moves.cancelled.get(&shard).is_some_and(|cancelled| id <= *cancelled);
     let before = state.moves.arrivals.get(&shard).map(|arrival| (arrival.progress, arrival.copy.since()));

@@ -63,7 +63,8 @@ impl Preparing {
     /// Begins to prepare a bundle, or repeats the votes.
     pub(super) fn open(state: &mut LedgerState, bundle: Bundle, outputs: &mut Vec<Output>) -> Option<Box<Preparing>> {
         let id = bundle.id;
-        if id.home == id.target || ![id.home, id.target].contains(&state.shards.group()) {
+        // A closed group could not keep its votes. The home answers in its place once it knows.
+        if state.moves.is_closed || id.home == id.target || ![id.home, id.target].contains(&state.shards.group()) {
             return None;
         }
         let (is_home, bundles) = (is_home(state, id), &state.commits.bundles);

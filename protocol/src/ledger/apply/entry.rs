@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::arrival::{self, Importing};
 use super::batch::{AccountBatch, Buffers, TransactionBatch, TransferBatch};
 use super::bundle::{Ending, Preparing};
-use super::{departure, prefetch};
+use super::{close, departure, prefetch};
 use crate::ids::{Attempt, CommandRef, Session, SessionId, Slot, TxnId};
 use crate::ledger::admission::order::QueuePosition;
 use crate::ledger::admission::queue::Requester;
@@ -398,6 +398,7 @@ fn carry_out_move(state: &mut LedgerState, command: MoveCommand, outputs: &mut V
         MoveCommand::Expect(offer) => arrival::expect(state, offer, outputs),
         MoveCommand::Import(piece) => return Importing::open(state, piece, outputs).map(Job::Importing),
         MoveCommand::End(end) => arrival::end(state, end, outputs),
+        MoveCommand::Close(number) => outputs.push(departure::output(MoveOutput::Closed(number, close::close(state)))),
     }
     None
 }

@@ -3,6 +3,7 @@
 mod arrival;
 pub(super) mod batch;
 mod bundle;
+mod close;
 mod commit;
 mod departure;
 pub(super) mod entry;

@@ -119,6 +119,11 @@ impl Bundles {
         self.open.values().map(|open| &**open)
     }
 
+    /// Whether any bundle is prepared here, even one that holds nothing.
+    pub(crate) fn has_votes(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     /// Whether the end of a bundle is recorded here.
     pub(crate) fn has_ended(&self, id: BundleId) -> bool {
         self.ended.contains_key(&id)

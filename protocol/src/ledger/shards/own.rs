@@ -16,6 +16,11 @@ impl OwnShards {
         self.get(shard).is_some()
     }
 
+    /// Whether this group has no shard.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.iter().next().is_none()
+    }
+
     /// Where the rows of a shard begin in the history, if it is in this group.
     pub(crate) fn since(&self, shard: ShardId) -> Option<HistoryCursor> {
         self.get(shard).map(|shard| shard.since)

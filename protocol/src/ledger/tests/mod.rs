@@ -4,6 +4,7 @@ mod batches;
 mod bounds;
 mod bundles;
 mod capacity;
+mod closing;
 mod creations;
 mod handover;
 mod hazards;

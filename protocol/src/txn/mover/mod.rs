@@ -23,6 +23,9 @@
 //! the shard refuses is retried by its sender, and nothing waits for a move, so there is no deadlock. If either step takes too
 //! long, the shard is opened again, and the next attempt gets twice the time (hazard G22).
 //!
+//! **Closing.** A group that has given everything away ends with the command `Close`, which the mover proposes, too. See
+//! `txn/closed.rs` for its conditions, and for what the other groups do afterwards.
+//!
 //! # Why it is safe
 //!
 //! **One owner.** The source loses the shard by `Commit`, and the target only hears of a commit that is applied (hazards G9,
@@ -61,6 +64,7 @@ use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, Request, Response, Why};
 use crate::message::command::Command;
 use crate::message::local::{Follow, Serve};
+use crate::message::members::CloseDone;
 use crate::message::moves::{MoveAction, MoveCommand, MoveMessage, MoveOrder, MoveOutput, OrderResult, Pulled};
 use crate::message::operator::{MoveDone, MoveStatus, MovesPage, OperatorAnswer, OperatorCall};
 use crate::message::output::TxnOutput;
@@ -106,12 +110,17 @@ impl Serving {
         if matches!(order.action, MoveAction::Start(to) if !cx.shared.leaders.has(to.target)) {
             return answer(origin, OrderResult::NoSuchGroup, cx);
         }
+        self.propose_order(origin, |number| MoveCommand::Order((number, order)), cx);
+    }
+
+    /// Proposes the command for an order. The operator gets its result when it is applied.
+    fn propose_order(&mut self, origin: Origin, command: impl FnOnce(u64) -> MoveCommand, cx: &mut Context<'_>) {
         if self.orders.len() >= ORDERS_LIMIT {
             return cx.effects.reply(origin, Response::refused(Why::Overloaded));
         }
         cx.shared.number += 1;
         self.orders.insert(cx.shared.number, origin);
-        self.proposals.push(MoveCommand::Order((cx.shared.number, order)));
+        self.proposals.push(command(cx.shared.number));
     }
 
     fn page(&self, cx: &Context<'_>) -> MovesPage {
@@ -202,6 +211,11 @@ impl Service for Serving {
             MoveOutput::Ordered(number, result) => {
                 self.orders.remove(&number).into_iter().for_each(|origin| answer(origin, result, cx));
             }
+            MoveOutput::Closed(number, result) => {
+                if let Some(origin) = self.orders.remove(&number) {
+                    cx.effects.reply(origin, Response::Operator(OperatorAnswer::Close(CloseDone { result })));
+                }
+            }
             MoveOutput::Changed(record) => {
                 let source = self.sources.entry(record.id).or_insert_with(|| Source::new(record, cx.now));
                 source.on_record(record, cx);
@@ -244,6 +258,9 @@ impl Service for Serving {
             (Phase::Serving(serving), Call::Operator(OperatorCall::Move(call))) => {
                 return serving.on_order(origin, call.order, cx);
             }
+            (Phase::Serving(serving), Call::Operator(OperatorCall::Close(_))) => {
+                return serving.propose_order(origin, MoveCommand::Close, cx);
+            }
             (Phase::Serving(serving), Call::Operator(OperatorCall::Moves(_))) => {
                 Response::Operator(OperatorAnswer::Moves(serving.page(cx)))
             }
@@ -254,6 +271,11 @@ impl Service for Serving {
 
     fn on_link_lost(&mut self, node: NodeId, cx: &mut Context<'_>) {
         self.hurry(|target| cx.shared.leaders.has_asked(target, node), cx.now);
+    }
+
+    // New nodes have not heard the announcements.
+    fn on_groups(&mut self, cx: &mut Context<'_>) {
+        self.announced.1 = self.announced.1.map(|_| cx.now);
     }
 
     fn on_timer(&mut self, cx: &mut Context<'_>) {

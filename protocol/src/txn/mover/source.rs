@@ -201,6 +201,9 @@ impl Source {
             planted!(Bug::MoveForgottenEarly => self.on_ended(proposals), else {});
             return;
         }
+        if cx.shared.leaders.is_closed(self.target()) {
+            return proposals.extend(self.tell.take().map(|_| MoveCommand::GiveUp((id, CancelReason::TargetClosed))));
+        }
         self.advance_attempt(proposals, cx);
         // The attempt has failed, or belongs to an earlier service of this leader.
         if let Some(number) = phase.attempt().filter(|number| self.attempt.is_none_or(|own| own.number != *number))

@@ -8,6 +8,8 @@
 //! > hold | release                           a transfer in s0 is prepared for g2, or aborted
 //! > write N                                  g1 applies N transfers in s0
 //! > lead G                                   a new leader starts
+//! > close                                    the order to close g1
+//! > closed G                                 the other group learns that this one is closed
 //! > brief                                    from now on, messages are not shown
 //! > status                                    what operators see
 //! ```
@@ -33,6 +35,7 @@ use crate::message::operator::{MoveCall, NoArguments, OperatorAnswer, OperatorCa
 use crate::message::output::{Output, TxnOutput};
 use crate::message::{LocalMessage, Message, TxnMessage};
 use crate::model::{Action, Grant, Transfer};
+use crate::placement::cluster::{GroupFact, GroupStage};
 use crate::placement::layout::{AccountRange, Layout};
 use crate::placement::map::ShardMap;
 use crate::placement::routes::Routes;
@@ -192,6 +195,7 @@ impl World {
 
     fn carry_out(&mut self, group: usize, effect: Effect) {
         match effect {
+            Effect::Continue => self.inputs.push_back((group, Input::Timer)),
             Effect::Send { message: Message::Txn(message), .. } => self.send(group, message),
             Effect::Send { message: Message::Local(LocalMessage::Pull(pull)), .. } => self.pull(group, pull),
             Effect::Send { message: Message::Local(LocalMessage::OpenShards(open)), .. } => {
@@ -223,6 +227,9 @@ impl World {
                 }
             }
             Effect::Reply { response: Response::Operator(OperatorAnswer::Move(done)), .. } => {
+                self.say(group, &format!("answers {:?}", done.result));
+            }
+            Effect::Reply { response: Response::Operator(OperatorAnswer::Close(done)), .. } => {
                 self.say(group, &format!("answers {:?}", done.result));
             }
             Effect::Reply { response, .. } => panic!("{response:?}"),
@@ -313,6 +320,12 @@ impl World {
             "pause" => self.order(MoveAction::Pause(Nothing {})),
             "cancel" => self.order(MoveAction::Cancel(Nothing {})),
             "status" => self.call(OperatorCall::Moves(NoArguments {})),
+            "close" => self.call(OperatorCall::Close(NoArguments {})),
+            "closed" => {
+                let open = GroupFact::founding(words[1].parse().unwrap(), Vec::new(), Vec::new());
+                let other = 2 - usize::from(open.group.0);
+                self.inputs.push_back((other, Input::Groups(vec![GroupFact { stage: GroupStage::Closed, ..open }])));
+            }
             "wait" => self.wait(Span::from_millis(words[1].parse().unwrap())),
             "lose" => self.lose.push(words[1].to_owned()),
             "brief" => self.is_brief = true,
@@ -346,5 +359,8 @@ scripts!(
     g10_a_new_leader_of_the_source_begins_a_new_stream,
     g11_the_seal_of_a_failed_attempt_does_not_count,
     g22_each_attempt_gets_twice_the_time,
+    g31_a_group_closes_when_its_last_move_is_acknowledged,
+    g31_a_move_to_a_closed_group_is_cancelled,
+    g31_a_closed_target_has_acknowledged_the_decision,
     g31_the_decision_is_repeated_until_it_is_acknowledged,
 );

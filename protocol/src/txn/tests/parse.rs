@@ -13,9 +13,11 @@ use crate::message::client::{Call, Request};
 use crate::message::command::{BundleEnd, ClientCommand, CommandKind, Prepare, Resolve, Verdict};
 use crate::message::local::{Follow, LocalMessage, Serve};
 use crate::message::output::{Coordinated, InDoubt, PreparedBundle, TxnOutput};
-use crate::message::txn::{Inquire, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind};
+use crate::message::txn::{Inquire, Owners, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind};
 use crate::model::{Action, Expire, Grant, Outcome, Reason, Transfer, TransferResult, UserRole};
 use crate::placement::Participant;
+use crate::placement::cluster::{GroupFact, GroupStage};
+use crate::placement::map::Ownership;
 use crate::role::Input;
 use crate::time::{Date, LogTime, Span};
 use crate::wire::codec::to_vec;
@@ -212,6 +214,7 @@ pub(super) fn input(me: Address, command: &str, records: &mut Records) -> Input 
         "turn" => Input::Turn,
         "timer" => Input::Timer,
         "link" => Input::Link { node: words.number(), up: words.next() == "up" },
+        "group" => Input::Groups(vec![group(&mut words)]),
         "request" => request(me, &mut words),
         verb @ ("serve" | "follow") => local(me, serving(verb, &words, records)),
         verb @ ("begun" | "void" | "denied" | "known" | "voted" | "decided" | "due" | "resolved") => {
@@ -219,6 +222,17 @@ pub(super) fn input(me: Address, command: &str, records: &mut Records) -> Input 
         }
         verb @ ("own_vote" | "own_end") => local(me, LocalMessage::Events(vec![bundles::event(verb, &mut words)])),
         verb => message(me, verb, &mut words),
+    }
+}
+
+// `group GROUP NODE... [witness=NODE] [joining=NODE] [closed]`
+fn group(words: &mut Words<'_>) -> GroupFact {
+    let group = words.number();
+    let voters = words.rest().filter_map(|word| word.parse().ok()).collect();
+    GroupFact {
+        stage: if words.flag("closed") { GroupStage::Closed } else { GroupStage::Open },
+        joining: words.key("joining").into_iter().collect(),
+        ..GroupFact::founding(group, voters, words.key("witness").into_iter().collect())
     }
 }
 
@@ -303,10 +317,10 @@ fn event(verb: &str, words: &mut Words<'_>) -> TxnOutput {
     }
 }
 
-// `VERB NODE ...`: a message from another node.
+// `VERB NODE ... [of=GROUP]`: a message from another node.
 fn message(me: Address, verb: &str, words: &mut Words<'_>) -> Input {
     let node: NodeId = words.number();
-    let group = GroupId(node.0.div_ceil(3));
+    let group = words.key("of").unwrap_or(GroupId(node.0.div_ceil(3)));
     let message = match verb {
         "prepare" => {
             let (transfer, attempt) = (words.transfer(), words.attempt(group));
@@ -348,6 +362,10 @@ fn message(me: Address, verb: &str, words: &mut Words<'_>) -> Input {
             })
         }
         "lacks" => TxnMessage::ProbeReply(ProbeReply { group, missing: words.attempts(), bundles: words.bundles() }),
+        "owner" => {
+            let owner = Ownership { shard: words.number(), term: words.number(), owner: words.number() };
+            TxnMessage::Owners(Owners { group, shards: vec![owner] })
+        }
         "redirect" => {
             TxnMessage::Redirect(Redirect { group, leader: words.key("leader"), no_quorum: words.flag("no_quorum") })
         }

@@ -218,19 +218,13 @@ pub(crate) fn map_done() -> impl Strategy<Value = MapDone> {
     let layout = prop_oneof![vec(range, 0..20).prop_map(Layout::Range), hash];
     let map = (epoch(), layout, vec(group_id(), 0..20), vec(u64s().prop_map(Term), 0..20))
         .prop_map(|(epoch, layout, owners, terms)| ShardMap { epoch, layout, owners, terms });
-    let groups = (group_id(), vec(node(), 0..7)).prop_map(|(group, nodes)| GroupNodes {
-        group,
-        nodes,
-        read_only: Vec::new(),
-        witnesses: Vec::new(),
-    });
+    let some = || vec(node(), 0..7);
+    let groups = (group_id(), some(), some(), some(), any::<u32>().prop_map(ReplicaId)).prop_map(
+        |(group, nodes, witnesses, read_only, version)| GroupNodes { group, nodes, witnesses, read_only, version },
+    );
     let nodes = (node(), text()).prop_map(|(node, address)| NodeAddress { node, address });
-    (map, vec(groups, 0..5), vec(nodes, 0..5), text()).prop_map(|(map, groups, nodes, name)| MapDone {
-        map,
-        groups,
-        nodes,
-        name,
-    })
+    (map, vec(groups, 0..5), vec(nodes, 0..5), text(), vec(group_id(), 0..3), some())
+        .prop_map(|(map, groups, nodes, name, closed, removed)| MapDone { map, groups, nodes, name, closed, removed })
 }
 
 pub(crate) fn operator_answer() -> impl Strategy<Value = OperatorAnswer> {

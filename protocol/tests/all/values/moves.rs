@@ -84,6 +84,7 @@ pub(super) fn command() -> BoxedStrategy<MoveCommand> {
         offer().prop_map(MoveCommand::Expect),
         piece().prop_map(MoveCommand::Import),
         end().prop_map(MoveCommand::End),
+        u64s().prop_map(MoveCommand::Close),
     ]
     .boxed()
 }
