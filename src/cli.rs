@@ -16,7 +16,7 @@ pub(crate) use line::{Parsed, grammar, parse_line};
 
 use crate::commands::cert::CertArgs;
 use crate::commands::config::ConfigCommand;
-use crate::commands::member::MemberCommand;
+use crate::commands::member::{MemberCommand, NodeCommand};
 use crate::commands::node::NodeArgs;
 use crate::commands::nodes::TargetArgs;
 use crate::commands::up::UpArgs;
@@ -106,11 +106,11 @@ pub(crate) enum Command {
     /// Restart nodes, and wait until they have caught up
     #[command(alias = "recover")]
     Start(TargetArgs),
-    /// Replace replicas whose disk was lost
+    /// List, add, remove or replace the members of groups
     #[command(subcommand)]
     Member(MemberCommand),
-    /// Run one node in the foreground; prints `ready n1 ADDRESS` when it serves
-    Node(NodeArgs),
+    /// Run one node in the foreground; or list, drain or remove the cluster's nodes
+    Node(NodeLine),
     /// Run a file of transactions
     #[command(after_help = run::EXIT)]
     Run(RunArgs),
@@ -140,6 +140,16 @@ pub(crate) enum Command {
     },
     /// Print the version
     Version,
+}
+
+/// `drachma node`: runs a node, unless it has a subcommand.
+#[derive(Args, Debug)]
+#[command(subcommand_negates_reqs = true, arg_required_else_help = true)]
+pub(crate) struct NodeLine {
+    #[command(subcommand)]
+    command: Option<NodeCommand>,
+    #[command(flatten)]
+    run: Option<NodeArgs>,
 }
 
 /// Reads the command line of a program. Empty environment variables are ignored.
@@ -202,8 +212,12 @@ pub fn main() -> ExitCode {
         Command::Stop(args) => commands::nodes::stop(&args, globals),
         Command::Fail(args) => commands::nodes::fail(&args, globals),
         Command::Start(args) => commands::nodes::start(&args, globals),
-        Command::Member(MemberCommand::ReplaceDisk(args)) => commands::member::replace_disk(args, globals),
-        Command::Node(args) => commands::node::node(args, globals),
+        Command::Member(command) => commands::member::member(&command, globals),
+        Command::Node(NodeLine { command: Some(command), run: None }) => commands::member::node(&command, globals),
+        Command::Node(NodeLine { command: None, run: Some(args) }) => commands::node::node(args, globals),
+        Command::Node(_) => {
+            Err(Failure::usage("options that run a node cannot be used with `list`, `drain` or `remove`"))
+        }
         Command::Shell(args) => crate::shell::shell(&args, globals),
         Command::Ask(asked) => ask(globals, async |context| asked.carry_out(context, globals).await),
         Command::Cert(args) => commands::cert::cert(args, globals),
@@ -248,6 +262,21 @@ mod tests {
             "start all",
             "recover g1 --timeout 5s",
             "member replace-disk n1 --discard --timeout 5s",
+            "member list",
+            "member add g1 n4 n5 --dry-run",
+            "member add g1 n4,n5 --read-only",
+            "member add g1 n4 --witness --even --detach",
+            "member remove g1 n2 n3",
+            "member replace n3 n10",
+            "member cancel g1",
+            "group list",
+            "group add g4 n10 n11 --witness n12 --rate 64MiB --dry-run",
+            "group add g4 n10,n11,n12 --empty",
+            "group remove g2 --longest-pause 1s",
+            "group relocate g2 n7 n8 n9",
+            "node list",
+            "node drain n3 n4 --to n10,n11",
+            "node remove n3",
             "node --id n1 --format --data d",
             "node --id n1 --die-with-parent 7",
             "run a.csv b.csv --embedded --isolate-sets --clients 64 --deadline none --run-id x --expect f --step",
@@ -340,6 +369,8 @@ mod tests {
         .into_iter()
         .chain(["log n1 --html page.html", "log n1 --txn ff --follow --html page.html"])
         .chain(["lookup ab --cancel", "lookup ab --at 1 --key a", "get", "put a", "add a b", "mput a", "swap a", "txn"])
+        .chain(["member add g1", "member add g1 n4 --witness --read-only", "member replace n1", "member remove n1"])
+        .chain(["group add g4", "group add n1 g4", "group relocate g1", "node drain", "node remove g1"])
         .chain(["shard", "shard move s1", "shard move g2 s1", "shard move s2-s1 g2", "shard move s1 g2 --rate 0"])
         .chain(["shard move s1 g2 --longest-pause 0s", "shard move s1 g2 --rate 5", "shard pause", "shard load"])
         .chain(["scan a --limit 0", "scan a --limit 1025", "cas a", "cas a b c d", "put a b --id x"])

@@ -76,6 +76,12 @@ impl Cell {
         value.map_or(Cell::None, Cell::text)
     }
 
+    /// A list, or no value if it is empty.
+    pub fn list(items: impl IntoIterator<Item = impl Display>) -> Cell {
+        let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+        if items.is_empty() { Cell::None } else { Cell::List(items) }
+    }
+
     fn shown(&self) -> String {
         match self {
             Cell::Text(text) => visible(text).into_owned(),
@@ -173,6 +179,18 @@ pub(crate) fn is_visible(character: char) -> bool {
         // After a letter, this leaves all visible characters unchanged, including combining marks.
         _ => String::from_iter(['a', character]).escape_debug().nth(1) == Some(character),
     }
+}
+
+/// Items separated by commas.
+pub fn list(items: impl IntoIterator<Item = impl Display>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// A size with a binary unit, such as `1.5 MiB`.
+pub fn bytes(count: u64) -> String {
+    let (unit, shift) =
+        [("GiB", 30), ("MiB", 20)].into_iter().find(|(_, shift)| count >> shift > 0).unwrap_or(("KiB", 10));
+    format!("{:.1} {unit}", count as f64 / f64::from(1 << shift))
 }
 
 /// Hexadecimal digits, two for each byte.

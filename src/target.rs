@@ -1,7 +1,7 @@
 //! TARGET: a node, a group, a list of either, or `all`.
 
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::client::MapDone;
+use drachma_protocol::message::client::{GroupNodes, MapDone};
 
 use crate::settings::{Group, Node, Settings};
 
@@ -12,7 +12,8 @@ pub struct Topology {
     pub origin: String,
     /// Every node, by id.
     pub nodes: Vec<Node>,
-    /// Every group, by id.
+    /// Every group, by id. Those of a running cluster have the nodes with their state: read-only members, but no
+    /// witnesses or learners.
     pub groups: Vec<Group>,
 }
 
@@ -30,8 +31,11 @@ impl From<&MapDone> for Topology {
     fn from(map: &MapDone) -> Topology {
         let mut nodes: Vec<Node> =
             map.nodes.iter().map(|node| Node { id: node.node, address: node.address.clone() }).collect();
-        let mut groups: Vec<Group> =
-            map.groups.iter().map(|group| Group { id: group.group, nodes: group.nodes.clone() }).collect();
+        let with_state = |group: &GroupNodes| {
+            let full = group.nodes.iter().filter(|node| !group.witnesses.contains(node));
+            Group { id: group.group, nodes: full.chain(&group.read_only).copied().collect() }
+        };
+        let mut groups: Vec<Group> = map.groups.iter().map(with_state).collect();
         nodes.sort_by_key(|node| node.id);
         groups.sort_by_key(|group| group.id);
         Topology { origin: "the cluster".to_owned(), nodes, groups }
@@ -70,6 +74,9 @@ pub fn replicas(target: &str, topology: &Topology) -> Result<Vec<(GroupId, NodeI
     }
     replicas.sort_unstable();
     replicas.dedup();
+    if replicas.is_empty() {
+        return Err(format!("{target} has no replica with a group's state; `drachma member list` shows who has"));
+    }
     Ok(replicas)
 }
 

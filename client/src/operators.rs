@@ -6,6 +6,7 @@ use drachma_protocol::ids::{Ballot, GroupId, NodeId};
 use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::Grant;
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::quorum::Quorum;
 use drachma_protocol::wire::codec::Nothing;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -13,6 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::connection::SendError;
 use crate::link::Link;
 use crate::race::{first, race};
+use crate::request::within;
 use crate::{Client, ClientError};
 
 /// Once more than half of several nodes have responded, the others have this much time left.
@@ -41,6 +43,36 @@ impl Client {
             }
             Response::Refused(refused) => Err(ClientError::Protocol(format!("{node}: refused: {:?}", refused.why))),
             _ => Err(ClientError::Protocol(format!("{node}: unexpected response"))),
+        }
+    }
+
+    /// Asks one node for its map, so that [`Client::map`] has the nodes, groups and members that it knows. Does nothing if
+    /// none responds within `timeout`.
+    pub async fn refresh_map(&self, timeout: Duration) {
+        let router = &self.inner.router;
+        within(Some(Instant::now() + timeout), router.refresh(router.map().1, None)).await;
+    }
+
+    /// The cluster maps of all nodes that respond, merged. Afterwards this client can reach every node in it.
+    ///
+    /// # Errors
+    /// If no node responds within `timeout`.
+    pub async fn cluster_map(&self, timeout: Duration) -> Result<ClusterMap, ClientError> {
+        let nodes: Vec<NodeId> = self.map().nodes.iter().map(|known| known.node).collect();
+        let call = |node: &NodeId| (*node, GroupId::NONE, OperatorCall::Cluster(NoArguments {}));
+        let answers = self.operators(nodes.iter().map(call).collect(), timeout).await;
+        let mut merged = ClusterMap::default();
+        for (node, answer) in nodes.into_iter().zip(answers) {
+            if let Ok(OperatorAnswer::Cluster(page)) = answer
+                && page.map.check().is_ok()
+                && merged.merge(&page.map).is_new
+            {
+                self.inner.router.learn_from(node).await;
+            }
+        }
+        match merged.nodes.is_empty() {
+            true => Err(ClientError::Unreachable("cannot get the cluster map".to_owned())),
+            false => Ok(merged),
         }
     }
 

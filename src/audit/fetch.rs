@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use drachma_client::Client;
 use drachma_protocol::ids::{GroupId, NodeId, TxnId};
-use drachma_protocol::message::client::GroupNodes;
 use drachma_protocol::message::operator::{
     AccountsCall, NoArguments, OperatorAnswer, OperatorCall, OutcomesCall, PageCall, PostedDigest, ShardsPage, Totals,
 };
@@ -14,6 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::totals::{GroupView, ReplicaView};
+use crate::settings::Group;
+use crate::target::Topology;
 
 /// Factor on the timeout for totals: a replica goes through all of its accounts for them, in the background.
 const PATIENCE_FOR_TOTALS: u32 = 10;
@@ -43,17 +44,24 @@ impl Fetch {
         Fetch { client, timeout }
     }
 
+    /// The cluster's present groups, each with the replicas that have its state. Witnesses have none, and learners may have
+    /// only a part.
+    pub(crate) async fn groups(&self) -> Vec<Group> {
+        self.client.refresh_map(self.timeout).await;
+        Topology::from(&self.client.map()).groups
+    }
+
     /// The totals of every replica, requested in parallel.
-    pub(super) async fn totals(&self, groups: &[GroupNodes]) -> Vec<GroupView> {
+    pub(super) async fn totals(&self, groups: &[Group]) -> Vec<GroupView> {
         let mut asked = JoinSet::new();
         for (place, group) in groups.iter().enumerate() {
             for (index, node) in group.nodes.iter().copied().enumerate() {
-                let (fetch, group) = (self.clone(), group.group);
+                let (fetch, group) = (self.clone(), group.id);
                 asked.spawn(async move { (place, index, fetch.totals_of(node, group).await) });
             }
         }
-        let view = |group: &GroupNodes| GroupView {
-            group: group.group,
+        let view = |group: &Group| GroupView {
+            group: group.id,
             replicas: group.nodes.iter().map(|node| ReplicaView { node: *node, totals: None }).collect(),
         };
         let mut views: Vec<GroupView> = groups.iter().map(view).collect();
@@ -75,7 +83,7 @@ impl Fetch {
     }
 
     /// Whether in every group the replicas that respond have applied the same entries, and hold nothing in doubt.
-    pub(crate) async fn is_level(&self, groups: &[GroupNodes]) -> bool {
+    pub(crate) async fn is_level(&self, groups: &[Group]) -> bool {
         let level = |view: &GroupView| {
             let mut applied = view.seen().map(|(_, totals)| (totals.applied, totals.in_doubt));
             applied.next().is_none_or(|first| first.1 == 0 && applied.all(|other| other == first))

@@ -64,7 +64,7 @@ pub const SETTLE: Duration = Duration::from_secs(10);
 const PASSES: u32 = 3;
 const ROUND: Duration = Duration::from_millis(50);
 
-/// Audits every replica known to `client`. Without the `opening` balances, accounts are not recomputed. `acknowledged`
+/// Audits every replica that has state: voters and read-only members, but not witnesses or learners. Without the `opening` balances, accounts are not recomputed. `acknowledged`
 /// are transfers that were answered `committed`. The audit stops waiting for the replicas to reach the same position if
 /// they get no closer within `settle`.
 pub async fn audit(
@@ -165,7 +165,7 @@ impl Audit {
         let (mut end, mut least) = (Instant::now() + limit, u64::MAX);
         let mut last: Option<Vec<GroupView>> = None;
         loop {
-            let groups = self.fetch.totals(&self.map.groups).await;
+            let groups = self.fetch.totals(&self.fetch.groups().await).await;
             let lag = groups.iter().map(GroupView::lag).sum();
             // The lag of a group without any response is unknown.
             if lag < least && groups.iter().all(|group| group.seen().next().is_some()) {

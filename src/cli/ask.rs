@@ -6,6 +6,7 @@ use super::Globals;
 use crate::commands::account::AccountCommand;
 use crate::commands::balance::BalanceArgs;
 use crate::commands::db::DbArgs;
+use crate::commands::group::GroupCommand;
 use crate::commands::keys::KeyCommand;
 use crate::commands::leader::{LeaderArgs, LeaderCommand};
 use crate::commands::log::LogArgs;
@@ -29,6 +30,9 @@ pub(crate) enum Ask {
     /// List shards, or move them between groups while the cluster serves
     #[command(subcommand)]
     Shard(ShardCommand),
+    /// List, add, remove or relocate groups while the cluster serves
+    #[command(subcommand)]
+    Group(GroupCommand),
     /// Check that every node responds, and how fast
     Ping,
     /// Show your user and its rights
@@ -68,7 +72,7 @@ impl Ask {
     fn is_for_operators(&self) -> bool {
         match self {
             Ask::Status(_) | Ask::Leader(_) | Ask::Ping | Ask::InDoubt | Ask::Performance | Ask::Audit => true,
-            Ask::Db(_) | Ask::Log(_) | Ask::Committed(_) | Ask::Shard(_) => true,
+            Ask::Db(_) | Ask::Log(_) | Ask::Committed(_) | Ask::Shard(_) | Ask::Group(_) => true,
             Ask::Pending(args) => args.account.is_none(),
             Ask::Account(command) => matches!(command, AccountCommand::List { .. }),
             Ask::Whoami | Ask::Balance(_) | Ask::Transfer(_) | Ask::Lookup(_) | Ask::Key(_) | Ask::Txn(_) => false,
@@ -81,7 +85,9 @@ impl Ask {
     /// See each command.
     pub(crate) async fn carry_out(&self, context: &Context, globals: &Globals) -> Outcome {
         if self.is_for_operators() {
-            commands::rights::require_operator(context).await?;
+            // A shell's connection may be older than the last change of members.
+            let refresh = context.client.refresh_map(context.timeout);
+            tokio::join!(commands::rights::require_operator(context), refresh).0?;
         }
         match self {
             Ask::Whoami => commands::rights::whoami(context).await,
@@ -91,6 +97,7 @@ impl Ask {
                 commands::leader::move_to(context, *group, *node).await
             }
             Ask::Shard(command) => commands::shard::shard(context, command).await,
+            Ask::Group(command) => commands::group::group(context, command).await,
             Ask::Ping => commands::ping::ping(context).await,
             Ask::Pending(args) => commands::pending::pending(context, *args).await,
             Ask::InDoubt => commands::in_doubt::in_doubt(context).await,

@@ -161,7 +161,7 @@ async fn list(context: &Context, all: bool) -> Outcome {
 pub(super) async fn all_accounts(context: &Context, reserved: bool) -> Result<Vec<Account>, Failure> {
     let walk = || async {
         let mut accounts = Vec::new();
-        for group in &context.topology.groups {
+        for group in &context.topology().groups {
             accounts.extend(group_accounts(context, group.id, reserved).await?);
         }
         Ok(accounts)

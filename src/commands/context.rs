@@ -30,8 +30,6 @@ pub struct Context {
     pub settings: Settings,
     /// The cluster's id matches the configuration.
     pub verified: bool,
-    /// The cluster's nodes and groups.
-    pub topology: Topology,
     /// The output format.
     pub format: Format,
     /// The timeout of a response.
@@ -43,8 +41,7 @@ pub struct Context {
 impl Context {
     /// A context for an existing connection to the cluster of these settings.
     pub fn new(client: Client, settings: Settings, format: Format, timeout: Duration) -> Context {
-        let topology = Topology::from(&settings);
-        Context { client, settings, verified: true, topology, format, timeout, usual: LevelArgs::default() }
+        Context { client, settings, verified: true, format, timeout, usual: LevelArgs::default() }
     }
 
     /// Connects as specified by the global options.
@@ -72,9 +69,14 @@ impl Context {
             }
             ClientError::Protocol(_) | ClientError::Identity(_) => Failure::usage(error),
         })?;
-        let topology = if verified { Topology::from(&settings) } else { Topology::from(&client.map()) };
         let (format, usual) = (globals.output, LevelArgs::default());
-        Ok(Context { client, settings, verified, topology, format, timeout, usual })
+        Ok(Context { client, settings, verified, format, timeout, usual })
+    }
+
+    /// The cluster's present nodes and groups, as far as the connection knows them. The configuration only has those of
+    /// its founding.
+    pub fn topology(&self) -> Topology {
+        Topology::from(&self.client.map())
     }
 
     /// Sends a request to one node.
@@ -130,6 +132,8 @@ impl Context {
                 return found;
             }
             sleep(PAUSE).await;
+            // The group may have other members by now.
+            self.client.refresh_map(self.timeout).await;
         }
     }
 }

@@ -52,7 +52,7 @@ pub struct Changed<K, V> {
 /// # Errors
 /// Exit status 2 if the target does not exist.
 pub async fn db(context: &Context, target: &str) -> Outcome {
-    let replicas = target::replicas(target, &context.topology).map_err(Failure::usage)?;
+    let replicas = target::replicas(target, &context.topology()).map_err(Failure::usage)?;
     let mut accounts = BTreeMap::new();
     let mut keys = BTreeMap::new();
     for (group, node) in &replicas {

@@ -15,7 +15,7 @@ const HEADERS: [&str; 6] = ["group", "id", "account", "state", "since", "decided
 /// If standard output fails. The exit status is 3 if a group has no leader.
 pub async fn in_doubt(context: &Context) -> Outcome {
     let (mut rows, mut exit) = (Vec::new(), Exit::Done);
-    for group in &context.topology.groups {
+    for group in &context.topology().groups {
         let Some(page) = page(context, group.id).await else {
             output::remark(format!("{} has no leader: its transactions in doubt are unknown", group.id));
             exit = Exit::Unavailable;

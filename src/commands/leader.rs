@@ -43,7 +43,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// If standard output fails. The exit status is 3 if a group has no leader.
 pub async fn leader(context: &Context) -> Outcome {
     let (mut rows, mut exit) = (Vec::new(), Exit::Done);
-    for group in &context.topology.groups {
+    for group in &context.topology().groups {
         let row = match context.leader(group.id).await {
             Some((node, status)) => vec![
                 Cell::text(group.id),
@@ -97,18 +97,18 @@ pub async fn move_to(context: &Context, group: GroupId, node: NodeId) -> Outcome
 }
 
 fn check(context: &Context, group: GroupId, node: NodeId) -> Result<(), Failure> {
-    let topology = &context.topology;
-    let Some(known) = topology.groups.iter().find(|known| known.id == group) else {
-        return Err(Failure::usage(format!("there is no group {group} in {}", topology.origin)));
+    let map = context.client.map();
+    let Some(known) = map.groups.iter().find(|known| known.group == group) else {
+        return Err(Failure::usage(format!("there is no group {group} in the cluster")));
     };
-    if known.nodes.contains(&node) {
-        return Ok(());
-    }
-    if !topology.nodes.iter().any(|known| known.id == node) {
-        return Err(Failure::usage(format!("there is no node {node} in {}", topology.origin)));
-    }
-    let members: Vec<String> = known.nodes.iter().map(ToString::to_string).collect();
-    Err(Failure::usage(format!("{node} has no replica of {group}; its nodes are {}", members.join(", "))))
+    let why = match node {
+        _ if known.witnesses.contains(&node) => format!("{node} is a witness of {group}, which never leads"),
+        _ if known.read_only.contains(&node) => format!("{node} is a read-only member of {group}, which never leads"),
+        _ if known.nodes.contains(&node) => return Ok(()),
+        _ if !map.nodes.iter().any(|known| known.node == node) => format!("there is no node {node} in the cluster"),
+        _ => format!("{node} has no replica of {group}; its nodes are {}", output::list(&known.nodes)),
+    };
+    Err(Failure::usage(why))
 }
 
 /// Sends the request to the current leader, until one reports the result.

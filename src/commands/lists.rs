@@ -242,7 +242,7 @@ async fn changes(context: &Context, account: AccountId, pages: &[Listed]) -> Res
 async fn of_all(context: &Context, list: List) -> Result<(Vec<(GroupId, Posted, Cell)>, bool), Failure> {
     let mut found: BTreeMap<TxnId, (GroupId, Posted, Cell)> = BTreeMap::new();
     let mut is_more = false;
-    for group in &context.topology.groups {
+    for group in &context.topology().groups {
         let (pages, next) = pages(context, group.id, list).await?;
         is_more |= next.is_some();
         for page in pages {

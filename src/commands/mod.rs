@@ -9,6 +9,8 @@ pub mod committed;
 pub mod config;
 mod context;
 pub mod db;
+mod estimate;
+pub mod group;
 pub mod in_doubt;
 pub mod keys;
 pub mod leader;

@@ -17,7 +17,7 @@ const HEADERS: [&str; 6] = ["node", "address", "state", "round_trip_us", "proces
 /// If standard output fails. The exit status is 3 if a node does not respond.
 pub async fn ping(context: &Context) -> Outcome {
     let (mut rows, mut exit) = (Vec::new(), Exit::Done);
-    let nodes = &context.topology.nodes;
+    let nodes = &context.topology().nodes;
     let call = || OperatorCall::NodeStatus(NoArguments {});
     let awake = context.ask_all(nodes.iter().map(|node| (node.id, GroupId::NONE, call())).collect()).await;
     for (node, mut answer) in nodes.iter().zip(awake) {

@@ -6,11 +6,13 @@ use clap::Args;
 use drachma_actors::config::TlsConfig;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{
-    ClocksStatus, LeaderPhase, LeaderStatus, NoArguments, NodeStatus, OperatorAnswer, OperatorCall, ReplicaStatus,
+    ClocksStatus, LeaderPhase, NoArguments, NodeStatus, OperatorAnswer, OperatorCall, ReplicaStatus,
 };
 
 use super::Context;
 use super::cert::expiry;
+use super::member::goal::{self, Role, Standing};
+use super::member::replicas::{self, Group, Replica};
 use super::shard;
 use crate::exit::{Exit, Outcome};
 use crate::output::{self, Cell};
@@ -30,15 +32,19 @@ const WRONG_CLOCK: u64 = 1_000_000;
 const REPLICAS: [&str; 9] = ["group", "node", "state", "ballot", "length", "chosen", "applied", "waiting", "remark"];
 const ACTORS: [&str; 5] = ["node", "group", "role", "depth", "handled"];
 
-/// Shows every replica, or every role actor. Nodes that do not respond are `down`. Moves of shards are shown at the leader
-/// of their source.
+/// Shows every replica, or every role actor. Nodes that do not respond are `down`. Changes of members and moves of shards
+/// are shown at the leader of their group.
 ///
 /// # Errors
 /// If standard output fails.
 pub async fn status(context: &Context, actors: bool) -> Outcome {
-    let (headers, rows): (&[&str], _) =
-        if actors { (&ACTORS, actor_rows(context).await) } else { (&REPLICAS, replica_rows(context).await) };
-    output::print(context.format, headers, &rows)?;
+    if actors {
+        output::print(context.format, &ACTORS, &actor_rows(context).await)?;
+    } else {
+        let (rows, hints) = replica_rows(context).await;
+        output::print(context.format, &REPLICAS, &rows)?;
+        hints.into_iter().for_each(output::remark);
+    }
     if let Some(file) = context.client.identity()
         && let Ok(own) = drachma_tls::Credentials::load(file)
         && let Some(expires) = expiry(own.expires() - drachma_tls::now())
@@ -48,42 +54,79 @@ pub async fn status(context: &Context, actors: bool) -> Outcome {
     Ok(Exit::Done)
 }
 
-async fn replica_rows(context: &Context) -> Vec<Vec<Cell>> {
-    let groups = context.topology.groups.iter();
-    let replicas: Vec<(NodeId, GroupId)> =
-        groups.flat_map(|group| group.nodes.iter().map(|node| (*node, group.id))).collect();
-    let ask = |call: OperatorCall| {
-        context.ask_all(replicas.iter().map(|(node, group)| (*node, *group, call.clone())).collect())
-    };
-    let (states, leaders, moves, nodes) = tokio::join!(
-        ask(OperatorCall::ReplicaStatus(NoArguments {})),
-        ask(OperatorCall::LeaderStatus(NoArguments {})),
-        ask(OperatorCall::Moves(NoArguments {})),
-        node_statuses(context)
-    );
-    let moves: BTreeMap<_, _> = replicas.iter().copied().zip(moves).collect();
-    let remarks = |node: NodeId, group: GroupId| {
-        let mut remarks = tls_remarks(&nodes, node);
-        if let Some(Ok(OperatorAnswer::Moves(page))) = moves.get(&(node, group)) {
-            remarks.extend(page.moves.iter().filter_map(shard::remark));
+/// The rows of all replicas, and a hint for each node with a replica that does not respond.
+async fn replica_rows(context: &Context) -> (Vec<Vec<Cell>>, Vec<String>) {
+    let topology = context.topology();
+    let asked: Vec<(NodeId, GroupId)> =
+        topology.groups.iter().flat_map(|group| group.nodes.iter().map(|node| (*node, group.id))).collect();
+    let calls = asked.iter().map(|(node, group)| (*node, *group, OperatorCall::Moves(NoArguments {}))).collect();
+    let (groups, moves, nodes) =
+        tokio::join!(replicas::of_all_groups(context), context.ask_all(calls), node_statuses(context));
+    let moves: BTreeMap<_, _> = asked.into_iter().zip(moves).collect();
+    let mut rows = Vec::new();
+    for group in &groups {
+        for replica in &group.replicas {
+            let mut remarks = member_remarks(group, replica, nodes.get(&replica.node));
+            remarks.extend(tls_remarks(&nodes, replica.node));
+            if let Some(Ok(OperatorAnswer::Moves(page))) = moves.get(&(replica.node, group.id)) {
+                remarks.extend(page.moves.iter().filter_map(shard::remark));
+            }
+            rows.push(replica_row(group.id, replica, remarks));
         }
-        remarks
+    }
+    (rows, hints(&groups, &nodes))
+}
+
+/// The command that replaces a node that is down. A group without a leader cannot replace any.
+fn hints(groups: &[Group], up: &BTreeMap<NodeId, NodeStatus>) -> Vec<String> {
+    let has = |group: &Group, node: NodeId| group.replicas.iter().any(|replica| replica.node == node);
+    let is_dead = |it: &&Replica| matches!(it.standing, Standing::Member(_)) && !up.contains_key(&it.node);
+    let dead: BTreeSet<NodeId> =
+        groups.iter().flat_map(|group| &group.replicas).filter(is_dead).map(|it| it.node).collect();
+    let mut spares = up.keys().filter(|node| !groups.iter().any(|group| has(group, **node)));
+    let hint = |node: NodeId| {
+        let how = match spares.next() {
+            Some(spare) => format!("run `drachma member replace {node} {spare}`"),
+            None => format!("let a new node join, and run `drachma member replace {node} NEW`"),
+        };
+        format!("hint: {node} is down. If it is lost for good, {how}")
     };
-    let row = |((node, group), (state, leader)): (&(NodeId, GroupId), _)| match (state, leader) {
-        (Ok(OperatorAnswer::ReplicaStatus(replica)), Ok(OperatorAnswer::LeaderStatus(leader))) => {
-            replica_row(*group, *node, &replica, Some(&leader), remarks(*node, *group))
-        }
-        (Ok(OperatorAnswer::ReplicaStatus(replica)), _) => {
-            replica_row(*group, *node, &replica, None, remarks(*node, *group))
-        }
-        _ => down(*group, *node),
-    };
-    replicas.iter().zip(states.into_iter().zip(leaders)).map(row).collect()
+    let is_replaceable = |node: &NodeId| groups.iter().all(|group| !has(group, *node) || group.leader().is_some());
+    dead.into_iter().filter(is_replaceable).map(hint).collect()
+}
+
+/// A replica's part in a change of members, its lag if it does not vote, and what a witness has to keep.
+fn member_remarks(group: &Group, replica: &Replica, node: Option<&NodeStatus>) -> Vec<String> {
+    let mut remarks = Vec::from_iter(replica.standing.change());
+    if matches!(replica.standing, Standing::Joining(_) | Standing::Member(Role::ReadOnly)) {
+        remarks.extend(group.lag(replica.node).filter(|lag| *lag > 0).map(|lag| format!("{lag} entries behind")));
+    }
+    if group.leader().is_some_and(|(leader, _)| leader == replica.node) {
+        remarks.extend(group.members.as_ref().and_then(goal::in_progress));
+    }
+    let Some(status) = replica.status.as_ref().filter(|status| status.witness) else { return remarks };
+    let is_down = |node: &NodeId| group.replicas.iter().any(|other| other.node == *node && other.status.is_none());
+    let down: Vec<NodeId> = group.nodes(Role::Voter).filter(is_down).collect();
+    if !down.is_empty() {
+        let kept = status.length.0.saturating_sub(status.start.0);
+        remarks.push(format!("keeps {kept} entries for {}", output::list(down)));
+    }
+    let value = |name| counter(node?, name);
+    if let (Some(1..), Some(log), Some(free)) =
+        (value("witness_disk_low"), value("witness_log_bytes"), value("witness_disk_free_bytes"))
+    {
+        remarks.push(format!("disk nearly full: {} of log, {} free", output::bytes(log), output::bytes(free)));
+    }
+    remarks
+}
+
+fn counter(status: &NodeStatus, name: &str) -> Option<u64> {
+    status.counters.iter().find(|it| it.name == name).map(|it| it.value)
 }
 
 /// The status of each node that responds.
 async fn node_statuses(context: &Context) -> BTreeMap<NodeId, NodeStatus> {
-    let nodes = &context.topology.nodes;
+    let nodes = &context.topology().nodes;
     let call = |node: &Node| (node.id, GroupId::NONE, OperatorCall::NodeStatus(NoArguments {}));
     let answers = context.ask_all(nodes.iter().map(call).collect()).await;
     let status = |(node, answer): (&Node, _)| match answer {
@@ -96,9 +139,8 @@ async fn node_statuses(context: &Context) -> BTreeMap<NodeId, NodeStatus> {
 /// Warns if a node's certificate expires soon or a reload fails, and shows the hash of its `access.toml` if not all have
 /// the same.
 fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Vec<String> {
-    let value = |status: &NodeStatus, name| status.counters.iter().find(|it| it.name == name).map(|it| it.value);
-    let hashes: BTreeSet<u64> = nodes.values().filter_map(|status| value(status, TlsConfig::ACCESS_HASH)).collect();
-    let own = |name| value(nodes.get(&node)?, name);
+    let hashes: BTreeSet<u64> = nodes.values().filter_map(|status| counter(status, TlsConfig::ACCESS_HASH)).collect();
+    let own = |name| counter(nodes.get(&node)?, name);
     let expires = own(TlsConfig::EXPIRES).and_then(|left| expiry(left.try_into().ok()?));
     let hash = own(TlsConfig::ACCESS_HASH).filter(|_| hashes.len() > 1);
     let differs = hash.map(|hash| format!("access.toml differs between nodes: {hash:08x}"));
@@ -107,21 +149,20 @@ fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Vec<String
     expires.map(|expires| format!("certificate {expires}")).into_iter().chain(differs).chain(unusable).collect()
 }
 
-fn down(group: GroupId, node: NodeId) -> Vec<Cell> {
-    let mut row = vec![Cell::text(group), Cell::text(node), Cell::text("down")];
-    row.resize(REPLICAS.len(), Cell::None);
-    row
-}
-
-fn replica_row(
-    group: GroupId,
-    node: NodeId,
-    replica: &ReplicaStatus,
-    leader: Option<&LeaderStatus>,
-    more: Vec<String>,
-) -> Vec<Cell> {
+fn replica_row(group: GroupId, Replica { node, standing, status, leader }: &Replica, more: Vec<String>) -> Vec<Cell> {
+    let Some(replica) = status else {
+        let mut row = vec![Cell::text(group), Cell::text(node), Cell::text("down")];
+        row.resize(REPLICAS.len() - 1, Cell::None);
+        let role = (*standing != Standing::Member(Role::Voter)).then(|| standing.role());
+        let remarks: Vec<String> = role.into_iter().chain(standing.change()).collect();
+        row.push(if remarks.is_empty() { Cell::None } else { Cell::Text(remarks.join("; ")) });
+        return row;
+    };
+    let leader = leader.as_ref();
+    let may_lead = matches!(standing, Standing::Member(Role::Voter) | Standing::Leaving(Role::Voter));
+    let is_foreign = replica.foreign && may_lead;
     let differ: Vec<String> = leader.iter().flat_map(|leader| &leader.differ).map(ToString::to_string).collect();
-    let remark = match (replica.foreign, replica.maybe_truncated, leader.is_some_and(|leader| leader.no_quorum)) {
+    let remark = match (is_foreign, replica.maybe_truncated, leader.is_some_and(|leader| leader.no_quorum)) {
         _ if !differ.is_empty() => Cell::text(format!("writing stopped: the state of {} differs", differ.join(", "))),
         (true, _, _) => Cell::text("data directory not admitted (new, or an old copy), not voting"),
         (_, true, _) => Cell::text("log tail may be lost, not voting"),
@@ -135,12 +176,12 @@ fn replica_row(
     vec![
         Cell::text(group),
         Cell::text(node),
-        Cell::text(leader.map_or("unknown", |leader| phase(leader.phase))),
-        Cell::text(leader.map_or(replica.promise, |leader| leader.ballot)),
+        if may_lead { Cell::text(leader.map_or("unknown", |it| phase(it.phase))) } else { Cell::Text(standing.role()) },
+        Cell::text(leader.filter(|_| may_lead).map_or(replica.promise, |leader| leader.ballot)),
         Cell::number(replica.length),
         Cell::number(replica.chosen),
-        Cell::number(replica.applied),
-        leader.map_or(Cell::None, |leader| Cell::number(leader.waiting)),
+        if replica.witness { Cell::None } else { Cell::number(replica.applied) },
+        leader.filter(|_| may_lead).map_or(Cell::None, |leader| Cell::number(leader.waiting)),
         remark,
     ]
 }
@@ -181,7 +222,7 @@ pub(super) fn phase(phase: LeaderPhase) -> &'static str {
 
 async fn actor_rows(context: &Context) -> Vec<Vec<Cell>> {
     let (mut rows, mut statuses) = (Vec::new(), node_statuses(context).await);
-    for node in &context.topology.nodes {
+    for node in &context.topology().nodes {
         let Some(status) = statuses.remove(&node.id) else {
             rows.push(vec![Cell::text(node.id), Cell::None, Cell::text("down"), Cell::None, Cell::None]);
             continue;

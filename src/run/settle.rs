@@ -62,9 +62,9 @@ impl Engine<'_> {
         let fetch = Fetch::new(self.link().client.clone(), ANSWER);
         self.quiet(&fetch).await;
         let named = self.named(rows);
-        let settings = self.cluster.settings().clone();
+        let settings = self.cluster.settings();
         let opening = Opening { accounts: settings.accounts(), balance: settings.initial_balance() };
-        for group in settings.groups() {
+        for group in &fetch.groups().await {
             let mut replicas: BTreeMap<NodeId, Option<Vec<Account>>> = BTreeMap::new();
             for node in &group.nodes {
                 let running = self.cluster.is_running(*node);
@@ -95,7 +95,7 @@ impl Engine<'_> {
 
     /// Waits briefly until the running replicas of each group have applied the same entries, and hold nothing in doubt.
     async fn quiet(&mut self, fetch: &Fetch) {
-        let mut groups = self.link().client.map().groups;
+        let mut groups = fetch.groups().await;
         for group in &mut groups {
             group.nodes.retain(|node| self.cluster.is_running(*node));
         }

@@ -93,7 +93,7 @@ pub async fn log(context: &Context, args: &LogArgs) -> Outcome {
             "`drachma log` replays the log from the opening balances: pass the cluster's configuration with --config";
         return Err(Failure::usage(message));
     }
-    let replicas = target::replicas(&args.target, &context.topology).map_err(Failure::usage)?;
+    let replicas = target::replicas(&args.target, &context.topology()).map_err(Failure::usage)?;
     let several = replicas.len() > 1;
     let reader = |(group, node): (GroupId, NodeId)| {
         let replay = Replay::new(context.settings.genesis(group));

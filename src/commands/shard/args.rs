@@ -61,15 +61,23 @@ pub enum ShardCommand {
     },
 }
 
-/// How shards are moved.
+/// How fast shards are moved.
 #[derive(Args, Clone, Copy, Debug)]
-pub struct MoveOptions {
+pub struct Pace {
     /// Maximum copy rate of each move per second, such as `500KiB` or `64MiB` [default: 4MiB]
     #[arg(long, value_name = "BYTES", value_parser = rate)]
     pub rate: Option<u64>,
     /// Time limit for each of the two steps of a handover, during which writes wait; the first attempt gets 45ms [default: 2s]
     #[arg(long, value_name = "DURATION", value_parser = pause)]
     pub longest_pause: Option<Duration>,
+}
+
+/// How shards are moved.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct MoveOptions {
+    /// How fast
+    #[command(flatten)]
+    pub pace: Pace,
     /// Start all moves at once, and return without waiting for them
     #[arg(long)]
     pub detach: bool,
@@ -78,8 +86,8 @@ pub struct MoveOptions {
     pub dry_run: bool,
 }
 
-impl MoveOptions {
-    pub(super) fn destination(&self, target: GroupId) -> Destination {
+impl Pace {
+    pub(in crate::commands) fn destination(&self, target: GroupId) -> Destination {
         let usual = Destination::new(target);
         Destination {
             target,

@@ -159,7 +159,7 @@ impl Execution<'_> {
         {
             return Ok(());
         }
-        let order = MoveOrder { shard, term, action: MoveAction::Start(self.options.destination(to)) };
+        let order = MoveOrder { shard, term, action: MoveAction::Start(self.options.pace.destination(to)) };
         let at = Instant::now();
         match self.survey.order(self.context, from, order).await? {
             // If the shard has moved since, the next survey shows where to.
@@ -172,6 +172,8 @@ impl Execution<'_> {
                     failure.hint("wait for one of them, or cancel one; `drachma shard list --moving` shows them")
                 );
             }
+            // The news of a group that was just founded is still spreading.
+            OrderResult::NoSuchGroup if self.last_order.elapsed() < self.context.timeout => return Ok(()),
             OrderResult::NoSuchGroup => return Err(Failure::usage(format!("{from} knows no group {to}"))),
             result @ (OrderResult::SameGroup | OrderResult::NotMoving) => {
                 return Err(Failure::failed(format!("{from} has refused to move {shard}: {result:?}")));

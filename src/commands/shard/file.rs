@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 
-use super::words;
+use crate::output;
 use crate::settings::placement::shards_row;
 
 /// What is wrong with a file.
@@ -39,7 +39,7 @@ pub(super) fn targets(
             ));
         };
         if !groups.contains(&group) {
-            return Err(wrong(format!("there is no group {group}; the groups are {}", words::list(groups))));
+            return Err(wrong(format!("there is no group {group}; the groups are {}", output::list(groups))));
         }
         for shard in shards(range, layout).map_err(wrong)?.map(|index| ShardId(index as u16)) {
             if let Some((_, other)) = named.insert(shard, (group, number)) {

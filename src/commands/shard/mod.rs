@@ -7,8 +7,8 @@ mod args;
 mod balance;
 mod execute;
 mod file;
-mod plan;
-mod survey;
+pub(super) mod plan;
+pub(super) mod survey;
 mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,8 +19,8 @@ use drachma_protocol::message::operator::MoveStatus;
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::wire::codec::Nothing;
 
-pub use args::{MoveOptions, Selection, ShardCommand};
-pub(super) use words::remark;
+pub use args::{MoveOptions, Pace, Selection, ShardCommand};
+pub(super) use words::{remark, shards};
 
 use super::Context;
 use crate::exit::{Exit, Failure, Outcome};
@@ -58,7 +58,7 @@ pub async fn shard(context: &Context, command: &ShardCommand) -> Outcome {
 }
 
 fn groups(context: &Context) -> BTreeSet<GroupId> {
-    context.topology.groups.iter().map(|group| group.id).collect()
+    context.topology().groups.iter().map(|group| group.id).collect()
 }
 
 fn check_group(context: &Context, group: GroupId) -> Result<(), Failure> {
@@ -66,7 +66,7 @@ fn check_group(context: &Context, group: GroupId) -> Result<(), Failure> {
     if groups.contains(&group) {
         return Ok(());
     }
-    Err(Failure::usage(format!("there is no group {group}; the groups are {}", words::list(groups))))
+    Err(Failure::usage(format!("there is no group {group}; the groups are {}", output::list(groups))))
 }
 
 /// The shards that are named, each once.
@@ -142,13 +142,15 @@ async fn even_out(context: &Context, without: &[GroupId], options: &MoveOptions)
     let mut groups = groups(context);
     survey.await_leaders(context, groups.clone()).await?;
     groups.retain(|group| !without.contains(group));
-    // Moves in progress count as done, so that the command continues where it was interrupted.
-    let heading = |shard| survey.undecided(shard).map_or(survey.owner(shard).owner, |status| status.target);
-    let owners: Vec<GroupId> = survey.shards().map(heading).collect();
-    let even = balance::even_out(&owners, &groups)
-        .ok_or_else(|| Failure::usage("--without leaves no group for the shards"))?;
-    let targets: BTreeMap<ShardId, GroupId> = survey.shards().zip(even).collect();
+    let targets = even(&survey, &groups).ok_or_else(|| Failure::usage("--without leaves no group for the shards"))?;
     plan::carry_out(context, survey, &targets, options).await
+}
+
+/// A group for each shard, so that these groups have equal shares after the fewest moves. `None` if there is no group.
+pub(super) fn even(survey: &Survey, groups: &BTreeSet<GroupId>) -> Option<BTreeMap<ShardId, GroupId>> {
+    // Moves in progress count as done, so that a command continues where it was interrupted.
+    let owners: Vec<GroupId> = survey.shards().map(|shard| survey.heading(shard)).collect();
+    Some(survey.shards().zip(balance::even_out(&owners, groups)?).collect())
 }
 
 /// Pauses or cancels moves. Exit status 1 if a shard that is named is not moving.

@@ -14,23 +14,23 @@ use crate::output::{self, Cell};
 
 /// One move of a plan.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Planned {
-    pub(super) shard: ShardId,
+pub(in crate::commands) struct Planned {
+    pub(in crate::commands) shard: ShardId,
     /// Its term before the move.
-    pub(super) term: Term,
-    pub(super) from: GroupId,
-    pub(super) to: GroupId,
+    pub(in crate::commands) term: Term,
+    pub(in crate::commands) from: GroupId,
+    pub(in crate::commands) to: GroupId,
 }
 
 impl Planned {
     /// The first columns of its row: `shard`, `from` and `to`.
-    pub(super) fn cells(&self) -> Vec<Cell> {
+    pub(in crate::commands) fn cells(&self) -> Vec<Cell> {
         vec![Cell::text(self.shard), Cell::text(self.from), Cell::text(self.to)]
     }
 }
 
 /// Moves the shards that are not in their target groups yet, or only shows them.
-pub(super) async fn carry_out(
+pub(in crate::commands) async fn carry_out(
     context: &Context,
     mut survey: Survey,
     targets: &BTreeMap<ShardId, GroupId>,
@@ -59,7 +59,11 @@ pub(super) async fn carry_out(
     Ok(Exit::Done)
 }
 
-fn plan(survey: &Survey, targets: &BTreeMap<ShardId, GroupId>) -> Result<Vec<Planned>, Failure> {
+/// The moves that bring shards to their target groups.
+pub(in crate::commands) fn plan(
+    survey: &Survey,
+    targets: &BTreeMap<ShardId, GroupId>,
+) -> Result<Vec<Planned>, Failure> {
     let mut plan = Vec::new();
     for (shard, to) in targets.iter().map(|(shard, to)| (*shard, *to)) {
         let owner = survey.owner(shard);
@@ -86,7 +90,7 @@ fn check_limit(survey: &Survey, plan: &[Planned]) -> Result<(), Failure> {
 }
 
 /// The refusal for a shard that is on its way to another group.
-pub(super) fn other_target(shard: ShardId, target: Option<GroupId>) -> Failure {
+pub(in crate::commands) fn other_target(shard: ShardId, target: Option<GroupId>) -> Failure {
     let target = target.map_or_else(|| "another group".to_owned(), |target| target.to_string());
     Failure::failed(format!("{shard} is already moving to {target}"))
         .hint(format!("wait for that move, or end it with `drachma shard cancel {shard}`"))

@@ -20,9 +20,9 @@ use crate::exit::Failure;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The last report of every group.
-pub(super) struct Survey {
+pub(in crate::commands) struct Survey {
     /// The maps of all groups, merged.
-    pub(super) map: ShardMap,
+    pub(in crate::commands) map: ShardMap,
     groups: BTreeMap<GroupId, Report>,
 }
 
@@ -35,15 +35,16 @@ struct Report {
 
 impl Survey {
     /// Asks all groups.
-    pub(super) async fn take(context: &Context) -> Survey {
+    pub(in crate::commands) async fn take(context: &Context) -> Survey {
         let mut survey = Survey { map: context.client.map().map, groups: BTreeMap::new() };
         survey.update(context, |_| true).await;
         survey
     }
 
     /// Asks some groups again.
-    pub(super) async fn update(&mut self, context: &Context, is_wanted: impl Fn(GroupId) -> bool) {
-        let groups = context.topology.groups.iter().filter(|group| is_wanted(group.id));
+    pub(in crate::commands) async fn update(&mut self, context: &Context, is_wanted: impl Fn(GroupId) -> bool) {
+        let topology = context.topology();
+        let groups = topology.groups.iter().filter(|group| is_wanted(group.id));
         let replicas: Vec<(NodeId, GroupId)> =
             groups.flat_map(|group| group.nodes.iter().map(|node| (*node, group.id))).collect();
         let ask = |call: OperatorCall| {
@@ -65,10 +66,18 @@ impl Survey {
                 self.groups.insert(*group, report);
             }
         }
+        if replicas.iter().any(|(_, group)| self.leader(*group).is_err()) {
+            // The group may have other members by now.
+            context.client.refresh_map(context.timeout).await;
+        }
     }
 
     /// Waits until these groups have leaders: at most for the response timeout, and no longer than an election takes.
-    pub(super) async fn await_leaders(&mut self, context: &Context, groups: BTreeSet<GroupId>) -> Result<(), Failure> {
+    pub(in crate::commands) async fn await_leaders(
+        &mut self,
+        context: &Context,
+        groups: BTreeSet<GroupId>,
+    ) -> Result<(), Failure> {
         let end = Instant::now() + context.timeout.min(ELECTION);
         loop {
             let found = groups.iter().try_for_each(|group| self.leader(*group).map(drop));
@@ -81,27 +90,27 @@ impl Survey {
     }
 
     /// The groups that have these shards.
-    pub(super) fn owners<'a>(&self, shards: impl IntoIterator<Item = &'a ShardId>) -> BTreeSet<GroupId> {
+    pub(in crate::commands) fn owners<'a>(&self, shards: impl IntoIterator<Item = &'a ShardId>) -> BTreeSet<GroupId> {
         shards.into_iter().map(|shard| self.owner(*shard).owner).collect()
     }
 
-    pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+    pub(in crate::commands) fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
         (0..).map(ShardId).take(self.map.owners.len())
     }
 
     /// The group that has a shard of the cluster, or is about to get it.
-    pub(super) fn owner(&self, shard: ShardId) -> Ownership {
+    pub(in crate::commands) fn owner(&self, shard: ShardId) -> Ownership {
         self.map.ownership(shard).expect("the shard is one of the cluster")
     }
 
     /// The size of a shard; `None` if its owner does not respond, or does not serve it yet.
-    pub(super) fn size(&self, shard: ShardId) -> Option<&ShardStatus> {
+    pub(in crate::commands) fn size(&self, shard: ShardId) -> Option<&ShardStatus> {
         let Ownership { term, owner, .. } = self.owner(shard);
         self.groups.get(&owner)?.page.shards.iter().find(|status| (status.shard, status.term) == (shard, term))
     }
 
     /// The leader of a group.
-    pub(super) fn leader(&self, group: GroupId) -> Result<NodeId, Failure> {
+    pub(in crate::commands) fn leader(&self, group: GroupId) -> Result<NodeId, Failure> {
         let leader = self.groups.get(&group).and_then(|report| report.leader.as_ref());
         let none = || {
             Failure::unavailable(format!("{group} has no leader")).hint("`drachma status` shows which nodes are down")
@@ -110,12 +119,12 @@ impl Survey {
     }
 
     /// The moves of which a group is the source; none if it has no leader.
-    pub(super) fn moves(&self, group: GroupId) -> impl Iterator<Item = &MoveStatus> {
+    pub(in crate::commands) fn moves(&self, group: GroupId) -> impl Iterator<Item = &MoveStatus> {
         self.groups.get(&group).and_then(|report| report.leader.as_ref()).into_iter().flat_map(|(_, moves)| moves)
     }
 
     /// The move of a shard that is in progress, or was cancelled since the shard came to its group.
-    pub(super) fn last_move(&self, shard: ShardId) -> Option<&MoveStatus> {
+    pub(in crate::commands) fn last_move(&self, shard: ShardId) -> Option<&MoveStatus> {
         let Ownership { term, owner, .. } = self.owner(shard);
         let leaving = self.moves(owner).find(|status| (status.shard, status.term) == (shard, term));
         let is_arriving = |status: &&MoveStatus| {
@@ -125,12 +134,17 @@ impl Survey {
     }
 
     /// The move of a shard that can still be paused or cancelled.
-    pub(super) fn undecided(&self, shard: ShardId) -> Option<&MoveStatus> {
+    pub(in crate::commands) fn undecided(&self, shard: ShardId) -> Option<&MoveStatus> {
         self.last_move(shard).filter(|status| words::is_in_progress(status) && status.phase != MovePhase::Committed)
     }
 
+    /// The group in which a shard will be when its move in progress, if any, has ended.
+    pub(in crate::commands) fn heading(&self, shard: ShardId) -> GroupId {
+        self.undecided(shard).map_or(self.owner(shard).owner, |status| status.target)
+    }
+
     /// Sends an order to the leader of a group, until one reports the result.
-    pub(super) async fn order(
+    pub(in crate::commands) async fn order(
         &mut self,
         context: &Context,
         group: GroupId,

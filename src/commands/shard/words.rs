@@ -1,29 +1,19 @@
 //! Shards and moves in words.
 
-use std::fmt::Display;
-
 use drachma_protocol::ids::ShardId;
 use drachma_protocol::message::moves::CancelReason;
 use drachma_protocol::message::operator::{MovePhase, MoveStatus};
 
-pub(super) fn list(items: impl IntoIterator<Item = impl Display>) -> String {
-    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
-}
+use crate::output::{bytes, list};
 
 /// Ascending shards as on the command line: `s1,s5-s9`.
-pub(super) fn shards(shards: impl IntoIterator<Item = ShardId>) -> String {
+pub(in crate::commands) fn shards(shards: impl IntoIterator<Item = ShardId>) -> String {
     let shards: Vec<ShardId> = shards.into_iter().collect();
     let runs = shards.chunk_by(|one, next| one.0 + 1 == next.0).map(|run| match run {
         [first, .., last] => format!("{first}-{last}"),
         one => list(one),
     });
     runs.collect::<Vec<_>>().join(",")
-}
-
-fn bytes(count: u64) -> String {
-    let (unit, shift) =
-        [("GiB", 30), ("MiB", 20)].into_iter().find(|(_, shift)| count >> shift > 0).unwrap_or(("KiB", 10));
-    format!("{:.1} {unit}", count as f64 / f64::from(1 << shift))
 }
 
 pub(super) fn is_in_progress(status: &MoveStatus) -> bool {

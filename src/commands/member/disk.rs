@@ -1,28 +1,23 @@
-//! `drachma member`: the members of groups.
+//! `drachma member replace-disk`.
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use drachma_protocol::ids::{GroupId, NodeId, ReplicaId};
 use drachma_protocol::message::operator::{
     OperatorAnswer, OperatorCall, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd,
 };
+use drachma_protocol::placement::cluster::ClusterMap;
 use tokio::time::{Instant, sleep};
 
-use super::context::unexpected;
-use super::{Context, block_on, data_dir, settings};
+use super::checks;
 use crate::cli::Globals;
+use crate::commands::context::unexpected;
+use crate::commands::{Context, data_dir};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::local::{LocalCluster, data};
 use crate::output::{self, Cell};
 use crate::settings::Settings;
-
-/// `drachma member`.
-#[derive(Clone, Copy, Debug, Subcommand)]
-pub enum MemberCommand {
-    /// Admit a node with an empty data directory in place of one whose disk was lost; it copies everything from the other replicas
-    ReplaceDisk(ReplaceDiskArgs),
-}
 
 /// `drachma member replace-disk`.
 #[derive(Args, Clone, Copy, Debug)]
@@ -51,49 +46,50 @@ const PATIENCE: Duration = Duration::from_secs(600);
 /// # Errors
 /// Exit status 2 if the node does not exist or its directory is not empty; 3 if a group does not admit it in time.
 /// Groups that have admitted it keep it, and the same command continues with the rest.
-pub fn replace_disk(args: ReplaceDiskArgs, globals: &Globals) -> Outcome {
-    let settings = settings(globals)?;
-    if settings.node_address(args.node).is_none() {
-        return Err(Failure::usage(format!("there is no node {} in {}", args.node, settings.origin())));
-    }
-    block_on(async {
-        let context = Context::connect(globals).await?;
-        super::rights::require_operator(&context).await?;
-        let groups = context.settings.groups_of(args.node);
-        // Discarding the old disk does not harm a group that works without it. A group that does not may need it.
-        for group in &groups {
-            if context.elected(*group).await.is_none() {
-                return Err(Failure::unavailable(format!(
-                    "{group} has no leader, so {} may have its only intact copy: nothing was changed. First bring back \
+pub(super) async fn replace_disk(
+    context: &Context,
+    map: &ClusterMap,
+    args: ReplaceDiskArgs,
+    globals: &Globals,
+) -> Outcome {
+    checks::nodes(map, &[args.node])?;
+    // Other members need no admission: their node creates a new replica, which copies the state.
+    let voting = map.open_groups().filter(|fact| fact.voters.contains(&args.node));
+    let groups: Vec<GroupId> = voting.map(|fact| fact.group).collect();
+    // Discarding the old disk does not harm a group that works without it. A group that does not may need it.
+    for group in &groups {
+        if context.elected(*group).await.is_none() {
+            return Err(Failure::unavailable(format!(
+                "{group} has no leader, so {} may have its only intact copy: nothing was changed. First bring back \
                      the other replicas; `drachma status` shows them",
-                    args.node
-                )));
-            }
+                args.node
+            )));
         }
-        prepare(args, globals, &settings).await?;
-        let end = Instant::now() + globals.timeout.unwrap_or(PATIENCE);
-        let mut rows = Vec::new();
-        for group in groups {
-            let begun = Instant::now();
-            let done = admit(&context, group, args.node, end).await?;
-            let state = if done.end == ReplaceDiskEnd::Already { "already a member" } else { "admitted" };
-            rows.push(vec![
-                Cell::text(group),
-                Cell::text(args.node),
-                Cell::text(state),
-                Cell::text(done.replica.unwrap_or(ReplicaId(0))),
-                Cell::number(begun.elapsed().as_millis() as u64),
-            ]);
-        }
-        output::print(context.format, &["group", "node", "state", "replica", "ms"], &rows)?;
-        Ok(Exit::Done)
-    })
+    }
+    prepare(args, globals).await?;
+    let end = Instant::now() + globals.timeout.unwrap_or(PATIENCE);
+    let mut rows = Vec::new();
+    for group in groups {
+        let begun = Instant::now();
+        let done = admit(context, group, args.node, end).await?;
+        let state = if done.end == ReplaceDiskEnd::Already { "already a member" } else { "admitted" };
+        rows.push(vec![
+            Cell::text(group),
+            Cell::text(args.node),
+            Cell::text(state),
+            Cell::text(done.replica.unwrap_or(ReplicaId(0))),
+            Cell::number(begun.elapsed().as_millis() as u64),
+        ]);
+    }
+    output::print(context.format, &["group", "node", "state", "replica", "ms"], &rows)?;
+    Ok(Exit::Done)
 }
 
 /// Ensures that the node runs, if `up` has started its cluster here.
-async fn prepare(args: ReplaceDiskArgs, globals: &Globals, settings: &Settings) -> Result<(), Failure> {
-    let (node, root) = (args.node, data_dir(globals, settings));
-    let mut cluster = match LocalCluster::attach(settings.clone(), root.clone()) {
+async fn prepare(args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure> {
+    let settings = Settings::load(globals.config.as_deref())?;
+    let (node, root) = (args.node, data_dir(globals, &settings));
+    let mut cluster = match LocalCluster::attach(settings, root.clone()) {
         Ok(cluster) => cluster,
         Err(error) if args.discard => return Err(error.into()),
         Err(_) => return Ok(()), // It runs elsewhere and gets the request.
@@ -158,6 +154,8 @@ fn refusal(group: GroupId, node: NodeId, end: ReplaceDiskEnd) -> String {
         ReplaceDiskEnd::NoQuorum => {
             format!("too few other replicas of {group} are up to change its members; `drachma status` shows them")
         }
-        ReplaceDiskEnd::Busy => format!("{group} is replacing another disk; try again"),
+        ReplaceDiskEnd::Busy => {
+            format!("{group} is changing its members; try again when `drachma member list` shows no change")
+        }
     }
 }

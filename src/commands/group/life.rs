@@ -1,0 +1,147 @@
+//! The beginning and the end of a group.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::members::CloseResult;
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupStage};
+use drachma_protocol::quorum::Quorum;
+use tokio::time::{Instant, sleep};
+
+use crate::commands::Context;
+use crate::commands::context::unexpected;
+use crate::commands::member::order_all;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::output;
+use crate::progress::Progress;
+
+/// Interval between requests to a group that is not ready.
+const PAUSE: Duration = Duration::from_millis(50);
+/// Steps that end sooner need no status line.
+const QUIET: Duration = Duration::from_secs(2);
+
+/// Whether this order was carried out before. Fails if the id is that of another group.
+pub(super) fn is_founded(map: &ClusterMap, order: &GroupFact) -> Result<bool, Failure> {
+    let group = order.group;
+    if [GroupId(0), GroupId::NONE].contains(&group) {
+        return Err(Failure::usage(format!("{group} is reserved")).hint(other_id(map)));
+    }
+    let set = |nodes: &[NodeId]| BTreeSet::from_iter(nodes.iter().copied());
+    let is_same = |it: &GroupFact| (set(&it.voters), set(&it.witnesses)) == (set(&order.voters), set(&order.witnesses));
+    match map.group(group).map(|known| (known.stage, known)) {
+        None | Some((GroupStage::Reserved, _)) => Ok(false),
+        Some((GroupStage::Open, known)) if is_same(known) => Ok(true),
+        Some((GroupStage::Open, known)) => {
+            Err(Failure::failed(format!("{group} already exists, on {}", output::list(&known.voters)))
+                .hint(format!("{}; `drachma group relocate` moves a group to other nodes", other_id(map))))
+        }
+        Some((GroupStage::Closed, _)) => {
+            Err(Failure::failed(format!("{group} was removed, and its id is never used again")).hint(other_id(map)))
+        }
+    }
+}
+
+fn other_id(map: &ClusterMap) -> String {
+    let free = (1..GroupId::NONE.0).map(GroupId).find(|group| map.group(*group).is_none());
+    format!("choose another id{}", free.map_or_else(String::new, |free| format!(", such as {free}")))
+}
+
+/// Reserves the group's id at a majority of the nodes, so that no second group gets it (hazard G43), and founds the group.
+pub(super) async fn found(context: &Context, map: &ClusterMap, order: &GroupFact) -> Result<(), Failure> {
+    let nodes: BTreeSet<NodeId> = map.present_nodes().map(|fact| fact.node).collect();
+    let reserve = (ClusterOrder::ReserveGroup(order.clone()), Quorum::new(nodes.len()));
+    // One node suffices for the founding: it tells the others.
+    for (step, quorum) in [reserve, (ClusterOrder::FoundGroup(order.clone()), Quorum::new(1))] {
+        let end = Instant::now() + context.timeout;
+        loop {
+            let results = order_all(context, &nodes, &step).await;
+            let done = results.iter().filter(|result| matches!(result, ClusterResult::Done(_))).count();
+            if quorum.is_quorum(done) {
+                break;
+            }
+            let group = order.group;
+            if results.iter().any(|result| matches!(result, ClusterResult::IdTaken(_))) {
+                let failure = Failure::failed(format!("another `group add` has reserved {group} for other nodes"));
+                return Err(failure.hint("repeat that command, or choose another id"));
+            }
+            if results.iter().any(|result| matches!(result, ClusterResult::Invalid(_))) {
+                return Err(Failure::failed(format!("cannot create {group}: the cluster has had too many groups")));
+            }
+            // A node that does not know one of the founders yet soon will.
+            if Instant::now() >= end {
+                let failure = format!("only {done} of {} nodes have agreed to create {group}", nodes.len());
+                return Err(Failure::unavailable(failure)
+                    .hint("a majority must be up; `drachma node list` shows them. Repeating the command is safe"));
+            }
+            sleep(PAUSE).await;
+        }
+    }
+    Ok(())
+}
+
+/// Waits until a new group has elected its first leader, which needs all its nodes.
+pub(super) async fn await_leader(context: &Context, group: GroupId) -> Exit {
+    let waiting = format!("{group} has no leader yet; all its nodes must be up");
+    let step = async || {
+        context.client.refresh_map(context.timeout).await;
+        Ok(context.leader(group).await.is_none().then(|| waiting.clone()))
+    };
+    until_done(step).await.unwrap_or(Exit::Interrupted)
+}
+
+/// Closes a group that has no shards. It refuses while another group may still need it (hazard G31).
+pub(super) async fn close(context: &Context, group: GroupId) -> Outcome {
+    let end = Instant::now() + context.timeout;
+    until_done(async || {
+        // The group may have ended before it could respond.
+        let map = context.client.cluster_map(context.timeout).await;
+        if map.is_ok_and(|map| map.group(group).is_some_and(|fact| fact.stage == GroupStage::Closed)) {
+            return Ok(None);
+        }
+        let Some((leader, _)) = context.leader(group).await else { return Ok(Some(format!("{group} has no leader"))) };
+        Ok(Some(match context.ask(leader, group, OperatorCall::Close(NoArguments {})).await {
+            Ok(OperatorAnswer::Close(done)) => match done.result {
+                CloseResult::Closed => format!("{group} is closed; waiting for its nodes to record that"),
+                CloseResult::HasShards if Instant::now() >= end => {
+                    return Err(Failure::failed(format!(
+                        "another order is moving a shard to {group}, or has moved one"
+                    ))
+                    .hint("`drachma shard list` shows it; repeat the command to move it away"));
+                }
+                CloseResult::HasShards => format!("{group} still has a shard"),
+                CloseResult::Busy => {
+                    format!("{group} waits for other groups to finish transactions; see `drachma in-doubt`")
+                }
+            },
+            Ok(other) => return Err(unexpected(&other)),
+            Err(error) => format!("closing {group}: {error}"),
+        }))
+    })
+    .await
+}
+
+/// Repeats a step for as long as it says what it waits for, or until the user interrupts it.
+async fn until_done(step: impl AsyncFn() -> Result<Option<String>, Failure>) -> Outcome {
+    let (mut progress, begun) = (Progress::without_end(), Instant::now());
+    let repeat = async {
+        while let Some(waiting) = step().await? {
+            if begun.elapsed() >= QUIET {
+                progress.draw(begun.elapsed(), |_| waiting);
+            }
+            sleep(PAUSE).await;
+        }
+        Ok(Exit::Done)
+    };
+    let outcome = tokio::select! {
+        biased;
+        _ = tokio::signal::ctrl_c() => Ok(Exit::Interrupted),
+        outcome = repeat => outcome,
+    };
+    progress.end();
+    if matches!(outcome, Ok(Exit::Interrupted)) {
+        output::remark("Interrupted; repeat the command to finish the plan");
+    }
+    outcome
+}

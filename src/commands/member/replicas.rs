@@ -1,0 +1,144 @@
+//! The replicas of groups, as they report themselves. A group's log knows its members sooner and better than any map.
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::client::GroupNodes;
+use drachma_protocol::message::members::FollowerStatus;
+use drachma_protocol::message::operator::{
+    LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus,
+};
+use drachma_protocol::model::Members;
+use drachma_protocol::placement::cluster::ClusterMap;
+
+use super::checks;
+use super::goal::{Role, Standing};
+use crate::commands::Context;
+use crate::exit::Failure;
+
+/// A group with all its replicas.
+pub(in crate::commands) struct Group {
+    pub(in crate::commands) id: GroupId,
+    /// The newest that a replica has reported.
+    pub(in crate::commands) members: Option<Members>,
+    /// The voters first.
+    pub(in crate::commands) replicas: Vec<Replica>,
+}
+
+/// A replica, with the reports of its roles if they respond.
+pub(in crate::commands) struct Replica {
+    pub(in crate::commands) node: NodeId,
+    pub(in crate::commands) standing: Standing,
+    pub(in crate::commands) status: Option<ReplicaStatus>,
+    pub(in crate::commands) leader: Option<LeaderStatus>,
+}
+
+impl Group {
+    fn of(known: &GroupNodes) -> Group {
+        let role = |node| if known.witnesses.contains(node) { Role::Witness } else { Role::Voter };
+        let voters = known.nodes.iter().map(|node| (*node, role(node)));
+        let roles = voters.chain(known.read_only.iter().map(|node| (*node, Role::ReadOnly)));
+        let replica = |(node, role)| Replica { node, standing: Standing::Member(role), status: None, leader: None };
+        Group { id: known.group, members: None, replicas: roles.map(replica).collect() }
+    }
+
+    /// Makes the replicas those of the newest members that one has reported. Returns the nodes that this adds.
+    fn adopt_members(&mut self) -> Vec<NodeId> {
+        let reported = self.replicas.iter().filter_map(|replica| replica.leader.as_ref()?.members.as_ref());
+        self.members = reported.max_by_key(|members| members.last).cloned();
+        let Some(members) = &self.members else { return Vec::new() };
+        let (mut old, mut added) = (std::mem::take(&mut self.replicas), Vec::new());
+        for (node, standing) in members.nodes().filter_map(|node| Some((node, Standing::of(members, node)?))) {
+            let known = old.extract_if(.., |replica| replica.node == node).next();
+            added.extend(known.is_none().then_some(node));
+            let (status, leader) = known.map_or((None, None), |replica| (replica.status, replica.leader));
+            self.replicas.push(Replica { node, standing, status, leader });
+        }
+        added
+    }
+
+    /// The leader that serves.
+    pub(in crate::commands) fn leader(&self) -> Option<(NodeId, &LeaderStatus)> {
+        let statuses = self.replicas.iter().filter_map(|replica| Some((replica.node, replica.leader.as_ref()?)));
+        statuses.filter(|(_, status)| status.phase == LeaderPhase::Serving).max_by_key(|(_, status)| status.ballot)
+    }
+
+    /// The number of chosen entries that a replica lacks, if the leader hears it.
+    pub(in crate::commands) fn lag(&self, node: NodeId) -> Option<u64> {
+        lag(&self.leader()?.1.followers, node)
+    }
+
+    /// The nodes that have this role now.
+    pub(in crate::commands) fn nodes(&self, role: Role) -> impl Iterator<Item = NodeId> + use<'_> {
+        let has =
+            move |replica: &&Replica| [Standing::Member(role), Standing::Leaving(role)].contains(&replica.standing);
+        self.replicas.iter().filter(has).map(|replica| replica.node)
+    }
+}
+
+fn lag(followers: &[FollowerStatus], node: NodeId) -> Option<u64> {
+    followers.iter().find(|follower| follower.node == node && follower.is_heard).map(|follower| follower.lag)
+}
+
+/// Asks the replicas that the map names, and then those that these name.
+pub(in crate::commands) async fn of_all_groups(context: &Context) -> Vec<Group> {
+    let mut groups: Vec<Group> = context.client.map().groups.iter().map(Group::of).collect();
+    groups.sort_by_key(|group| group.id);
+    let known = groups.iter().flat_map(|group| group.replicas.iter().map(|replica| (replica.node, group.id))).collect();
+    ask(context, &mut groups, known).await;
+    let mut further = Vec::new();
+    for group in &mut groups {
+        further.extend(group.adopt_members().into_iter().map(|node| (node, group.id)));
+    }
+    ask(context, &mut groups, further).await;
+    groups
+}
+
+async fn ask(context: &Context, groups: &mut [Group], asked: Vec<(NodeId, GroupId)>) {
+    let all = |call: OperatorCall| context.ask_all(asked.iter().map(|(node, id)| (*node, *id, call.clone())).collect());
+    let (statuses, leaders) =
+        tokio::join!(all(OperatorCall::ReplicaStatus(NoArguments {})), all(OperatorCall::LeaderStatus(NoArguments {})));
+    for ((node, id), (status, leader)) in asked.iter().zip(statuses.into_iter().zip(leaders)) {
+        let mut replicas = groups.iter_mut().filter(|group| group.id == *id).flat_map(|group| &mut group.replicas);
+        let Some(replica) = replicas.find(|replica| replica.node == *node) else { continue };
+        if let Ok(OperatorAnswer::ReplicaStatus(status)) = status {
+            replica.status = Some(status);
+        }
+        if let Ok(OperatorAnswer::LeaderStatus(status)) = leader {
+            replica.leader = Some(status);
+        }
+    }
+}
+
+/// A group according to its leader.
+pub(in crate::commands) struct Led {
+    pub(in crate::commands) group: GroupId,
+    pub(in crate::commands) leader: NodeId,
+    pub(in crate::commands) members: Members,
+    followers: Vec<FollowerStatus>,
+}
+
+impl Led {
+    /// See [`Group::lag`].
+    pub(super) fn lag(&self, node: NodeId) -> Option<u64> {
+        lag(&self.followers, node)
+    }
+}
+
+/// Asks the leader of a group; waits for an election if necessary.
+pub(in crate::commands) async fn led(context: &Context, group: GroupId) -> Result<Led, Failure> {
+    match context.elected(group).await {
+        Some((leader, LeaderStatus { members: Some(members), followers, .. })) => {
+            Ok(Led { group, leader, members, followers })
+        }
+        _ => Err(checks::no_leader(group)),
+    }
+}
+
+/// The groups that have a replica on one of these nodes.
+pub(super) async fn groups_of(context: &Context, map: &ClusterMap, nodes: &[NodeId]) -> Result<Vec<Led>, Failure> {
+    let mut groups = Vec::new();
+    for fact in map.open_groups().filter(|fact| fact.nodes().any(|node| nodes.contains(&node))) {
+        groups.push(led(context, fact.group).await?);
+    }
+    groups.retain(|led| led.members.nodes().any(|node| nodes.contains(&node)));
+    Ok(groups)
+}
