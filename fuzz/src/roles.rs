@@ -200,7 +200,15 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
         (true, 4) => {
             let digest = draw.once_in(2).then(|| StateDigest { slot: start, digest: draw.below(3).into() });
             let (round, life, clock) = (draw.number(), draw.below(3).into(), Date(draw.number()));
-            PaxosMessage::HeartbeatAck(HeartbeatAck { ballot, round, chosen, life, clock, digest })
+            PaxosMessage::HeartbeatAck(HeartbeatAck {
+                ballot,
+                round,
+                chosen,
+                life,
+                clock,
+                digest,
+                members: Default::default(),
+            })
         }
         (true, 5) => PaxosMessage::StartElection(StartElection { ballot }),
         (true, 6) if draw.once_in(2) => {
@@ -245,7 +253,15 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 .map(|n| Acknowledged { replica: ReplicaId(u32::from(n)), length: slot_near(world, draw) })
                 .collect();
             let round = draw.number();
-            PaxosMessage::Heartbeat(Heartbeat { ballot, round, length: slot, chosen, succession, acknowledged })
+            PaxosMessage::Heartbeat(Heartbeat {
+                ballot,
+                round,
+                length: slot,
+                chosen,
+                succession,
+                acknowledged,
+                kept: Slot(0),
+            })
         }
         (false, 5) => PaxosMessage::FetchChosen(FetchChosen { from: slot }),
         (false, 6) => PaxosMessage::FetchSnapshot(FetchSnapshot { slot, offset: draw.number() }),

@@ -79,10 +79,24 @@ bugs! {
     ReadUnconfirmed = "read-unconfirmed", Safety: "A read is served without a quorum round.";
     ReadJoinsRound = "read-joins-round", Safety: "A read joins a round that began before it arrived (hazard S23).";
     OlderRoundConfirms = "older-round-confirms", Safety: "The answer to an older round confirms reads (hazard S23).";
-    NonMemberVotes = "non-member-votes", Safety: "A directory that was formatted anew votes (hazard S25).";
+    NonMemberVotes = "non-member-votes", Safety:
+        "Members are counted by their node, so a replica that was made anew votes (hazards S25, G35).";
     ChangeByOldMembers = "change-by-old-members", Safety:
         "A change of the members is decided by a majority of the old ones alone (hazard S24).";
     OldIdAdmitted = "old-id-admitted", Safety: "A new disk is admitted under the id of the old one (hazard S25).";
+    NewMembersNotAsked = "new-members-not-asked", Liveness:
+        "A candidate asks only the old members, although its log changes them (hazard G32).";
+    StrangersIgnored = "strangers-ignored", Liveness:
+        "A replica ignores a candidate whose admission it has not applied (hazard G33).";
+    AdmissionNotSought = "admission-not-sought", Liveness:
+        "A learner without a leader does not ask whether its admission is chosen (hazard G34).";
+    FoundedAnew = "founded-anew", Safety: "Empty replicas found a group that has begun long ago (hazard G35).";
+    ReleasedUnreported = "released-unreported", Safety:
+        "A removed replica is deleted before the new members have reported the change (hazard G36).";
+    ReportedBeforeDisk = "reported-before-disk", Safety:
+        "A replica reports a change of the members that is applied, but not on its disk (hazard G36).";
+    VersionNotRaised = "version-not-raised", Safety: "A removal does not raise the version of the members (hazard G38).";
+    WitnessForgets = "witness-forgets", Safety: "A witness deletes chosen entries that a full replica lacks.";
     TruncatedLogVotes = "truncated-log-votes", Safety: "A log that may have lost its end counts like any other (hazard S28).";
     OldCopyVotes = "old-copy-votes", Liveness: "A replica that has lost what it had acknowledged counts like any other.";
     DigestIgnored = "digest-ignored", Liveness: "Replicas tell digests of their states, and nobody compares them.";

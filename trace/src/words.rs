@@ -158,7 +158,7 @@ impl Words {
             PaxosMessage::Refused(m) => format!("{}: {} was promised", m.ballot, m.promised),
             PaxosMessage::Missing(m) => format!("{} from slot {}", m.ballot, m.from),
             PaxosMessage::StartElection(m) => format!("{}", m.ballot),
-            PaxosMessage::Learner(m) => format!("{}, not a member, {} applied", m.ballot, m.applied),
+            PaxosMessage::LogStart(m) => format!("the log begins at {}, {} applied", m.start, m.applied),
             PaxosMessage::ReadIndex(m) => format!("at {} us", m.asked.0),
             PaxosMessage::ReadIndexReply(m) => format!("at {} us, {} chosen", m.question.asked.0, m.chosen),
             PaxosMessage::FetchChosen(m) => format!("from slot {}", m.from),

@@ -541,7 +541,7 @@ pub enum LeaderTransferEnd {
     Moved,
     /// The target leads already.
     Already,
-    /// The target has no replica of the group.
+    /// The target is not a voter of the group, or only a witness.
     NotMember,
     /// The target cannot be reached; or, without a target, no follower is suitable.
     Down,

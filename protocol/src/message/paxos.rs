@@ -50,14 +50,14 @@ pub enum PaxosMessage {
     ReadIndex(ReadIndex),
     /// The response to [`ReadIndex`], after a quorum has confirmed the leader.
     ReadIndexReply(ReadIndexReply),
-    /// Replica to leader: the replica's directory is not a member of the group, and has applied this much.
-    Learner(Learner),
+    /// The response to a witness's [`FetchChosen`], if only a snapshot has the requested entries.
+    LogStart(LogStart),
 }
 wire_enum!(PaxosMessage {
     1 => PreVoteRequest, 2 => PreVoteReply, 3 => Prepare, 4 => Promise, 5 => Synchronise, 6 => Accept, 7 => Accepted,
     8 => Commit, 9 => Heartbeat, 10 => HeartbeatAck, 11 => Refused, 12 => Missing, 13 => FetchChosen,
     14 => ChosenEntries, 15 => StartElection, 16 => FetchSnapshot, 17 => SnapshotPiece, 18 => ReadIndex, 19 => ReadIndexReply,
-    20 => Learner,
+    20 => LogStart,
 });
 
 impl PaxosMessage {
@@ -86,7 +86,7 @@ impl PaxosMessage {
             PaxosMessage::HeartbeatAck(message) => Some(message.ballot),
             PaxosMessage::Refused(message) => Some(message.ballot.max(message.promised)),
             PaxosMessage::Missing(message) => Some(message.ballot),
-            PaxosMessage::Learner(message) => Some(message.ballot),
+            PaxosMessage::LogStart(message) => Some(message.leader),
             PaxosMessage::FetchChosen(_)
             | PaxosMessage::ChosenEntries(_)
             | PaxosMessage::FetchSnapshot(_)
@@ -267,8 +267,10 @@ pub struct Heartbeat {
     pub succession: Vec<ReplicaId>,
     /// The acknowledged length of each replica, so that others notice, too, if a replica returns with less.
     pub acknowledged: Vec<Acknowledged>,
+    /// The length that all full replicas have on their disks as chosen. Witnesses may delete the entries before it.
+    pub kept: Slot,
 }
-wire_struct!(Heartbeat { ballot, round, length, chosen, succession, acknowledged });
+wire_struct!(Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept });
 
 /// See [`Heartbeat::acknowledged`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -287,8 +289,10 @@ pub struct HeartbeatAck {
     pub ballot: Ballot,
     /// The round of the heartbeat.
     pub round: u64,
-    /// This replica's chosen length.
+    /// The chosen length on this replica's disk.
     pub chosen: Slot,
+    /// The version of the last members that it has applied, and would find again after a restart (hazard G36).
+    pub members: ReplicaId,
     /// Random number that identifies the replica's process.
     pub life: u64,
     /// The current wall-clock time of its node. The leader's date follows a majority of the clocks.
@@ -296,7 +300,7 @@ pub struct HeartbeatAck {
     /// The last computed digest of its state.
     pub digest: Option<StateDigest>,
 }
-wire_struct!(HeartbeatAck { ballot, round, chosen, life, clock, digest });
+wire_struct!(HeartbeatAck { ballot, round, chosen, members, life, clock, digest });
 
 /// A digest of a replica's whole state. Equal on all replicas at the same slot.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -391,18 +395,17 @@ pub struct SnapshotPiece {
 }
 wire_struct!(SnapshotPiece { slot, offset, piece });
 
-/// The response to a heartbeat by a replica whose directory is not a member of the group. It learns chosen entries, and
-/// does not vote until it is admitted.
+/// Tells a witness where the sender's log begins, and how to recognise chosen entries in its own.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Learner {
-    /// The leader's ballot.
-    pub ballot: Ballot,
-    /// The replica's data directory.
-    pub incarnation: Incarnation,
-    /// The applied length.
+pub struct LogStart {
+    /// The position of the sender's first entry.
+    pub start: Slot,
+    /// The sender's applied length.
     pub applied: Slot,
+    /// The ballot of the last leader whose first entry is among the applied ones.
+    pub leader: Ballot,
 }
-wire_struct!(Learner { ballot, incarnation, applied });
+wire_struct!(LogStart { start, applied, leader });
 
 /// Requests the current chosen length, so that a replica can tell the age of its state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -4,6 +4,8 @@
 //! later leader goes on with it, and the nodes that join create their replicas. The second exchanges the voters. The third
 //! releases the removed ones, which may then delete their replicas.
 
+use std::fmt;
+
 use crate::ids::{Incarnation, NodeId, ReplicaId};
 use crate::planted::{Bug, planted};
 use crate::wire::codec::{DecodeError, wire_struct};
@@ -24,6 +26,13 @@ pub struct Member {
     pub incarnation: Incarnation,
 }
 wire_struct!(Member { replica, node, incarnation });
+
+impl Member {
+    /// Whether this member is the replica with this id, which runs on its node.
+    pub fn is(&self, incarnation: Incarnation) -> bool {
+        planted!(Bug::NonMemberVotes => true, else self.incarnation == incarnation && !incarnation.is_vacant())
+    }
+}
 
 /// A change of the voters that is ordered and not made yet.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -78,6 +87,12 @@ impl Members {
         self.voters.iter().find(|member| member.node == node)
     }
 
+    /// Whether a node has a witness, or shall get one.
+    pub fn is_witness(&self, node: NodeId) -> bool {
+        self.voter(node).is_some_and(|member| member.incarnation.is_witness())
+            || self.change.add_witnesses.contains(&node)
+    }
+
     /// All nodes that have a replica or shall get one, the voters first.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<'_> {
         let voters = self.voters.iter().map(|member| member.node);
@@ -111,7 +126,7 @@ impl Members {
 
     /// Removes a voter that the change in progress names.
     pub fn retire(&self, node: NodeId) -> Members {
-        let mut next = self.next();
+        let mut next = planted!(Bug::VersionNotRaised => self.clone(), else self.next());
         next.voters.retain(|member| member.node != node);
         next.change.remove.retain(|other| *other != node);
         next.retired.push(node);
@@ -132,6 +147,32 @@ impl Members {
             && are_distinct(remove.iter())
             && are_distinct(self.nodes());
         if is_sound { Ok(()) } else { Err(DecodeError::Expected("members of a group")) }
+    }
+}
+
+impl fmt::Display for Members {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let voter = |Member { replica, node, incarnation }: &Member| match (
+            incarnation.is_vacant(),
+            incarnation.is_witness(),
+        ) {
+            (true, _) => format!("nobody on {node}"),
+            (_, true) => format!("{replica} on {node} (witness)"),
+            _ => format!("{replica} on {node}"),
+        };
+        f.write_str(&self.voters.iter().map(voter).collect::<Vec<_>>().join(", "))?;
+        let MemberChange { add, add_witnesses, remove } = &self.change;
+        let lists = [
+            ("to add", add),
+            ("to add as witnesses", add_witnesses),
+            ("to remove", remove),
+            ("read-only", &self.read_only),
+            ("retired", &self.retired),
+        ];
+        for (name, nodes) in lists.into_iter().filter(|(_, nodes)| !nodes.is_empty()) {
+            write!(f, "; {name} {}", nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))?;
+        }
+        Ok(())
     }
 }
 

@@ -5,10 +5,12 @@
 //! quorum needs a majority of the old members and one of the new members. So a replica that only knows the old members
 //! and one that knows the new ones can never decide independently (hazard S24).
 //!
-//! A new member has a new replica id, and counts once it has applied its own admission. Until then it catches up like
-//! any lagging replica, and quorums are formed without it.
+//! Only candidates and leaders count, and they count replicas by their incarnations. So a new member counts as soon as a
+//! change names it, whether it knows that or not (hazard G32).
 //!
 //! [`Content::Members`]: crate::message::command::Content::Members
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
@@ -22,7 +24,7 @@ use crate::quorum::Quorum;
 #[derive(Clone, Debug)]
 pub(super) struct Membership {
     // The nodes of the first members, in the order of their replica ids.
-    nodes: Vec<NodeId>,
+    founders: Vec<NodeId>,
     // The members according to the applied entries; `None` before the first entry.
     applied: Option<Members>,
     // Members according to later entries that may be chosen, in order.
@@ -31,8 +33,8 @@ pub(super) struct Membership {
 
 impl Membership {
     /// A group of which only the first members' nodes are known.
-    pub(super) fn new(nodes: Vec<NodeId>) -> Membership {
-        Membership { nodes, applied: None, coming: Vec::new() }
+    pub(super) fn new(founders: Vec<NodeId>) -> Membership {
+        Membership { founders, applied: None, coming: Vec::new() }
     }
 
     /// Sets the members according to the last applied entry.
@@ -59,19 +61,47 @@ impl Membership {
         self.applied.as_ref().or(self.coming.first())
     }
 
-    /// The replica id of a member. Before the first entry, all first members are accepted without a check. Later, a
-    /// node with another directory than the admitted one is not a member (hazard S25).
-    pub(super) fn replica(&self, node: NodeId, incarnation: Incarnation) -> Option<ReplicaId> {
-        let Some(members) = self.known() else { return founder(&self.nodes, node) };
-        let same = |member: &Member| member.incarnation == incarnation && incarnation != Incarnation(0);
-        let admits = |member: &&Member| planted!(Bug::NonMemberVotes => true, else same(member));
-        members.voters.iter().filter(|member| member.node == node).find(admits).map(|member| member.replica)
+    /// Whether the log has a change that is not applied.
+    pub(super) fn is_changing(&self) -> bool {
+        !self.coming.is_empty()
     }
 
-    /// Whether a node has no valid member, because its directory is no longer trusted.
+    /// The id of a voter by the applied entries; only such a one may stand for election, because only its id is surely
+    /// its own. Before the first entry, all first members are accepted without a check. Later, another replica on a member's
+    /// node is not a member (hazard S25).
+    pub(super) fn replica(&self, node: NodeId, incarnation: Incarnation) -> Option<ReplicaId> {
+        let Some(members) = self.known() else { return founder(&self.founders, node) };
+        members.voter(node).filter(|member| member.is(incarnation)).map(|member| member.replica)
+    }
+
+    /// The id under which a replica counts: as [`replica`](Self::replica), or by a change that may be chosen.
+    pub(super) fn counted(&self, node: NodeId, incarnation: Incarnation) -> Option<ReplicaId> {
+        let is_it = |member: &&Member| member.node == node && member.is(incarnation);
+        self.replica(node, incarnation).or_else(|| self.voters().find(is_it).map(|member| member.replica))
+    }
+
+    /// Whether a node has no valid member, because its replica is no longer trusted.
     pub(super) fn is_vacant(&self, node: NodeId) -> bool {
-        let vacant = |member: &Member| member.node == node && member.incarnation == Incarnation(0);
-        self.known().is_some_and(|members| members.voters.iter().any(vacant))
+        self.known().and_then(|members| members.voter(node)).is_some_and(|member| member.incarnation.is_vacant())
+    }
+
+    /// The nodes of the voters by the applied entries.
+    pub(super) fn electorate(&self) -> Vec<NodeId> {
+        let nodes = |members: &Members| members.voters.iter().map(|member| member.node).collect();
+        self.known().map_or_else(|| self.founders.clone(), nodes)
+    }
+
+    /// The voters of all sets; some occur more than once.
+    pub(super) fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.sets().flatten()
+    }
+
+    /// The nodes of all replicas, whether they vote or not, in all sets.
+    pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
+        match self.known() {
+            Some(_) => self.applied.iter().chain(&self.coming).flat_map(Members::nodes).collect(),
+            None => self.founders.iter().copied().collect(),
+        }
     }
 
     /// These members, followed by a change that may be chosen.
@@ -84,8 +114,8 @@ impl Membership {
     /// The node of a member.
     pub(super) fn node(&self, replica: ReplicaId) -> Option<NodeId> {
         match self.known() {
-            Some(members) => members.voters.iter().find(|member| member.replica == replica).map(|member| member.node),
-            None => self.nodes.get((replica.0 as usize).checked_sub(1)?).copied(),
+            Some(_) => self.voters().find(|member| member.replica == replica).map(|member| member.node),
+            None => self.founders.get((replica.0 as usize).checked_sub(1)?).copied(),
         }
     }
 
@@ -95,24 +125,27 @@ impl Membership {
         if self.known().is_none() {
             return self.is_everybody(counts);
         }
-        self.sets().all(|set| {
-            let count = set.iter().filter(|member| counts(member.replica)).count();
-            Quorum::new(set.len()).is_quorum(count)
-        })
+        self.is_quorum_of(|member| counts(member.replica))
+    }
+
+    /// As [`is_quorum`](Self::is_quorum), for a group that has members.
+    pub(super) fn is_quorum_of(&self, counts: impl Fn(&Member) -> bool) -> bool {
+        assert!(self.known().is_some(), "a leader knows the members");
+        self.sets().all(|set| Quorum::new(set.len()).is_quorum(set.iter().filter(|member| counts(member)).count()))
     }
 
     /// Whether all members are counted.
     pub(super) fn is_everybody(&self, counts: impl Fn(ReplicaId) -> bool) -> bool {
         match self.known() {
-            Some(_) => self.sets().flatten().all(|member| counts(member.replica)),
-            None => self.nodes.iter().filter_map(|node| founder(&self.nodes, *node)).all(counts),
+            Some(_) => self.voters().all(|member| counts(member.replica)),
+            None => self.founders.iter().filter_map(|node| founder(&self.founders, *node)).all(counts),
         }
     }
 
     /// The greatest length that a quorum has reached, given the length of each member.
-    pub(super) fn length(&self, of: impl Fn(ReplicaId) -> Slot) -> Slot {
+    pub(super) fn length(&self, of: impl Fn(&Member) -> Slot) -> Slot {
         let lengths = self.sets().map(|set| {
-            let mut lengths: Vec<Slot> = set.iter().map(|member| of(member.replica)).collect();
+            let mut lengths: Vec<Slot> = set.iter().map(&of).collect();
             lengths.sort_unstable_by(|a, b| b.cmp(a));
             planted!(Bug::AcceptedTwice => lengths.insert(0, lengths.first().copied().unwrap_or_default()), else {});
             lengths.get(Quorum::new(set.len()).size() - 1).copied().unwrap_or_default()
@@ -126,7 +159,7 @@ impl Membership {
 }
 
 /// The replica id of the first member on `node`: its position in the list, from 1.
-pub(super) fn founder(nodes: &[NodeId], node: NodeId) -> Option<ReplicaId> {
+fn founder(nodes: &[NodeId], node: NodeId) -> Option<ReplicaId> {
     let index = nodes.iter().position(|other| *other == node)?;
     Some(ReplicaId(index as u32 + 1))
 }
@@ -175,9 +208,10 @@ mod tests {
         assert!(!group.is_quorum(of(&[1, 2])), "1 and 2 are a majority of the old members alone");
         assert!(!group.is_quorum(of(&[1, 4])), "1 and 4 of the new ones alone");
         assert!(group.is_quorum(of(&[1, 3])) && group.is_quorum(of(&[1, 2, 4])));
-        let accepted = |replica: ReplicaId| Slot([0, 9, 8, 4, 9][replica.0 as usize]);
+        let accepted = |member: &Member| Slot([0, 9, 8, 4, 9][member.replica.0 as usize]);
         assert_eq!(group.length(accepted), Slot(8));
-        assert_eq!(group.replica(NodeId(2), Incarnation(22)), None, "a change counts once it is applied");
+        assert_eq!(group.replica(NodeId(2), Incarnation(22)), None, "it may stand once the change is applied");
+        assert_eq!(group.counted(NodeId(2), Incarnation(22)), Some(ReplicaId(4)), "and counts before");
 
         group.apply(changed);
         assert_eq!(group.replica(NodeId(2), Incarnation(22)), Some(ReplicaId(4)));

@@ -22,7 +22,7 @@
 use std::collections::BTreeMap;
 
 use crate::ids::{Ballot, ReplicaId, Slot};
-use crate::model::Members;
+use crate::model::{Members, REPLICAS_LIMIT};
 use crate::planted::{Bug, planted};
 use crate::wal::record::Remembered;
 
@@ -52,6 +52,14 @@ impl Memory {
     pub(super) fn keep(&mut self, members: &Members) {
         let is_member = |replica| members.voters.iter().any(|member| member.replica == replica);
         self.0.retain(|replica, _| *replica > members.last || is_member(*replica));
+    }
+
+    /// Keeps only the `present` replicas if there are many. A witness does not know who has left.
+    pub(super) fn limit(&mut self, present: impl Fn(ReplicaId) -> bool) {
+        if self.0.len() > 4 * REPLICAS_LIMIT {
+            self.0.retain(|replica, _| present(*replica));
+            self.0 = std::mem::take(&mut self.0).into_iter().take(REPLICAS_LIMIT).collect();
+        }
     }
 
     /// The records for the log.

@@ -20,11 +20,12 @@ use crate::message::local::AppliedTo;
 use crate::message::operator::LeaderPhase;
 use crate::message::{LocalMessage, Message, PaxosMessage};
 use crate::model::Grant;
+use crate::placement::cluster::GroupFact;
 use crate::placement::layout::{AccountRange, Layout};
 use crate::placement::map::ShardMap;
 use crate::role::{Effect, Effects, Input, Role, Trace};
 use crate::time::{Date, LogTime, Span, Time};
-use crate::wal::record::Recovered;
+use crate::wal::record::{Record, Recovered};
 use crate::wire::codec::{from_slice, to_vec};
 pub(super) use script::commands;
 
@@ -53,6 +54,9 @@ struct Filter<'a> {
 
 pub(super) struct Group {
     nodes: BTreeMap<NodeId, Node>,
+    founders: Vec<NodeId>,
+    // Whether a replica has reported members, as the nodes' cluster maps would tell.
+    has_begun: bool,
     now: Time,
     wires: VecDeque<(Address, Address, PaxosMessage)>,
     cut: BTreeSet<(NodeId, NodeId)>,
@@ -112,8 +116,15 @@ pub(super) fn lone_config() -> ReplicaConfig {
 
 impl Group {
     pub(super) fn new(count: u16) -> Group {
+        Group::with_witnesses(count, 0)
+    }
+
+    /// A new group whose last members are witnesses.
+    fn with_witnesses(count: u16, witnesses: u16) -> Group {
         let mut group = Group {
             nodes: BTreeMap::new(),
+            founders: (1..=count).map(NodeId).collect(),
+            has_begun: false,
             now: Time(0),
             wires: VecDeque::new(),
             cut: BTreeSet::new(),
@@ -126,16 +137,20 @@ impl Group {
             damage: false,
             most_proposed: 0,
         };
-        let all: Vec<NodeId> = (1..=count).map(NodeId).collect();
-        for node in &all {
-            let mut disk = Disk { incarnation: u128::from(node.0), ..Disk::default() };
-            let (leader, replica) = boot(*node, &all, &mut disk, u64::MAX);
-            group.nodes.insert(
-                *node,
-                Node { leader, replica, up: true, boot: Time(0), wrong: 0, disk, replaced: Disk::default() },
-            );
-        }
+        (1..=count).for_each(|node| group.create(NodeId(node), node > count - witnesses));
         group
+    }
+
+    /// Starts an empty replica on a node, in place of the one that it may have.
+    fn create(&mut self, node: NodeId, is_witness: bool) {
+        let starts = self.nodes.get(&node).map_or(0, |old| old.disk.starts + 50);
+        let incarnation = Incarnation::new(u128::from(node.0) + 100 * u128::from(starts), is_witness).0;
+        let mut disk = Disk { incarnation, starts, ..Disk::default() };
+        let (leader, replica) = boot(node, (&self.founders, !self.has_begun), &mut disk, self.snapshot_every);
+        self.nodes.insert(
+            node,
+            Node { leader, replica, up: true, boot: self.now, wrong: 0, disk, replaced: Disk::default() },
+        );
     }
 
     fn say(&mut self, line: &str) {
@@ -211,7 +226,7 @@ impl Group {
                 self.say(&line);
                 self.answers.push(response);
             }
-            Effect::Group(_) => {}
+            Effect::Group(fact) => self.on_report(me.node, &fact),
             Effect::Continue => self.step(me.node, me.role, Input::Turn),
             Effect::Trace(Trace::Timer(timer)) => {
                 let (_, name) = timer.name().split_once('/').expect("a trace has the role and the timer's purpose");
@@ -223,6 +238,13 @@ impl Group {
                 self.say(&line);
             }
             Effect::Trace(_) | Effect::Owners(_) => {}
+        }
+    }
+
+    fn on_report(&mut self, node: NodeId, fact: &GroupFact) {
+        self.has_begun = true;
+        if fact.version.0 as usize > self.founders.len() {
+            self.say(&format!("  {node} has the members {} on disk", fact.version));
         }
     }
 
@@ -417,10 +439,10 @@ impl Group {
         before.into_iter().flatten().for_each(|task| self.carry_out(me, Effect::RunTask(task)));
     }
 
-    /// Replaces the disk by an empty one with another directory.
+    /// Replaces the disk by an empty one.
     fn wipe(&mut self, node: NodeId) {
-        let incarnation = u128::from(node.0) + 1000;
         let node = self.node(node);
+        let incarnation = node.disk.incarnation + 1000;
         let disk = Disk { incarnation, starts: node.disk.starts + 50, ..Disk::default() };
         node.replaced = std::mem::replace(&mut node.disk, disk);
     }
@@ -440,10 +462,10 @@ impl Group {
     }
 
     fn start(&mut self, id: NodeId) {
-        let all: Vec<NodeId> = self.nodes.keys().copied().collect();
+        let (founders, may_found) = (self.founders.clone(), !self.has_begun);
         let (now, snapshot_every) = (self.now, self.snapshot_every);
         let node = self.node(id);
-        (node.leader, node.replica) = boot(id, &all, &mut node.disk, snapshot_every);
+        (node.leader, node.replica) = boot(id, (&founders, may_found), &mut node.disk, snapshot_every);
         (node.up, node.boot) = (true, now);
         self.step(id, RoleKind::Replica, Input::Turn);
     }
@@ -471,6 +493,16 @@ impl Group {
             let time = ledger.time().0 as f64 / 1e6;
             let date = format!(" time {time:.1} s date {:+.1} s{clocks}", ahead as f64 / 1e6);
             let date = if dates { date } else { String::new() };
+            let start = node.disk.records.iter().rev().find_map(|record| match record {
+                Record::Snapshot(slot) => Some(*slot),
+                _ => None,
+            });
+            let is_witness = Incarnation(node.disk.incarnation).is_witness();
+            let date = if is_witness {
+                format!(", a witness with the entries from {}", start.unwrap_or_default())
+            } else {
+                date
+            };
             lines.push(format!(
                 "  {id}{up}: promise {} chosen {} applied {} posted {}{serving}{date}",
                 node.replica.promise(),
@@ -495,7 +527,7 @@ impl Group {
     }
 }
 
-fn boot(node: NodeId, all: &[NodeId], disk: &mut Disk, snapshot_every: u64) -> (Leader, Replica) {
+fn boot(node: NodeId, (all, may_found): (&[NodeId], bool), disk: &mut Disk, snapshot_every: u64) -> (Leader, Replica) {
     disk.snapshot = None;
     let (recovered, _) = disk.recover();
     let incarnation = Incarnation(disk.incarnation);
@@ -520,7 +552,7 @@ fn boot(node: NodeId, all: &[NodeId], disk: &mut Disk, snapshot_every: u64) -> (
     let leader = LeaderConfig {
         node,
         group: GROUP,
-        may_found: true,
+        may_found,
         founders: all.to_vec(),
         incarnation,
         heartbeat: Span::from_millis(50),

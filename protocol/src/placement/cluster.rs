@@ -83,7 +83,6 @@ impl GroupFact {
 
     /// An open group with these members.
     pub fn of(group: GroupId, founders: Vec<NodeId>, members: &Members) -> GroupFact {
-        let witnesses = members.voters.iter().filter(|member| member.incarnation.is_witness());
         GroupFact {
             group,
             stage: GroupStage::Open,
@@ -91,10 +90,7 @@ impl GroupFact {
             founders,
             voters: members.voters.iter().map(|member| member.node).collect(),
             joining: members.change.joining().collect(),
-            witnesses: witnesses
-                .map(|member| member.node)
-                .chain(members.change.add_witnesses.iter().copied())
-                .collect(),
+            witnesses: members.nodes().filter(|node| members.is_witness(*node)).collect(),
             read_only: members.read_only.clone(),
             retired: members.retired.clone(),
         }

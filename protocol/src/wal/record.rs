@@ -24,7 +24,7 @@ pub enum Record {
     /// group, so that earlier segments can be deleted (hazard S30).
     Base(BaseRecord),
     /// A durable snapshot has the state after this many entries. All of them are chosen, and the log begins there:
-    /// earlier entries are no longer needed.
+    /// earlier entries are no longer needed. A witness has no snapshot: the full replicas have these entries.
     Snapshot(Slot),
     /// The other replicas' acknowledged lengths, as far as this one knows. Replaces the previous such record.
     Remember(Vec<Remembered>),
@@ -33,6 +33,21 @@ wire_enum!(Record {
     1 => Promise, 2 => Accept, 3 => Synchronise, 4 => Learn, 5 => Chosen, 6 => Doubt, 7 => Base, 8 => Snapshot,
     9 => Remember,
 });
+
+impl Record {
+    /// The length that this record shows to be chosen.
+    pub fn chosen(&self) -> Slot {
+        match self {
+            Record::Accept(AcceptRecord { chosen, .. })
+            | Record::Synchronise(SynchroniseRecord { chosen, .. })
+            | Record::Base(BaseRecord { chosen, .. })
+            | Record::Chosen(chosen)
+            | Record::Snapshot(chosen) => *chosen,
+            Record::Learn(learn) => learn.start.plus(learn.entries.len()),
+            Record::Promise(_) | Record::Doubt(_) | Record::Remember(_) => Slot(0),
+        }
+    }
+}
 
 /// See [`Record::Remember`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -227,7 +227,15 @@ fn prepare(ballot: Ballot) -> PaxosMessage {
 
 fn heartbeat(ballot: Ballot) -> PaxosMessage {
     let (length, succession, acknowledged) = (Slot(0), Vec::new(), Vec::new());
-    PaxosMessage::Heartbeat(Heartbeat { ballot, round: 1, length, chosen: length, succession, acknowledged })
+    PaxosMessage::Heartbeat(Heartbeat {
+        ballot,
+        round: 1,
+        length,
+        chosen: length,
+        succession,
+        acknowledged,
+        kept: Slot(0),
+    })
 }
 
 #[test]

@@ -5,12 +5,12 @@ use std::net::TcpListener;
 
 use bytes::Bytes;
 use drachma_client::{Client, ClientError, Options};
-use drachma_protocol::ids::{Attempt, Ballot, DirectoryId, GroupId, NodeId, ReplicaId, Slot, Term, TxnId};
+use drachma_protocol::ids::{Attempt, Ballot, GroupId, Incarnation, NodeId, ReplicaId, Slot, Term, TxnId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::{Capacity, Content, Entry, FORMAT, LeaderStart, Resolve, Verdict};
 use drachma_protocol::message::hello::{Hello, Refusal, Welcome};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
-use drachma_protocol::message::paxos::{Accept, ChosenEntries, Heartbeat, Learner, Prepare, Refused};
+use drachma_protocol::message::paxos::{Accept, ChosenEntries, Heartbeat, Prepare, Refused};
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::to_vec;
@@ -27,20 +27,20 @@ fn entry(content: Content) -> Bytes {
 
 /// Messages in the name of the leader of `ballot`, to a replica whose log ends at `slot`.
 fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
-    let (last, incarnation) = (Ballot { round: u64::MAX, ..ballot }, drachma_protocol::ids::Incarnation(0xe711));
+    let (last, incarnation) = (Ballot { round: u64::MAX, ..ballot }, Incarnation(0xe711));
     let (accepted, length, chosen, reached) = (ballot, slot, Slot(slot.0 + 1), Some(slot));
     let learn = |entry| PaxosMessage::ChosenEntries(ChosenEntries { start: slot, entries: vec![entry], chosen });
     let start = LeaderStart { ballot: Ballot::default(), members: None, capacity: Capacity::default() };
     let forged = entry(Content::Commands(Vec::new()));
     let prepare = Prepare { ballot: last, accepted, length, chosen, incarnation, reached, question: 0 };
     let (higher, succession, acknowledged) = (Ballot { round: 1_000, ..ballot }, Vec::new(), Vec::new());
-    let heartbeat = Heartbeat { ballot: higher, round: 1, length, chosen: slot, succession, acknowledged };
+    let heartbeat =
+        Heartbeat { ballot: higher, round: 1, length, chosen: slot, succession, acknowledged, kept: Slot(0) };
     let paxos = [
         ("the last ballot", PaxosMessage::Prepare(prepare)),
         ("an entry that cannot be applied", learn(entry(Content::LeaderStart(start)))),
         ("an entry that was not chosen", learn(forged.clone())),
         ("an entry under the leader's ballot", PaxosMessage::Accept(Accept { ballot, slot, chosen, entry: forged })),
-        ("a foreign incarnation", PaxosMessage::Learner(Learner { ballot, incarnation, applied: Slot(1_000_000_000) })),
         ("a refusal", PaxosMessage::Refused(Refused { ballot, promised: last, incarnation, accepted, reached })),
         ("the heartbeat of a false leader", PaxosMessage::Heartbeat(heartbeat)),
     ];
@@ -55,7 +55,7 @@ fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
 fn attack(hello: &Hello, from: NodeId, to: NodeId, message: &Message) -> Vec<u8> {
     let role = match message {
         Message::Txn(_) => RoleKind::Participant,
-        Message::Paxos(PaxosMessage::Refused(_) | PaxosMessage::Learner(_)) => RoleKind::Leader,
+        Message::Paxos(PaxosMessage::Refused(_)) => RoleKind::Leader,
         _ => RoleKind::Replica,
     };
     let mut out = hello_frame(hello);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::ids::{Ballot, NodeId, ReplicaId, Slot};
+use crate::ids::{Ballot, Incarnation, NodeId, ReplicaId, Slot};
 use crate::message::PaxosMessage;
 use crate::message::local::AppliedTo;
 use crate::message::paxos::{Prepare, Promise, Refused};
@@ -28,6 +28,8 @@ pub(super) struct Candidate {
     pub(super) ballot: Ballot,
     // By node. The own replica's promise comes first; only then the others are asked.
     promises: BTreeMap<NodeId, PartialPromise>,
+    // The nodes that were asked.
+    asked: BTreeSet<NodeId>,
     // The own replica's chosen and applied lengths.
     chosen: Slot,
     applied: Slot,
@@ -112,14 +114,14 @@ impl Candidate {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Promised {
     pub(super) node: NodeId,
-    pub(super) replica: ReplicaId,
+    pub(super) incarnation: Incarnation,
     pub(super) life: u64,
     pub(super) chosen: Slot,
 }
 
 impl Promised {
-    pub(super) fn new(node: NodeId, replica: ReplicaId, promise: &Promise) -> Promised {
-        Promised { node, replica, life: promise.life, chosen: promise.chosen }
+    pub(super) fn new(node: NodeId, promise: &Promise) -> Promised {
+        Promised { node, incarnation: promise.incarnation, life: promise.life, chosen: promise.chosen }
     }
 }
 
@@ -141,10 +143,10 @@ pub(super) struct ElectionResult {
 
 impl Candidate {
     /// Starts an election: persists a new ballot at the own replica before asking any other (hazard S22). Returns
-    /// `None` if this directory is not a member of the group, or there is no higher ballot.
+    /// `None` if this replica may not stand, or there is no higher ballot.
     pub(super) fn stand(appointed: bool, cx: &mut Context<'_>) -> Option<Candidate> {
         let common = &mut *cx.common;
-        let me = common.me()?;
+        let me = common.me().filter(|_| common.may_stand())?;
         // No election has counted that far, but a peer may have sent such a ballot. Ballots are never reused, so none
         // is left.
         let Some(round) = common.highest.round.checked_add(1) else {
@@ -161,6 +163,7 @@ impl Candidate {
         let candidate = Candidate {
             ballot,
             promises: BTreeMap::new(),
+            asked: BTreeSet::from([common.config.node]),
             chosen: Slot(0),
             applied: Slot(0),
             leader: Ballot::default(),
@@ -192,31 +195,33 @@ impl Candidate {
         if now >= self.until {
             cx.effects.timer(Timer::LeaderCandidacyEnd);
             cx.effects.trace(Event::ElectionFailed, || format!("{} promises", self.promises.len()));
-            cx.common.no_quorum = !cx.common.is_majority(self.whole().count());
+            cx.common.no_quorum = !cx.common.majority().is_quorum(self.whole().count());
             return Next::Follow { until: cx.common.back_off(), tell: true };
         }
         if now >= self.again {
             cx.effects.timer(Timer::LeaderPrepareRetry);
             self.again = now + ASK_AGAIN;
-            let own = cx.common.config.node;
             let is_open = |node: &NodeId| !self.promises.get(node).is_some_and(|partial| partial.whole);
-            let all = if is_open(&own) { vec![own] } else { cx.common.config.founders.clone() };
-            for node in all.into_iter().filter(is_open) {
-                self.send_prepare(node, cx);
-            }
+            self.asked.iter().copied().filter(is_open).for_each(|node| self.send_prepare(node, cx));
         }
         Next::Stay
     }
 
-    /// Handles a promise of this ballot by the member `voter`.
-    pub(super) fn on_promise(
-        &mut self,
-        node: NodeId,
-        voter: ReplicaId,
-        promise: Promise,
-        cx: &mut Context<'_>,
-    ) -> Next {
+    /// Asks the voters that were not asked yet: of the applied members, and of each change in the log to adopt (hazard G32).
+    fn ask_voters(&mut self, cx: &mut Context<'_>) {
+        let mut nodes = cx.common.membership.electorate();
+        planted!(Bug::NewMembersNotAsked => (), else nodes.extend(cx.common.membership.voters().map(|member| member.node)));
+        nodes.retain(|node| self.asked.insert(*node));
+        nodes.into_iter().for_each(|node| self.send_prepare(node, cx));
+    }
+
+    /// Handles a promise of this ballot.
+    pub(super) fn on_promise(&mut self, node: NodeId, promise: Promise, cx: &mut Context<'_>) -> Next {
         assert_eq!(promise.ballot, self.ballot, "a promise only counts for its own ballot");
+        let Some(voter) = cx.common.membership.counted(node, promise.incarnation) else {
+            cx.effects.note(Event::IgnoreNotMember, format!("{node} promises with a replica that was not admitted"));
+            return Next::Stay;
+        };
         let (own, now) = (cx.common.config.node, cx.common.now);
         if node == own {
             self.chosen = self.chosen.max(promise.chosen);
@@ -227,8 +232,7 @@ impl Candidate {
         }
         self.clocks.read(voter, clock, self.since, now);
         if node == own {
-            let others: Vec<NodeId> = cx.common.others().collect();
-            others.into_iter().for_each(|node| self.send_prepare(node, cx));
+            self.ask_voters(cx);
         }
         self.judge(cx)
     }
@@ -250,7 +254,7 @@ impl Candidate {
         // The adopted log must continue the state that these members come from.
         self.note_applied(applied, applied, leader);
         let membership = &cx.common.membership;
-        self.promises.retain(|node, partial| membership.replica(*node, partial.promise.incarnation).is_some());
+        self.promises.retain(|node, partial| membership.counted(*node, partial.promise.incarnation).is_some());
         self.judge(cx)
     }
 
@@ -289,12 +293,13 @@ impl Candidate {
         if common.me() != Some(self.ballot.replica) {
             return Next::Stay; // The group's first entry lists other members.
         }
-        self.count(common)
+        self.ask_voters(cx);
+        self.count(cx.common)
     }
 
     /// Wins the election if a quorum has promised.
     fn count(&self, common: &Common) -> Next {
-        let replica = |(node, promise): (&NodeId, &Promise)| common.membership.replica(*node, promise.incarnation);
+        let replica = |(node, promise): (&NodeId, &Promise)| common.membership.counted(*node, promise.incarnation);
         let old_copies = self.old_copies(common);
         let sure = |node: &NodeId, promise: &Promise| {
             planted!(Bug::TruncatedLogVotes => true, else !promise.maybe_truncated) && !old_copies.contains(node)
@@ -308,6 +313,9 @@ impl Candidate {
         let enough = common.membership.is_quorum(|replica| certain.contains(&replica));
         if !(all || enough || self.appointed) {
             return Next::Stay;
+        }
+        if common.membership.known().is_none() && !planted!(Bug::FoundedAnew => true, else common.config.may_found) {
+            return Next::Stay; // These replicas were made anew, and the group lives elsewhere (hazard G35).
         }
         let old_copies = if enough { old_copies } else { BTreeSet::new() };
         let result = self.adopt(&common.membership, common.config.node, all, old_copies);
@@ -340,7 +348,7 @@ impl Candidate {
     fn old_copies(&self, common: &Common) -> BTreeSet<NodeId> {
         let own = self.reached(common.config.node);
         let is_old = |(node, promise): &(&NodeId, &Promise)| {
-            let replica = common.membership.replica(**node, promise.incarnation);
+            let replica = common.membership.counted(**node, promise.incarnation);
             let shown = (promise.accepted, promise.reached);
             let contradicts = |replica| common.memory.contradicts(replica, self.ballot, shown, own);
             **node != common.config.node && !promise.maybe_truncated && replica.is_some_and(contradicts)
@@ -361,16 +369,16 @@ impl Candidate {
         assert_eq!(self.applied, start, "a leader knows the members, so it has applied all chosen entries");
         let first = start == Slot(0) && entries.is_empty();
         assert!(!first || all, "the first leader of a group has promises from all replicas");
-        let replica = |node: &NodeId, promise: &Promise| membership.replica(*node, promise.incarnation);
+        let replica = |node: &NodeId, promise: &Promise| membership.counted(*node, promise.incarnation);
         let members = first.then(|| {
             let member = |(node, promise): (&NodeId, &Promise)| {
                 Some(Member { replica: replica(node, promise)?, node: *node, incarnation: promise.incarnation })
             };
             self.whole().filter_map(member).collect()
         });
-        let follower =
-            |(node, promise): (&NodeId, &Promise)| Some(Promised::new(*node, replica(node, promise)?, promise));
-        let followers = self.whole().filter(|(node, _)| !old_copies.contains(node)).filter_map(follower);
+        let followers =
+            self.whole().filter(|(node, promise)| !old_copies.contains(node) && replica(node, promise).is_some());
+        let followers = followers.map(|(node, promise)| Promised::new(*node, promise));
         let followers: Vec<Promised> = followers.collect();
         assert!(followers.iter().any(|follower| follower.node == own), "a leader has the promise of its own replica");
         let (old_copies, clocks) = (old_copies.into_iter().collect(), self.clocks.clone());

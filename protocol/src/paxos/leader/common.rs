@@ -64,19 +64,19 @@ pub(super) enum Next {
 }
 
 impl Common {
-    /// This replica's id; `None` if its directory is not a member of the group.
+    /// This replica's id; `None` if it is not a voter of the group.
     pub(super) fn me(&self) -> Option<ReplicaId> {
         self.membership.replica(self.config.node, self.config.incarnation)
     }
 
-    pub(super) fn others(&self) -> impl Iterator<Item = NodeId> + use<'_> {
-        self.config.founders.iter().copied().filter(|node| *node != self.config.node)
+    /// Whether it may stand for election: it is a voter by the applied entries, and has the state.
+    pub(super) fn may_stand(&self) -> bool {
+        self.me().is_some() && !self.config.incarnation.is_witness()
     }
 
-    /// Whether this many nodes are a majority of the group's. Only for hints and suspicions; all decisions depend on
-    /// the members.
-    pub(super) fn is_majority(&self, nodes: usize) -> bool {
-        Quorum::new(self.config.founders.len()).is_quorum(nodes)
+    /// A majority of the voters' nodes. Only for hints and suspicions; all decisions depend on the members.
+    pub(super) fn majority(&self) -> Quorum {
+        Quorum::new(self.membership.electorate().len())
     }
 
     /// The response to requests that require the leader.
@@ -100,7 +100,7 @@ impl Common {
 
     /// The member that refuses, and the last accepted ballot and length in its refusal, if any.
     pub(super) fn shown_by(&self, node: NodeId, refused: &Refused) -> Option<(ReplicaId, Reached)> {
-        let replica = self.membership.replica(node, refused.incarnation)?;
+        let replica = self.membership.counted(node, refused.incarnation)?;
         Some((replica, (refused.accepted, refused.reached?)))
     }
 }

@@ -61,13 +61,14 @@ impl PreVote {
     fn ask(&mut self, cx: &mut Context<'_>) {
         self.again = cx.common.now + ASK_AGAIN;
         let message = PreVoteRequest { round: self.round, ballot: cx.common.highest };
-        for node in cx.common.others() {
+        let own = cx.common.config.node;
+        for node in cx.common.membership.electorate().into_iter().filter(|node| *node != own) {
             cx.effects.send_paxos(node, RoleKind::Leader, PaxosMessage::PreVoteRequest(message.clone()));
         }
     }
 
     pub(super) fn on_reply(&mut self, node: NodeId, reply: &PreVoteReply, cx: &mut Context<'_>) -> Next {
-        if self.round != reply.round {
+        if self.round != reply.round || !cx.common.membership.electorate().contains(&node) {
             return Next::Stay;
         }
         cx.common.highest = cx.common.highest.max(reply.ballot);
@@ -82,7 +83,7 @@ impl PreVote {
 
     /// Starts an election once a majority has lost the leader.
     pub(super) fn judge(&self, cx: &mut Context<'_>) -> Next {
-        if !cx.common.is_majority(self.lost.len()) {
+        if !cx.common.majority().is_quorum(self.lost.len()) {
             return Next::Stay;
         }
         cx.common.no_quorum = false;
@@ -92,7 +93,7 @@ impl PreVote {
     /// Ends a pre-vote without a majority.
     fn fail(&self, cx: &mut Context<'_>) -> Next {
         let common = &mut *cx.common;
-        let no_quorum = !common.is_majority(self.heard.len());
+        let no_quorum = !common.majority().is_quorum(self.heard.len());
         cx.effects.trace(Event::PreVoteFailed, || format!("{} heard, {} lost", self.heard.len(), self.lost.len()));
         if no_quorum {
             common.leader = None;
@@ -123,6 +124,13 @@ impl Common {
 }
 
 impl Context<'_> {
+    /// Handles the loss of the leader on a node that may not stand. Its replica then asks the others what is chosen, because
+    /// that may make it a voter (hazard G34).
+    pub(super) fn stand_by(&mut self) -> Next {
+        self.common.leader = None;
+        Next::Follow { until: self.common.back_off(), tell: true }
+    }
+
     /// Responds to another node's pre-vote request.
     pub(super) fn on_pre_vote(&mut self, node: NodeId, check: &PreVoteRequest, leads: bool) {
         let lost = !leads && self.common.has_lost_leader();
@@ -146,7 +154,9 @@ impl Context<'_> {
     /// requests from older leaders, and from nodes that do not lead with this ballot.
     pub(super) fn on_start_election(&mut self, node: NodeId, message: &StartElection, follows: bool) -> Next {
         let common = &mut *self.common;
-        let leads = common.membership.node(message.ballot.replica) == Some(node);
+        // A leader that has just been removed is only known by its heartbeats.
+        let leads = common.membership.node(message.ballot.replica) == Some(node)
+            || common.leader == Some((message.ballot, node));
         // A higher ballot of this node itself is that of an election that it could not win, and no reason to stay.
         let is_older = message.ballot < common.highest && Some(common.highest.replica) != common.me();
         if !leads || !follows || is_older {

@@ -82,13 +82,10 @@ enum LeaderState {
 
 impl Leader {
     /// A role that follows until it has a reason to stand for election.
-    ///
-    /// # Panics
-    /// If `config.node` is not one of `config.nodes`.
     pub fn new(config: LeaderConfig) -> Leader {
         let mut rng = Rng::new(config.seed);
         // The first members have staggered timeouts, so that a new group's first election has a single candidate.
-        let place = config.founders.iter().position(|node| *node == config.node).expect("a node of the group") as u64;
+        let place = config.founders.iter().position(|node| *node == config.node).unwrap_or(0) as u64;
         let patience = config.leader_timeout.0 / 4 * place + rng.below(config.leader_timeout.0 / 8 + 1);
         let until = Time(0) + config.heartbeat + Span(patience);
         let common = Common {
@@ -165,8 +162,7 @@ impl Leader {
                     }
                     Next::Stay
                 }
-                // A directory that is not a member cannot be elected.
-                Next::PreVote if cx.common.me().is_none() => Next::Follow { until: cx.common.back_off(), tell: false },
+                Next::PreVote if !cx.common.may_stand() => cx.stand_by(),
                 Next::PreVote => {
                     let pre_vote = PreVote::start(&mut cx);
                     let next = pre_vote.judge(&mut cx);
@@ -191,7 +187,7 @@ impl Leader {
 
     fn on_paxos(&mut self, from: Address, message: PaxosMessage, effects: &mut Effects) -> Next {
         let common = &mut self.common;
-        if from.group != common.config.group || !common.config.founders.contains(&from.node) {
+        if from.group != common.config.group {
             effects.trace(Event::IgnoreNonMember, || format!("{} from {from:?}", message.kind()));
             return Next::Stay;
         }
@@ -220,7 +216,6 @@ impl Leader {
             PaxosMessage::Accepted(_)
             | PaxosMessage::HeartbeatAck(_)
             | PaxosMessage::Missing(_)
-            | PaxosMessage::Learner(_)
             | PaxosMessage::ReadIndex(_) => {
                 if let LeaderState::Leading(leading) = state {
                     leading.on_paxos(node, message, &mut cx);
@@ -236,24 +231,16 @@ impl Leader {
 
     fn on_promise(&mut self, node: NodeId, promise: Promise, effects: &mut Effects) -> Next {
         let (state, mut cx) = self.parts(effects);
-        let Some(voter) = cx.common.membership.replica(node, promise.incarnation) else {
-            let detail = format!("{node} promises with a directory that was not admitted");
-            cx.effects.note(Event::IgnoreNotMember, detail);
-            if let LeaderState::Leading(leading) = state {
-                leading.on_non_member(node, promise.chosen, &mut cx);
-            }
-            return Next::Stay;
-        };
         if node != cx.common.config.node && !promise.entries.iter().all(|entry| Entry::is_well_formed(entry)) {
             cx.effects.note(Event::IgnoreMalformed, format!("{node} promises with bytes that are no entry"));
             return Next::Stay;
         }
         match state {
             LeaderState::Candidate(candidate) if candidate.ballot == promise.ballot => {
-                candidate.on_promise(node, voter, promise, &mut cx)
+                candidate.on_promise(node, promise, &mut cx)
             }
             LeaderState::Leading(leading) if leading.ballot() == promise.ballot => {
-                leading.on_late_promise(node, voter, &promise, &mut cx);
+                leading.on_late_promise(node, &promise, &mut cx);
                 Next::Stay
             }
             _ => Next::Stay,

@@ -86,7 +86,7 @@ impl Acceptor {
             synchronised: false,
             maybe_truncated: recovered.maybe_truncated,
             recovered: recovered.promise,
-            disk: LogDisk::new(log.length()),
+            disk: LogDisk::new(log.length(), log.chosen()),
             log,
             sync: None,
             asked: None,
@@ -110,6 +110,11 @@ impl Acceptor {
     /// The length of the log on disk.
     pub(super) fn written(&self) -> Slot {
         self.disk.length()
+    }
+
+    /// The chosen length on disk.
+    pub(super) fn written_chosen(&self) -> Slot {
+        self.disk.chosen()
     }
 
     /// Whether the log may be truncated.
@@ -191,7 +196,7 @@ impl Acceptor {
     }
 
     /// Whether this replica has promised exactly this ballot; if not, tells the leader. It accepts nothing under other
-    /// ballots. So if its directory was formatted anew under a running leader, and the promise is lost, the next
+    /// ballots. So if it was made anew under a running leader, and the promise is lost, the next
     /// promise reveals this (hazard S25).
     pub(super) fn has_promised(&self, node: NodeId, ballot: Ballot, led: Ballot, cx: &mut Context<'_>) -> bool {
         if ballot != self.promise {
@@ -220,7 +225,7 @@ impl Acceptor {
         }
         // A synchronisation for an earlier process may be older than what that one accepted since, or meant for another
         // disk.
-        let is_meant = cx.common.me.is_some() && message.life == cx.common.config.seed;
+        let is_meant = message.life == cx.common.config.seed;
         if message.from > self.log.chosen() || !is_meant {
             self.ask(node, message.ballot, cx);
             return;
@@ -330,9 +335,7 @@ impl Acceptor {
 
     /// Tells the leader what this replica lacks, but not too often.
     pub(super) fn ask(&mut self, node: NodeId, ballot: Ballot, cx: &mut Context<'_>) {
-        if planted!(Bug::MissedNotAsked => true, else cx.common.me.is_none()) {
-            return;
-        }
+        planted!(Bug::MissedNotAsked => return, else {});
         let (synchronised, now) = (self.is_synchronised(ballot), cx.common.now);
         let from = if synchronised { self.log.length() } else { self.log.chosen() };
         let missing = Missing { ballot, synchronised, from, life: cx.common.config.seed };

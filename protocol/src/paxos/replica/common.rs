@@ -76,11 +76,17 @@ impl Common {
         self.me = self.membership.replica(self.config.node, self.config.incarnation);
     }
 
-    /// Whether a candidate is a member with its admitted directory, as far as this replica knows.
-    pub(super) fn admits(&self, node: NodeId, prepare: &Prepare) -> bool {
-        let is_member = || self.membership.replica(node, prepare.incarnation) == Some(prepare.ballot.replica);
-        // Before the first entry, other replicas know, and no candidate wins without them.
-        planted!(Bug::NonMemberVotes => true, else self.membership.known().is_none() || is_member())
+    /// Whether the applied entries prove that a candidate is not a voter. Of one with a newer id they know nothing, and it is
+    /// answered (hazard G33).
+    pub(super) fn excludes(&self, node: NodeId, prepare: &Prepare) -> bool {
+        let replica = prepare.ballot.replica;
+        let is_old = |members: &Members| planted!(Bug::StrangersIgnored => true, else replica <= members.last);
+        self.membership.known().is_some_and(is_old)
+            && self.membership.replica(node, prepare.incarnation) != Some(replica)
+    }
+
+    pub(super) fn is_witness(&self) -> bool {
+        self.config.incarnation.is_witness()
     }
 
     /// The leader's node, as long as its heartbeats arrive.
@@ -88,8 +94,11 @@ impl Common {
         self.leader.map(|(node, _)| node)
     }
 
+    /// The other nodes that may have chosen entries. The leader's is among them, because the applied members may be long gone.
     pub(super) fn others(&self) -> impl Iterator<Item = NodeId> + use<'_> {
-        self.config.founders.iter().copied().filter(|node| *node != self.config.node)
+        let mut nodes = self.membership.nodes();
+        nodes.extend(self.leader_node());
+        nodes.into_iter().filter(|node| *node != self.config.node)
     }
 
     /// The response to requests that require the leader.

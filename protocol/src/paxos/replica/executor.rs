@@ -19,7 +19,6 @@ use crate::message::output::{ClientOutput, Output, TxnOutput};
 use crate::message::txn::BundleVote;
 use crate::role::{Effect, Effects, Event};
 use crate::time::LogTime;
-use crate::wal::record::Record;
 
 /// Operations per slice: well under a millisecond.
 const SLICE: usize = 512;
@@ -201,6 +200,9 @@ impl Replica {
     pub(super) fn on_turn(&mut self, effects: &mut Effects) {
         // Clients refused in earlier turns have waited longest.
         self.common.answers.on_turn(effects);
+        if self.common.is_witness() {
+            return self.acceptor.trim();
+        }
         // Install a fetched state before anything else uses the old one.
         self.install(effects);
         // When restoring a lost state: if nothing is left to apply, request the next part.
@@ -212,6 +214,7 @@ impl Replica {
         // Now the acknowledgements only include members of the group.
         self.memory.tell_leader(effects);
         self.apply(effects);
+        self.report.go_on(&self.executor.ledger, &mut self.acceptor, &mut self.common.with(effects));
         // Before the outputs, so that a client that gets `Moved` finds the new owner in this node's map.
         self.executor.tell_owners(effects);
         // Respond to reads that went through the log first, before others see a later value.
@@ -283,15 +286,7 @@ impl Replica {
         {
             self.memory.keep(&members);
             self.common.set_members(members.clone());
-            if self.common.me.is_none() {
-                let why = match self.common.membership.is_vacant(self.common.config.node) {
-                    true => "this directory is an old copy, or was: the group goes on without it",
-                    false => "this directory is not the one that the group admitted",
-                };
-                effects.note(Event::NotMember, why.to_owned());
-            }
-            // After a restart, this record proves to the replica that the group has begun.
-            self.acceptor.persist(vec![Record::Chosen(self.acceptor.log().chosen())], effects);
+            self.report.on_members(&members, ledger.applied(), &mut self.acceptor, &mut self.common.with(effects));
             let belonging = MembersApplied { members, leader: ledger.view().leader(), applied: ledger.applied() };
             effects.send_local(RoleKind::Leader, LocalMessage::Members(belonging));
         }

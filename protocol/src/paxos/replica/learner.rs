@@ -141,6 +141,15 @@ impl Learner {
     }
 }
 
+/// Asks all known nodes for entries beyond the `chosen` length, if this replica is not a voter. Without a leader nobody
+/// tells a new member that its admission is chosen, and the old ones may be unable to stand (hazard G34).
+pub(super) fn ask_around(chosen: Slot, cx: &mut Context<'_>) {
+    if planted!(Bug::AdmissionNotSought => false, else cx.common.me.is_none() && !cx.common.is_witness()) {
+        let others: Vec<NodeId> = cx.common.others().collect();
+        others.into_iter().for_each(|node| cx.send(node, PaxosMessage::FetchChosen(FetchChosen { from: chosen })));
+    }
+}
+
 fn send_chosen(node: NodeId, start: Slot, entries: Vec<Bytes>, log: &Window, cx: &mut Context<'_>) {
     cx.send(node, PaxosMessage::ChosenEntries(ChosenEntries { start, entries, chosen: log.chosen() }));
 }

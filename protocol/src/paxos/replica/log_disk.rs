@@ -15,15 +15,21 @@ use super::common::Context;
 #[derive(Clone, Debug)]
 pub(super) struct LogDisk {
     pub(super) gate: Gate<PaxosMessage>,
-    // The log's length when each token was issued. Entries below it are on disk once the token is confirmed.
-    lengths: VecDeque<(PersistToken, Slot)>,
+    // The log's length when each token was issued, and the chosen length in its records. They are on disk once the token is confirmed.
+    lengths: VecDeque<(PersistToken, Slot, Slot)>,
     length: Slot,
+    chosen: Slot,
 }
 
 impl LogDisk {
-    /// For a recovered log of this length.
-    pub(super) fn new(length: Slot) -> LogDisk {
-        LogDisk { gate: Gate::default(), lengths: VecDeque::new(), length }
+    /// For a recovered log with these lengths.
+    pub(super) fn new(length: Slot, chosen: Slot) -> LogDisk {
+        LogDisk { gate: Gate::default(), lengths: VecDeque::new(), length, chosen }
+    }
+
+    /// The chosen length that a restart would find.
+    pub(super) fn chosen(&self) -> Slot {
+        self.chosen
     }
 
     /// The length of the log on disk.
@@ -35,14 +41,14 @@ impl LogDisk {
     pub(super) fn persist(&mut self, records: Vec<Record>, length: Slot, effects: &mut Effects) {
         assert!(!records.is_empty(), "a token is only issued for records");
         let token = self.gate.next_token();
+        self.lengths.push_back((token, length, records.iter().map(Record::chosen).max().unwrap_or_default()));
         effects.push(Effect::Persist { token, records });
-        self.lengths.push_back((token, length));
     }
 
     /// Everything up to this token is on disk.
     pub(super) fn on_persisted(&mut self, token: PersistToken) {
-        while let Some((_, length)) = self.lengths.pop_front_if(|(given, _)| *given <= token) {
-            self.length = length;
+        while let Some((_, length, chosen)) = self.lengths.pop_front_if(|(given, ..)| *given <= token) {
+            (self.length, self.chosen) = (length, self.chosen.max(chosen));
         }
         self.gate.on_persisted(token);
     }
@@ -50,7 +56,7 @@ impl LogDisk {
     /// The log was truncated at `slot`. Later entries that are on disk, or on their way there, no longer belong to it.
     pub(super) fn cut(&mut self, slot: Slot) {
         self.length = self.length.min(slot);
-        self.lengths.iter_mut().for_each(|(_, length)| *length = (*length).min(slot));
+        self.lengths.iter_mut().for_each(|(_, length, _)| *length = (*length).min(slot));
     }
 
     /// Sends the messages whose claims are on disk. One sync may confirm thousands of entries; of several
@@ -82,7 +88,7 @@ mod tests {
 
     #[test]
     fn what_was_cut_off_does_not_count_as_on_disk() {
-        let mut disk = LogDisk::new(Slot(3));
+        let mut disk = LogDisk::new(Slot(3), Slot(0));
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         disk.persist(vec![Record::Chosen(Slot(0))], Slot(3), &mut effects);
         let Some(Effect::Persist { token, .. }) = effects.pop() else { panic!("the entry was not handed to the disk") };

@@ -4,7 +4,8 @@
 //! chosen entries with other replicas. [`executor`] runs the ledger in slices. [`snapshots`] bounds the log, and
 //! [`snapshot_transfer`] writes and fetches snapshots. [`reads`] serves reads that the leader has confirmed,
 //! [`local_reads`] those at other consistency levels, and [`operator`] the command line. [`scans`] computes totals.
-//! [`restore`] rebuilds a lost state, and [`exports`] reads shards that move away.
+//! [`restore`] rebuilds a lost state, [`exports`] reads shards that move away, and [`report`] tells others of the
+//! members. A [`witness`] only has the parts that concern the log.
 
 mod acceptor;
 mod common;
@@ -18,18 +19,20 @@ mod peer_memory;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod reads;
+mod report;
 mod restore;
 mod scans;
 mod snapshot_transfer;
 mod snapshots;
 mod summary;
+mod witness;
 
 use crate::ids::{Ballot, GroupId, Incarnation, NodeId, Origin, Slot};
 use crate::ledger::{Genesis, Ledger};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, CancelCall, OutcomeDone, Request, Response, Why};
 use crate::message::local::HeartbeatSeen;
-use crate::message::paxos::{ChosenEntries, Heartbeat, HeartbeatAck, Learner as LearnerReport, Prepare};
+use crate::message::paxos::{ChosenEntries, Heartbeat, HeartbeatAck, LogStart, Prepare};
 use crate::message::{LocalMessage, Message, PaxosMessage};
 use crate::model::Grant;
 use crate::planted::{Bug, planted};
@@ -45,6 +48,7 @@ use learner::Learner;
 use local_reads::LocalReads;
 use peer_memory::PeerMemory;
 use reads::Reads;
+use report::MembersReport;
 use scans::Surveys;
 use snapshot_transfer::InTransit;
 use snapshots::OwnSnapshots;
@@ -86,6 +90,7 @@ pub struct Replica {
     reads: Reads,
     local_reads: LocalReads,
     exports: Exports,
+    report: MembersReport,
 }
 
 impl Replica {
@@ -113,6 +118,7 @@ impl Replica {
             reads: Reads::default(),
             local_reads: LocalReads::default(),
             exports: Exports::default(),
+            report: MembersReport::default(),
             acceptor: Acceptor::new(recovered),
         }
     }
@@ -127,10 +133,10 @@ impl Replica {
         self.executor.ledger.damage();
     }
 
-    /// Whether its promise counts towards a majority: as far as it knows, its log is not truncated, and its directory
-    /// is the admitted one. For checkers.
+    /// Whether its promise counts towards a majority: as far as it knows, its log is not truncated, and it is a voter.
+    /// For checkers.
     pub fn may_vote(&self) -> bool {
-        !self.acceptor.is_maybe_truncated() && self.common.me.is_some()
+        !self.acceptor.is_maybe_truncated() && (self.common.me.is_some() || self.common.is_witness())
     }
 
     /// The chosen length, for checkers.
@@ -154,7 +160,7 @@ impl Replica {
     }
 
     fn on_paxos(&mut self, from: Address, message: PaxosMessage, effects: &mut Effects) {
-        if from.group != self.common.config.group || !self.common.config.founders.contains(&from.node) {
+        if from.group != self.common.config.group {
             effects.trace(Event::IgnoreNonMember, || format!("{} from {from:?}", message.kind()));
             return;
         }
@@ -162,23 +168,35 @@ impl Replica {
             return;
         }
         let (node, led, is_restoring) = (from.node, self.executor.ledger.view().leader(), self.is_restoring());
+        let is_witness = self.common.is_witness();
         let mut cx = self.common.with(effects);
         match message {
             PaxosMessage::Synchronise(sync) => self.acceptor.on_synchronise(node, sync, led, &mut cx),
             PaxosMessage::Accept(accept) => self.acceptor.on_accept(node, accept, led, &mut cx),
             PaxosMessage::Commit(commit) => self.acceptor.on_commit(node, &commit, led, &mut cx),
-            PaxosMessage::FetchSnapshot(fetch) => self.snapshots.on_fetch(node, &fetch, &mut cx),
+            PaxosMessage::FetchSnapshot(fetch) if !is_witness => self.snapshots.on_fetch(node, &fetch, &mut cx),
             PaxosMessage::ReadIndexReply(aged) => self.local_reads.on_aged(&aged, &self.common),
             PaxosMessage::Prepare(prepare) => self.on_prepare(node, prepare, effects),
             PaxosMessage::Heartbeat(heartbeat) => self.on_heartbeat(node, heartbeat, effects),
             PaxosMessage::FetchChosen(fetch) => {
                 let (start, log) = (self.snapshots.start(), self.acceptor.log());
-                if !self.learner.serve(node, fetch.from, start, log, &mut cx) && !is_restoring {
-                    self.snapshots.offer(node, &mut cx);
+                if self.learner.serve(node, fetch.from, start, log, &mut cx) || is_restoring || is_witness {
+                    return;
                 }
+                if cx.common.membership.known().is_some_and(|members| members.is_witness(node)) {
+                    let applied = self.executor.ledger.applied();
+                    return cx.send(node, PaxosMessage::LogStart(LogStart { start, applied, leader: led }));
+                }
+                self.snapshots.offer(node, &mut cx);
             }
             PaxosMessage::ChosenEntries(chosen) => self.on_chosen_entries(node, chosen, effects),
-            PaxosMessage::SnapshotPiece(piece) => self.on_snapshot_piece(node, &piece, effects),
+            PaxosMessage::SnapshotPiece(piece) if !is_witness => self.on_snapshot_piece(node, &piece, effects),
+            PaxosMessage::LogStart(other) if is_witness && self.learner.source() == Some(node) => {
+                witness::on_log_start(&other, &mut self.acceptor, &mut self.snapshots, effects);
+                if self.acceptor.log().chosen() >= other.start {
+                    self.go_on_catching_up(effects);
+                }
+            }
             other => effects.trace(Event::IgnoreMisdirected, || other.kind().to_owned()),
         }
     }
@@ -201,15 +219,12 @@ impl Replica {
 
     /// Handles phase 1.
     fn on_prepare(&mut self, node: NodeId, prepare: Prepare, effects: &mut Effects) {
-        let is_known = self.common.admits(node, &prepare);
-        if !is_known {
-            effects
-                .note(Event::IgnoreNotMember, format!("a candidate on {node} with a directory that was not admitted"));
-        }
-        if !is_known || self.common.me.is_none() {
-            // Entries that this replica lacks may have made either of them a member, and no other replica may be left
-            // to send them.
-            return self.on_chosen_hint(node, prepare.chosen, effects);
+        let chosen = self.acceptor.log().chosen();
+        let hint = PaxosMessage::ChosenEntries(ChosenEntries { start: prepare.chosen, entries: Vec::new(), chosen });
+        if self.common.excludes(node, &prepare) {
+            // The candidate's replica learns from the chosen entries that it is out (hazard G39).
+            effects.note(Event::IgnoreNotMember, format!("a candidate on {node} that is not a voter"));
+            return self.common.with(effects).send(node, hint);
         }
         if node == self.common.config.node && self.is_restoring() {
             return; // The candidate could not lead, and the others would wait for it.
@@ -228,42 +243,46 @@ impl Replica {
         }
         let mut cx = self.common.with(effects);
         self.acceptor.send_promise(node, &prepare, &mut cx);
-        let chosen = self.acceptor.log().chosen();
         if chosen > prepare.chosen {
-            // The candidate lacks chosen entries. Its replica fetches them from here.
-            let hint = ChosenEntries { start: prepare.chosen, entries: Vec::new(), chosen };
-            cx.send(node, PaxosMessage::ChosenEntries(hint));
+            cx.send(node, hint); // The candidate lacks chosen entries. Its replica fetches them from here.
         }
     }
 
     /// Handles a leader's heartbeat.
     fn on_heartbeat(&mut self, node: NodeId, heartbeat: Heartbeat, effects: &mut Effects) {
-        let Heartbeat { ballot, round, length, chosen, succession, acknowledged } = heartbeat;
+        let Heartbeat { ballot, round, length, chosen, succession, acknowledged, kept } = heartbeat;
         let (ledger, acceptor) = (&mut self.executor.ledger, &mut self.acceptor);
         let (led, cx) = (ledger.view().leader(), &mut self.common.with(effects));
         let is_deposed = planted!(Bug::HeartbeatBelowPromise => false, else ballot < acceptor.promise());
-        if cx.common.me.is_some() && is_deposed {
+        if is_deposed {
             return acceptor.refuse(node, ballot, led, cx);
         }
         (cx.common.leader, cx.common.announced) = (Some((node, ballot)), Some(chosen));
         let heard = HeartbeatSeen { ballot, node, succession };
         cx.effects.send_local(RoleKind::Leader, LocalMessage::HeartbeatSeen(heard));
-        if cx.common.me.is_none() {
-            // A replica that is not a member does not confirm the leader. It learns, and reports its progress.
-            let report = LearnerReport { ballot, incarnation: cx.common.config.incarnation, applied: ledger.applied() };
-            return cx.send_leader(node, PaxosMessage::Learner(report));
-        }
         if !planted!(Bug::HeartbeatBelowPromise => true, else acceptor.has_promised(node, ballot, led, cx)) {
             return;
         }
         let (life, clock, digest) = (cx.common.config.seed, cx.common.clock(), self.scans.digest());
-        let ack = HeartbeatAck { ballot, round, chosen: acceptor.log().chosen(), life, clock, digest };
+        let ack = HeartbeatAck {
+            ballot,
+            round,
+            chosen: acceptor.written_chosen(),
+            members: self.report.version(),
+            life,
+            clock,
+            digest,
+        };
         cx.send_leader(node, PaxosMessage::HeartbeatAck(ack));
         let synchronised = acceptor.is_synchronised(ballot);
         if synchronised {
             self.memory.on_acknowledged(ballot, &acknowledged, acceptor, cx);
-            self.scans.note_quiet(length, ledger, cx.common.now, cx.effects);
             acceptor.choose(chosen);
+            if cx.common.is_witness() {
+                witness::on_kept(kept, acceptor, &mut self.snapshots, cx.effects);
+            } else {
+                self.scans.note_quiet(length, ledger, cx.common.now, cx.effects);
+            }
             let own = acceptor.log().length();
             // The list omits replicas without any acknowledgement. Heartbeats for reads have no list.
             let is_known = acknowledged.iter().any(|known| Some(known.replica) == cx.common.me && known.length >= own);
@@ -287,6 +306,9 @@ impl Replica {
             LocalMessage::Follow(follow) => {
                 cx.common.hint = follow;
                 self.reads.refuse(&mut cx);
+                if follow.leader.is_none() {
+                    learner::ask_around(self.acceptor.log().chosen(), &mut cx);
+                }
                 self.exports.release_all(effects);
             }
             LocalMessage::Pull(pull) if self.executor.serving == Some(pull.stream.ballot) => {
@@ -310,6 +332,7 @@ impl Replica {
             Call::Query(query) if !query.is_sound() => effects.reply(origin, Response::refused(Why::Malformed)),
             Call::Query(query) if serves => self.reads.on_query(origin, query, by, effects),
             Call::Lookup(_) | Call::Query(_) => effects.reply(origin, self.common.not_leader()),
+            Call::ReplicaRead(_) if self.common.is_witness() => effects.reply(origin, Response::refused(Why::Lagging)),
             Call::ReplicaRead(read) => {
                 self.local_reads.on_read(origin, read, by, ledger.applied(), &mut self.common.with(effects));
             }

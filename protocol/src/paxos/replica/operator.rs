@@ -16,7 +16,9 @@ impl Replica {
             OperatorCall::Log(call) => {
                 return self.learner.show(origin, call, self.snapshots.start(), self.acceptor.log(), effects);
             }
-            _ if self.is_restoring() => return effects.reply(origin, Response::refused(Why::Lagging)),
+            _ if self.is_restoring() || self.common.is_witness() => {
+                return effects.reply(origin, Response::refused(Why::Lagging));
+            }
             OperatorCall::Accounts(call) => OperatorAnswer::Accounts(ledger.view().accounts_page(&call)),
             OperatorCall::Keys(call) => OperatorAnswer::Keys(ledger.view().keys_page(&call)),
             OperatorCall::Posted(call) => OperatorAnswer::Posted(ledger.view().posted_page(&call)),
@@ -37,7 +39,7 @@ impl Replica {
 
     fn status(&self) -> ReplicaStatus {
         let (acceptor, ledger) = (&self.acceptor, &self.executor.ledger);
-        let witness = self.common.config.incarnation.is_witness();
+        let witness = self.common.is_witness();
         ReplicaStatus {
             promise: acceptor.promise(),
             accepted: acceptor.accepted(),

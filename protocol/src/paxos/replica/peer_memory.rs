@@ -54,10 +54,11 @@ impl PeerMemory {
         }
         let (common, before) = (&*cx.common, self.memory.clone());
         for row in rows.iter().filter(|row| Some(row.replica) != common.me) {
-            if common.membership.node(row.replica).is_some() {
+            if common.membership.node(row.replica).is_some() || common.is_witness() {
                 self.memory.note(row.replica, (ballot, row.length));
             }
         }
+        self.memory.limit(|replica| rows.iter().any(|row| row.replica == replica));
         self.told &= self.memory == before;
         let is_due = |(written, at): &(Memory, Time)| *written != self.memory && common.now >= *at + WRITE_AGAIN;
         if self.memory != Memory::default() && self.written.as_ref().is_none_or(is_due) {

@@ -20,7 +20,7 @@ use super::Replica;
 impl Replica {
     /// Whether the state ends before the own log begins.
     pub(super) fn is_restoring(&self) -> bool {
-        self.executor.ledger.applied() < self.snapshots.start()
+        self.executor.ledger.applied() < self.snapshots.start() && !self.common.is_witness()
     }
 
     /// Requests the next missing part, once the previous one is applied.

@@ -249,6 +249,9 @@ impl Replica {
 
     /// Handles a piece of a snapshot, or an offer of one, which has no content.
     pub(super) fn on_snapshot_piece(&mut self, node: NodeId, message: &SnapshotPiece, effects: &mut Effects) {
+        if message.piece.is_empty() && self.learner.source().is_none() && self.common.me.is_none() {
+            return self.on_chosen_hint(node, message.slot, effects); // It has asked around, and lacks more than entries.
+        }
         let is_wanted = self.learner.source() == Some(node);
         let is_newer = message.slot > self.executor.ledger.applied() && message.slot > self.lacks_from();
         if !is_wanted || !is_newer {

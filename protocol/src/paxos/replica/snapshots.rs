@@ -17,12 +17,14 @@ use bytes::Bytes;
 use crate::ids::{NodeId, Slot};
 use crate::message::PaxosMessage;
 use crate::message::paxos::{FetchSnapshot, SnapshotPiece};
+use crate::model::Members;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Event};
 use crate::time::{Span, Time};
 use crate::wal::record::Record;
 
 use super::Replica;
+use super::acceptor::Acceptor;
 use super::common::{Common, Context};
 
 /// A snapshot that was requested this recently is not replaced, unless the log gets very long.
@@ -64,6 +66,13 @@ impl OwnSnapshots {
         !std::mem::replace(&mut self.damaged, true)
     }
 
+    /// Records that the log begins at a snapshot; for a witness, that the entries before are no longer needed.
+    pub(super) fn begin_log_at(&mut self, slot: Slot, acceptor: &mut Acceptor, effects: &mut Effects) {
+        assert!(slot >= self.start, "snapshots are taken in ascending order");
+        self.start = slot;
+        acceptor.persist(vec![Record::Snapshot(slot)], effects);
+    }
+
     /// Counts the bytes of an applied entry.
     pub(super) fn on_entry(&mut self, bytes: usize) {
         self.applied += bytes as u64;
@@ -80,6 +89,11 @@ impl OwnSnapshots {
         effects.trace(Event::SnapshotDue, || format!("{} bytes after the last", self.applied));
     }
 
+    /// Whether the node's log has asked for that since the last call.
+    pub(super) fn take_due(&mut self) -> bool {
+        std::mem::take(&mut self.due)
+    }
+
     /// Whether to take the next snapshot at this applied length.
     fn is_due(&self, applied: Slot, common: &Common) -> bool {
         let patience = self.patience(common);
@@ -89,8 +103,8 @@ impl OwnSnapshots {
 
     /// The number of bytes to apply between two snapshots. Replicas take turns, and the leader comes last.
     fn patience(&self, common: &Common) -> u64 {
-        let nodes = &common.config.founders;
-        let place = |node: NodeId| nodes.iter().position(|other| *other == node).unwrap_or(0);
+        let Some(Members { voters: nodes, .. }) = common.membership.known() else { return u64::MAX };
+        let place = |node: NodeId| nodes.iter().position(|other| other.node == node).unwrap_or(0);
         let leader = common.leader_node().map_or(0, place);
         let turn = (place(common.config.node) + nodes.len() - leader - 1) % nodes.len();
         self.patience_of(common.config.snapshot_every, turn, nodes.len())
@@ -157,25 +171,18 @@ impl Replica {
             effects.trace(Event::SnapshotLinked, || format!("{} files", snapshot.files().count()));
         }
         effects.push(Effect::Snapshot(snapshot));
-        planted!(Bug::SnapshotNotAwaited => self.begin_log_at(slot, effects), else {});
+        planted!(Bug::SnapshotNotAwaited => self.snapshots.begin_log_at(slot, &mut self.acceptor, effects), else {});
     }
 
     /// Handles a snapshot that has become durable: the log now begins there.
     pub(super) fn on_snapshotted(&mut self, slot: Slot, bytes: u64, effects: &mut Effects) {
         (self.snapshots.size, self.snapshots.damaged) = (bytes, false);
-        self.begin_log_at(slot, effects);
+        self.snapshots.begin_log_at(slot, &mut self.acceptor, effects);
         effects.note(Event::Snapshot, format!("at {slot}: the log begins there"));
         if self.transfer.on_written(slot, self.executor.ledger.applied()) {
             self.acceptor.skip_to(slot);
         }
         effects.push(Effect::Continue);
-    }
-
-    /// Records that the log begins at a snapshot.
-    fn begin_log_at(&mut self, slot: Slot, effects: &mut Effects) {
-        assert!(slot >= self.snapshots.start, "snapshots are taken in ascending order");
-        self.snapshots.start = slot;
-        self.acceptor.persist(vec![Record::Snapshot(slot)], effects);
     }
 }
 

@@ -25,7 +25,7 @@ impl Replica {
         }
         if !self.may_vote() {
             let maybe_truncated = acceptor.is_maybe_truncated();
-            let why = if maybe_truncated { "its log tail may be lost" } else { "its data directory is not admitted" };
+            let why = if maybe_truncated { "its log tail may be lost" } else { "it is not a voter" };
             shown.push(("not voting", why.to_owned()));
         }
         shown.extend(executor.ledger.view().shown());

@@ -4,7 +4,10 @@
 //!
 //! | command | meaning |
 //! |---|---|
-//! | `group N` | a new group on n1 to nN; first line |
+//! | `group N [witness]` | a new group on n1 to nN, the last one perhaps a witness; first line |
+//! | `create NODE [witness]` | the node starts an empty replica |
+//! | `members NODE WORD NODE..` | an operator orders a change at the first node: `add`, `witness`, `read-only`, `remove`, each with nodes; `even`, `cancel` |
+//! | `voters NODE` | shows the members that the node has applied |
 //! | `time MS` | time advances in steps of 5 ms; timers fire, but no messages are delivered |
 //! | `run MS` | as `time`, but delivers all messages at every step |
 //! | `deliver [FROM] [TO] [KIND]` | delivers all queued messages, or those that match (`*` for any), once |
@@ -18,7 +21,7 @@
 //! | `crash NODE late` | as `crash`, but messages that it has sent are still delivered |
 //! | `rot NODE` | damages the last synced record on its disk: after a restart its log is possibly truncated |
 //! | `tear NODE` | tears an unsynced write: its log is possibly truncated, but has lost nothing |
-//! | `wipe NODE` | formats its disk: empty, with another directory |
+//! | `wipe NODE` | formats its disk: empty, with another incarnation |
 //! | `copy NODE` | copies its disk |
 //! | `restore NODE` | restores its previous disk, or the copy |
 //! | `flip NODE` | flips a bit of a balance in its memory |
@@ -48,8 +51,9 @@ use crate::ids::{AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, Replic
 use crate::message::client::{Call, ReadCall};
 use crate::message::command::{ClientCommand, Command, CommandKind, Prepare, Resolve, Verdict};
 use crate::message::level::{PositionCall, ReplicaReadCall, WriteCall};
+use crate::message::members::MembersCall;
 use crate::message::operator::{LeaderTransferCall, OperatorCall, ReplaceDiskCall};
-use crate::model::{Action, Grant, Operation, Transfer};
+use crate::model::{Action, Grant, Members, Operation, Transfer};
 use crate::time::{Date, Span};
 use crate::wire::codec::to_vec;
 
@@ -127,6 +131,15 @@ impl Group {
             "prepare" => self.propose(words.node(1), prepare(words.get(2))),
             "commit" => self.propose(words.node(1), commit(words.get(2))),
             "snapshots" => self.set_snapshots(words.get(1)),
+            "create" => self.create(words.node(1), words.is(2, "witness")),
+            "members" => {
+                let after = self.members(words.node(1)).last;
+                self.request(words.node(1), order(after, &words));
+            }
+            "voters" => {
+                let line = format!("  {}", self.members(words.node(1)));
+                self.say(&line);
+            }
             "damage" => self.damage = true,
             "quiet" => self.quiet = true,
             "loud" => self.quiet = false,
@@ -135,6 +148,31 @@ impl Group {
             _ => self.request(words.node(1), call(&words)),
         }
     }
+}
+
+impl Group {
+    fn members(&self, node: NodeId) -> Members {
+        self.nodes[&node].leader.status().members.unwrap_or_default()
+    }
+}
+
+/// The order in a command `members`.
+fn order(after: ReplicaId, words: &Words<'_>) -> Call {
+    let nodes = |name: &str| {
+        words.0.iter().skip_while(|word| **word != name).skip(1).map_while(|word| word.parse().ok()).collect()
+    };
+    let (add, add_witnesses, add_read_only, remove) =
+        (nodes("add"), nodes("witness"), nodes("read-only"), nodes("remove"));
+    let (even, cancel) = (words.0.contains(&"even"), words.0.contains(&"cancel"));
+    Call::Operator(OperatorCall::ChangeMembers(MembersCall {
+        after,
+        add,
+        add_witnesses,
+        add_read_only,
+        remove,
+        even,
+        cancel,
+    }))
 }
 
 /// The client's request of a command.
@@ -210,9 +248,11 @@ fn commit(id: u64) -> Command {
 fn play(name: &str) {
     let mut group = Group::new(0);
     golden::script(&format!("paxos/scripts/{name}.txt"), |_, line| {
-        match line.strip_prefix("group ") {
-            Some(count) => group = Group::new(count.parse().expect("`group N`")),
-            None => group.command(line),
+        let words = Words::new(line);
+        if words.is(0, "group") {
+            group = Group::with_witnesses(words.get(1), words.is(2, "witness").into());
+        } else {
+            group.command(line);
         }
         group.check_agreement();
         std::mem::take(&mut group.trace)

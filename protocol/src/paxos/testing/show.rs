@@ -15,10 +15,7 @@ fn entry(bytes: &Bytes) -> String {
         Ok(Entry { content: Content::LeaderStart(start), .. }) => {
             format!("start {}{}", start.ballot, if start.members.is_some() { " with members" } else { "" })
         }
-        Ok(Entry { content: Content::Members(members), .. }) => {
-            let voters: Vec<String> = members.voters.iter().map(|m| format!("{} on {}", m.replica, m.node)).collect();
-            format!("members {}", voters.join(", "))
-        }
+        Ok(Entry { content: Content::Members(members), .. }) => format!("members {members}"),
         Ok(Entry { content: Content::Commands(commands), .. }) => format!("{} commands", commands.len()),
         Err(error) => error.to_string(),
     }
@@ -55,7 +52,7 @@ pub(super) fn message(message: &PaxosMessage) -> String {
         PaxosMessage::StartElection(m) => format!("{}", m.ballot),
         PaxosMessage::ReadIndex(m) => format!("at {}", m.asked.0),
         PaxosMessage::ReadIndexReply(m) => format!("at {} chosen {}", m.question.asked.0, m.chosen),
-        PaxosMessage::Learner(m) => format!("{} applied {}", m.ballot, m.applied),
+        PaxosMessage::LogStart(m) => format!("{}, applied {} after {}", m.start, m.applied, m.leader),
         PaxosMessage::FetchChosen(m) => format!("from {}", m.from),
         PaxosMessage::ChosenEntries(m) => format!("from {} {} of {}", m.start, m.entries.len(), m.chosen),
         PaxosMessage::FetchSnapshot(m) => format!("{} at {}", m.slot, m.offset),
@@ -97,6 +94,7 @@ pub(super) fn response(response: &Response) -> String {
             let replica = done.replica.map_or(String::new(), |replica| format!(" as {replica}"));
             format!("{:?}{replica}, {} leads with {}", done.end, done.leader, done.ballot)
         }
+        Response::Operator(OperatorAnswer::ChangeMembers(done)) => format!("{:?}: {}", done.result, done.members),
         Response::Refused(refused) => format!("refused {:?}, try {:?}", refused.why, refused.leader),
         other => format!("{other:?}"),
     }

@@ -259,7 +259,7 @@ prop_compose! {
 }
 
 fn replication() -> impl Strategy<Value = PaxosMessage> {
-    use paxos::{Accept, Accepted, Acknowledged, Commit, Heartbeat, HeartbeatAck, Learner, StateDigest, Synchronise};
+    use paxos::{Accept, Accepted, Acknowledged, Commit, Heartbeat, HeartbeatAck, LogStart, StateDigest, Synchronise};
     prop_oneof![
         (ballot(), slot(), slot(), entries(), any::<bool>(), slot(), u64s()).prop_map(
             |(ballot, from, start, entries, last, chosen, life)| {
@@ -275,18 +275,34 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
             |(ballot, round, length, chosen, succession, acknowledged)| {
                 let row = |(replica, length)| Acknowledged { replica, length };
                 let acknowledged = acknowledged.into_iter().map(row).collect();
-                PaxosMessage::Heartbeat(Heartbeat { ballot, round, length, chosen, succession, acknowledged })
+                PaxosMessage::Heartbeat(Heartbeat {
+                    ballot,
+                    round,
+                    length,
+                    chosen,
+                    succession,
+                    acknowledged,
+                    kept: Slot(0),
+                })
             }
         ),
         (ballot(), u64s(), slot(), u64s(), date(), option::of((slot(), any::<u128>()))).prop_map(
             |(ballot, round, chosen, life, clock, digest)| {
                 let digest = digest.map(|(slot, digest)| StateDigest { slot, digest });
-                PaxosMessage::HeartbeatAck(HeartbeatAck { ballot, round, chosen, life, clock, digest })
+                PaxosMessage::HeartbeatAck(HeartbeatAck {
+                    ballot,
+                    round,
+                    chosen,
+                    life,
+                    clock,
+                    digest,
+                    members: Default::default(),
+                })
             }
         ),
-        (ballot(), incarnation(), slot()).prop_map(|(ballot, incarnation, applied)| PaxosMessage::Learner(Learner {
-            ballot,
-            incarnation,
+        (ballot(), slot(), slot()).prop_map(|(leader, start, applied)| PaxosMessage::LogStart(LogStart {
+            leader,
+            start,
             applied
         })),
     ]

@@ -215,8 +215,15 @@ fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
     let follows = |round| {
         let mut disks = Disks::new();
         disks.writes(2, Record::Promise(ballot(3, 1)));
-        let ack =
-            HeartbeatAck { ballot: ballot(round, 1), round: 0, chosen: Slot(0), life: 2, clock: Date(0), digest: None };
+        let ack = HeartbeatAck {
+            ballot: ballot(round, 1),
+            round: 0,
+            chosen: Slot(0),
+            life: 2,
+            clock: Date(0),
+            digest: None,
+            members: Default::default(),
+        };
         disks.sends(2, RoleKind::Replica, PaxosMessage::HeartbeatAck(ack));
         disks.found()
     };

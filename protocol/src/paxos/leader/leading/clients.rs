@@ -5,6 +5,7 @@ use crate::message::client::{Call, CancelCall, ReadCall, Why};
 use crate::message::command::CommandKind;
 use crate::message::level::{PositionCall, WriteCall};
 use crate::message::local::{QueryTicket, Read, ReadTicket};
+use crate::message::members::MembersCall;
 use crate::message::operator::{LeaderTransferCall, OperatorCall, ReplaceDiskCall};
 use crate::model::Grant;
 use crate::time::Time;
@@ -17,6 +18,7 @@ use super::batch::{ClientWork, Pending};
 pub(in crate::paxos::leader) enum ClientCall {
     LeaderTransfer(LeaderTransferCall),
     ReplaceDisk(ReplaceDiskCall),
+    ChangeMembers(MembersCall),
     Command(Pending),
     Position(PositionCall),
     Read(Read),
@@ -31,6 +33,7 @@ impl ClientCall {
         Ok(match call {
             Call::Operator(OperatorCall::LeaderTransfer(call)) => ClientCall::LeaderTransfer(call),
             Call::Operator(OperatorCall::ReplaceDisk(call)) => ClientCall::ReplaceDisk(call),
+            Call::Operator(OperatorCall::ChangeMembers(call)) => ClientCall::ChangeMembers(call),
             // The coordinator handles coordinated commands.
             Call::Command(command) if !command.kind.is_coordinated() => {
                 pending(command.deadline, AckLevel::Result, ClientWork::Command(command))

@@ -35,7 +35,7 @@ impl Digests {
     pub(super) fn on_digest(&mut self, node: NodeId, digest: StateDigest, cx: &mut Context<'_>) -> bool {
         planted!(Bug::DigestIgnored => return false, else {});
         let before = self.differ.clone();
-        self.note(node, digest, Quorum::new(cx.common.config.founders.len()));
+        self.note(node, digest, cx.common.majority());
         if self.differ == before {
             return false;
         }

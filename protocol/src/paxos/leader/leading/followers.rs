@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::ids::{Ballot, NodeId, ReplicaId, Slot};
-use crate::message::paxos::{Accepted, Acknowledged, Promise};
+use crate::ids::{Ballot, Incarnation, NodeId, ReplicaId, Slot};
+use crate::message::members::FollowerStatus;
+use crate::message::paxos::{Accepted, Acknowledged, HeartbeatAck, Promise};
+use crate::model::Member;
 use crate::paxos::leader::candidate::Promised;
 use crate::paxos::leader::common::Common;
 use crate::paxos::membership::Membership;
@@ -15,7 +17,7 @@ use crate::time::{Span, Time};
 /// Minimum interval between sending the same entries to the same follower again.
 const RESEND_AFTER: Span = Span::from_millis(10);
 
-/// The followers of a leader, including its own replica.
+/// The followers of a leader, whether they vote or not, including its own replica.
 #[derive(Clone, Debug)]
 pub(super) struct Followers {
     // The leader's node.
@@ -28,11 +30,16 @@ pub(super) struct Followers {
 /// What a leader knows about the replica on a node.
 #[derive(Clone, Debug)]
 pub(super) struct Follower {
-    // The member that has promised this ballot on that node. Until then nothing from it counts.
+    // The replica that has promised this ballot on that node. Until then nothing from it counts.
+    pub(super) promised: Option<Incarnation>,
+    // Its id, if it also is a voter. Otherwise it is a learner.
     pub(super) voter: Option<ReplicaId>,
     pub(super) synchronised: bool,
     pub(super) accepted: Slot,
     pub(super) heard: Time,
+    // The chosen length and the version of the members on its disk.
+    chosen: Slot,
+    pub(super) members: ReplicaId,
     // When the connection to it last broke.
     connection_lost: Option<Time>,
     // The missing entries last sent to it, and when.
@@ -48,7 +55,7 @@ pub(super) struct Follower {
 /// must have everything that this process had promised and acknowledged, or it is an old copy.
 #[derive(Clone, Copy, Debug)]
 struct Life {
-    replica: ReplicaId,
+    incarnation: Incarnation,
     number: u64,
     // The number of the last request when this process last responded.
     question: u64,
@@ -59,7 +66,10 @@ struct Life {
 impl Follower {
     fn new(now: Time) -> Follower {
         Follower {
+            promised: None,
             voter: None,
+            chosen: Slot(0),
+            members: ReplicaId(0),
             synchronised: false,
             accepted: Slot(0),
             heard: now,
@@ -70,21 +80,37 @@ impl Follower {
         }
     }
 
+    pub(super) fn is_witness(&self) -> bool {
+        self.promised.is_some_and(Incarnation::is_witness)
+    }
+
+    /// Whether it has promised, and responded recently.
+    fn responds(&self, common: &Common) -> bool {
+        self.promised.is_some() && common.now.since(self.heard) < common.config.leader_timeout
+    }
+
+    /// Whether it is a voter, and knows that.
+    pub(super) fn knows_it_votes(&self, common: &Common) -> bool {
+        let is_founder = |voter: ReplicaId| voter.0 as usize <= common.config.founders.len();
+        self.voter.is_some_and(|voter| is_founder(voter) || self.members >= voter)
+    }
+
     fn is_alive(&self, life: u64) -> bool {
         self.life.is_some_and(|known| known.number == life)
     }
 
     /// Whether a promise is new, and not a late one of an earlier process.
     pub(super) fn is_news(&self, promise: &Promise) -> bool {
-        let counts = self.voter.is_some() && self.is_alive(promise.life);
+        let counts = self.promised.is_some() && self.is_alive(promise.life);
         let is_late = self.life.is_some_and(|known| promise.question <= known.question);
         !counts && !is_late && promise.question >= self.first_question
     }
 
     /// Whether a restarted replica has lost something that it had promised or acknowledged under `ballot`. A possibly
     /// truncated log may have lost entries, but no promise (hazard S27).
-    pub(super) fn has_lost(&self, ballot: Ballot, replica: ReplicaId, promise: &Promise) -> bool {
-        let before = self.life.filter(|before| before.replica == replica && before.number != promise.life);
+    pub(super) fn has_lost(&self, ballot: Ballot, promise: &Promise) -> bool {
+        let before =
+            self.life.filter(|before| before.incarnation == promise.incarnation && before.number != promise.life);
         let shown = (promise.accepted, promise.reached);
         let has_less =
             |before: Life| promise.recovered < ballot || !promise.maybe_truncated && shown < before.reached(ballot);
@@ -100,10 +126,9 @@ impl Life {
 }
 
 impl Followers {
-    /// No promises yet.
+    /// None yet: see [`follow`](Self::follow).
     pub(super) fn new(common: &Common) -> Followers {
-        let all = common.config.founders.iter().map(|node| (*node, Follower::new(common.now))).collect();
-        Followers { own: common.config.node, all, questions: 0 }
+        Followers { own: common.config.node, all: BTreeMap::new(), questions: 0 }
     }
 
     /// The follower on a node of the group.
@@ -116,8 +141,12 @@ impl Followers {
     }
 
     /// A member that has promised this ballot.
-    fn member(&self, replica: ReplicaId) -> Option<&Follower> {
-        self.all.values().find(|follower| follower.voter == Some(replica))
+    pub(super) fn member(&self, member: &Member) -> Option<&Follower> {
+        self.get(member.node).filter(|follower| follower.promised.is_some_and(|promised| member.is(promised)))
+    }
+
+    fn accepted_by(&self, member: &Member) -> Slot {
+        self.member(member).map_or(Slot(0), |follower| follower.accepted)
     }
 
     /// The length of the log on the leader's own disk.
@@ -127,48 +156,59 @@ impl Followers {
 
     /// The length that a quorum has accepted under this ballot.
     pub(super) fn accepted_by_quorum(&self, membership: &Membership) -> Slot {
-        let accepted = |replica| self.member(replica).map_or(Slot(0), |follower| follower.accepted);
-        planted!(Bug::OwnDiskAlone => self.written(), else membership.length(accepted))
+        planted!(Bug::OwnDiskAlone => self.written(), else membership.length(|member| self.accepted_by(member)))
     }
 
-    /// The length that all replicas have accepted under this ballot.
-    pub(super) fn accepted_by_all(&self) -> Slot {
-        let accepted = |follower: &Follower| if follower.voter.is_some() { follower.accepted } else { Slot(0) };
-        self.all.values().map(accepted).min().unwrap_or_default()
+    /// The length that all voters have accepted under this ballot. Learners hold up nobody (hazard G41).
+    pub(super) fn accepted_by_all(&self, membership: &Membership) -> Slot {
+        membership.voters().map(|member| self.accepted_by(member)).min().unwrap_or_default()
     }
 
-    /// The acknowledged length of each member.
-    pub(super) fn acknowledged(&self) -> Vec<Acknowledged> {
-        let row = |follower: &Follower| {
-            let replica = follower.voter.filter(|_| follower.accepted > Slot(0))?;
-            Some(Acknowledged { replica, length: follower.accepted })
-        };
-        self.all.values().filter_map(row).collect()
+    /// The length that all full replicas have on their disks as chosen: the voters, and the learners that may soon be.
+    pub(super) fn kept(&self, membership: &Membership) -> Slot {
+        let voters = membership.voters().filter(|member| !member.incarnation.is_witness());
+        let voters = voters.map(|member| self.member(member).map_or(Slot(0), |follower| follower.chosen));
+        let joining = membership.known().into_iter().flat_map(|members| &members.change.add);
+        let joining = joining.filter_map(|node| self.get(*node)).filter(|follower| follower.synchronised);
+        voters.chain(joining.map(|follower| follower.chosen)).min().unwrap_or_default()
+    }
+
+    /// The acknowledged length of each voter by the applied entries. Other ids may still be given to another replica.
+    pub(super) fn acknowledged(&self, membership: &Membership) -> Vec<Acknowledged> {
+        let row = |member: &Member| Acknowledged { replica: member.replica, length: self.accepted_by(member) };
+        let voters = membership.known().into_iter().flat_map(|members| &members.voters);
+        voters.map(row).filter(|row| row.length > Slot(0)).collect()
     }
 
     /// The order in which members should stand for election if this leader fails: the longest log first.
     pub(super) fn succession(&self) -> Vec<ReplicaId> {
-        let mut order: Vec<(NodeId, &Follower)> = self.iter().filter(|(node, _)| *node != self.own).collect();
+        let mut order: Vec<(NodeId, &Follower)> =
+            self.iter().filter(|(node, follower)| *node != self.own && !follower.is_witness()).collect();
         order.sort_by_key(|(node, follower)| (std::cmp::Reverse(follower.accepted), *node));
         order.into_iter().filter_map(|(_, follower)| follower.voter).collect()
     }
 
     /// Whether a quorum of these members has responded recently.
     pub(super) fn hears_quorum(&self, membership: &Membership, common: &Common) -> bool {
-        membership.is_quorum(|replica| self.hears_member(common, replica))
+        membership.is_quorum_of(|member| self.member(member).is_some_and(|follower| follower.responds(common)))
     }
 
-    fn hears_member(&self, common: &Common, replica: ReplicaId) -> bool {
-        let timeout = common.config.leader_timeout;
-        self.member(replica).is_some_and(|follower| common.now.since(follower.heard) < timeout)
-    }
-
-    /// Whether a member on `node` has responded recently, and since the connection to it last broke, after which
-    /// another process may run there.
-    pub(super) fn hears(&self, common: &Common, node: NodeId) -> bool {
+    /// The follower on `node`, if it has responded recently, and since the connection to it last broke, after which another
+    /// process may run there.
+    pub(super) fn heard(&self, common: &Common, node: NodeId) -> Option<&Follower> {
         let is_newer = |follower: &&Follower| follower.connection_lost.is_none_or(|lost| follower.heard > lost);
-        let voter = self.get(node).filter(is_newer).and_then(|follower| follower.voter);
-        voter.is_some_and(|voter| self.hears_member(common, voter))
+        self.get(node).filter(is_newer).filter(|follower| follower.responds(common))
+    }
+
+    /// The status for operators; `chosen` is the leader's chosen length.
+    pub(super) fn status(&self, common: &Common, chosen: Slot) -> Vec<FollowerStatus> {
+        let status = |(node, follower): (NodeId, &Follower)| FollowerStatus {
+            node,
+            is_heard: self.heard(common, node).is_some(),
+            votes: follower.voter.is_some(),
+            lag: chosen.distance_from(follower.accepted.max(follower.chosen).min(chosen)) as u64,
+        };
+        self.iter().map(status).collect()
     }
 
     /// Records that the connection to a node broke.
@@ -181,11 +221,22 @@ impl Followers {
         self.all.insert(node, Follower { first_question: self.questions + 1, ..Follower::new(now) });
     }
 
-    /// Removes replicas that left the group; returns their nodes.
-    pub(super) fn keep_members(&mut self, membership: &Membership, now: Time) -> Vec<NodeId> {
-        let is_gone = |follower: &Follower| follower.voter.is_some_and(|voter| membership.node(voter).is_none());
-        let gone: Vec<NodeId> = self.iter().filter(|(_, follower)| is_gone(follower)).map(|(node, _)| node).collect();
-        gone.iter().for_each(|node| self.forget(*node, now));
+    /// Adds and removes followers, and decides which of them vote, after the members have changed. Returns the nodes whose
+    /// replicas have ceased to vote.
+    pub(super) fn follow(&mut self, membership: &Membership, now: Time) -> Vec<NodeId> {
+        let (nodes, mut gone) = (membership.nodes(), Vec::new());
+        for (node, follower) in &mut self.all {
+            let voter = follower.promised.and_then(|incarnation| membership.counted(*node, incarnation));
+            if std::mem::replace(&mut follower.voter, voter).is_some() && voter.is_none() {
+                gone.push(*node);
+            }
+        }
+        self.all.retain(|node, _| nodes.contains(node));
+        // A node may have had a follower before, whose responses are still on their way.
+        let first_question = if self.questions == 0 { 0 } else { self.questions + 1 };
+        for node in nodes {
+            self.all.entry(node).or_insert_with(|| Follower { first_question, ..Follower::new(now) });
+        }
         gone
     }
 
@@ -194,39 +245,43 @@ impl Followers {
         &self,
         ballot: Ballot,
         node: NodeId,
-        replica: ReplicaId,
+        replica: Incarnation,
         shown: Reached,
     ) -> bool {
-        let life = self.get(node).and_then(|follower| follower.life).filter(|life| life.replica == replica);
+        let life = self.get(node).and_then(|follower| follower.life).filter(|life| life.incarnation == replica);
         life.is_some_and(|life| shown < life.reached(ballot))
     }
 
     /// Handles a replica's promise of this ballot: from now on the messages of this process count.
-    pub(super) fn count(&mut self, promised: &Promised, now: Time) {
+    pub(super) fn count(&mut self, promised: &Promised, common: &Common) {
         let Some(follower) = self.all.get_mut(&promised.node) else { return };
-        let (Promised { replica, life: number, .. }, question) = (*promised, self.questions);
-        assert!(follower.voter.is_none() || !follower.is_alive(number), "a process is counted once");
-        let before = follower.life.filter(|before| before.replica == replica);
+        let (Promised { node, incarnation, life: number, .. }, question) = (*promised, self.questions);
+        assert!(follower.promised.is_none() || !follower.is_alive(number), "a process is counted once");
+        let before = follower.life.filter(|before| before.incarnation == incarnation);
         let acknowledged = before.map_or(Slot(0), |before| before.acknowledged);
-        let life = Some(Life { replica, number, question, acknowledged });
-        let first_question = follower.first_question;
-        *follower = Follower { voter: Some(replica), life, first_question, ..Follower::new(now) };
+        let life = Some(Life { incarnation, number, question, acknowledged });
+        let (first_question, voter) = (follower.first_question, common.membership.counted(node, incarnation));
+        *follower = Follower { promised: Some(incarnation), voter, life, first_question, ..Follower::new(common.now) };
     }
 
-    /// Records a response under this ballot. Returns the replica's id if the response counts, which requires that the
-    /// same process has promised. After a restart it may have another disk.
-    pub(super) fn heard_from(&mut self, node: NodeId, life: u64, now: Time) -> Option<ReplicaId> {
+    /// Records a response under this ballot. Returns the follower if the response counts, which requires that the same
+    /// process has promised. After a restart it may have another disk.
+    pub(super) fn heard_from(&mut self, node: NodeId, life: u64, now: Time) -> Option<&mut Follower> {
         let follower = self.all.get_mut(&node).filter(|follower| follower.is_alive(life))?;
         follower.heard = now;
+        follower.promised.is_some().then_some(follower)
+    }
+
+    /// Records the response to a heartbeat under this ballot. Returns the replica's id if it counts as a voter's.
+    pub(super) fn on_heartbeat_ack(&mut self, node: NodeId, ack: &HeartbeatAck, now: Time) -> Option<ReplicaId> {
+        let follower = self.heard_from(node, ack.life, now)?;
+        (follower.chosen, follower.members) = (follower.chosen.max(ack.chosen), follower.members.max(ack.members));
         follower.voter
     }
 
     /// Counts an acknowledgement under this ballot. Returns false if it does not count.
     pub(super) fn on_accepted(&mut self, node: NodeId, accepted: &Accepted, now: Time) -> bool {
-        if self.heard_from(node, accepted.life, now).is_none() {
-            return false;
-        }
-        let Some(follower) = self.all.get_mut(&node) else { return false };
+        let Some(follower) = self.heard_from(node, accepted.life, now) else { return false };
         // Only a synchronised replica acknowledges. It never asks for a synchronisation, even if it had to promise again.
         follower.synchronised = true;
         follower.accepted = follower.accepted.max(accepted.length);
@@ -234,13 +289,13 @@ impl Followers {
         true
     }
 
-    /// Handles a replica that had promised and now says that it has not: it has another directory, or has lost its
+    /// Handles a replica that had promised and now says that it has not: it was made anew, or has lost its
     /// promise. Nothing from it counts until it promises again. Returns whether it counted before.
     pub(super) fn on_unpromised(&mut self, node: NodeId, now: Time) -> bool {
         let Some(follower) = self.all.get_mut(&node) else { return false };
         let Follower { life, first_question, .. } = *follower;
         let before = std::mem::replace(follower, Follower { life, first_question, ..Follower::new(now) });
-        before.voter.is_some()
+        before.promised.is_some()
     }
 
     /// Numbers a request for a promise.
@@ -254,7 +309,7 @@ impl Followers {
     /// # Panics
     /// If the follower has not promised.
     pub(super) fn on_synchronised(&mut self, node: NodeId) -> u64 {
-        let follower = self.all.get_mut(&node).filter(|follower| follower.voter.is_some());
+        let follower = self.all.get_mut(&node).filter(|follower| follower.promised.is_some());
         let follower = follower.expect("only a replica that has promised is synchronised");
         follower.synchronised = true;
         follower.life.expect("a replica counts with its process").number
@@ -275,9 +330,9 @@ impl Followers {
     pub(super) fn check(&self, length: Slot) {
         for (node, follower) in &self.all {
             assert!(follower.accepted <= length, "{node} has accepted more than was proposed");
-            assert!(follower.voter.is_none() || follower.life.is_some(), "{node} counts without a promise");
+            assert!(follower.voter.is_none() || follower.promised.is_some(), "{node} counts without a promise");
             let is_unused = follower.accepted == Slot(0) && !follower.synchronised;
-            assert!(follower.voter.is_some() || is_unused, "{node} has accepted entries without a promise");
+            assert!(follower.promised.is_some() || is_unused, "{node} has accepted entries without a promise");
         }
     }
 }
@@ -293,7 +348,6 @@ impl Followers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::Incarnation;
     use crate::time::Date;
 
     fn promise(question: u64, life: u64) -> Promise {

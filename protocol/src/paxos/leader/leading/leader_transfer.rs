@@ -1,4 +1,4 @@
-//! Leadership transfer: an operator wants another node to lead, or this node shuts down.
+//! Leadership transfer: an operator wants another node to lead, this node shuts down, or it is to be removed.
 //!
 //! There are three steps, and the transfer may fail in each. **Choose** a follower that is reachable and nearly up to
 //! date. **Drain**: propose nothing more until that follower has accepted all entries and all of them are chosen; new
@@ -21,10 +21,6 @@ use crate::time::Time;
 
 use super::replication::Replication;
 
-/// Maximum number and size in bytes of the entries that a successor may lack when a transfer begins. It receives them
-/// while requests wait.
-const LAG_SLOTS: usize = 64;
-const LAG_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum number of operators that wait for the same transfer.
 const REQUESTERS_LIMIT: usize = 64;
 
@@ -105,7 +101,7 @@ impl LeaderTransfers {
         }
         let chosen = match call.target {
             Some(node) => check_successor(node, replication, cx.common).map(|()| node),
-            None => closest(replication, cx.common).ok_or(LeaderTransferEnd::Down),
+            None => closest(&[], replication, cx.common).ok_or(LeaderTransferEnd::Down),
         };
         match chosen {
             Ok(to) => self.begin(to, call.target.is_none(), vec![origin], replication, cx),
@@ -113,7 +109,8 @@ impl LeaderTransfers {
         }
     }
 
-    fn begin(
+    /// Begins a transfer; with `any`, to another successor if this one fails.
+    pub(super) fn begin(
         &mut self,
         to: NodeId,
         any: bool,
@@ -174,7 +171,7 @@ impl LeaderTransfers {
         }
         let Some(LeaderTransfer { to, any, requesters, .. }) = self.open.take() else { return AfterStep::GoOn };
         cx.effects.note(Event::LeaderTransferEnded, format!("to {to}: {end:?}"));
-        let next = if any && end == LeaderTransferEnd::Down { closest(replication, cx.common) } else { None };
+        let next = if any && end == LeaderTransferEnd::Down { closest(&[], replication, cx.common) } else { None };
         if let Some(next) = next {
             self.begin(next, any, requesters, replication, cx);
             return AfterStep::GoOn;
@@ -220,25 +217,24 @@ impl LeaderTransfers {
 
 /// Checks whether a follower can take over; otherwise returns the reason.
 fn check_successor(node: NodeId, replication: &Replication, common: &Common) -> Result<(), LeaderTransferEnd> {
-    let log = replication.log();
     let follower = replication.followers.get(node).ok_or(LeaderTransferEnd::NotMember)?;
+    let voter = common.membership.known().and_then(|members| members.voter(node));
+    if voter.is_none_or(|voter| voter.incarnation.is_witness()) {
+        return Err(LeaderTransferEnd::NotMember);
+    }
     let silent = common.now.since(follower.heard) >= common.config.leader_timeout;
     if common.failure_detector.is_down(node) || silent || follower.voter.is_none() {
         return Err(LeaderTransferEnd::Down);
     }
-    let lacks = log.length().distance_from(follower.accepted.min(log.length()));
-    let near = follower.accepted >= log.start() && lacks <= LAG_SLOTS;
-    if !follower.synchronised || !near || log.bytes_from(follower.accepted) > LAG_BYTES {
-        return Err(LeaderTransferEnd::Lagging);
-    }
-    Ok(())
+    let is_ready = replication.is_near(follower) && follower.knows_it_votes(common);
+    if is_ready { Ok(()) } else { Err(LeaderTransferEnd::Lagging) }
 }
 
-/// The most up-to-date follower that can take over.
-fn closest(replication: &Replication, common: &Common) -> Option<NodeId> {
-    let fit = common.others().filter(|node| check_successor(*node, replication, common).is_ok());
-    let accepted = |node: NodeId| replication.followers.get(node).map(|follower| follower.accepted);
-    fit.max_by_key(|node| (accepted(*node), std::cmp::Reverse(*node)))
+/// The most up-to-date follower that can take over, `except` these.
+pub(super) fn closest(except: &[NodeId], replication: &Replication, common: &Common) -> Option<NodeId> {
+    let others = replication.followers.iter().filter(|(node, _)| *node != common.config.node && !except.contains(node));
+    let fit = others.filter(|(node, _)| check_successor(*node, replication, common).is_ok());
+    fit.max_by_key(|(node, follower)| (follower.accepted, std::cmp::Reverse(*node))).map(|(node, _)| node)
 }
 
 /// Whether the successor has all entries, and all of them are chosen.

@@ -1,100 +1,76 @@
-//! Replaces a node's lost disk: its new directory becomes a member in place of the old one.
+//! Changes the members of a group, one entry at a time.
 //!
-//! There are four steps. **Learn**: the directory is not a member, so its replica does not vote. It reports its
-//! progress in response to each heartbeat ([`Learner`]), and fetches chosen entries from other replicas. **Drain**:
-//! when it is nearly up to date, nothing more is proposed until all entries are chosen. **Change**: one entry lists the
-//! new members. Nothing follows it until the old members and the new ones have chosen it (hazard S24). **Count**: when
-//! the replica has applied that entry, it knows its new id, promises, and is synchronised like all others. Only then
-//! the operator gets the response.
+//! Whenever other members are wanted, nothing more is proposed until all entries are chosen. Then one entry lists the new
+//! members, and nothing follows it until the old members and the new ones have chosen it (hazard S24). That only begins if
+//! majorities of both are heard, so a change that cannot succeed stops nothing. Members are wanted for these reasons, in order:
 //!
-//! The replica gets a new id, so nothing that the lost directory promised or accepted under the old id counts any more
-//! (hazard S25).
-//!
-//! **Dismissal.** A node that returns with less than it had acknowledged runs on an old copy of its disk. It is treated
-//! like a lost one: an entry removes it from the members, with the last two of these steps. Its directory is no longer
-//! a member, and an operator may admit it again.
-//!
-//! A change in progress ends with the leadership. The operator repeats the request at the next leader, which finds the
-//! change completed or starts over.
+//! - **A dismissal.** A node that returns with less than it had acknowledged runs on an old copy of its disk. It is treated
+//!   like a lost one: its place becomes vacant, and an operator may admit it again.
+//! - **A replaced disk.** The new replica on a voter's node is a learner. When it has caught up, it takes the old one's place
+//!   with a new id, so nothing that the lost one promised or accepted counts any more (hazard S25).
+//! - **An order**, which is only recorded. Requests end with the leadership, but every leader goes on with a recorded order.
+//! - **The steps of that order**: see [`member_plan`](super::member_plan).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use crate::ids::{Incarnation, NodeId, Origin, Slot};
+use crate::ids::{NodeId, Origin};
 use crate::message::client::Response;
 use crate::message::command::Content;
+use crate::message::members::{MembersCall, MembersDone, MembersResult};
 use crate::message::operator::{OperatorAnswer, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd};
-use crate::message::paxos::Learner;
+use crate::model::{Member, Members};
 use crate::paxos::leader::common::{Common, Context};
 use crate::role::Event;
 use crate::time::{Span, Time};
 
+use super::member_plan::{self, Step};
 use super::replication::Replication;
 
-/// Maximum time for a new member to apply its admission and to promise.
-const PATIENCE: Span = Span::from_millis(5_000);
-/// Maximum number of operators that wait for the same change.
+/// Maximum number of operators that wait for the same disk.
 const REQUESTERS_LIMIT: usize = 64;
+/// Minimum interval between two attempts to hand over, in election timeouts. One that fails makes requests wait.
+const HAND_OVER_AGAIN: u64 = 8;
 
-/// A directory on a node of the group that is not a member.
-#[derive(Clone, Copy, Debug)]
-struct NonMember {
-    incarnation: Incarnation,
-    applied: Slot,
-    heard: Time,
-}
-
-/// A member change in progress.
-#[derive(Clone, Debug)]
-struct MemberChange {
-    node: NodeId,
-    incarnation: Incarnation,
-    requesters: Vec<Origin>,
-    step: Step,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Step {
-    /// The replica fetches the entries that were chosen when this round began. If that takes long, another round
-    /// follows, so that little is missing in the end (Ongaro, *Consensus: Bridging Theory and Practice*, 2014, section
-    /// 4.2.1).
-    Learn { target: Slot, since: Time },
-    /// The proposed entries are being chosen.
-    Drain,
-    /// The entry that changes the members is proposed.
-    Change,
-    /// The entry is chosen, but since this time the new member has not promised yet. Until it does, one more failure
-    /// could stop the group.
-    Count { since: Time },
-}
-
-/// The next action of a change.
-enum Action {
-    Wait,
-    Begin(Step),
-    End(ReplaceDiskEnd),
-}
-
-impl MemberChange {
-    /// Whether the change only removes a member.
-    fn is_dismissal(&self) -> bool {
-        self.incarnation == Incarnation(0)
-    }
-}
-
-/// The member change of a leader, and the nodes that may need one.
+/// The member changes of a leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemberChanges {
-    // Directories on the group's nodes that are not members.
-    non_members: BTreeMap<NodeId, NonMember>,
+    phase: Phase,
     // Nodes that returned with less than they had acknowledged, until they are removed from the members.
     old_copies: BTreeSet<NodeId>,
-    open: Option<MemberChange>,
+    // The node whose disk was replaced, and who waits for that.
+    replacement: Option<(NodeId, Vec<Origin>)>,
+    // Who waits for an order to be recorded, and the members then.
+    order: Option<(Origin, Members)>,
+    next_hand_over: Time,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Phase {
+    /// Other entries are proposed.
+    #[default]
+    Idle,
+    /// The proposed entries are being chosen.
+    Drain,
+    /// The entry that changes the members is proposed, and not applied yet.
+    Change,
+}
+
+/// What the leader does next.
+#[derive(Debug)]
+#[must_use]
+pub(super) enum AfterAdvance {
+    /// As before.
+    GoOn,
+    /// Propose other entries again, because no change is possible now.
+    Resume,
+    /// Transfer leadership to this node.
+    HandOver(NodeId),
 }
 
 impl MemberChanges {
     /// Whether nothing else may be proposed.
     pub(super) fn is_exclusive(&self) -> bool {
-        self.open.as_ref().is_some_and(|open| matches!(open.step, Step::Drain | Step::Change))
+        self.phase != Phase::Idle
     }
 
     /// Whether a node runs on an old copy of its disk.
@@ -107,151 +83,154 @@ impl MemberChanges {
         self.old_copies.insert(node)
     }
 
-    /// The directory on `node` that is not a member, if it has responded recently.
-    fn non_member(&self, common: &Common, node: NodeId) -> Option<NonMember> {
-        let timeout = common.config.leader_timeout;
-        self.non_members.get(&node).copied().filter(|non_member| common.now.since(non_member.heard) < timeout)
-    }
-
-    /// The clients that wait for the change.
+    /// The clients that wait.
     pub(super) fn into_origins(self) -> impl Iterator<Item = Origin> {
-        self.open.into_iter().flat_map(|open| open.requesters)
+        self.replacement.into_iter().flat_map(|(_, requesters)| requesters).chain(self.order.map(|(origin, _)| origin))
     }
 
-    /// Handles an operator's request to admit the new disk of a node. Returns whether this begins a change.
-    pub(super) fn on_call(
+    /// Handles an operator's order.
+    pub(super) fn on_order(
+        &mut self,
+        origin: Origin,
+        call: &MembersCall,
+        replication: &Replication,
+        cx: &mut Context<'_>,
+    ) {
+        let Some(members) = cx.common.membership.known().filter(|_| replication.is_serving()) else {
+            return cx.effects.reply(origin, cx.common.refusal());
+        };
+        let is_heard =
+            |member: &Member| replication.followers.heard(cx.common, member.node).is_some_and(|it| it.voter.is_some());
+        match member_plan::record(members, call, is_heard) {
+            Ok(_) if self.order.is_some() => answer_order(origin, MembersResult::Busy, cx),
+            Ok(next) => self.order = Some((origin, next)),
+            Err(result) => answer_order(origin, result, cx),
+        }
+    }
+
+    /// Handles an operator's request to admit the new disk of a node.
+    pub(super) fn on_replace_disk(
         &mut self,
         origin: Origin,
         call: ReplaceDiskCall,
         replication: &Replication,
         cx: &mut Context<'_>,
-    ) -> bool {
-        if !replication.is_serving() {
-            cx.effects.reply(origin, cx.common.refusal());
-            return false;
-        }
-        let node = call.node;
-        let end = if !cx.common.config.founders.contains(&node) {
-            ReplaceDiskEnd::NotMember
-        } else if let Some(open) = &mut self.open {
-            if open.node == node && !open.is_dismissal() && open.requesters.len() < REQUESTERS_LIMIT {
-                open.requesters.push(origin);
-                return false;
-            }
-            ReplaceDiskEnd::Busy
-        } else if let Some(NonMember { incarnation, .. }) = self.non_member(cx.common, node) {
-            let step = Step::Learn { target: replication.log().chosen(), since: cx.common.now };
-            self.open = Some(MemberChange { node, incarnation, requesters: vec![origin], step });
-            cx.effects.note(Event::Admit, format!("{node} with directory {incarnation}"));
-            return true;
-        } else if replication.followers.hears(cx.common, node) {
-            ReplaceDiskEnd::Already
-        } else {
-            ReplaceDiskEnd::Down
-        };
-        answer([origin], node, end, replication, cx);
-        false
-    }
-
-    /// Handles a progress report of a replica that is not a member.
-    pub(super) fn on_learner(
-        &mut self,
-        node: NodeId,
-        learner: &Learner,
-        replication: &Replication,
-        cx: &mut Context<'_>,
     ) {
-        let Learner { incarnation, applied, .. } = *learner;
-        if cx.common.membership.replica(node, incarnation).is_none() {
-            self.non_members.insert(node, NonMember { incarnation, applied, heard: cx.common.now });
-        } else if applied < replication.log().chosen() {
-            // It is a member, but does not know it yet. If it promised before it knew the members, no other replica
-            // tells it.
-            replication.hint_chosen(node, applied, cx);
-        }
+        let Some(members) = cx.common.membership.known().filter(|_| replication.is_serving()) else {
+            return cx.effects.reply(origin, cx.common.refusal());
+        };
+        let node = call.node;
+        let end = match (&mut self.replacement, replication.followers.heard(cx.common, node)) {
+            _ if members.voter(node).is_none() => ReplaceDiskEnd::NotMember,
+            (Some((open, requesters)), _) if *open == node && requesters.len() < REQUESTERS_LIMIT => {
+                return requesters.push(origin);
+            }
+            (Some(_), _) => ReplaceDiskEnd::Busy,
+            (None, None) => ReplaceDiskEnd::Down,
+            (None, Some(follower)) if follower.voter.is_some() => ReplaceDiskEnd::Already,
+            (None, Some(_)) => {
+                self.replacement = Some((node, vec![origin]));
+                return cx.effects.note(Event::Admit, format!("the new replica on {node}"));
+            }
+        };
+        answer_replacement([origin], node, end, replication, cx);
     }
 
-    /// Performs the steps of the change that are due. Begins to remove a node that is no longer trusted, if there is
-    /// one and no other change is in progress. `is_transferring`: leadership is being transferred. Returns whether a
-    /// change has failed, so that other entries can be proposed again.
+    /// Takes the next step, if one is due. `is_transferring`: leadership is being transferred.
     pub(super) fn advance(
         &mut self,
         is_transferring: bool,
         replication: &mut Replication,
         cx: &mut Context<'_>,
-    ) -> bool {
-        if !is_transferring {
-            self.begin_dismissal(replication, cx.common);
+    ) -> AfterAdvance {
+        let is_wanted = self.order.is_some() || self.replacement.is_some() || !self.old_copies.is_empty();
+        let is_settled = cx.common.membership.known().is_none_or(Members::is_settled);
+        let is_ready = self.phase != Phase::Change && replication.is_serving() && !is_transferring;
+        if !is_ready || is_settled && !is_wanted && self.phase == Phase::Idle {
+            return AfterAdvance::GoOn;
         }
-        let Some(open) = &self.open else { return false };
-        let step = match self.next_action(open, is_transferring, replication, cx.common) {
-            Action::Wait => return false,
-            Action::End(end) => return self.end(end, replication, cx),
-            Action::Begin(step) => step,
+        self.end_replacement(replication, cx);
+        let before = std::mem::take(&mut self.phase);
+        match self.next_step(replication, cx.common) {
+            Some(Step::Propose(_)) if replication.in_flight() > 0 => self.phase = Phase::Drain,
+            Some(Step::Propose(members)) => self.propose(members, replication, cx),
+            Some(Step::HandOver(to)) if cx.common.now >= self.next_hand_over => {
+                self.next_hand_over = cx.common.now + Span(HAND_OVER_AGAIN * cx.common.config.leader_timeout.0);
+                return AfterAdvance::HandOver(to);
+            }
+            _ if before == Phase::Drain => return AfterAdvance::Resume,
+            _ => {}
+        }
+        AfterAdvance::GoOn
+    }
+
+    /// The first step that is wanted and possible.
+    fn next_step(&self, replication: &Replication, common: &Common) -> Option<Step> {
+        let members = common.membership.known()?;
+        let dismissed = self.old_copies.iter().find_map(|node| members.voter(*node));
+        let dismissal = dismissed.map(|member| members.admit(member.node, member.incarnation.vacated()));
+        let order = self.order.as_ref().map(|(_, next)| next.clone());
+        let wanted =
+            [dismissal, self.admission(replication, common), order, member_plan::release(members, replication)];
+        let steps =
+            wanted.into_iter().flatten().map(Step::Propose).chain(member_plan::exchange(members, replication, common));
+        steps.into_iter().find(|step| match step {
+            Step::Propose(next) => can_be_chosen(next, replication, common),
+            Step::HandOver(_) => true,
+        })
+    }
+
+    /// The members with the replica on the replaced disk, once it has caught up.
+    fn admission(&self, replication: &Replication, common: &Common) -> Option<Members> {
+        let ((node, _), members) = self.replacement.as_ref().zip(common.membership.known())?;
+        let incarnation = member_plan::caught_up(*node, members, replication, common)?;
+        members.voter(*node).filter(|old| !old.is(incarnation)).map(|_| members.admit(*node, incarnation))
+    }
+
+    /// Tells the operators who wait for a disk, if its replica knows that it is a voter, or cannot become one now.
+    fn end_replacement(&mut self, replication: &Replication, cx: &mut Context<'_>) {
+        let (Some((node, _)), Some(members)) = (&self.replacement, cx.common.membership.known()) else { return };
+        let is_stuck = |next: Members| !can_be_chosen(&next, replication, cx.common);
+        let end = match replication.followers.heard(cx.common, *node) {
+            _ if members.voter(*node).is_none() => ReplaceDiskEnd::NotMember,
+            None => ReplaceDiskEnd::Down,
+            Some(follower) if follower.knows_it_votes(cx.common) => ReplaceDiskEnd::Admitted,
+            Some(follower) if follower.is_witness() && follower.voter.is_some() => ReplaceDiskEnd::Admitted,
+            Some(_) if self.admission(replication, cx.common).is_some_and(is_stuck) => ReplaceDiskEnd::NoQuorum,
+            Some(_) => return,
         };
-        self.open.iter_mut().for_each(|open| open.step = step);
-        match step {
-            Step::Learn { .. } | Step::Count { .. } => false,
-            Step::Drain => self.advance(is_transferring, replication, cx),
-            Step::Change => self.propose(replication, cx),
+        let Some((node, requesters)) = self.replacement.take() else { return };
+        match end {
+            ReplaceDiskEnd::Admitted => cx.effects.note(Event::Admitted, format!("the new replica on {node}")),
+            _ => cx.effects.note(Event::NotAdmitted, format!("{node}: {end:?}")),
         }
+        answer_replacement(requesters, node, end, replication, cx);
     }
 
-    fn begin_dismissal(&mut self, replication: &Replication, common: &Common) {
-        let Some(node) = self.old_copies.first().copied() else { return };
-        let is_ready = self.open.is_none() && replication.is_serving();
-        if is_ready && replication.followers.hears_quorum(&common.membership, common) {
-            let incarnation = Incarnation(0);
-            self.open = Some(MemberChange { node, incarnation, requesters: Vec::new(), step: Step::Drain });
-        }
-    }
-
-    fn next_action(
-        &self,
-        open: &MemberChange,
-        is_transferring: bool,
-        replication: &Replication,
-        common: &Common,
-    ) -> Action {
-        let (now, timeout) = (common.now, common.config.leader_timeout);
-        let non_member = self.non_member(common, open.node);
-        let non_member = non_member.filter(|non_member| non_member.incarnation == open.incarnation);
-        let drained = replication.in_flight() == 0 && replication.is_serving();
-        match (open.step, non_member) {
-            (Step::Change, _) => Action::Wait,
-            (Step::Drain, None) if open.is_dismissal() && !drained => Action::Wait,
-            (Step::Drain, None) if open.is_dismissal() => Action::Begin(Step::Change),
-            (Step::Count { .. }, _) if replication.followers.hears(common, open.node) => {
-                Action::End(ReplaceDiskEnd::Admitted)
-            }
-            (Step::Count { since }, _) if now.since(since) < PATIENCE => Action::Wait,
-            (Step::Count { .. }, _) | (_, None) => Action::End(ReplaceDiskEnd::Down),
-            (Step::Learn { target, .. }, Some(non_member)) if non_member.applied < target => Action::Wait,
-            (Step::Learn { since, .. }, _) if now.since(since) >= timeout => {
-                Action::Begin(Step::Learn { target: replication.log().chosen(), since: now })
-            }
-            (Step::Learn { .. }, _) if is_transferring => Action::Wait,
-            (Step::Learn { .. }, _) => Action::Begin(Step::Drain),
-            (Step::Drain, _) if drained => Action::Begin(Step::Change),
-            (Step::Drain, _) => Action::Wait,
-        }
-    }
-
-    /// Proposes the new members, if enough of the others can choose the entry without the new one. Until it is chosen,
-    /// nothing else can be. Returns whether the change has failed.
-    fn propose(&mut self, replication: &mut Replication, cx: &mut Context<'_>) -> bool {
+    fn propose(&mut self, members: Members, replication: &mut Replication, cx: &mut Context<'_>) {
         assert_eq!(replication.in_flight(), 0, "all entries before a member change are chosen");
-        assert!(self.is_exclusive(), "nothing follows a member change");
-        let (Some(open), Some(known)) = (&self.open, cx.common.membership.known()) else { return false };
-        let members = known.admit(open.node, open.incarnation);
-        let next = cx.common.membership.with(members.clone());
-        if !replication.followers.hears_quorum(&next, cx.common) {
-            return self.end(ReplaceDiskEnd::NoQuorum, replication, cx);
-        }
-        cx.effects.note(Event::ChangeMembers, format!("{} becomes {}", open.node, members.last));
-        cx.common.membership = next;
+        assert!(!cx.common.membership.is_changing(), "a change starts from the applied members");
+        let (own, me) = (cx.common.config.node, cx.common.me());
+        assert_eq!(members.voter(own).map(|member| member.replica), me, "no entry removes its own proposer");
+        cx.effects.note(Event::ChangeMembers, members.to_string());
+        self.phase = Phase::Change;
+        cx.common.membership = cx.common.membership.with(members.clone());
+        replication.followers.follow(&cx.common.membership, cx.common.now);
         replication.append(Content::Members(members), cx);
-        false
+    }
+
+    /// Handles a change of the applied members.
+    pub(super) fn on_applied(&mut self, cx: &mut Context<'_>) {
+        let membership = &cx.common.membership;
+        if membership.is_changing() {
+            return; // Later members are in the log.
+        }
+        let Some(members) = membership.known() else { return };
+        self.phase = Phase::Idle;
+        self.old_copies.retain(|node| members.voter(*node).is_some() && !membership.is_vacant(*node));
+        if let Some((origin, next)) = self.order.take() {
+            answer_order(origin, if next == *members { MembersResult::Ordered } else { MembersResult::Outdated }, cx);
+        }
     }
 
     /// Asserts the invariants that hold between two inputs.
@@ -260,46 +239,21 @@ impl MemberChanges {
             let counts = replication.followers.get(*node).is_some_and(|follower| follower.voter.is_some());
             assert!(!counts, "{node} counts, although it runs on an old copy of its disk");
         }
-        let Some(open) = self.open.as_ref().filter(|open| open.is_dismissal()) else { return };
-        assert!(
-            self.is_exclusive() && open.requesters.is_empty(),
-            "a dismissal waits for no new member and no operator"
-        );
-    }
-
-    /// Handles a change of the known members. If it is the one in progress, the group continues, and the new member is
-    /// being synchronised. Returns whether other entries can be proposed again.
-    pub(super) fn on_applied(&mut self, common: &Common) -> bool {
-        let membership = &common.membership;
-        self.non_members.retain(|node, non_member| membership.replica(*node, non_member.incarnation).is_none());
-        self.old_copies.retain(|node| !membership.is_vacant(*node));
-        let Some(open) = &mut self.open else { return false };
-        if open.is_dismissal() && membership.is_vacant(open.node) {
-            self.open = None;
-            return true;
-        }
-        let is_admitted = membership.replica(open.node, open.incarnation).is_some();
-        if is_admitted {
-            open.step = Step::Count { since: common.now };
-        }
-        is_admitted
-    }
-
-    /// Ends the change, and tells the operators. Returns whether it has failed.
-    fn end(&mut self, end: ReplaceDiskEnd, replication: &Replication, cx: &mut Context<'_>) -> bool {
-        let Some(MemberChange { node, incarnation, requesters, .. }) = self.open.take() else { return false };
-        let is_admitted = end == ReplaceDiskEnd::Admitted;
-        if is_admitted {
-            cx.effects.note(Event::Admitted, format!("{incarnation} on {node}"));
-        } else {
-            cx.effects.note(Event::NotAdmitted, format!("{node}: {end:?}"));
-        }
-        answer(requesters, node, end, replication, cx);
-        !is_admitted
+        assert!(self.phase != Phase::Change || replication.in_flight() <= 1, "nothing follows a member change");
     }
 }
 
-fn answer(
+/// Whether these members are valid, and majorities of them and of the present ones have responded lately.
+fn can_be_chosen(next: &Members, replication: &Replication, common: &Common) -> bool {
+    next.check().is_ok() && replication.followers.hears_quorum(&common.membership.with(next.clone()), common)
+}
+
+fn answer_order(origin: Origin, result: MembersResult, cx: &mut Context<'_>) {
+    let members = cx.common.membership.known().expect("a serving leader knows the members").clone();
+    cx.effects.reply(origin, Response::Operator(OperatorAnswer::ChangeMembers(MembersDone { result, members })));
+}
+
+fn answer_replacement(
     requesters: impl IntoIterator<Item = Origin>,
     node: NodeId,
     end: ReplaceDiskEnd,

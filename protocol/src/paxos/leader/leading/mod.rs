@@ -4,7 +4,7 @@
 //! [`replication`] appends entries, synchronises the other logs and counts acknowledgements. [`log_clock`] advances log
 //! time. [`clients`] converts requests, [`batch`] collects commands, [`commands`] responds to them, [`reads`] confirms
 //! reads, and [`acks`] implements the other consistency levels. [`health`] decides when to step down,
-//! [`leader_transfer`] transfers leadership, [`member_change`] changes the members, and [`digests`] compares the
+//! [`leader_transfer`] transfers leadership, [`member_change`] changes the members by [`member_plan`], and [`digests`] compares the
 //! replicas' states.
 
 mod acks;
@@ -17,6 +17,7 @@ mod health;
 mod leader_transfer;
 mod log_clock;
 mod member_change;
+mod member_plan;
 mod open_shards;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
@@ -25,7 +26,7 @@ mod replication;
 
 pub(super) use clients::ClientCall;
 
-use crate::ids::{Ballot, NodeId, Origin, ReplicaId, Slot};
+use crate::ids::{Ballot, NodeId, Origin, ReplicaId};
 use crate::message::client::{Response, Why};
 use crate::message::command::{Content, LeaderStart};
 use crate::message::local::Serve;
@@ -35,7 +36,6 @@ use crate::message::{LocalMessage, PaxosMessage};
 use crate::paxos::memory::Reached;
 use crate::paxos::window::Window;
 use crate::planted::{Bug, planted};
-use crate::quorum::Quorum;
 use crate::role::{Effect, Event, Summary, Timer};
 use crate::time::{Date, Time};
 use open_shards::OpenShards;
@@ -48,7 +48,7 @@ use digests::Digests;
 use health::Health;
 use leader_transfer::{AfterStep, LeaderTransfers};
 use log_clock::LogClock;
-use member_change::MemberChanges;
+use member_change::{AfterAdvance, MemberChanges};
 use reads::ReadRounds;
 use replication::Replication;
 
@@ -87,8 +87,9 @@ impl Leading {
         replication.append(Content::LeaderStart(start), cx);
         let log = replication.log();
         cx.common.membership.expect(&log.from(log.start(), log.length(), usize::MAX));
+        replication.followers.follow(&cx.common.membership, now);
         for promised in result.followers {
-            replication.followers.count(&promised, now);
+            replication.followers.count(&promised, cx.common);
             replication.synchronise(promised.node, promised.chosen, cx);
         }
         let mut leading = Leading {
@@ -130,10 +131,6 @@ impl Leading {
             PaxosMessage::Accepted(accepted) => self.on_accepted(node, accepted.get(), cx),
             PaxosMessage::HeartbeatAck(ack) => self.on_heartbeat_ack(node, &ack, cx),
             PaxosMessage::Missing(missing) => self.replication.on_missing(node, &missing, cx),
-            PaxosMessage::Learner(learner) if learner.ballot == self.ballot() => {
-                self.members.on_learner(node, &learner, &self.replication, cx);
-                self.go_on_changing_members(cx);
-            }
             PaxosMessage::ReadIndex(question) => planted!(
                 Bug::AgeUnconfirmed => self.answer_read_index(node, question, cx),
                 else self.rounds.on_read_index(node, question)
@@ -179,9 +176,12 @@ impl Leading {
                 self.transfers.on_call(origin, call, self.members.is_exclusive(), &self.replication, cx);
             }
             ClientCall::ReplaceDisk(call) => {
-                if self.members.on_call(origin, call, &self.replication, cx) {
-                    self.go_on_changing_members(cx);
-                }
+                self.members.on_replace_disk(origin, call, &self.replication, cx);
+                self.go_on_changing_members(cx);
+            }
+            ClientCall::ChangeMembers(call) => {
+                self.members.on_order(origin, &call, &self.replication, cx);
+                self.go_on_changing_members(cx);
             }
             ClientCall::Command(_) if !self.differ().is_empty() => {
                 cx.effects.reply(origin, Response::refused(Why::NoQuorum));
@@ -279,7 +279,7 @@ impl Leading {
         self.commands.on_written(followers.written(), cx.effects);
         let everywhere = planted!(
             Bug::AllOnMajority => followers.accepted_by_quorum(&cx.common.membership),
-            else followers.accepted_by_all()
+            else followers.accepted_by_all(&cx.common.membership)
         );
         self.acks.on_accepted(everywhere, cx.effects);
     }
@@ -289,7 +289,9 @@ impl Leading {
             return;
         }
         let now = cx.common.now;
-        let Some(voter) = self.replication.followers.heard_from(node, ack.life, now) else { return };
+        let voter = self.replication.followers.on_heartbeat_ack(node, ack, now);
+        self.go_on_changing_members(cx);
+        let Some(voter) = voter else { return };
         if let Some(digest) = ack.digest
             && self.digests.on_digest(node, digest, cx)
         {
@@ -324,18 +326,24 @@ impl Leading {
     }
 
     /// Handles a promise that arrives after the election.
-    pub(super) fn on_late_promise(&mut self, node: NodeId, voter: ReplicaId, promise: &Promise, cx: &mut Context<'_>) {
+    pub(super) fn on_late_promise(&mut self, node: NodeId, promise: &Promise, cx: &mut Context<'_>) {
         let own = (self.ballot(), self.replication.log().length());
         assert_eq!(promise.ballot, own.0, "a promise only counts for its own ballot");
         let follower = self.replication.followers.get(node).filter(|follower| follower.is_news(promise));
         let Some(follower) = follower.filter(|_| promise.last && !self.members.is_old_copy(node)) else { return };
-        let contradicts = cx.common.memory.contradicts(voter, own.0, (promise.accepted, promise.reached), own);
-        if follower.has_lost(own.0, voter, promise) || !promise.maybe_truncated && contradicts {
-            return self.distrust(node, cx);
+        let voter = cx.common.membership.counted(node, promise.incarnation);
+        let contradicts = |voter| cx.common.memory.contradicts(voter, own.0, (promise.accepted, promise.reached), own);
+        if follower.has_lost(own.0, promise) || !promise.maybe_truncated && voter.is_some_and(contradicts) {
+            // A learner has not helped to choose anything, so it only starts over.
+            return if voter.is_some() {
+                self.distrust(node, cx)
+            } else {
+                self.replication.followers.forget(node, cx.common.now)
+            };
         }
         // Its chosen length says nothing about this log, because it may have learned entries chosen under a newer
         // ballot. Only what it accepts under this one counts.
-        self.replication.followers.count(&Promised::new(node, voter, promise), cx.common.now);
+        self.replication.followers.count(&Promised::new(node, promise), cx.common);
         planted!(
             Bug::LatePromiseChooses => self.replication.followers.assume(node, promise.chosen.min(own.1)),
             Bug::OlderAcceptanceCounted => self.replication.followers.assume(node, promise.length.min(own.1)),
@@ -344,18 +352,13 @@ impl Leading {
         self.replication.synchronise(node, promise.chosen, cx);
     }
 
-    /// Handles the promise of a replica whose directory is not a member, and which has `chosen` entries. From the
-    /// others it learns that it is not a member.
-    pub(super) fn on_non_member(&self, node: NodeId, chosen: Slot, cx: &mut Context<'_>) {
-        self.replication.hint_chosen(node, chosen, cx);
-    }
-
     /// Handles a refusal: the replica has promised a higher ballot than this one, or not this one.
     pub(super) fn on_refused(&mut self, node: NodeId, refused: &Refused, cx: &mut Context<'_>) -> Next {
         let (promised, own) = (refused.promised, (self.ballot(), self.replication.log().length()));
         let is_of_old_copy = |(replica, shown): (ReplicaId, Reached)| {
             // It acknowledged entries under this ballot before it promised a higher one.
-            promised > own.0 && self.replication.followers.has_acknowledged_more(own.0, node, replica, shown)
+            promised > own.0
+                && self.replication.followers.has_acknowledged_more(own.0, node, refused.incarnation, shown)
                 || cx.common.memory.contradicts(replica, promised, shown, own)
         };
         if cx.common.shown_by(node, refused).is_some_and(is_of_old_copy) {
@@ -379,7 +382,7 @@ impl Leading {
     fn distrust(&mut self, node: NodeId, cx: &mut Context<'_>) {
         if self.members.add_old_copy(node) {
             self.replication.followers.forget(node, cx.common.now);
-            self.digests.forget(node, Quorum::new(cx.common.config.founders.len()));
+            self.digests.forget(node, cx.common.majority());
             let detail = format!("{node} has less than it had acknowledged: it counts as a lost disk");
             cx.effects.note(Event::OldDisk, detail);
         }
@@ -417,19 +420,32 @@ impl Leading {
             cx.effects.note(Event::Deposed, format!("{leader} has led"));
             return Next::Follow { until: cx.common.back_off(), tell: false };
         }
-        let quorum = Quorum::new(cx.common.config.founders.len());
-        for node in self.replication.followers.keep_members(&cx.common.membership, cx.common.now) {
-            self.digests.forget(node, quorum);
+        if cx.common.me().is_none() {
+            return self.resign(cx);
         }
-        if self.members.on_applied(cx.common) {
-            self.propose(cx);
+        for node in self.replication.followers.follow(&cx.common.membership, cx.common.now) {
+            self.digests.forget(node, cx.common.majority());
         }
+        self.members.on_applied(cx);
+        // Some may have waited for a voter that is gone.
+        self.acknowledge(cx);
+        self.propose(cx);
         Next::Stay
     }
 
+    /// Ends a leadership whose replica was removed by an entry that it has adopted (hazard G40). All followers learn that this
+    /// entry is chosen, and suspect their leader in the order of succession.
+    fn resign(&self, cx: &mut Context<'_>) -> Next {
+        cx.effects.note(Event::StepDown, "its replica is no longer a voter".to_owned());
+        self.replication.followers.iter().for_each(|(node, _)| self.replication.send_commit(node, cx));
+        Next::Follow { until: cx.common.back_off(), tell: false }
+    }
+
     fn go_on_changing_members(&mut self, cx: &mut Context<'_>) {
-        if self.members.advance(self.transfers.is_open(), &mut self.replication, cx) {
-            self.propose(cx);
+        match self.members.advance(self.transfers.is_open(), &mut self.replication, cx) {
+            AfterAdvance::GoOn => {}
+            AfterAdvance::Resume => self.propose(cx),
+            AfterAdvance::HandOver(to) => self.transfers.begin(to, false, Vec::new(), &self.replication, cx),
         }
     }
 
@@ -453,6 +469,7 @@ impl Leading {
             in_flight: self.replication.in_flight() as u64,
             clocks: Some(self.replication.clock.clocks.status(common)),
             differ: self.differ().to_vec(),
+            followers: self.replication.followers.status(common, self.replication.log().chosen()),
             ..status
         }
     }

@@ -11,11 +11,12 @@ use crate::message::paxos::{
 use crate::paxos::leader::common::{Common, Context};
 use crate::paxos::window::Window;
 use crate::paxos::{PART_BYTES, parts};
+use crate::planted::{Bug, planted};
 use crate::role::{Event, Timer};
 use crate::time::{Span, Time};
 use crate::wire::codec::to_vec;
 
-use super::followers::Followers;
+use super::followers::{Follower, Followers};
 use super::log_clock::LogClock;
 
 /// Maximum number of entries that are proposed but not chosen.
@@ -31,6 +32,9 @@ const COMMIT_AFTER: Span = Span::from_millis(2);
 /// Maximum number of entries resent to a follower at once, besides the size limit of a part. The follower requests more
 /// when it has these. This keeps the leader's steps short, however far a follower is behind.
 const RESEND_SLOTS: usize = 64;
+/// Maximum number and size in bytes of the entries that a successor or a new voter may lack.
+const NEAR_SLOTS: usize = 64;
+const NEAR_BYTES: usize = 8 * 1024 * 1024;
 
 /// The log of a leader, on its way to the followers.
 #[derive(Clone, Debug)]
@@ -69,6 +73,13 @@ impl Replication {
     /// The number of entries that are proposed but not chosen.
     pub(super) fn in_flight(&self) -> usize {
         self.log.length().distance_from(self.log.chosen())
+    }
+
+    /// Whether a follower is synchronised, and lacks so little that requests can wait for it.
+    pub(super) fn is_near(&self, follower: &Follower) -> bool {
+        let lacks = self.log.length().distance_from(follower.accepted);
+        let is_in_memory = follower.synchronised && follower.accepted >= self.log.start();
+        is_in_memory && lacks <= NEAR_SLOTS && self.log.bytes_from(follower.accepted) <= NEAR_BYTES
     }
 
     /// Whether the pipeline has room for another entry.
@@ -130,7 +141,7 @@ impl Replication {
     }
 
     /// Tells a replica that this node's replica has chosen entries for it.
-    pub(super) fn hint_chosen(&self, node: NodeId, from: Slot, cx: &mut Context<'_>) {
+    fn hint_chosen(&self, node: NodeId, from: Slot, cx: &mut Context<'_>) {
         let hint = ChosenEntries { start: from, entries: Vec::new(), chosen: self.log.chosen() };
         cx.send(node, PaxosMessage::ChosenEntries(hint));
     }
@@ -148,8 +159,7 @@ impl Replication {
             question: self.followers.next_question(),
         };
         cx.send(node, PaxosMessage::Prepare(prepare));
-        // It may know other members than these, and therefore not accept this leader, or not know whether it is a
-        // member itself.
+        // It may know other members than these, and therefore not accept this leader.
         self.hint_chosen(node, Slot(0), cx);
     }
 
@@ -254,8 +264,8 @@ impl Replication {
         cx.effects.timer(Timer::LeaderCommit);
         if self.committed < self.log.chosen() {
             self.committed = self.log.chosen();
-            let others: Vec<NodeId> = cx.common.others().collect();
-            others.into_iter().for_each(|node| self.send_commit(node, cx));
+            let own = cx.common.config.node;
+            self.followers.iter().filter(|(node, _)| *node != own).for_each(|(node, _)| self.send_commit(node, cx));
         }
     }
 
@@ -268,7 +278,8 @@ impl Replication {
         cx: &mut Context<'_>,
     ) {
         let (length, chosen, succession) = (self.log.length(), self.log.chosen(), self.followers.succession());
-        let heartbeat = Heartbeat { ballot: self.ballot, round, length, chosen, succession, acknowledged };
+        let kept = planted!(Bug::WitnessForgets => chosen, else self.followers.kept(&cx.common.membership));
+        let heartbeat = Heartbeat { ballot: self.ballot, round, length, chosen, succession, acknowledged, kept };
         for node in nodes {
             cx.send(node, PaxosMessage::Heartbeat(heartbeat.clone()));
         }
@@ -277,8 +288,9 @@ impl Replication {
     /// Sends a round of heartbeats to all, with what each member has acknowledged. Also requests missing promises.
     pub(super) fn beat(&mut self, round: u64, cx: &mut Context<'_>) {
         self.clock.clocks.begin_round(round, cx.common.now);
-        self.send_heartbeats(round, cx.common.config.founders.clone(), self.followers.acknowledged(), cx);
-        let late = self.followers.iter().filter(|(_, follower)| follower.voter.is_none());
+        let nodes = self.followers.iter().map(|(node, _)| node).collect();
+        self.send_heartbeats(round, nodes, self.followers.acknowledged(&cx.common.membership), cx);
+        let late = self.followers.iter().filter(|(_, follower)| follower.promised.is_none());
         let late: Vec<NodeId> = late.map(|(node, _)| node).collect();
         late.into_iter().for_each(|node| self.prepare_late(node, cx));
     }

@@ -1,0 +1,189 @@
+//! Decides which members come next: judges an operator's order, and finds the next step of a change.
+
+use crate::ids::{Incarnation, NodeId};
+use crate::message::members::{MembersCall, MembersResult};
+use crate::model::{Member, MemberChange, Members, REPLICAS_LIMIT, RETIRED_LIMIT, are_distinct};
+use crate::paxos::leader::common::Common;
+use crate::planted::{Bug, planted};
+use crate::quorum::Quorum;
+
+use super::leader_transfer::closest;
+use super::replication::Replication;
+
+/// The next step of a leader.
+#[derive(Debug)]
+pub(super) enum Step {
+    /// Propose these members.
+    Propose(Members),
+    /// Transfer leadership to this node, because no entry removes its own proposer (hazard G40).
+    HandOver(NodeId),
+}
+
+/// The members after an order is recorded. `is_heard` tells which voters respond.
+///
+/// # Errors
+/// Why the order is refused.
+pub(super) fn record(
+    members: &Members,
+    call: &MembersCall,
+    is_heard: impl Fn(&Member) -> bool,
+) -> Result<Members, MembersResult> {
+    check_names(members, call)?;
+    let mut next = members.next();
+    if call.cancel {
+        return Ok(Members { change: MemberChange::default(), ..next });
+    }
+    let remove: Vec<NodeId> = call.remove.iter().copied().filter(|node| members.voter(*node).is_some()).collect();
+    next.read_only.retain(|node| !call.remove.contains(node) && !call.add.contains(node));
+    next.read_only.extend(&call.add_read_only);
+    next.change = MemberChange { add: call.add.clone(), add_witnesses: call.add_witnesses.clone(), remove };
+    let staying = || members.voters.iter().filter(|member| !call.remove.contains(&member.node));
+    let joining = next.change.joining().count();
+    let voters = staying().count() + joining;
+    let witnesses = staying().filter(|member| member.incarnation.is_witness()).count() + call.add_witnesses.len();
+    let is_majority = |count| voters == 0 || Quorum::new(voters).is_quorum(count);
+    let refusal = match () {
+        () if voters > REPLICAS_LIMIT || next.read_only.len() > REPLICAS_LIMIT => MembersResult::TooMany,
+        () if next.change.is_empty() => return Ok(next),
+        () if is_majority(witnesses) => MembersResult::NoState,
+        () if voters % 2 == 0 && !call.even => MembersResult::Even,
+        () if !is_majority(staying().filter(|member| is_heard(member)).count() + joining) => MembersResult::NoQuorum,
+        () if members.retired.len() + next.change.remove.len() > RETIRED_LIMIT => MembersResult::Busy,
+        () => return Ok(next),
+    };
+    Err(refusal)
+}
+
+/// Checks that an order was made for these members, and names the right nodes.
+fn check_names(members: &Members, call: &MembersCall) -> Result<(), MembersResult> {
+    let added = || call.add.iter().chain(&call.add_witnesses).chain(&call.add_read_only);
+    let named = || added().chain(&call.remove);
+    let is_member = |node: &NodeId| members.voter(*node).is_some() || members.read_only.contains(node);
+    let is_promoted = |node: &NodeId| call.add.contains(node) && members.read_only.contains(node);
+    Err(match () {
+        () if call.after != members.last => MembersResult::Outdated,
+        () if named().count() > 4 * REPLICAS_LIMIT => MembersResult::TooMany,
+        () if !are_distinct(named()) || call.cancel != (named().count() == 0) => MembersResult::Invalid,
+        () if call.cancel && members.change.is_empty() => MembersResult::Invalid,
+        () if call.cancel => return Ok(()),
+        () if !members.change.is_empty() || added().any(|node| members.retired.contains(node)) => MembersResult::Busy,
+        () if added().any(|node| is_member(node) && !is_promoted(node)) => MembersResult::AlreadyMember,
+        () if !call.remove.iter().all(is_member) => MembersResult::NotMember,
+        () => return Ok(()),
+    })
+}
+
+/// The replica on a node, if it lacks so little that it may become a voter.
+pub(super) fn caught_up(
+    node: NodeId,
+    members: &Members,
+    replication: &Replication,
+    common: &Common,
+) -> Option<Incarnation> {
+    let follower = replication.followers.heard(common, node).filter(|follower| replication.is_near(follower))?;
+    // It must know the present members, whom it asks if the leader is lost in the midst of the change.
+    let is_informed = follower.is_witness() || follower.members >= members.last;
+    follower.promised.filter(|promised| is_informed && promised.is_witness() == members.is_witness(node))
+}
+
+/// The next step of the change in progress, once all that join have caught up.
+pub(super) fn exchange(members: &Members, replication: &Replication, common: &Common) -> Option<Step> {
+    let (change, own) = (&members.change, common.config.node);
+    let joining = change.joining().map(|node| Some((node, caught_up(node, members, replication, common)?)));
+    let mut joining: Vec<(NodeId, Incarnation)> = joining.collect::<Option<_>>().filter(|_| !change.is_empty())?;
+    if change.remove.contains(&own) {
+        if let Some(successor) = closest(&change.remove, replication, common) {
+            return Some(Step::HandOver(successor));
+        }
+        let may_follow = |member: &Member| {
+            let is_heard = replication.followers.heard(common, member.node).is_some_and(|it| it.voter.is_some());
+            is_heard && !member.incarnation.is_witness() && !change.remove.contains(&member.node)
+        };
+        if change.add.is_empty() || members.voters.iter().any(may_follow) {
+            return None;
+        }
+        // No successor stays, so the others are exchanged first. One that joins waits to take this leader's place.
+        joining.retain(|(node, _)| change.add.len() == 1 || *node != change.add[0]);
+    }
+    let next = change.remove.iter().filter(|node| **node != own).fold(members.clone(), |next, node| next.retire(*node));
+    Some(Step::Propose(joining.into_iter().fold(next, |next, (node, incarnation)| next.admit(node, incarnation))))
+}
+
+/// The members without the retired ones, once every majority has a voter that would find its place after a restart, and
+/// could be elected (hazard G36).
+pub(super) fn release(members: &Members, replication: &Replication) -> Option<Members> {
+    let knows = |member: &&Member| replication.followers.member(member).is_some_and(|it| it.members >= members.last);
+    let unaware = members.voters.len() - members.voters.iter().filter(knows).count();
+    let is_safe = planted!(Bug::ReleasedUnreported => true, else !Quorum::new(members.voters.len()).is_quorum(unaware));
+    (is_safe && !members.retired.is_empty()).then(|| Members { retired: Vec::new(), ..members.next() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::ReplicaId;
+
+    fn nodes(ids: &[u16]) -> Vec<NodeId> {
+        ids.iter().copied().map(NodeId).collect()
+    }
+
+    /// Voters on n1 to n3, of which n3 is dead; n4 is read-only, and n5 retired.
+    fn members() -> Members {
+        let member =
+            |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(n.into()) };
+        Members { read_only: nodes(&[4]), retired: nodes(&[5]), ..Members::first((1..=3).map(member).collect()) }
+    }
+
+    fn call(add: &[u16], remove: &[u16]) -> MembersCall {
+        MembersCall { after: ReplicaId(3), add: nodes(add), remove: nodes(remove), ..MembersCall::default() }
+    }
+
+    fn judge(members: &Members, call: &MembersCall) -> Result<Members, MembersResult> {
+        let next = record(members, call, |member| member.node != NodeId(3))?;
+        assert!(next.check().is_ok() && next.last > members.last);
+        Ok(next)
+    }
+
+    #[test]
+    fn orders_that_make_no_sense_are_refused() {
+        let cases = [
+            (call(&[], &[]), MembersResult::Invalid),
+            (call(&[6, 6], &[]), MembersResult::Invalid),
+            (call(&[3], &[3]), MembersResult::Invalid),
+            (MembersCall { cancel: true, ..call(&[], &[]) }, MembersResult::Invalid),
+            (call(&[2, 6], &[]), MembersResult::AlreadyMember),
+            (MembersCall { add_witnesses: nodes(&[4]), ..call(&[], &[3]) }, MembersResult::AlreadyMember),
+            (call(&[6], &[7]), MembersResult::NotMember),
+            (call(&[5], &[3]), MembersResult::Busy),
+            (call(&[6], &[]), MembersResult::Even),
+            (call(&[6, 7, 8, 9, 10, 11], &[]), MembersResult::TooMany),
+            (call(&[], &[1, 2, 3]), MembersResult::NoState),
+            (MembersCall { add_witnesses: nodes(&[6, 7]), ..call(&[], &[2, 3]) }, MembersResult::NoState),
+            (call(&[], &[1, 2]), MembersResult::NoQuorum),
+            (MembersCall { even: true, ..call(&[], &[2]) }, MembersResult::NoQuorum),
+        ];
+        for (call, result) in cases {
+            assert_eq!(judge(&members(), &call), Err(result), "{call:?}");
+        }
+    }
+
+    #[test]
+    fn a_read_only_member_is_promoted_or_removed_and_one_change_is_made_at_a_time() {
+        assert_eq!(
+            judge(&members(), &call(&[], &[4])).map(|next| (next.read_only, next.change.is_empty())),
+            Ok((vec![], true))
+        );
+        let open = judge(&members(), &call(&[4], &[3])).unwrap();
+        assert_eq!((&open.read_only, &open.change.add), (&vec![], &nodes(&[4])));
+        assert_eq!(judge(&open, &MembersCall { after: open.last, ..call(&[6], &[2]) }), Err(MembersResult::Busy));
+        let cancelled = judge(&open, &MembersCall { after: open.last, cancel: true, ..call(&[], &[]) }).unwrap();
+        assert_eq!((cancelled.change, cancelled.voters), (MemberChange::default(), members().voters));
+    }
+
+    #[test]
+    fn g38_an_order_for_earlier_members_is_refused_even_after_a_mere_removal() {
+        let ordered = judge(&members(), &MembersCall { even: true, ..call(&[], &[3]) }).unwrap();
+        let late = MembersCall { after: ordered.last, even: true, ..call(&[6], &[]) };
+        assert_eq!(judge(&ordered.retire(NodeId(3)), &late), Err(MembersResult::Outdated));
+    }
+}

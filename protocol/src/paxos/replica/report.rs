@@ -1,0 +1,70 @@
+//! Reports the applied members to the leader and to the node's cluster map, once they are on disk.
+//!
+//! Replicas are deleted because of these reports. So a report must stay true after a loss of power (hazard G36).
+
+use crate::ids::{ReplicaId, Slot};
+use crate::ledger::Ledger;
+use crate::model::Members;
+use crate::placement::cluster::{GroupFact, GroupStage};
+use crate::planted::{Bug, planted};
+use crate::role::{Effect, Event};
+use crate::wal::record::Record;
+
+use super::acceptor::Acceptor;
+use super::common::Context;
+
+/// What a replica has reported, and what it will.
+#[derive(Clone, Debug, Default)]
+pub(super) struct MembersReport {
+    version: ReplicaId,
+    // The next report, which is due when the disk has this chosen length.
+    next: Option<(Slot, GroupFact)>,
+    is_closed: bool,
+}
+
+impl MembersReport {
+    /// The version of the last members that a restart would find.
+    pub(super) fn version(&self) -> ReplicaId {
+        self.version
+    }
+
+    /// Handles new members, which the first `applied` entries lead to.
+    pub(super) fn on_members(
+        &mut self,
+        members: &Members,
+        applied: Slot,
+        acceptor: &mut Acceptor,
+        cx: &mut Context<'_>,
+    ) {
+        let config = &cx.common.config;
+        if cx.common.me.is_none() && members.voter(config.node).is_some() {
+            let why = match cx.common.membership.is_vacant(config.node) {
+                true => "this replica is an old copy, or was: the group goes on without it",
+                false => "this replica is not the one that the group admitted",
+            };
+            cx.effects.note(Event::NotMember, why.to_owned());
+        }
+        self.prepare(members, applied, acceptor, cx);
+    }
+
+    fn prepare(&mut self, members: &Members, applied: Slot, acceptor: &mut Acceptor, cx: &mut Context<'_>) {
+        let config = &cx.common.config;
+        let stage = if self.is_closed { GroupStage::Closed } else { GroupStage::Open };
+        self.next =
+            Some((applied, GroupFact { stage, ..GroupFact::of(config.group, config.founders.clone(), members) }));
+        acceptor.persist(vec![Record::Chosen(acceptor.log().chosen())], cx.effects);
+    }
+
+    /// Makes the report that is due. The end of the group is reported in the same way.
+    pub(super) fn go_on(&mut self, ledger: &Ledger, acceptor: &mut Acceptor, cx: &mut Context<'_>) {
+        if let Some(members) = ledger.view().members().filter(|_| ledger.is_closed() && !self.is_closed) {
+            self.is_closed = true;
+            self.prepare(members, ledger.applied(), acceptor, cx);
+        }
+        let written = planted!(Bug::ReportedBeforeDisk => ledger.applied(), else acceptor.written_chosen());
+        if let Some((_, fact)) = self.next.take_if(|(applied, _)| *applied <= written) {
+            self.version = fact.version;
+            cx.effects.push(Effect::Group(fact));
+        }
+    }
+}
