@@ -1,5 +1,6 @@
 //! Reads of all groups, which must notice shards that move meanwhile.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::{Client, Inner, Status, single};
 const WALKS: u32 = 16;
 
 impl Client {
-    /// The shard map with every move that had ended before this call. Asks the leaders of all groups.
+    /// The shard map with every move that had ended before this call. Asks the leaders of all groups that have shards.
     ///
     /// # Errors
     /// `Unavailable` or `Unknown` if a group does not respond in time.
@@ -71,10 +72,19 @@ async fn await_arrivals(inner: &Inner, map: &ShardMap, until: Option<Instant>) -
     failed.map_or(Ok(()), Err)
 }
 
-/// Learns the moves of every group from its leader. Returns the epoch of the resulting map.
+/// Learns the moves of every shard from the leader of its owner, and of each later owner. Returns the epoch of the resulting map.
 async fn learn_all(inner: &Inner, until: Option<Instant>) -> Result<Epoch, Status> {
-    let groups: Vec<GroupId> = inner.router.map().0.groups.iter().map(|nodes| nodes.group).collect();
-    let learned = join_all(groups.into_iter().map(|group| learn(inner, group, until))).await;
-    learned.into_iter().collect::<Result<(), Status>>()?;
-    Ok(inner.router.map().1.epoch)
+    let mut asked = BTreeSet::new();
+    loop {
+        let (map, seen) = inner.router.map();
+        let owners = map.map.owners.iter().copied();
+        // A closed group has passed the shard on.
+        let next: BTreeSet<GroupId> = owners.filter(|it| !asked.contains(it) || map.closed.contains(it)).collect();
+        if next.is_empty() {
+            return Ok(seen.epoch);
+        }
+        let learned = join_all(next.iter().map(|group| learn(inner, *group, until))).await;
+        learned.into_iter().collect::<Result<(), Status>>()?;
+        asked.extend(next);
+    }
 }

@@ -12,7 +12,9 @@ use tokio::time::Instant;
 
 use crate::all_groups::between_moves;
 use crate::batch::join_all;
-use crate::{Client, Inner, Status, single, transaction};
+use crate::position::learn;
+use crate::request::within;
+use crate::{Client, Inner, Status, maps, single, transaction};
 
 /// The reason why there is no result.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
@@ -116,8 +118,14 @@ async fn find(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<V
 
 /// The records of an id, and whether every group has responded.
 async fn find_once(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<(Vec<Recorded>, bool), Status> {
-    let groups: Vec<GroupId> = inner.router.map().0.groups.iter().map(|nodes| nodes.group).collect();
-    let answers = join_all(groups.into_iter().map(|group| find_in(inner, group, id, until))).await;
+    let answers = loop {
+        let groups = maps::groups(&inner.router.map().0);
+        let answers = join_all(groups.iter().map(|group| find_in(inner, *group, id, until))).await;
+        // The id may be in a group that this client did not know, or have left one that has closed meanwhile.
+        if maps::groups(&inner.router.map().0) == groups || answers.iter().any(Result::is_err) {
+            break answers;
+        }
+    };
     let (mut found, mut silent) = (Vec::new(), None);
     for answer in answers {
         match answer {
@@ -131,6 +139,7 @@ async fn find_once(inner: &Inner, id: TransferId, until: Option<Instant>) -> Res
     }
 }
 
+/// The records of an id in one group. Also learns to which groups it has given shards.
 async fn find_in(
     inner: &Inner,
     group: GroupId,
@@ -145,10 +154,15 @@ async fn find_in(
         let ListedRows::Recorded(rows) = page.rows else { return Err(Status::Unknown) };
         found.extend(rows);
         if page.next.is_none() {
-            return Ok(found);
+            break;
         }
         list.from = page.next;
     }
+    match inner.router.next(group, |_| false) {
+        Some(leader) if within(until, inner.router.learn_from(leader)).await == Some(true) => {}
+        _ => learn(inner, group, until).await?,
+    }
+    Ok(found)
 }
 
 /// Merges the records of several groups, because a transfer between two groups has a record in both, and a move

@@ -5,7 +5,8 @@
 //! group's position; after a write across groups, the session asks each group for it. Level `all` is met when every
 //! replica of every group involved has the data.
 //!
-//! Reads at the levels `session` and `any` use the replicas of a group in turn: first those named as endpoints, if
+//! Reads at the levels `session` and `any` use the replicas of a group in turn, including read-only members, but no
+//! witnesses: first those named as endpoints, if
 //! these are not all nodes, then the others in random order. If a replica lags or is slow, the next one is asked, too.
 //! If no replica can serve a session, its leader does.
 //!
@@ -364,7 +365,7 @@ impl Session {
         everywhere: bool,
         until: Option<Instant>,
     ) -> Option<BTreeMap<GroupId, Slot>> {
-        let inner = self.inner();
+        let (inner, mut follower) = (self.inner(), Follower::new());
         loop {
             let (map, seen) = inner.router.map();
             let groups = owners(&map.map, shards);
@@ -383,8 +384,7 @@ impl Session {
             match join_all(asked).await.into_iter().collect() {
                 Ok(_) if everywhere && owners(&inner.router.map().0.map, shards) != groups => {}
                 Ok(slots) => return Some(slots),
-                Err(Miss::Moved(_)) if inner.router.map().1.epoch != seen.epoch => {}
-                Err(_) => return None,
+                Err(miss) => follower.after(inner, seen, miss, until).await.ok()?,
             }
         }
     }

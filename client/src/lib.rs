@@ -60,14 +60,19 @@
 //! Requests follow a shard to its new group, also if the old one is down. Ids, pending transfers, session tokens and the
 //! cursors of an account's lists stay valid. Only a read of all groups has to notice moves: see [`Client::between_moves`].
 //!
+//! # Clusters that change
+//!
+//! The client follows new nodes, new members, and groups that are founded or closed. It refreshes its map whenever a response
+//! or a silence suggests a change, and every five seconds. So it keeps working after all its endpoints are gone.
+//!
 //! # Histories
 //!
 //! A [`Recorder`] writes the requests and responses of a [`Client::recorded`] handle to a file, for checkers.
 //!
 //! # Runtime
 //!
-//! The client needs a tokio runtime of either kind, with time and I/O enabled. Its connections are tasks of the runtime
-//! in which a request first needed them, so use a client in one runtime only. Dropping the last clone closes them.
+//! The client needs a tokio runtime of either kind, with time and I/O enabled. Its connections are tasks of that
+//! runtime, so use a client only in the one in which it has connected. Dropping the last clone closes them.
 //!
 //! # Limits
 //!
@@ -90,6 +95,7 @@ mod id;
 mod identity;
 mod level;
 mod link;
+mod maps;
 mod moves;
 mod operators;
 mod position;
@@ -111,6 +117,7 @@ use std::time::Duration;
 use drachma_protocol::message::client::{Call, CancelCall, MapCall, ReadCall, Response};
 use drachma_protocol::message::hello::Hello;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
 
 pub use crate::chain::Linked;
 
@@ -255,7 +262,9 @@ pub struct Client {
 
 /// State shared by all clones.
 struct Inner {
-    router: Router,
+    router: Arc<Router>,
+    // Keeps the router's map fresh.
+    _refreshing: AbortOnDropHandle<()>,
     sessions: Sessions,
     transfers: Batcher<Transfer>,
     transactions: Batcher<Small>,
@@ -365,8 +374,9 @@ impl Client {
         let Some((map, hello, awake)) = found else { return Err(last) };
         let named = map.nodes.iter().filter(|known| options.endpoints.contains(&known.address)).map(|known| known.node);
         let near: BTreeSet<NodeId> = named.collect();
-        let router = Router::new(map, Dialer { hello, ..dialer }, awake);
+        let router = Arc::new(Router::new(map, Dialer { hello, ..dialer }, awake, &options.endpoints));
         let inner = Inner {
+            _refreshing: AbortOnDropHandle::new(tokio::spawn(Arc::clone(&router).keep_fresh())),
             router,
             sessions: Sessions::new(),
             transfers: Batcher::default(),
@@ -396,7 +406,7 @@ impl Client {
         self.inner.router.map().0.groups.iter().find_map(|group| self.inner.router.refusal(group.group))
     }
 
-    /// The shard map of this client. It may lack recent moves: see [`Client::current_map`].
+    /// The shard map of this client. It may lack recent changes: see [`Client::current_map`] and [`Client::refresh_map`].
     pub fn map(&self) -> MapDone {
         MapDone::clone(&self.inner.router.map().0)
     }
@@ -514,7 +524,8 @@ impl Client {
     /// Reads a page of a list of one group, linearizably. Waits while the account has transactions in doubt.
     ///
     /// An account's list is read from the group that owns the account now, whatever `group` is, and its cursors survive
-    /// moves. Lists by code or user data cover the shards that `group` has at each page: see [`Client::between_moves`].
+    /// moves. Lists by code or user data cover the shards that `group` has at each page, so none if it is closed: see
+    /// [`Client::between_moves`].
     ///
     /// # Errors
     /// `Denied`, `Unavailable` or `Unknown`; `Rejected` with `no_such_account`, or with `no_history` for the balances of an

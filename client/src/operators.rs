@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use drachma_protocol::ids::{Ballot, GroupId, NodeId};
-use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::client::{Call, MapDone, Request, Response, Why};
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::Grant;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::quorum::Quorum;
 use drachma_protocol::wire::codec::Nothing;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use crate::backoff::Backoff;
 use crate::connection::SendError;
 use crate::link::Link;
 use crate::race::{first, race};
@@ -21,6 +22,22 @@ use crate::{Client, ClientError};
 const GRACE: Duration = Duration::from_millis(500);
 
 impl Client {
+    /// Asks all known nodes for their maps, and returns what they know together: nodes, groups, members and owners. A node
+    /// that hangs delays the result by half a second. Requests do not need this, because the client follows changes by itself.
+    ///
+    /// # Errors
+    /// If no node responds within `timeout`.
+    pub async fn refresh_map(&self, timeout: Duration) -> Result<MapDone, ClientError> {
+        let asked = async {
+            let mut backoff = Backoff::of_requests();
+            while !self.inner.router.learn_from_all().await {
+                sleep(backoff.pause()).await;
+            }
+        };
+        let late = |_| ClientError::Unreachable("timed out waiting for the cluster map".to_owned());
+        self::timeout(timeout, asked).await.map(|()| self.map()).map_err(late)
+    }
+
     /// Sends an operator's request to one node, once, over a separate connection. [`GroupId::NONE`]
     /// is the node itself.
     ///
@@ -34,7 +51,12 @@ impl Client {
         timeout: Duration,
     ) -> Result<OperatorAnswer, ClientError> {
         let unknown = || ClientError::Protocol(format!("the cluster has no node {node}"));
-        let link = self.inner.router.operator_link(node).ok_or_else(unknown)?;
+        let router = &self.inner.router;
+        if router.link(node).is_none() {
+            // It may have joined a moment ago.
+            let _ = self::timeout(timeout, router.learn_from_all()).await;
+        }
+        let link = router.operator_link(node).ok_or_else(unknown)?;
         let request = Request { group, call: Call::Operator(call) };
         match self::timeout(timeout, ask(&link, node, &request)).await.map_err(|_| silent(node))?? {
             Response::Operator(answer) => Ok(answer),
@@ -123,7 +145,23 @@ impl Client {
     /// The serving leader of a group, with its status; `None` if no node reports to be that within `timeout`. Does not
     /// wait for hanging nodes once a majority knows of no later leader.
     pub async fn leader(&self, group: GroupId, timeout: Duration) -> Option<(NodeId, LeaderStatus)> {
-        let nodes = self.inner.router.nodes(group);
+        let (router, until) = (&self.inner.router, Instant::now() + timeout);
+        let voters = router.voters(group);
+        if let Some(found) = self.leader_among(voters.clone(), group, timeout).await {
+            return Some(found);
+        }
+        // The group may be new, or have other members.
+        timeout_at(until, router.look(group)).await.ok()?;
+        let now = Some(router.voters(group)).filter(|now| *now != voters)?;
+        self.leader_among(now, group, until.saturating_duration_since(Instant::now())).await
+    }
+
+    async fn leader_among(
+        &self,
+        nodes: Vec<NodeId>,
+        group: GroupId,
+        timeout: Duration,
+    ) -> Option<(NodeId, LeaderStatus)> {
         let quorum = Quorum::new(nodes.len().max(1));
         let ask = |node| async move {
             let call = OperatorCall::LeaderStatus(NoArguments {});

@@ -8,14 +8,15 @@ use drachma_protocol::message::level::{PositionCall, PositionDone};
 use drachma_protocol::time::Span;
 use tokio::time::Instant;
 
-use crate::backoff::Backoff;
-use crate::moves::Miss;
+use crate::maps;
+use crate::moves::{Follower, Miss};
 use crate::request::{AttemptResult, RetryLoop, within};
-use crate::single::{pause, wrong_answer};
+use crate::single::wrong_answer;
 use crate::{Inner, Status};
 
 /// Gets the position of a group, which includes everything acknowledged before, and the leader that has reported it. With
-/// the epoch of the map by which the group was chosen, it ends if the group is down and has lost a shard since.
+/// the epoch of the map by which the group was chosen, it ends if the group is down and has lost a shard since. It ends in
+/// any case if the group is closed.
 pub(crate) async fn position(
     inner: &Inner,
     group: GroupId,
@@ -43,14 +44,18 @@ pub(crate) async fn position(
 
 /// Learns every move from or to a group that had ended before this call.
 pub(crate) async fn learn(inner: &Inner, group: GroupId, until: Option<Instant>) -> Result<(), Status> {
-    let mut backoff = Backoff::of_requests();
+    let mut follower = Follower::new();
     loop {
+        let (map, seen) = inner.router.map();
+        if maps::is_gone(&map, group) {
+            return Ok(());
+        }
         match position(inner, group, false, None, until).await {
             Ok((_, Some(leader))) if within(until, inner.router.learn_from(leader)).await == Some(true) => {
                 return Ok(());
             }
             Err(Miss::Over(status)) => return Err(status),
-            _ => pause(&mut backoff, until).await,
+            _ => follower.follow(inner, seen, None, until).await,
         }
     }
 }

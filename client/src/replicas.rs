@@ -30,7 +30,7 @@ pub(crate) struct ReplicaAnswer {
 
 /// The nodes of a group, in the order in which a read tries them.
 fn in_turn(inner: &Inner, group: GroupId) -> Vec<NodeId> {
-    let mut nodes = inner.router.nodes(group);
+    let mut nodes = inner.router.readers(group);
     let turn = usize::try_from(random() % nodes.len().max(1) as u64).unwrap_or(0);
     nodes.rotate_left(turn);
     nodes.sort_by_key(|node| !inner.near.contains(node));
@@ -79,7 +79,7 @@ pub(crate) async fn any(
         if inner.router.may_look() {
             within(until, inner.router.look(group)).await;
         }
-        if inner.router.has_lost(&BTreeSet::from([group]), epoch) {
+        if inner.router.has_lost(&BTreeSet::from([group]), epoch) || inner.router.is_closed(group) {
             return Err(Miss::Moved(None));
         }
         pause(&mut backoff, until).await;
@@ -96,7 +96,7 @@ fn told(done: ReplicaReadDone, count: usize) -> Result<ReplicaAnswer, Status> {
     Ok(ReplicaAnswer { replies: found.into_iter().map(|found| found.reply).collect(), slot, age })
 }
 
-/// The responses of all replicas of a group; `None` for those that have not applied enough in time.
+/// The responses of all voters of a group that have its state; `None` for those that have not applied enough in time.
 pub(crate) async fn every(
     inner: &Inner,
     group: GroupId,
@@ -105,6 +105,9 @@ pub(crate) async fn every(
     until: Option<Instant>,
 ) -> Result<Vec<Option<ReplicaReadDone>>, Miss> {
     let nodes = inner.router.nodes(group);
+    if nodes.is_empty() {
+        return Err(Miss::Moved(None));
+    }
     join_all(nodes.into_iter().map(|node| one(inner, (group, node), operations, after, until)))
         .await
         .into_iter()
@@ -125,7 +128,14 @@ async fn one(
             Some(Response::Refused(refused)) if refused.why == Why::Moved => return Err(Miss::Moved(Some(at.1))),
             Some(Response::Refused(refused)) if matches!(refused.why, Why::Malformed | Why::Denied) => return Ok(None),
             _ if until.is_some_and(|until| until <= Instant::now()) => return Ok(None),
-            _ => pause(&mut backoff, until).await,
+            // It was replaced, so the read begins again with the new members.
+            _ if !inner.router.nodes(at.0).contains(&at.1) => return Err(Miss::Moved(None)),
+            answer => {
+                if answer.is_none() && inner.router.may_look() {
+                    inner.router.doubt(None);
+                }
+                pause(&mut backoff, until).await;
+            }
         }
     }
 }
@@ -167,6 +177,9 @@ async fn ask(
     match answer.ok().flatten() {
         Some(answer) => {
             inner.router.heard(node);
+            if matches!(&answer, Response::Refused(refused) if refused.why == Why::WrongNode) {
+                inner.router.doubt(Some(node));
+            }
             Some(answer)
         }
         None => {

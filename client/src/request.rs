@@ -14,7 +14,8 @@
 //! The cost: while a request waits and its node is silent, the group's other nodes, which usually refuse it, are asked
 //! in rounds, with pauses that grow to a second. Within the first half second this is limited by the client's budget.
 //!
-//! After a round without a response, another group is asked for its shard map, because the data may have moved.
+//! After a round without a response, another node is asked for its map, because the data may have moved, or the group may have
+//! other members.
 
 use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};
@@ -239,13 +240,14 @@ impl<'a> RetryLoop<'a> {
     }
 
     /// Lets the request end with `Moved` if it gets no response, and one of its groups has lost a shard since the map with
-    /// this epoch.
+    /// this epoch. A request to a closed group ends so in any case.
     pub(crate) fn routed_by(self, epoch: Epoch) -> RetryLoop<'a> {
         RetryLoop { routed: Some(epoch), ..self }
     }
 
     fn has_moved(&self) -> bool {
-        self.is_stuck && self.routed.is_some_and(|epoch| self.router.has_lost(&self.needed, epoch))
+        let has_lost = |epoch| self.router.has_lost(&self.needed, epoch);
+        self.is_stuck && (self.routed.is_some_and(has_lost) || self.router.is_closed(self.group))
     }
 
     /// Limits copies, because the request is large: the other nodes are asked only after [`PATIENCE`].
@@ -418,8 +420,8 @@ impl<'a> RetryLoop<'a> {
 
     fn send(&mut self, call: &(impl Fn(Span) -> Call + Sync)) {
         let Some(node) = self.next() else { return self.rest(Duration::ZERO) };
-        let Some(link) = self.router.link(node) else { return self.rest(Duration::ZERO) };
         self.asked.push(node);
+        let Some(link) = self.router.link(node) else { return self.failed(self.tries, None) };
         let request = Request { group: self.group, call: call(self.remaining()) };
         let for_leader = !matches!(request.call, Call::Lookup(_));
         let begun = Instant::now();
@@ -450,6 +452,9 @@ impl<'a> RetryLoop<'a> {
             Why::NotLeader | Why::NoQuorum | Why::WrongNode | Why::Lagging => {
                 let no_quorum = refused.why == Why::NoQuorum;
                 self.router.redirect(self.group, ended.node, refused.leader, no_quorum);
+                if refused.why == Why::WrongNode {
+                    self.router.doubt(Some(ended.node));
+                }
                 self.failed(ended.number, wish.filter(|wish| !wish.is_zero()));
                 None
             }
@@ -482,7 +487,7 @@ impl<'a> RetryLoop<'a> {
     fn rest(&mut self, wish: Duration) {
         // A node that asks for a pause serves the group.
         self.is_stuck = wish.is_zero();
-        if self.is_stuck && self.routed.is_some() && self.looking.is_none() && self.router.may_look() {
+        if self.is_stuck && self.looking.is_none() && self.router.may_look() {
             self.looking = Some(Box::pin(self.router.look(self.group)));
         }
         self.asked.clear();

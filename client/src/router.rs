@@ -8,19 +8,26 @@ use drachma_protocol::ids::{ClusterId, Epoch, GroupId, NodeId};
 use drachma_protocol::message::client::{Call, MapCall, MapDone, Request, Response};
 use drachma_protocol::message::hello::{Caller, Hello};
 use drachma_protocol::placement::routes::Routes;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::backoff::random;
+use crate::batch::join_all;
 use crate::connection::ConnectionError;
 use crate::dial::Dialer;
 use crate::hedge::Hedging;
 use crate::link::Link;
+use crate::maps;
 use crate::race::race;
 
 /// Timeout for getting the shard map from a node.
 const MAP_TIMEOUT: Duration = Duration::from_millis(500);
 /// Minimum interval at which a client looks for moves because a group does not respond.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Interval at which the map is refreshed in any case, so that an idle client still knows some nodes when it needs them.
+const REFRESH_EVERY: Duration = Duration::from_secs(5);
+/// Minimum pause between two refreshes in the background.
+const REFRESH_PAUSE: Duration = Duration::from_millis(25);
 
 /// The version of the map by which a request was routed.
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +42,10 @@ pub(crate) struct Router {
     pub(crate) dialer: Dialer,
     // Counts the refreshes. Locked during one, so that several requests that get `Moved` cause only one.
     refreshed: tokio::sync::Mutex<u64>,
+    // Signals that the map seems outdated.
+    doubted: Notify,
+    // The endpoints that are not addresses in the first map. They may lead to other nodes by now.
+    endpoints: Vec<Arc<Link>>,
 }
 
 struct State {
@@ -51,11 +62,13 @@ struct State {
     // For each group, the epoch of the first map without the shard that it lost last.
     losses: BTreeMap<GroupId, Epoch>,
     next_look: Instant,
+    // The node whose response has last suggested that the map is outdated.
+    knows_more: Option<NodeId>,
 }
 
 impl State {
     fn links_of<'a>(&self, groups: impl Iterator<Item = &'a GroupId>) -> Vec<Arc<Link>> {
-        let nodes: BTreeSet<NodeId> = groups.flat_map(|group| self.routes.nodes(*group)).copied().collect();
+        let nodes: BTreeSet<NodeId> = groups.flat_map(|group| self.routes.voters(*group)).collect();
         nodes.iter().filter_map(|node| self.links.get(node).cloned()).collect()
     }
 
@@ -74,9 +87,15 @@ impl State {
 impl Router {
     /// A router for a valid `map`. `dialer` knows the cluster. `awake` has just responded, so it is tried first in
     /// its groups.
-    pub(crate) fn new(map: MapDone, dialer: Dialer, awake: NodeId) -> Router {
-        let mut routes = routes(&map);
-        map.groups.iter().for_each(|group| routes.confirm(group.group, awake));
+    pub(crate) fn new(map: MapDone, dialer: Dialer, awake: NodeId, endpoints: &[String]) -> Router {
+        let mut routes = Routes::new([]);
+        for group in &map.groups {
+            routes.set(group.group, &group.nodes, &group.witnesses);
+            routes.confirm(group.group, awake);
+        }
+        let others = endpoints.iter().filter(|endpoint| map.nodes.iter().all(|known| known.address != **endpoint));
+        let link = |endpoint: &String| Arc::new(Link::new(endpoint.clone(), dialer.clone(), None, Box::new(|_| {})));
+        let endpoints = others.map(link).collect();
         let state = State {
             routes,
             map: Arc::new(map),
@@ -88,9 +107,11 @@ impl Router {
             refreshes: 0,
             losses: BTreeMap::new(),
             next_look: Instant::now(),
+            knows_more: None,
         };
-        let router = Router { state: Arc::new(Mutex::new(state)), dialer, refreshed: tokio::sync::Mutex::new(0) };
-        router.lay_links();
+        let (refreshed, doubted) = (tokio::sync::Mutex::new(0), Notify::new());
+        let router = Router { state: Arc::new(Mutex::new(state)), dialer, refreshed, doubted, endpoints };
+        router.lay_links(&mut router.state());
         router
     }
 
@@ -109,6 +130,11 @@ impl Router {
     pub(crate) fn has_lost(&self, groups: &BTreeSet<GroupId>, since: Epoch) -> bool {
         let state = self.state();
         groups.iter().any(|group| state.losses.get(group).is_some_and(|lost| *lost > since))
+    }
+
+    /// Whether a group is known to be closed.
+    pub(crate) fn is_closed(&self, group: GroupId) -> bool {
+        self.state().map.closed.contains(&group)
     }
 
     /// The next node to try for `group`, except for those that are `excluded`: the probable leader, then the others in
@@ -152,8 +178,21 @@ impl Router {
         self.dialer.hello.cluster.expect("the Hello contains the cluster")
     }
 
+    /// The voters of a group that have its state.
     pub(crate) fn nodes(&self, group: GroupId) -> Vec<NodeId> {
         self.state().routes.nodes(group).to_vec()
+    }
+
+    /// The voters of a group, including witnesses.
+    pub(crate) fn voters(&self, group: GroupId) -> Vec<NodeId> {
+        self.state().routes.voters(group).collect()
+    }
+
+    /// The nodes that serve reads from any replica: the voters that have the state, and the read-only members.
+    pub(crate) fn readers(&self, group: GroupId) -> Vec<NodeId> {
+        let state = self.state();
+        let read_only = state.map.groups.iter().filter(|it| it.group == group).flat_map(|it| &it.read_only);
+        state.routes.nodes(group).iter().chain(read_only).copied().collect()
     }
 
     /// The link to a node of the cluster.
@@ -198,7 +237,36 @@ impl Router {
 
     /// Records that `node` does not serve `group`, and that `leader` may.
     pub(crate) fn redirect(&self, group: GroupId, node: NodeId, leader: Option<NodeId>, no_quorum: bool) {
-        self.state().routes.redirect(group, node, leader, no_quorum);
+        let mut state = self.state();
+        state.routes.redirect(group, node, leader, no_quorum);
+        let is_unknown = leader.is_some_and(|leader| !state.routes.nodes(group).contains(&leader));
+        drop(state);
+        if is_unknown {
+            self.doubt(Some(node));
+        }
+    }
+
+    /// Has the map refreshed in the background, from `node` if possible, because it seems outdated.
+    pub(crate) fn doubt(&self, node: Option<NodeId>) {
+        self.state().knows_more = node;
+        self.doubted.notify_one();
+    }
+
+    /// Refreshes the map when it is [doubted](Router::doubt), and at intervals. Never returns.
+    pub(crate) async fn keep_fresh(self: Arc<Router>) {
+        loop {
+            let is_doubted = timeout(REFRESH_EVERY, self.doubted.notified()).await.is_ok();
+            let mut nodes = self.in_turn();
+            {
+                let mut state = self.state();
+                let first = state.knows_more.take();
+                // A routine refresh is not worth a new connection.
+                let is_open = |node: &NodeId| state.links.get(node).is_some_and(|link| link.open().is_some());
+                nodes.sort_by_key(|node| if is_doubted { Some(*node) != first } else { !is_open(node) });
+            }
+            self.learn_from_any(nodes).await;
+            sleep(REFRESH_PAUSE).await;
+        }
     }
 
     /// Records that `node` is overloaded for `group`, which counts as a response.
@@ -264,17 +332,17 @@ impl Router {
         self.state().refreshes = *refreshed;
     }
 
-    /// Whether it is time to [look](Router::look) for moves again. The caller then does so for all requests.
+    /// Whether it is time to [look](Router::look) for changes again. The caller then does so for all requests.
     pub(crate) fn may_look(&self) -> bool {
         let (mut state, now) = (self.state(), Instant::now());
-        let is_due = state.next_look <= now && state.map.groups.len() > 1;
+        let is_due = state.next_look <= now;
         if is_due {
             state.next_look = now + LOOK_EVERY;
         }
         is_due
     }
 
-    /// Asks another group whether shards have left one that does not respond.
+    /// Asks whether a group that does not respond has lost shards, or has other members. Its own nodes are asked last.
     pub(crate) async fn look(&self, silent: GroupId) {
         let (mut nodes, members) = (self.in_turn(), self.nodes(silent));
         nodes.sort_by_key(|node| members.contains(node));
@@ -291,54 +359,68 @@ impl Router {
     }
 
     async fn learn_from_any(&self, nodes: Vec<NodeId>) {
-        let asked = nodes.into_iter().map(|node| async move { self.learn_from(node).await.then_some(()) });
+        let links = nodes.into_iter().filter_map(|node| self.link(node)).chain(self.endpoints.iter().cloned());
+        let asked = links.map(|link| async move { self.learn_at(&link).await.then_some(()) });
         race(asked.collect(), self.hedge_delay()).await;
+    }
+
+    /// Merges the maps of all nodes into this one. Returns whether any has responded.
+    pub(crate) async fn learn_from_all(&self) -> bool {
+        let links: Vec<Arc<Link>> = self.state().links.values().cloned().collect();
+        let ask = |link: Arc<Link>| async move { self.learn_at(&link).await };
+        join_all(links.into_iter().map(ask)).await.contains(&true)
+            || join_all(self.endpoints.iter().cloned().map(ask)).await.contains(&true)
     }
 
     /// Merges the map of a node into this one. Returns whether the node has responded.
     pub(crate) async fn learn_from(&self, node: NodeId) -> bool {
         let Some(link) = self.link(node) else { return false };
-        let asked = ask_map(&link, self.map().1.epoch, Instant::now() + MAP_TIMEOUT).await;
-        asked.inspect_err(|trouble| tracing::debug!(%node, ?trouble, "no map")).map(|other| self.merge(other)).is_ok()
+        self.learn_at(&link).await
     }
 
-    /// Takes the owners with a greater term from another map. No map replaces this one as a whole, because each may know
-    /// moves that the other does not (hazard G42).
+    async fn learn_at(&self, link: &Link) -> bool {
+        let asked = ask_map(link, self.map().1.epoch, Instant::now() + MAP_TIMEOUT).await;
+        asked.inspect_err(|trouble| tracing::debug!(?trouble, "no map")).map(|other| self.merge(other)).is_ok()
+    }
+
+    /// Takes in what is newer in another map.
     fn merge(&self, other: MapDone) {
         let mut state = self.state();
         let old = Arc::clone(&state.map);
-        let mut map = old.map.clone();
-        if other.map.layout != map.layout || !map.learn(other.map.moved()) {
+        if other == *old || other.map.layout != old.map.layout {
             return;
         }
-        let merged = MapDone { map, ..other };
-        if sound(&merged).is_err() {
+        let merged = maps::merged(&old, other, |node| state.is_last(node));
+        if merged == *old || maps::check(&merged).is_err() {
             return;
         }
-        tracing::debug!(epoch = %merged.map.epoch, "shards have moved");
+        tracing::debug!(epoch = %merged.map.epoch, "the map has changed");
         let owners = old.map.owners.iter().zip(&merged.map.owners);
         state
             .losses
             .extend(owners.filter(|(before, now)| before != now).map(|(before, _)| (*before, merged.map.epoch)));
-        if merged.groups != old.groups {
-            state.routes = routes(&merged);
-        }
+        merged.groups.iter().for_each(|group| state.routes.set(group.group, &group.nodes, &group.witnesses));
+        merged.closed.iter().for_each(|group| state.routes.remove(*group));
         state.map = Arc::new(merged);
-        drop(state);
-        self.lay_links();
+        self.lay_links(&mut state);
     }
 
     /// Creates a link for each node of the map. Keeps those whose address has not changed.
-    fn lay_links(&self) {
-        let mut state = self.state();
+    fn lay_links(&self, state: &mut State) {
         let map = Arc::clone(&state.map);
         let mut old = std::mem::take(&mut state.links);
         for known in &map.nodes {
             let kept = old.remove(&known.node).filter(|link| link.address() == known.address);
-            let link = kept.unwrap_or_else(|| self.new_link(known.node, known.address.clone()));
+            let link = kept.unwrap_or_else(|| {
+                state.routes.link(known.node, true);
+                state.silent.remove(&known.node);
+                self.new_link(known.node, known.address.clone())
+            });
             state.links.insert(known.node, link);
         }
-        let State { links, operator_links, .. } = &mut *state;
+        let State { links, operator_links, routes, .. } = state;
+        let voters = map.groups.iter().flat_map(|group| &group.nodes);
+        voters.filter(|node| !links.contains_key(node)).for_each(|node| routes.link(*node, false));
         operator_links.retain(|node, link| links.get(node).is_some_and(|new| new.address() == link.address()));
     }
 
@@ -352,10 +434,6 @@ impl Router {
         };
         Arc::new(Link::new(address, self.dialer.clone(), Some(node), Box::new(on_change)))
     }
-}
-
-fn routes(map: &MapDone) -> Routes {
-    Routes::new(map.groups.iter().map(|group| (group.group, group.nodes.clone())))
 }
 
 /// Gets the shard map of a node.
@@ -376,7 +454,8 @@ pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<(MapDone, He
     let answer = pipe.send(&request).await.map_err(|_| lost())?.await;
     match answer.ok_or_else(lost)? {
         Response::Map(map) => {
-            sound(&map).map_err(|what| ConnectionError::Protocol(format!("{address}: invalid shard map: {what}")))?;
+            maps::check(&map)
+                .map_err(|what| ConnectionError::Protocol(format!("{address}: invalid shard map: {what}")))?;
             let hello = Hello { cluster: Some(welcome.cluster), ..hello() };
             Ok((map, hello, welcome.node))
         }
@@ -394,48 +473,17 @@ pub(crate) fn hello() -> Hello {
     Hello { lowest, highest, cluster: None, caller: Caller::Client, node: None, directory: None }
 }
 
-/// Checks the invariants on which this module relies. Invalid maps are ignored.
-fn sound(map: &MapDone) -> Result<(), &'static str> {
-    map.map.check()?;
-    let nodes: BTreeSet<NodeId> = map.nodes.iter().map(|known| known.node).collect();
-    let groups: BTreeSet<GroupId> = map.groups.iter().map(|known| known.group).collect();
-    if map.groups.iter().any(|group| group.nodes.is_empty() || !group.nodes.iter().all(|node| nodes.contains(node))) {
-        return Err("a group has no nodes, or unknown ones");
-    }
-    if !map.map.owners.iter().all(|owner| groups.contains(owner)) {
-        return Err("a shard belongs to an unknown group");
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::ids::{AccountId, ShardId, Term};
-    use drachma_protocol::message::client::{GroupNodes, NodeAddress};
-    use drachma_protocol::placement::layout::{AccountRange, Layout};
-    use drachma_protocol::placement::map::{Ownership, ShardMap};
+    use drachma_protocol::ids::{ShardId, Term};
+    use drachma_protocol::placement::map::Ownership;
 
     use super::*;
 
-    fn map() -> MapDone {
-        let range = AccountRange { first: AccountId(1), last: AccountId(9) };
-        MapDone {
-            map: ShardMap::new(Layout::Range(vec![range]), vec![GroupId(1)]),
-            groups: vec![GroupNodes { group: GroupId(1), nodes: vec![NodeId(1)], ..GroupNodes::default() }],
-            closed: Vec::new(),
-            removed: Vec::new(),
-            nodes: vec![NodeAddress { node: NodeId(1), address: "127.0.0.1:1".to_owned() }],
-            name: "test".to_owned(),
-        }
-    }
-
     #[tokio::test]
     async fn g42_maps_with_the_same_epoch_are_merged_and_an_older_one_changes_nothing() {
-        let groups = [1, 2]
-            .map(|group| GroupNodes { group: GroupId(group), nodes: vec![NodeId(1)], ..GroupNodes::default() })
-            .to_vec();
-        let first = MapDone { map: ShardMap::new(Layout::hash(2), vec![GroupId(1), GroupId(2)]), groups, ..map() };
-        let router = Router::new(first.clone(), Dialer { hello: hello(), identity: None }, NodeId(1));
+        let first = maps::tests::map();
+        let router = Router::new(first.clone(), Dialer { hello: hello(), identity: None }, NodeId(1), &[]);
         let after = |shard, owner| {
             let mut map = first.clone();
             map.map.learn([Ownership { shard: ShardId(shard), term: Term(2), owner: GroupId(owner) }]);
@@ -445,21 +493,5 @@ mod tests {
         assert_eq!(router.map().0.map.owners, [GroupId(2), GroupId(1)]);
         let has_lost = |group| router.has_lost(&BTreeSet::from([GroupId(group)]), Epoch(2));
         assert_eq!((has_lost(1), has_lost(2)), (false, true));
-    }
-
-    #[test]
-    fn a_map_that_would_make_routing_fail_is_not_believed() {
-        assert_eq!(sound(&map()), Ok(()));
-        let change = |change: fn(&mut MapDone)| {
-            let mut map = map();
-            change(&mut map);
-            sound(&map)
-        };
-        assert!(change(|map| map.map.owners.clear()).is_err());
-        assert!(change(|map| map.map.owners.push(GroupId(1))).is_err());
-        assert!(change(|map| map.map.owners[0] = GroupId(2)).is_err());
-        assert!(change(|map| map.groups[0].nodes.clear()).is_err());
-        assert!(change(|map| map.nodes.clear()).is_err());
-        assert!(change(|map| map.map.layout = Layout::Range(Vec::new())).is_err());
     }
 }

@@ -20,7 +20,7 @@ use drachma_protocol::message::client::{
 };
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{
-    List, Listed, OPERATIONS_LIMIT, Operation, Outcome, Reason, Reply, Transaction, TransferResult,
+    List, ListOf, Listed, ListedRows, OPERATIONS_LIMIT, Operation, Outcome, Reason, Reply, Transaction, TransferResult,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::codec::{Encode, Nothing, to_vec};
@@ -30,6 +30,7 @@ use tokio::time::Instant;
 use crate::backoff::random;
 use crate::batch::join_all;
 use crate::batcher::{Batchable, Batcher, together};
+use crate::maps;
 use crate::moves::{Follower, Miss};
 use crate::request::{AttemptResult, RetryLoop};
 use crate::single::wrong_answer;
@@ -315,6 +316,14 @@ pub(crate) async fn list(
     loop {
         let (map, seen) = inner.router.map();
         let group = list.of.account().and_then(|account| map.map.owner_of(account)).unwrap_or(group);
+        if maps::is_gone(&map, group) {
+            let rows = match list.of {
+                _ if list.of.account().is_some() => return Err(Status::Rejected(Reason::NoSuchAccount)),
+                ListOf::Id(_) => ListedRows::Recorded(Vec::new()),
+                _ => ListedRows::Posted(Vec::new()),
+            };
+            return Ok(Listed { rows, next: None, by: Vec::new() });
+        }
         match list_in(inner, (group, seen.epoch), list, deadline).await {
             Ok(listed) => return Ok(listed),
             Err(miss) => follower.after(inner, seen, miss, deadline).await?,

@@ -6,6 +6,7 @@ mod batches;
 mod client;
 mod conflicts;
 mod fake;
+mod growth;
 mod hanging;
 mod levels;
 mod moves;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use drachma_client::{Level, List, ListOf, Listed, ListedRows, NewAccount, Operation, Status};
+use drachma_client::{Client, Level, List, ListOf, Listed, ListedRows, NewAccount, Operation, Status};
 use drachma_protocol::ids::{AccountId, GroupId, Session, SessionId, ShardId, Slot};
 use drachma_protocol::message::client::{Call, CreatedDone, Found, QueryDone, Response, TransfersDone, Why};
 use drachma_protocol::message::command::CommandKind;
@@ -17,7 +17,7 @@ const LIST: List =
     List { of: ListOf::Account(AccountId(1)), newest: false, since: None, until: None, from: None, limit: 1 };
 
 /// The responses of a group that has every shard, at slot 70.
-fn serve(question: &Question) -> Reply {
+pub(crate) fn serve(question: &Question) -> Reply {
     let (slot, found) = (Slot(70), |reply| Some(vec![Found { reply, version: Slot(1) }]));
     Reply::Answer(match &question.request.call {
         Call::Command(command) if command.kind == CommandKind::Register => {
@@ -41,27 +41,34 @@ fn serve(question: &Question) -> Reply {
 
 /// Each kind of request, from a client that does not know yet that shard s0 has left g1.
 async fn every_request_follows(down: &[u16], old_owner: fn() -> Reply) {
-    for kind in 0..8 {
+    for kind in 0..KINDS {
         let handler = move |question: Question| if question.node == 1 { old_owner() } else { serve(&question) };
         let fake = Fake::start(&[&[1], &[2]], down, handler).await;
         let client = fake.client().await;
         fake.move_shard(0, 2);
-        let (account, transfers) = (AccountId(1), [transfer(1, 1, 2), transfer(2, 1, 2)]);
-        let is_done = match kind {
-            0 => client.transfer(transfers[0], None).await.status == Status::Committed,
-            1 => client.transfers(&transfers, None).await.iter().all(|answer| answer.status == Status::Committed),
-            2 => {
-                let new = NewAccount { id: account, ledger: 1, ..NewAccount::default() };
-                client.create_accounts(&[new], None).await == [Ok(CreateResult::Created)]
-            }
-            3 => client.query(&[Operation::Read(account)], None).await == Ok(vec![NOTHING]),
-            4 => client.list(GroupId(1), LIST, None).await.is_ok(),
-            _ => {
-                let level = [Level::Any, Level::Session, Level::All][kind - 5];
-                client.session().read(account, level, None).await.is_ok_and(|(_, read)| read.level_met)
-            }
-        };
-        assert!(is_done, "request {kind}");
+        assert!(succeeds(&client, kind).await, "request {kind}");
+    }
+}
+
+/// The number of kinds of requests.
+pub(crate) const KINDS: usize = 8;
+
+/// Whether a request of this kind in shard s0 succeeds.
+pub(crate) async fn succeeds(client: &Client, kind: usize) -> bool {
+    let (account, transfers) = (AccountId(1), [transfer(1, 1, 2), transfer(2, 1, 2)]);
+    match kind {
+        0 => client.transfer(transfers[0], None).await.status == Status::Committed,
+        1 => client.transfers(&transfers, None).await.iter().all(|answer| answer.status == Status::Committed),
+        2 => {
+            let new = NewAccount { id: account, ledger: 1, ..NewAccount::default() };
+            client.create_accounts(&[new], None).await == [Ok(CreateResult::Created)]
+        }
+        3 => client.query(&[Operation::Read(account)], None).await == Ok(vec![NOTHING]),
+        4 => client.list(GroupId(1), LIST, None).await.is_ok(),
+        _ => {
+            let level = [Level::Any, Level::Session, Level::All][kind - 5];
+            client.session().read(account, level, None).await.is_ok_and(|(_, read)| read.level_met)
+        }
     }
 }
 

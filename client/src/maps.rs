@@ -1,0 +1,120 @@
+//! Checks and merges the maps that nodes send.
+//!
+//! No map replaces another as a whole, because each may know something that the other does not (hazard G42). Owners are merged
+//! by their terms, and members by their versions. A group stays closed, and a node removed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::client::{GroupNodes, MapDone, NodeAddress};
+
+/// Checks the invariants on which the client relies. A map may name owners and members that it does not describe, because its
+/// node learns each fact separately.
+pub(crate) fn check(map: &MapDone) -> Result<(), &'static str> {
+    map.map.check()?;
+    if map.nodes.is_empty() {
+        return Err("it has no nodes");
+    }
+    if map.groups.iter().any(|group| group.nodes.iter().all(|node| group.witnesses.contains(node))) {
+        return Err("a group has no node that could lead it");
+    }
+    Ok(())
+}
+
+/// What two valid maps with the same layout know together. Nodes may know each other by different addresses, so an address is
+/// only replaced if it `has_failed`.
+pub(crate) fn merged(known: &MapDone, other: MapDone, has_failed: impl Fn(NodeId) -> bool) -> MapDone {
+    let mut map = known.map.clone();
+    map.learn(other.map.moved());
+    let closed: BTreeSet<GroupId> = known.closed.iter().copied().chain(other.closed).collect();
+    let removed: BTreeSet<NodeId> = known.removed.iter().copied().chain(other.removed).collect();
+    let mut groups: BTreeMap<GroupId, GroupNodes> = known.groups.iter().map(|it| (it.group, it.clone())).collect();
+    for new in other.groups {
+        if groups.get(&new.group).is_none_or(|old| old.version < new.version) {
+            groups.insert(new.group, new);
+        }
+    }
+    let mut nodes: BTreeMap<NodeId, NodeAddress> = known.nodes.iter().map(|it| (it.node, it.clone())).collect();
+    for new in other.nodes {
+        if !nodes.contains_key(&new.node) || has_failed(new.node) {
+            nodes.insert(new.node, new);
+        }
+    }
+    MapDone {
+        map,
+        groups: groups.into_values().filter(|it| !closed.contains(&it.group)).collect(),
+        nodes: nodes.into_values().filter(|it| !removed.contains(&it.node)).collect(),
+        name: other.name,
+        closed: closed.into_iter().collect(),
+        removed: removed.into_iter().collect(),
+    }
+}
+
+/// The groups that may have data: the open ones, and all owners of shards.
+pub(crate) fn groups(map: &MapDone) -> BTreeSet<GroupId> {
+    map.groups.iter().map(|it| it.group).chain(map.map.owners.iter().copied()).collect()
+}
+
+/// Whether a group is closed, and the map knows where its shards have gone.
+pub(crate) fn is_gone(map: &MapDone, group: GroupId) -> bool {
+    map.closed.contains(&group) && !map.map.owners.contains(&group)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use drachma_protocol::ids::ReplicaId;
+    use drachma_protocol::placement::layout::Layout;
+    use drachma_protocol::placement::map::ShardMap;
+
+    use super::*;
+
+    /// Two groups on n1, with one shard each.
+    pub(crate) fn map() -> MapDone {
+        let group = |group| GroupNodes { group: GroupId(group), nodes: vec![NodeId(1)], ..GroupNodes::default() };
+        MapDone {
+            map: ShardMap::new(Layout::hash(2), vec![GroupId(1), GroupId(2)]),
+            groups: vec![group(1), group(2)],
+            nodes: vec![NodeAddress { node: NodeId(1), address: "127.0.0.1:1".to_owned() }],
+            name: "test".to_owned(),
+            closed: Vec::new(),
+            removed: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn g42_an_older_map_brings_back_no_member_group_or_node() {
+        let nodes = vec![NodeId(2)];
+        let newer = MapDone {
+            groups: vec![GroupNodes { group: GroupId(1), nodes, version: ReplicaId(4), ..GroupNodes::default() }],
+            nodes: vec![NodeAddress { node: NodeId(2), address: "127.0.0.1:2".to_owned() }],
+            closed: vec![GroupId(2)],
+            removed: vec![NodeId(1)],
+            ..map()
+        };
+        assert_eq!(merged(&map(), newer.clone(), |_| true), newer);
+        assert_eq!(merged(&newer, map(), |_| true), newer);
+    }
+
+    #[test]
+    fn only_an_address_that_has_failed_is_replaced() {
+        let other = MapDone { nodes: vec![NodeAddress { node: NodeId(1), address: "n1:1".to_owned() }], ..map() };
+        assert_eq!(merged(&map(), other.clone(), |_| false), map());
+        assert_eq!(merged(&map(), other.clone(), |_| true), other);
+    }
+
+    #[test]
+    fn a_map_that_would_make_routing_fail_is_not_believed() {
+        assert_eq!(check(&map()), Ok(()));
+        let change = |change: fn(&mut MapDone)| {
+            let mut map = map();
+            change(&mut map);
+            check(&map)
+        };
+        assert!(change(|map| map.map.owners.clear()).is_err());
+        assert!(change(|map| map.map.owners.push(GroupId(1))).is_err());
+        assert!(change(|map| map.groups[0].nodes.clear()).is_err());
+        assert!(change(|map| map.groups[0].witnesses.push(NodeId(1))).is_err());
+        assert!(change(|map| map.nodes.clear()).is_err());
+        assert!(change(|map| map.map.layout = Layout::Range(Vec::new())).is_err());
+    }
+}

@@ -1,0 +1,158 @@
+//! Requests follow new nodes, new members, and groups that are founded or closed.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use drachma_client::{Client, Level, List, ListOf, Listed, ListedRows, MapDone, Options, Outcome, Recorded};
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, ReplicaId, ShardId, Slot, TransferId, TxnId};
+use drachma_protocol::message::client::{Call, Found, GroupNodes, QueryDone, Response, Why};
+use drachma_protocol::model;
+
+use crate::fake::{Fake, Question, Reply, group, refused, transfer};
+use crate::moves::{KINDS, serve, succeeds};
+
+/// A client that only knows g1, on n1 and n2, with all shards. The nodes' map then has all nodes again, and no other change.
+async fn early_client(fake: &Fake) -> Client {
+    let (options, nodes) = (Options { endpoints: vec![fake.address(1)], ..fake.options() }, map(fake).nodes.clone());
+    {
+        let mut map = map(fake);
+        map.map.owners.fill(GroupId(1));
+        map.groups.truncate(1);
+        map.nodes.truncate(2);
+    }
+    let client = Client::connect(options).await.unwrap();
+    map(fake).nodes = nodes;
+    client
+}
+
+fn map(fake: &Fake) -> std::sync::MutexGuard<'_, MapDone> {
+    fake.map.lock().unwrap()
+}
+
+fn relocate(fake: &Fake) {
+    map(fake).groups = vec![GroupNodes { version: ReplicaId(9), ..group(1, &[3]) }];
+}
+
+/// g2 is founded on n3, gets all shards, and g1 closes.
+fn replace_group(fake: &Fake) {
+    (0..2).for_each(|shard| fake.move_shard(shard, 2));
+    let mut map = map(fake);
+    (map.groups, map.closed) = (vec![group(2, &[3])], vec![GroupId(1)]);
+}
+
+/// Starts n1 and n2, which react with `old`, and n3, which serves everything.
+async fn start(old: fn() -> Reply) -> Fake {
+    Fake::start(&[&[1, 2], &[3]], &[], move |asked: Question| if asked.node == 3 { serve(&asked) } else { old() }).await
+}
+
+async fn every_request_follows(change: fn(&Fake), old: fn() -> Reply) {
+    for kind in 0..KINDS {
+        let fake = start(old).await;
+        let client = early_client(&fake).await;
+        change(&fake);
+        // Shorter than the interval of routine refreshes.
+        let done = tokio::time::timeout(Duration::from_secs(4), succeeds(&client, kind)).await;
+        assert_eq!(done, Ok(true), "request {kind}");
+    }
+}
+
+#[tokio::test]
+async fn every_request_follows_a_group_to_other_nodes() {
+    every_request_follows(relocate, || refused(Why::WrongNode, None)).await;
+    every_request_follows(relocate, || refused(Why::NotLeader, Some(3))).await;
+    every_request_follows(relocate, || Reply::Silence).await;
+}
+
+#[tokio::test]
+async fn every_request_follows_a_group_whose_nodes_are_all_gone() {
+    for kind in 0..KINDS {
+        let fake = Fake::start(&[&[1, 2], &[3]], &[1, 2], |question| serve(&question)).await;
+        let client = fake.client().await;
+        relocate(&fake);
+        assert!(succeeds(&client, kind).await, "request {kind}");
+    }
+}
+
+#[tokio::test]
+async fn g31_every_request_follows_the_shards_of_a_closed_group_to_a_new_one() {
+    every_request_follows(replace_group, || refused(Why::Moved, None)).await;
+    every_request_follows(replace_group, || refused(Why::WrongNode, None)).await;
+}
+
+#[tokio::test]
+async fn an_idle_client_outlives_all_nodes_that_it_knew() {
+    let fake = start(|| Reply::HangUp).await;
+    let client = early_client(&fake).await;
+    relocate(&fake);
+    map(&fake).removed = vec![NodeId(1), NodeId(2)];
+    while client.map().removed.is_empty() {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(client.map().nodes.iter().map(|known| known.node).collect::<Vec<_>>(), [NodeId(3)]);
+    assert!(succeeds(&client, 0).await);
+}
+
+#[tokio::test]
+async fn g31_a_session_and_a_list_that_name_a_closed_group_still_work() {
+    let fake = start(|| refused(Why::WrongNode, None)).await;
+    let client = early_client(&fake).await;
+    let mut token = client.session().token();
+    token.see(GroupId(1), Slot(1_000));
+    token.see_shard(ShardId(0), GroupId(1));
+    replace_group(&fake);
+    let session = client.resume(token).unwrap();
+    let (_, read) = session.read(AccountId(1), Level::Session, None).await.unwrap();
+    assert_eq!(read.slots.into_iter().collect::<Vec<_>>(), [(GroupId(2), Slot(70))]);
+    let list = List { of: ListOf::Code(1), newest: false, since: None, until: None, from: None, limit: 1 };
+    assert_eq!(client.list(GroupId(1), list, None).await.unwrap().rows, ListedRows::Posted(Vec::new()));
+    assert_eq!(client.current_map(None).await.unwrap().closed, [GroupId(1)]);
+}
+
+#[tokio::test]
+async fn an_id_is_found_in_a_group_that_the_client_did_not_know() {
+    let txn = TxnId { id: TransferId(1), first: AccountId(1) };
+    let row = Recorded {
+        txn,
+        outcome: Outcome::Committed,
+        at: Default::default(),
+        transfer: Some(transfer(1, 1, 2)),
+        state: None,
+    };
+    let fake = Fake::start(&[&[1, 2], &[3]], &[], move |asked| {
+        let rows = ListedRows::Recorded(if asked.node == 3 { vec![row] } else { Vec::new() });
+        let reply = model::Reply::Listed(Listed { rows, next: None, by: Vec::new() });
+        Reply::Answer(Response::Queried(QueryDone {
+            slot: Slot(1),
+            found: Some(vec![Found { reply, version: Slot(1) }]),
+        }))
+    })
+    .await;
+    let client = early_client(&fake).await;
+    map(&fake).groups.push(group(2, &[3]));
+    fake.move_shard(0, 2);
+    assert_eq!(client.find(txn.id, None).await, Ok(vec![row]));
+}
+
+#[tokio::test]
+async fn reads_use_read_only_members_and_nothing_goes_to_a_witness() {
+    let asked = Arc::new(Mutex::new(BTreeSet::new()));
+    let log = Arc::clone(&asked);
+    let fake = Fake::start(&[&[1, 2, 3, 4]], &[], move |question| {
+        let is_read = matches!(question.request.call, Call::ReplicaRead(_));
+        log.lock().unwrap().insert((question.node, is_read));
+        if is_read || question.node == 3 { serve(&question) } else { refused(Why::NotLeader, None) }
+    })
+    .await;
+    let client = fake.client().await;
+    let (witnesses, read_only) = (vec![NodeId(2)], vec![NodeId(4)]);
+    map(&fake).groups = vec![GroupNodes { witnesses, read_only, version: ReplicaId(9), ..group(1, &[1, 2, 3]) }];
+    assert_eq!(client.refresh_map(Duration::from_secs(10)).await.unwrap().groups, map(&fake).groups);
+    for kind in 0..KINDS {
+        assert!(succeeds(&client, kind).await, "request {kind}");
+    }
+    while !asked.lock().unwrap().contains(&(4, true)) {
+        client.session().read(AccountId(1), Level::Any, None).await.unwrap();
+    }
+    assert!(asked.lock().unwrap().iter().all(|(node, is_read)| *node != 2 && (*node != 4 || *is_read)));
+}
