@@ -3,39 +3,29 @@
 use std::time::Duration;
 
 use drachma_protocol::ids::{Ballot, GroupId, NodeId};
-use drachma_protocol::message::client::{Call, MapDone, Request, Response, Why};
+use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::Grant;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::quorum::Quorum;
 use drachma_protocol::wire::codec::Nothing;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use crate::backoff::Backoff;
 use crate::connection::SendError;
 use crate::link::Link;
 use crate::race::{first, race};
-use crate::request::within;
+use crate::request::{deadline_in, within};
 use crate::{Client, ClientError};
 
 /// Once more than half of several nodes have responded, the others have this much time left.
 const GRACE: Duration = Duration::from_millis(500);
 
 impl Client {
-    /// Asks all known nodes for their maps, and returns what they know together: nodes, groups, members and owners. A node
-    /// that hangs delays the result by half a second. Requests do not need this, because the client follows changes by itself.
-    ///
-    /// # Errors
-    /// If no node responds within `timeout`.
-    pub async fn refresh_map(&self, timeout: Duration) -> Result<MapDone, ClientError> {
-        let asked = async {
-            let mut backoff = Backoff::of_requests();
-            while !self.inner.router.learn_from_all().await {
-                sleep(backoff.pause()).await;
-            }
-        };
-        let late = |_| ClientError::Unreachable("timed out waiting for the cluster map".to_owned());
-        self::timeout(timeout, asked).await.map(|()| self.map()).map_err(late)
+    /// Asks all known nodes for their maps, so that [`Client::map`] has the nodes, groups, members and owners that they know.
+    /// Waits only briefly for the others once one has responded, and does nothing if none does within `timeout`. Requests do
+    /// not need this, because the client follows changes by itself.
+    pub async fn refresh_map(&self, timeout: Duration) {
+        within(deadline_in(Some(timeout)), self.inner.router.learn_from_all()).await;
     }
 
     /// Sends an operator's request to one node, once, over a separate connection. [`GroupId::NONE`]
@@ -54,7 +44,7 @@ impl Client {
         let router = &self.inner.router;
         if router.link(node).is_none() {
             // It may have joined a moment ago.
-            let _ = self::timeout(timeout, router.learn_from_all()).await;
+            self.refresh_map(timeout).await;
         }
         let link = router.operator_link(node).ok_or_else(unknown)?;
         let request = Request { group, call: Call::Operator(call) };
@@ -66,13 +56,6 @@ impl Client {
             Response::Refused(refused) => Err(ClientError::Protocol(format!("{node}: refused: {:?}", refused.why))),
             _ => Err(ClientError::Protocol(format!("{node}: unexpected response"))),
         }
-    }
-
-    /// Asks one node for its map, so that [`Client::map`] has the nodes, groups and members that it knows. Does nothing if
-    /// none responds within `timeout`.
-    pub async fn refresh_map(&self, timeout: Duration) {
-        let router = &self.inner.router;
-        within(Some(Instant::now() + timeout), router.refresh(router.map().1, None)).await;
     }
 
     /// The cluster maps of all nodes that respond, merged. Afterwards this client can reach every node in it.

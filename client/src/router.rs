@@ -12,16 +12,18 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::backoff::random;
-use crate::batch::join_all;
 use crate::connection::ConnectionError;
 use crate::dial::Dialer;
 use crate::hedge::Hedging;
 use crate::link::Link;
 use crate::maps;
-use crate::race::race;
+use crate::race::{first, race};
+use crate::request::within;
 
 /// Timeout for getting the shard map from a node.
 const MAP_TIMEOUT: Duration = Duration::from_millis(500);
+/// When all nodes are asked for their maps, the others have this much time left once one has responded.
+const MAP_GRACE: Duration = Duration::from_millis(100);
 /// Minimum interval at which a client looks for moves because a group does not respond.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Interval at which the map is refreshed in any case, so that an idle client still knows some nodes when it needs them.
@@ -364,12 +366,15 @@ impl Router {
         race(asked.collect(), self.hedge_delay()).await;
     }
 
-    /// Merges the maps of all nodes into this one. Returns whether any has responded.
-    pub(crate) async fn learn_from_all(&self) -> bool {
-        let links: Vec<Arc<Link>> = self.state().links.values().cloned().collect();
-        let ask = |link: Arc<Link>| async move { self.learn_at(&link).await };
-        join_all(links.into_iter().map(ask)).await.contains(&true)
-            || join_all(self.endpoints.iter().cloned().map(ask)).await.contains(&true)
+    /// Merges the maps of all nodes into this one, except for those that are much slower than the first.
+    pub(crate) async fn learn_from_all(&self) {
+        let links: Vec<Arc<Link>> = self.state().links.values().chain(&self.endpoints).cloned().collect();
+        let mut running: Vec<_> = links.iter().map(|link| Box::pin(self.learn_at(link))).collect();
+        let mut until = None;
+        while !running.is_empty() {
+            let Some(has_responded) = within(until, first(&mut running)).await else { return };
+            until = until.or(has_responded.then(|| Instant::now() + MAP_GRACE));
+        }
     }
 
     /// Merges the map of a node into this one. Returns whether the node has responded.

@@ -147,7 +147,8 @@ async fn reads_use_read_only_members_and_nothing_goes_to_a_witness() {
     let client = fake.client().await;
     let (witnesses, read_only) = (vec![NodeId(2)], vec![NodeId(4)]);
     map(&fake).groups = vec![GroupNodes { witnesses, read_only, version: ReplicaId(9), ..group(1, &[1, 2, 3]) }];
-    assert_eq!(client.refresh_map(Duration::from_secs(10)).await.unwrap().groups, map(&fake).groups);
+    client.refresh_map(Duration::from_secs(10)).await;
+    assert_eq!(client.map().groups, map(&fake).groups);
     for kind in 0..KINDS {
         assert!(succeeds(&client, kind).await, "request {kind}");
     }
