@@ -32,6 +32,8 @@ class Nodes:
         self.script = script
         self.asked: list[tuple[int, int, Any]] = []
         self.connections = 0
+        # Changes the map that the nodes send.
+        self.change: Callable[[m.MapDone], m.MapDone] = lambda done: done
         self.servers: list[asyncio.Server] = []
 
     async def start(self) -> None:
@@ -65,12 +67,13 @@ class Nodes:
     def _answer(self, node: int, request: m.Request) -> Any:
         if isinstance(request.call, m.MapCall):
             ranges = m.Ranges((m.AccountRange(1, 99), m.AccountRange(100, 199)))
-            return m.MapDone(
+            done = m.MapDone(
                 m.ShardMap(1, ranges, (1, 2), (1, 1)),
                 (m.GroupNodes(1, (1, 2, 3)), m.GroupNodes(2, (1, 2, 3))),
                 tuple(m.NodeAddress(number + 1, address) for number, address in enumerate(self.endpoints)),
                 "fake",
             )
+            return self.change(done)
         self.asked.append((node, request.group, request.call))
         return self.script(node, request.group, request.call)
 

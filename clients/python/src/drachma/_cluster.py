@@ -6,7 +6,8 @@ import asyncio
 import contextlib
 import functools
 import random
-from collections.abc import Awaitable, Callable, Iterable
+import weakref
+from collections.abc import Awaitable, Callable, Container, Iterable
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
@@ -40,8 +41,10 @@ FIRST_MAP = 0.3
 LAST_MAP = 2.0
 # The deadline that is sent to nodes for a request without one.
 NO_DEADLINE = 10.0
-# Minimum interval at which the client looks for moves because a group does not respond.
+# Minimum interval at which the client looks for changes of the map.
 LOOK_EVERY = 0.1
+# Interval at which it does so in any case, so that an idle client still knows some nodes when it needs them.
+REFRESH_EVERY = 5.0
 
 T = TypeVar("T")
 # A duration, as callers pass it.
@@ -195,7 +198,7 @@ class Changed:
     """A refusal after which the request must be changed."""
 
     why: Why
-    # `None` if no node has refused it: the group does not respond, and has lost a shard.
+    # `None` if no node has refused it: the group is closed, or does not respond and has lost a shard.
     node: int | None
 
 
@@ -224,6 +227,7 @@ class Cluster:
         self._losses: dict[int, int] = {}
         self._looking: asyncio.Future[None] | None = None
         self._next_look = 0.0
+        self._routine: asyncio.TimerHandle | None = None
 
     async def _start(self) -> None:
         """Gets the map from the first endpoint that responds; the next one is tried in parallel with a slow one."""
@@ -240,6 +244,7 @@ class Cluster:
                 self.cluster = found.cluster
                 # It responds, so it is the first to be tried in its groups.
                 self._hints = {group: found.node for group, nodes in self._map.groups.items() if found.node in nodes}
+                self._plan_refresh()
                 return
             for error in errors.values():
                 if isinstance(error, IdentityError):
@@ -281,19 +286,19 @@ class Cluster:
 
     def _take_map(self, done: MapDone) -> bool:
         """Merges a map into the known one; returns whether it has news."""
-        routes = Routes(done) if self._routes is None else self._routes.merged(done)
+        failed = self._silent | {node for node, link in self._links.items() if link.failed}
+        routes = Routes(done) if self._routes is None else self._routes.merged(done, failed)
         if routes is None:
             return False
         if self._routes is not None:
             owners = zip(self._routes.map.owners, routes.map.owners, strict=True)
             self._losses |= {before: routes.epoch for before, now in owners if before != now}
         self._routes = routes
-        for node, address in self._routes.addresses.items():
-            link = self._links.get(node)
-            if link is None or link.address != address:
-                if link is not None:
-                    link.close()
+        # The links of removed nodes stay, because requests may still wait on them.
+        for node, address in routes.addresses.items():
+            if node not in self._links:
                 self._links[node] = Link(address, node, self.identity)
+            self._links[node].address = address
         return True
 
     @property
@@ -317,28 +322,49 @@ class Cluster:
             self._take_map(done)
         return isinstance(done, MapDone)
 
-    def _look_for_moves(self, silent: int | None) -> None:
-        """Asks for a map in the background, unless that was done lately; preferably outside a silent group."""
+    def _plan_refresh(self) -> None:
+        """Plans the next routine refresh of the map. The timer does not keep the client alive."""
+        client = weakref.ref(self)
+
+        def refresh() -> None:
+            if (alive := client()) is not None:
+                # It is not worth a new connection.
+                alive._look_for_changes([node for node, link in alive._links.items() if link.connection is not None])
+                alive._plan_refresh()
+
+        self._routine = asyncio.get_running_loop().call_later(REFRESH_EVERY, refresh)
+
+    def _look_for_changes(self, first: Container[int] = (), last: Container[int] = ()) -> None:
+        """Asks the nodes in turn for a map, in the background, unless that was done lately."""
         now = asyncio.get_running_loop().time()
-        if now < self._next_look or len(self._map.groups) == 1 or not (self._looking is None or self._looking.done()):
+        if now < self._next_look or not (self._looking is None or self._looking.done()):
             return
         self._next_look = now + LOOK_EVERY
-        members = () if silent is None else self._map.groups.get(silent, ())
-        nodes = random.sample(list(self._links), len(self._links))
-        nodes.sort(key=lambda node: (node in members, node in self._silent or self._links[node].failed))
+        addresses = self._map.addresses
+        nodes = random.sample(list(addresses), len(addresses))
+        nodes.sort(key=lambda node: (node in last, node in self._silent or self._links[node].failed, node not in first))
 
-        async def ask(node: int) -> bool | None:
+        async def ask(node: int) -> object:
             return await self._refresh(node) or None
+
+        async def ask_at(address: str) -> object:
+            return await self._try_at(address, FIRST_SILENCE, {})
+
+        ways = [functools.partial(ask, node) for node in nodes]
+        # Endpoints that are names may lead to other nodes by now.
+        ways += [functools.partial(ask_at, one) for one in self._endpoints if one not in addresses.values()]
 
         async def look() -> None:
             # Requests report the trouble themselves.
             with contextlib.suppress(DrachmaError):
-                await race([functools.partial(ask, node) for node in nodes], self._hedging.delay)
+                await race(ways, self._hedging.delay)
 
         self._looking = asyncio.ensure_future(look())
 
     async def close(self) -> None:
         """Closes all connections."""
+        if self._routine is not None:
+            self._routine.cancel()
         if self._looking is not None:
             self._looking.cancel()
         for link in self._links.values():
@@ -347,6 +373,8 @@ class Cluster:
 
     async def _node(self, node: int) -> Connection:
         """The connection to one node."""
+        if node not in self._links:
+            raise ConnectionLost(f"the address of node {node} is not known yet")
         return await self._links[node].open(self.cluster)
 
     async def _ask(self, group: int, call_of: CallOf, deadline: Deadline, routed: int | None = None) -> Any:
@@ -365,9 +393,9 @@ class Cluster:
                 if not ask.pending:
                     self._check_identity(group)
                 # A group that is down cannot say that a shard has left it.
-                if self._losses.get(group, 0) > routed:
+                if self._losses.get(group, 0) > routed or self._map.is_gone(group):
                     return Changed(Why.MOVED, None)
-                self._look_for_moves(group)
+                self._look_for_changes(last=self._map.groups.get(group, ()))
                 pause = ask.backoff.next()
                 if ask.pending:
                     pause = max(pause, ask.look)
@@ -387,11 +415,11 @@ class Cluster:
 
     def _not_final(self, group: int, denied: Iterable[int] = ()) -> NotFinal:
         """The error for a request without a response at its deadline."""
-        nodes = self._map.groups.get(group, ())
+        nodes = self._map.members[group].nodes if group in self._map.members else ()
         reached = {node for node in nodes if node in self._links and not self._links[node].failed}
         if len(reached) < len(nodes) // 2 + 1:
             return Unavailable(f"group {group}: {len(reached)} of {len(nodes)} nodes can be reached")
-        if reached <= set(denied):
+        if reached.intersection(self._map.groups[group]) <= set(denied):
             return Unavailable(f"group {group} has no quorum")
         return Unknown(f"group {group} did not respond in time")
 
@@ -527,6 +555,8 @@ class Cluster:
             ask.denied.discard(node)
             self._hints[ask.group] = node
             return answer
+        if answer.why is Why.WRONG_NODE or answer.leader not in (None, *self._map.groups.get(ask.group, ())):
+            self._look_for_changes([node])
         if answer.why is Why.NO_QUORUM:
             ask.denied.add(node)
             return answer

@@ -181,12 +181,20 @@ class Ledger(Cluster):
     async def _learn(self, group: int, deadline: Deadline) -> None:
         """Learns every move from or to a group that had ended before this call."""
         backoff = Backoff()
-        while True:
+        while not self._map.is_gone(group):
             with contextlib.suppress(MovedAway):
                 await self._position(group, False, deadline)
                 if await self._refresh(self._hints[group]):
                     return
             await backoff.wait(deadline)
+
+    async def _learn_all(self, deadline: Deadline) -> None:
+        """Learns the moves of every shard from the leader of its owner, and of each later owner."""
+        asked: set[int] = set()
+        # A closed group has passed the shard on.
+        while owners := {one for one in self._map.map.owners if one not in asked or one not in self._map.groups}:
+            await all_of(self._learn(group, deadline) for group in owners)
+            asked |= owners
 
     # Transfers
 

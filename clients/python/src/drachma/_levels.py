@@ -263,9 +263,10 @@ class Session:
             replies, _ = await self._client._snapshot(operations, deadline)
             return Seen(tuple(replies), None, False)
         self._saw(group, done.slot, self._shards_of(operations))
-        told = await asyncio.gather(
-            *(self._until_told(group, node, operations, done.slot, late) for node in self._replicas(group))
-        )
+        voters = self._client._map.groups.get(group)
+        if not voters:
+            raise MovedAway(Changed(Why.MOVED, None), group)
+        told = await asyncio.gather(*(self._until_told(group, node, operations, done.slot, late) for node in voters))
         for other in told:
             for mine, its in zip(done.found, other or (), strict=False):
                 if mine.version == its.version and mine.reply != its.reply:
@@ -283,6 +284,10 @@ class Session:
                 return None
             if done is not None and done.found is not None:
                 return done.found
+            if node not in self._client._map.groups.get(group, ()):
+                # It was replaced, so the read begins again with the new members.
+                raise MovedAway(Changed(Why.MOVED, None), group)
+            self._client._look_for_changes(last=[node])
             await backoff.wait(deadline)
         return None
 
@@ -296,7 +301,7 @@ class Session:
 
     def _replicas(self, group: int) -> list[int]:
         """The replicas in random order, which spreads the load; silent ones come last."""
-        nodes = list(self._client._map.groups.get(group, ()))
+        nodes = list(self._client._map.readers(group))
         random.shuffle(nodes)
         return sorted(nodes, key=lambda node: node in self._client._silent)
 
@@ -331,6 +336,8 @@ class Session:
         if isinstance(answer, Refused):
             if answer.why is Why.MOVED:
                 raise MovedAway(Changed(answer.why, node), group)
+            if answer.why is Why.WRONG_NODE:
+                self._client._look_for_changes([node])
             if answer.why is Why.DENIED:
                 raise Denied
             if answer.why is Why.MALFORMED:

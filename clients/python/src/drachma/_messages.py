@@ -18,6 +18,7 @@ from ._model import (
     Nothing,
     Operation,
     Outcome,
+    ReplicaId,
     Reply,
     SessionId,
     Slot,
@@ -401,10 +402,13 @@ class ShardMap(Record):
 
 @dataclass(frozen=True, slots=True)
 class GroupNodes(Growing):
-    """The nodes of a group."""
+    """The voters of a group, the witnesses among them, and its read-only members."""
 
     group: GroupId
     nodes: tuple[NodeId, ...]
+    witnesses: tuple[NodeId, ...] = ()
+    read_only: tuple[NodeId, ...] = ()
+    version: ReplicaId = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -423,6 +427,8 @@ class MapDone(Growing):
     groups: tuple[GroupNodes, ...]
     nodes: tuple[NodeAddress, ...]
     name: str
+    closed: tuple[GroupId, ...] = ()
+    removed: tuple[NodeId, ...] = ()
 
 
 class Why(Name):

@@ -217,13 +217,21 @@ class Phases(Store):
         async def find_in(group: int) -> list[o.Recorded] | NotFinal:
             try:
                 pages = [page async for page in self._pages(o.List(o.OfId(identity)), group, deadline)]
+                # Its leader knows to which groups it has given shards.
+                if group not in self._hints or not await self._refresh(self._hints[group]):
+                    await self._learn(group, deadline)
             except NotFinal as error:
                 return error
             return [row for page in pages for row in _rows(o.RecordedRows, page).rows]
 
-        answers = await asyncio.gather(*map(find_in, self._map.groups))
+        while True:
+            groups = self._map.with_data()
+            answers = await asyncio.gather(*map(find_in, sorted(groups)))
+            silent = [answer for answer in answers if isinstance(answer, NotFinal)]
+            # The id may be in a group that this client did not know, or have left one that has closed meanwhile.
+            if silent or self._map.with_data() == groups:
+                break
         found = [row for rows in answers if not isinstance(rows, NotFinal) for row in rows]
-        silent = [answer for answer in answers if isinstance(answer, NotFinal)]
         if silent and all(row.outcome is not o.Verdict.COMMITTED for row in found):
             raise silent[0]
         return _merged(found), not silent
@@ -241,7 +249,7 @@ class Phases(Store):
             # A map names the new owner shortly before it has the shard.
             await all_of(arrival(shard) for shard, term in enumerate(known.map.terms) if term > 1)
             found = await walk()
-            await all_of(self._learn(group, deadline) for group in known.groups)
+            await self._learn_all(deadline)
             if self._map.epoch == known.epoch:
                 return found
         raise Unknown("shards keep moving")
@@ -321,6 +329,8 @@ class Phases(Store):
                     raise Rejected(o.Reason.NO_SUCH_ACCOUNT)
             elif named is not None:
                 group = named
+                if self._map.is_gone(group):
+                    return o.Listed(o.RecordedRows(()) if isinstance(of, o.OfId) else o.PostedRows(()), None, ())
             else:
                 raise InvalidRequest("a list by code or user data needs a group: pass `group=`, or use `posted_with`")
             try:

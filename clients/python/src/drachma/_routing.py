@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable
-from dataclasses import replace
+from collections.abc import Container, Iterable
 
 import xxhash
 
@@ -31,7 +30,12 @@ class Routes:
     def __init__(self, done: MapDone) -> None:
         """Takes over a map from a node."""
         self.map: ShardMap = done.map
-        self.groups: dict[int, tuple[int, ...]] = {one.group: one.nodes for one in done.groups}
+        self.members: dict[int, GroupNodes] = {one.group: one for one in done.groups}
+        # The nodes that may lead each open group: its voters, except for witnesses.
+        self.groups: dict[int, tuple[int, ...]] = {
+            one.group: tuple(node for node in one.nodes if node not in one.witnesses) for one in done.groups
+        }
+        self._done = done
         self.addresses: dict[int, str] = {one.node: one.address for one in done.nodes}
 
     @classmethod
@@ -41,10 +45,11 @@ class Routes:
         nodes: tuple[NodeAddress, ...] = ()
         return cls(MapDone(shard_map, groups, nodes, ""))
 
-    def merged(self, done: MapDone) -> Routes | None:
-        """These routes with the moves of another map; `None` if it knows no further ones.
+    def merged(self, done: MapDone, failed: Container[int] = ()) -> Routes | None:
+        """These routes with the news of another map; `None` if it has none.
 
-        Maps are merged shard by shard, by the greater term, because each may know moves that the other does not.
+        Each map may know something that the other does not. So owners are merged by the greater term, and members by
+        the greater version. Nodes may know each other by different addresses: only those of `failed` are replaced.
         """
         known, other = self.map, done.map
         if other.layout != known.layout or not len(other.owners) == len(other.terms) == self.shards:
@@ -54,7 +59,37 @@ class Routes:
         )
         terms, owners = zip(*(its if its[0] > mine[0] else mine for mine, its in pairs), strict=True)
         moves = sum(terms) - sum(known.terms)
-        return Routes(replace(done, map=ShardMap(known.epoch + moves, known.layout, owners, terms))) if moves else None
+        closed = tuple(sorted({*self._done.closed, *done.closed}))
+        removed = tuple(sorted({*self._done.removed, *done.removed}))
+        members = self.members | {
+            one.group: one
+            for one in done.groups
+            if one.group not in self.members or one.version > self.members[one.group].version
+        }
+        addresses = self.addresses | {
+            one.node: one.address for one in done.nodes if one.node not in self.addresses or one.node in failed
+        }
+        merged = MapDone(
+            ShardMap(known.epoch + moves, known.layout, owners, terms),
+            tuple(one for group, one in members.items() if group not in closed),
+            tuple(NodeAddress(node, address) for node, address in addresses.items() if node not in removed),
+            done.name,
+            closed,
+            removed,
+        )
+        return None if merged == self._done else Routes(merged)
+
+    def readers(self, group: int) -> tuple[int, ...]:
+        """The nodes that serve reads from any replica: those that may lead, and the read-only members."""
+        return self.groups[group] + self.members[group].read_only if group in self.groups else ()
+
+    def with_data(self) -> set[int]:
+        """The groups that may have data: the open ones, and all owners of shards."""
+        return {*self.groups, *self.map.owners}
+
+    def is_gone(self, group: int) -> bool:
+        """Whether a group is closed, and the map knows where its shards have gone."""
+        return group in self._done.closed and group not in self.map.owners
 
     @property
     def epoch(self) -> int:

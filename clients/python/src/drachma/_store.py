@@ -228,7 +228,7 @@ class Store(Ledger):
         """Checks a write at level `ANY`. If a move separates its shards later, it continues at a stronger level."""
         if len(self._map.by_group(shards)) > 1:
             # A move may have brought them together.
-            self._look_for_moves(None)
+            self._look_for_changes()
             if self._looking is not None:
                 await asyncio.wait([self._looking], timeout=deadline.left())
         if len(self._map.by_group(shards)) > 1:
