@@ -88,10 +88,10 @@
 //! same entries are then included. Otherwise it abstains until a leader elected without it has synchronised it (hazard
 //! S28).
 //!
-//! A newly formatted directory does not vote: promises contain the directory's identity, and the group's first entry
-//! records which directories belong to it (hazard S25). The first leader therefore needs a promise from every replica.
-//! A replica also accepts and acknowledges nothing under a ballot that it has not promised itself. So a replica that is
-//! wiped under a running leader has no promise for its ballot, reports this, and is excluded by the next leader.
+//! A replica that is made anew does not vote: promises contain its incarnation, a random number drawn when it is created,
+//! and the group's first entry records which incarnations belong to it (hazard S25). The first leader therefore needs a promise
+//! from every replica. A replica also accepts and acknowledges nothing under a ballot that it has not promised itself. So a
+//! replica that is wiped under a running leader has no promise for its ballot, reports this, and no longer counts.
 //!
 //! # Restarts
 //!
@@ -116,10 +116,10 @@
 //!
 //! # Members
 //!
-//! The members of a group are part of its state: the first entry lists them, and [`Members`] entries change them. A
-//! member is a replica with its data directory, not a node. A change is an ordinary entry with two additional rules
-//! (hazard S24). It is proposed alone: everything before it is chosen, and nothing follows until it is chosen, too. And
-//! it needs a majority of the old members and a majority of the new ones.
+//! The members of a group are part of its state: the first entry lists them, and [`Members`] entries change them. A member is
+//! an incarnation of a replica, not a node. A change may exchange any number of voters. It is an ordinary entry with two
+//! additional rules (hazard S24). It is proposed alone: everything before it is chosen, and nothing follows until it is chosen,
+//! too. And it needs a majority of the old members and a majority of the new ones.
 //!
 //! This is sufficient. Let *c* be a chosen change. A candidate that does not know of *c* needs a majority of the old
 //! members; one of them has accepted *c*, so by the claim above *c* is in the log that the candidate adopts. The
@@ -128,14 +128,21 @@
 //! after it is either, and either set may continue without it. A candidate knows the members for certain only up to its
 //! last applied entry, so it waits until it has applied everything that it knows to be chosen.
 //!
-//! A newly admitted directory gets a replica id that was never used before, so ballots are never reused (hazard S25).
-//! Acknowledgements contain the directory's identity, so an old disk that returns does not count for its replacement.
-//! Until it is a member, its replica is a learner: it fetches chosen entries and does not vote (steps:
-//! `leader/leading/member_change.rs`).
+//! A new voter gets a replica id that was never used before, so ballots are never reused (hazard S25). Four more rules keep a
+//! group from getting stuck in the midst of a change:
+//!
+//! - **Only the proposer counts.** Every replica promises and accepts, whether it believes that it is a voter or not. Candidates
+//!   and leaders count those that the members name; the others are learners (hazards G32, G33).
+//! - **Only a voter by its applied entries stands for election.** Any other replica that hears no leader asks around what is
+//!   chosen, and so learns of its admission (hazard G34).
+//! - **No entry removes its own proposer.** The leader hands over first. One that adopts its own removal leads until that is
+//!   applied (hazard G40).
+//! - **A removed replica stays** until every majority of the new voters has one with the change on disk (hazard G36).
+//!
+//! `leader/leading/member_change.rs` has the steps, and `replica/witness.rs` a voter without a state.
 //!
 //! # Limitations
 //!
-//! - The only change of members so far replaces one data directory by another on the same node.
 //! - Messages between the leader and the replica of one node go through memory, in order and without loss. The code
 //!   would tolerate loss, as it does between nodes.
 //!

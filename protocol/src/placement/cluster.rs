@@ -398,3 +398,122 @@ impl ClusterMap {
             .collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{ShardId, Term};
+    use crate::wire::codec::{from_slice, to_vec};
+
+    const G1: GroupId = GroupId(1);
+    const DONE: ClusterResult = ClusterResult::Done(Nothing {});
+    const TAKEN: ClusterResult = ClusterResult::IdTaken(Nothing {});
+
+    fn nodes(ids: &[u16]) -> Vec<NodeId> {
+        ids.iter().copied().map(NodeId).collect()
+    }
+
+    fn order(group: u16, founders: &[u16]) -> GroupFact {
+        GroupFact::founding(GroupId(group), nodes(founders), Vec::new())
+    }
+
+    /// Five nodes, and g1 on the first three.
+    fn founded() -> ClusterMap {
+        ClusterMap::founding((1..=5).map(|node| (NodeId(node), format!("host:{node}"))), [order(1, &[1, 2, 3])])
+    }
+
+    fn at(version: u32, voters: &[u16]) -> GroupFact {
+        GroupFact { version: ReplicaId(version), voters: nodes(voters), ..order(1, &[1, 2, 3]) }
+    }
+
+    fn join(node: u16, address: &str, directory: u128) -> ClusterOrder {
+        ClusterOrder::Join((NodeId(node), address.to_owned(), DirectoryId(directory)))
+    }
+
+    #[test]
+    fn g42_maps_are_merged_fact_by_fact_in_any_order() {
+        let (mut one, mut two) = (founded(), founded());
+        one.learn_group(&at(9, &[1, 2, 4]));
+        two.learn_group(&at(4, &[1, 2, 3]));
+        assert!(two.assert_address(NodeId(5), "new:5") && !two.assert_address(NodeId(5), "new:5"));
+        assert!(two.learn_owners([Ownership { shard: ShardId(3), term: Term(2), owner: G1 }]));
+        let before = one.clone();
+        assert!(one.merge(&two).is_new && two.merge(&before).is_new && !one.merge(&founded()).is_new);
+        assert_eq!((&one, one.check()), (&two, Ok(())));
+        assert_eq!((one.groups[0].version.0, one.nodes[4].address.as_str(), one.owners.len()), (9, "new:5", 1));
+        assert_eq!(from_slice(&to_vec(&one)), Ok(one));
+    }
+
+    #[test]
+    fn a_node_creates_and_deletes_replicas_as_its_map_says() {
+        let (full, witness) = (Incarnation::new(7, false), Incarnation::new(7, true));
+        let duties = |fact: GroupFact, hosted: Option<Incarnation>| {
+            let mut map = founded();
+            map.learn_group(&fact);
+            map.duties(NodeId(4), hosted.map(|incarnation| (G1, incarnation)))
+        };
+        let enter = |is_witness| Duty::Enter { group: G1, is_witness };
+        let (without, n4) = (at(9, &[1, 2, 3]), nodes(&[4]));
+        let joining = GroupFact { joining: n4.clone(), ..without.clone() };
+        let retired = GroupFact { retired: n4.clone(), ..without.clone() };
+        assert_eq!((duties(joining.clone(), None), duties(joining.clone(), Some(full))), (vec![enter(false)], vec![]));
+        assert_eq!((duties(retired.clone(), None), duties(retired, Some(full))), (vec![], vec![]));
+        assert_eq!(duties(without, Some(witness)), [Duty::Leave(G1)]);
+        assert_eq!(duties(GroupFact { witnesses: n4, ..joining }, Some(full)), [Duty::Leave(G1), enter(true)]);
+        assert_eq!(duties(GroupFact { stage: GroupStage::Closed, ..at(9, &[4]) }, Some(full)), [Duty::Leave(G1)]);
+        let hosted = [(G1, full), (GroupId(9), full)];
+        assert_eq!(founded().duties(NodeId(4), hosted), [], "a map that knows nothing deletes nothing");
+    }
+
+    #[test]
+    fn g43_a_second_node_of_the_same_name_is_refused() {
+        let (mut one, mut two) = (founded(), founded());
+        assert_eq!(
+            [join(6, "a:6", 1), join(6, "a:6", 1), join(6, "b:6", 2), join(5, "b:5", 2)].map(|it| one.order(it)),
+            [DONE, DONE, TAKEN, TAKEN]
+        );
+        assert_eq!(one.order(join(7, "a:6", 3)), ClusterResult::AddressTaken(NodeId(6)));
+        assert_eq!(two.order(join(6, "b:6", 2)), DONE, "another seed has not heard of the first");
+        let merged = one.merge(&two);
+        assert_eq!((merged.is_new, merged.conflicts.len()), (false, 1));
+        assert_eq!(one.order(ClusterOrder::RemoveNode(NodeId(3))), ClusterResult::InUse(G1));
+        assert_eq!([ClusterOrder::RemoveNode(NodeId(6)), join(6, "a:6", 1)].map(|it| one.order(it)), [DONE, TAKEN]);
+        assert_eq!(two.merge(&one), Merged { is_new: true, conflicts: Vec::new() });
+    }
+
+    #[test]
+    fn g43_a_second_group_of_the_same_name_is_refused() {
+        let (mut one, mut two) = (founded(), founded());
+        let (first, second) = (order(2, &[4]), order(2, &[5]));
+        assert_eq!(
+            [first.clone(), first.clone(), second.clone()].map(|it| one.order(ClusterOrder::ReserveGroup(it))),
+            [DONE, DONE, TAKEN]
+        );
+        assert_eq!(two.order(ClusterOrder::ReserveGroup(second.clone())), DONE);
+        assert_eq!((one.merge(&two), one.duties(NodeId(4), [])), (Merged::default(), vec![]));
+        let mut reckless = two.clone();
+        assert_eq!(one.order(ClusterOrder::FoundGroup(first)), DONE);
+        assert!(two.merge(&one).is_new && two == one, "the reservation of a minority gives way");
+        assert_eq!(
+            [&mut two, &mut reckless].map(|map| map.order(ClusterOrder::FoundGroup(second.clone()))),
+            [TAKEN, DONE]
+        );
+        assert_eq!((one.merge(&reckless).conflicts.len(), &one), (1, &two));
+    }
+
+    #[test]
+    fn impossible_groups_are_refused() {
+        let witnesses = |ids: &[u16]| GroupFact { witnesses: nodes(ids), ..order(2, &[3, 4, 5]) };
+        for fact in [order(2, &[]), order(2, &[4, 4]), order(0, &[4]), witnesses(&[4, 5]), witnesses(&[1]), at(3, &[1])]
+        {
+            assert_eq!(
+                founded().order(ClusterOrder::FoundGroup(fact.clone())),
+                ClusterResult::Invalid(Nothing {}),
+                "{fact:?}"
+            );
+        }
+        assert_eq!(founded().order(ClusterOrder::FoundGroup(order(2, &[9]))), ClusterResult::NoSuchNode(NodeId(9)));
+        assert!(ClusterMap { groups: vec![order(2, &[])], ..founded() }.check().is_err());
+        assert!(ClusterMap { groups: vec![order(2, &[1]); 2], ..founded() }.check().is_err());
+    }
+}
