@@ -12,7 +12,7 @@ use drachma::output;
 /// `drachma check`. What is not given has the model's own default.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CheckArgs {
-    /// The model: `paxos`, `commit` or `move`
+    /// The model: `paxos`, `commit`, `move` or `members`
     pub model: String,
     /// Maximum number of steps of a path [default: all]
     #[arg(long, value_name = "N")]
@@ -32,13 +32,16 @@ pub(crate) struct CheckArgs {
     /// Send the transfers to a second shard, in the other group (only `move`)
     #[arg(long)]
     pub across: bool,
+    /// Number of voters to exchange (only `members`) [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=2))]
+    pub exchanged: Option<u8>,
     /// Number of crashes
     #[arg(long, value_name = "N")]
     pub crashes: Option<u8>,
     /// Number of crashes that damage the last record of the node's log (only `paxos`) [default: 1]
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "1")]
     pub doubt: Option<u8>,
-    /// Number of timeouts
+    /// Number of timeouts; for `members`, rounds of heartbeats
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "1")]
     pub timers: Option<u8>,
     /// Number of messages to lose
@@ -50,7 +53,7 @@ pub(crate) struct CheckArgs {
     /// Number of client commands, at most 4
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=4))]
     pub commands: Option<u8>,
-    /// Prepare the transfers in bundles, as nodes do; otherwise each is a transaction of its own (not for `paxos`)
+    /// Prepare the transfers in bundles, as nodes do; otherwise each is a transaction of its own (only `commit` and `move`)
     #[arg(long)]
     pub bundles: bool,
     /// Propose the end of a bundle at once, instead of after a timeout in each group (only with `--bundles`)
@@ -59,7 +62,7 @@ pub(crate) struct CheckArgs {
     /// Create the first transfer's credit account at any time during the run, instead of before it (only `commit`)
     #[arg(long)]
     pub late_account: bool,
-    /// How often a client may ask to cancel the first transfer, at any time (not `paxos`)
+    /// How often a client may ask to cancel the first transfer, at any time (only `commit` and `move`)
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub cancels: u8,
     /// Also check this invariant: `log-matching` for `paxos`, `votes-are-applied` or `ends-are-known` for `commit`
@@ -143,17 +146,20 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
     if name != Name::Paxos && args.moves.is_some() {
         return Err(Failure::usage("`--moves` works only with the model `paxos`".to_owned()));
     }
-    if name == Name::Paxos && args.bundles {
+    if matches!(name, Name::Paxos | Name::Members) && args.bundles {
         return Err(Failure::usage("`--bundles` works only with the models `commit` and `move`".to_owned()));
     }
     if name != Name::Move && (args.orders.is_some() || args.across) {
         return Err(Failure::usage("`--orders` and `--across` work only with the model `move`".to_owned()));
     }
-    if name == Name::Paxos && args.cancels > 0 {
+    if matches!(name, Name::Paxos | Name::Members) && args.cancels > 0 {
         return Err(Failure::usage("`--cancels` works only with the models `commit` and `move`".to_owned()));
     }
     if name != Name::Commit && args.late_account {
         return Err(Failure::usage("`--late-account` works only with the model `commit`".to_owned()));
+    }
+    if name != Name::Members && args.exchanged.is_some() {
+        return Err(Failure::usage("`--exchanged` works only with the model `members`".to_owned()));
     }
     let search = match (args.dfs, args.simulate) {
         (_, true) => Search::Simulation { seed: args.seed },
@@ -164,6 +170,7 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
         elections: args.elections.unwrap_or(usual.elections),
         moves: args.moves.unwrap_or(usual.moves),
         orders: args.orders.unwrap_or(usual.orders),
+        exchanged: args.exchanged.unwrap_or(usual.exchanged),
         across: args.across,
         crashes: args.crashes.unwrap_or(usual.crashes),
         doubts: args.doubt.unwrap_or(usual.doubts),
@@ -188,8 +195,11 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
 fn bounds(name: Name, options: &Options) -> String {
     let Options { elections, moves, crashes, doubts, timers, drops, duplicates, commands, .. } = options;
     let depth = options.depth.map_or("any depth".to_owned(), |depth| format!("at most {depth} steps"));
-    let orders =
-        if name == Name::Move { format!("{} orders", options.orders) } else { format!("{moves} leader transfers") };
+    let orders = match name {
+        Name::Move => format!("{} orders", options.orders),
+        Name::Members => format!("{} voters exchanged", options.exchanged),
+        Name::Paxos | Name::Commit => format!("{moves} leader transfers"),
+    };
     format!(
         "{}: {commands} commands, {elections} elections, {orders}, {crashes} crashes, {doubts} of them \
          with a damaged log, {timers} timers, {drops} losses, {duplicates} duplicates, {depth}, {} threads",

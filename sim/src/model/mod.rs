@@ -8,6 +8,7 @@
 //! | file | content |
 //! |---|---|
 //! | `paxos/` | one group: three replicas, leaders that do not know of each other |
+//! | `paxos/members` | the same group, while voters are exchanged |
 //! | `commit/` | two groups that commit transfers together, over idealised logs |
 //! | `commit/moves` | the same groups, while a shard moves between them |
 //! | `shared` | states made of digests, and cached steps |
@@ -38,11 +39,13 @@ pub enum Name {
     Commit,
     /// The move of a shard between groups.
     Move,
+    /// The exchange of members of a group.
+    Members,
 }
 
 impl Name {
     /// Every model.
-    pub const ALL: [Name; 3] = [Name::Paxos, Name::Commit, Name::Move];
+    pub const ALL: [Name; 4] = [Name::Paxos, Name::Commit, Name::Move, Name::Members];
 
     /// Its name on the command line.
     pub const fn as_str(self) -> &'static str {
@@ -50,6 +53,7 @@ impl Name {
             Name::Paxos => "paxos",
             Name::Commit => "commit",
             Name::Move => "move",
+            Name::Members => "members",
         }
     }
 
@@ -61,7 +65,7 @@ impl Name {
     /// The invariants that are checked only on request.
     pub const fn invariants(self) -> &'static [&'static str] {
         match self {
-            Name::Paxos => paxos::INVARIANTS,
+            Name::Paxos | Name::Members => paxos::INVARIANTS,
             Name::Commit => commit::INVARIANTS,
             Name::Move => &[],
         }
@@ -91,6 +95,8 @@ pub struct Options {
     pub moves: u8,
     /// Orders to start, pause or cancel a move; `move` only.
     pub orders: u8,
+    /// The number of voters that are exchanged, 1 or 2 in `members`, otherwise 0.
+    pub exchanged: u8,
     /// Whether the transfers need a second shard, in the other group; `move` only.
     pub across: bool,
     /// Crashes.
@@ -102,7 +108,7 @@ pub struct Options {
     pub duplicates: u8,
     /// Lost messages. A message that never arrives is equivalent to a lost one, so this only matters for liveness.
     pub drops: u8,
-    /// Timers that fire.
+    /// Timers that fire; in `members`, rounds of heartbeats.
     pub timers: u8,
     /// Client commands, at most 8.
     pub commands: u8,
@@ -138,11 +144,13 @@ impl Options {
             Name::Paxos => (1, 1, 1, 0, 1),
             Name::Commit => (1, 1, 0, 1, 1),
             Name::Move => (1, 1, 0, 0, 1),
+            Name::Members => (0, 1, 0, 1, 0),
         };
         Options {
             elections,
             moves: 0,
             orders: u8::from(model == Name::Move),
+            exchanged: u8::from(model == Name::Members),
             across: false,
             crashes,
             doubts,
@@ -205,7 +213,7 @@ pub fn check(model: Name, options: &Options, tell: &(dyn Fn(Progress) + Sync)) -
     let hook = panic::take_hook();
     panic::set_hook(Box::new(|_| {}));
     let report = match model {
-        Name::Paxos => explore::explore(&|| paxos::Paxos::new(options), options, tell),
+        Name::Paxos | Name::Members => explore::explore(&|| paxos::Paxos::new(options), options, tell),
         Name::Commit | Name::Move => explore::explore(&|| commit::Commit::new(model, options), options, tell),
     };
     panic::set_hook(hook);
@@ -218,7 +226,7 @@ pub fn check(model: Name, options: &Options, tell: &(dyn Fn(Progress) + Sync)) -
 /// If it cannot listen on the address.
 pub fn serve(model: Name, options: &Options, address: SocketAddr) {
     match model {
-        Name::Paxos => explore::serve(paxos::Paxos::new(options), options, address),
+        Name::Paxos | Name::Members => explore::serve(paxos::Paxos::new(options), options, address),
         Name::Commit | Name::Move => explore::serve(commit::Commit::new(model, options), options, address),
     }
 }

@@ -65,6 +65,11 @@ fn a_shard_moves_and_comes_back_with_all_that_happened_to_it() {
 }
 
 #[test]
+fn members_are_exchanged_and_a_leader_can_be_elected_at_every_step() {
+    assert_good(&check(Name::Members, &Options { crashes: 0, ..Options::of(Name::Members) }));
+}
+
+#[test]
 fn what_the_bounds_rule_out_is_named_and_not_missed() {
     let bounds = Options { elections: 0, crashes: 0, doubts: 0, commands: 0, ..Options::of(Name::Paxos) };
     let report = check(Name::Paxos, &bounds);

@@ -8,7 +8,7 @@ use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wal::state::{self, GroupLog};
 use drachma_protocol::wire::codec::Nothing;
 
-use crate::model::shared::Shared;
+use crate::model::shared::{Shared, digest};
 
 /// An entry of the log with its digest.
 pub(super) type Entry = Shared<Bytes>;
@@ -107,6 +107,13 @@ impl Disk {
     /// What a starting node recovers.
     pub(super) fn recovered(&self) -> Recovered {
         self.durable.recovered()
+    }
+
+    /// Identifies the durable state.
+    pub(super) fn durable_digest(&self) -> u128 {
+        let Recovered { promise, accepted, chosen, maybe_truncated, reached, remembered, .. } = self.recovered();
+        let entries: Vec<u128> = self.synced.iter().map(Shared::digest).collect();
+        digest(&(promise, accepted, chosen, maybe_truncated, reached, remembered, entries))
     }
 
     /// The number of durable entries.

@@ -6,6 +6,7 @@
 //! shell. The group exists already: n1 leads it, and its first entry is applied everywhere.
 
 mod disk;
+mod members;
 mod node;
 mod show;
 
@@ -15,14 +16,14 @@ use std::sync::Arc;
 
 use stateright::{Model, Property};
 
-use drachma_protocol::ids::Ballot;
+use drachma_protocol::ids::{Ballot, NodeId};
 use drachma_protocol::message::PaxosMessage;
 
 use super::explore::{self, Describe, Sometimes};
 use super::network::{Envelope, Network};
 use super::shared::{Memo, Shared, digest};
 use super::{Broken, Options, Rule, panic_text};
-use node::{Drive, NODES, Node, Said};
+use node::{Drive, FOUNDERS, Node, Said};
 
 type Letter = Shared<Envelope<PaxosMessage>>;
 
@@ -46,7 +47,9 @@ struct Spent {
 /// A state of the model.
 #[derive(Clone, Debug, Hash, PartialEq)]
 pub(super) struct State {
-    nodes: [Shared<Node>; 3],
+    nodes: Vec<Shared<Node>>,
+    /// Whether the removed voters are released, and so deleted.
+    is_released: bool,
     network: Network<PaxosMessage>,
     /// The longest log known to be chosen by any node, as digests.
     chosen: Vec<u128>,
@@ -69,6 +72,8 @@ pub(super) enum Action {
     Move(usize, usize),
     Submit(usize, u64),
     Timer(usize),
+    /// A round of heartbeats as one step, in `members`. Their order matters little, and would multiply the states.
+    Beat(usize),
 }
 
 type Turn = (Shared<Node>, Arc<Vec<Said>>);
@@ -78,18 +83,37 @@ pub(super) struct Paxos {
     options: Options,
     initial: State,
     memo: Memo<Turn>,
+    recoveries: Memo<bool>,
 }
 
 impl Paxos {
     pub(super) fn new(options: &Options) -> Paxos {
-        let initial = formed(options.doubts.min(options.crashes) > 0);
-        Paxos { options: options.clone(), initial, memo: Memo::new() }
+        let mut initial = formed(options.doubts.min(options.crashes) > 0);
+        if options.exchanged > 0 {
+            members::propose_exchange(&mut initial, options.exchanged.into());
+        }
+        Paxos { options: options.clone(), initial, memo: Memo::new(), recoveries: Memo::new() }
     }
 
     fn drive(&self, spent: &Spent) -> Drive {
         let crashes = spent.crashes < self.options.crashes;
         let rots = crashes && spent.doubts < self.options.doubts;
-        Drive { sync: !crashes, rots, chatter: self.options.timers > 0 }
+        Drive { sync: !crashes, rots, chatter: self.options.timers > 0 && self.options.exchanged == 0 }
+    }
+
+    /// Delivers the heartbeats in flight, and the responses to them.
+    fn answer_heartbeats(&self, state: &mut State, drive: Drive) {
+        let is_due =
+            |letter: &&Letter| matches!(letter.message, PaxosMessage::Heartbeat(_) | PaxosMessage::HeartbeatAck(_));
+        loop {
+            let Some(letter) = state.network.iter().find(is_due).cloned() else { return };
+            state.network.take(&letter);
+            let index = index_of(&letter);
+            if !self.is_deleted(state, index) {
+                let turn = self.turn(&state.nodes[index], &Action::Deliver(letter), Drive { chatter: true, ..drive });
+                state.follow(index, &turn);
+            }
+        }
     }
 
     /// The result of an action on a node, cached or computed.
@@ -103,9 +127,10 @@ impl Paxos {
             Action::Submit(_, command) => (5, u128::from(*command)),
             Action::Timer(_) => (6, 0),
             Action::Rot(_) => (7, 0),
+            Action::Beat(_) => (9, 0),
             Action::Move(_, target) => (8, *target as u128),
         };
-        let key = digest(&(node.digest(), what, drive.sync, drive.rots));
+        let key = digest(&(node.digest(), what, drive.sync, drive.rots, drive.chatter));
         self.memo.get(key, || {
             let step = || step(node, action, drive);
             let (node, said) = catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(|panic| {
@@ -128,9 +153,10 @@ fn step(node: &Node, action: &Action, drive: Drive) -> (Node, Vec<Said>) {
         Action::Deliver(letter) | Action::Duplicate(letter) => node.deliver(drive, letter),
         Action::Sync(_) => node.sync(drive),
         Action::Stand(_) => node.stand(drive),
-        Action::Move(_, target) => node.leader_transfer(drive, NODES[*target]),
+        Action::Move(_, target) => node.leader_transfer(drive, node_at(*target)),
         Action::Submit(_, command) => node.submit(drive, *command),
         Action::Timer(_) => node.timer(drive),
+        Action::Beat(_) => node.beat(drive),
         Action::Crash(_) | Action::Rot(_) | Action::Drop(_) => Vec::new(),
     };
     (node, said)
@@ -139,7 +165,7 @@ fn step(node: &Node, action: &Action, drive: Drive) -> (Node, Vec<Said>) {
 /// A group in which n1 has been elected and its first entry is applied everywhere.
 fn formed(rots: bool) -> State {
     let drive = Drive { sync: true, rots, chatter: false };
-    let mut nodes = NODES.map(|id| Node::new(id, drive).0);
+    let mut nodes = FOUNDERS.map(|id| Node::new(id, drive).0);
     let mut said = nodes[0].stand(drive);
     for round in 0..3 {
         while !said.is_empty() {
@@ -154,7 +180,8 @@ fn formed(rots: bool) -> State {
     }
     let state = State {
         chosen: nodes[0].chosen().iter().map(Shared::digest).collect(),
-        nodes: nodes.map(Shared::new),
+        nodes: nodes.map(Shared::new).into(),
+        is_released: false,
         network: Network::new(),
         spent: Spent::default(),
         broken: None,
@@ -162,6 +189,10 @@ fn formed(rots: bool) -> State {
     let ready = state.nodes.iter().all(|node| node.applied().len() == 1);
     assert!(ready && state.nodes[0].leader.is_serving(), "the group is formed");
     state
+}
+
+fn node_at(index: usize) -> NodeId {
+    NodeId(index as u16 + 1)
 }
 
 fn index_of(letter: &Envelope<PaxosMessage>) -> usize {
@@ -176,10 +207,11 @@ impl State {
             match one {
                 Said::Send(letter) => self.network.add(letter.clone()),
                 Said::Committed(command) => self.spent.answered |= 1 << command,
+                Said::Released => self.is_released = true,
                 Said::Broken(rule, text) => self.breaks(*rule, text.clone()),
             }
         }
-        let id = NODES[index];
+        let id = node_at(index);
         let chosen: Vec<u128> = node.chosen().iter().map(Shared::digest).collect();
         if chosen.iter().zip(&self.chosen).any(|(one, other)| one != other) {
             self.breaks(Rule::Agreement, format!("{id} takes something for chosen that contradicts what was chosen"));
@@ -191,7 +223,7 @@ impl State {
             self.breaks(Rule::AppliedPrefix, format!("{id} has applied something else before"));
         }
         if let Some((one, other, ballot)) = self.torn_ballot() {
-            let (one, other) = (NODES[one], NODES[other]);
+            let (one, other) = (node_at(one), node_at(other));
             self.breaks(Rule::OneLogPerBallot, format!("{one} and {other} have different logs under {ballot}"));
         }
     }
@@ -202,7 +234,8 @@ impl State {
 
     /// Two nodes whose logs under the same ballot are not prefixes of one log.
     fn torn_ballot(&self) -> Option<(usize, usize, Ballot)> {
-        [(0, 1), (0, 2), (1, 2)].into_iter().find_map(|(one, other)| {
+        let mut pairs = (0..self.nodes.len()).flat_map(|other| (0..other).map(move |one| (one, other)));
+        pairs.find_map(|(one, other)| {
             let (a, b) = (&self.nodes[one], &self.nodes[other]);
             let ballot = a.replica.accepted();
             let same = ballot == b.replica.accepted() && ballot != Ballot::default();
@@ -225,7 +258,7 @@ impl Model for Paxos {
             return;
         }
         let (spent, bounds) = (&state.spent, &self.options);
-        for letter in state.network.iter() {
+        for letter in state.network.iter().filter(|letter| !self.is_deleted(state, index_of(letter))) {
             actions.push(Action::Deliver(letter.clone()));
             if spent.duplicates < bounds.duplicates {
                 actions.push(Action::Duplicate(letter.clone()));
@@ -234,7 +267,7 @@ impl Model for Paxos {
                 actions.push(Action::Drop(letter.clone()));
             }
         }
-        for (index, node) in state.nodes.iter().enumerate() {
+        for (index, node) in state.nodes.iter().enumerate().filter(|(index, _)| !self.is_deleted(state, *index)) {
             if node.disk.is_dirty() {
                 actions.push(Action::Sync(index));
             }
@@ -242,7 +275,8 @@ impl Model for Paxos {
                 actions.push(Action::Crash(index));
             }
             // Two damaged disks at the same time can lose chosen entries; nothing protects against that.
-            let others_sound = (0..NODES.len()).all(|other| other == index || !state.nodes[other].disk.is_in_doubt());
+            let others_sound =
+                (0..state.nodes.len()).all(|other| other == index || !state.nodes[other].disk.is_in_doubt());
             if spent.crashes < bounds.crashes && spent.doubts < bounds.doubts && node.disk.can_rot() && others_sound {
                 actions.push(Action::Rot(index));
             }
@@ -250,11 +284,13 @@ impl Model for Paxos {
                 actions.push(Action::Stand(index));
             }
             if spent.moves < bounds.moves && node.leader.is_serving() {
-                let others = (0..NODES.len()).filter(|other| *other != index);
+                let others = (0..state.nodes.len()).filter(|other| *other != index);
                 actions.extend(others.map(|other| Action::Move(index, other)));
             }
-            if spent.timers < bounds.timers {
+            if spent.timers < bounds.timers && bounds.exchanged == 0 {
                 actions.push(Action::Timer(index));
+            } else if spent.timers < bounds.timers && node.leader.is_serving() {
+                actions.push(Action::Beat(index));
             }
             // Only the next command: commands differ in nothing but their number.
             let next = spent.submitted.trailing_ones() as u8;
@@ -305,7 +341,7 @@ impl Model for Paxos {
                 spent.submitted |= 1 << command;
                 *index
             }
-            Action::Timer(index) => {
+            Action::Timer(index) | Action::Beat(index) => {
                 spent.timers += 1;
                 *index
             }
@@ -313,9 +349,12 @@ impl Model for Paxos {
         let drive = self.drive(&state.spent);
         let turn = self.turn(&last.nodes[index], &action, drive);
         state.follow(index, &turn);
+        if matches!(action, Action::Beat(_)) {
+            self.answer_heartbeats(&mut state, drive);
+        }
         if drive.sync && !self.drive(&last.spent).sync {
             // The last crash is over, so the other nodes' writes can be synced at once.
-            for other in (0..NODES.len()).filter(|other| *other != index) {
+            for other in (0..state.nodes.len()).filter(|other| *other != index) {
                 if state.nodes[other].disk.is_dirty() || state.nodes[other].disk.can_rot() {
                     let turn = self.turn(&state.nodes[other].clone(), &Action::Sync(other), drive);
                     state.follow(other, &turn);
@@ -341,6 +380,9 @@ impl Model for Paxos {
         ];
         if self.options.invariants.iter().any(|name| name == LOG_MATCHING) {
             always.push(Property::always(LOG_MATCHING, log_matching));
+        }
+        if self.options.exchanged > 0 {
+            always.push(Property::always(members::RECOVERS, members::recovers));
         }
         explore::properties(self, always)
     }

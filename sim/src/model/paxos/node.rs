@@ -7,6 +7,7 @@ use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::message::members::MembersCall;
 use drachma_protocol::message::operator::{LeaderTransferCall, OperatorCall};
 use drachma_protocol::message::paxos::PreVoteReply;
 use drachma_protocol::message::{Message, PaxosMessage};
@@ -24,7 +25,7 @@ use crate::model::network::Envelope;
 use crate::model::shared::Shared;
 
 pub(super) const GROUP: GroupId = GroupId(1);
-pub(super) const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+pub(super) const FOUNDERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// An effect of a node's step.
 #[derive(Clone)]
@@ -33,6 +34,8 @@ pub(super) enum Said {
     Send(Shared<Envelope<PaxosMessage>>),
     /// The response to a command: it is committed.
     Committed(u64),
+    /// Members on its disk that no longer name the removed voters.
+    Released,
     /// A violated rule.
     Broken(Rule, String),
 }
@@ -112,7 +115,7 @@ impl Node {
             node: id,
             group: GROUP,
             may_found: true,
-            founders: NODES.to_vec(),
+            founders: FOUNDERS.to_vec(),
             incarnation,
             heartbeat: Span::from_millis(50),
             leader_timeout: Span::from_millis(250),
@@ -120,7 +123,7 @@ impl Node {
             capacity: drachma_protocol::message::command::Capacity::default(),
             seed,
         });
-        let (group, nodes) = (GROUP, NODES.to_vec());
+        let (group, nodes) = (GROUP, FOUNDERS.to_vec());
         // Every state has its own copy, so it is kept small.
         let (snapshot_every, parts) = (u64::MAX, 1);
         let config = ReplicaConfig {
@@ -182,6 +185,30 @@ impl Node {
         let call = Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(target) }));
         let input = Input::Request { origin, request: Request { group: GROUP, call }, by: Grant::UNRESTRICTED };
         self.run(drive, false, VecDeque::from([(RoleKind::Leader, input)]))
+    }
+
+    /// An operator orders a change of the members.
+    pub(super) fn change_members(&mut self, drive: Drive, call: MembersCall) -> Vec<Said> {
+        let request = Request { group: GROUP, call: Call::Operator(OperatorCall::ChangeMembers(call)) };
+        let input =
+            Input::Request { origin: Origin { connection: 2, correlation: 0 }, request, by: Grant::UNRESTRICTED };
+        self.run(drive, false, VecDeque::from([(RoleKind::Leader, input)]))
+    }
+
+    /// Its clock advances until it has sent a round of heartbeats, or no longer serves.
+    pub(super) fn beat(&mut self, drive: Drive) -> Vec<Said> {
+        let is_heartbeat =
+            |said: &Said| matches!(said, Said::Send(letter) if matches!(letter.message, PaxosMessage::Heartbeat(_)));
+        let mut said = Vec::new();
+        while self.leader.is_serving() && !said.iter().any(is_heartbeat) {
+            said.extend(self.timer(Drive { chatter: true, ..drive }));
+        }
+        said
+    }
+
+    /// Identifies what a restart would find.
+    pub(super) fn durable(&self) -> u128 {
+        self.disk.durable_digest()
     }
 
     /// It starts an election: it has lost its leader, and so have all nodes that it asks.
@@ -280,6 +307,7 @@ impl Run<'_> {
                 unreachable!("a model's log is short")
             }
             Effect::Reply { .. } | Effect::Trace(_) | Effect::Owners(_) => {}
+            Effect::Group(fact) if fact.voters != FOUNDERS && fact.retired.is_empty() => self.said.push(Said::Released),
             Effect::Group(_) => {}
             Effect::Continue => self.again = true,
         }

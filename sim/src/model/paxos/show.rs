@@ -6,8 +6,8 @@ use drachma_protocol::message::PaxosMessage;
 use drachma_protocol::message::address::RoleKind;
 use drachma_trace::Words;
 
-use super::node::{NODES, Node};
-use super::{Action, Letter, Paxos, State};
+use super::node::Node;
+use super::{Action, Letter, Paxos, State, node_at};
 use crate::model::explore::{Describe, Sometimes};
 
 impl Describe for Paxos {
@@ -16,20 +16,25 @@ impl Describe for Paxos {
             Action::Deliver(letter) => show_letter(letter, "gets"),
             Action::Duplicate(letter) => show_letter(letter, "gets a copy of"),
             Action::Drop(letter) => show_letter(letter, "never gets"),
-            Action::Sync(index) => format!("{}'s disk syncs", NODES[*index]),
-            Action::Crash(index) => format!("{} crashes and comes back", NODES[*index]),
+            Action::Sync(index) => format!("{}'s disk syncs", node_at(*index)),
+            Action::Crash(index) => format!("{} crashes and comes back", node_at(*index)),
             Action::Rot(index) => {
-                format!("{} crashes; its last record is damaged, and it comes back in doubt", NODES[*index])
+                format!("{} crashes; its last record is damaged, and it comes back in doubt", node_at(*index))
             }
-            Action::Stand(index) => format!("{} has lost its leader and stands", NODES[*index]),
-            Action::Move(index, target) => format!("{} is to hand over to {}", NODES[*index], NODES[*target]),
-            Action::Submit(index, command) => format!("a client sends transfer {} to {}", command + 1, NODES[*index]),
-            Action::Timer(index) => format!("{}'s clock reaches its next deadline", NODES[*index]),
+            Action::Stand(index) => format!("{} has lost its leader and stands", node_at(*index)),
+            Action::Move(index, target) => format!("{} is to hand over to {}", node_at(*index), node_at(*target)),
+            Action::Submit(index, command) => format!("a client sends transfer {} to {}", command + 1, node_at(*index)),
+            Action::Beat(index) => format!("{} sends heartbeats, and all answer at once", node_at(*index)),
+            Action::Timer(index) => format!("{}'s clock reaches its next deadline", node_at(*index)),
         }
     }
 
     fn sometimes(&self) -> Vec<Sometimes<Paxos>> {
-        super::sometimes(&self.options)
+        if self.options.exchanged > 0 {
+            super::members::sometimes(&self.options)
+        } else {
+            super::sometimes(&self.options)
+        }
     }
 
     fn changes(&self, before: &State, after: &State) -> Vec<String> {
@@ -37,7 +42,7 @@ impl Describe for Paxos {
         for (index, (old, new)) in before.nodes.iter().zip(&after.nodes).enumerate() {
             let (old, new) = (show_node(old), show_node(new));
             if old != new {
-                lines.push(format!("{}: {new}", NODES[index]));
+                lines.push(format!("{}: {new}", node_at(index)));
             }
         }
         for letter in after.network.iter().filter(|letter| before.network.iter().all(|other| other != *letter)) {
@@ -48,6 +53,9 @@ impl Describe for Paxos {
         }
         for command in (0..8).filter(|command| after.spent.answered & !before.spent.answered & (1 << command) != 0) {
             lines.push(format!("the client is told that transfer {} is committed", command + 1));
+        }
+        if after.is_released && !before.is_released {
+            lines.push("the removed replicas are deleted".to_owned());
         }
         if let Some(broken) = &after.broken {
             lines.push(format!("BROKEN: {}: {}", broken.rule, broken.text));
