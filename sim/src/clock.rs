@@ -14,6 +14,10 @@ pub const HOUR: u64 = 3_600_000_000;
 /// Wall-clock time at the start of a run, in microseconds since 1970.
 pub const EPOCH: u64 = 1_800_000_000_000_000;
 
+/// How long a reading of a wall clock may count, in microseconds. A replica reads its clock every 100 ms, a response may take a
+/// second, and a leader keeps it for two; all by monotonic clocks that may run at half speed.
+const READING_COUNTS: u64 = 6_200_000;
+
 /// The clocks of a node. The monotonic clock starts at zero with each start of the process and never goes back.
 #[derive(Clone, Debug)]
 pub struct Clock {
@@ -24,6 +28,8 @@ pub struct Clock {
     rate: u64,
     // The error of the wall clock.
     wall: Lie,
+    // When the wall clock was last corrected, in simulated time.
+    corrected: Option<u64>,
 }
 
 /// The error of a wall clock.
@@ -67,7 +73,7 @@ impl Drift {
 impl Clock {
     /// A clock with this rate that has not been started.
     pub fn new(rate: u64) -> Clock {
-        Clock { base: 0, shown: 0, rate, wall: Lie::None }
+        Clock { base: 0, shown: 0, rate, wall: Lie::None, corrected: None }
     }
 
     /// The process starts, and its monotonic clock with it.
@@ -108,8 +114,15 @@ impl Clock {
     }
 
     /// Makes the wall clock correct from now on.
-    pub fn set_right(&mut self) {
-        self.wall = Lie::None;
+    pub fn set_right(&mut self, now: u64) {
+        if !matches!(std::mem::replace(&mut self.wall, Lie::None), Lie::None) {
+            self.corrected = Some(now);
+        }
+    }
+
+    /// Whether the wall clock is wrong, or was so recently that a leader may still count a wrong reading.
+    pub fn was_wrong(&self, now: u64) -> bool {
+        !matches!(self.wall, Lie::None) || self.corrected.is_some_and(|corrected| now < corrected + READING_COUNTS)
     }
 
     /// The wall clock, in microseconds since 1970.
@@ -142,7 +155,7 @@ mod tests {
                 0 => clock.set_rate(now, Drift::Extreme.draw(&mut rng)),
                 1 => clock.jump(now, rng.below(HOUR)),
                 2 => clock.set_wrong(now, &mut rng),
-                3 => clock.set_right(),
+                3 => clock.set_right(0),
                 _ => {}
             }
             assert!(clock.now(now) >= last);

@@ -10,6 +10,7 @@ use std::fmt;
 use drachma_protocol::ledger::commit::table::Row;
 use drachma_protocol::message::client::{Call, Response, Why};
 use drachma_protocol::message::command::CommandKind;
+use drachma_protocol::message::members::{CloseResult, MembersResult};
 use drachma_protocol::message::moves::{CopyState, DeparturePhase, MoveCommand, OrderResult};
 use drachma_protocol::message::operator::{LeaderTransferEnd, ReplaceDiskEnd};
 use drachma_protocol::message::txn::VoteKind;
@@ -40,6 +41,10 @@ names! {
     LEADER_TRANSFERS, leader_transfer of LeaderTransferEnd: { Moved, Already, NotMember, Down, Lagging, NotTaken, Busy }
     ADMISSIONS, admission of ReplaceDiskEnd: { Admitted, Already, NotMember, Down, NoQuorum, Busy }
     ORDERS, order of OrderResult: { Accepted, Outdated, SameGroup, NoSuchGroup, OtherTarget, TooMany, NotMoving }
+    MEMBER_ORDERS, member_order of MembersResult: {
+        Ordered, Outdated, Busy, AlreadyMember, NotMember, Invalid, TooMany, Even, NoState, NoQuorum,
+    }
+    CLOSES, close of CloseResult: { Closed, HasShards, Busy }
     COPIES, copy of CopyState: { Partial, Complete, DatesDiffer, Differs, NoRoom }
     COMMANDS, command of CommandKind: {
         Register, Transfers, Transact, CreateAccounts, Transaction, TransactOver, TransfersAtOnce, TransactionsAtOnce,
@@ -98,6 +103,27 @@ const DAMAGES: &[&str] = &[
     "old copy put back",
     "state changed",
     "admitted again",
+    "machine lost",
+];
+
+/// The steps by which members and groups change.
+const GROWTH: &[&str] = &[
+    "change ordered",
+    "change cancelled",
+    "voters exchanged",
+    "voters exchanged in part",
+    "group grown",
+    "group shrunk",
+    "one voter left",
+    "witness admitted",
+    "retired voters released",
+    "read-only member added",
+    "read-only member removed",
+    "replica created",
+    "witness created",
+    "replica deleted",
+    "group founded",
+    "group closed",
 ];
 
 /// A group of counts.
@@ -143,6 +169,12 @@ pub enum Kind {
     MovePhase,
     /// The states of copies that targets report.
     Copy,
+    /// Results of orders to change members.
+    MemberOrder,
+    /// Results of orders to close groups.
+    Close,
+    /// Changes of members and groups.
+    Growth,
     /// Timers that fired.
     Timer,
     /// Events logged by roles.
@@ -151,7 +183,7 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind, in the order of the report.
-    pub const ALL: [Kind; 22] = [
+    pub const ALL: [Kind; 25] = [
         Kind::Fault,
         Kind::Point,
         Kind::Wire,
@@ -172,6 +204,9 @@ impl Kind {
         Kind::MoveCommand,
         Kind::MovePhase,
         Kind::Copy,
+        Kind::MemberOrder,
+        Kind::Close,
+        Kind::Growth,
         Kind::Timer,
         Kind::Event,
     ];
@@ -199,6 +234,9 @@ impl Kind {
             Kind::MoveCommand => "commands of moves",
             Kind::MovePhase => "phases of moves",
             Kind::Copy => "states of copies",
+            Kind::MemberOrder => "results of orders to change members",
+            Kind::Close => "results of orders to close",
+            Kind::Growth => "members and groups",
             Kind::Timer => "timers",
             Kind::Event => "events",
         }
@@ -228,6 +266,9 @@ impl Kind {
             Kind::MoveCommand => first(MoveCommand::KINDS),
             Kind::MovePhase => first(DeparturePhase::KINDS),
             Kind::Copy => COPIES.to_vec(),
+            Kind::MemberOrder => MEMBER_ORDERS.to_vec(),
+            Kind::Close => CLOSES.to_vec(),
+            Kind::Growth => GROWTH.to_vec(),
             Kind::Timer => Timer::ALL.iter().map(|timer| timer.name()).collect(),
             Kind::Event => Event::ALL.iter().map(|event| event.name()).collect(),
         }
@@ -238,7 +279,6 @@ impl Kind {
 pub const EXCUSED: &[(Kind, &str, &str)] = &[
     (Kind::Call, "Grant", "the gateway's, which is no role"),
     (Kind::Response, "Grant", "the gateway's, which is no role"),
-    (Kind::Refusal, "WrongNode", "the gateway's, which is no role"),
     (Kind::Row, "D4", "a coordinator proposes a commit on its own yes only, which nothing but a decision takes back"),
     (Kind::Row, "B3", "a coordinator proposes each attempt once, and its leader once; late ones come once, too"),
     (

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::faults::FailpointStep;
+use drachma_protocol::message::members::MembersCall;
+use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::rng::Rng;
 
 use crate::client::ClientOptions;
@@ -145,6 +147,12 @@ pub enum FaultPoint {
     Snapshot,
     /// A shard moves.
     Move(MoveStep),
+    /// The cluster map is saved.
+    SaveMap,
+    /// A replica is created.
+    Enter,
+    /// A replica is deleted.
+    Leave,
 }
 
 /// A step of a move, in the order in which they happen.
@@ -190,7 +198,7 @@ pub enum Point {
 }
 
 /// Every step with the names of the points before and after it.
-const DEEDS: [(FaultPoint, &str, &str); 21] = [
+const DEEDS: [(FaultPoint, &str, &str); 24] = [
     (FaultPoint::Append, "before append", "after append"),
     (FaultPoint::Leaves(FailpointStep::Promise), "before promise", "after promise"),
     (FaultPoint::Leaves(FailpointStep::Accepted), "before accepted", "after accepted"),
@@ -212,6 +220,9 @@ const DEEDS: [(FaultPoint, &str, &str); 21] = [
     (FaultPoint::Move(MoveStep::End), "before move end", "after move end"),
     (FaultPoint::Move(MoveStep::Arrive), "before take over", "after take over"),
     (FaultPoint::Move(MoveStep::Ended), "before move ended", "after move ended"),
+    (FaultPoint::SaveMap, "before map", "after map"),
+    (FaultPoint::Enter, "before enter", "after enter"),
+    (FaultPoint::Leave, "before leave", "after leave"),
 ];
 
 impl Point {
@@ -226,6 +237,12 @@ impl Point {
     /// Whether only a move reaches it.
     fn is_of_move(self) -> bool {
         matches!(self, Point::Before(FaultPoint::Move(_)) | Point::After(FaultPoint::Move(_)))
+    }
+
+    /// Whether only a change of members or groups reaches it often.
+    fn is_of_growth(self) -> bool {
+        let (Point::Before(step) | Point::After(step)) = self else { return false };
+        matches!(step, FaultPoint::SaveMap | FaultPoint::Enter | FaultPoint::Leave)
     }
 
     /// Its name in reports and scripts.
@@ -328,6 +345,12 @@ pub struct Swarm {
     pub moves: Option<u64>,
     /// Mean time between two turns of an operator who moves shards, in microseconds, if there is one.
     pub shard_moves: Option<u64>,
+    /// Mean time between two turns of an operator who changes members, in microseconds, if there is one.
+    pub members: Option<u64>,
+    /// This operator uses witnesses.
+    pub witnesses: bool,
+    /// The most groups that it founds, if shards move. With none, it closes none either.
+    pub new_groups: usize,
     /// Mean time between two checks by an operator who replaces lost disks, in microseconds, if there is one.
     pub repairs: Option<u64>,
     /// Time between two changes of the users' rights, in microseconds; `None` in a run without users.
@@ -344,6 +367,7 @@ impl Swarm {
     pub fn draw(rng: &mut Rng) -> Swarm {
         let (moves, repairs, wrong_majority) = (moves(rng), repairs(rng), wrong_majority(rng));
         let (rights, shard_moves) = (rights(rng), shard_moves(rng));
+        let mut own = Rng::new(rng.clone().next_u64() ^ 0x006d_656d_6265_7273);
         let groups = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 3]);
         let shape = Shape::draw(rng, groups);
         let mut mean_gaps = [300_000, 1_000_000, 3_000_000];
@@ -385,6 +409,9 @@ impl Swarm {
             wrong_majority,
             moves,
             shard_moves: None,
+            members: None,
+            witnesses: false,
+            new_groups: pick(&mut own, &[0, 1, 3]),
             repairs,
             rights,
             liveness: None,
@@ -392,7 +419,29 @@ impl Swarm {
         };
         swarm.clients.pace = swarm.clients.pace.div_ceil(swarm.client_count.into());
         swarm.move_shards(shard_moves.filter(|_| groups > 1));
+        swarm.change_members(pick(
+            &mut own,
+            &[None, None, Some(5_000_000), Some(2_000_000), Some(1_000_000), Some(300_000)],
+        ));
+        if swarm.members.is_some() && own.chance(40) {
+            (swarm.witnesses, swarm.shape.witnesses) = (true, pick(&mut own, &[0, 1, 2]));
+        }
         swarm
+    }
+
+    /// Sets the mean time between two turns of the operator who changes members, and gives it spare nodes.
+    pub fn change_members(&mut self, mean: Option<u64>) {
+        (self.members, self.clients.changing) = (mean, mean.is_some());
+        self.shape.spares.clear();
+        // Enough to relocate a group of three.
+        let nodes = self.shape.nodes();
+        let spares = if mean.is_some() { 6_usize.saturating_sub(nodes.len()).max(1) } else { 0 };
+        self.shape.spares.extend((nodes.last().map_or(1, |last| last.0 + 1)..).map(NodeId).take(spares));
+    }
+
+    /// Whether faults of this kind are carried out.
+    pub fn has(&self, kind: FaultKind) -> bool {
+        self.kinds.contains(&kind) && !self.withheld.kinds.contains(&kind) && self.withheld.from != Some(0)
     }
 
     /// Sets the mean time between two turns of the operator who moves shards, and prepares the clients for it.
@@ -408,6 +457,7 @@ impl Swarm {
         self.kinds.clear();
         self.rights = None;
         self.move_shards(None);
+        (self.members, self.clients.changing) = (None, false);
         (self.drift, self.malformed_client, self.moves, self.repairs) = (Drift::None, false, None, None);
         (self.echoes, self.late, self.asked_around) = (0, 0, 0);
         self.network = NetworkOptions::calm(mean_delay);
@@ -445,7 +495,9 @@ impl Swarm {
         let slowness = if self.wrong_majority { 2 } else { 1 };
         let expiry = if self.clients.pending_accounts > 0 { slowness * (2 * LONGEST_TIMEOUT + TOLD_AGAIN) } else { 0 };
         let moves = if self.clients.moving { MOVE } else { 0 };
-        late + sync + election + expiry + moves + 2 * (request + pause) + 1_000_000
+        // Each step of a change may need an election, and clients must then find nodes that they have never heard of.
+        let members = if self.clients.changing { CHANGE + 2 * election + 2 * request } else { 0 };
+        late + sync + election + expiry + moves + members + 2 * (request + pause) + 1_000_000
     }
 }
 
@@ -456,6 +508,8 @@ const NOTICED: u64 = 2_000_000;
 const TOLD_AGAIN: u64 = 10_000_000;
 /// The longest time for a move: the rest after an attempt that has failed, another attempt, and its announcement.
 const MOVE: u64 = 14_000_000;
+/// The longest time for the maps to spread before and after a change of members, and for the new ones to catch up.
+const CHANGE: u64 = 10_000_000;
 
 /// Drawn from a separate stream, so that existing seeds change in nothing else.
 fn moves(rng: &Rng) -> Option<u64> {
@@ -607,6 +661,12 @@ pub enum Act {
     LeaderTransfer(GroupId),
     /// An operator moves a shard from the first group to the second. The number, modulo that of its shards, says which.
     MoveShard(GroupId, GroupId, usize),
+    /// An operator orders a change of a group's members, and repeats the order until they change.
+    ChangeMembers(GroupId, MembersCall),
+    /// An operator founds a group.
+    AddGroup(GroupFact),
+    /// An operator moves all shards out of a group, and closes it.
+    RemoveGroup(GroupId),
 }
 
 /// Chooses the faults of a run.
@@ -629,6 +689,7 @@ pub struct Injector {
     groups: Vec<Vec<NodeId>>,
     clients: u32,
     has_moves: bool,
+    has_changes: bool,
 }
 
 impl Injector {
@@ -652,7 +713,13 @@ impl Injector {
             groups: swarm.shape.groups.iter().map(|(_, nodes)| nodes.clone()).collect(),
             clients: swarm.client_count,
             has_moves: swarm.shard_moves.is_some(),
+            has_changes: swarm.members.is_some(),
         }
+    }
+
+    /// Aims at the present voters of groups from now on.
+    pub fn follow(&mut self, present: &Shape) {
+        self.groups = present.groups.iter().map(|(_, nodes)| nodes.clone()).collect();
     }
 
     /// The number of faults drawn so far, including those left out.
@@ -780,7 +847,9 @@ impl Injector {
 
     fn point(&mut self) -> Point {
         let of_move = self.has_moves && self.rng.chance(50);
-        let points: Vec<Point> = Point::all().into_iter().filter(|point| point.is_of_move() == of_move).collect();
+        let of_growth = self.has_changes && !of_move && self.rng.chance(25);
+        let is_meant = |point: &Point| (point.is_of_move(), point.is_of_growth()) == (of_move, of_growth);
+        let points: Vec<Point> = Point::all().into_iter().filter(is_meant).collect();
         match pick(&mut self.rng, &points) {
             Point::Effects(_) => Point::Effects(between(&mut self.rng, 1, 40) as u32),
             point => point,

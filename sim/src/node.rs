@@ -7,7 +7,7 @@ use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ReplicaId, Slot};
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Request;
-use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupFact};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{Effects, Input, Role, Summary};
 use drachma_protocol::time::{Date, Time};
@@ -52,6 +52,19 @@ pub trait Hosted: Role {
     }
 }
 
+/// Takes the place of a role whose replica was deleted, so that events for it have no effect.
+struct Ended;
+
+impl Role for Ended {
+    fn step(&mut self, _now: Time, _input: Input, _effects: &mut Effects) {}
+
+    fn deadline(&self) -> Option<Time> {
+        None
+    }
+}
+
+impl Hosted for Ended {}
+
 /// The initial data for the roles of a group on a node.
 #[derive(Clone, Debug)]
 pub struct RoleInit {
@@ -59,8 +72,8 @@ pub struct RoleInit {
     pub node: NodeId,
     /// The group.
     pub group: GroupId,
-    /// The id of the node's data directory.
-    pub directory: DirectoryId,
+    /// The node's cluster map.
+    pub map: ClusterMap,
     /// What the node recovered of the group from its disk.
     pub recovered: Recovered,
     /// The state at which its log begins, if it begins with a snapshot.
@@ -121,8 +134,14 @@ pub struct Node {
     pub busy: bool,
     /// Its roles; none while it is down.
     pub role_slots: Vec<RoleSlot>,
-    /// The map that it gives to clients, once its roles have told it of a move.
-    pub map: Option<ShardMap>,
+    /// Its process runs.
+    up: bool,
+    /// Its cluster map in memory. It acts only on the one on its disk.
+    pub cluster: ClusterMap,
+    /// The map is being saved.
+    pub is_saving: bool,
+    /// The duty that the current sync completes.
+    pub duty: Option<Duty>,
     /// It is paused.
     pub paused: bool,
     /// Its data was damaged or wiped in this run, so chosen entries may be missing.
@@ -171,8 +190,8 @@ pub struct Wanted {
 }
 
 impl Node {
-    /// A node with replicas of these groups that has never run.
-    pub fn new(id: NodeId, groups: Vec<GroupId>, rng: Rng) -> Node {
+    /// A node of this cluster that has never run.
+    pub fn new(id: NodeId, shape: &Shape, rng: Rng) -> Node {
         let directory = Shape::directory(id);
         Node {
             id,
@@ -182,13 +201,16 @@ impl Node {
             slow: 0,
             busy: false,
             role_slots: Vec::new(),
-            map: None,
+            up: false,
+            cluster: ClusterMap::default(),
+            is_saving: false,
+            duty: None,
             paused: false,
             damaged: false,
             rotten: false,
             lost: false,
             directory,
-            disk: Disk::new(id, directory, groups),
+            disk: Disk::new(id, directory, &shape.replicas_on(id), shape.cluster()),
             spare: None,
             old_disk: false,
             copy: None,
@@ -209,7 +231,7 @@ impl Node {
 
     /// Whether it runs, paused or not.
     pub fn is_up(&self) -> bool {
-        !self.role_slots.is_empty()
+        self.up
     }
 
     /// Its own clock.
@@ -217,18 +239,20 @@ impl Node {
         self.clocks.now(now)
     }
 
-    /// Starts the process; its roles recover from the disk.
+    /// Starts the process; its roles recover from the disk. Returns what they have found.
     ///
     /// # Errors
     /// If the data on the disk does not allow it to start.
-    pub fn start(&mut self, now: u64, groups: &[GroupId], assembly: &dyn Assembly) -> Result<(), Refusal> {
+    pub fn start(&mut self, now: u64, assembly: &dyn Assembly) -> Result<Vec<(GroupId, Recovered)>, Refusal> {
         assert!(!self.is_up(), "the node is down");
-        let mut recovered: BTreeMap<GroupId, Recovered> = self.disk.start()?;
+        let mut found: Vec<(GroupId, Recovered)> = self.disk.start()?.into_iter().collect();
+        let duties = self.duties();
+        found.retain(|(group, _)| !duties.contains(&Duty::Leave(*group)));
         let mut inits = Vec::new();
-        for group in groups {
-            let recovered = recovered.remove(group).unwrap_or_default();
+        for (group, recovered) in found.clone() {
             let seed = self.rng.next_u64();
-            let genesis = assembly.genesis(*group).filter(|_| recovered.start > Slot(0));
+            let has_snapshot = recovered.start > Slot(0) && !recovered.incarnation.is_witness();
+            let genesis = assembly.genesis(group).filter(|_| has_snapshot);
             let ledger = match genesis.map(|genesis| self.disk.load(recovered.start, seed, &genesis, PARTS)) {
                 Some(Ok(ledger)) => Some(Box::new(ledger)),
                 None => None,
@@ -236,36 +260,71 @@ impl Node {
                 Some(Err(Refusal::Unusable(_))) if self.damaged => None,
                 Some(Err(refusal)) => return Err(refusal),
             };
-            inits.push(RoleInit { node: self.id, group: *group, directory: self.directory, recovered, ledger, seed });
+            inits.push(RoleInit { node: self.id, group, map: self.disk.map.clone(), recovered, ledger, seed });
         }
         self.boot += 1;
         self.clocks.start(now);
-        self.told = Time(0);
-        for init in inits {
-            let group = init.group;
-            for (role, hosted) in assembly.start(init) {
-                let address = Address { node: self.id, group, role };
-                self.role_slots.push(RoleSlot {
-                    address,
-                    role: hosted,
-                    mailbox: VecDeque::new(),
-                    effects: Effects::new(address),
-                    turn: true,
-                    clock_at: Time(0),
-                    armed: None,
-                    fetched: 0,
-                    applied: Slot(0),
-                    posted: 0,
-                });
+        (self.up, self.told, self.cluster) = (true, Time(0), self.disk.map.clone());
+        inits.into_iter().for_each(|init| self.add_roles(init, assembly));
+        Ok(found)
+    }
+
+    /// Starts the roles of a new replica.
+    pub fn start_group(&mut self, group: GroupId, recovered: Recovered, assembly: &dyn Assembly) {
+        let (map, seed) = (self.disk.map.clone(), self.rng.next_u64());
+        self.add_roles(RoleInit { node: self.id, group, map, recovered, ledger: None, seed }, assembly);
+    }
+
+    fn add_roles(&mut self, init: RoleInit, assembly: &dyn Assembly) {
+        let (group, first) = (init.group, self.role_slots.len());
+        for (role, hosted) in assembly.start(init) {
+            let address = Address { node: self.id, group, role };
+            self.role_slots.push(RoleSlot {
+                address,
+                role: hosted,
+                mailbox: VecDeque::new(),
+                effects: Effects::new(address),
+                turn: true,
+                clock_at: Time(0),
+                armed: None,
+                fetched: 0,
+                applied: Slot(0),
+                posted: 0,
+            });
+        }
+        self.tell_groups(first);
+    }
+
+    /// Gives the groups of its map to the roles that talk to other groups, from the role slot `first` on.
+    pub fn tell_groups(&mut self, first: usize) {
+        let groups: &[GroupFact] = &self.disk.map.groups;
+        for role_slot in &mut self.role_slots[first..] {
+            if !matches!(role_slot.address.role, RoleKind::Replica | RoleKind::Leader) {
+                role_slot.mailbox.push_back(Input::Groups(groups.to_vec()));
             }
         }
-        Ok(())
+    }
+
+    /// Stops the roles of a group. Their slots stay, because events name slots by their numbers.
+    pub fn stop_group(&mut self, group: GroupId) {
+        let Node { role_slots, unsynced, fetches, .. } = self;
+        unsynced.retain(|(role_slot, _)| role_slots[*role_slot].address.group != group);
+        fetches.retain(|(_, wanted)| role_slots[wanted.role_slot].address.group != group);
+        for role_slot in role_slots.iter_mut().filter(|role_slot| role_slot.address.group == group) {
+            (role_slot.role, role_slot.address.group) = (Box::new(Ended), GroupId::NONE);
+            role_slot.mailbox.clear();
+        }
+    }
+
+    /// What it has to do so that its replicas match the map on its disk.
+    pub fn duties(&self) -> Vec<Duty> {
+        self.disk.map.duties(self.id, self.disk.hosted().iter().map(|(group, incarnation)| (*group, *incarnation)))
     }
 
     /// Stops the process; everything in memory is lost.
     pub fn stop(&mut self) {
         self.role_slots.clear();
-        self.map = None;
+        (self.up, self.is_saving, self.duty) = (false, false, None);
         self.in_sync.clear();
         self.unsynced.clear();
         self.fetches.clear();
@@ -274,7 +333,7 @@ impl Node {
 
     /// The slot of a role.
     pub fn role_slot_of(&self, address: Address) -> Option<usize> {
-        self.role_slots.iter().position(|role_slot| role_slot.address == address)
+        self.role_slots.iter().position(|role_slot| role_slot.address == address && address.group != GroupId::NONE)
     }
 
     /// Puts an input into a mailbox; false if there is no such role.

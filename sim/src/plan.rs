@@ -95,6 +95,14 @@ const KNOBS: &[Knob] = &[
     knob("torn", 1000, |s| s.disk.torn, |s, n| s.disk.torn = n),
     knob("moves", 3_600_000_000, |s| s.moves.unwrap_or(0), |s, n| s.moves = (n > 0).then_some(n)),
     knob("shard-moves", 3_600_000_000, |s| s.shard_moves.unwrap_or(0), |s, n| s.move_shards((n > 0).then_some(n))),
+    knob("members", 3_600_000_000, |s| s.members.unwrap_or(0), |s, n| s.change_members((n > 0).then_some(n))),
+    knob(
+        "witnesses",
+        2,
+        |s| s.shape.witnesses.max(s.witnesses.into()) as u64,
+        |s, n| (s.witnesses, s.shape.witnesses) = (n > 0, n as usize),
+    ),
+    knob("new-groups", 100, |s| s.new_groups as u64, |s, n| s.new_groups = n as usize),
     knob("repairs", 3_600_000_000, |s| s.repairs.unwrap_or(0), |s, n| s.repairs = (n > 0).then_some(n)),
     knob("rights", 3_600_000_000, |s| s.rights.unwrap_or(0), |s, n| s.rights = (n > 0).then_some(n)),
     knob("vary", u64::MAX, |_| 0, |_, _| {}),
@@ -123,6 +131,8 @@ to rest: too short, and a sound run fails); \
 loss=N duplicate=N straggler=N (of 1000 messages) slow=N (of 1000 syncs) torn=N (of 1000 power losses); \
 moves=N (microseconds between two leader transfers; 0 for none) \
 shard-moves=N (microseconds between two orders to move shards; 0 for none) \
+members=N (microseconds between two orders to change members or groups; 0 for none) \
+witnesses=N (in each group at first; 0 for none at any time) new-groups=N (at most; 0 to found and close none) \
 repairs=N (microseconds between two looks at the disks, lost ones of which are replaced; 0 for none) \
 rights=N (microseconds between two changes of the users' rights; 0 for no users) \
 vary=N (other draws within the same run)";

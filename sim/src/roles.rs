@@ -6,8 +6,9 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::routes::Routes;
-use drachma_protocol::role::Summary;
+use drachma_protocol::role::{Effects, Input, Role, Summary};
 use drachma_protocol::time::{Date, Time};
 use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 
@@ -35,6 +36,29 @@ impl Hosted for Replica {
 
     fn shown(&self) -> Summary {
         Replica::shown(self)
+    }
+}
+
+/// A replica without a state for the checkers to see.
+struct Witness(Replica);
+
+impl Role for Witness {
+    fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
+        self.0.step(now, input, effects);
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.0.deadline()
+    }
+}
+
+impl Hosted for Witness {
+    fn may_vote(&self) -> bool {
+        self.0.may_vote()
+    }
+
+    fn shown(&self) -> Summary {
+        self.0.shown()
     }
 }
 
@@ -74,8 +98,8 @@ impl RealRoles {
         RealRoles { shape }
     }
 
-    fn txn(&self, me: Address, seed: u64) -> TxnConfig {
-        let routes = Routes::new(self.shape.groups.iter().cloned());
+    fn txn(&self, me: Address, map: &ClusterMap, seed: u64) -> TxnConfig {
+        let routes = Routes::new(map.open_groups().map(|fact| (fact.group, fact.voters.clone())));
         let config = TxnConfig::new(me, routes, self.shape.map.clone(), seed);
         // As small as the shape's limits, but large enough for any batch.
         let limit = self.shape.limits.waiting.clamp(BATCH_ROOM, config.limit);
@@ -87,14 +111,15 @@ impl RealRoles {
 
 impl Assembly for RealRoles {
     fn start(&self, init: RoleInit) -> Vec<(RoleKind, Box<dyn Hosted>)> {
-        let RoleInit { node, group, directory, recovered, ledger, seed } = init;
-        let nodes = self.shape.members(group).to_vec();
+        let RoleInit { node, group, map, recovered, ledger, seed } = init;
+        let fact = map.group(group).expect("a node saves its map before it creates a replica");
+        let (founders, incarnation) = (fact.founders.clone(), recovered.incarnation);
         let leader = Leader::new(LeaderConfig {
             node,
             group,
-            may_found: true,
-            founders: nodes.clone(),
-            incarnation: drachma_protocol::ids::Incarnation(directory.0),
+            may_found: fact.may_found(),
+            founders: founders.clone(),
+            incarnation,
             heartbeat: self.shape.heartbeat,
             leader_timeout: self.shape.leader_timeout,
             promise: recovered.promise,
@@ -103,29 +128,22 @@ impl Assembly for RealRoles {
         });
         let genesis = self.shape.genesis(group);
         let snapshot_every = self.shape.snapshot_every;
-        let config = ReplicaConfig {
-            node,
-            group,
-            founders: nodes,
-            incarnation: drachma_protocol::ids::Incarnation(directory.0),
-            genesis,
-            snapshot_every,
-            parts: PARTS,
-            seed,
-        };
+        let config = ReplicaConfig { node, group, founders, incarnation, genesis, snapshot_every, parts: PARTS, seed };
         let replica = match ledger {
             Some(ledger) => Replica::with_ledger(config, recovered, *ledger),
             None => Replica::new(config, recovered),
         };
+        let replica: Box<dyn Hosted> =
+            if incarnation.is_witness() { Box::new(Witness(replica)) } else { Box::new(replica) };
         let me = |role| Address { node, group, role };
-        let coordinator = Coordinator::new(self.txn(me(RoleKind::Coordinator), seed ^ 1));
-        let participant = Participant::new(self.txn(me(RoleKind::Participant), seed ^ 2));
+        let coordinator = Coordinator::new(self.txn(me(RoleKind::Coordinator), &map, seed ^ 1));
+        let participant = Participant::new(self.txn(me(RoleKind::Participant), &map, seed ^ 2));
         vec![
-            (RoleKind::Replica, Box::new(replica)),
+            (RoleKind::Replica, replica),
             (RoleKind::Leader, Box::new(leader)),
             (RoleKind::Coordinator, Box::new(coordinator)),
             (RoleKind::Participant, Box::new(participant)),
-            (RoleKind::Mover, Box::new(Mover::new(self.txn(me(RoleKind::Mover), seed ^ 3)))),
+            (RoleKind::Mover, Box::new(Mover::new(self.txn(me(RoleKind::Mover), &map, seed ^ 3)))),
         ]
     }
 
@@ -137,9 +155,12 @@ impl Assembly for RealRoles {
         match &request.call {
             Call::Command(command) if command.kind.is_coordinated() => RoleKind::Coordinator,
             Call::Operator(
-                OperatorCall::LeaderStatus(_) | OperatorCall::LeaderTransfer(_) | OperatorCall::ReplaceDisk(_),
+                OperatorCall::LeaderStatus(_)
+                | OperatorCall::LeaderTransfer(_)
+                | OperatorCall::ReplaceDisk(_)
+                | OperatorCall::ChangeMembers(_),
             ) => RoleKind::Leader,
-            Call::Operator(OperatorCall::Move(_) | OperatorCall::Moves(_)) => RoleKind::Mover,
+            Call::Operator(OperatorCall::Move(_) | OperatorCall::Moves(_) | OperatorCall::Close(_)) => RoleKind::Mover,
             Call::Query(query) if !query.confirmed => RoleKind::Replica,
             Call::Lookup(_) | Call::ReplicaRead(_) | Call::Operator(_) => RoleKind::Replica,
             _ => RoleKind::Leader,

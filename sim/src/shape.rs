@@ -1,7 +1,8 @@
 //! The shape of a simulated cluster: its nodes, groups and shards.
 
-use drachma_protocol::ids::{AccountId, DirectoryId, GroupId, NodeId};
+use drachma_protocol::ids::{AccountId, DirectoryId, GroupId, Incarnation, NodeId};
 use drachma_protocol::ledger::{Genesis, Limits};
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
@@ -19,6 +20,10 @@ const STRIDE: u64 = 256;
 pub struct Shape {
     /// Every group with its nodes.
     pub groups: Vec<(GroupId, Vec<NodeId>)>,
+    /// This many of the last nodes of each group are witnesses, as long as they are a minority.
+    pub witnesses: usize,
+    /// Nodes that begin without a replica.
+    pub spares: Vec<NodeId>,
     /// The owner of each account and key.
     pub map: ShardMap,
     /// Accounts 1 to this number exist from the start.
@@ -50,6 +55,8 @@ impl Shape {
         let heartbeat = between(rng, 30, 80);
         Shape {
             groups: (0..groups).map(|group| (GroupId(group + 1), members(group))).collect(),
+            witnesses: 0,
+            spares: Vec::new(),
             map: shard_map(rng, groups, accounts),
             accounts,
             initial_balance: u128::from(between(rng, 5, 200)),
@@ -81,6 +88,7 @@ impl Shape {
     /// Every node once, in order.
     pub fn nodes(&self) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = self.groups.iter().flat_map(|(_, nodes)| nodes.iter().copied()).collect();
+        nodes.extend(&self.spares);
         nodes.sort_unstable();
         nodes.dedup();
         nodes
@@ -94,6 +102,24 @@ impl Shape {
     /// The nodes of a group.
     pub fn members(&self, group: GroupId) -> &[NodeId] {
         self.groups.iter().find(|(g, _)| *g == group).map_or(&[], |(_, nodes)| nodes)
+    }
+
+    /// The cluster map with which all nodes begin.
+    pub fn cluster(&self) -> ClusterMap {
+        let founding = |(group, nodes): &(GroupId, Vec<NodeId>)| {
+            let full = nodes.len() - self.witnesses.min(nodes.len().saturating_sub(1) / 2);
+            GroupFact::founding(*group, nodes.clone(), nodes[full..].to_vec())
+        };
+        ClusterMap::founding(
+            self.nodes().into_iter().map(|node| (node, node.to_string())),
+            self.groups.iter().map(founding),
+        )
+    }
+
+    /// The replicas with which a node begins.
+    pub fn replicas_on(&self, node: NodeId) -> Vec<(GroupId, Incarnation)> {
+        let replica = |fact: &GroupFact| (fact.group, Incarnation::new(node.0.into(), fact.witnesses.contains(&node)));
+        self.cluster().groups.iter().filter(|fact| fact.founders.contains(&node)).map(replica).collect()
     }
 
     /// The initial state of a group.

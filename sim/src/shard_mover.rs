@@ -29,6 +29,8 @@ pub struct Order {
 pub struct ShardMover {
     rng: Rng,
     groups: Vec<GroupId>,
+    /// Groups that are being closed, or are.
+    former: Vec<GroupId>,
     /// The shards with keys and pending transfers, and those of the first accounts.
     busy: Vec<ShardId>,
     /// About how long a move of a small shard takes, in microseconds.
@@ -47,10 +49,18 @@ impl ShardMover {
         ShardMover {
             rng,
             groups: shape.groups.iter().map(|(group, _)| *group).collect(),
+            former: Vec::new(),
             busy: parts.map(|part| shape.map.shard_of_key(&part)).chain(accounts).collect(),
             duration: 20 * (swarm.network.mean_delay + swarm.disk.mean_sync),
             emptied: None,
         }
+    }
+
+    /// Sets the groups that shall have shards.
+    pub fn follow(&mut self, groups: Vec<GroupId>) {
+        self.former.extend(&self.groups);
+        self.former.retain(|group| !groups.contains(group));
+        self.groups = groups;
     }
 
     /// How long until its next turn, in microseconds.
@@ -132,9 +142,10 @@ impl ShardMover {
         map.ownership(shard).expect("all maps have the same shards")
     }
 
-    /// Another group, if there is one.
+    /// Another group, if there is one; now and then one that closes (hazard G31).
     fn other(&mut self, group: GroupId) -> GroupId {
-        let others: Vec<GroupId> = self.groups.iter().copied().filter(|other| *other != group).collect();
+        let groups = if !self.former.is_empty() && self.rng.chance(5) { &self.former } else { &self.groups };
+        let others: Vec<GroupId> = groups.iter().copied().filter(|other| *other != group).collect();
         if others.is_empty() { group } else { pick(&mut self.rng, &others) }
     }
 

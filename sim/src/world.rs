@@ -9,10 +9,13 @@ mod damage;
 mod effects;
 mod events;
 mod faults;
+mod growth;
 mod healing;
 mod late;
+mod maps;
 pub mod past;
 mod repair;
+mod roster;
 mod scripted;
 mod shards;
 mod strike;
@@ -32,7 +35,7 @@ use bytes::Bytes;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Response;
-use drachma_protocol::model::{Members, Outcome as TransferOutcome};
+use drachma_protocol::model::Outcome as TransferOutcome;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{CLOCK_EVERY, Effects, Input};
 use drachma_protocol::time::Date;
@@ -50,6 +53,7 @@ use crate::malformed_client::MalformedClient;
 use crate::network::Network;
 use crate::node::{Assembly, Node};
 use crate::panics;
+use crate::shape::Shape;
 use crate::trace::{Keep, Trace};
 use crate::trace_event::{Party, TraceEvent};
 use events::{Event, Queue};
@@ -108,15 +112,18 @@ pub struct World<'a> {
     deposed: BTreeMap<GroupId, (NodeId, u64)>,
     // Pairs of nodes: the first has been told that it lost the second.
     lost: BTreeSet<(NodeId, NodeId)>,
-    // The members of each group, once its first entry was applied somewhere.
-    members: BTreeMap<GroupId, Members>,
+    roster: roster::Roster,
+    // The cluster with its open groups and their present voters.
+    present: Shape,
+    maps: maps::Maps,
+    operator: growth::Operator,
     // Every entry applied on any replica, by group.
     chosen: BTreeMap<GroupId, Vec<Bytes>>,
     healed: bool,
     // After the healing, the nodes that run and are checked.
     healthy: BTreeSet<NodeId>,
     // The replicas whose promises counted towards a majority at the healing.
-    voters: BTreeSet<(NodeId, GroupId)>,
+    voters: healing::Voters,
     // Some group cannot recover even with all nodes healed.
     hopeless: bool,
     // Added to the time to recover.
@@ -174,7 +181,8 @@ impl<'a> World<'a> {
         // One stream for each purpose, so that fewer draws for one do not shift those of another.
         let (mut for_nodes, mut for_clients) = (rng.fork(), rng.fork());
         let for_moves = rng.clone().fork();
-        let node = |id| Node::new(id, swarm.shape.groups_on(id), for_nodes.fork());
+        let mut for_growth = Rng::new(rng.clone().next_u64() ^ 0x6772_6f77_7468);
+        let node = |id| Node::new(id, &swarm.shape, for_nodes.fork());
         let mut nodes: Vec<Node> = swarm.shape.nodes().into_iter().map(node).collect();
         for node in &mut nodes {
             node.clocks = Clock::new(swarm.drift.draw(&mut node.rng));
@@ -202,7 +210,10 @@ impl<'a> World<'a> {
             leaders: BTreeMap::new(),
             deposed: BTreeMap::new(),
             lost: BTreeSet::new(),
-            members: BTreeMap::new(),
+            roster: roster::Roster::new(swarm.shape.cluster().groups),
+            present: swarm.shape.clone(),
+            maps: maps::Maps::new(swarm.shape.cluster(), for_growth.fork()),
+            operator: growth::Operator::new(swarm, for_growth),
             chosen: BTreeMap::new(),
             healed: false,
             healthy: BTreeSet::new(),
@@ -271,6 +282,11 @@ impl<'a> World<'a> {
         if self.swarm.shard_moves.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::ShardTurn);
         }
+        if self.swarm.clients.changing {
+            self.at(self.now + SAMPLE_EVERY, Event::MemberTurn);
+            self.at(self.now + growth::FOLLOW_UP_EVERY, Event::FollowUp);
+        }
+        self.at(self.now + maps::EXCHANGE_EVERY, Event::ExchangeMaps);
         if self.swarm.repairs.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::Repair);
         }
@@ -325,6 +341,7 @@ impl<'a> World<'a> {
     fn check_begin(&mut self, swarm: &Swarm) {
         let begun = self.checkers.ask(|checker| {
             checker.on_begin(swarm);
+            swarm.shape.cluster().groups.iter().for_each(|fact| checker.on_founding(fact));
             Ok(())
         });
         self.check(begun);
@@ -402,6 +419,11 @@ impl<'a> World<'a> {
             Event::Move => self.on_move(),
             Event::ShardTurn => self.on_shard_turn(),
             Event::Order { group, order } => self.order(group, order),
+            Event::MemberTurn => self.on_member_turn(),
+            Event::FollowUp => self.follow_up(),
+            Event::MapSaved { node, boot } if self.is_current(node, boot) => self.on_map_saved(node),
+            Event::Map { node, map } => self.on_map(node, &map),
+            Event::ExchangeMaps => self.exchange_maps(),
             Event::Repair => self.on_repair(),
             Event::PutBack { node } => self.put_back(node),
             Event::Sample => self.sample(),
@@ -418,6 +440,7 @@ impl<'a> World<'a> {
             | Event::Snapshotted { .. }
             | Event::SnapshotRead { .. }
             | Event::TaskDone { .. }
+            | Event::MapSaved { .. }
             | Event::Link { .. }
             | Event::Start { .. }
             | Event::Relapse { .. }
@@ -431,7 +454,7 @@ impl<'a> World<'a> {
         if self.healed {
             return;
         }
-        let (node, correlation, request) = self.malformed_client.ask(self.now, &self.swarm.shape, &mut self.history);
+        let (node, correlation, request) = self.malformed_client.ask(self.now, &self.present, &mut self.history);
         self.ask(self.swarm.client_count, node, correlation, &request);
         let pause = self.malformed_client.pause();
         self.at(self.now + pause, Event::Strange);
@@ -439,7 +462,7 @@ impl<'a> World<'a> {
 
     fn on_move(&mut self) {
         let Some(mean) = self.swarm.moves.filter(|_| !self.healed) else { return };
-        let (node, correlation, request) = self.leader_mover.ask(&self.swarm.shape, &self.leaders);
+        let (node, correlation, request) = self.leader_mover.ask(&self.present, &self.leaders);
         self.ask(self.swarm.client_count + 1, node, correlation, &request);
         let pause = self.leader_mover.pause(mean);
         self.at(self.now + pause, Event::Move);

@@ -2,16 +2,19 @@
 //! on disk under a ballot is chosen, and the logs of all later ballots contain it. No replica considers anything else
 //! chosen, acknowledges what is not on its disk, or applies what is not chosen. Beyond the prefix with which it was
 //! elected, a leader only reports entries as chosen that a majority has under its own ballot (hazard S19).
+//!
+//! A majority is one of the voters that the chosen entries before a slot name, each counted by its incarnation. An entry that
+//! changes the voters also needs a majority of the new ones (hazard S24).
 
 use std::collections::BTreeMap;
 
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, Slot};
 use drachma_protocol::message::{Message, PaxosMessage};
+use drachma_protocol::placement::cluster::GroupFact;
 
 use super::logs::Logs;
 use super::{Applied, Checker, Persisted, Restarted, Sent, Verdict};
-use crate::faults::Swarm;
 
 /// See the module.
 #[derive(Default)]
@@ -53,9 +56,8 @@ impl Checker for Agreement {
         "agreement"
     }
 
-    fn on_begin(&mut self, swarm: &Swarm) {
-        let groups = swarm.shape.groups.iter();
-        self.groups = groups.map(|(group, nodes)| (*group, Logs::new(nodes.len()))).collect();
+    fn on_founding(&mut self, fact: &GroupFact) {
+        self.groups.insert(fact.group, Logs::new(fact.founders.clone()));
     }
 
     fn on_restart(&mut self, restarted: &Restarted<'_>) -> Verdict {

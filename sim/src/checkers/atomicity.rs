@@ -252,7 +252,9 @@ fn nothing_left(end: &End<'_>) -> Verdict {
     for (group, replicas) in end.groups {
         let at_rest = |totals: &Totals| totals.in_doubt == 0 && totals.coordinated == 0 && totals.waiting == 0;
         let free = replicas.iter().filter(|replica| at_rest(&replica.totals)).count();
-        let majority = end.shape.members(*group).len() / 2 + 1;
+        // A majority may consist of witnesses and one full replica.
+        let fact = end.facts.iter().find(|fact| fact.group == *group);
+        let majority = fact.map_or(1, |fact| (fact.voters.len() / 2 + 1).saturating_sub(fact.witnesses.len()));
         if free < majority {
             let totals: Vec<_> = replicas.iter().map(|replica| (replica.node, &replica.totals)).collect();
             return Err(format!("{group} is at rest on {free} replicas only: {totals:?}"));

@@ -1,26 +1,24 @@
 //! Property 1: a replica's promise and accepted ballot on disk never decrease, not even over restarts. It accepts
 //! nothing below its promise. What it tells others is on its disk at that time. A ballot has one leader, in one life of
-//! its process (hazard S22), and a replica id always stands for the same directory (hazard S25).
+//! its process (hazard S22), and a replica id always stands for the same incarnation (hazard S25).
 
 use std::collections::{BTreeMap, VecDeque};
 
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{Ballot, GroupId, Incarnation, NodeId, ReplicaId};
 use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::message::command::Content;
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::Member;
+use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::wal::record::Record;
 
 use super::{Checker, Chosen, Persisted, Restarted, Sent, Verdict};
-use crate::faults::Swarm;
-use crate::shape::Shape;
 
 /// See the module.
 #[derive(Default)]
 pub struct Ballots {
-    // The directory of each replica id. The first members are known before the first entry lists them.
-    members: BTreeMap<(GroupId, ReplicaId), (NodeId, Incarnation)>,
+    // The owner of each replica id. Of the founders only the nodes are known before the first entry lists them.
+    members: BTreeMap<(GroupId, ReplicaId), (NodeId, Option<Incarnation>)>,
     disks: BTreeMap<(NodeId, GroupId), OnDisk>,
     // The leader of each ballot, and the life of its process.
     leaders: BTreeMap<(GroupId, Ballot), (NodeId, u32)>,
@@ -29,6 +27,7 @@ pub struct Ballots {
 /// The ballots of one replica.
 #[derive(Default)]
 struct OnDisk {
+    incarnation: Incarnation,
     lives: u32,
     written: Pair,
     durable: Pair,
@@ -77,23 +76,19 @@ impl Checker for Ballots {
         "ballots"
     }
 
-    fn on_begin(&mut self, swarm: &Swarm) {
-        for (group, nodes) in &swarm.shape.groups {
-            for (replica, node) in (1..).map(ReplicaId).zip(nodes) {
-                self.members.insert((*group, replica), (*node, Incarnation(Shape::directory(*node).0)));
-            }
+    fn on_founding(&mut self, fact: &GroupFact) {
+        for (replica, node) in (1..).map(ReplicaId).zip(&fact.founders) {
+            self.members.insert((fact.group, replica), (*node, None));
         }
     }
 
     fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
-        let Content::Members(members) = &chosen.entry.content else { return Ok(()) };
-        for Member { replica, node, incarnation } in &members.voters {
-            let owner = *self.members.entry((chosen.group, *replica)).or_insert((*node, *incarnation));
+        let group = chosen.group;
+        for Member { replica, node, incarnation } in chosen.voters().unwrap_or_default() {
+            let (host, known) = self.members.entry((group, *replica)).or_insert((*node, None));
+            let owner = (*host, *known.get_or_insert(*incarnation));
             if owner != (*node, *incarnation) {
-                return Err(format!(
-                    "{} gives {replica}, which is {owner:?}, to {incarnation} on {node}",
-                    chosen.group
-                ));
+                return Err(format!("{group} gives {replica}, which is {owner:?}, to {incarnation} on {node}"));
             }
         }
         Ok(())
@@ -108,7 +103,8 @@ impl Checker for Ballots {
         let (least, most) = (disk.durable, disk.written);
         (disk.written, disk.durable) = (found, found);
         disk.forgotten = disk.forgotten.max((found.promise < least.promise).then_some(least.promise));
-        if damaged {
+        let is_another = std::mem::replace(&mut disk.incarnation, recovered.incarnation) != recovered.incarnation;
+        if damaged || is_another {
             return Ok(());
         }
         if found.promise < least.promise || found.accepted < least.accepted {
@@ -144,9 +140,9 @@ impl Checker for Ballots {
         match (sent.from.role, message) {
             // Asking its own replica is how a ballot becomes durable; no other replica knows it before.
             (RoleKind::Leader, PaxosMessage::Prepare(_)) if sent.to.node == node => Ok(()),
-            // A newly formatted directory has forgotten its ballots, but no replica that knows the members accepts it.
+            // A new replica has forgotten its ballots, but no replica that knows the members accepts it.
             (RoleKind::Leader, PaxosMessage::Prepare(prepare))
-                if self.members.get(&(group, prepare.ballot.replica)) != Some(&(node, prepare.incarnation)) =>
+                if !self.owns((node, prepare.incarnation), group, prepare.ballot.replica) =>
             {
                 Ok(())
             }
@@ -180,6 +176,12 @@ impl Checker for Ballots {
 }
 
 impl Ballots {
+    /// Whether a replica has this id, or may be a founder with it.
+    fn owns(&self, (node, incarnation): (NodeId, Incarnation), group: GroupId, replica: ReplicaId) -> bool {
+        let owner = self.members.get(&(group, replica));
+        owner.is_some_and(|(host, known)| *host == node && known.is_none_or(|known| known == incarnation))
+    }
+
     /// A node acts as the leader of a ballot.
     fn leads(&mut self, node: NodeId, group: GroupId, ballot: Ballot) -> Verdict {
         if self.members.get(&(group, ballot.replica)).is_none_or(|(owner, _)| *owner != node) {

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use drachma_protocol::ids::MoveId;
+use drachma_protocol::ids::{MoveId, Slot};
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::moves::MoveMessage;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage};
+use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::wal::record::Record;
 
-use super::{Applied, Checker, End, Persisted, Sent, State, Verdict};
+use super::{Applied, Checker, End, Persisted, Restarted, Sent, State, Verdict};
 use crate::faults::Swarm;
 
 /// Maximum size of a peer's frame in bytes.
@@ -51,6 +52,9 @@ pub struct Bounds {
     moves: Option<u64>,
     groups: u64,
     replicas: u64,
+    // The number of replicas that began empty, each of which may copy a whole log.
+    created: u64,
+    // The most that may wait, and that each group may have in doubt.
     limits: (u64, u64),
     now: u64,
     seen: Counted,
@@ -109,12 +113,13 @@ impl Bounds {
         let members = self.groups * n;
         let beats = self.now / self.heartbeat.max(1) + BASE;
         let again = if self.calm { 0 } else { self.now / AGAIN + BASE };
+        let logs = n + self.created;
         let kinds = [
             ("messages", seen.messages, MESSAGES * n * work + WINDOW * members * again),
             // A round of heartbeats for each read and each interval; in an election every node asks every other.
             ("messages that time brings", seen.by_time, 4 * n * work + 4 * members * (beats + n * again)),
-            ("bytes of log", seen.bytes, n * (BYTES * volume + COPIES * seen.asked) * if self.calm { 1 } else { 3 }),
-            ("records of log", seen.records, RECORDS * n * volume + members * again),
+            ("bytes of log", seen.bytes, logs * (BYTES * volume + COPIES * seen.asked) * if self.calm { 1 } else { 3 }),
+            ("records of log", seen.records, RECORDS * logs * volume + members * again),
         ];
         match kinds.into_iter().find(|(_, count, most)| count > most) {
             Some((kind, count, most)) => Err(format!("{count} {kind}, more than {most}: {seen:?}, {n} replicas")),
@@ -130,14 +135,26 @@ impl Checker for Bounds {
 
     fn on_begin(&mut self, swarm: &Swarm) {
         let shape = &swarm.shape;
-        self.calm = swarm.kinds.is_empty() && swarm.network.loss == 0 && swarm.network.straggler == 0;
+        self.calm = swarm.kinds.is_empty()
+            && swarm.network.loss == 0
+            && swarm.network.straggler == 0
+            && !swarm.clients.changing;
         self.heartbeat = shape.heartbeat.0;
         self.moves = swarm.moves;
-        self.groups = shape.groups.len() as u64;
         self.replicas = shape.groups.iter().map(|(_, nodes)| nodes.len() as u64).max().unwrap_or(0);
-        // What each group prepares here, and the bundles from and to each other one.
-        let in_doubt = (shape.limits.in_doubt_per_group as u64).saturating_mul((3 * self.groups).saturating_sub(2));
-        self.limits = (shape.limits.waiting as u64, in_doubt);
+        if swarm.clients.changing {
+            self.replicas = shape.nodes().len() as u64;
+        }
+        self.limits = (shape.limits.waiting as u64, shape.limits.in_doubt_per_group as u64);
+    }
+
+    fn on_founding(&mut self, _fact: &GroupFact) {
+        self.groups += 1;
+    }
+
+    fn on_restart(&mut self, restarted: &Restarted<'_>) -> Verdict {
+        self.created += u64::from(self.now > 0 && restarted.recovered.chosen == Slot(0));
+        Ok(())
     }
 
     fn on_request(&mut self, _client: u32, request: &Request) -> Verdict {
@@ -152,7 +169,9 @@ impl Checker for Bounds {
     }
 
     fn on_copy(&mut self, _client: u32, _correlation: u64, request: &Request) -> Verdict {
-        if let Call::Operator(OperatorCall::Move(_)) = request.call {
+        if let Call::Operator(OperatorCall::Move(_) | OperatorCall::ChangeMembers(_) | OperatorCall::Close(_)) =
+            request.call
+        {
             self.seen.add_request(0, false, 0);
         }
         Ok(())
@@ -207,7 +226,8 @@ impl Checker for Bounds {
 
     fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
         let Some(State { totals, .. }) = applied.state else { return Ok(()) };
-        let (waiting, in_doubt) = self.limits;
+        // What each group prepares here, and the bundles from and to each other one.
+        let (waiting, in_doubt) = (self.limits.0, self.limits.1.saturating_mul((3 * self.groups).saturating_sub(2)));
         let asked = self.seen.volume;
         if totals.waiting > waiting.min(asked) || totals.in_doubt > in_doubt.min(asked) {
             return Err(format!("{} on {} holds more than was asked for: {totals:?}", applied.group, applied.node));

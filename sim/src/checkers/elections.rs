@@ -1,34 +1,29 @@
-//! Property 1: leaders are elected. Before a leader sends its first message, a majority has promised with intact logs,
-//! or every replica has promised (hazard S28). A promise only counts with the directory that the group admitted last
-//! (hazard S24). A leader synchronises no other directory (hazard S25), except for a replaced one, if the leader has
-//! not applied the replacement.
+//! Property 1: leaders are elected. Before a leader sends its first message, a majority of the voters has promised with
+//! intact logs, or every voter has promised (hazard S28). A promise only counts with the incarnation that the group admitted
+//! last (hazards S24, S25). A leader synchronises only replicas that have promised, whether they vote or not.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{Ballot, GroupId, Incarnation, NodeId, Slot};
+use drachma_protocol::ids::{Ballot, GroupId, Incarnation, NodeId};
 use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::message::command::Content;
 use drachma_protocol::message::paxos::Promise;
 use drachma_protocol::message::{Message, PaxosMessage};
+use drachma_protocol::placement::cluster::GroupFact;
 
-use super::{Applied, Checker, Chosen, Restarted, Sent, Verdict};
-use crate::faults::Swarm;
+use super::{Checker, Chosen, Sent, Verdict};
 
 /// See the module.
 #[derive(Default)]
 pub struct Elections {
-    members: BTreeMap<GroupId, Vec<NodeId>>,
+    founders: BTreeMap<GroupId, Vec<NodeId>>,
     // The members of a group after each change, as far as any replica has applied them.
     admitted: BTreeMap<GroupId, Vec<Admitted>>,
-    // The applied length of each replica.
-    applied: BTreeMap<(GroupId, NodeId), Slot>,
     promised: BTreeMap<(GroupId, Ballot), BTreeSet<Promised>>,
     led: BTreeSet<(GroupId, Ballot)>,
 }
 
-/// The directory admitted by an entry.
+/// The voters that an entry lists.
 struct Admitted {
-    slot: Slot,
     // The highest ballot that had led when the entry was first applied. It was chosen under this ballot or an older
     // one.
     ballot: Ballot,
@@ -48,30 +43,16 @@ impl Checker for Elections {
         "elections"
     }
 
-    fn on_begin(&mut self, swarm: &Swarm) {
-        self.members = swarm.shape.groups.iter().cloned().collect();
+    fn on_founding(&mut self, fact: &GroupFact) {
+        self.founders.insert(fact.group, fact.founders.clone());
     }
 
     fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
-        let voters = match &chosen.entry.content {
-            Content::LeaderStart(start) if chosen.slot == Slot(0) => start.members.as_deref().unwrap_or_default(),
-            Content::Members(members) => &members.voters,
-            _ => return Ok(()),
-        };
+        let Some(voters) = chosen.voters() else { return Ok(()) };
         let incarnations = voters.iter().map(|member| (member.node, member.incarnation)).collect();
         let led = self.led.range(..(GroupId(chosen.group.0 + 1), Ballot::default())).next_back();
         let ballot = led.filter(|(group, _)| *group == chosen.group).map_or(Ballot::default(), |(_, ballot)| *ballot);
-        self.admitted.entry(chosen.group).or_default().push(Admitted { slot: chosen.slot, ballot, incarnations });
-        Ok(())
-    }
-
-    fn on_applied(&mut self, applied: &Applied<'_>) -> Verdict {
-        self.applied.insert((applied.group, applied.node), applied.until);
-        Ok(())
-    }
-
-    fn on_restart(&mut self, restarted: &Restarted<'_>) -> Verdict {
-        self.applied.remove(&(restarted.group, restarted.node));
+        self.admitted.entry(chosen.group).or_default().push(Admitted { ballot, incarnations });
         Ok(())
     }
 
@@ -90,7 +71,7 @@ impl Checker for Elections {
             }
             (RoleKind::Leader, PaxosMessage::Synchronise(message)) => {
                 let text = |text| format!("{node} leads {group} under {}, and {text}", message.ballot);
-                self.leads((group, message.ballot), node, sent.to.node).map_err(text)
+                self.leads((group, message.ballot), sent.to.node).map_err(text)
             }
             _ => Ok(()),
         }
@@ -99,32 +80,30 @@ impl Checker for Elections {
 
 impl Elections {
     /// A leader synchronises a replica.
-    fn leads(&mut self, (group, ballot): (GroupId, Ballot), leader: NodeId, to: NodeId) -> Verdict {
+    fn leads(&mut self, (group, ballot): (GroupId, Ballot), to: NodeId) -> Verdict {
         let promised: Vec<Promised> = self.promised.get(&(group, ballot)).into_iter().flatten().copied().collect();
-        let admitted = self.admitted.get(&group).map_or(&[][..], Vec::as_slice);
-        let applied = self.applied.get(&(group, leader)).copied().unwrap_or_default();
-        let known = admitted.partition_point(|of| of.slot < applied).saturating_sub(1);
-        let is_of =
-            |promised: &Promised, of: &Admitted| of.incarnations.get(&promised.node) == Some(&promised.incarnation);
-        // A new group accepts all directories.
-        let belongs =
-            |promised: &Promised| admitted.is_empty() || admitted[known..].iter().any(|of| is_of(promised, of));
-        if !promised.iter().any(|promised| promised.node == to && belongs(promised)) {
-            return Err(format!("makes {to} part of it, which has not promised with an admitted directory"));
+        if !promised.iter().any(|promised| promised.node == to) {
+            return Err(format!("makes {to} part of it, which has not promised"));
         }
         if !self.led.insert((group, ballot)) {
             return Ok(());
         }
-        let size = self.members.get(&group).map_or(0, Vec::len);
-        let counting = |of: &Admitted| promised.iter().filter(|promised| is_of(promised, of)).copied().collect();
-        let newest: Vec<Promised> = admitted.last().map_or_else(|| promised.clone(), counting);
+        let admitted = self.admitted.get(&group).map_or(&[][..], Vec::as_slice);
+        let elects = |of: &Admitted| {
+            let counts = |promised: &&Promised| of.incarnations.get(&promised.node) == Some(&promised.incarnation);
+            is_enough(&promised.iter().filter(counts).copied().collect::<Vec<_>>(), of.incarnations.len())
+        };
+        // A new group accepts all replicas of its founders.
+        let founds = admitted.is_empty() && is_enough(&promised, self.founders.get(&group).map_or(0, Vec::len));
         // A change chosen under a later ballot need not be known to this leader (hazard S24).
-        let known: Vec<Promised> =
-            admitted.iter().rfind(|of| of.ballot <= ballot).map_or_else(|| newest.clone(), counting);
-        if is_enough(&newest, size) || is_enough(&known, size) {
+        let known = admitted.iter().rfind(|of| of.ballot <= ballot).or(admitted.first());
+        if founds || admitted.last().into_iter().chain(known).any(elects) {
             return Ok(());
         }
-        Err(format!("only these of {size} have promised: {newest:?}"))
+        Err(format!(
+            "only these have promised: {promised:?}; the voters are {:?}",
+            admitted.last().map(|of| &of.incarnations)
+        ))
     }
 }
 

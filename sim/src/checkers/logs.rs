@@ -7,7 +7,9 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::ids::{Ballot, NodeId, Slot};
+use drachma_protocol::ids::{Ballot, Incarnation, NodeId, Slot};
+use drachma_protocol::message::command::Entry;
+use drachma_protocol::model::Member;
 use drachma_protocol::wal::record::{LearnRecord, Record, Recovered, SynchroniseRecord};
 
 use super::Verdict;
@@ -15,7 +17,13 @@ use super::Verdict;
 /// The disks of a group's replicas.
 #[derive(Default)]
 pub struct Logs {
-    majority: usize,
+    founders: Vec<NodeId>,
+    // The voters after each chosen entry that lists them, with its slot.
+    sets: Vec<(u64, Vec<Member>)>,
+    // The voters that any entry lists, by its hash.
+    listed: BTreeMap<u64, Vec<Member>>,
+    // Replicas that their nodes do not run any more. What they had on disk still counts.
+    former: BTreeMap<(NodeId, Incarnation), Log>,
     sequences: BTreeMap<Ballot, Sequence>,
     // For each slot, the chosen entry, and the ballot under which this was first seen.
     chosen: Vec<(u64, Ballot)>,
@@ -26,7 +34,7 @@ pub struct Logs {
 #[derive(Default)]
 struct Sequence {
     entries: BTreeMap<u64, u64>,
-    // The length that a majority has on disk.
+    // The length up to the last entry that a quorum has on disk.
     held: u64,
 }
 
@@ -55,6 +63,7 @@ struct Extent {
 
 #[derive(Default)]
 struct Log {
+    incarnation: Incarnation,
     accepted: Ballot,
     entries: Vec<u64>,
     // The greatest length that the node had at any restart, on any disk.
@@ -68,6 +77,11 @@ struct Log {
 }
 
 impl Log {
+    /// How much of a ballot's sequence it has or had on disk under that ballot.
+    fn matched(&self, ballot: Ballot) -> u64 {
+        self.durable.get(&ballot).map_or(0, |extent| extent.matched)
+    }
+
     fn extent(&self) -> Extent {
         Extent { accepted: self.accepted, length: self.entries.len() as u64, matched: self.matched }
     }
@@ -89,9 +103,9 @@ impl Log {
 }
 
 impl Logs {
-    /// The disks of a group with `replicas` replicas.
-    pub fn new(replicas: usize) -> Logs {
-        Logs { majority: replicas / 2 + 1, ..Logs::default() }
+    /// The disks of a group with these first members.
+    pub fn new(founders: Vec<NodeId>) -> Logs {
+        Logs { founders, ..Logs::default() }
     }
 
     /// Handles records written by a replica.
@@ -138,7 +152,14 @@ impl Logs {
     /// # Errors
     /// If it differs from what was written, or chooses two values for a slot.
     pub fn restart(&mut self, node: NodeId, recovered: &Recovered, damaged: bool) -> Verdict {
+        let incarnation = recovered.incarnation;
         let log = self.logs.entry(node).or_default();
+        if log.incarnation != incarnation {
+            let other =
+                self.former.remove(&(node, incarnation)).unwrap_or_else(|| Log { incarnation, ..Log::default() });
+            let old = std::mem::replace(log, other);
+            self.former.insert((node, old.incarnation), old);
+        }
         let least = log.least(recovered.accepted);
         log.most = log.most.max(log.entries.len() as u64);
         log.pending.clear();
@@ -149,7 +170,7 @@ impl Logs {
         }
         log.entries.truncate(chosen as usize);
         if damaged && chosen <= log.most {
-            // A restored disk has the contents from when it was removed, although another disk was used since.
+            // A disk may come back with more than an old copy of it, which was used meanwhile.
             log.entries.extend(self.chosen.iter().take(chosen as usize).skip(log.entries.len()).map(|(hash, _)| hash));
         }
         if (log.entries.len() as u64) < chosen {
@@ -202,7 +223,7 @@ impl Logs {
         if slot.0 != log.entries.len() as u64 {
             return Err(format!("accepts slot {slot} after a log of {}", log.entries.len()));
         }
-        let hash = xxh3_64(entry);
+        let hash = note(&mut self.listed, entry);
         let sequence = self.sequences.entry(log.accepted).or_default();
         if *sequence.entries.entry(slot.0).or_insert(hash) != hash {
             return Err(format!("accepts another entry at slot {slot} under {} than others did", log.accepted));
@@ -223,7 +244,7 @@ impl Logs {
         let sequence = self.sequences.entry(ballot).or_default();
         log.entries.truncate(from as usize);
         for (slot, entry) in (from..).zip(&record.entries) {
-            let hash = xxh3_64(entry);
+            let hash = note(&mut self.listed, entry);
             if *sequence.entries.entry(slot).or_insert(hash) != hash {
                 return Err(format!("is given another entry at slot {slot} under {ballot} than others were"));
             }
@@ -275,25 +296,60 @@ impl Logs {
         self.claim(node, slot)
     }
 
-    /// Marks what a majority has on disk under a ballot as chosen.
+    /// Marks what a quorum has on disk under a ballot as chosen.
     fn count(&mut self, ballot: Ballot) -> Verdict {
-        let Some(sequence) = self.sequences.get_mut(&ballot) else { return Ok(()) };
-        let matched = |log: &Log| log.durable.get(&ballot).map_or(0, |extent| extent.matched);
-        let mut lengths: Vec<u64> = self.logs.values().map(matched).collect();
-        lengths.sort_unstable_by(|a, b| b.cmp(a));
-        let held = lengths.get(self.majority.saturating_sub(1)).copied().unwrap_or(0);
-        for slot in sequence.held..held {
-            let Some(hash) = sequence.entries.get(&slot) else { continue };
+        let Some(sequence) = self.sequences.get(&ballot) else { return Ok(()) };
+        let known = sequence.entries.first_key_value().map_or(0, |(first, _)| first.saturating_sub(1));
+        let longest = self.logs.values().chain(self.former.values()).map(|log| log.matched(ballot)).max();
+        let mut held = sequence.held;
+        for slot in held.max(known)..longest.unwrap_or(0) {
+            let hash = self.sequences.get(&ballot).and_then(|sequence| sequence.entries.get(&slot)).copied();
+            if slot > self.chosen.len() as u64 {
+                break; // Its voters are not known yet.
+            }
+            if !self.has_quorum(ballot, slot, hash) {
+                continue;
+            }
+            held = slot + 1;
+            let Some(hash) = hash else { continue };
             match self.chosen.get(slot as usize) {
-                None if self.chosen.len() as u64 == slot => self.chosen.push((*hash, ballot)),
-                None => return Err(format!("{ballot} has slot {slot} chosen, and nobody the one before")),
-                Some((other, _)) if other == hash => {}
+                None => {
+                    self.chosen.push((hash, ballot));
+                    self.sets.extend(self.listed.get(&hash).map(|voters| (slot, voters.clone())));
+                }
+                Some((other, _)) if *other == hash => {}
                 Some((_, first)) => {
                     return Err(format!("slot {slot} has two values: one chosen under {first}, one under {ballot}"));
                 }
             }
         }
-        sequence.held = sequence.held.max(held);
+        self.sequences.entry(ballot).or_default().held = held;
         Ok(())
     }
+
+    /// Whether a majority of the voters before a slot has its entry on disk under a ballot, and one of those that it lists.
+    fn has_quorum(&self, ballot: Ballot, slot: u64, hash: Option<u64>) -> bool {
+        let has = |log: Option<&Log>| log.is_some_and(|log| log.matched(ballot) > slot);
+        let is_majority = |voters: &Vec<Member>| {
+            let log = |member: &Member| {
+                let running = self.logs.get(&member.node).filter(|log| log.incarnation == member.incarnation);
+                running.or_else(|| self.former.get(&(member.node, member.incarnation)))
+            };
+            2 * voters.iter().filter(|member| has(log(member))).count() > voters.len()
+        };
+        let before = self.sets.iter().rfind(|(listed, _)| *listed < slot).map(|(_, voters)| voters);
+        match (before, hash.and_then(|hash| self.listed.get(&hash))) {
+            (None, None) => {
+                2 * self.founders.iter().filter(|node| has(self.logs.get(node))).count() > self.founders.len()
+            }
+            (before, after) => before.into_iter().chain(after).all(is_majority),
+        }
+    }
+}
+
+/// The hash of an entry. Remembers the voters that it lists, if any.
+fn note(listed: &mut BTreeMap<u64, Vec<Member>>, entry: &[u8]) -> u64 {
+    let hash = xxh3_64(entry);
+    listed.extend(Entry::members(entry).map(|members| (hash, members.voters)));
+    hash
 }

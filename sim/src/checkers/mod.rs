@@ -7,6 +7,7 @@
 //! | 1 | ballots never go back and have one leader; claims are on disk | [`ballots`] |
 //! | 1 | a leader has a majority of valid promises | [`elections`] |
 //! | 1 | one sequence per ballot, one value per slot, chosen by a majority of disks | [`agreement`] |
+//! | 1 | a group is founded once; no replica is deleted too soon; witnesses never lead, and keep what others lack | [`members`] |
 //! | 2 | the committed prefix never changes | [`prefix`] |
 //! | 3 | equal states at equal positions; log time and date never go back | [`digests`] |
 //! | 4 | reads of an account are linearizable | [`reads`] |
@@ -64,6 +65,7 @@ pub mod liveness;
 mod load_tests;
 pub mod logs;
 pub mod lookups;
+pub mod members;
 pub mod moves;
 pub mod owners;
 pub mod ownership;
@@ -86,14 +88,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::ids::{AccountId, Ballot, GroupId, NodeId, Origin, Slot, TxnId};
+use drachma_protocol::ids::{AccountId, Ballot, GroupId, Incarnation, NodeId, Origin, Slot, TxnId};
 use drachma_protocol::message::Message;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Request, Response};
 use drachma_protocol::message::command::{Command, Content, Entry};
 use drachma_protocol::message::moves::{Departure, MoveCommand};
 use drachma_protocol::message::operator::Totals;
-use drachma_protocol::model::{Account, Key, PendingTransfer, Posted, Sides, UserName, Value};
+use drachma_protocol::model::{Account, Key, Member, PendingTransfer, Posted, Sides, UserName, Value};
+use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::{Date, LogTime, Time};
 use drachma_protocol::wal::record::{Record, Recovered};
@@ -142,7 +145,7 @@ pub struct Persisted<'a> {
     pub records: &'a [Record],
 }
 
-/// A node has started, with this recovered state of one group.
+/// A replica has started with this recovered state: with its node, or because the node has just created it.
 pub struct Restarted<'a> {
     /// The node.
     pub node: NodeId,
@@ -152,6 +155,18 @@ pub struct Restarted<'a> {
     pub recovered: &'a Recovered,
     /// Whether the disk was damaged, so that written data may be missing.
     pub damaged: bool,
+}
+
+/// A node begins to delete a replica.
+pub struct Left {
+    /// The node.
+    pub node: NodeId,
+    /// The group.
+    pub group: GroupId,
+    /// The replica.
+    pub incarnation: Incarnation,
+    /// Whether some replica has applied the end of the group.
+    pub is_closed: bool,
 }
 
 /// A role has sent a message, on the same node or to another.
@@ -224,6 +239,15 @@ pub struct Chosen<'a> {
 }
 
 impl Chosen<'_> {
+    /// The voters from now on, if it lists them.
+    fn voters(&self) -> Option<&[Member]> {
+        match &self.entry.content {
+            Content::LeaderStart(start) if self.slot == Slot(0) => start.members.as_deref(),
+            Content::Members(members) => Some(&members.voters),
+            _ => None,
+        }
+    }
+
     /// Its date, or that of a move that it ends, if that is later (hazard G23).
     fn date(&self) -> Date {
         let Content::Commands(commands) = &self.entry.content else { return self.entry.date };
@@ -302,6 +326,8 @@ pub struct End<'a> {
     pub history: &'a History,
     /// All running replicas, by group.
     pub groups: &'a BTreeMap<GroupId, Vec<ReplicaView>>,
+    /// The open groups with their final members.
+    pub facts: Vec<GroupFact>,
     /// What has not completed, long after all faults were healed.
     pub stuck: Option<&'a str>,
     /// For each group, the date according to its leader, and the actual one.
@@ -323,7 +349,8 @@ impl<'a> End<'a> {
         stuck: Option<&'a str>,
     ) -> End<'a> {
         let (posted, versions) = (OnceCell::new(), OnceCell::new());
-        End { shape, map: &shape.map, whole: None, history, groups, stuck, dates: Vec::new(), posted, versions }
+        let facts = shape.cluster().groups;
+        End { shape, map: &shape.map, whole: None, history, groups, facts, stuck, dates: Vec::new(), posted, versions }
     }
 
     /// For each group, the replica that has applied the most.
@@ -380,7 +407,15 @@ pub trait Checker {
     /// The run begins.
     fn on_begin(&mut self, _swarm: &Swarm) {}
 
-    /// A node has started.
+    /// A group is founded: one of the first ones, after [`Checker::on_begin`], or a later one.
+    fn on_founding(&mut self, _fact: &GroupFact) {}
+
+    /// A node begins to delete a replica.
+    fn on_leave(&mut self, _left: &Left) -> Verdict {
+        Ok(())
+    }
+
+    /// A replica has started.
     fn on_restart(&mut self, _restarted: &Restarted<'_>) -> Verdict {
         Ok(())
     }
@@ -472,6 +507,7 @@ impl Checkers {
             Box::new(ballots::Ballots::default()),
             Box::new(elections::Elections::default()),
             Box::new(agreement::Agreement::default()),
+            Box::new(members::Members::default()),
             Box::new(prefix::Prefix::default()),
             Box::new(digests::Digests::default()),
             Box::new(grants::Grants::default()),

@@ -10,15 +10,16 @@ use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::level::{Level, ReplicaReadDone};
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::{Operation, Reply as Found};
+use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::time::Time;
 
 use super::{Checker, Chosen, Reply, Restarted, Sent, Verdict};
-use crate::faults::Swarm;
 
 /// See the module.
 #[derive(Default)]
 pub struct Replicas {
-    members: BTreeMap<GroupId, Vec<NodeId>>,
+    // The nodes of the voters with a state after each entry that lists them, with its slot.
+    members: BTreeMap<GroupId, Vec<(Slot, Vec<NodeId>)>>,
     // The greatest applied length of each group.
     applied: BTreeMap<GroupId, Slot>,
     // By client and number of the copy.
@@ -38,11 +39,12 @@ enum Asked {
 
 impl Replicas {
     fn is_everywhere(&self, group: GroupId, slot: Slot) -> bool {
-        let members = self.members.get(&group).map_or(&[][..], Vec::as_slice);
-        self.accepted
-            .iter()
-            .filter(|((of, _), _)| *of == group)
-            .any(|(_, lengths)| members.iter().all(|node| lengths.get(node).is_some_and(|length| *length >= slot)))
+        let sets = self.members.get(&group).map_or(&[][..], Vec::as_slice);
+        let since = &sets[sets.partition_point(|(listed, _)| *listed < slot).saturating_sub(1)..];
+        self.accepted.iter().filter(|((of, _), _)| *of == group).any(|(_, lengths)| {
+            let has = |node: &NodeId| lengths.get(node).is_some_and(|length| *length >= slot);
+            since.iter().any(|(_, members)| members.iter().all(has))
+        })
     }
 
     fn judge_age(&self, reply: &Reply<'_>, done: &ReplicaReadDone) -> Verdict {
@@ -80,8 +82,9 @@ impl Checker for Replicas {
         "replicas"
     }
 
-    fn on_begin(&mut self, swarm: &Swarm) {
-        self.members = swarm.shape.groups.iter().cloned().collect();
+    fn on_founding(&mut self, fact: &GroupFact) {
+        let full = fact.founders.iter().copied().filter(|node| !fact.witnesses.contains(node));
+        self.members.insert(fact.group, vec![(Slot(0), full.collect())]);
     }
 
     fn on_restart(&mut self, restarted: &Restarted<'_>) -> Verdict {
@@ -91,6 +94,10 @@ impl Checker for Replicas {
 
     fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
         self.applied.insert(chosen.group, chosen.slot.next());
+        if let Some(voters) = chosen.voters() {
+            let full = voters.iter().filter(|member| !member.incarnation.is_witness()).map(|member| member.node);
+            self.members.entry(chosen.group).or_default().push((chosen.slot, full.collect()));
+        }
         Ok(())
     }
 

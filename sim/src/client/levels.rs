@@ -99,7 +99,7 @@ impl Client {
         if !self.stopped && self.rng.chance(40) {
             return self.routes.target(group);
         }
-        let nodes = self.routes.nodes(group).to_vec();
+        let nodes = [self.routes.nodes(group), self.listed.read_only(group)].concat();
         (!nodes.is_empty()).then(|| pick(&mut self.rng, &nodes))
     }
 

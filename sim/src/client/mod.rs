@@ -11,6 +11,7 @@
 mod adversarial;
 pub mod client_accounts;
 mod exchange;
+mod groups;
 mod jobs;
 pub mod key_ranges;
 mod keys;
@@ -122,6 +123,7 @@ pub struct Client {
     // The groups with initial accounts.
     groups: Vec<GroupId>,
     routes: Routes,
+    listed: groups::Listed,
     sessions: Sessions,
     exchanges: Vec<Exchange>,
     // The number of requests before the last restart, whose responses are ignored.
@@ -176,7 +178,8 @@ impl Client {
             pending_accounts: PendingAccounts::of(shape),
             reserved: Vec::new(),
             groups: shape.groups.iter().map(|(group, _)| *group).filter(owned).collect(),
-            routes: Routes::new(shape.groups.iter().cloned()),
+            routes: groups::Listed::new(shape).routes(),
+            listed: groups::Listed::new(shape),
             shape: shape.clone(),
             map: shape.map.clone(),
             sessions: Sessions::new(&mut rng, options.sessions),
@@ -388,7 +391,8 @@ impl Client {
     fn send(&mut self, now: u64, number: usize) {
         let (group, looks) = (self.exchanges[number].group, matches!(self.exchanges[number].ask, Ask::Look { .. }));
         let node = if looks { self.any_node(group) } else { self.routes.target(group) };
-        let Some(node) = node else { return };
+        // Any node can say that it has no such group, which makes the client ask for the map.
+        let node = node.unwrap_or_else(|| pick(&mut self.rng, &self.shape.nodes()));
         let exchange = &mut self.exchanges[number];
         if self.stopped {
             exchange.deadline = exchange.deadline.max(Span(self.options.deadline));
@@ -440,7 +444,8 @@ impl Client {
                 self.routes.unanswered(group);
             }
         }
-        if self.options.moving && self.reroute(now, number, history) {
+        self.ask_for_groups(now);
+        if self.options.moving && (self.reroute(now, number, history) || self.abandon_if_closed(now, number, history)) {
             return;
         }
         if !self.rng.chance(50) || !self.narrow(now, number, history) {
@@ -555,7 +560,8 @@ impl Client {
         self.open = 0;
         self.sessions = Sessions::new(&mut self.rng, self.options.sessions);
         self.generators = generators(&self.client_accounts, &mut self.rng);
-        self.routes = Routes::new(self.shape.groups.iter().cloned());
+        self.listed = groups::Listed::new(&self.shape);
+        self.routes = self.listed.routes();
     }
 
     /// Handles a response; returns the ids with an outcome.

@@ -83,6 +83,8 @@ pub struct ClientOptions {
     pub hearsay: u64,
     /// Whether shards may move, so that valid requests may be told `Moved`.
     pub moving: bool,
+    /// Whether members and groups may change.
+    pub changing: bool,
     /// Percentage of operations that read a page of a list.
     pub pages: u64,
     /// If set, the clients play only this workload.
@@ -131,6 +133,7 @@ impl ClientOptions {
             levels: 0, // Drawn from a separate stream.
             hearsay: pick(&mut own, &[0, 1000, 1000]),
             moving: false,
+            changing: false,
             pages: 0,
             play: None,
         }

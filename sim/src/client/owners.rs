@@ -18,7 +18,7 @@ use crate::draw::pick;
 use crate::history::History;
 
 /// The correlation id of all requests for a map. They are not repeated: the next `Moved` leads to another one.
-const MAP: u64 = u64::MAX;
+pub(super) const MAP: u64 = u64::MAX;
 /// Mean pause before a retry after `Moved`, in microseconds.
 const MOVED_PAUSE: u64 = 10_000;
 
@@ -47,6 +47,7 @@ impl Client {
         if let Response::Map(done) = response {
             let shards = (0..done.map.owners.len() as u16).map(ShardId);
             self.map.learn(shards.filter_map(|shard| done.map.ownership(shard)));
+            self.learn_groups(done);
         } else if self.options.moving && says_moved(response) {
             let request = Request { group: GroupId::NONE, call: Call::Map(MapCall { epoch: self.map.epoch }) };
             self.wishes.push(ClientAction::Send { node: from, correlation: MAP, request });

@@ -54,11 +54,14 @@ impl Image {
     /// beyond the snapshot stay.
     pub(super) fn fill(&mut self, slot: Slot, chosen: &[Bytes]) -> Result<(), String> {
         let (from, until) = (self.chosen.0 as usize, slot.0 as usize);
-        let Some(entries) = chosen.get(from.min(until)..until) else {
+        if until <= from {
+            return Ok(());
+        }
+        let Some(entries) = chosen.get(from..until) else {
             return Err(format!("has a snapshot at {slot}, and only {} entries were ever applied", chosen.len()));
         };
         let kept = self.log.split_off(self.log.len().min(until));
-        self.log.truncate(from.min(until));
+        self.log.truncate(from);
         self.log.extend_from_slice(entries);
         self.log.extend(kept);
         Ok(())

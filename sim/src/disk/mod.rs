@@ -21,6 +21,7 @@ use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, Incarnation, NodeId
 use drachma_protocol::ledger::snapshot::file::{self, LoadError, SnapshotName};
 use drachma_protocol::ledger::{Genesis, Ledger, snapshot as ledger};
 use drachma_protocol::lsm::MemoryDevice;
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wal::segment::Owner;
@@ -88,8 +89,11 @@ enum State {
 /// The log of one node.
 #[derive(Debug)]
 pub struct Disk {
+    /// The node's cluster map. Its file is replaced atomically, and is never damaged.
+    pub map: ClusterMap,
     owner: Owner,
-    groups: Vec<GroupId>,
+    /// The replicas, as of the last start or completed commit.
+    hosted: BTreeMap<GroupId, Incarnation>,
     state: State,
     formatted: bool,
     /// Records appended since the last commit began.
@@ -106,11 +110,12 @@ pub struct Disk {
 
 impl Disk {
     /// The formatted disk of a node.
-    pub fn new(node: NodeId, directory: DirectoryId, groups: Vec<GroupId>) -> Disk {
+    pub fn new(node: NodeId, directory: DirectoryId, replicas: &[(GroupId, Incarnation)], map: ClusterMap) -> Disk {
         let owner = Owner { cluster: ClusterId(1), node, directory };
         let mut disk = Disk {
+            map,
             owner,
-            groups,
+            hosted: BTreeMap::new(),
             state: State::Down(Device::default()),
             formatted: false,
             queued: Vec::new(),
@@ -120,7 +125,7 @@ impl Disk {
             sizes: BTreeMap::new(),
             history: MemoryDevice::default(),
         };
-        disk.format(directory);
+        disk.format(directory, replicas);
         disk
     }
 
@@ -132,7 +137,8 @@ impl Disk {
         let State::Down(device) = &self.state else { panic!("the node is up") };
         Disk {
             state: State::Down(device.clone()),
-            groups: self.groups.clone(),
+            map: self.map.clone(),
+            hosted: self.hosted.clone(),
             queued: Vec::new(),
             images: self.images.clone(),
             acknowledged: self.acknowledged.clone(),
@@ -194,7 +200,40 @@ impl Disk {
         if let State::Up(store) = &mut self.state {
             store.device_mut().settle();
             self.acknowledged = states(store);
+            self.hosted = incarnations(&self.acknowledged);
         }
+    }
+
+    /// Creates an empty replica, in place of a commit.
+    ///
+    /// # Errors
+    /// If the device fails: the node stops at once.
+    pub fn enter(&mut self, group: GroupId, incarnation: Incarnation) -> Result<(), Refusal> {
+        let State::Up(store) = &mut self.state else { return Ok(()) };
+        self.images.remove(&group);
+        store.enter(&[(group, incarnation)]).map_err(|error| Refusal::Failed(error.to_string()))
+    }
+
+    /// Deletes a replica whose roles have stopped, in place of a commit.
+    ///
+    /// # Errors
+    /// If the device fails: the node stops at once.
+    pub fn leave(&mut self, group: GroupId) -> Result<(), Refusal> {
+        let State::Up(store) = &mut self.state else { return Ok(()) };
+        self.queued.retain(|(other, _)| *other != group);
+        self.sizes.remove(&group);
+        store.device_mut().settle_snapshot(group);
+        store.leave(group).map_err(|error| Refusal::Failed(error.to_string()))
+    }
+
+    /// The replicas on the disk.
+    pub fn hosted(&self) -> &BTreeMap<GroupId, Incarnation> {
+        &self.hosted
+    }
+
+    /// The id of a group's replica, if there is one.
+    pub fn incarnation(&self, group: GroupId) -> Option<Incarnation> {
+        self.hosted.get(&group).copied()
     }
 
     /// Starts writing a snapshot, which is durable after [`finish_snapshot`](Self::finish_snapshot). Returns its size
@@ -284,6 +323,7 @@ impl Disk {
         }
         self.maybe_truncated = found.values().any(|recovered| recovered.maybe_truncated);
         self.acknowledged.clone_from(&found);
+        self.hosted = incarnations(&found);
         Ok(found)
     }
 
@@ -362,19 +402,19 @@ impl Disk {
         self.device_mut().wipe();
         self.images.clear();
         self.acknowledged.clear();
+        self.hosted.clear();
         (self.formatted, self.maybe_truncated) = (false, false);
     }
 
-    /// Formats the empty disk of a node that is down, with a new directory id.
+    /// Formats the empty disk of a node that is down, with a new directory id and these replicas.
     ///
     /// # Panics
     /// If it is not empty.
-    pub fn format(&mut self, directory: DirectoryId) {
+    pub fn format(&mut self, directory: DirectoryId, replicas: &[(GroupId, Incarnation)]) {
         assert!(!self.formatted, "the directory is empty");
         self.owner.directory = directory;
-        let groups: Vec<(GroupId, Incarnation)> =
-            self.groups.iter().map(|group| (*group, Incarnation(directory.0 << 16 | u128::from(group.0)))).collect();
-        let formatted = store::format(self.take(), self.owner, &groups, SEGMENT);
+        self.hosted = replicas.iter().copied().collect();
+        let formatted = store::format(self.take(), self.owner, replicas, SEGMENT);
         let mut device = formatted.expect("a new device does not fail");
         device.settle();
         (self.state, self.formatted) = (State::Down(device), true);
@@ -383,4 +423,8 @@ impl Disk {
 
 fn states(store: &Store<Device>) -> BTreeMap<GroupId, Recovered> {
     store.groups().iter().map(|(group, state)| (*group, state.recovered())).collect()
+}
+
+fn incarnations(states: &BTreeMap<GroupId, Recovered>) -> BTreeMap<GroupId, Incarnation> {
+    states.iter().map(|(group, state)| (*group, state.incarnation)).collect()
 }

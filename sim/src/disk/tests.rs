@@ -11,7 +11,7 @@ use super::*;
 const G: GroupId = GroupId(1);
 
 fn disk() -> Disk {
-    let mut disk = Disk::new(NodeId(1), DirectoryId(7), vec![G]);
+    let mut disk = Disk::new(NodeId(1), DirectoryId(7), &[(G, Incarnation::default())], ClusterMap::default());
     disk.start().unwrap();
     disk
 }
@@ -197,7 +197,7 @@ fn a_wiped_disk_does_not_start_and_a_formatted_one_has_nothing() {
     disk.crash(CLEAN, &mut Rng::new(1));
     disk.wipe();
     assert_eq!(disk.start(), Err(Refusal::NotFormatted));
-    disk.format(DirectoryId(8));
+    disk.format(DirectoryId(8), &[(G, Incarnation::default())]);
     assert_eq!(disk.start().unwrap()[&G], Recovered::default());
 }
 

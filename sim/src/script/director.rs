@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::rng::Rng;
 
+use super::growth::Growth;
 use super::{Moment, Script, Step, Verb, Whom};
 use crate::clock::Drift;
 use crate::disk::Crash;
@@ -15,6 +17,8 @@ use crate::network::{Endpoint, Link, Weather};
 /// The visible state of a cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Seen<'a> {
+    /// The open groups.
+    pub groups: &'a [GroupFact],
     /// The leader of each group, as far as known.
     pub leaders: &'a BTreeMap<GroupId, NodeId>,
     /// The nodes that are up and not paused.
@@ -45,13 +49,19 @@ struct Open {
     elected: Option<NodeId>,
     /// The number of commits when it was last due.
     committed: u64,
+    /// The number of removed voters when it was last due.
+    removals: usize,
     was_due: bool,
 }
 
 /// Decides what a script wants done.
 pub struct Director {
     steps: Vec<Open>,
+    /// The open groups with their voters.
     groups: Vec<(GroupId, Vec<NodeId>)>,
+    /// The number of voters that they have lost.
+    removals: usize,
+    growth: Growth,
     nodes: Vec<NodeId>,
     clients: u32,
     rng: Rng,
@@ -62,18 +72,34 @@ impl Director {
     /// the seed.
     pub fn new(script: &Script, groups: Vec<(GroupId, Vec<NodeId>)>, seed: u64) -> Director {
         let nodes: BTreeSet<NodeId> = groups.iter().flat_map(|(_, nodes)| nodes).copied().collect();
-        let open =
-            |step: &Step| Open { step: step.clone(), next: Some(step.at), elected: None, committed: 0, was_due: false };
+        let open = |step: &Step| Open {
+            step: step.clone(),
+            next: Some(step.at),
+            elected: None,
+            committed: 0,
+            removals: 0,
+            was_due: false,
+        };
         let steps = script.steps.iter().map(open).collect();
-        Director { steps, groups, nodes: nodes.into_iter().collect(), clients: script.clients, rng: Rng::new(seed) }
+        let growth = Growth::new(groups.iter().map(|(group, _)| *group));
+        Director {
+            steps,
+            groups,
+            removals: 0,
+            growth,
+            nodes: nodes.into_iter().collect(),
+            clients: script.clients,
+            rng: Rng::new(seed),
+        }
     }
 
     /// What is due at `now`, in microseconds since the beginning. A step without a possible target waits for one.
     pub fn due(&mut self, now: u64, seen: &Seen<'_>) -> Vec<Cue> {
         let mut cues = Vec::new();
+        self.follow(seen.groups);
         for number in 0..self.steps.len() {
             let open = &self.steps[number];
-            if open.next.is_none_or(|next| now < next) || !open.is_moment(seen) {
+            if open.next.is_none_or(|next| now < next) || !open.is_moment(seen, self.removals) {
                 continue;
             }
             let step = open.step.clone();
@@ -82,12 +108,22 @@ impl Director {
             let open = &mut self.steps[number];
             open.next = step.every.map(|every| now + every);
             open.committed = seen.committed;
+            open.removals = self.removals;
             open.was_due = true;
             if let Some(Moment::Elected(group)) = step.on {
                 open.elected = seen.leaders.get(&group).copied();
             }
         }
         cues
+    }
+
+    /// Takes in the present voters.
+    fn follow(&mut self, groups: &[GroupFact]) {
+        for (group, before) in &self.groups {
+            let now = groups.iter().find(|fact| fact.group == *group);
+            self.removals += now.map_or(0, |fact| before.iter().filter(|node| !fact.voters.contains(node)).count());
+        }
+        self.groups = groups.iter().map(|fact| (fact.group, fact.voters.clone())).collect();
     }
 
     /// The steps that were never due, counted from 1.
@@ -98,6 +134,10 @@ impl Director {
     fn cue(&mut self, step: &Step, seen: &Seen<'_>) -> Option<Cue> {
         let verb = pick(&mut self.rng, &step.verbs);
         let whom = self.whom(&step.whom, verb, seen)?;
+        if verb.is_growth() {
+            let (text, act) = self.growth.act(verb, (&step.whom, &whom), &self.nodes, seen, &mut self.rng)?;
+            return Some(Cue { text: format!("{} {text}", verb.word()), length: 0, acts: vec![act] });
+        }
         let names: Vec<String> = whom.iter().map(NodeId::to_string).collect();
         let point = match step.on {
             Some(Moment::Point(point)) => format!(", {}", point.name()),
@@ -128,6 +168,7 @@ impl Director {
         let fits = |node: &NodeId| match verb {
             Verb::Resume => seen.paused.contains(node),
             Verb::Restart => !seen.paused.contains(node),
+            Verb::Replace => true,
             _ => seen.running.contains(node),
         };
         let choice: Vec<NodeId> = match whom {
@@ -167,7 +208,7 @@ impl Director {
             Verb::Bridge => {
                 let is_meant = |(_, nodes): &&(GroupId, Vec<NodeId>)| whom.iter().any(|node| nodes.contains(node));
                 let groups: Vec<&Vec<NodeId>> = self.groups.iter().filter(is_meant).map(|(_, nodes)| nodes).collect();
-                let members = pick(&mut self.rng, &groups);
+                let members = if groups.is_empty() { &self.nodes } else { pick(&mut self.rng, &groups) };
                 vec![Act::Cut(bridge(&mut self.rng, members, &self.nodes), length)]
             }
             Verb::Clog => vec![Act::Clog(self.around(whom).into_iter().map(|link| (link, length)).collect())],
@@ -194,6 +235,9 @@ impl Director {
                 groups.map(|(group, _)| Act::LeaderTransfer(*group)).collect()
             }
             Verb::MoveShard => self.move_shard(whom).into_iter().collect(),
+            Verb::Replace | Verb::Grow | Verb::Shrink | Verb::Relocate | Verb::AddGroup | Verb::RemoveGroup => {
+                Vec::new()
+            }
             Verb::JumpClock => each(&|node| Act::ClockJump(node, step.by)),
             Verb::DriftClock => {
                 whom.iter().map(|node| Act::ClockDrift(*node, Drift::Usual.draw(&mut self.rng))).collect()
@@ -250,10 +294,11 @@ fn weather(step: &Step, verb: Verb) -> Weather {
 }
 
 impl Open {
-    fn is_moment(&self, seen: &Seen<'_>) -> bool {
+    fn is_moment(&self, seen: &Seen<'_>, removals: usize) -> bool {
         match self.step.on {
             None | Some(Moment::Point(_)) => true,
             Some(Moment::Committed(count)) => seen.committed >= self.committed + count,
+            Some(Moment::Removed) => removals > self.removals,
             Some(Moment::Elected(group)) => {
                 seen.leaders.get(&group).is_some_and(|leader| self.elected != Some(*leader))
             }

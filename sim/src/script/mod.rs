@@ -6,6 +6,7 @@
 //! a script leaves open is drawn from a seed.
 
 mod director;
+mod growth;
 mod stage;
 #[cfg(test)]
 mod tests;
@@ -94,6 +95,8 @@ pub enum Moment {
     Elected(GroupId),
     /// Clients have got this many `committed` responses.
     Committed(u64),
+    /// A group has lost a voter.
+    Removed,
     /// A node reaches a point of its work.
     Point(Point),
 }

@@ -29,7 +29,9 @@ pub fn swarm(script: &Script, shape: Shape, rng: &mut Rng) -> Swarm {
     (clients.operations, clients.pace) = (u64::MAX, u64::MAX);
     (clients.timeout, clients.deadline, clients.sessions) = (PATIENCE, 2_000_000, 1);
     clients.play = Some(Play::new(script.workload, accounts));
-    clients.moving = script.steps.iter().any(|step| step.verbs.contains(&Verb::MoveShard));
+    let verbs = || script.steps.iter().flat_map(|step| &step.verbs);
+    clients.moving = verbs().any(|verb| matches!(verb, Verb::MoveShard | Verb::RemoveGroup));
+    clients.changing = verbs().any(|verb| verb.is_growth());
     swarm.client_count = script.clients;
     swarm.safety = script.length;
     (swarm.drift, swarm.repairs) = (Drift::Usual, Some(REPAIRS));
@@ -41,6 +43,8 @@ pub fn swarm(script: &Script, shape: Shape, rng: &mut Rng) -> Swarm {
 pub fn shape(groups: Vec<(GroupId, Vec<NodeId>)>, genesis: &Genesis, heartbeat: Span, leader_timeout: Span) -> Shape {
     Shape {
         groups,
+        witnesses: 0,
+        spares: Vec::new(),
         map: genesis.map.clone(),
         accounts: genesis.accounts,
         initial_balance: genesis.initial_balance,

@@ -1,6 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_protocol::ids::ReplicaId;
 use drachma_protocol::message::faults::FailpointStep as Leaves;
+use drachma_protocol::placement::cluster::GroupFact;
 
 use super::*;
 use crate::disk::Crash;
@@ -8,6 +10,12 @@ use crate::faults::{Act, FaultPoint};
 
 fn groups() -> Vec<(GroupId, Vec<NodeId>)> {
     vec![(GroupId(1), [1, 2, 3].map(NodeId).to_vec()), (GroupId(2), [4, 5, 6].map(NodeId).to_vec())]
+}
+
+/// The groups after their first entries.
+fn facts() -> Vec<GroupFact> {
+    let fact = |(group, nodes)| GroupFact { version: ReplicaId(3), ..GroupFact::founding(group, nodes, Vec::new()) };
+    groups().into_iter().map(fact).collect()
 }
 
 fn step(verb: Verb, whom: Whom) -> Step {
@@ -26,7 +34,7 @@ fn director(steps: Vec<Step>) -> Director {
 fn due(director: &mut Director, now: u64, leader: u16, committed: u64) -> Vec<String> {
     let leaders = BTreeMap::from([(GroupId(1), NodeId(leader))]);
     let running: Vec<NodeId> = (1..=6).map(NodeId).collect();
-    let seen = Seen { leaders: &leaders, running: &running, paused: &[], committed };
+    let seen = Seen { groups: &facts(), leaders: &leaders, running: &running, paused: &[], committed };
     director.due(now, &seen).into_iter().map(|cue| cue.text).collect()
 }
 
@@ -67,7 +75,8 @@ fn the_first_node_at_a_point_is_chosen_unless_one_is_named() {
     let at_point = |whom| Step { on: Some(Moment::Point(point)), ..step(Verb::Kill, whom) };
     let mut director = director(vec![at_point(Whom::Any), at_point(Whom::Nodes(vec![NodeId(4)]))]);
     let leaders = BTreeMap::new();
-    let cues = director.due(0, &Seen { leaders: &leaders, running: &[NodeId(1)], paused: &[], committed: 0 });
+    let cues = director
+        .due(0, &Seen { groups: &facts(), leaders: &leaders, running: &[NodeId(1)], paused: &[], committed: 0 });
     let acts: Vec<Act> = cues.into_iter().flat_map(|cue| cue.acts).collect();
     let expected = [None, Some(NodeId(4))].map(|node| Act::CrashAt(node, point, 0, Crash::Kill, 100));
     assert_eq!(acts, expected);
@@ -79,7 +88,26 @@ fn a_step_without_a_target_waits_for_one() {
     assert_eq!(due(&mut director, 0, 2, 0), [""; 0]);
     let leaders = BTreeMap::from([(GroupId(2), NodeId(6))]);
     let running = [NodeId(6)];
-    let cues = director.due(9, &Seen { leaders: &leaders, running: &running, paused: &[], committed: 0 });
+    let cues =
+        director.due(9, &Seen { groups: &facts(), leaders: &leaders, running: &running, paused: &[], committed: 0 });
     let Act::Cut(links, 100) = &cues[0].acts[0] else { panic!("{cues:?}") };
     assert_eq!(links.len(), 2 * 5, "from n6 to all others and back");
+}
+
+#[test]
+fn a_change_waits_for_the_last_one_and_a_removal_is_a_moment() {
+    let replace = Step { every: Some(1), ..step(Verb::Replace, Whom::Leader(Some(GroupId(1)))) };
+    let kill = Step { on: Some(Moment::Removed), every: Some(1), ..step(Verb::Kill, Whom::All) };
+    let mut director = director(vec![replace, kill]);
+    let (mut groups, leaders) = (facts(), BTreeMap::from([(GroupId(1), NodeId(2))]));
+    let mut due = |now, groups: &[GroupFact]| -> Vec<String> {
+        let seen = Seen { groups, leaders: &leaders, running: &[NodeId(5)], paused: &[], committed: 0 };
+        director.due(now, &seen).into_iter().map(|cue| cue.text).collect()
+    };
+    assert_eq!(due(0, &groups), ["replace g1: n2 out; n5 in"]);
+    groups[0].joining = vec![NodeId(5)];
+    assert_eq!(due(10, &groups), [""; 0]);
+    (groups[0].voters[1], groups[0].joining, groups[0].retired) = (NodeId(5), Vec::new(), vec![NodeId(2)]);
+    assert_eq!(due(20, &groups), ["kill all"]);
+    assert_eq!(due(30, &groups), [""; 0]);
 }

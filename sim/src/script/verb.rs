@@ -61,6 +61,18 @@ pub enum Verb {
     Move,
     /// A shard moves to another group.
     MoveShard,
+    /// A voter of a group is replaced by a node that is not in it.
+    Replace,
+    /// A group gets two more voters.
+    Grow,
+    /// A group of five or more loses two voters.
+    Shrink,
+    /// All voters of a group are replaced.
+    Relocate,
+    /// A group is founded on three nodes.
+    AddGroup,
+    /// The group that was founded last gives away its shards, and is closed.
+    RemoveGroup,
     /// The monotonic clock jumps forward.
     JumpClock,
     /// The monotonic clock runs at a different rate.
@@ -74,7 +86,7 @@ struct Entry(Verb, &'static str, &'static [u8], Option<&'static str>);
 
 const NO_CLOCK: Option<&str> = Some("no process can be given a clock of its own");
 
-const ENTRIES: [Entry; 32] = [
+const ENTRIES: [Entry; 38] = [
     Entry(Verb::Lose, "lose", &[1], None),
     Entry(Verb::Duplicate, "duplicate", &[2], None),
     Entry(Verb::Delay, "delay", &[3], None),
@@ -109,6 +121,12 @@ const ENTRIES: [Entry; 32] = [
     Entry(Verb::Wipe, "wipe", &[24, 26], None),
     Entry(Verb::Move, "move", &[26], None),
     Entry(Verb::MoveShard, "move-shard", &[26], None),
+    Entry(Verb::Replace, "replace", &[26], None),
+    Entry(Verb::Grow, "grow", &[26], None),
+    Entry(Verb::Shrink, "shrink", &[26], None),
+    Entry(Verb::Relocate, "relocate", &[26], None),
+    Entry(Verb::AddGroup, "add-group", &[26], None),
+    Entry(Verb::RemoveGroup, "remove-group", &[26], None),
     Entry(Verb::JumpClock, "jump-clock", &[25], NO_CLOCK),
     Entry(Verb::DriftClock, "drift-clock", &[25], NO_CLOCK),
     Entry(Verb::SetClocks, "set-clocks", &[25], NO_CLOCK),
@@ -142,6 +160,11 @@ impl Verb {
     /// The reason, if it only runs in the simulator.
     pub fn simulator_only(self) -> Option<&'static str> {
         self.entry().3
+    }
+
+    /// Whether it changes members or groups.
+    pub fn is_growth(self) -> bool {
+        matches!(self, Verb::Replace | Verb::Grow | Verb::Shrink | Verb::Relocate | Verb::AddGroup | Verb::RemoveGroup)
     }
 
     /// Whether it can be triggered by a point of a node's work.

@@ -41,8 +41,12 @@ impl World<'_> {
             return false;
         }
         let has_accounts = |(_, ledger, _): &(_, &Ledger, _)| ledger.view().used().accounts > 0;
-        let replicas: Vec<(GroupId, NodeId)> =
-            self.healthy_replicas().filter(has_accounts).map(|(node, _, group)| (group, node.id)).collect();
+        let replicas: Vec<(GroupId, NodeId)> = self
+            .healthy_replicas()
+            .filter(has_accounts)
+            .map(|(node, _, group)| (group, node.id))
+            .filter(|(group, node)| self.admits(*group, *node))
+            .collect();
         let has_others =
             |(group, _): &&(GroupId, NodeId)| replicas.iter().filter(|(other, _)| other == group).count() > 1;
         let compared: Vec<(GroupId, NodeId)> = replicas.iter().filter(has_others).copied().collect();
@@ -65,7 +69,12 @@ impl World<'_> {
         let (group, node) = (*group, *node);
         let mut role_slots =
             self.nodes.iter().flat_map(|host| &host.role_slots).filter(|role_slot| role_slot.address.group == group);
-        if role_slots.any(|role_slot| role_slot.role.differ().contains(&node)) {
+        // An order that was left in some log may have been chosen only now.
+        let is_gone = self
+            .roster
+            .get(group)
+            .is_none_or(|it| it.is_closed || !it.voters().contains(&node) || it.voters().len() == 1);
+        if is_gone || role_slots.any(|role_slot| role_slot.role.differ().contains(&node)) {
             return true;
         }
         if self.now < *rested + *attempts * LEAD_ANEW_EVERY {

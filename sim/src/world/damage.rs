@@ -4,7 +4,7 @@
 //!
 //! A flipped bit or a misdirected write may remove a record that its replica has acknowledged. Such a node counts as
 //! damaged until its groups have admitted a replacement disk (`repair`). Damage is done only so that **in every group a
-//! majority of the nodes is never damaged**. This is sufficient for agreement: an entry is chosen when a majority has
+//! majority of the nodes is never damaged**, in each set of voters while they change (`roster`). This is sufficient for agreement: an entry is chosen when a majority has
 //! it, and two majorities have a node in common, so an undamaged node always has it. A damaged node does one of the
 //! following:
 //!
@@ -31,10 +31,11 @@
 //! one is in doubt. A group's first leader needs every replica, so no node is damaged before a majority of undamaged
 //! ones has the first entry.
 
-use drachma_protocol::ids::{DirectoryId, GroupId};
+use drachma_protocol::ids::{DirectoryId, NodeId};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wal::segment::{HEAD, HEADER, claimed_length};
 
+use super::roster::Group;
 use super::{Event, World};
 use crate::checkers::Class;
 use crate::coverage::Kind;
@@ -42,6 +43,7 @@ use crate::disk::device::File;
 use crate::disk::{Crash, Refusal, Trouble};
 use crate::draw::{between, pick};
 use crate::faults::Harm;
+use crate::node::Node;
 use crate::trace_event::TraceEvent;
 
 /// Minimum time until a node that could not start is started again, in microseconds.
@@ -85,28 +87,38 @@ impl World<'_> {
         }
     }
 
-    pub(super) fn groups_of(&self, node: usize) -> Vec<GroupId> {
-        self.swarm.shape.groups_on(self.nodes[node].id)
+    /// The groups in which a node votes, or may come to. A closed group counts until its undamaged nodes know that.
+    pub(super) fn groups_with(&self, node: NodeId) -> impl Iterator<Item = &Group> {
+        self.roster.all().filter(move |group| {
+            let involved = group.involved();
+            let is_done = |node: &NodeId| self.is_damaged(*node) || self.knows_closed(*node, group.id());
+            involved.contains(&node) && !(group.is_closed && involved.iter().all(is_done))
+        })
+    }
+
+    fn is_damaged(&self, node: NodeId) -> bool {
+        self.nodes.iter().any(|other| other.id == node && other.damaged)
     }
 
     /// Whether every group of a node keeps a majority of undamaged nodes, none of them in doubt, if this node is
     /// damaged.
     pub(super) fn may_damage(&self, node: usize) -> bool {
-        self.groups_of(node).into_iter().all(|group| {
-            let members = self.swarm.shape.members(group);
-            let others = self.nodes.iter().enumerate().filter(|(index, n)| *index != node && members.contains(&n.id));
-            let mut whole = others.filter(|(_, other)| !other.damaged).map(|(_, other)| other);
-            let begun = whole.clone().filter(|other| other.disk.has_begun(group)).count();
-            begun * 2 > members.len() && !whole.any(|other| other.disk.is_maybe_truncated())
+        let id = self.nodes[node].id;
+        self.groups_with(id).all(|group| {
+            let (involved, voters) = (group.involved(), group.voters());
+            let is_whole = |other: &&Node| other.id != id && !other.damaged && involved.contains(&other.id);
+            let whole = || self.nodes.iter().filter(is_whole);
+            let begun = whole().filter(|other| voters.contains(&other.id) && other.disk.has_begun(group.id())).count();
+            group.tolerates(|other| other == id || self.is_damaged(other))
+                && begun * 2 > voters.len()
+                && !whole().any(|other| other.disk.is_maybe_truncated())
         })
     }
 
     /// Whether any group of a node has a damaged replica.
     pub(super) fn is_hurt(&self, node: usize) -> bool {
-        self.groups_of(node).into_iter().any(|group| {
-            let members = self.swarm.shape.members(group);
-            self.nodes.iter().any(|other| other.damaged && members.contains(&other.id))
-        })
+        self.groups_with(self.nodes[node].id)
+            .any(|group| group.involved().into_iter().any(|other| self.is_damaged(other)))
     }
 
     /// The crash without torn writes if a group could not tolerate the resulting doubt.
@@ -181,6 +193,7 @@ impl World<'_> {
 
     fn wipe(&mut self, node: usize, formatted: bool, length: u64) -> bool {
         self.crash(node, Crash::PowerLoss { torn: 0 }, length);
+        let map = self.map_for_new_disk(self.nodes[node].id);
         let host = &mut self.nodes[node];
         if host.is_up() {
             return false;
@@ -190,7 +203,8 @@ impl World<'_> {
         host.outdated.clear();
         if formatted {
             host.directory = DirectoryId(u128::from(host.rng.next_u64()) | 1 << 100);
-            host.disk.format(host.directory);
+            host.disk.format(host.directory, &[]);
+            host.disk.map = map;
         }
         true
     }

@@ -4,11 +4,12 @@ use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::Snapshot;
 use drachma_protocol::lsm::Priority;
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::command::Command;
+use drachma_protocol::message::command::{Command, Entry};
 use drachma_protocol::message::faults::FailpointStep;
 use drachma_protocol::message::moves::{CopyState, MoveCommand, MoveMessage};
 use drachma_protocol::message::output::TxnOutput;
-use drachma_protocol::message::{LocalMessage, Message, TxnMessage};
+use drachma_protocol::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
+use drachma_protocol::placement::cluster::Merged;
 use drachma_protocol::role::{self, Effect, Input, Trace};
 use drachma_protocol::wal::record::Record;
 
@@ -171,9 +172,9 @@ impl World<'_> {
                 self.reply(from, to, &response);
             }
             Effect::Owners(owners) => {
-                self.nodes[node].map.get_or_insert_with(|| self.swarm.shape.map.clone()).learn(owners);
+                self.change_map(node, |map| Merged { is_new: map.learn_owners(owners), conflicts: Vec::new() });
             }
-            Effect::Group(_) => {}
+            Effect::Group(fact) => self.change_map(node, |map| map.learn_group(&fact)),
             Effect::Continue => {
                 let at = self.now + between(&mut self.rng, 1, LONGEST_AGAIN);
                 self.at(at, Event::Again { node, boot, role_slot });
@@ -231,20 +232,27 @@ impl World<'_> {
         }
     }
 
-    /// Starts a sync, if there is something to sync and none is in progress.
-    fn sync(&mut self, node: usize) {
-        let host = &mut self.nodes[node];
-        if host.syncing || host.unsynced.is_empty() {
+    /// Starts a sync, if there is something to sync and none is in progress. A duty of the node's map goes first.
+    pub(super) fn sync(&mut self, node: usize) {
+        if self.nodes[node].syncing {
             return;
         }
-        host.syncing = true;
-        host.syncs.0 += 1;
-        host.in_sync = std::mem::take(&mut host.unsynced);
-        match host.disk.start_sync(self.swarm.shape.snapshot_every) {
-            Ok(None) => {}
-            Ok(Some(group)) => self.snapshot_due(node, group),
+        match self.begin_duty(node) {
+            Ok(true) => {}
+            Ok(false) if self.nodes[node].unsynced.is_empty() => return,
+            Ok(false) => {
+                let host = &mut self.nodes[node];
+                host.syncs.0 += 1;
+                host.in_sync = std::mem::take(&mut host.unsynced);
+                match host.disk.start_sync(self.swarm.shape.snapshot_every) {
+                    Ok(None) => {}
+                    Ok(Some(group)) => self.snapshot_due(node, group),
+                    Err(refusal) => return self.disk_failed(node, &refusal),
+                }
+            }
             Err(refusal) => return self.disk_failed(node, &refusal),
         }
+        self.nodes[node].syncing = true;
         let options = &self.swarm.disk;
         let slowness = if !self.healed && permille(&mut self.rng, options.slow) { 100 } else { 1 };
         // A slow node's disk is slow, too. But a sync in progress at the healing must still end within the bound.
@@ -264,9 +272,24 @@ impl World<'_> {
     }
 
     pub(super) fn show_message(&mut self, from: Address, to: Address, message: &Message, bytes: usize) {
+        if let Message::Paxos(message @ (PaxosMessage::Accept(_) | PaxosMessage::Heartbeat(_))) = message {
+            self.see_leader(from, message);
+        }
         let sent = Sent { from, to, message, bytes, at: self.now };
         let found = self.checkers.ask(|checker| checker.on_message(&sent));
         self.check(found);
+    }
+
+    /// Learns from a leader's message who leads, and which members it proposes.
+    fn see_leader(&mut self, from: Address, message: &PaxosMessage) {
+        let Some(group) = self.roster.get_mut(from.group).filter(|group| !group.is_closed) else { return };
+        if let PaxosMessage::Accept(accept) = message {
+            Entry::members(&accept.entry).into_iter().for_each(|members| group.propose(members));
+        }
+        let before = self.leaders.insert(from.group, from.node);
+        if let Some(before) = before.filter(|before| *before != from.node) {
+            self.deposed.insert(from.group, (before, self.now));
+        }
     }
 
     /// Serves the reads of roles whose entries are committed.
@@ -292,13 +315,19 @@ impl World<'_> {
     }
 
     pub(super) fn on_synced(&mut self, node: usize) {
-        if self.is_trapped_at(node, Point::BeforeSync) && self.spring() {
+        let duty = self.duty_point(node);
+        let is_trapped = |world: &mut Self, point, of_duty: Option<Point>| {
+            (world.is_trapped_at(node, point) || of_duty.is_some_and(|point| world.is_trapped_at(node, point)))
+                && world.spring()
+        };
+        if is_trapped(self, Point::BeforeSync, duty.map(Point::Before)) {
             return;
         }
         self.nodes[node].disk.finish_sync();
-        if self.is_trapped_at(node, Point::AfterSync) && self.spring() {
+        if is_trapped(self, Point::AfterSync, duty.map(Point::After)) {
             return;
         }
+        self.finish_duty(node);
         let host = &mut self.nodes[node];
         host.syncing = false;
         host.syncs.1 = host.syncs.0;

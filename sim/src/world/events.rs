@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
+use std::rc::Rc;
 
 use bytes::Bytes;
 
@@ -9,6 +10,7 @@ use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::moves::MoveOrder;
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::role::Input;
 
 use crate::client::Alarm;
@@ -137,6 +139,22 @@ pub(super) enum Event {
         group: GroupId,
         order: MoveOrder,
     },
+    /// An operator decides how to change members or groups.
+    MemberTurn,
+    /// It goes on with what it has begun.
+    FollowUp,
+    /// A node's cluster map is on its disk.
+    MapSaved {
+        node: usize,
+        boot: u32,
+    },
+    /// The cluster map of another node arrives.
+    Map {
+        node: usize,
+        map: Rc<ClusterMap>,
+    },
+    /// Each node exchanges its map with another one.
+    ExchangeMaps,
     /// An operator checks for lost disks.
     Repair,
     /// The operator puts back a disk that was taken out of a node.

@@ -1,12 +1,8 @@
 //! Carries out faults: crashes and restarts, pauses, partitions, and what other nodes notice of them.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::ledger::Genesis;
-use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::message::client::Request;
 use drachma_protocol::role::Input;
 use drachma_protocol::wal::record::Recovered;
 
@@ -18,7 +14,7 @@ use crate::disk::Crash;
 use crate::draw::{exponential, shuffle};
 use crate::faults::{Act, Fall, Point, Seen};
 use crate::network::{Endpoint, Link};
-use crate::node::{Assembly, Hosted, RoleInit};
+use crate::node::Node;
 use crate::trace_event::TraceEvent;
 
 /// Usual time until a broken or new connection is noticed, in microseconds.
@@ -40,9 +36,12 @@ impl World<'_> {
             return;
         }
         self.schedule_fault();
-        let running: Vec<NodeId> = self.nodes.iter().filter(|n| n.is_up() && !n.paused).map(|n| n.id).collect();
+        // A node without replicas is no target, and is not missed.
+        let is_used = |node: &&Node| self.roster.open().any(|group| group.fact().nodes().any(|other| other == node.id));
+        let used = || self.nodes.iter().filter(is_used);
+        let running: Vec<NodeId> = used().filter(|n| n.is_up() && !n.paused).map(|n| n.id).collect();
         let leaders: Vec<NodeId> = self.leaders.values().copied().collect();
-        let down = self.nodes.len() - running.len();
+        let down = used().count() - running.len();
         let Some((kind, act)) = self.injector.act(&Seen { running: &running, down, leaders: &leaders }) else { return };
         self.count(Kind::Fault, kind.name());
         self.trace.event(self.now, b"fault", || TraceEvent::World("FAULT", format!("{kind:?}: {act:?}")));
@@ -100,28 +99,30 @@ impl World<'_> {
             Act::Resume(node) => self.with(node, |world, node| world.resume(node)),
             Act::LeaderTransfer(group) => self.leader_transfer(group),
             Act::MoveShard(source, target, number) => self.move_shard(source, target, number),
+            Act::ChangeMembers(group, call) => self.insist(group, call),
+            Act::AddGroup(fact) => self.found_group(fact),
+            Act::RemoveGroup(group) => self.close_group(group),
             Act::WallClock => self.set_clocks(),
         }
     }
 
     /// Sets the wall clocks: some wrong, the others correct. In most runs only those of a minority of each group are
-    /// wrong.
+    /// wrong, including those whose old readings may still count.
     fn set_clocks(&mut self) {
-        let mut order: Vec<usize> = (0..self.nodes.len()).collect();
+        let (now, mut order) = (self.now, (0..self.nodes.len()).collect::<Vec<usize>>());
         shuffle(&mut self.rng, &mut order);
-        let mut wrong: BTreeMap<GroupId, usize> = BTreeMap::new();
         for node in order {
-            let groups = self.swarm.shape.groups_on(self.nodes[node].id);
-            let minority = |group: &GroupId| {
-                let members = self.swarm.shape.members(*group).len();
-                2 * (wrong.get(group).copied().unwrap_or(0) + 1) < members
-            };
+            let id = self.nodes[node].id;
+            let is_wrong =
+                |other| other == id || self.index_of(other).is_some_and(|it| self.nodes[it].clocks.was_wrong(now));
+            let is_bearable = self.groups_with(id).all(|group| group.tolerates(is_wrong));
+            // Otherwise the same clocks would be wrong for ever.
+            let is_corrected = self.nodes[node].clocks.was_wrong(now) && self.rng.chance(50);
             let host = &mut self.nodes[node];
-            if self.swarm.wrong_majority || groups.iter().all(minority) {
-                host.clocks.set_wrong(self.now, &mut host.rng);
-                groups.into_iter().for_each(|group| *wrong.entry(group).or_default() += 1);
+            if self.swarm.wrong_majority || is_bearable && !is_corrected {
+                host.clocks.set_wrong(now, &mut host.rng);
             } else {
-                host.clocks.set_right();
+                host.clocks.set_right(now);
             }
         }
     }
@@ -225,7 +226,7 @@ impl World<'_> {
         if !self.nodes[node].is_up() {
             return;
         }
-        self.count_rows(node);
+        self.count_rows(node, None);
         let host = &mut self.nodes[node];
         host.stop();
         let crash = self.bearable(node, crash);
@@ -249,13 +250,11 @@ impl World<'_> {
         if self.is_interrupted(node) {
             return self.start_later(node);
         }
-        let groups = self.swarm.shape.groups_on(self.nodes[node].id);
-        let witness = Witness::new(self.assembly);
-        if let Err(refusal) = self.nodes[node].start(self.now, &groups, &witness) {
-            return self.not_started(node, &refusal);
+        match self.nodes[node].start(self.now, self.assembly) {
+            Ok(found) => self.show_start(node, &found),
+            Err(refusal) => return self.not_started(node, &refusal),
         }
         let id = self.nodes[node].id;
-        self.show_start(node, &witness.into_found());
         self.trace.event(self.now, b"start", || TraceEvent::Node(id, "starts", String::new()));
         for peer in self.others(node) {
             let peer_id = self.nodes[peer].id;
@@ -263,11 +262,22 @@ impl World<'_> {
             self.notice(peer, id, Change::Up);
         }
         self.arm_all(node);
+        self.sync(node);
         self.run_node(node);
     }
 
+    /// Tells the new roles of a group which nodes their node has lost.
+    pub(super) fn tell_links(&mut self, node: usize, group: GroupId) {
+        let host = &mut self.nodes[node];
+        for (_, peer) in self.lost.iter().filter(|(watcher, _)| *watcher == host.id) {
+            for role_slot in host.role_slots.iter_mut().filter(|role_slot| role_slot.address.group == group) {
+                role_slot.mailbox.push_back(Input::Link { node: *peer, up: false });
+            }
+        }
+    }
+
     /// Shows the checkers what a node has recovered from its disk.
-    fn show_start(&mut self, node: usize, found: &[(GroupId, Recovered)]) {
+    pub(super) fn show_start(&mut self, node: usize, found: &[(GroupId, Recovered)]) {
         let (node, damaged) = (self.nodes[node].id, self.nodes[node].damaged);
         for (group, recovered) in found {
             let seen = Restarted { node, group: *group, recovered, damaged };
@@ -299,15 +309,16 @@ impl World<'_> {
             }
         }
         self.arm_all(node);
+        self.sync(node);
         self.run_node(node);
     }
 
-    fn others(&self, node: usize) -> Vec<usize> {
+    pub(super) fn others(&self, node: usize) -> Vec<usize> {
         (0..self.nodes.len()).filter(|other| *other != node).collect()
     }
 
     /// Whether a connection between two nodes can be made.
-    fn reaches(&self, node: NodeId, peer: NodeId) -> bool {
+    pub(super) fn reaches(&self, node: NodeId, peer: NodeId) -> bool {
         let (a, b) = (Endpoint::Node(node), Endpoint::Node(peer));
         let is_up = self.index_of(peer).is_some_and(|peer| self.nodes[peer].is_up());
         is_up && !self.network.is_cut((a, b)) && !self.network.is_cut((b, a))
@@ -344,6 +355,9 @@ impl World<'_> {
         }
         for role_slot in &mut host.role_slots {
             role_slot.mailbox.push_back(Input::Link { node: peer, up });
+        }
+        if let Some(peer) = self.index_of(peer).filter(|_| up) {
+            self.send_map(node, peer);
         }
         let what = if up { "reaches" } else { "has lost" };
         self.trace.event(self.now, b"link", || TraceEvent::Node(id, what, peer.to_string()));
@@ -382,36 +396,5 @@ impl World<'_> {
             }
         }
         pairs.into_iter().collect()
-    }
-}
-
-/// Creates the roles of a node and records their initial data.
-struct Witness<'a> {
-    assembly: &'a dyn Assembly,
-    found: RefCell<Vec<(GroupId, Recovered)>>,
-}
-
-impl<'a> Witness<'a> {
-    fn new(assembly: &'a dyn Assembly) -> Witness<'a> {
-        Witness { assembly, found: RefCell::default() }
-    }
-
-    fn into_found(self) -> Vec<(GroupId, Recovered)> {
-        self.found.into_inner()
-    }
-}
-
-impl Assembly for Witness<'_> {
-    fn start(&self, init: RoleInit) -> Vec<(RoleKind, Box<dyn Hosted>)> {
-        self.found.borrow_mut().push((init.group, init.recovered.clone()));
-        self.assembly.start(init)
-    }
-
-    fn genesis(&self, group: GroupId) -> Option<Genesis> {
-        self.assembly.genesis(group)
-    }
-
-    fn takes(&self, request: &Request) -> RoleKind {
-        self.assembly.takes(request)
     }
 }

@@ -5,12 +5,16 @@
 //! same applies to a group that has not started yet, because its first leader needs every replica. A damaged node that
 //! only now finds its disk unusable is not waited for. A group with neither a voting quorum nor every replica is
 //! hopeless, and the end of such a run is not checked; a hunt counts these runs.
+//!
+//! If the voters of a group may be changing, all of them are healed, old and new: no one can say which majorities it will need.
 
 use std::collections::BTreeSet;
 
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::model::Member;
 
 use super::events::{Change, Event};
+use super::roster::Group;
 use super::wire::REST_OF_FRAME;
 use super::{REST_EVERY, World};
 use crate::clock::Drift;
@@ -20,7 +24,7 @@ use crate::network::{Endpoint, Link};
 use crate::trace_event::TraceEvent;
 
 /// The replicas that may vote.
-type Voters = BTreeSet<(NodeId, GroupId)>;
+pub(super) type Voters = BTreeSet<(NodeId, GroupId)>;
 
 impl World<'_> {
     /// Starts the liveness phase: nothing fails any more, and clients finish their open operations.
@@ -59,7 +63,7 @@ impl World<'_> {
 
     fn heal_node(&mut self, node: usize) {
         self.nodes[node].slow = 0;
-        self.nodes[node].clocks.set_right();
+        self.nodes[node].clocks.set_right(self.now);
         if self.swarm.drift == Drift::Extreme {
             // No bound is fair with clock rates that differ by a factor of four. Jumps are over anyway.
             let host = &mut self.nodes[node];
@@ -78,25 +82,30 @@ impl World<'_> {
     /// All nodes, or a quorum of each group.
     fn draw_healthy(&mut self, voters: &Voters) -> BTreeSet<NodeId> {
         let mut healthy = BTreeSet::new();
-        for (group, members) in self.swarm.shape.groups.clone() {
-            let usable: Vec<NodeId> = members.iter().copied().filter(|node| !self.is_lost(*node)).collect();
-            let mut sure: Vec<NodeId> =
-                members.iter().copied().filter(|node| voters.contains(&(*node, group))).collect();
-            let enough = self.is_enough(group, sure.len());
-            self.hopeless |= !enough && !members.iter().all(|node| usable.contains(node) && self.admits(group, *node));
-            if enough && self.swarm.quorum_only {
+        for group in self.roster.all().cloned().collect::<Vec<_>>() {
+            let (id, members) = (group.id(), group.voters());
+            let can_decide = |set: &[Member]| {
+                let is_there = |member: &Member| !self.is_lost(member.node) && self.holds(id, member);
+                self.is_enough(id, set, |node| voters.contains(&(node, id))) || set.iter().all(is_there)
+            };
+            let can_begin = group.members.is_some() || !members.iter().any(|node| self.is_lost(*node));
+            self.hopeless |= !group.is_closed && !(can_begin && group.deciding().all(can_decide));
+            let mut sure: Vec<NodeId> = members.clone();
+            sure.retain(|node| voters.contains(&(*node, id)) && self.admits(id, *node));
+            if self.swarm.quorum_only && group.is_steady() && !group.is_closed && 2 * sure.len() > members.len() {
                 shuffle(&mut self.rng, &mut sure);
                 healthy.extend(&sure[..members.len() / 2 + 1]);
             } else {
-                healthy.extend(usable);
+                let exists = |node: &NodeId| self.index_of(*node).is_some() && !self.is_lost(*node);
+                healthy.extend(group.involved().into_iter().filter(exists));
             }
         }
         healthy
     }
 
-    /// Whether this many voting replicas are sufficient for a group, whichever others are missing.
-    fn is_enough(&self, group: GroupId, sure: usize) -> bool {
-        sure * 2 > self.swarm.shape.members(group).len() && self.members.contains_key(&group)
+    /// Whether the nodes that are sure to vote have a majority of a set of voters, whichever others are missing.
+    fn is_enough(&self, group: GroupId, set: &[Member], is_sure: impl Fn(NodeId) -> bool) -> bool {
+        2 * set.iter().filter(|member| is_sure(member.node) && self.holds(group, member)).count() > set.len()
     }
 
     fn is_lost(&self, node: NodeId) -> bool {
@@ -111,10 +120,12 @@ impl World<'_> {
         if !self.healthy.remove(&id) {
             return;
         }
-        for group in self.swarm.shape.groups_on(id) {
-            let sure = self.voters.iter().filter(|(node, of)| *of == group && self.healthy.contains(node)).count();
-            self.hopeless |= !self.is_enough(group, sure);
-        }
+        let goes_on = |group: &Group| {
+            let is_sure = |node| self.voters.contains(&(node, group.id())) && self.healthy.contains(&node);
+            group.members.is_some() && group.deciding().all(|set| self.is_enough(group.id(), set, is_sure))
+        };
+        let is_stuck = self.groups_with(id).any(|group| !group.is_closed && !goes_on(group));
+        self.hopeless |= is_stuck;
     }
 
     /// Determines which replicas may vote. For this, nodes that are down are started for a moment.
@@ -126,8 +137,7 @@ impl World<'_> {
                 continue;
             }
             let (id, was_up) = (host.id, host.is_up());
-            let groups = self.swarm.shape.groups_on(id);
-            if !was_up && let Err(refusal) = host.start(self.now, &groups, self.assembly) {
+            if !was_up && let Err(refusal) = host.start(self.now, self.assembly) {
                 self.not_started(node, &refusal);
                 continue;
             }
@@ -136,11 +146,9 @@ impl World<'_> {
                 let mut role_slots = host.role_slots.iter().filter(|role_slot| role_slot.address.group == *group);
                 role_slots.all(|role_slot| role_slot.role.may_vote())
             };
-            let may: Vec<GroupId> = groups.into_iter().filter(may).collect();
             if !host.damaged {
-                voters.extend(may.into_iter().filter(|group| self.admits(*group, id)).map(|group| (id, group)));
+                voters.extend(host.disk.hosted().keys().copied().filter(may).map(|group| (id, group)));
             }
-            let host = &mut self.nodes[node];
             if !was_up {
                 host.stop();
                 host.disk.crash(Crash::Kill, &mut host.rng);
@@ -159,7 +167,7 @@ impl World<'_> {
                 continue;
             }
             match self.rng.below(3) {
-                0 if self.swarm.shape.groups_on(id).into_iter().all(|group| voters.contains(&(id, group))) => {
+                0 if !self.nodes[node].lost && self.groups_with(id).all(|group| voters.contains(&(id, group.id()))) => {
                     self.healthy.insert(id);
                 }
                 1 if self.nodes[node].is_up() => {

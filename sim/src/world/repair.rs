@@ -23,6 +23,7 @@ use drachma_protocol::model::{Member, Members};
 use drachma_protocol::wal::record::Recovered;
 
 use super::damage::RETRY;
+use super::roster::Group;
 use super::{Event, World};
 use crate::checkers::Class;
 use crate::coverage::Kind;
@@ -41,6 +42,7 @@ impl World<'_> {
         let Some(mean) = self.swarm.repairs.filter(|_| !self.healed) else { return };
         let pause = 1 + exponential(&mut self.rng, mean);
         self.at(self.now + pause, Event::Repair);
+        (0..self.nodes.len()).for_each(|node| self.on_recovery(node));
         let mut broken: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].damaged).collect();
         broken.retain(|node| self.nodes[*node].lost || self.nodes[*node].is_up());
         if broken.is_empty() {
@@ -56,7 +58,7 @@ impl World<'_> {
         }
         let id = self.nodes[node].id;
         let strange: Vec<GroupId> =
-            self.swarm.shape.groups_on(id).into_iter().filter(|group| !self.admits(*group, id)).collect();
+            self.present.groups_on(id).into_iter().filter(|group| !self.admits(*group, id)).collect();
         if !strange.is_empty() {
             let group = pick(&mut self.rng, &strange);
             self.request_disk_replacement(id, group);
@@ -65,10 +67,10 @@ impl World<'_> {
 
     /// Gives a node that is down a new, formatted disk and schedules its start; returns the old disk.
     fn replace_disk(&mut self, node: usize) -> (DirectoryId, Disk) {
-        let groups = self.groups_of(node);
+        let map = self.map_for_new_disk(self.nodes[node].id);
         let host = &mut self.nodes[node];
         let directory = DirectoryId(u128::from(host.rng.next_u64()) | 1 << 100);
-        let disk = Disk::new(host.id, directory, groups);
+        let disk = Disk::new(host.id, directory, &[], map);
         let old = (std::mem::replace(&mut host.directory, directory), std::mem::replace(&mut host.disk, disk));
         (host.lost, host.rotten, host.old_disk, host.spare) = (false, false, false, None);
         (host.copy, host.outdated) = (None, BTreeMap::new());
@@ -105,7 +107,9 @@ impl World<'_> {
             host.copy = Some(host.disk.copy());
             return self.count(Kind::Damage, "disk copied");
         }
-        let Some(copy) = host.copy.take() else { return };
+        let Some(mut copy) = host.copy.take() else { return };
+        self.prevent_founding(id, &mut copy.map);
+        let host = &mut self.nodes[node];
         (host.disk, host.damaged, host.outdated) = (copy, true, outdated);
         self.count(Kind::Damage, "old copy put back");
         self.trace.event(self.now, b"copy", || TraceEvent::Node(id, "gets an old copy of its disk", String::new()));
@@ -117,7 +121,15 @@ impl World<'_> {
         let host = &self.nodes[node];
         let copy = host.copy.as_ref().filter(|_| host.is_up() && self.may_damage(node) && !self.is_hurt(node))?;
         let mut outdated = BTreeMap::new();
-        for group in self.groups_of(node) {
+        // Members that were added since have never known it, and removed ones may not know that they are.
+        let is_unchanged = |group: &Group| {
+            let version = copy.map.group(group.id()).map(|fact| fact.version);
+            !group.is_closed && group.is_steady() && version == group.members.as_ref().map(|members| members.last)
+        };
+        if copy.hosted() != host.disk.hosted() || !self.groups_with(host.id).all(is_unchanged) {
+            return None;
+        }
+        for group in self.groups_with(host.id).map(Group::id) {
             let (now, then) = (host.disk.acknowledged(group)?, copy.acknowledged(group)?);
             if (now.promise, reached(now)) == (then.promise, reached(then)) {
                 continue;
@@ -130,7 +142,7 @@ impl World<'_> {
                     reached(known) > reached(then) && rows.any(|row| (row.ballot, row.length) > reached(then))
                 })
             };
-            if !self.swarm.shape.members(group).iter().filter(|other| **other != host.id).all(knows) {
+            if !self.roster.voters(group).iter().filter(|other| **other != host.id).all(knows) {
                 return None;
             }
             outdated.insert(group, replica);
@@ -164,7 +176,9 @@ impl World<'_> {
         }
         self.crash(node, Crash::Kill, RETRY);
         let host = &mut self.nodes[node];
-        let Some((directory, disk)) = host.spare.take() else { return };
+        let Some((directory, mut disk)) = host.spare.take() else { return };
+        self.prevent_founding(self.nodes[node].id, &mut disk.map);
+        let host = &mut self.nodes[node];
         (host.directory, host.disk) = (directory, disk);
         (host.damaged, host.rotten, host.lost, host.old_disk, host.copy) = (true, false, false, true, None);
         let id = host.id;
@@ -174,7 +188,7 @@ impl World<'_> {
     }
 
     fn request_disk_replacement(&mut self, node: NodeId, group: GroupId) {
-        let nodes = self.swarm.shape.members(group).to_vec();
+        let nodes = self.roster.voters(group);
         let known = self.leaders.get(&group).copied().filter(|_| self.rng.chance(90));
         let leader = known.unwrap_or_else(|| pick(&mut self.rng, &nodes));
         // Sometimes the operator names the wrong node.
@@ -184,28 +198,38 @@ impl World<'_> {
         self.ask(self.swarm.client_count + 1, leader, correlation, &Request { group, call });
     }
 
-    /// Whether a group has the directory of a node among its members.
+    /// Whether a group has the replica on a node among its voters.
     pub(super) fn admits(&self, group: GroupId, node: NodeId) -> bool {
-        let directory = self.nodes.iter().find(|other| other.id == node).map(|other| other.directory);
-        let Some(members) = self.members.get(&group) else { return true }; // The first leader accepts all directories.
-        members.voters.iter().any(|member| member.node == node && Some(DirectoryId(member.incarnation.0)) == directory)
+        match self.roster.members(group) {
+            Some(members) => members.voter(node).is_some_and(|member| self.holds(group, member)),
+            None => self.roster.voters(group).contains(&node), // The first leader accepts all replicas of the founders.
+        }
     }
 
-    /// The replica id of a node in a group, if it is a member with a directory.
+    /// Whether a member's replica is on the disk of its node.
+    pub(super) fn holds(&self, group: GroupId, member: &Member) -> bool {
+        self.index_of(member.node)
+            .is_some_and(|node| self.nodes[node].disk.incarnation(group) == Some(member.incarnation))
+    }
+
+    /// The replica id of a node in an open group, if it is a voter that is trusted.
     fn replica_of(&self, group: GroupId, node: NodeId) -> Option<ReplicaId> {
-        let mut voters = self.members.get(&group)?.voters.iter().filter(|member| !member.incarnation.is_vacant());
-        voters.find(|member| member.node == node).map(|member| member.replica)
+        let members = self.roster.get(group).filter(|group| !group.is_closed)?.members.as_ref()?;
+        members.voter(node).filter(|member| !member.incarnation.is_vacant()).map(|member| member.replica)
     }
 
-    /// The members of a group have changed; the replica on node `first` is the first to know.
-    pub(super) fn on_members(&mut self, first: usize, group: GroupId, members: Members) {
+    /// Checks that new members dismiss no node with a good disk.
+    pub(super) fn judge_dismissals(&mut self, group: GroupId, members: &Members) {
         let is_good = |member: &&Member| self.nodes.iter().any(|node| node.id == member.node && !node.damaged);
         let dismissed = members.voters.iter().filter(|member| member.incarnation.is_vacant()).find(is_good);
         if let Some(Member { node, .. }) = dismissed {
             let text = format!("{group} has dismissed {node}, whose disk has all that it ever had");
-            return self.fail("members", Class::Safety, text);
+            self.fail("members", Class::Safety, text);
         }
-        self.members.insert(group, members);
+    }
+
+    /// May put back a disk that a group has just replaced; the replica on node `first` is the first to know.
+    pub(super) fn tempt_with_old_disk(&mut self, first: usize, group: GroupId) {
         let admitted = |node: &usize| self.nodes[*node].spare.is_some() && self.admits(group, self.nodes[*node].id);
         let Some(node) = (0..self.nodes.len()).find(admitted) else { return };
         match self.rng.below(4) {
@@ -224,7 +248,7 @@ impl World<'_> {
         }
     }
 
-    /// A replica has applied an entry and may have learned that it is a member again.
+    /// Checks whether a damaged node is a good member of all its groups again, or has none left.
     pub(super) fn on_recovery(&mut self, node: usize) {
         let host = &self.nodes[node];
         // An old disk may still be a member's while its replacement is in progress, so it must not be relied on.
@@ -233,7 +257,7 @@ impl World<'_> {
             true => host.replaced(),
             false => host.outdated.iter().all(|(group, was)| self.replica_of(*group, id) != Some(*was)),
         };
-        if !host.damaged || host.rotten || host.old_disk || !is_another {
+        if !host.damaged || !host.is_up() || host.rotten || host.old_disk || !is_another {
             return;
         }
         let votes = |group: GroupId| {
@@ -241,7 +265,7 @@ impl World<'_> {
             self.admits(group, id)
                 && role_slots.all(|role_slot| role_slot.address.role != RoleKind::Replica || role_slot.role.may_vote())
         };
-        if self.swarm.shape.groups_on(id).into_iter().all(votes) {
+        if self.groups_with(id).map(Group::id).all(votes) {
             (self.nodes[node].damaged, self.nodes[node].outdated) = (false, BTreeMap::new());
             self.count(Kind::Damage, "admitted again");
             self.trace

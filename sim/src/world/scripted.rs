@@ -4,7 +4,9 @@
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::operator::{LeaderTransferCall, OperatorCall};
+use drachma_protocol::placement::cluster::GroupFact;
 
+use super::roster::Group;
 use super::{Event, Outcome, World};
 use crate::node::Node;
 use crate::script::{Director, Seen};
@@ -50,8 +52,15 @@ impl World<'_> {
         let are = |paused| move |node: &&Node| node.is_up() && node.paused == paused;
         let running: Vec<NodeId> = self.nodes.iter().filter(are(false)).map(|node| node.id).collect();
         let paused: Vec<NodeId> = self.nodes.iter().filter(are(true)).map(|node| node.id).collect();
+        let groups: Vec<GroupFact> = self.roster.open().map(Group::fact).collect();
         let Some(scripted) = &mut self.scripted else { return };
-        let seen = Seen { leaders: &self.leaders, running: &running, paused: &paused, committed: scripted.committed };
+        let seen = Seen {
+            groups: &groups,
+            leaders: &self.leaders,
+            running: &running,
+            paused: &paused,
+            committed: scripted.committed,
+        };
         let cues = scripted.director.due(self.now, &seen);
         scripted.done.extend(cues.iter().map(|cue| (self.now, cue.length, cue.text.clone())));
         for cue in cues {

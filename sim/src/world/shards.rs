@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::ids::{Epoch, GroupId, TxnId};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::LocalMessage;
-use drachma_protocol::message::client::{Call, MapDone, Request, Response};
+use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::moves::{Departure, DeparturePhase, Destination, MoveAction, MoveOrder, MoveOutput};
 use drachma_protocol::message::operator::{MoveCall, OperatorCall, PageCall};
@@ -25,6 +25,7 @@ use crate::clock::EPOCH;
 use crate::coverage::{self, Kind};
 use crate::draw::{exponential, pick};
 use crate::faults::Swarm;
+use crate::shape::Shape;
 use crate::shard_mover::{Order, ShardMover, about};
 
 /// Interval at which the operator looks after the remaining moves once the cluster is healed, in microseconds.
@@ -53,17 +54,30 @@ struct Group {
     rows: u64,
 }
 
+impl Group {
+    fn new(shape: &Shape) -> Group {
+        Group { epoch: shape.map.epoch, departures: Vec::new(), frozen: Vec::new(), rows: 0 }
+    }
+}
+
 impl Newest {
     pub(super) fn new(swarm: &Swarm, mut rng: Rng) -> Newest {
-        let group = || Group { epoch: swarm.shape.map.epoch, departures: Vec::new(), frozen: Vec::new(), rows: 0 };
         Newest {
             map: swarm.shape.map.clone(),
             whole: BTreeSet::new(),
-            groups: swarm.shape.groups.iter().map(|(id, _)| (*id, group())).collect(),
+            groups: swarm.shape.groups.iter().map(|(id, _)| (*id, Group::new(&swarm.shape))).collect(),
             operator: ShardMover::new(swarm, rng.fork()),
             rng,
             asked: 0,
         }
+    }
+
+    /// Sets the groups to which the operator moves shards. Some may be new.
+    pub(super) fn follow(&mut self, targets: Vec<GroupId>, shape: &Shape) {
+        for group in &targets {
+            self.groups.entry(*group).or_insert_with(|| Group::new(shape));
+        }
+        self.operator.follow(targets);
     }
 
     /// Takes in the state of a replica that has begun the newest entry; returns its shards if they have changed.
@@ -157,16 +171,10 @@ impl World<'_> {
     pub(super) fn order(&mut self, group: GroupId, order: MoveOrder) {
         let Newest { rng, asked, .. } = &mut self.newest;
         let leader = self.leaders.get(&group).copied().filter(|_| self.scripted.is_some() || rng.chance(90));
-        let node = leader.unwrap_or_else(|| pick(rng, self.swarm.shape.members(group)));
+        let node = leader.unwrap_or_else(|| pick(rng, &self.roster.voters(group)));
         *asked += 1;
         let (correlation, call) = (*asked, Call::Operator(OperatorCall::Move(MoveCall { order })));
         self.ask(self.swarm.client_count + 2, node, correlation, &Request { group, call });
-    }
-
-    /// A node's response to a request for its map.
-    pub(super) fn map_of(&self, node: usize) -> Response {
-        let map = self.nodes[node].map.as_ref().unwrap_or(&self.swarm.shape.map).clone();
-        Response::Map(MapDone::of(&Default::default(), map, String::new()))
     }
 
     /// May let a client use a shard whose move has just entered a phase.

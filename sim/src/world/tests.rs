@@ -10,7 +10,7 @@ use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::Request;
 use drachma_protocol::message::paxos::FetchChosen;
 use drachma_protocol::message::{Message, PaxosMessage};
-use drachma_protocol::model::Member;
+use drachma_protocol::model::{Member, Members};
 use drachma_protocol::role::{Effect, Role};
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wal::record::{Record, Recovered};
@@ -103,6 +103,7 @@ fn calm() -> Swarm {
     swarm.shape = crate::shape::Shape::draw(&mut Rng::new(2), 1);
     swarm.kinds.clear();
     swarm.move_shards(None);
+    swarm.change_members(None);
     swarm.client_count = 0;
     (swarm.network, swarm.drift) = (NetworkOptions::calm(300), Drift::None);
     (swarm.quorum_only, swarm.malformed_client, swarm.moves) = (false, false, None);
@@ -383,10 +384,10 @@ fn l15_only_replicas_that_may_vote_make_a_healed_quorum() {
         let member = |host: &Node| Member {
             replica: ReplicaId(host.id.0.into()),
             node: host.id,
-            incarnation: drachma_protocol::ids::Incarnation(host.directory.0),
+            incarnation: host.disk.incarnation(group).unwrap(),
         };
         let members = Members::first(world.nodes.iter().map(member).collect());
-        world.members.insert(group, members);
+        world.roster.get_mut(group).unwrap().apply(members);
         world.heal();
         assert!(!world.healthy.contains(&nodes[0]) && world.healthy.len() * 2 > nodes.len(), "{:?}", world.healthy);
     }

@@ -13,6 +13,7 @@ use drachma_protocol::time::{Date, Time};
 use drachma_workload::play::{Play, Rest};
 
 use super::events::Event;
+use super::roster::Group;
 use super::{SAMPLE_EVERY, World};
 use crate::checkers::{Applied, Checkers, Class, End, ReplicaView, Sample, State};
 use crate::client::key_ranges::KeyRanges;
@@ -46,10 +47,11 @@ impl World<'_> {
         }
     }
 
-    /// Counts the transitions of the replicas on a node, which are lost when it stops.
-    pub(super) fn count_rows(&mut self, node: usize) {
+    /// Counts the transitions of a node's replicas, or of one of them, which are lost when they stop.
+    pub(super) fn count_rows(&mut self, node: usize, only: Option<GroupId>) {
         let World { nodes, coverage, .. } = self;
-        for ledger in nodes[node].role_slots.iter().filter_map(|role_slot| role_slot.role.ledger()) {
+        let meant = nodes[node].role_slots.iter().filter(|it| only.is_none_or(|group| group == it.address.group));
+        for ledger in meant.filter_map(|role_slot| role_slot.role.ledger()) {
             for row in Row::ALL {
                 let counted = coverage.add_many(Kind::Row, row.name(), ledger.view().rows().of(*row));
                 debug_assert!(counted.is_ok(), "all transitions are listed");
@@ -74,9 +76,9 @@ impl World<'_> {
         let totals = (is_due && !ledger.is_busy()).then(|| ledger.view().totals());
         let mut entries = host.disk.appended(group, from, begun);
         let new = entries.get(known.len().saturating_sub(from.0 as usize)..).unwrap_or_default();
-        let mut members = None;
+        let mut members = Vec::new();
         if from.0 as usize <= known.len() {
-            members = new.iter().rev().find_map(|entry| Entry::members(entry));
+            members.extend(new.iter().filter_map(|entry| Entry::members(entry)));
             known.extend_from_slice(new);
         }
         if entries.len() < begun.distance_from(from) {
@@ -98,20 +100,29 @@ impl World<'_> {
             state: totals.as_ref().map(|totals| State { totals, time: ledger.time(), date: ledger.date() }),
         };
         let found = found.and_then(|()| self.checkers.applied(&seen));
+        let is_newly_closed = self.is_newly_closed(group, ledger);
         let place = &mut self.nodes[node].role_slots[role_slot];
         (place.applied, place.posted) = (until, total);
         members.into_iter().for_each(|members| self.on_members(node, group, members));
+        if is_newly_closed {
+            self.on_closed(group);
+        }
         self.on_recovery(node);
         self.check(found);
     }
 
-    /// The running replicas that their groups admit. A newly formatted directory belongs to none.
+    /// The running replicas that are voters or read-only members of open groups, without the witnesses.
     pub(super) fn replicas(&self) -> impl Iterator<Item = (&Node, &Ledger, GroupId)> {
         self.nodes.iter().flat_map(|node| {
             let replicas = node.role_slots.iter().filter(|role_slot| role_slot.address.role == RoleKind::Replica);
-            let admitted = replicas.filter(|role_slot| self.admits(role_slot.address.group, node.id));
+            let admitted = replicas.filter(|role_slot| self.is_member(role_slot.address.group, node.id));
             admitted.filter_map(move |role_slot| Some((node, role_slot.role.ledger()?, role_slot.address.group)))
         })
+    }
+
+    fn is_member(&self, group: GroupId, node: NodeId) -> bool {
+        let is_read_only = self.roster.members(group).is_some_and(|members| members.read_only.contains(&node));
+        self.roster.get(group).is_some_and(|group| !group.is_closed) && (is_read_only || self.admits(group, node))
     }
 
     /// The replicas that are checked at the end.
@@ -139,7 +150,7 @@ impl World<'_> {
             return false;
         }
         for node in 0..self.nodes.len() {
-            self.count_rows(node);
+            self.count_rows(node, None);
         }
         if self.hopeless || (stuck.is_some() && self.patient) {
             return true;
@@ -151,6 +162,7 @@ impl World<'_> {
         }
         let mut end = End::new(&self.swarm.shape, &self.history, &groups, stuck.as_deref());
         (end.map, end.whole, end.dates) = (&self.newest.map, Some(&self.newest.whole), self.dates());
+        end.facts = self.roster.open().map(Group::fact).collect();
         let found = self.checkers.ask(|checker| checker.at_end(&end));
         self.check(found);
         true
@@ -228,6 +240,9 @@ impl World<'_> {
         }
         if let Some((node, group)) = self.unnoticed() {
             return Some(format!("{node} runs on an old copy of its disk, and {group} has not noticed"));
+        }
+        if let Some(unsettled) = self.unsettled().filter(|_| self.swarm.clients.changing) {
+            return Some(unsettled);
         }
         if self.now < self.since + self.swarm.safety + CLOCKS {
             return Some("the clocks were set right just now".to_owned());

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use drachma_protocol::ids::{GroupId, NodeId, Origin};
+use drachma_protocol::ids::{NodeId, Origin};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
@@ -37,12 +37,6 @@ impl World<'_> {
     /// Sends a message from one role to another on a different node.
     pub(super) fn send(&mut self, from: Address, to: Address, message: &Message) {
         match message {
-            Message::Paxos(PaxosMessage::Accept(_) | PaxosMessage::Heartbeat(_)) => {
-                let before = self.leaders.insert(from.group, from.node);
-                if let Some(before) = before.filter(|before| *before != from.node) {
-                    self.deposed.insert(from.group, (before, self.now));
-                }
-            }
             Message::Txn(TxnMessage::Vote(vote)) => self.count(coverage::Kind::Vote, coverage::vote(vote.vote)),
             Message::Local(_) => {
                 return self.fail("wire", Class::Safety, format!("{} sent {message:?} to another node", name(from)));
@@ -75,7 +69,7 @@ impl World<'_> {
     /// them at once, and so also to a deposed leader that does not know it yet.
     fn ask_around(&mut self, from: Address, to: Address, message: &Message) {
         self.count(coverage::Kind::Wire, coverage::wire(Wire::AskedAround));
-        let others = self.swarm.shape.members(to.group).iter().filter(|node| ![to.node, from.node].contains(node));
+        let others = self.present.members(to.group).iter().filter(|node| ![to.node, from.node].contains(node));
         for node in others.copied().collect::<Vec<_>>() {
             let to = Address { node, ..to };
             let frame = self.frame(|out| peer::encode(out, frame::NEWEST, from, to, message));
@@ -83,19 +77,13 @@ impl World<'_> {
         }
     }
 
-    /// Sends a copy to the wrong role, or to a group that does not include the sender.
+    /// Sends a copy to the wrong role, or to another group.
     fn misdirect(&mut self, from: Address, to: Address, message: &Message) {
         let role = pick(&mut self.rng, &RoleKind::ALL);
-        let shape = &self.swarm.shape;
-        let foreign = |group: &&GroupId| !shape.members(**group).contains(&from.node);
-        let strange = shape.groups_on(to.node).iter().find(foreign).copied();
-        let other = shape.groups_on(to.node).into_iter().find(|group| *group != to.group);
-        let (from, to) = match (message, strange, other) {
-            (Message::Paxos(_), Some(group), _) if self.rng.chance(50) => {
-                (Address { group, ..from }, Address { group, ..to })
-            }
+        let other = self.present.groups_on(to.node).into_iter().find(|group| *group != to.group);
+        let (from, to) = match (message, other) {
             // Messages to a participant name their transaction, so a group that does not take part can tell.
-            (Message::Txn(TxnMessage::Prepare(_) | TxnMessage::Resolve(_)), _, Some(group)) if self.rng.chance(50) => {
+            (Message::Txn(TxnMessage::Prepare(_) | TxnMessage::Resolve(_)), Some(group)) if self.rng.chance(50) => {
                 (from, Address { group, ..to })
             }
             _ if role == to.role => return,
@@ -141,6 +129,9 @@ impl World<'_> {
         }
         if let Response::Operator(OperatorAnswer::Move(done)) = response {
             self.count(coverage::Kind::Order, coverage::order(done.result));
+        }
+        if to.connection == u64::from(self.swarm.client_count + 3) {
+            self.on_operator_reply(from.group, to.correlation, response);
         }
         let frame = self.frame(|out| frame::encode(out, frame::NEWEST, Kind::Response, to.correlation, response));
         let link = (Endpoint::Node(from.node), Endpoint::Client(to.connection as u32));
@@ -333,14 +324,21 @@ impl World<'_> {
                     return self.reply(to, origin, &Response::refused(Why::Denied));
                 }
                 let Some(node) = self.index_of(node) else { return };
-                match request.call {
+                match &request.call {
                     Call::Map(_) if self.nodes[node].paused => return,
                     Call::Map(_) => return self.reply(to, origin, &self.map_of(node)),
                     // A late order could move the state that was altered on purpose.
-                    Call::Operator(OperatorCall::Move(_)) if self.altered.is_some() => return,
+                    Call::Operator(OperatorCall::Move(_) | OperatorCall::Close(_)) if self.altered.is_some() => return,
+                    Call::Operator(OperatorCall::ChangeMembers(it))
+                        if !self.lets_through(to.group, correlation, it) =>
+                    {
+                        return;
+                    }
                     _ => {}
                 }
-                self.nodes[node].put(to, Input::Request { origin, request, by });
+                if !self.nodes[node].put(to, Input::Request { origin, request, by }) && !self.nodes[node].paused {
+                    return self.reply(to, origin, &Response::refused(Why::WrongNode));
+                }
                 self.run_node(node);
                 if self.nodes[node].is_up() && self.is_trapped_at(node, Point::AfterRequest) {
                     self.spring();

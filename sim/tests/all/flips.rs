@@ -78,6 +78,7 @@ fn swarm(groups: u16, operations: u64) -> Swarm {
     }
     swarm.kinds.clear();
     swarm.move_shards(None);
+    swarm.change_members(None);
     swarm.network = NetworkOptions::calm(300);
     (swarm.disk.mean_sync, swarm.disk.slow, swarm.drift) = (300, 0, Drift::None);
     (swarm.malformed_client, swarm.echoes, swarm.late, swarm.quorum_only) = (false, 0, 0, false);

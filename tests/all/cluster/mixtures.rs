@@ -90,6 +90,8 @@ fn shape(world: &World) -> Shape {
     let settings = world.local.settings();
     let none = Span(0);
     Shape {
+        witnesses: 0,
+        spares: Vec::new(),
         groups: settings.groups().iter().map(|group| (group.id, group.nodes.clone())).collect(),
         map: settings.shard_map(),
         accounts: settings.accounts(),

@@ -1,10 +1,11 @@
 //! `drachma chaos`: runs a fault script on real processes, or on a simulated cluster.
 //!
 //! [`read`] parses the script. Its director in `drachma_sim` decides what to do when, for both kinds of cluster.
-//! [`real`] shows it the processes, and [`nodes`] carries out its actions, while the clients of [`load`] run a
+//! [`real`] shows it the processes, and [`nodes`] and [`growth`] carry out its actions, while the clients of [`load`] run a
 //! workload. [`simulated`] runs all that in the simulator. Both produce a [`report`], which [`page`] converts to a file
 //! for a browser.
 
+mod growth;
 mod judgement;
 mod leaders;
 mod load;
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_sim::script::{FOR_EVER, Script};
 use drachma_workload::play::Play;
 
@@ -79,6 +81,15 @@ struct Plan {
 }
 
 impl Plan {
+    /// The cluster's nodes and groups at its founding, without addresses.
+    fn cluster(&self) -> ClusterMap {
+        let nodes = self.settings.nodes().iter().map(|node| (node.id, String::new()));
+        ClusterMap::founding(
+            nodes,
+            self.groups().into_iter().map(|(id, nodes)| GroupFact::founding(id, nodes, Vec::new())),
+        )
+    }
+
     fn groups(&self) -> Vec<(GroupId, Vec<NodeId>)> {
         self.settings.groups().iter().map(|group| (group.id, group.nodes.clone())).collect()
     }

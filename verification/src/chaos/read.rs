@@ -227,13 +227,16 @@ impl Reader<'_> {
         if let Some(count) = commits.and_then(|count| count.parse().ok()).filter(|count| *count > 0) {
             return Ok(Moment::Committed(count));
         }
+        if text == REMOVED {
+            return Ok(Moment::Removed);
+        }
         let name = if text == BETWEEN { "after prepare" } else { text };
         let points = Point::all().into_iter().filter(|point| !is_real || point.step().is_some());
         let names = || points.clone().map(|point| format!("`{}`", point.name())).collect::<Vec<_>>().join(", ");
         let Some(point) = points.clone().find(|point| point.name() == name) else {
             let message = format!(
-                "unknown moment `{text}`; expected `leader of g1 elected`, `after 1000 commits`, `{BETWEEN}` or one of \
-                 {}",
+                "unknown moment `{text}`; expected `leader of g1 elected`, `after 1000 commits`, `{REMOVED}`, \
+                 `{BETWEEN}` or one of {}",
                 names()
             );
             return self.wrong(on.span(), message);
@@ -297,3 +300,5 @@ impl Reader<'_> {
 
 /// A coordinator has requested votes but has not decided.
 const BETWEEN: &str = "coordinator between prepare and decide";
+/// Some node knows that a group has lost a voter.
+const REMOVED: &str = "voter removed";

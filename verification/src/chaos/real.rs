@@ -9,6 +9,7 @@ use drachma_sim::script::{Director, Seen};
 use drachma_sim::verify::clients;
 use drachma_workload::play::Play;
 
+use super::growth::Growth;
 use super::leaders::Leaders;
 use super::load::Load;
 use super::nodes::Nodes;
@@ -71,7 +72,11 @@ impl Stage<'_> {
             leaders.watch(&client, group);
         }
         let mut director = Director::new(&plan.script, plan.groups(), rng.next_u64());
-        let nodes = Nodes::new(local, client.clone(), leaders.clone(), rng.fork());
+        let mut growth = Growth::new(plan.cluster(), client.clone(), leaders.clone());
+        if plan.script.steps.iter().flat_map(|step| &step.verbs).any(|verb| verb.is_growth()) {
+            growth.watch();
+        }
+        let nodes = Nodes::new(local, client.clone(), leaders.clone(), growth, rng.fork());
         let play = Play::new(plan.script.workload, plan.settings.accounts());
         let load = Load::start(&plan.script, play, &client, &recorder, &mut rng).await.map_err(Failure::failed)?;
         let progress = Progress::new(Duration::from_micros(plan.script.length));
@@ -100,8 +105,8 @@ impl Stage<'_> {
         let length = Duration::from_micros(self.plan.script.length);
         while self.now() < length {
             let (running, paused, leaders) = (self.nodes.running(), self.nodes.paused(), self.leaders.known());
-            let committed = self.load.committed();
-            let seen = Seen { leaders: &leaders, running: &running, paused: &paused, committed };
+            let (committed, groups) = (self.load.committed(), self.nodes.growth.groups());
+            let seen = Seen { groups: &groups, leaders: &leaders, running: &running, paused: &paused, committed };
             let now = self.now();
             for cue in director.due(now.as_micros() as u64, &seen) {
                 self.progress.tell(now, &cue.text);

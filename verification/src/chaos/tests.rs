@@ -31,6 +31,7 @@ fn a_step_says_what_happens_when_and_to_whom() {
     let moment = |on: &str| step(&format!("on = \"{on}\"\ndo = \"kill\"")).expect("a step").on;
     assert_eq!(moment("leader of g2 elected"), Some(Moment::Elected(GroupId(2))));
     assert_eq!(moment("after 1000 commits"), Some(Moment::Committed(1000)));
+    assert_eq!(moment("voter removed"), Some(Moment::Removed));
     let asked = Some(Moment::Point(Point::After(FaultPoint::Leaves(Leaves::Prepare))));
     assert_eq!(moment("coordinator between prepare and decide"), asked);
     assert_eq!(moment("after prepare"), asked);

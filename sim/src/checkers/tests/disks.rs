@@ -499,7 +499,8 @@ fn a_leader_whom_too_few_have_elected_is_found() {
     assert_eq!(elected(&[(1, 1, false), (2, 2, true)], 1), ["elections"], "one of them in doubt (hazard S28)");
     assert_eq!(elected(&[(1, 1, false), (2, 2, true), (3, 3, true)], 1), NOTHING, "nobody is missing");
     assert_eq!(elected(&[(1, 1, false), (2, 7, false)], 1), ["elections"], "another directory (hazard S25)");
-    assert_eq!(elected(&[(1, 1, false), (2, 2, false), (3, 7, false)], 3), ["elections"], "and made part of it");
+    assert_eq!(elected(&[(1, 1, false), (2, 2, false), (3, 7, false)], 3), NOTHING, "it follows as a learner");
+    assert_eq!(elected(&[(1, 1, false), (2, 2, false)], 3), ["elections"], "a follower that has not promised");
 }
 
 #[test]
@@ -508,7 +509,6 @@ fn s24_a_leader_that_the_old_members_have_elected_is_found() {
     assert_eq!(elected_after(Some(false), &old, 1), ["elections"], "of the new members only one has promised");
     let most = [(1, 1, false), (2, 2, false), (3, 3, false)];
     assert_eq!(elected_after(Some(false), &most, 3), NOTHING, "it does not know yet that the change is chosen");
-    assert_eq!(elected_after(Some(true), &most, 3), ["elections"], "it does");
     assert_eq!(elected_after(Some(true), &[(1, 1, false), (3, 33, false)], 3), NOTHING);
 }
 

@@ -34,6 +34,8 @@ fn swarm() -> Swarm {
     let nodes = |first: u16| (first..first + 3).map(NodeId).collect();
     swarm.shape = Shape {
         groups: vec![(G1, nodes(1)), (G2, nodes(4))],
+        witnesses: 0,
+        spares: Vec::new(),
         map: ShardMap::new(Layout::Range(vec![range(1, 5), range(6, 10)]), vec![G1, G2]),
         accounts: 10,
         initial_balance: 10,
@@ -45,6 +47,7 @@ fn swarm() -> Swarm {
         snapshot_every: u64::MAX,
     };
     swarm.kinds.clear();
+    swarm.change_members(None);
     (swarm.network.loss, swarm.network.straggler) = (0, 0);
     swarm
 }
@@ -227,6 +230,7 @@ impl Story {
 
     fn tell(&self, checker: &mut dyn Checker) -> Verdict {
         checker.on_begin(&self.swarm);
+        self.swarm.shape.cluster().groups.iter().for_each(|fact| checker.on_founding(fact));
         self.checks.iter().try_for_each(|check| check(checker))?;
         checker.at_end(&self.end())
     }

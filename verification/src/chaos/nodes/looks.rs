@@ -112,7 +112,7 @@ impl Nodes {
         for node in ready {
             self.starting.remove(&node);
             if self.hurt.contains(&node) {
-                let (groups, life) = (self.local.settings().groups_of(node), self.life(node));
+                let (groups, life) = (self.growth.groups_of(node), self.life(node));
                 let healed = disks::heal(self.client.clone(), self.leaders.clone(), node, groups);
                 self.admissions.spawn(async move { (healed.await, life) });
             }

@@ -26,6 +26,7 @@ use tokio::task::JoinSet;
 use obedience::Obedience;
 use rules::{Rule, What};
 
+use super::growth::Growth;
 use super::leaders::Leaders;
 use drachma::exit::Failure;
 use drachma::local::{LocalCluster, data};
@@ -68,6 +69,8 @@ struct Set {
 pub(super) struct Nodes {
     /// The processes.
     pub(super) local: LocalCluster,
+    /// Their groups, and changes to them.
+    pub(super) growth: Growth,
     client: Client,
     leaders: Leaders,
     /// Time, life of the process if it concerns one, and action.
@@ -104,10 +107,11 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// Running nodes without faults.
-    pub(super) fn new(local: LocalCluster, client: Client, leaders: Leaders, rng: Rng) -> Nodes {
+    pub(super) fn new(local: LocalCluster, client: Client, leaders: Leaders, growth: Growth, rng: Rng) -> Nodes {
         let obedience = Obedience::new(client.clone());
         Nodes {
             local,
+            growth,
             client,
             leaders,
             later: Vec::new(),
@@ -194,6 +198,9 @@ impl Nodes {
             Act::Damage(node, harm, length) => self.damage(node, harm, length)?,
             Act::LeaderTransfer(group) => self.leader_transfer(group),
             Act::MoveShard(source, target, number) => self.move_shard(source, target, number),
+            Act::ChangeMembers(group, call) => self.growth.change_members(group, call),
+            Act::AddGroup(fact) => self.growth.add_group(fact),
+            Act::RemoveGroup(group) => self.growth.remove_group(group),
             // These only exist in the simulator; the parser has refused such scripts.
             Act::Slow(..) | Act::CrashLoop(..) | Act::ClockJump(..) | Act::ClockDrift(..) | Act::WallClock => {}
         }
@@ -308,9 +315,11 @@ impl Nodes {
 
     /// Whether no other node of its groups has a damaged disk, since a majority must always have all data.
     fn may_damage(&self, node: NodeId) -> bool {
-        let settings = self.local.settings();
-        let groups = settings.groups_of(node);
-        !self.hurt.iter().any(|other| *other == node || settings.groups_of(*other).iter().any(|g| groups.contains(g)))
+        let groups = self.growth.groups_of(node);
+        !self
+            .hurt
+            .iter()
+            .any(|other| *other == node || self.growth.groups_of(*other).iter().any(|g| groups.contains(g)))
     }
 
     fn damage(&mut self, node: NodeId, harm: Harm, length: u64) -> Result<(), Failure> {
@@ -367,22 +376,25 @@ impl Nodes {
         Ok(())
     }
 
-    /// Whether every node serves requests on an intact disk, without any faults.
-    pub(super) fn is_well(&self) -> bool {
+    /// Whether every node serves requests on an intact disk, without any faults, and every change is complete.
+    pub(super) fn is_well(&mut self) -> bool {
         let all = self.all();
         self.down.is_empty()
             && self.paused.is_empty()
             && self.starting.is_empty()
             && self.hurt.is_empty()
+            && self.growth.open() == 0
             && all.into_iter().all(|node| self.obedience.is_calm(node))
     }
 
     /// The reason why that is not so.
-    pub(super) fn complaint(&self) -> String {
+    pub(super) fn complaint(&mut self) -> String {
+        let changes = self.growth.open();
         let list =
             |nodes: &mut dyn Iterator<Item = NodeId>| nodes.map(|node| node.to_string()).collect::<Vec<_>>().join(", ");
         format!(
-            "down: [{}], paused: [{}], starting: [{}], disk not recovered: [{}], links not restored: [{}]",
+            "down: [{}], paused: [{}], starting: [{}], disk not recovered: [{}], links not restored: [{}], \
+             changes of members or groups not complete: {changes}",
             list(&mut self.down.iter().copied()),
             list(&mut self.paused.iter().copied()),
             list(&mut self.starting.iter().copied()),

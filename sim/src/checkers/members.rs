@@ -1,0 +1,161 @@
+//! Members change safely. A group is founded once (hazard G35). A voter's replica is deleted only after a majority of later
+//! voters has its removal on disk (hazard G36), or after its group has closed. A witness never stands for election, and drops
+//! only entries that all full replicas have on disk as chosen.
+//!
+//! That entries are chosen by a majority of each set of voters is part of [`agreement`](super::agreement); that every change
+//! completes, of [`liveness`](super::liveness).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use drachma_protocol::durable::PersistToken;
+use drachma_protocol::ids::{GroupId, Incarnation, NodeId, Slot};
+use drachma_protocol::message::address::RoleKind;
+use drachma_protocol::message::command::Entry;
+use drachma_protocol::message::{Message, PaxosMessage};
+use drachma_protocol::model::Member;
+use drachma_protocol::wal::record::Record;
+
+use super::{Checker, Chosen, Left, Persisted, Restarted, Sent, Verdict};
+
+/// See the module.
+#[derive(Default)]
+pub struct Members {
+    // The voters after each entry that lists them, with its slot.
+    sets: BTreeMap<GroupId, Vec<(Slot, Vec<Member>)>>,
+    logs: BTreeMap<(GroupId, NodeId), Log>,
+    // The greatest chosen length that each replica has or had on disk.
+    stored: BTreeMap<(GroupId, Incarnation), Slot>,
+}
+
+/// The log of the replica that a node runs.
+#[derive(Default)]
+struct Log {
+    incarnation: Incarnation,
+    length: Slot,
+    chosen: Slot,
+    pending: VecDeque<(PersistToken, Slot)>,
+}
+
+impl Log {
+    fn write(&mut self, record: &Record) {
+        let (length, chosen) = match record {
+            Record::Accept(it) => (it.slot.next(), it.chosen),
+            Record::Synchronise(it) => (it.from.plus(it.entries.len()), it.chosen),
+            Record::Learn(it) => (self.length, it.start.plus(it.entries.len())),
+            Record::Chosen(slot) | Record::Snapshot(slot) => (self.length, *slot),
+            Record::Promise(_) | Record::Doubt(_) | Record::Base(_) | Record::Remember(_) => return,
+        };
+        (self.length, self.chosen) = (length.max(chosen), self.chosen.max(chosen));
+    }
+}
+
+impl Members {
+    fn sets(&self, group: GroupId) -> &[(Slot, Vec<Member>)] {
+        self.sets.get(&group).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a member has or had this many entries on disk as chosen.
+    fn has(&self, group: GroupId, member: &Member, length: Slot) -> bool {
+        self.stored.get(&(group, member.incarnation)).is_some_and(|stored| *stored >= length)
+    }
+
+    fn store(&mut self, group: GroupId, incarnation: Incarnation, chosen: Slot) {
+        let stored = self.stored.entry((group, incarnation)).or_default();
+        *stored = chosen.max(*stored);
+    }
+
+    /// Whether a witness may drop the entries before `start`: the full replicas of some set of voters since then have them.
+    fn may_drop(&self, group: GroupId, start: Slot) -> bool {
+        let sets = self.sets(group);
+        let first = sets.partition_point(|(slot, _)| *slot < start).saturating_sub(1);
+        let is_full = |member: &&Member| !member.incarnation.is_witness() && !member.incarnation.is_vacant();
+        sets[first..].iter().any(|(_, voters)| voters.iter().filter(is_full).all(|it| self.has(group, it, start)))
+    }
+}
+
+impl Checker for Members {
+    fn name(&self) -> &'static str {
+        "members"
+    }
+
+    fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
+        let voters = chosen.voters().map(|voters| (chosen.slot, voters.to_vec()));
+        self.sets.entry(chosen.group).or_default().extend(voters);
+        Ok(())
+    }
+
+    fn on_restart(&mut self, restarted: &Restarted<'_>) -> Verdict {
+        let Restarted { node, group, recovered, .. } = *restarted;
+        let (incarnation, chosen) = (recovered.incarnation, recovered.chosen);
+        let length = chosen.plus(recovered.tail.len());
+        self.logs.insert((group, node), Log { incarnation, length, chosen, pending: VecDeque::new() });
+        self.store(group, incarnation, chosen);
+        Ok(())
+    }
+
+    fn on_persist(&mut self, persisted: &Persisted<'_>) -> Verdict {
+        let Persisted { node, group, token, records } = *persisted;
+        let log = self.logs.entry((group, node)).or_default();
+        let mut dropped = None;
+        for record in records {
+            // A witness that lags behind all logs skips entries that it never had.
+            if let Record::Snapshot(start) = record
+                && log.incarnation.is_witness()
+                && *start <= log.length
+            {
+                dropped = Some(*start);
+            }
+            log.write(record);
+        }
+        log.pending.push_back((token, log.chosen));
+        match dropped.filter(|start| !self.may_drop(group, *start)) {
+            Some(start) => Err(format!(
+                "the witness of {group} on {node} drops entries before {start}, which a full replica lacks"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn on_durable(&mut self, node: NodeId, group: GroupId, token: PersistToken) -> Verdict {
+        let log = self.logs.entry((group, node)).or_default();
+        let durable = std::iter::from_fn(|| log.pending.pop_front_if(|(given, _)| *given <= token)).last();
+        let incarnation = log.incarnation;
+        durable.into_iter().for_each(|(_, chosen)| self.store(group, incarnation, chosen));
+        Ok(())
+    }
+
+    fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
+        let (RoleKind::Leader, Message::Paxos(message)) = (sent.from.role, sent.message) else { return Ok(()) };
+        let (node, group) = (sent.from.node, sent.from.group);
+        let first = match message {
+            PaxosMessage::Prepare(_) => None,
+            PaxosMessage::Accept(it) => Some(&it.entry).filter(|_| it.slot == Slot(0)),
+            PaxosMessage::Synchronise(it) => it.entries.first().filter(|_| it.start == Slot(0)),
+            _ => return Ok(()),
+        };
+        if self.logs.get(&(group, node)).is_some_and(|log| log.incarnation.is_witness()) {
+            return Err(format!("the witness of {group} on {node} sends {} as a leader", message.kind()));
+        }
+        match (first.and_then(|entry| Entry::members(entry)), self.sets(group).first()) {
+            (Some(new), Some((Slot(0), founders))) if new.voters != *founders => {
+                Err(format!("{node} founds {group} again, with {:?}", new.voters))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn on_leave(&mut self, left: &Left) -> Verdict {
+        let Left { node, group, incarnation, is_closed } = *left;
+        let sets = self.sets(group);
+        let is_voter =
+            |(_, voters): &(Slot, Vec<Member>)| voters.iter().any(|member| member.incarnation == incarnation);
+        let Some(last) = sets.iter().rposition(is_voter).filter(|_| !is_closed) else { return Ok(()) };
+        let later = &sets[last + 1..];
+        let Some((removal, _)) = later.first() else { return Err(format!("{node} deletes a voter of {group}")) };
+        let knows = |member: &&Member| self.has(group, member, removal.next());
+        if later.iter().any(|(_, voters)| 2 * voters.iter().filter(knows).count() > voters.len()) {
+            return Ok(());
+        }
+        Err(format!("{node} deletes its replica of {group}; no majority has its removal at {removal} on disk"))
+    }
+}

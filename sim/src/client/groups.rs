@@ -1,0 +1,93 @@
+//! Follows groups that change. A client that has to retry also asks some node for its map, and keeps the newest facts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::client::{Call, GroupNodes, MapCall, MapDone, Request};
+use drachma_protocol::placement::routes::Routes;
+
+use super::exchange::Ask;
+use super::jobs::PartEnd;
+use super::owners::MAP;
+use super::sessions::Pending;
+use super::{Client, ClientAction};
+use crate::draw::pick;
+use crate::history::History;
+use crate::shape::Shape;
+
+/// Minimum time between two requests for a map, in microseconds.
+const ASK_EVERY: u64 = 50_000;
+
+/// The groups that a client knows.
+pub(super) struct Listed {
+    groups: BTreeMap<GroupId, GroupNodes>,
+    closed: BTreeSet<GroupId>,
+    // The earliest time for the next request.
+    next: u64,
+}
+
+impl Listed {
+    /// The groups of a new cluster.
+    pub(super) fn new(shape: &Shape) -> Listed {
+        let groups = shape.cluster().groups.iter().map(|fact| (fact.group, GroupNodes::from(fact))).collect();
+        Listed { groups, closed: BTreeSet::new(), next: 0 }
+    }
+
+    /// Routes to the nodes that may lead.
+    pub(super) fn routes(&self) -> Routes {
+        let mut routes = Routes::new([]);
+        self.groups.values().for_each(|it| routes.set(it.group, &it.nodes, &it.witnesses));
+        routes
+    }
+
+    pub(super) fn read_only(&self, group: GroupId) -> &[NodeId] {
+        self.groups.get(&group).map_or(&[], |it| &it.read_only)
+    }
+}
+
+impl Client {
+    /// Asks a random node for its map, unless the client has just done so.
+    pub(super) fn ask_for_groups(&mut self, now: u64) {
+        if self.options.changing && now >= self.listed.next {
+            self.listed.next = now + ASK_EVERY;
+            let request = Request { group: GroupId::NONE, call: Call::Map(MapCall { epoch: self.map.epoch }) };
+            let node = pick(&mut self.rng, &self.shape.nodes());
+            self.wishes.push(ClientAction::Send { node, correlation: MAP, request });
+        }
+    }
+
+    /// Takes in the groups of a node's map.
+    pub(super) fn learn_groups(&mut self, map: &MapDone) {
+        let Listed { groups, closed, .. } = &mut self.listed;
+        for it in map.groups.iter().filter(|it| !closed.contains(&it.group)) {
+            if groups.get(&it.group).is_none_or(|known| known.version < it.version) {
+                self.routes.set(it.group, &it.nodes, &it.witnesses);
+                groups.insert(it.group, it.clone());
+            }
+        }
+        for group in &map.closed {
+            self.routes.remove(*group);
+            groups.remove(group);
+            closed.insert(*group);
+        }
+    }
+
+    /// Gives up a request that only a closed group could answer. Returns whether it did.
+    pub(super) fn abandon_if_closed(&mut self, now: u64, number: usize, history: &mut History) -> bool {
+        let group = self.exchanges[number].group;
+        if !self.listed.closed.contains(&group) || self.map.owners.contains(&group) {
+            return false;
+        }
+        let Ask::Register { identity, .. } = self.exchanges[number].ask else {
+            self.give_up(now, number, history);
+            return true;
+        };
+        self.close(now, number, PartEnd::Unknown, history);
+        self.sessions.registering.remove(&(identity, group));
+        let waits = |pending: &mut Pending| (pending.identity, pending.group) == (identity, group);
+        for pending in self.sessions.pending.extract_if(.., waits).collect::<Vec<_>>() {
+            self.end(now, pending.part.as_ref(), PartEnd::Unknown, history);
+        }
+        true
+    }
+}

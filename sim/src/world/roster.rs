@@ -1,0 +1,210 @@
+//! The groups of a run and their members, as an observer of all logs knows them.
+//!
+//! Faults have budgets, such as "only a minority of each group is damaged". While members change, several sets of voters may
+//! decide, now or later, and a budget must hold for each. A leader may also go through a set that mixes the old and the new
+//! one. So the bad nodes of all sets together must be a minority of the smallest.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::members::MembersCall;
+use drachma_protocol::model::{Member, Members};
+use drachma_protocol::placement::cluster::GroupFact;
+
+/// All groups that were ever founded.
+#[derive(Debug)]
+pub(super) struct Roster {
+    groups: BTreeMap<GroupId, Group>,
+}
+
+/// One group.
+#[derive(Clone, Debug)]
+pub(super) struct Group {
+    /// The order that founded it.
+    pub(super) founding: GroupFact,
+    /// Its members according to the newest entry that any replica has applied.
+    pub(super) members: Option<Members>,
+    /// A replica has applied its end.
+    pub(super) is_closed: bool,
+    /// The voters before each removal that is not complete. Only they may know that it is chosen (hazard G34).
+    earlier: Vec<Vec<Member>>,
+    /// Newer members in entries that may be chosen.
+    proposed: Vec<Members>,
+    /// The voters that orders ask for, which a leader may still put into its log; with the number of each request.
+    ordered: Vec<(u64, Vec<NodeId>)>,
+}
+
+impl Roster {
+    pub(super) fn new(founding: impl IntoIterator<Item = GroupFact>) -> Roster {
+        let mut roster = Roster { groups: BTreeMap::new() };
+        founding.into_iter().for_each(|fact| roster.found(fact));
+        roster
+    }
+
+    pub(super) fn found(&mut self, founding: GroupFact) {
+        self.groups.insert(founding.group, Group::new(founding));
+    }
+
+    pub(super) fn get(&self, group: GroupId) -> Option<&Group> {
+        self.groups.get(&group)
+    }
+
+    pub(super) fn get_mut(&mut self, group: GroupId) -> Option<&mut Group> {
+        self.groups.get_mut(&group)
+    }
+
+    /// All groups, including closed ones.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Group> {
+        self.groups.values()
+    }
+
+    pub(super) fn open(&self) -> impl Iterator<Item = &Group> {
+        self.all().filter(|group| !group.is_closed)
+    }
+
+    /// The members of a group, once it has begun.
+    pub(super) fn members(&self, group: GroupId) -> Option<&Members> {
+        self.get(group)?.members.as_ref()
+    }
+
+    /// The nodes of a group's present voters.
+    pub(super) fn voters(&self, group: GroupId) -> Vec<NodeId> {
+        self.get(group).map_or_else(Vec::new, Group::voters)
+    }
+}
+
+impl Group {
+    pub(super) fn new(founding: GroupFact) -> Group {
+        let (earlier, proposed, ordered) = (Vec::new(), Vec::new(), Vec::new());
+        Group { founding, members: None, is_closed: false, earlier, proposed, ordered }
+    }
+
+    pub(super) fn id(&self) -> GroupId {
+        self.founding.group
+    }
+
+    /// What a cluster map should say about it while it is open.
+    pub(super) fn fact(&self) -> GroupFact {
+        let of = |members| GroupFact::of(self.id(), self.founding.founders.clone(), members);
+        self.members.as_ref().map_or_else(|| self.founding.clone(), of)
+    }
+
+    pub(super) fn voters(&self) -> Vec<NodeId> {
+        self.members.as_ref().map_or_else(|| self.founding.founders.clone(), |members| nodes(&members.voters))
+    }
+
+    /// A replica has applied these members before any other.
+    pub(super) fn apply(&mut self, members: Members) {
+        match self.members.take() {
+            _ if members.retired.is_empty() => self.earlier.clear(),
+            Some(old) if old.voters != members.voters => self.earlier.push(old.voters),
+            _ => {}
+        }
+        self.proposed.retain(|proposed| proposed.last > members.last);
+        self.ordered.clear();
+        self.members = Some(members);
+    }
+
+    /// A leader has proposed these members.
+    pub(super) fn propose(&mut self, members: Members) {
+        let is_newer = self.members.as_ref().is_some_and(|known| members.last > known.last);
+        if is_newer && !self.proposed.contains(&members) {
+            self.proposed.push(members);
+        }
+    }
+
+    /// An order has reached a node. Returns whether it could lead to other voters.
+    pub(super) fn order(&mut self, request: u64, call: &MembersCall) -> bool {
+        let Some(members) = self.members.as_ref().filter(|members| members.last == call.after) else { return false };
+        let wanted = changed(members, call.add.iter().chain(&call.add_witnesses).copied(), &call.remove);
+        let counts = !wanted.is_empty() && wanted != self.voters();
+        self.ordered.extend(counts.then_some((request, wanted)));
+        counts
+    }
+
+    /// A node has refused an order.
+    pub(super) fn refuse(&mut self, request: u64) {
+        if let Some(place) = self.ordered.iter().position(|(number, _)| *number == request) {
+            self.ordered.remove(place);
+        }
+    }
+
+    /// Whether its voters will stay as they are without a further order.
+    pub(super) fn is_steady(&self) -> bool {
+        self.members.as_ref().is_some_and(Members::is_settled) && self.proposed.is_empty() && self.ordered.is_empty()
+    }
+
+    /// The sets of voters of which the group may need a majority to go on. None before it has begun.
+    pub(super) fn deciding(&self) -> impl Iterator<Item = &[Member]> {
+        let logged = self.members.iter().chain(&self.proposed).map(|members| members.voters.as_slice());
+        logged.chain(self.earlier.iter().map(Vec::as_slice))
+    }
+
+    /// The nodes of each set of voters that may decide, now or later.
+    fn sets(&self) -> impl Iterator<Item = Vec<NodeId>> {
+        let logged = self.members.iter().chain(&self.proposed);
+        let wanted = logged.map(|members| changed(members, members.change.joining(), &members.change.remove));
+        let ordered = self.ordered.iter().map(|(_, nodes)| nodes.clone());
+        [self.voters()].into_iter().chain(self.deciding().map(nodes)).chain(wanted).chain(ordered)
+    }
+
+    /// The nodes of all these sets.
+    pub(super) fn involved(&self) -> BTreeSet<NodeId> {
+        self.sets().flatten().collect()
+    }
+
+    /// Whether every set of voters has a majority without the bad nodes.
+    pub(super) fn tolerates(&self, is_bad: impl Fn(NodeId) -> bool) -> bool {
+        let bad = self.involved().into_iter().filter(|node| is_bad(*node)).count();
+        self.sets().all(|set| 2 * bad < set.len())
+    }
+}
+
+fn nodes(voters: &[Member]) -> Vec<NodeId> {
+    voters.iter().map(|member| member.node).collect()
+}
+
+/// The nodes of the voters after a change.
+fn changed(members: &Members, add: impl Iterator<Item = NodeId>, remove: &[NodeId]) -> Vec<NodeId> {
+    let mut voters = nodes(&members.voters);
+    voters.retain(|node| !remove.contains(node));
+    for node in add {
+        if !voters.contains(&node) {
+            voters.push(node);
+        }
+    }
+    voters
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::ids::{Incarnation, ReplicaId};
+
+    use super::*;
+
+    #[test]
+    fn a_budget_holds_for_the_old_and_the_new_voters_until_the_change_is_complete() {
+        let member = |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(7) };
+        let (first, id) = (Members::first((1..=3).map(member).collect()), GroupId(1));
+        let mut roster = Roster::new([GroupFact::founding(id, nodes(&first.voters), Vec::new())]);
+        let group = roster.get_mut(id).unwrap();
+        let tolerates = |group: &Group, bad: &[u16]| group.tolerates(|node| bad.contains(&node.0));
+        group.apply(first.clone());
+        assert!(group.is_steady() && tolerates(group, &[3, 4]) && !tolerates(group, &[2, 3]));
+
+        let shrink = MembersCall { after: first.last, remove: vec![NodeId(2), NodeId(3)], ..MembersCall::default() };
+        assert!(!group.order(1, &MembersCall { after: ReplicaId(2), ..shrink.clone() }), "it is out of date");
+        assert!(group.order(2, &shrink) && !tolerates(group, &[1]));
+        group.refuse(2);
+        assert!(group.is_steady() && tolerates(group, &[1]));
+
+        let mut replaced = first.admit(NodeId(4), Incarnation(8)).retire(NodeId(3));
+        group.propose(replaced.clone());
+        assert!(!tolerates(group, &[1, 4]));
+        group.apply(replaced.clone());
+        assert!(!tolerates(group, &[1, 3]), "the old voters may still be needed");
+        replaced.retired.clear();
+        group.apply(replaced.next());
+        assert!(group.is_steady() && tolerates(group, &[1, 3]));
+    }
+}

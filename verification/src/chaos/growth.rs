@@ -1,0 +1,162 @@
+//! Changes members and groups of a cluster of processes, as an operator would. Faults may lose any request, so each is
+//! repeated until the nodes' maps show its effect.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use drachma_client::Client;
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::members::{ClusterCall, MembersCall};
+use drachma_protocol::message::moves::{Destination, MoveAction, MoveOrder};
+use drachma_protocol::message::operator::{MoveCall, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupStage};
+use tokio::task::JoinSet;
+
+use super::leaders::Leaders;
+
+/// Interval at which each node is asked for its map.
+const POLL: Duration = Duration::from_millis(100);
+/// Pause before a request is repeated.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Timeout of a response.
+const ANSWER: Duration = Duration::from_secs(1);
+
+/// The changes in progress.
+pub(super) struct Growth {
+    operator: Operator,
+    // Each ends when its change is in the map.
+    tasks: JoinSet<()>,
+    // Dropping it ends the polling.
+    polls: JoinSet<()>,
+}
+
+#[derive(Clone)]
+struct Operator {
+    client: Client,
+    leaders: Leaders,
+    /// The facts of all nodes.
+    map: Arc<Mutex<ClusterMap>>,
+}
+
+impl Growth {
+    /// For a cluster that was founded with this map.
+    pub(super) fn new(founding: ClusterMap, client: Client, leaders: Leaders) -> Growth {
+        let operator = Operator { client, leaders, map: Arc::new(Mutex::new(founding)) };
+        Growth { operator, tasks: JoinSet::new(), polls: JoinSet::new() }
+    }
+
+    /// Begins to follow the maps of all nodes.
+    pub(super) fn watch(&mut self) {
+        for node in self.operator.nodes() {
+            self.polls.spawn(self.operator.clone().poll(node));
+        }
+    }
+
+    /// The open groups.
+    pub(super) fn groups(&self) -> Vec<GroupFact> {
+        self.operator.map().open_groups().cloned().collect()
+    }
+
+    /// The open groups that name a node.
+    pub(super) fn groups_of(&self, node: NodeId) -> Vec<GroupId> {
+        self.groups().iter().filter(|fact| fact.nodes().any(|other| other == node)).map(|fact| fact.group).collect()
+    }
+
+    /// The number of changes that are not complete.
+    pub(super) fn open(&mut self) -> usize {
+        while self.tasks.try_join_next().is_some() {}
+        let is_changing = |fact: &&GroupFact| !fact.joining.is_empty() || !fact.retired.is_empty();
+        self.tasks.len() + self.groups().iter().filter(is_changing).count()
+    }
+
+    pub(super) fn change_members(&mut self, group: GroupId, call: MembersCall) {
+        self.tasks.spawn(self.operator.clone().change_members(group, call));
+    }
+
+    pub(super) fn add_group(&mut self, fact: GroupFact) {
+        self.tasks.spawn(self.operator.clone().add_group(fact));
+    }
+
+    pub(super) fn remove_group(&mut self, group: GroupId) {
+        self.tasks.spawn(self.operator.clone().remove_group(group));
+    }
+}
+
+impl Operator {
+    fn map(&self) -> ClusterMap {
+        self.map.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn nodes(&self) -> Vec<NodeId> {
+        self.map().nodes.iter().map(|fact| fact.node).collect()
+    }
+
+    /// What is known about a group while it is open.
+    fn open(&self, group: GroupId) -> Option<GroupFact> {
+        self.map().group(group).filter(|fact| fact.stage == GroupStage::Open).cloned()
+    }
+
+    async fn poll(self, node: NodeId) {
+        loop {
+            let asked = self.client.operator(node, GroupId::NONE, OperatorCall::Cluster(NoArguments {}), ANSWER);
+            if let Ok(OperatorAnswer::Cluster(page)) = asked.await {
+                self.map.lock().unwrap_or_else(PoisonError::into_inner).merge(&page.map);
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    async fn ask_leader(&self, group: GroupId, call: OperatorCall) -> Option<OperatorAnswer> {
+        let leader = self.leaders.known().get(&group).copied()?;
+        self.client.operator(leader, group, call, ANSWER).await.ok()
+    }
+
+    /// Gives an order to all nodes at once; returns how many have carried it out.
+    async fn order_all(&self, order: ClusterOrder) -> usize {
+        let mut asked = JoinSet::new();
+        for node in self.nodes() {
+            let (client, call) =
+                (self.client.clone(), OperatorCall::ChangeCluster(ClusterCall { order: order.clone() }));
+            asked.spawn(async move { client.operator(node, GroupId::NONE, call, ANSWER).await.ok() });
+        }
+        let is_done = |answer: &&OperatorAnswer| matches!(answer, OperatorAnswer::ChangeCluster(done) if matches!(done.result, ClusterResult::Done(_)));
+        asked.join_all().await.iter().flatten().filter(is_done).count()
+    }
+
+    async fn change_members(self, group: GroupId, call: MembersCall) {
+        while self.open(group).is_some_and(|fact| fact.version == call.after) {
+            self.ask_leader(group, OperatorCall::ChangeMembers(call.clone())).await;
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    async fn add_group(self, fact: GroupFact) {
+        while 2 * self.order_all(ClusterOrder::ReserveGroup(fact.clone())).await <= self.nodes().len() {
+            tokio::time::sleep(PAUSE).await;
+        }
+        self.leaders.watch(&self.client, fact.group);
+        while self.map().group(fact.group).is_none_or(GroupFact::may_found) {
+            self.order_all(ClusterOrder::FoundGroup(fact.clone())).await;
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    async fn remove_group(self, group: GroupId) {
+        while self.open(group).is_some() {
+            let others: Vec<GroupId> =
+                self.map().open_groups().map(|fact| fact.group).filter(|it| *it != group).collect();
+            if let Some(OperatorAnswer::Shards(page)) =
+                self.ask_leader(group, OperatorCall::Shards(NoArguments {})).await
+            {
+                for (shard, target) in page.shards.iter().zip(others.iter().cycle()) {
+                    let action = MoveAction::Start(Destination::new(*target));
+                    let order = MoveOrder { shard: shard.shard, term: shard.term, action };
+                    self.ask_leader(group, OperatorCall::Move(MoveCall { order })).await;
+                }
+            }
+            // It refuses as long as it has anything.
+            self.ask_leader(group, OperatorCall::Close(NoArguments {})).await;
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+}
