@@ -120,7 +120,7 @@ pub(crate) enum Command {
     Ask(Ask),
     /// Create and show the certificates of nodes and users
     Cert(CertArgs),
-    /// Check a configuration
+    /// Check a configuration, or export that of a running cluster
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Search for bugs in simulated clusters under injected faults
@@ -222,6 +222,7 @@ pub fn main() -> ExitCode {
         Command::Ask(asked) => ask(globals, async |context| asked.carry_out(context, globals).await),
         Command::Cert(args) => commands::cert::cert(args, globals),
         Command::Config(ConfigCommand::Check) => commands::config::check(globals),
+        Command::Config(ConfigCommand::Export) => ask(globals, commands::config::export),
         Command::Sim(_) | Command::Check(_) | Command::Chaos(_) | Command::Verify(_) => {
             commands::beside::become_program("drachma-verification", std::env::args_os().skip(1))
         }

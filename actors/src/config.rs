@@ -1,9 +1,8 @@
 //! The configuration of a node.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
+use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::ledger::Genesis;
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::time::Span;
@@ -19,16 +18,16 @@ pub struct NodeConfig {
     pub name: String,
     /// What was decided when the cluster was founded, for nodes whose disk is replaced.
     pub founding: String,
+    /// The whole configuration as text, for joining nodes that have none.
+    pub settings: String,
     /// The node's data directory, which must be formatted.
     pub data: PathBuf,
     /// The address on which it listens, as `host:port`.
     pub listen: String,
-    /// All nodes of the cluster with their addresses, including this one.
+    /// The configured addresses of nodes, including this one. The cluster map supplies the others.
     pub nodes: Vec<(NodeId, String)>,
-    /// All groups of the cluster, with the nodes of their first members.
-    pub groups: Vec<(GroupId, Vec<NodeId>)>,
-    /// The initial state of each group.
-    pub genesis: Vec<Genesis>,
+    /// The initial state of every group, except for the group's id.
+    pub genesis: Genesis,
     /// The timers.
     pub timers: Timers,
     /// The log.
@@ -45,24 +44,17 @@ pub struct NodeConfig {
     pub clock_ahead: i64,
 }
 
-impl NodeConfig {
-    /// The number of groups with a replica on `node`. Each has its own thread there, and each thread a connection to
-    /// every other node.
-    fn groups_on(&self, node: NodeId) -> usize {
-        self.groups.iter().filter(|(_, nodes)| nodes.contains(&node)).count()
-    }
+/// The names of the counters that only a node with a witness has in its status.
+#[derive(Clone, Copy, Debug)]
+pub struct WitnessDisk;
 
-    /// Maximum number of connections from each other node: as many as it needs, and as many again while they are being
-    /// replaced.
-    pub fn places_of_nodes(&self) -> BTreeMap<NodeId, usize> {
-        let others = self.nodes.iter().map(|(node, _)| *node).filter(|node| *node != self.node);
-        others.map(|node| (node, 2 * self.groups_on(node).max(1))).collect()
-    }
-
-    /// Maximum number of connections to and from other nodes.
-    pub fn peer_connections(&self) -> usize {
-        self.places_of_nodes().values().map(|places| places + self.groups_on(self.node)).sum()
-    }
+impl WitnessDisk {
+    /// The size of the node's log in bytes.
+    pub const LOG: &str = "witness_log_bytes";
+    /// The free bytes on its disk.
+    pub const FREE: &str = "witness_disk_free_bytes";
+    /// 1 if the disk is running low, else 0.
+    pub const LOW: &str = "witness_disk_low";
 }
 
 /// The TLS settings of a node.

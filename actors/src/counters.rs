@@ -111,6 +111,16 @@ counters! {
     link_full_dropped,
     /// Frames for another node dropped because they exceed the size limit: a bug.
     link_oversized_dropped,
+    /// Cluster maps received from other nodes.
+    maps_received,
+    /// Changes of the cluster map written to disk.
+    maps_written,
+    /// Facts refused because they concern another node or group of the same name.
+    map_conflicts,
+    /// Replicas created because the cluster map names this node.
+    replicas_created,
+    /// Replicas deleted because the cluster map no longer names this node.
+    replicas_deleted,
     /// Requests accepted from clients.
     requests,
     /// Requests refused because the unanswered ones take too many bytes.

@@ -1,12 +1,14 @@
 //! Creates the roles of a group.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::sync::Arc;
 
 use drachma_protocol::collections::table::PARTS;
-use drachma_protocol::ids::{DirectoryId, GroupId, NodeId};
-use drachma_protocol::ledger::Ledger;
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::role::Role;
 use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
@@ -19,15 +21,15 @@ use crate::config::NodeConfig;
 pub struct RoleInit {
     /// The group.
     pub group: GroupId,
-    /// The id of the node's data directory.
-    pub directory: DirectoryId,
+    /// The node's cluster map, which has the group.
+    pub map: Arc<ClusterMap>,
     /// The recovered state of the group.
     pub recovered: Recovered,
     /// The state at which the log begins; `None` if that is the initial one.
     pub ledger: Option<Box<Ledger>>,
 }
 
-/// Creates the roles of a group. Called once per group, on the thread that will run them.
+/// Creates the roles of a group. Called whenever a group starts, on the thread that will run them.
 pub trait RoleFactory: Send + Sync {
     /// Returns the roles in the order of [`RoleKind::ALL`](drachma_protocol::message::address::RoleKind::ALL): replica,
     /// leader, coordinator, participant, mover.
@@ -44,19 +46,20 @@ pub(crate) fn seed() -> u64 {
 
 impl RoleFactory for RealRoles {
     fn build(&self, birth: RoleInit) -> [Box<dyn Role>; 5] {
-        let RoleInit { group, recovered, ledger, .. } = birth;
+        let RoleInit { group, map, recovered, ledger } = birth;
         let (config, node) = (&self.0, self.0.node);
-        let genesis = config.genesis.iter().find(|genesis| genesis.group == group);
-        let genesis = genesis.expect("every group has a genesis").clone();
-        let members = config.groups.iter().find(|(id, _)| *id == group);
-        let nodes: Vec<NodeId> = members.expect("a group of this node is in its configuration").1.clone();
+        let genesis = Genesis { group, ..config.genesis.clone() };
+        let fact = map.group(group).expect("a group starts only if the map has it");
+        let nodes = fact.founders.clone();
+        let groups: Vec<_> = map.open_groups().map(|fact| (fact.group, fact.voters.clone())).collect();
+        let shards = genesis.map.clone();
         let me = Address { node, group, role: RoleKind::Coordinator };
-        let txn = || TxnConfig::new(me, Routes::new(config.groups.clone()), genesis.map.clone(), seed());
+        let txn = || TxnConfig::new(me, Routes::new(groups.clone()), shards.clone(), seed());
         let (coordinator, participant, mover) = (Coordinator::new(txn()), Participant::new(txn()), Mover::new(txn()));
         let leader = Leader::new(LeaderConfig {
             node,
             group,
-            may_found: true,
+            may_found: fact.may_found(),
             founders: nodes.clone(),
             incarnation: recovered.incarnation,
             heartbeat: config.timers.heartbeat,

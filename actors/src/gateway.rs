@@ -2,7 +2,7 @@
 //!
 //! [`Front`] is its interface for the transport: it maintains the table of clients, and passes requests on as messages.
 //! [`GatewayActor`] routes them: all requests of a turn for one role become one message, and all responses of a turn to
-//! one client one write. It responds itself to requests that concern the node (shard map, counters, latencies). It
+//! one client one write. It responds itself to requests that concern the node (maps, counters, latencies). It
 //! denies calls for which the user lacks the role, and passes the user's grant on with all others.
 
 use std::cell::RefCell;
@@ -14,24 +14,30 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler};
 use drachma_protocol::ids::{GroupId, NodeId, Origin};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::client::{Call, MapDone, PingCall, PingDone, Request, Response, Why};
+use drachma_protocol::message::client::{Call, PingCall, PingDone, Request, Response, Why};
 use drachma_protocol::message::faults::FaultsDone;
+use drachma_protocol::message::members::ClusterPage;
 use drachma_protocol::message::operator::{
     Counter, Founding, LeaderTransferCall, NoArguments, NodeStatus, OperatorAnswer, OperatorCall,
 };
 use drachma_protocol::model::Grant;
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::role::Input;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 use crate::clock::Clock;
 use crate::counters::Counters;
-use crate::mailbox::{EndOfTurn, Gauge, Halt, MailboxRegistry, Owners, Replies};
+use crate::keeper::MapKeeper;
+use crate::mailbox::{EndOfTurn, Gauge, Halt, Learned, MailboxRegistry, Replies};
 use crate::metrics::http::{Page, Scrape};
 use crate::metrics::{self, GroupView, Snapshot};
 use crate::performance::Recorder;
 use crate::security::{Audit, Security};
 use crate::shell::Log;
-use crate::transport::{Client, Faults, InboundHandler};
+use crate::transport::{Bells, Client, Faults, InboundHandler};
+use crate::view::View;
+use crate::witness;
 
 /// The clients, by the number of their connection, which is never reused.
 #[derive(Clone, Default)]
@@ -44,6 +50,17 @@ pub(crate) struct Clients {
 impl Clients {
     fn get(&self, connection: u64) -> Option<Rc<Client>> {
         self.connected.borrow().get(&connection).cloned()
+    }
+
+    /// The unanswered requests for a group, including those of ended connections.
+    fn waiting_for(&self, group: GroupId) -> Vec<Origin> {
+        let (connected, orphans) = (self.connected.borrow(), self.orphans.borrow());
+        connected
+            .values()
+            .map(Rc::as_ref)
+            .chain(orphans.values())
+            .flat_map(|client| client.waiting_for(group))
+            .collect()
     }
 
     /// Frees the budget of a request whose connection has ended.
@@ -72,6 +89,13 @@ impl actix::Message for Requests {
 pub(crate) struct TransferAllLeaders(pub(crate) oneshot::Sender<()>);
 
 impl actix::Message for TransferAllLeaders {
+    type Result = ();
+}
+
+/// A group has stopped on this node, so its roles respond to nothing more.
+pub(crate) struct GroupGone(pub(crate) GroupId);
+
+impl actix::Message for GroupGone {
     type Result = ();
 }
 
@@ -110,27 +134,30 @@ pub(crate) struct Front {
     pub(crate) gateway: Addr<GatewayActor>,
     pub(crate) gauge: Arc<Gauge>,
     /// Wake up the links to each peer.
-    pub(crate) bells: BTreeMap<NodeId, Vec<Arc<Notify>>>,
+    pub(crate) bells: Bells,
+    pub(crate) keeper: Rc<MapKeeper>,
     pub(crate) counters: Arc<Counters>,
 }
 
 impl InboundHandler for Front {
     fn on_peer(&self, node: NodeId) {
-        for bell in self.bells.get(&node).into_iter().flatten() {
-            bell.notify_one();
-        }
+        self.bells.ring(node);
+    }
+
+    fn on_map(&self, map: &ClusterMap) {
+        self.keeper.merge(map);
     }
 
     fn on_messages(&self, to: Address, inputs: Vec<Input>, bytes: usize) {
         let count = inputs.len() as u64;
-        match self.registry.role(to.group, to.role) {
+        self.registry.with(to.group, to.role, |mailbox| match mailbox {
             None => self.counters.peer_messages_misrouted.add(count),
             Some(mailbox) if mailbox.is_full() => self.counters.peer_messages_dropped.add(count),
             Some(mailbox) => {
                 self.counters.peer_messages.add(count);
                 mailbox.deliver(inputs, bytes);
             }
-        }
+        });
     }
 
     fn on_client(&self, client: Rc<Client>) {
@@ -154,8 +181,14 @@ impl InboundHandler for Front {
 /// Information about the node that the gateway returns on request.
 pub(crate) struct About {
     pub(crate) node: NodeId,
-    /// The shard map, and the addresses of all nodes.
-    pub(crate) map: MapDone,
+    /// The cluster's name.
+    pub(crate) name: String,
+    /// The owners of the shards. Only a hint for clients, so it learns of a move before the cluster map is on disk.
+    pub(crate) shards: ShardMap,
+    pub(crate) view: View,
+    pub(crate) keeper: Rc<MapKeeper>,
+    /// The disk space, if the node has a witness.
+    pub(crate) witness: witness::Measured,
     /// What was decided when the cluster was founded.
     pub(crate) founding: Founding,
     pub(crate) clock: Clock,
@@ -279,20 +312,19 @@ impl GatewayActor {
     }
 
     fn route(&mut self, origin: Origin, request: Request, by: &Grant) {
-        match Responder::of(&request.call) {
-            Responder::Gateway => {
-                let response = self.own_answer(origin, &request.call, by);
-                self.answer(origin, &response);
+        let Responder::Role(role) = Responder::of(&request.call) else {
+            if let Call::Operator(OperatorCall::ChangeCluster(call)) = request.call {
+                return self.about.keeper.order(origin, call.order);
             }
-            Responder::Role(role) if self.registry.role(request.group, role).is_some() => {
-                let group = request.group;
-                let input = Input::Request { origin, request, by: by.clone() };
-                match self.routed.iter_mut().find(|(g, r, _)| (*g, *r) == (group, role)) {
-                    Some((.., inputs)) => inputs.push(input),
-                    None => self.routed.push((group, role, vec![input])),
-                }
-            }
-            Responder::Role(_) => {
+            let response = self.own_answer(origin, &request.call, by);
+            return self.answer(origin, &response);
+        };
+        let group = request.group;
+        let input = Input::Request { origin, request, by: by.clone() };
+        match self.routed.iter_mut().find(|(g, r, _)| (*g, *r) == (group, role)) {
+            Some((.., inputs)) => inputs.push(input),
+            None if self.registry.has(group) => self.routed.push((group, role, vec![input])),
+            None => {
                 self.about.counters.requests_misrouted.bump();
                 self.answer(origin, &Response::refused(Why::WrongNode));
             }
@@ -302,7 +334,7 @@ impl GatewayActor {
     fn own_answer(&mut self, origin: Origin, call: &Call, by: &Grant) -> Response {
         match call {
             Call::Grant(_) => Response::Grant(by.clone()),
-            Call::Map(_) => Response::Map(self.about.map.clone()),
+            Call::Map(_) => Response::Map(self.about.view.for_clients(&self.about.shards, &self.about.name)),
             Call::Ping(PingCall { request }) => {
                 let client = self.clients.get(origin.connection);
                 let waiting = client.is_some_and(|client| client.waits_for(*request));
@@ -318,13 +350,24 @@ impl GatewayActor {
                 Response::Operator(OperatorAnswer::Faults(FaultsDone { allowed: faults.is_some() }))
             }
             Call::Operator(OperatorCall::Founding(_)) => {
-                Response::Operator(OperatorAnswer::Founding(self.about.founding.clone()))
+                Response::Operator(OperatorAnswer::Founding(self.founding(origin)))
             }
+            Call::Operator(OperatorCall::Cluster(_)) => Response::Operator(OperatorAnswer::Cluster(ClusterPage {
+                map: ClusterMap::clone(&self.about.view.map()),
+            })),
             _ => Response::Operator(OperatorAnswer::NodeStatus(self.status())),
         }
     }
 
+    fn founding(&self, origin: Origin) -> Founding {
+        let client = self.clients.get(origin.connection);
+        let caller = self.about.security.as_ref().zip(client.as_ref().and_then(|client| client.place.proof.as_ref()));
+        let access = caller.and_then(|(security, proof)| security.node_of(proof).map(|_| security.access_text()));
+        Founding { access: access.unwrap_or_default(), ..self.about.founding.clone() }
+    }
+
     fn status(&self) -> NodeStatus {
+        let witness = self.about.witness.get().into_iter().flat_map(witness::status);
         let log = self.log.counters().into_iter().map(|(name, value)| Counter { name: name.to_owned(), value });
         let tls = self.about.security.iter().flat_map(|security| security.status());
         NodeStatus {
@@ -332,14 +375,14 @@ impl GatewayActor {
             process: std::process::id(),
             uptime: self.about.clock.now().0,
             actors: self.registry.status(),
-            counters: self.about.counters.all().into_iter().chain(log).chain(tls).collect(),
+            counters: self.about.counters.all().into_iter().chain(log).chain(tls).chain(witness).collect(),
         }
     }
 
     /// The node is shutting down: transfers each leadership to the most up-to-date follower.
     fn leave(&mut self, done: oneshot::Sender<()>) {
         self.stopping = true;
-        let groups: Vec<GroupId> = self.registry.groups().collect();
+        let groups = self.registry.groups();
         if groups.is_empty() {
             return; // Dropping the channel informs the caller.
         }
@@ -389,12 +432,15 @@ impl GatewayActor {
             }
             return;
         }
-        let groups: Vec<GroupId> = self.registry.groups().collect();
+        let groups = self.registry.groups();
         let number = self.last_question;
         use OperatorCall::{InDoubt, LeaderStatus, Moves, ReplicaStatus, Shards};
         let calls = [LeaderStatus, ReplicaStatus, InDoubt, Shards, Moves];
         let open = groups.len() * calls.len();
         self.poll_status = Some(StatusPoll { number, open, views: BTreeMap::new(), asked_by: vec![scrape] });
+        if groups.is_empty() {
+            return self.end_status_poll();
+        }
         for group in groups {
             for call in calls {
                 self.ask(Question::View(group, number), group, call(NoArguments {}));
@@ -432,8 +478,8 @@ impl GatewayActor {
         let (metrics, ready): (Vec<_>, Vec<_>) =
             poll_status.asked_by.into_iter().partition(|asked| asked.0 == Page::Metrics);
         if !ready.is_empty() {
-            let readiness =
-                metrics::readiness(self.registry.groups(), &poll_status.views).map(|()| "ready\n".to_owned());
+            let readiness = metrics::readiness(self.about.node, &self.about.view.map(), &poll_status.views)
+                .map(|()| "ready\n".to_owned());
             // The caller may be gone.
             ready.into_iter().for_each(|Scrape(_, told)| drop(told.send(readiness.clone())));
         }
@@ -451,6 +497,8 @@ impl GatewayActor {
             actors: self.registry.status(),
             requests: self.recorder.totals(&metrics::BOUNDS),
             groups: poll_status.views,
+            map: self.about.view.map(),
+            witness: self.about.witness.get(),
         };
         let text = snapshot.into_text();
         metrics.into_iter().for_each(|Scrape(_, told)| drop(told.send(Ok(text.clone()))));
@@ -532,11 +580,31 @@ impl Handler<Replies> for GatewayActor {
     }
 }
 
-impl Handler<Owners> for GatewayActor {
+impl Handler<Learned> for GatewayActor {
     type Result = ();
 
-    fn handle(&mut self, Owners(owners): Owners, _: &mut Context<Self>) {
-        self.about.map.map.learn(owners);
+    fn handle(&mut self, learned: Learned, _: &mut Context<Self>) {
+        match learned {
+            Learned::Owners(owners) => {
+                self.about.shards.learn(owners.iter().copied());
+                self.about.keeper.learn_owners(owners);
+            }
+            Learned::Group(fact) => self.about.keeper.learn_group(&fact),
+        }
+    }
+}
+
+impl Handler<GroupGone> for GatewayActor {
+    type Result = ();
+
+    fn handle(&mut self, GroupGone(group): GroupGone, _: &mut Context<Self>) {
+        self.gauge.sent(0);
+        self.begin_turn();
+        self.routed.retain(|(of, ..)| *of != group);
+        // A refusal says nothing about the outcome, so it also fits a command that was proposed.
+        for origin in self.clients.waiting_for(group) {
+            self.answer(origin, &Response::refused(Why::WrongNode));
+        }
     }
 }
 
@@ -566,9 +634,8 @@ impl Handler<EndOfTurn> for GatewayActor {
     fn handle(&mut self, _: EndOfTurn, _: &mut Context<Self>) {
         self.turning = false;
         for (group, role, inputs) in self.routed.drain(..) {
-            if let Some(mailbox) = self.registry.role(group, role) {
-                mailbox.deliver(inputs, 0);
-            }
+            // If the group has stopped in this turn, `GroupGone` follows.
+            let _ = self.registry.deliver(group, role, inputs);
         }
         self.answered.sort_unstable();
         self.answered.dedup();

@@ -5,13 +5,11 @@ use std::sync::Arc;
 
 use actix::{AsyncContext, Context, Recipient};
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::paxos::{Leader, Replica};
 use drachma_protocol::role::{Input, Role};
 use drachma_protocol::txn::{Coordinator, Mover, Participant};
-use drachma_protocol::wal::record::Recovered;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 use crate::clock::Clock;
 use crate::counters::Counters;
@@ -21,25 +19,18 @@ use crate::role_actor::{ActorRole, RoleActor};
 use crate::security::Security;
 use crate::shell::{Log, Shell, Wiring};
 use crate::tasks::Tasks;
-use crate::transport::{Faults, Identity, Links};
+use crate::transport::{Bells, Faults, Identity, LinkObserver, Links};
 
-/// Everything that a group needs. Can be sent to another thread.
-pub(crate) struct GroupPlan {
-    pub(crate) group: GroupId,
-    /// The recovered state of the group.
-    pub(crate) recovered: Recovered,
-    /// The state at which its log begins; `None` if that is the initial one.
-    pub(crate) ledger: Option<Box<Ledger>>,
-    /// Creates its roles.
+/// Everything that the groups of a node share. Can be sent to another thread.
+#[derive(Clone)]
+pub(crate) struct Environment {
+    /// Creates the roles.
     pub(crate) factory: Arc<dyn RoleFactory>,
     /// The node's identity.
     pub(crate) identity: Identity,
-    /// All nodes with their addresses.
-    pub(crate) nodes: Vec<(NodeId, String)>,
     /// Maximum number of bytes that wait for one peer.
     pub(crate) link_bytes: usize,
-    /// Seeds the pauses of the links.
-    pub(crate) seed: u64,
+    pub(crate) bells: Bells,
     pub(crate) clock: Clock,
     pub(crate) registry: MailboxRegistry,
     pub(crate) log: Arc<dyn Log>,
@@ -51,69 +42,68 @@ pub(crate) struct GroupPlan {
     pub(crate) tasks: Tasks,
 }
 
+impl Environment {
+    /// Different for each node and group, so that the pauses of their links differ; a directory's id is random.
+    pub(crate) fn seed(&self, group: GroupId) -> u64 {
+        let directory = self.identity.directory.0;
+        (directory as u64) ^ (directory >> 64) as u64 ^ u64::from(group.0)
+    }
+
+    /// New links for the thread of a group, or with [`GroupId::NONE`] for the main thread.
+    pub(crate) fn links(&self, group: GroupId) -> Rc<Links> {
+        let links = Links::new(self.link_bytes, self.bells.clone(), self.counters.clone());
+        Rc::new(links.with_faults(self.faults.clone(), self.seed(group)).with_security(self.security.clone()))
+    }
+}
+
 /// A group that is created but not running yet.
 pub(crate) struct StartedGroup {
     /// The mailboxes of its roles.
     pub(crate) mailboxes: GroupMailboxes,
     /// Stop its roles.
     pub(crate) halts: Vec<Recipient<Halt>>,
-    /// Wake up its links.
-    pub(crate) bells: Vec<(NodeId, Arc<Notify>)>,
     /// Starts it.
     pub(crate) begin: oneshot::Sender<()>,
 }
 
-/// Creates a group on the current thread. It waits for `begin`, which must not be sent before the registry is filled.
-pub(crate) fn start(plan: GroupPlan) -> StartedGroup {
-    let own = plan.identity.node;
-    let links = Links::new(own, &plan.nodes, plan.link_bytes, plan.counters.clone());
-    let links = Rc::new(links.with_faults(plan.faults, plan.seed).with_security(plan.security));
-    let wiring = Wiring {
-        clock: plan.clock,
-        registry: plan.registry.clone(),
-        links: links.clone(),
-        log: plan.log,
-        counters: plan.counters,
-    };
-    let shell = |role, pure| Shell::new(Address { node: own, group: plan.group, role }, pure, wiring.clone());
-    let birth = RoleInit {
-        group: plan.group,
-        directory: plan.identity.directory,
-        recovered: plan.recovered,
-        ledger: plan.ledger,
-    };
-    let [replica, leader, coordinator, participant, mover] = plan.factory.build(birth);
+/// Passes the events of a group's own links to its roles.
+struct GroupObserver(MailboxRegistry, GroupId);
+
+impl LinkObserver for GroupObserver {
+    fn on_link(&self, node: NodeId, up: bool) {
+        self.0.deliver_to_all(self.1, &[Input::Link { node, up }]);
+    }
+}
+
+/// Creates a group on the current thread. It waits for `begin`, which must not be sent before the registry has its mailboxes.
+/// Without `shared` links it gets its own, which end with the thread.
+pub(crate) fn start(environment: &Environment, init: RoleInit, shared: Option<Rc<Links>>) -> StartedGroup {
+    let Environment { identity, clock, registry, log, counters, tasks, .. } = environment.clone();
+    let (node, group, has_own_links) = (identity.node, init.group, shared.is_none());
+    let links = shared.unwrap_or_else(|| environment.links(group));
+    let wiring = Wiring { clock, registry: registry.clone(), links: links.clone(), log, counters };
+    let shell = |role, pure| Shell::new(Address { node, group, role }, pure, wiring.clone());
+    let [replica, leader, coordinator, participant, mover] = environment.factory.build(init);
     let (replica, halt_replica) = start_role::<Replica>(replica, &shell);
     let (leader, halt_leader) = start_role::<Leader>(leader, &shell);
     let (coordinator, halt_coordinator) = start_role::<Coordinator>(coordinator, &shell);
     let (participant, halt_participant) = start_role::<Participant>(participant, &shell);
     let (mover, halt_mover) = start_role::<Mover>(mover, &shell);
     let (begin, begun) = oneshot::channel();
-    let bells = links.bells();
-    let (registry, group, identity, seed) = (plan.registry, plan.group, Rc::new(plan.identity), plan.seed);
-    let tasks = plan.tasks;
+    let seed = environment.seed(group);
     actix_rt::spawn(async move {
         if begun.await.is_err() {
             return; // The node failed to start.
         }
-        let tell: Rc<dyn Fn(NodeId, bool)> = {
-            let registry = registry.clone();
-            Rc::new(move |node, up| {
-                for mailbox in registry.group(group) {
-                    mailbox.deliver(vec![Input::Link { node, up }], 0);
-                }
-            })
-        };
-        links.start(&identity, seed, &tell, &tasks);
-        // An empty batch causes the first turn, after which the roles' deadlines apply.
-        for mailbox in registry.group(group) {
-            mailbox.deliver(Vec::new(), 0);
+        if has_own_links {
+            links.start(&identity, seed, Rc::new(GroupObserver(registry.clone(), group)), &tasks);
         }
+        // An empty batch causes the first turn, after which the roles' deadlines apply.
+        registry.deliver_to_all(group, &[]);
     });
     StartedGroup {
         mailboxes: [replica, leader, coordinator, participant, mover],
         halts: vec![halt_leader, halt_coordinator, halt_participant, halt_mover, halt_replica],
-        bells,
         begin,
     }
 }

@@ -9,6 +9,9 @@
 //! effects: messages to roles of this node go to their mailboxes, messages to other nodes into the buffers of the
 //! `transport`'s links, records to the log thread (`storage`), responses to the gateway. Nothing here blocks: a full
 //! queue drops and counts (`counters`), or stops reading.
+//!
+//! The node follows its cluster map. The `keeper` writes the map and exchanges it with peers, and all threads read it through
+//! a `view`. The `host` starts and stops groups accordingly, and the `transport` its links.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -19,6 +22,8 @@ mod doors;
 pub mod factory;
 mod gateway;
 mod group;
+mod host;
+mod keeper;
 mod mailbox;
 mod metrics;
 pub mod node;
@@ -31,3 +36,5 @@ mod tasks;
 #[cfg(test)]
 mod testing;
 mod transport;
+mod view;
+mod witness;

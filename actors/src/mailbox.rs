@@ -5,18 +5,19 @@
 //! delivered after checking [`Mailbox::is_full`]. A message is a batch: all inputs from one read of a socket, or from
 //! one handler run of another actor.
 //!
-//! The [`MailboxRegistry`] has all mailboxes of the node. It is filled once, after all actors exist and before any of
-//! them gets its first message.
+//! The [`MailboxRegistry`] has all mailboxes of the node. Groups come and go, so it has a lock, which is taken once
+//! per batch and only written when a group starts or stops.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use actix::{Actor, Addr, Context, Handler, Message, Recipient};
 use drachma_protocol::ids::{GroupId, Origin};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::operator::ActorStatus;
+use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::role::Input;
 
@@ -56,10 +57,15 @@ impl Message for Replies {
     type Result = ();
 }
 
-/// The owners of shards that have moved, for the gateway's map.
-pub(crate) struct Owners(pub(crate) Vec<Ownership>);
+/// What a role has learned, for the node's cluster map.
+pub(crate) enum Learned {
+    /// The owners of shards that have moved.
+    Owners(Vec<Ownership>),
+    /// The members of its group.
+    Group(GroupFact),
+}
 
-impl Message for Owners {
+impl Message for Learned {
     type Result = ();
 }
 
@@ -128,7 +134,7 @@ pub(crate) type GroupMailboxes = [Mailbox; RoleKind::ALL.len()];
 #[derive(Clone)]
 pub(crate) struct GatewayMailbox {
     recipient: Recipient<Replies>,
-    owners: Recipient<Owners>,
+    learned: Recipient<Learned>,
     gauge: Arc<Gauge>,
 }
 
@@ -136,14 +142,14 @@ impl GatewayMailbox {
     /// A mailbox for an actor that reports handled messages to `gauge`.
     pub(crate) fn new<A>(address: Addr<A>, gauge: Arc<Gauge>) -> GatewayMailbox
     where
-        A: Actor<Context = Context<A>> + Handler<Replies> + Handler<Owners>,
+        A: Actor<Context = Context<A>> + Handler<Replies> + Handler<Learned>,
     {
-        GatewayMailbox { recipient: address.clone().recipient(), owners: address.recipient(), gauge }
+        GatewayMailbox { recipient: address.clone().recipient(), learned: address.recipient(), gauge }
     }
 
-    /// Delivers the owners of shards.
-    pub(crate) fn learn(&self, owners: Vec<Ownership>) {
-        self.owners.do_send(Owners(owners));
+    /// Delivers a fact for the cluster map.
+    pub(crate) fn learn(&self, learned: Learned) {
+        self.learned.do_send(learned);
     }
 
     /// Delivers responses.
@@ -154,53 +160,79 @@ impl GatewayMailbox {
 }
 
 struct Entries {
-    groups: BTreeMap<GroupId, GroupMailboxes>,
+    groups: RwLock<BTreeMap<GroupId, GroupMailboxes>>,
     gateway: GatewayMailbox,
 }
 
 /// All mailboxes of the node.
-#[derive(Clone, Default)]
-pub(crate) struct MailboxRegistry(Arc<OnceLock<Entries>>);
+#[derive(Clone)]
+pub(crate) struct MailboxRegistry(Arc<Entries>);
 
 impl MailboxRegistry {
-    /// Fills the registry.
+    /// A registry without groups.
+    pub(crate) fn new(gateway: GatewayMailbox) -> MailboxRegistry {
+        MailboxRegistry(Arc::new(Entries { groups: RwLock::default(), gateway }))
+    }
+
+    /// Adds a group.
+    pub(crate) fn insert(&self, group: GroupId, mailboxes: GroupMailboxes) {
+        self.0.groups.write().unwrap_or_else(PoisonError::into_inner).insert(group, mailboxes);
+    }
+
+    /// Removes a group. Afterwards no thread delivers anything to it.
+    pub(crate) fn remove(&self, group: GroupId) {
+        self.0.groups.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<GroupId, GroupMailboxes>> {
+        self.0.groups.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Calls `work` with the mailbox of a role, or with `None` if this node does not have its group.
+    pub(crate) fn with<T>(&self, group: GroupId, role: RoleKind, work: impl FnOnce(Option<&Mailbox>) -> T) -> T {
+        work(self.read().get(&group).map(|mailboxes| &mailboxes[role as usize]))
+    }
+
+    /// Delivers a batch from within the node.
     ///
-    /// # Panics
-    /// If it is filled already.
-    pub(crate) fn fill(&self, groups: BTreeMap<GroupId, GroupMailboxes>, gateway: GatewayMailbox) {
-        assert!(self.0.set(Entries { groups, gateway }).is_ok(), "the registry is filled only once");
+    /// # Errors
+    /// The batch, if this node does not have the group.
+    pub(crate) fn deliver(&self, group: GroupId, role: RoleKind, inputs: Vec<Input>) -> Result<(), Vec<Input>> {
+        self.with(group, role, |mailbox| match mailbox {
+            Some(mailbox) => {
+                mailbox.deliver(inputs, 0);
+                Ok(())
+            }
+            None => Err(inputs),
+        })
     }
 
-    fn entries(&self) -> &Entries {
-        self.0.get().expect("no actor gets a message before the registry is filled")
+    /// Delivers a batch to every role of a group, if this node has it.
+    pub(crate) fn deliver_to_all(&self, group: GroupId, inputs: &[Input]) {
+        self.read().get(&group).into_iter().flatten().for_each(|mailbox| mailbox.deliver(inputs.to_vec(), 0));
     }
 
-    /// The mailbox of a role; `None` if this node does not have its group.
-    pub(crate) fn role(&self, group: GroupId, role: RoleKind) -> Option<&Mailbox> {
-        self.entries().groups.get(&group).map(|mailboxes| &mailboxes[role as usize])
-    }
-
-    /// The mailboxes of a group's roles.
-    pub(crate) fn group(&self, group: GroupId) -> &[Mailbox] {
-        self.entries().groups.get(&group).map_or(&[], |mailboxes| mailboxes.as_slice())
+    /// Whether this node has a group.
+    pub(crate) fn has(&self, group: GroupId) -> bool {
+        self.read().contains_key(&group)
     }
 
     /// The groups of this node.
-    pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
-        self.entries().groups.keys().copied()
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
+        self.read().keys().copied().collect()
     }
 
     pub(crate) fn gateway(&self) -> &GatewayMailbox {
-        &self.entries().gateway
+        &self.0.gateway
     }
 
     /// The status of all role actors and of the gateway.
     pub(crate) fn status(&self) -> Vec<ActorStatus> {
-        let entries = self.entries();
-        let roles = entries.groups.iter().flat_map(|(group, mailboxes)| {
+        let groups = self.read();
+        let roles = groups.iter().flat_map(|(group, mailboxes)| {
             RoleKind::ALL.iter().zip(mailboxes).map(|(role, mailbox)| mailbox.gauge.status(*group, name(*role)))
         });
-        roles.chain([entries.gateway.gauge.status(GroupId::NONE, "gateway")]).collect()
+        roles.chain([self.0.gateway.gauge.status(GroupId::NONE, "gateway")]).collect()
     }
 }
 

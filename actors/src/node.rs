@@ -4,9 +4,9 @@
 //! for the log. With several groups each one has its own thread, and the gateway has the main thread. The log always
 //! has its own, and so have TLS handshakes.
 //!
-//! To start, a node recovers its log, loads the snapshots at which the groups' logs begin, starts the log thread,
-//! creates the groups, fills the registry, starts the groups, and listens. It stops in reverse order. A panic on any
-//! thread ends the process, because a partly working node is worse than none, and the next start recovers.
+//! To start, a node recovers its log, loads the snapshots at which the groups' logs begin, starts the log thread, starts
+//! the groups that its cluster map gives it, and listens. It stops in reverse order. A panic on any thread ends the
+//! process, because a partly working node is worse than none, and the next start recovers.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -15,13 +15,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{AsyncContext, Context, Recipient};
+use actix::{Addr, AsyncContext, Context};
 use actix_rt::{Arbiter, System};
-use drachma_protocol::ids::{DirectoryId, GroupId, Slot};
-use drachma_protocol::ledger::Ledger;
+use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, Slot};
 use drachma_protocol::ledger::snapshot::file::SnapshotName;
+use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::message::client::MapDone;
 use drachma_protocol::message::operator::Founding;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::role::Input;
@@ -29,22 +28,26 @@ use drachma_protocol::wal::record::Recovered;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 use crate::clock::{Clock, duration};
 use crate::config::{NodeConfig, NodeLimits};
-use crate::counters::Counters;
 use crate::doors::Doors;
 use crate::factory::{self, RealRoles, RoleFactory};
 use crate::gateway::{About, Clients, Front, GatewayActor, TransferAllLeaders};
-use crate::group::{self, GroupPlan, StartedGroup};
+use crate::group::Environment;
+use crate::host::{self, Host};
+use crate::keeper::MapKeeper;
 use crate::mailbox::{GatewayMailbox, Gauge, Halt, MailboxRegistry};
-use crate::metrics::http::{self, Scrape};
+use crate::metrics::http;
 use crate::security::Security;
 use crate::security::reload::Reloader;
 use crate::shell::Log;
-use crate::storage::{self, LogEvent, StorageError};
+use crate::storage::{self, LogEvent, Opened, StorageError};
 use crate::tasks::Tasks;
-use crate::transport::{Faults, Identity, ServerState, listener};
+use crate::transport::{Bells, Faults, Identity, ServerState, admission, listener};
+use crate::view::{self, View};
+use crate::witness;
 
 /// Maximum time for transferring this node's leaderships when it stops.
 const LEAVE: Duration = Duration::from_secs(3);
@@ -61,6 +64,12 @@ pub enum NodeError {
     /// The identity file or `access.toml` is unusable.
     #[error(transparent)]
     Tls(#[from] drachma_tls::FileError),
+    /// The node no longer belongs to its cluster.
+    #[error(
+        "{0} was removed from its cluster, and its id is never used again. Delete its data directory; the machine can join \
+         under a new id"
+    )]
+    Removed(NodeId),
     /// Metrics cannot be served.
     #[error("cannot serve metrics on {address}: {error}")]
     Metrics {
@@ -83,7 +92,7 @@ pub enum NodeError {
 /// listens.
 ///
 /// # Errors
-/// If the node cannot start. A later disk error ends the process.
+/// If the node cannot start, or is removed from its cluster. A later disk error ends the process.
 pub fn run(config: &NodeConfig, ready: impl FnOnce(SocketAddr)) -> Result<(), NodeError> {
     let factory = Arc::new(RealRoles(config.clone()));
     run_with(config, factory, ready)
@@ -99,34 +108,42 @@ pub fn run_with(
     ready: impl FnOnce(SocketAddr),
 ) -> Result<(), NodeError> {
     abort_on_panic();
-    let limits = NodeLimits::default().within(raise_file_limit(), config.peer_connections());
+    // Opening the directory says what is wrong if there is no map.
+    let map = storage::cluster_map(&config.data, config.cluster, config.node).unwrap_or_default();
+    if map.node(config.node).is_some_and(|own| own.is_removed) {
+        return Err(NodeError::Removed(config.node));
+    }
+    let limits = NodeLimits::default().within(raise_file_limit(), view::peer_connections(&map, config.node));
     let disk = || {
-        let opened = storage::open(&config.data, config.cluster, config.node, config.storage)?;
-        if let Some(group) = opened.groups.keys().find(|group| !config.groups.iter().any(|(known, _)| known == *group))
-        {
+        let Opened { directory, map, groups, log } =
+            storage::open(&config.data, config.cluster, config.node, config.storage)?;
+        if let Some(group) = groups.keys().find(|group| map.group(**group).is_none()) {
             return Err(StorageError::UnknownGroup { path: config.data.clone(), group: *group });
         }
-        let ledgers = load(config, &opened.groups)?;
-        let log = opened.log;
+        let ledgers = load(config, &map, &groups)?;
         let start = Box::new(move |sink| Arc::new(log.start(sink)) as Arc<dyn Log>);
-        Ok(Disk { directory: opened.directory, groups: opened.groups, ledgers, start })
+        Ok(Disk { directory, map, groups, ledgers, start })
     };
     serve(config, limits, factory, disk, ready, asked_to_stop())
 }
 
 // Loads the snapshots at which the logs begin, of all groups concurrently, because the node serves nothing before the
-// last one is loaded. Omits damaged ones if other replicas have the state.
+// last one is loaded. Omits damaged ones if other replicas have the state. A witness has none.
 fn load(
     config: &NodeConfig,
+    map: &ClusterMap,
     groups: &BTreeMap<GroupId, Recovered>,
 ) -> Result<BTreeMap<GroupId, Box<Ledger>>, StorageError> {
     let begun = std::time::Instant::now();
-    let needed = groups.iter().filter(|(_, recovered)| recovered.start > Slot(0));
+    let leaving = host::leaving(map, config.node, groups);
+    let needed = groups.iter().filter(|(group, recovered)| {
+        recovered.start > Slot(0) && !recovered.incarnation.is_witness() && !leaving.contains(group)
+    });
+    let has_copy = |fact: &GroupFact| fact.nodes().any(|node| node != config.node && !fact.witnesses.contains(&node));
     let load = |group: GroupId, slot: Slot| {
-        let genesis = config.genesis.iter().find(|genesis| genesis.group == group);
-        let genesis = genesis.expect("every group has a genesis");
+        let genesis = &Genesis { group, ..config.genesis.clone() };
         let name = SnapshotName { cluster: config.cluster, group, slot };
-        let alone = config.groups.iter().any(|(known, nodes)| *known == group && nodes.len() == 1);
+        let alone = !map.group(group).is_some_and(has_copy);
         match storage::load(&config.data, name, factory::seed(), genesis) {
             Ok(ledger) => {
                 tracing::info!(%group, %slot, millis = begun.elapsed().as_millis() as u64, "snapshot loaded");
@@ -151,6 +168,7 @@ fn load(
 /// The contents of a data directory, as needed by the shell.
 pub(crate) struct Disk {
     pub(crate) directory: DirectoryId,
+    pub(crate) map: ClusterMap,
     /// The recovered state of each group.
     pub(crate) groups: BTreeMap<GroupId, Recovered>,
     /// The state at which a group's log begins, unless that is the initial one.
@@ -183,10 +201,11 @@ pub(crate) fn serve(
         let socket = listener::bind(&config.listen).map_err(cannot_listen)?;
         let metrics = bind_metrics(config)?;
         let disk = open()?;
-        let node = assemble(config, limits, factory, disk, clock, security, &mut arbiters).await;
+        let node = assemble(config, limits, factory, disk, clock, security).await;
         let listener = socket.listen(listener::BACKLOG).map_err(cannot_listen)?;
         let address = listener.local_addr().map_err(cannot_listen)?;
-        let doors = Doors { main: listener, server: node.server.clone(), metrics, scrape: node.scrape.clone() };
+        let doors =
+            Doors { main: listener, server: node.server.clone(), metrics, scrape: node.gateway.clone().recipient() };
         match reloader {
             Some(reloader) => arbiters.push(doors.open_tls(reloader).map_err(cannot_listen)?),
             None => doors.open_plain(),
@@ -194,11 +213,11 @@ pub(crate) fn serve(
         tracing::info!(node = %config.node, %address, groups = node.groups, "serves");
         ready(address);
         // In a separate task, because the main future is polled whenever anything happens.
-        let _ = actix_rt::spawn(stop).await;
+        let ended = actix_rt::spawn(until_end(config.node, node.server.identity.view.clone(), stop)).await;
         tracing::info!(node = %config.node, "stops");
         node.leave(patience(config)).await;
-        node.stop().await;
-        Ok(())
+        arbiters.extend(node.stop().await);
+        ended.unwrap_or(Ok(()))
     });
     for arbiter in arbiters {
         arbiter.stop();
@@ -208,14 +227,25 @@ pub(crate) fn serve(
     outcome
 }
 
+// Waits until the node is asked to stop, or learns that it was removed.
+async fn until_end(node: NodeId, mut view: View, stop: impl Future<Output = ()>) -> Result<(), NodeError> {
+    let removed = async {
+        while !view.is_removed(node) {
+            view.changed().await;
+        }
+    };
+    tokio::select! {
+        () = stop => Ok(()),
+        () = removed => Err(NodeError::Removed(node)),
+    }
+}
+
 struct Node {
     server: Rc<ServerState>,
+    // The number of groups at the start.
     groups: usize,
-    tasks: Tasks,
-    gateway: Recipient<Halt>,
-    leave: Recipient<TransferAllLeaders>,
-    scrape: Recipient<Scrape>,
-    roles: Vec<Recipient<Halt>>,
+    gateway: Addr<GatewayActor>,
+    host: JoinHandle<Vec<Arbiter>>,
     log: Arc<dyn Log>,
 }
 
@@ -223,137 +253,98 @@ async fn assemble(
     config: &NodeConfig,
     limits: NodeLimits,
     factory: Arc<dyn RoleFactory>,
-    mut disk: Disk,
+    disk: Disk,
     clock: Clock,
     security: Option<Arc<Security>>,
-    arbiters: &mut Vec<Arbiter>,
 ) -> Node {
-    let registry = MailboxRegistry::default();
-    let counters = Arc::new(Counters::default());
-    let faults = config.faults.then(allow_faults);
-    let identity = Identity {
-        cluster: config.cluster,
-        node: config.node,
-        directory: disk.directory,
-        nodes: config.nodes.iter().map(|(node, _)| *node).collect(),
-    };
-    let log = (disk.start)(sink(registry.clone()));
-    let tasks = Tasks::default();
-    let alone = disk.groups.len() == 1;
-    let mut started = BTreeMap::new();
-    for (group, recovered) in disk.groups {
-        let plan = GroupPlan {
-            group,
-            recovered,
-            ledger: disk.ledgers.remove(&group),
-            factory: factory.clone(),
-            identity: identity.clone(),
-            nodes: config.nodes.clone(),
-            link_bytes: limits.link_bytes,
-            seed: link_seed(disk.directory, group),
-            clock,
-            registry: registry.clone(),
-            log: log.clone(),
-            counters: counters.clone(),
-            faults: faults.clone(),
-            security: security.clone(),
-            tasks: tasks.clone(),
-        };
-        let parts = if alone { group::start(plan) } else { start_apart(plan, arbiters).await };
-        started.insert(group, parts);
-    }
-    wake(config, limits, Shared { registry, counters, identity, clock, log, faults, security, tasks }, started)
-}
-
-struct Shared {
-    registry: MailboxRegistry,
-    counters: Arc<Counters>,
-    identity: Identity,
-    clock: Clock,
-    log: Arc<dyn Log>,
-    faults: Option<Arc<Faults>>,
-    security: Option<Arc<Security>>,
-    tasks: Tasks,
-}
-
-// Connects the groups with each other and with the gateway, and starts them.
-fn wake(config: &NodeConfig, limits: NodeLimits, shared: Shared, started: BTreeMap<GroupId, StartedGroup>) -> Node {
-    let Shared { registry, counters, identity, clock, log, faults, security, tasks } = shared;
-    let (clients, gauge) = (Clients::default(), Arc::new(Gauge::default()));
-    let about = About {
-        node: config.node,
-        map: map_of(config),
-        founding: Founding { configuration: config.founding.clone() },
-        clock,
-        counters: counters.clone(),
-        faults: faults.clone(),
-        security: security.clone(),
-    };
-    let context = Context::<GatewayActor>::new();
+    let (context, gauge) = (Context::<GatewayActor>::new(), Arc::new(Gauge::default()));
     let gateway = context.address();
-    let actor =
-        GatewayActor::new(about, registry.clone(), clients.clone(), gauge.clone(), gateway.clone(), log.clone());
-    context.run(actor);
-    let groups = started.len();
-    let (mut mailboxes, mut roles, mut begins) = (BTreeMap::new(), Vec::new(), Vec::new());
-    let mut bells: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (group, parts) in started {
-        mailboxes.insert(group, parts.mailboxes);
-        roles.extend(parts.halts);
-        begins.push(parts.begin);
-        for (node, bell) in parts.bells {
-            bells.entry(node).or_default().push(bell);
-        }
+    let registry = MailboxRegistry::new(GatewayMailbox::new(gateway.clone(), gauge.clone()));
+    let (view, saved) = View::new(disk.map, &config.nodes);
+    let environment = Environment {
+        factory,
+        identity: Identity { cluster: config.cluster, node: config.node, directory: disk.directory, view },
+        link_bytes: limits.link_bytes,
+        bells: Bells::default(),
+        clock,
+        log: (disk.start)(sink(registry.clone())),
+        registry,
+        counters: Arc::default(),
+        faults: config.faults.then(allow_faults),
+        security,
+        tasks: Tasks::default(),
+    };
+    let Environment { identity, bells, registry, log, counters, faults, security, tasks, .. } = environment.clone();
+    let links = environment.links(GroupId::NONE);
+    let keeper = Rc::new(MapKeeper::new(config.node, saved, links.clone(), counters.clone()));
+    if let Some((_, address)) = config.nodes.iter().find(|(node, _)| *node == config.node) {
+        keeper.assert_address(address);
     }
-    registry.fill(mailboxes, GatewayMailbox::new(gateway.clone(), gauge.clone()));
-    let (halt, leave, scrape) = (gateway.clone().recipient(), gateway.clone().recipient(), gateway.clone().recipient());
-    let front = Front { registry, clients, gateway, gauge, bells, counters: counters.clone() };
-    let places = config.places_of_nodes();
-    let server = ServerState::new(identity, limits, places, counters, clock, Box::new(front), tasks.clone());
+    let (about, clients) = (about(config, &environment, keeper.clone()), Clients::default());
+    tasks.spawn(witness::watch(config.node, identity.view.clone(), log.clone(), about.witness.clone()));
+    context.run(GatewayActor::new(
+        about,
+        registry.clone(),
+        clients.clone(),
+        gauge.clone(),
+        gateway.clone(),
+        log.clone(),
+    ));
+    let mut host = Host::new(environment, gateway.clone(), links, keeper.clone());
+    host.begin(disk.groups, disk.ledgers).await;
+    // Only now may the map change: the snapshots were loaded for the one on disk.
+    tasks.spawn(keeper.clone().run(log.clone(), registry.gateway().clone(), factory::seed()));
+    let groups = registry.groups().len();
+    let front = Front { registry, clients, gateway: gateway.clone(), gauge, bells, keeper, counters: counters.clone() };
+    let server = ServerState::new(identity, limits, counters, clock, Box::new(front), tasks.clone());
     let server = Rc::new(ServerState { faults, security, ..server });
-    for begin in begins {
-        // The group's thread lives as long as this one.
-        let _ = begin.send(());
+    tasks.spawn(admission::dismiss_removed(server.clone()));
+    Node { server, groups, gateway, host: actix_rt::spawn(host.run()), log }
+}
+
+fn about(config: &NodeConfig, environment: &Environment, keeper: Rc<MapKeeper>) -> About {
+    let Environment { identity, clock, counters, faults, security, .. } = environment.clone();
+    let (configuration, settings) = (config.founding.clone(), config.settings.clone());
+    About {
+        node: config.node,
+        name: config.name.clone(),
+        shards: config.genesis.map.clone(),
+        view: identity.view,
+        keeper,
+        witness: Rc::default(),
+        founding: Founding { configuration, settings, access: String::new() },
+        clock,
+        counters,
+        faults,
+        security,
     }
-    Node { server, groups, tasks, gateway: halt, leave, scrape, roles, log }
 }
 
 impl Node {
     // Transfers this node's leaderships, so that clients need not wait for elections.
     async fn leave(&self, patience: Duration) {
         let (done, left) = oneshot::channel();
-        self.leave.do_send(TransferAllLeaders(done));
+        self.gateway.do_send(TransferAllLeaders(done));
         if tokio::time::timeout(patience, left).await.is_err() {
             tracing::warn!("not all leaderships were transferred before the shutdown");
         }
     }
 
-    // Stops gracefully. Safety does not depend on this; a crash is just as safe.
-    async fn stop(self) {
-        // Stop the gateway first, so that its waiting responses reach their clients. Errors mean that an actor has
-        // already stopped.
+    // Stops gracefully, and returns the threads of the groups. Safety does not depend on this; a crash is just as safe.
+    async fn stop(self) -> Vec<Arbiter> {
+        // Stop the gateway first, so that its waiting responses reach their clients. An error means that it has already
+        // stopped.
         let _ = self.gateway.send(Halt).await;
-        self.tasks.stopping.cancel();
-        for role in self.roles {
-            let _ = role.send(Halt).await;
-        }
-        self.tasks.running.close();
-        if tokio::time::timeout(FAREWELL, self.tasks.running.wait()).await.is_err() {
-            tracing::debug!(open = self.tasks.running.len(), "connections still open at the end of the shutdown");
+        let tasks = &self.server.tasks;
+        tasks.stopping.cancel();
+        let threads = self.host.await.unwrap_or_default();
+        tasks.running.close();
+        if tokio::time::timeout(FAREWELL, tasks.running.wait()).await.is_err() {
+            tracing::debug!(open = tasks.running.len(), "connections still open at the end of the shutdown");
         }
         self.log.close();
+        threads
     }
-}
-
-async fn start_apart(plan: GroupPlan, arbiters: &mut Vec<Arbiter>) -> StartedGroup {
-    let arbiter = Arbiter::new();
-    let (done, parts) = oneshot::channel();
-    arbiter.spawn_fn(move || {
-        // The receiver waits below.
-        let _ = done.send(group::start(plan));
-    });
-    arbiters.push(arbiter);
-    parts.await.expect("a new thread runs its first task, and a panic there ends the process")
 }
 
 // Tests simulate a full disk by limiting the size of files. Writing beyond the limit must return an error instead of
@@ -381,9 +372,8 @@ fn sink(registry: MailboxRegistry) -> Sink {
                 (group, Input::SnapshotRead { slot, offset, piece })
             }
         };
-        if let Some(mailbox) = registry.role(group, RoleKind::Replica) {
-            mailbox.deliver(vec![input], 0);
-        }
+        // The group may have stopped.
+        let _ = registry.deliver(group, RoleKind::Replica, vec![input]);
     })
 }
 
@@ -397,19 +387,6 @@ fn bind_metrics(config: &NodeConfig) -> Result<Option<TcpListener>, NodeError> {
 // Each of the two steps of a leadership transfer takes at most an election timeout.
 fn patience(config: &NodeConfig) -> Duration {
     (duration(config.timers.leader_timeout) * 2 + Duration::from_millis(100)).min(LEAVE)
-}
-
-fn map_of(config: &NodeConfig) -> MapDone {
-    let map = config.genesis.first().map(|genesis| genesis.map.clone());
-    let map = map.expect("a cluster has at least one group, and every group a genesis");
-    let groups = config.groups.iter().map(|(group, nodes)| GroupFact::founding(*group, nodes.clone(), Vec::new()));
-    let nodes = config.nodes.iter().map(|(node, address)| (*node, address.clone()));
-    MapDone::of(&ClusterMap::founding(nodes, groups), map, config.name.clone())
-}
-
-// Different for each node and group, so that their pauses differ; a directory's id is random.
-fn link_seed(directory: DirectoryId, group: GroupId) -> u64 {
-    (directory.0 as u64) ^ (directory.0 >> 64) as u64 ^ u64::from(group.0)
 }
 
 async fn asked_to_stop() {

@@ -20,15 +20,16 @@ use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::{Message, PaxosMessage};
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::role::{CLOCK_EVERY, Effect, Effects, Input, Role, Trace};
 use drachma_protocol::time::{Span, Time};
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wire::frame::LIMIT_PEER;
 
 use crate::clock::Clock;
 use crate::counters::Counters;
-use crate::mailbox::{MailboxRegistry, name};
-use crate::storage::{Full, LogHandle, SnapshotState};
+use crate::mailbox::{Learned, MailboxRegistry, name};
+use crate::storage::{Closed, Full, LogHandle, SnapshotState, Space};
 use crate::transport::Links;
 
 /// The part of the log's credit that entries from other nodes must leave free.
@@ -66,11 +67,46 @@ pub(crate) trait Log: Send + Sync {
     fn sync_times(&self) -> Vec<(u64, u64)> {
         Vec::new()
     }
+    /// Replaces the cluster map. Blocks; see [`LogHandle::save_map`].
+    fn save_map(&self, map: &ClusterMap) -> Result<(), Closed>;
+    /// Creates an empty replica. Blocks; see [`LogHandle::enter`].
+    fn enter(&self, group: GroupId, is_witness: bool) -> Result<Recovered, Closed>;
+    /// Deletes a replica. Blocks; see [`LogHandle::leave`].
+    fn leave(&self, group: GroupId) -> Result<(), Closed>;
+    /// Measures the disk space. Blocks.
+    fn space(&self) -> Option<Space> {
+        None
+    }
     /// Writes everything queued, then stops.
     fn close(&self);
 }
 
+/// Calls a blocking method of the log on a separate thread.
+pub(crate) async fn blocking<T: Send + 'static>(
+    log: &Arc<dyn Log>,
+    call: impl FnOnce(&dyn Log) -> Result<T, Closed> + Send + 'static,
+) -> Result<T, Closed> {
+    let log = log.clone();
+    tokio::task::spawn_blocking(move || call(&*log)).await.unwrap_or(Err(Closed))
+}
+
 impl Log for LogHandle {
+    fn save_map(&self, map: &ClusterMap) -> Result<(), Closed> {
+        LogHandle::save_map(self, map)
+    }
+
+    fn enter(&self, group: GroupId, is_witness: bool) -> Result<Recovered, Closed> {
+        LogHandle::enter(self, group, is_witness)
+    }
+
+    fn leave(&self, group: GroupId) -> Result<(), Closed> {
+        LogHandle::leave(self, group)
+    }
+
+    fn space(&self) -> Option<Space> {
+        LogHandle::space(self)
+    }
+
     fn append(&self, group: GroupId, token: PersistToken, records: Vec<Record>) -> Result<(), Full> {
         LogHandle::append(self, group, token, records)
     }
@@ -211,9 +247,8 @@ impl Shell {
         self.offer_backlog();
         self.wiring.links.flush();
         for (group, role, inputs) in self.local.drain(..) {
-            match self.wiring.registry.role(group, role) {
-                Some(mailbox) => mailbox.deliver(inputs, 0),
-                None => self.wiring.counters.peer_messages_misrouted.add(inputs.len() as u64),
+            if let Err(inputs) = self.wiring.registry.deliver(group, role, inputs) {
+                self.wiring.counters.peer_messages_misrouted.add(inputs.len() as u64);
             }
         }
         if !self.replies.is_empty() {
@@ -263,8 +298,8 @@ impl Shell {
             Effect::ReadSnapshot { slot, offset } => self.wiring.log.read_snapshot(self.me.group, slot, offset),
             Effect::RunTask(task) => self.wiring.log.run_task(self.me.group, task),
             Effect::Reply { to, response } => self.replies.push((to, response)),
-            Effect::Owners(owners) => self.wiring.registry.gateway().learn(owners),
-            Effect::Group(_) => {}
+            Effect::Owners(owners) => self.wiring.registry.gateway().learn(Learned::Owners(owners)),
+            Effect::Group(fact) => self.wiring.registry.gateway().learn(Learned::Group(fact)),
             Effect::Continue => self.again = true,
             Effect::Trace(trace) => self.tell(&trace),
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use drachma_framing::{FrameCodec, ReadError, read_blocking};
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::ids::{AccountId, ClusterId, DirectoryId, Epoch, GroupId, NodeId, Slot};
+use drachma_protocol::ids::{AccountId, ClusterId, DirectoryId, Epoch, GroupId, Incarnation, NodeId, Slot};
 use drachma_protocol::ledger::snapshot::Snapshot;
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::lsm::StorageTask;
@@ -20,6 +20,7 @@ use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{Call, ReadCall, Request, Response};
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::message::operator::{LogPage, NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
@@ -33,7 +34,7 @@ use crate::config::{Fsync, NodeConfig, NodeLimits, StorageConfig, Timers};
 use crate::factory::{RoleFactory, RoleInit};
 use crate::node::{Disk, Sink, serve};
 use crate::shell::Log;
-use crate::storage::Full;
+use crate::storage::{Closed, Full};
 
 /// A log that records its requests, and confirms them on command.
 pub(crate) struct TestLog {
@@ -84,6 +85,18 @@ impl Log for TestLog {
 
     fn credit(&self) -> usize {
         self.credit.load(Ordering::SeqCst)
+    }
+
+    fn save_map(&self, _: &ClusterMap) -> Result<(), Closed> {
+        Ok(())
+    }
+
+    fn enter(&self, _: GroupId, is_witness: bool) -> Result<Recovered, Closed> {
+        Ok(Recovered { incarnation: Incarnation::new(1, is_witness), ..Recovered::default() })
+    }
+
+    fn leave(&self, _: GroupId) -> Result<(), Closed> {
+        Ok(())
     }
 
     fn close(&self) {}
@@ -155,9 +168,15 @@ pub(crate) fn directory(node: u16) -> DirectoryId {
     DirectoryId(1000 + u128::from(node))
 }
 
-/// The configuration of node `id` among `nodes`, with one group of all of them.
-pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
+/// The map of a new cluster, in which each group has all nodes.
+pub(crate) fn map(nodes: &[(u16, String)], groups: &[u16]) -> ClusterMap {
     let ids: Vec<NodeId> = nodes.iter().map(|(node, _)| NodeId(*node)).collect();
+    let groups = groups.iter().map(|group| GroupFact::founding(GroupId(*group), ids.clone(), Vec::new()));
+    ClusterMap::founding(nodes.iter().map(|(node, address)| (NodeId(*node), address.clone())), groups)
+}
+
+/// The configuration of node `id` among `nodes`.
+pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
     let map = ShardMap::new(Layout::hash(1), vec![GroupId(1)]);
     let genesis = Genesis { group: GroupId(1), map, accounts: 0, initial_balance: 0, limits: Limits::default() };
     NodeConfig {
@@ -165,11 +184,11 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
         cluster: CLUSTER,
         name: "test".to_owned(),
         founding: String::new(),
+        settings: String::new(),
         data: std::path::PathBuf::new(),
         listen: nodes.iter().find(|(node, _)| *node == id).unwrap().1.clone(),
         nodes: nodes.iter().map(|(node, address)| (NodeId(*node), address.clone())).collect(),
-        groups: vec![(GroupId(1), ids)],
-        genesis: vec![genesis],
+        genesis,
         timers: Timers {
             heartbeat: Span::from_millis(50),
             leader_timeout: Span::from_millis(200),
@@ -192,17 +211,38 @@ pub(crate) struct TestNode {
 }
 
 impl TestNode {
-    /// Starts `config` with `groups` groups and the roles of `factory`.
+    /// Starts `config` with the roles of `factory`, in one group of all its nodes.
     pub(crate) fn start(config: NodeConfig, limits: NodeLimits, factory: Arc<dyn RoleFactory>) -> TestNode {
+        TestNode::start_in(&[1], config, limits, factory)
+    }
+
+    /// The same in these groups.
+    pub(crate) fn start_in(
+        groups: &[u16],
+        config: NodeConfig,
+        limits: NodeLimits,
+        factory: Arc<dyn RoleFactory>,
+    ) -> TestNode {
+        let nodes: Vec<_> = config.nodes.iter().map(|(node, address)| (node.0, address.clone())).collect();
+        TestNode::start_with(map(&nodes, groups), config, limits, factory)
+    }
+
+    /// The same with this map.
+    pub(crate) fn start_with(
+        map: ClusterMap,
+        config: NodeConfig,
+        limits: NodeLimits,
+        factory: Arc<dyn RoleFactory>,
+    ) -> TestNode {
         let (stop, stopped) = oneshot::channel::<()>();
         let (tell, told) = mpsc::channel();
         let thread = std::thread::spawn(move || {
-            let groups: BTreeMap<GroupId, Recovered> =
-                config.groups.iter().map(|(group, _)| (*group, Recovered::default())).collect();
+            let hosted = map.open_groups().filter(|fact| fact.voters.contains(&config.node));
+            let groups = hosted.map(|fact| (fact.group, Recovered::default())).collect();
             let directory = directory(config.node.0);
             let open = || {
                 let start = Box::new(|_: Sink| TestLog::new() as Arc<dyn Log>);
-                Ok(Disk { directory, groups, ledgers: BTreeMap::new(), start })
+                Ok(Disk { directory, map, groups, ledgers: BTreeMap::new(), start })
             };
             let stop = async {
                 let _ = stopped.await;

@@ -46,6 +46,7 @@ impl FrameSink for Sink {
             Kind::Response => is_a::<Response>(frame.body)?,
             Kind::Paxos => is_a::<PaxosMessage>(frame.body)?,
             Kind::Txn => is_a::<TxnMessage>(frame.body)?,
+            Kind::Cluster => is_a::<drachma_protocol::placement::cluster::ClusterMap>(frame.body)?,
         }
         self.frames.push((frame.kind, frame.version, frame.correlation, frame.body.to_vec()));
         Ok(())

@@ -1,9 +1,10 @@
-//! `drachma config check`.
+//! `drachma config check` and `drachma config export`.
 
 use clap::Subcommand;
 use drachma_protocol::placement::layout::Layout;
 
-use super::{data_dir, settings};
+use super::join::Survey;
+use super::{Context, data_dir, settings};
 use crate::cli::Globals;
 use crate::exit::{Exit, Outcome};
 use crate::local::data;
@@ -14,6 +15,20 @@ use crate::output::{self, Cell};
 pub enum ConfigCommand {
     /// Check the configuration, and explain its effect
     Check,
+    /// Print a configuration with the nodes and groups that the running cluster has now
+    Export,
+}
+
+/// Prints the configuration of a running cluster.
+///
+/// # Errors
+/// Exit status 3 if no node responds.
+pub async fn export(context: &Context) -> Outcome {
+    super::rights::require_operator(context).await?;
+    let survey = Survey::take(&context.client, context.timeout).await?;
+    let settings = survey.settings(context.verified.then(|| context.settings.clone()), &context.client)?;
+    output::line(settings.export().trim_end())?;
+    Ok(Exit::Done)
 }
 
 /// Checks the configuration and prints a summary.

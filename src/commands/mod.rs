@@ -12,6 +12,7 @@ pub mod db;
 mod estimate;
 pub mod group;
 pub mod in_doubt;
+mod join;
 pub mod keys;
 pub mod leader;
 pub mod level;

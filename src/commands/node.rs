@@ -1,44 +1,47 @@
 //! `drachma node`: runs one node in the foreground.
 
 use std::io::IsTerminal;
-use std::time::Duration;
+use std::path::Path;
 
 use clap::Args;
 use drachma_actors::node::{self, NodeError};
-use drachma_client::{ClientError, Identity};
-use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use drachma_actors::storage::{self, StorageError};
+use drachma_protocol::ids::NodeId;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use tracing_subscriber::EnvFilter;
 
-use super::{block_on, connect, data_dir, settings};
+use super::join::{Applicant, missing};
+use super::{block_on, data_dir, settings};
 use crate::cli::Globals;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::local::{data, tls};
+use crate::local::data;
 use crate::output;
-use crate::settings::{LogSettings, Settings};
+use crate::settings::{LogSettings, Settings, address};
 
 /// `drachma node`.
-#[derive(Args, Clone, Copy, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct NodeArgs {
-    /// The node's name in the configuration, such as n1
+    /// The node's id, such as n1
     #[arg(long)]
     pub id: NodeId,
-    /// Only format its data directory; do this once per node when you create a cluster
+    /// Only format its data directory; do this once per node when you create a cluster, or after replacing its disk
     #[arg(long)]
     pub format: bool,
+    /// Join the running cluster of these nodes, comma-separated, unless it has joined before [default: those in its identity file or configuration]
+    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, value_delimiter = ',', value_parser = address)]
+    pub join: Option<Vec<String>>,
+    /// The address at which nodes and clients reach it [default: that of the configuration, else the last one]
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    pub address: Option<String>,
     /// Process id of the parent; the node ends with it
     #[arg(long, hide = true, value_name = "PROCESS")]
     pub die_with_parent: Option<u32>,
 }
 
-/// How long a node that is formatted looks for the others.
-const OTHERS: Duration = Duration::from_secs(1);
-
 /// Runs a node until it is asked to stop (SIGTERM, Ctrl-C), or formats its directory.
 ///
 /// # Errors
-/// Exit status 2 if it cannot start.
+/// Exit status 2 if it cannot start or is removed from its cluster, 3 if the cluster that it joins does not respond.
 pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
     if cfg!(feature = "planted") {
         return Err(Failure::usage(
@@ -50,21 +53,23 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
     }
     let settings = settings(globals)?;
     let root = data_dir(globals, &settings);
-    let missing =
-        |settings: &Settings| Failure::usage(format!("there is no node {} in {}", args.id, settings.origin()));
-    if settings.node_address(args.id).is_none() {
-        return Err(missing(&settings));
-    }
+    let (seeds, address) = (args.join.as_deref(), args.address.as_deref());
+    let applicant = Applicant { node: args.id, settings, root: &root, seeds, address, globals };
     if args.format {
-        let own = tls::directory(&settings, &root).identity(args.id);
-        let identity = tls::identity(&settings, globals.identity.as_deref(), own);
-        let settings = block_on(joined_by_others(settings, args.id, identity))?;
-        data::format(&settings, &root, args.id)?;
+        block_on(applicant.format())?;
         return Ok(Exit::Done);
     }
-    let settings = data::joined(&settings, &root, args.id)?;
+    if seeds.is_some() {
+        block_on(applicant.join())?;
+    }
+    let settings = settings_of(args.id, applicant.settings, &root, address)?;
     let directory = data::directory(&root, args.id);
-    let Some(config) = settings.node_config(args.id, directory) else { return Err(missing(&settings)) };
+    let Some(config) = settings.node_config(args.id, directory.clone()) else {
+        return Err(match settings.cluster_map().node(args.id) {
+            Some(_) => Failure::usage(NodeError::Removed(args.id)),
+            None => Failure::usage(StorageError::NotJoined { path: directory, node: args.id }),
+        });
+    };
     start_logging(settings.log())?;
     for warning in settings.warnings() {
         tracing::warn!("{}: {warning}", settings.origin());
@@ -79,33 +84,22 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// The settings for the cluster that the other nodes already form: then this node's disk was replaced, or it is a late
-/// one. If none responds, the cluster is new.
-async fn joined_by_others(settings: Settings, node: NodeId, identity: Identity) -> Result<Settings, Failure> {
-    let others = settings.nodes().iter().filter(|other| other.id != node);
-    let endpoints: Vec<String> = others.map(|other| other.address.clone()).collect();
-    let client = match connect(&settings, endpoints, identity, Some(OTHERS)).await {
-        Ok(client) => client,
-        Err(ClientError::Unreachable(_)) => return Ok(settings),
-        Err(error) => return Err(Failure::usage(error)),
-    };
-    let asked = client.map().nodes.iter().map(|other| (other.node, GroupId::NONE, founding())).collect();
-    let answers = client.operators(asked, OTHERS).await;
-    let Some(founding) = answers.into_iter().find_map(|answer| match answer {
-        Ok(OperatorAnswer::Founding(founding)) => Some(founding.configuration),
-        _ => None,
-    }) else {
-        return Err(Failure::unavailable("no node of the cluster says how it was founded; try again"));
-    };
-    let joined = settings.joined(client.cluster(), &founding, "the running cluster")?;
-    if joined.node_address(node).is_none() {
-        return Err(Failure::usage(format!("{node} is not a node of the running cluster")));
+/// The settings of a node that has a data directory.
+fn settings_of(node: NodeId, mut settings: Settings, root: &Path, address: Option<&str>) -> Result<Settings, Failure> {
+    let directory = data::directory(root, node);
+    let adopted = storage::settings_file(&directory);
+    if settings.is_sample() && adopted.exists() {
+        settings = Settings::load(Some(&adopted))?.without_addresses();
+    } else if settings.node_address(node).is_none() && data::is_empty(&directory)? {
+        return Err(missing(node, settings.origin()));
     }
-    Ok(joined)
-}
-
-fn founding() -> OperatorCall {
-    OperatorCall::Founding(NoArguments {})
+    let settings = data::joined(&settings, root, node)?;
+    // An address from the map is checked like one in the configuration.
+    let unlisted = settings.node_address(node).filter(|_| settings.listed_address(node).is_none());
+    match address.or(unlisted).map(str::to_owned) {
+        Some(address) => Ok(settings.with_address(node, address)?),
+        None => Ok(settings),
+    }
 }
 
 fn failure(error: &NodeError) -> Failure {

@@ -8,7 +8,7 @@ use drachma_protocol::ids::NodeId;
 use super::{block_on, data_dir, settings};
 use crate::cli::Globals;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::local::{LocalCluster, LocalError};
+use crate::local::{LocalCluster, LocalError, data};
 use crate::output::{self, Cell};
 use crate::target;
 
@@ -28,9 +28,15 @@ const HEADERS: [&str; 2] = ["node", "state"];
 
 fn attach(args: &TargetArgs, globals: &Globals) -> Result<(LocalCluster, Vec<NodeId>), Failure> {
     let settings = settings(globals)?;
-    let nodes = target::nodes(&args.target, &settings).map_err(Failure::usage)?;
     let data = data_dir(globals, &settings);
-    Ok((LocalCluster::attach(settings, data)?.with_identity(globals.identity.clone()), nodes))
+    // With the nodes that have joined. If that fails, attaching says why.
+    let present = data::joined_by_intact(&settings, &data).unwrap_or_else(|_| settings.clone());
+    let mut nodes = target::nodes(&args.target, &present).map_err(Failure::usage)?;
+    let cluster = LocalCluster::attach(settings, data)?.with_identity(globals.identity.clone());
+    if args.target == "all" {
+        nodes = cluster.local_nodes();
+    }
+    Ok((cluster, nodes))
 }
 
 /// Shuts nodes down gracefully, which transfers their leaderships, and waits for the end of their processes. Nodes that

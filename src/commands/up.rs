@@ -18,7 +18,7 @@ use crate::output::{self, Cell, Format};
 use crate::settings::Settings;
 
 /// `drachma up`.
-#[derive(Args, Clone, Copy, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct UpArgs {
     /// Return when the nodes are ready, and leave them running
     #[arg(long)]
@@ -29,6 +29,9 @@ pub struct UpArgs {
     /// Delete without asking; required without a terminal
     #[arg(long, requires = "fresh")]
     pub yes: bool,
+    /// Add these new nodes to the running cluster, such as `n10 n11 n12`, and leave them running
+    #[arg(long, value_name = "NODE", num_args = 1.., value_delimiter = ',', conflicts_with = "fresh")]
+    pub join: Vec<NodeId>,
 }
 
 /// The longest time for the nodes to recover their logs and for the groups to elect leaders.
@@ -41,6 +44,9 @@ const READY: Duration = Duration::from_secs(60);
 pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
     let settings = settings(globals)?;
     let data = data_dir(globals, &settings);
+    if !args.join.is_empty() {
+        return join(LocalCluster::attach(settings, data)?, &args.join, globals);
+    }
     if !data.exists() {
         // Checked first, so that a failed start leaves no files behind.
         ports_are_free(&settings)?;
@@ -48,7 +54,7 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
     let mut cluster =
         LocalCluster::create(settings, data, LocalOptions::detached())?.with_identity(globals.identity.clone());
     ports_are_free(cluster.settings())?;
-    let old = prepare(&mut cluster, args)?;
+    let old = prepare(&mut cluster, &args)?;
     block_on(async {
         let mut stop = StopSignals::new()?;
         let began = Instant::now();
@@ -75,6 +81,16 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
         cluster.stop_all()?;
         Ok(Exit::Interrupted)
     })
+}
+
+/// Starts further nodes on this machine, which join the running cluster.
+fn join(mut cluster: LocalCluster, nodes: &[NodeId], globals: &Globals) -> Outcome {
+    block_on(async { Ok(cluster.add_nodes(nodes, globals.timeout.unwrap_or(READY)).await?) })?;
+    let row = |node: &NodeId| {
+        vec![Cell::text(node), Cell::maybe(cluster.settings().node_address(*node)), Cell::text("joined")]
+    };
+    output::print(globals.output, &["node", "address", "state"], &nodes.iter().map(row).collect::<Vec<_>>())?;
+    Ok(Exit::Done)
 }
 
 /// Usually nodes cannot start because another cluster, started in a different directory, uses the same ports.
@@ -118,7 +134,7 @@ fn started_in(globals: &Globals) -> Result<PathBuf, Failure> {
 }
 
 /// Ensures that every directory is formatted, and reports what was found.
-fn prepare(cluster: &mut LocalCluster, args: UpArgs) -> Result<OldData, Failure> {
+fn prepare(cluster: &mut LocalCluster, args: &UpArgs) -> Result<OldData, Failure> {
     let found = data::inspect(cluster.settings(), cluster.data())?;
     if found.filled.is_empty() {
         cluster.format_all()?;
@@ -136,7 +152,8 @@ fn prepare(cluster: &mut LocalCluster, args: UpArgs) -> Result<OldData, Failure>
         output::remark(format!("warning: {}: {warning}", cluster.settings().origin()));
     }
     // New nodes in the configuration do not belong to the cluster, so they have not lost anything.
-    let found = data::inspect(cluster.settings(), cluster.data())?;
+    let mut found = data::inspect(cluster.settings(), cluster.data())?;
+    found.empty.retain(|node| data::is_local(cluster.settings(), cluster.data(), *node));
     if !found.empty.is_empty() {
         return Err(partly(cluster.data(), &found));
     }
@@ -176,10 +193,9 @@ fn partly(root: &Path, found: &data::Inventory) -> Failure {
 async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> Result<(), Failure> {
     let end = Instant::now() + patience;
     let left = || end.saturating_duration_since(Instant::now());
-    let nodes: Vec<NodeId> = cluster.settings().nodes().iter().map(|node| node.id).collect();
     let groups: Vec<GroupId> = cluster.settings().groups().iter().map(|group| group.id).collect();
     cluster.start_all()?;
-    for node in nodes {
+    for node in cluster.local_nodes() {
         cluster.wait_ready(node, left()).await?;
     }
     // A refused identity would otherwise look like a group without a leader.

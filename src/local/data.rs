@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use drachma_actors::storage::{self, Identity, private};
 use drachma_protocol::ids::NodeId;
+use drachma_protocol::placement::cluster::ClusterMap;
 
 use super::LocalError;
 use crate::settings::Settings;
@@ -22,7 +23,7 @@ pub fn directory(data: &Path, node: NodeId) -> PathBuf {
     data.join(node.to_string())
 }
 
-/// Inspects every node's directory.
+/// Inspects the directory of every node of the settings, and those of other nodes that have joined.
 ///
 /// # Errors
 /// If one cannot be read.
@@ -32,7 +33,31 @@ pub fn inspect(settings: &Settings, data: &Path) -> Result<Inventory, LocalError
         let empty = is_empty(&directory(data, node.id))?;
         if empty { &mut inventory.empty } else { &mut inventory.filled }.push(node.id);
     }
+    let is_other =
+        |node: &NodeId| settings.node_address(*node).is_none() && directory(data, *node).join("identity").exists();
+    inventory.filled.extend(named(data, "").into_iter().filter(is_other));
     Ok(inventory)
+}
+
+/// The nodes that have an entry in `data`, whose name is their id and `suffix`; in order.
+pub(super) fn named(data: &Path, suffix: &str) -> Vec<NodeId> {
+    let entries = std::fs::read_dir(data).into_iter().flatten().flatten();
+    let mut nodes: Vec<NodeId> =
+        entries.filter_map(|it| it.file_name().to_str()?.strip_suffix(suffix)?.parse().ok()).collect();
+    nodes.sort_unstable();
+    nodes
+}
+
+/// Whether a node belongs on this machine: it is configured and has replicas, or has a directory here with which it is a
+/// node of the cluster.
+pub fn is_local(settings: &Settings, data: &Path, node: NodeId) -> bool {
+    let directory = directory(data, node);
+    match read(&directory) {
+        Ok(Some((_, map))) => map.node(node).is_some(),
+        Ok(None) => settings.listed_address(node).is_some() && !settings.groups_of(node).is_empty(),
+        // Starting it says what is wrong.
+        Err(_) => true,
+    }
 }
 
 /// Whether a directory is missing or empty.
@@ -47,11 +72,31 @@ pub fn is_empty(directory: &Path) -> Result<bool, LocalError> {
     }
 }
 
-/// Formats the directory of one node, which must be missing or empty.
+/// Formats the directory of one node, which must be missing or empty. It gets the newest map that the settings and the other
+/// directories of the cluster have.
 ///
 /// # Errors
 /// If it is not empty, or a file operation fails.
 pub fn format(settings: &Settings, data: &Path, node: NodeId) -> Result<(), LocalError> {
+    format_with(settings, &newest_map(settings, data), data, node)
+}
+
+/// The map of the settings, merged with those of the cluster's intact directories.
+pub(super) fn newest_map(settings: &Settings, data: &Path) -> ClusterMap {
+    let (mut map, cluster) = (settings.cluster_map().clone(), settings.cluster_id());
+    for node in named(data, "") {
+        if let Ok(other) = storage::cluster_map(&directory(data, node), cluster, node) {
+            map.merge(&other);
+        }
+    }
+    map
+}
+
+/// As [`format()`], with this map.
+///
+/// # Errors
+/// As [`format()`].
+pub fn format_with(settings: &Settings, map: &ClusterMap, data: &Path, node: NodeId) -> Result<(), LocalError> {
     let directory = directory(data, node);
     if !is_empty(&directory)? {
         let advice = "an existing data directory is never formatted again; delete it if you are sure";
@@ -59,7 +104,7 @@ pub fn format(settings: &Settings, data: &Path, node: NodeId) -> Result<(), Loca
     }
     private::make_directory(data).map_err(|error| LocalError::io(format!("cannot use {}", data.display()), error))?;
     let identity = Identity { cluster: settings.cluster_id(), node, founding: settings.founding() };
-    let formatted = storage::format(&directory, &identity, &settings.groups_of(node));
+    let formatted = storage::format(&directory, &identity, map);
     formatted.map(drop).map_err(|error| LocalError::Data(error.to_string()))
 }
 
@@ -104,12 +149,12 @@ pub fn joined(settings: &Settings, data: &Path, node: NodeId) -> Result<Settings
         return Err(LocalError::Data(format!(
             "{} is missing or empty. For a new cluster, run `drachma up`, or `drachma node --id {node} --format` for \
              this node alone. If this node was part of a running cluster, its disk is lost: run `drachma member \
-             replace-disk {node}`",
+             replace-disk {node}`. To add it to a running cluster, use --join",
             directory.display()
         )));
     }
     // Starting the node says what is wrong with a directory without an identity.
-    read(&directory)?.map_or_else(|| Ok(settings.clone()), |identity| join(settings, &directory, &identity))
+    read(&directory)?.map_or_else(|| Ok(settings.clone()), |found| join(settings, &directory, found))
 }
 
 /// The settings for the cluster to which the directories of the nodes belong; unchanged if none is formatted.
@@ -131,22 +176,30 @@ pub fn joined_by_intact(settings: &Settings, data: &Path) -> Result<Settings, Lo
     joined_by(settings, directories.filter_map(|directory| Some((read(&directory).ok()?, directory))).collect())
 }
 
-fn joined_by(settings: &Settings, found: Vec<(Option<Identity>, PathBuf)>) -> Result<Settings, LocalError> {
-    let mut found = found.into_iter().filter_map(|(identity, directory)| Some((identity?, directory)));
-    let Some((first, place)) = found.next() else { return Ok(settings.clone()) };
-    if let Some((_, other)) = found.find(|(identity, _)| identity.cluster != first.cluster) {
-        let (one, two) = (place.display(), other.display());
-        return Err(LocalError::Data(format!("{one} and {two} belong to different clusters")));
+/// What a formatted directory says about its cluster.
+type Found = (Identity, ClusterMap);
+
+fn joined_by(settings: &Settings, found: Vec<(Option<Found>, PathBuf)>) -> Result<Settings, LocalError> {
+    let mut found = found.into_iter().filter_map(|(found, directory)| Some((found?, directory)));
+    let Some(((first, mut map), place)) = found.next() else { return Ok(settings.clone()) };
+    for ((identity, newer), other) in found {
+        if identity.cluster != first.cluster {
+            let (one, two) = (place.display(), other.display());
+            return Err(LocalError::Data(format!("{one} and {two} belong to different clusters")));
+        }
+        map.merge(&newer);
     }
-    join(settings, &place, &first)
+    join(settings, &place, (first, map))
 }
 
-fn read(directory: &Path) -> Result<Option<Identity>, LocalError> {
-    storage::identity(directory).map_err(|error| LocalError::Data(error.to_string()))
+fn read(directory: &Path) -> Result<Option<Found>, LocalError> {
+    let with_map = |it: Identity| storage::cluster_map(directory, it.cluster, it.node).map(|map| (it, map));
+    let found = storage::identity(directory).and_then(|identity| identity.map(with_map).transpose());
+    found.map_err(|error| LocalError::Data(error.to_string()))
 }
 
-fn join(settings: &Settings, directory: &Path, identity: &Identity) -> Result<Settings, LocalError> {
-    let joined = settings.clone().joined(identity.cluster, &identity.founding, &directory.display().to_string());
+fn join(settings: &Settings, directory: &Path, (identity, map): Found) -> Result<Settings, LocalError> {
+    let joined = settings.clone().joined(identity.cluster, &identity.founding, map, &directory.display().to_string());
     joined.map_err(|error| LocalError::Data(error.to_string()))
 }
 
@@ -222,7 +275,8 @@ mod tests {
         let numbered = Settings::sample().with_id(ClusterId(8));
         assert!(refused(&numbered).contains("belongs to cluster 00000000000000000000000000000007"));
         let lacking = Settings::parse(&SAMPLE.replace("\"n9\"", "\"n10\""), "a.toml").unwrap();
-        assert!(refused(&lacking).contains("n9 is a node of this cluster"), "{}", refused(&lacking));
+        let lacking = joined(&lacking, &data, NodeId(1)).unwrap();
+        assert_eq!((lacking.nodes(), lacking.warnings().len()), (settings.nodes(), 1), "the map has the address");
 
         format(&numbered, &data, NodeId(2)).unwrap();
         let mixed = joined_by_all(&Settings::sample(), &data).unwrap_err().to_string();

@@ -5,6 +5,7 @@
 //! find them. A process id is trusted only while the process has the arguments of that node.
 
 pub mod data;
+mod join;
 pub mod ports;
 mod process;
 pub mod scratch;
@@ -103,7 +104,7 @@ pub struct LocalCluster {
     client: Option<Client>,
     // The identity file of that client, unless it is the owner's.
     identity: Option<PathBuf>,
-    _ports: Option<Ports>,
+    ports: Vec<Ports>,
 }
 
 impl LocalCluster {
@@ -134,7 +135,7 @@ impl LocalCluster {
             let addresses = ids.zip(&ports.ports).map(|(id, port)| (id, format!("127.0.0.1:{port}"))).collect();
             // A throwaway cluster must not use the keys of a real one.
             cluster.settings = cluster.settings.clone().with_ports(addresses).with_tls_dir(None);
-            cluster._ports = Some(ports);
+            cluster.ports.push(ports);
         }
         Ok(cluster)
     }
@@ -214,7 +215,7 @@ impl LocalCluster {
             log_starts: BTreeMap::new(),
             client: None,
             identity: None,
-            _ports: None,
+            ports: Vec::new(),
         };
         cluster.refresh();
         Ok(cluster)
@@ -222,13 +223,13 @@ impl LocalCluster {
 
     /// Checks for nodes that other commands have started or stopped since.
     fn refresh(&mut self) {
-        for node in self.settings.nodes() {
-            let Some(pid) = state::load_pid(&self.data, node.id) else { continue };
-            if self.processes.get(&node.id).is_some_and(|process| process.pid() == pid) {
+        for node in data::named(&self.data, ".pid") {
+            let Some(pid) = state::load_pid(&self.data, node) else { continue };
+            if self.processes.get(&node).is_some_and(|process| process.pid() == pid) {
                 continue;
             }
-            if let Some(process) = Process::find(node.id, &self.data, pid) {
-                self.processes.insert(node.id, process);
+            if let Some(process) = Process::find(node, &self.data, pid) {
+                self.processes.insert(node, process);
             }
         }
     }
@@ -259,8 +260,11 @@ impl LocalCluster {
         // A new id, so that clients and nodes of an earlier cluster in these directories are refused.
         let id =
             crate::id::random().map_err(|error| LocalError::io("cannot draw the cluster's id".to_owned(), error))?;
-        self.settings = self.settings.clone().with_id(ClusterId(id));
+        self.settings = self.settings.clone().founded_again(ClusterId(id));
         (self.noted, self.client) = (false, None);
+        for node in data::inspect(&self.settings, &self.data)?.filled {
+            data::wipe(&self.data, node)?;
+        }
         for node in self.settings.nodes() {
             data::wipe(&self.data, node.id)?;
             data::format(&self.settings, &self.data, node.id)?;
@@ -286,13 +290,23 @@ impl LocalCluster {
         if self.settings.node_address(node).is_none() {
             return Err(LocalError::State(format!("there is no node {node} in {}", self.settings.origin())));
         }
+        self.start_with(node, &[])
+    }
+
+    fn start_with(&mut self, node: NodeId, more: &[String]) -> Result<(), LocalError> {
         if self.is_running(node) {
             return Ok(());
         }
         self.note()?;
         let said = std::fs::metadata(process::log_file(&self.data, node)).map_or(0, |metadata| metadata.len());
-        let start =
-            Start { executable: &self.executable, node, config: &self.config, data: &self.data, owned: self.owned };
+        let start = Start {
+            executable: &self.executable,
+            node,
+            config: &self.config,
+            data: &self.data,
+            owned: self.owned,
+            more,
+        };
         let process = Process::start(&start)?;
         if !self.owned {
             state::save_pid(&self.data, node, process.pid())?;
@@ -302,13 +316,13 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Starts every node that is not running, and returns at once.
+    /// Starts every [local node](LocalCluster::local_nodes) that is not running, and returns at once.
     ///
     /// # Errors
     /// See [`LocalCluster::start`].
     pub fn start_all(&mut self) -> Result<(), LocalError> {
-        let nodes: Vec<NodeId> = self.settings.nodes().iter().map(|node| node.id).collect();
-        nodes.into_iter().try_for_each(|node| self.start(node))
+        self.reload();
+        self.local_nodes().into_iter().try_for_each(|node| self.start(node))
     }
 
     /// Waits until a started node reports that it serves requests.

@@ -41,6 +41,8 @@ pub(super) struct Start<'a> {
     pub(super) config: &'a Path,
     pub(super) data: &'a Path,
     pub(super) owned: bool,
+    /// Further arguments.
+    pub(super) more: &'a [String],
 }
 
 /// The file with a node's standard error.
@@ -55,7 +57,7 @@ impl Process {
         let log = private::options().create(true).append(true).open(&path);
         let log = log.map_err(|error| LocalError::io(format!("cannot write {}", path.display()), error))?;
         let mut command = Command::new(start.executable);
-        command.args(arguments(start.node, start.data)).arg("--config").arg(start.config);
+        command.args(arguments(start.node, start.data)).arg("--config").arg(start.config).args(start.more);
         if start.owned {
             command.arg("--die-with-parent").arg(std::process::id().to_string());
         }

@@ -53,10 +53,14 @@ impl LocalCluster {
 
     /// Creates the certificates that the cluster lacks.
     pub(super) fn complete_tls(&self) -> Result<(), LocalError> {
+        self.complete_tls_of(&self.local_nodes())
+    }
+
+    /// Creates the certificates that these nodes lack, if the cluster uses TLS.
+    pub(super) fn complete_tls_of(&self, nodes: &[NodeId]) -> Result<(), LocalError> {
         if self.settings.tls_mode() == TlsMode::Off {
             return Ok(());
         }
-        let nodes: Vec<NodeId> = self.settings.nodes().iter().map(|node| node.id).collect();
-        self.tls().complete(&nodes).map(drop).map_err(|error| LocalError::Data(error.to_string()))
+        self.tls().complete(nodes).map(drop).map_err(|error| LocalError::Data(error.to_string()))
     }
 }

@@ -55,6 +55,7 @@ impl LocalCluster {
     pub async fn wait_caught_up(&mut self, node: NodeId, timeout: Duration) -> bool {
         let end = Instant::now() + timeout;
         let mut all = true;
+        self.reload();
         for group in self.settings().groups_of(node) {
             all &= self.group_caught_up(node, group, end).await;
         }
@@ -73,6 +74,7 @@ impl LocalCluster {
             let status = self.replica_status(node, group).await;
             match (target, status) {
                 (_, Some(status)) if status.foreign => return false,
+                (Some(target), Some(status)) if status.witness && status.length >= target => return true,
                 (Some(target), Some(status)) if status.applied >= target => return true,
                 _ if Instant::now() >= end => return false,
                 _ => tokio::time::sleep(PAUSE).await,

@@ -10,6 +10,7 @@ use drachma_actors::config::{Fsync, StorageConfig, Timers};
 use drachma_protocol::ids::{GroupId, IdError, NodeId};
 use drachma_protocol::ledger::Limits;
 use drachma_protocol::message::command::Capacity;
+use drachma_protocol::placement::cluster::{ADDRESS_LIMIT, ClusterMap, GroupFact};
 use drachma_protocol::time::Span;
 use toml::Spanned;
 use tracing_subscriber::EnvFilter;
@@ -94,7 +95,9 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
     let clocks = clocks(source, &raw.chaos)?;
     let listen = listen_host(source, &raw.cluster)?;
     let nodes = nodes(source, &raw, listen.as_deref())?;
-    let groups = groups(source, &raw, &nodes, &mut warnings)?;
+    let facts = groups(source, &raw, &nodes, &mut warnings)?;
+    let groups: Vec<Group> = facts.iter().map(|fact| Group { id: fact.group, nodes: fact.voters.clone() }).collect();
+    let founded = ClusterMap::founding(nodes.iter().map(|node| (node.id, node.address.clone())), facts);
     let accounts = accounts(source, &raw.data_set)?;
     let map = placement::map(source, &raw.placement, &groups, accounts)?;
     let initial_balance = initial_balance(source, &raw.data_set, accounts)?;
@@ -104,6 +107,9 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         id: raw.cluster.id.as_ref().map(|id| source.id(id)).transpose()?,
         data_dir: raw.cluster.data_dir.as_ref().map_or("data", |dir| dir.get_ref()).into(),
         listen,
+        listed: nodes.clone(),
+        present: founded.clone(),
+        founded,
         nodes,
         groups,
         map,
@@ -190,13 +196,18 @@ fn nodes(source: &Source<'_>, raw: &Raw, listen: Option<&str>) -> Result<Vec<Nod
 }
 
 fn checked_address(source: &Source<'_>, address: &Spanned<String>) -> Result<String, SettingsError> {
-    let text = address.get_ref();
+    self::address(address.get_ref()).map_err(|message| source.error(address.span(), message))
+}
+
+/// Checks the address of a node.
+///
+/// # Errors
+/// What was expected.
+pub fn address(text: &str) -> Result<String, String> {
     match text.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0) => Ok(text.clone()),
-        _ => {
-            let message = format!("expected host:port with a port from 1 to 65535, got `{text}`");
-            Err(source.error(address.span(), message))
-        }
+        _ if text.len() > ADDRESS_LIMIT => Err(format!("an address must have at most {ADDRESS_LIMIT} bytes")),
+        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0) => Ok(text.to_owned()),
+        _ => Err(format!("expected host:port with a port from 1 to 65535, got `{text}`")),
     }
 }
 
@@ -223,7 +234,7 @@ fn groups(
     raw: &Raw,
     nodes: &[Node],
     warnings: &mut Vec<String>,
-) -> Result<Vec<Group>, SettingsError> {
+) -> Result<Vec<GroupFact>, SettingsError> {
     if raw.group.is_empty() {
         return Err(source.whole("at least one [[group]] is needed"));
     }
@@ -236,7 +247,7 @@ fn groups(
             return Err(source.error(group.id.span(), message));
         }
         let members = members(source, id, group, nodes)?;
-        for (node, written) in members.iter().zip(group.nodes.get_ref()) {
+        for (node, written) in members.iter().zip(group.nodes.get_ref().iter().chain(&group.witness)) {
             let count = hosted.entry(*node).or_default();
             *count += 1;
             if *count > GROUPS_PER_NODE_LIMIT {
@@ -248,7 +259,8 @@ fn groups(
             let (have, less) = (members.len(), members.len() - 1);
             warnings.push(format!("{id} has {have} replicas: it survives no more failures than with {less}"));
         }
-        if groups.insert(id, Group { id, nodes: members }).is_some() {
+        let witnesses = members[group.nodes.get_ref().len()..].to_vec();
+        if groups.insert(id, GroupFact::founding(id, members, witnesses)).is_some() {
             return Err(source.error(group.id.span(), format!("{id} is defined twice")));
         }
     }
@@ -257,14 +269,19 @@ fn groups(
     Ok(groups.into_values().collect())
 }
 
+/// The nodes of a group, and last its witness.
 fn members(source: &Source<'_>, id: GroupId, group: &raw::Group, nodes: &[Node]) -> Result<Vec<NodeId>, SettingsError> {
     let written = group.nodes.get_ref();
     if written.is_empty() || written.len() > REPLICAS_LIMIT {
         let message = format!("{id} must have 1 to {REPLICAS_LIMIT} nodes, got {}", written.len());
         return Err(source.error(group.nodes.span(), message));
     }
+    if let Some(witness) = group.witness.as_ref().filter(|_| !(2..REPLICAS_LIMIT).contains(&written.len())) {
+        let message = format!("{id} has a witness, so it must have 2 to {} other nodes", REPLICAS_LIMIT - 1);
+        return Err(source.error(witness.span(), message));
+    }
     let mut members: Vec<NodeId> = Vec::new();
-    for name in written {
+    for name in written.iter().chain(&group.witness) {
         let node: NodeId = source.id(name)?;
         if !nodes.iter().any(|known| known.id == node) {
             let message = format!("{id} lists {node}, but there is no [[node]] with that id ({})", known(nodes));

@@ -2,10 +2,11 @@
 //!
 //! The text is parsed as written (`raw`), then checked as a whole (`check`, `placement`). A part of it, the shape, is
 //! decided when the cluster is founded. Each data directory has a copy of that, which then replaces the file's
-//! ([`Settings::joined`]).
+//! ([`Settings::joined`]). Nodes and groups change later, and the cluster map has them (`present`).
 
 mod check;
 pub(crate) mod placement;
+mod present;
 mod raw;
 pub mod shape;
 #[cfg(test)]
@@ -20,12 +21,15 @@ use drachma_actors::config::{NodeConfig, StorageConfig, Timers};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::message::command::Capacity;
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::map::ShardMap;
 
 use crate::text_file::{self, TextError};
 
 /// The built-in sample: three groups of three replicas on nine local nodes, where any account can be created.
 pub const SAMPLE: &str = include_str!("../../cluster.toml");
+
+const SAMPLE_ORIGIN: &str = "the built-in sample";
 
 /// The cluster that scenario files are written for: the sample, but with accounts 1 to 9000 by range.
 const BY_RANGE: &str = include_str!("../../samples/cluster-3x3.toml");
@@ -34,7 +38,7 @@ const BY_RANGE: &str = include_str!("../../samples/cluster-3x3.toml");
 pub const NODES_LIMIT: usize = 1000;
 /// Maximum number of groups with a replica on the same node.
 pub const GROUPS_PER_NODE_LIMIT: usize = 64;
-pub use check::Source;
+pub use check::{Source, address};
 pub use drachma_protocol::model::REPLICAS_LIMIT;
 pub use tls::TlsMode;
 
@@ -85,7 +89,7 @@ pub struct Node {
 pub struct Group {
     /// Its id.
     pub id: GroupId,
-    /// The nodes of its initial members, in order.
+    /// The nodes of its voters, including witnesses, in order.
     pub nodes: Vec<NodeId>,
 }
 
@@ -106,6 +110,12 @@ pub struct Settings {
     id: Option<ClusterId>,
     data_dir: PathBuf,
     listen: Option<String>,
+    // The nodes whose address is configured. It takes precedence over the one in the cluster map.
+    listed: Vec<Node>,
+    // The cluster map at the founding, and the newest known one.
+    founded: ClusterMap,
+    present: ClusterMap,
+    // Derived from `present` and `listed`.
     nodes: Vec<Node>,
     groups: Vec<Group>,
     map: ShardMap,
@@ -159,7 +169,12 @@ impl Settings {
 
     /// The built-in sample.
     pub fn sample() -> Settings {
-        Settings::parse(SAMPLE, "the built-in sample").expect("the sample is tested")
+        Settings::parse(SAMPLE, SAMPLE_ORIGIN).expect("the sample is tested")
+    }
+
+    /// Whether this is the built-in sample, because there is no configuration.
+    pub fn is_sample(&self) -> bool {
+        self.origin == SAMPLE_ORIGIN
     }
 
     /// The cluster that scenario files are written for: like the sample, but accounts 1 to 3000 are in g1, 3001 to 6000
@@ -198,7 +213,7 @@ impl Settings {
         self.groups.iter().find(|group| group.id == id)
     }
 
-    /// The groups with a replica on a node.
+    /// The groups in which a node votes.
     pub fn groups_of(&self, node: NodeId) -> Vec<GroupId> {
         self.groups.iter().filter(|group| group.nodes.contains(&node)).map(|group| group.id).collect()
     }
@@ -275,49 +290,6 @@ impl Settings {
         Settings { id: Some(id), ..self }
     }
 
-    /// The settings for a cluster that exists: what never changes as in its `founding`, which was found at `place`, and
-    /// the rest as configured. The only warning is about a difference.
-    ///
-    /// # Errors
-    /// If this is the configuration of another cluster, or lacks the address of a node.
-    pub fn joined(self, id: ClusterId, founding: &str, place: &str) -> Result<Settings, SettingsError> {
-        let wrong = |message: String| Err(SettingsError { origin: self.origin.clone(), at: None, message });
-        // It has addresses but no [tls], which `parse` would refuse.
-        let founded = check::settings(&Source { text: founding, origin: place })?;
-        if founded.name != self.name {
-            return wrong(format!(
-                "this is the configuration of cluster `{}`, but {place} belongs to cluster `{}`",
-                self.name, founded.name
-            ));
-        }
-        if let Some(own) = self.id.filter(|own| *own != id) {
-            return wrong(format!("this is the configuration of cluster {own}, but {place} belongs to cluster {id}"));
-        }
-        let mut nodes = founded.nodes.clone();
-        for node in &mut nodes {
-            match self.node_address(node.id) {
-                Some(address) => address.clone_into(&mut node.address),
-                None => return wrong(format!("{} is a node of this cluster: add it, with its address", node.id)),
-            }
-        }
-        let difference = shape::difference(&founded.shape(), &self.shape());
-        let warning = format!(
-            "only addresses, [tls], [timers], [storage], [log], [metrics], [chaos] and some [limits] can change after \
-             the cluster was created. {place} has other settings, which stay in force (- in force, + ignored):\n{difference}"
-        );
-        Ok(Settings {
-            id: Some(id),
-            nodes,
-            groups: founded.groups,
-            map: founded.map,
-            limits: founded.limits,
-            accounts: founded.accounts,
-            initial_balance: founded.initial_balance,
-            warnings: if difference.is_empty() { Vec::new() } else { vec![warning] },
-            ..self
-        })
-    }
-
     /// The initial state of a group.
     pub fn genesis(&self, group: GroupId) -> Genesis {
         Genesis {
@@ -337,12 +309,12 @@ impl Settings {
             cluster: self.cluster_id(),
             name: self.name.clone(),
             founding: self.founding(),
+            settings: self.to_toml(),
             tls: self.tls_config(&data),
             data,
             listen: self.listen_address(own),
-            nodes: self.nodes.iter().map(|node| (node.id, node.address.clone())).collect(),
-            groups: self.groups.iter().map(|group| (group.id, group.nodes.clone())).collect(),
-            genesis: self.groups.iter().map(|group| self.genesis(group.id)).collect(),
+            nodes: self.listed.iter().chain([own]).map(|node| (node.id, node.address.clone())).collect(),
+            genesis: self.genesis(GroupId::NONE),
             timers: self.timers,
             storage: self.storage,
             capacity: self.capacity,
@@ -377,14 +349,14 @@ impl Settings {
     pub fn with_ports(mut self, addresses: Vec<(NodeId, String)>) -> Settings {
         (self.listen, self.metrics) = (None, None);
         for (id, address) in addresses {
-            if let Some(node) = self.nodes.iter_mut().find(|node| node.id == id) {
-                node.address = address;
-            }
+            let facts = self.founded.nodes.iter_mut().chain(&mut self.present.nodes).filter(|fact| fact.node == id);
+            let listed = self.listed.iter_mut().filter(|node| node.id == id).map(|node| &mut node.address);
+            facts.map(|fact| &mut fact.address).chain(listed).for_each(|old| old.clone_from(&address));
         }
-        self
+        self.derived()
     }
 
-    /// A complete `cluster.toml` of the effective settings.
+    /// A complete `cluster.toml` of the effective settings, with the groups as they were founded.
     pub fn to_toml(&self) -> String {
         shape::to_toml(self)
     }

@@ -71,6 +71,7 @@ pub(super) struct Node {
 pub(super) struct Group {
     pub(super) id: Spanned<String>,
     pub(super) nodes: Spanned<Vec<Spanned<String>>>,
+    pub(super) witness: Value<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]

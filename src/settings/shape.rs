@@ -1,6 +1,6 @@
 //! Canonical texts of a configuration: of the part that never changes after the founding, and of all of it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use drachma_actors::config::Fsync;
@@ -13,10 +13,12 @@ use super::{Settings, units};
 /// nodes are formatted one by one has its hash as id, so these must use the same version.
 pub(super) fn shape(settings: &Settings) -> String {
     let mut lines = vec![format!("cluster {}", settings.name)];
-    lines.extend(settings.nodes.iter().map(|node| format!("node {}", node.id)));
-    for group in &settings.groups {
-        let members: Vec<String> = group.nodes.iter().map(ToString::to_string).collect();
-        lines.push(format!("group {} of {}", group.id, members.join(" ")));
+    lines.extend(settings.founded.nodes.iter().map(|fact| format!("node {}", fact.node)));
+    for fact in &settings.founded.groups {
+        let name =
+            |node| if fact.witnesses.contains(node) { format!("and the witness {node}") } else { node.to_string() };
+        let members: Vec<String> = fact.voters.iter().map(name).collect();
+        lines.push(format!("group {} of {}", fact.group, members.join(" ")));
     }
     match &settings.map.layout {
         Layout::Hash(HashLayout { shards, locality_bits }) => {
@@ -80,13 +82,14 @@ fn write_founding(out: &mut String, settings: &Settings, whole: bool) -> std::fm
             writeln!(out, "listen = {}", quote(listen))?;
         }
     }
-    // Addresses may change, but every node needs one.
-    for node in &settings.nodes {
-        writeln!(out, "\n[[node]]\nid = \"{}\"\naddress = {}", node.id, quote(&node.address))?;
-    }
-    for group in &settings.groups {
-        let members: Vec<String> = group.nodes.iter().map(|node| format!("\"{node}\"")).collect();
-        writeln!(out, "\n[[group]]\nid = \"{}\"\nnodes = [{}]", group.id, members.join(", "))?;
+    write_nodes(out, settings, whole)?;
+    for fact in &settings.founded.groups {
+        let full = fact.voters.iter().filter(|node| !fact.witnesses.contains(node));
+        let members: Vec<String> = full.map(|node| format!("\"{node}\"")).collect();
+        writeln!(out, "\n[[group]]\nid = \"{}\"\nnodes = [{}]", fact.group, members.join(", "))?;
+        if let Some(witness) = fact.witnesses.first() {
+            writeln!(out, "witness = \"{witness}\"")?;
+        }
     }
     write_placement(out, settings)?;
     let (accounts, balance) = (settings.accounts, settings.initial_balance);
@@ -100,6 +103,22 @@ fn write_founding(out: &mut String, settings: &Settings, whole: bool) -> std::fm
         writeln!(out, "accounts = {}\nkey_bytes = {}", capacity.accounts, capacity.key_bytes)?;
     }
     Ok(())
+}
+
+/// Writes the first nodes, and if `whole` also the others that the configuration lists. Addresses may change, but every node
+/// needs one.
+fn write_nodes(out: &mut String, settings: &Settings, whole: bool) -> std::fmt::Result {
+    let is_taken = |address: &String| settings.listed.iter().any(|node| node.address == *address);
+    // A configured node may have the address of a first one that is gone, and addresses must differ.
+    let first = settings.founded.nodes.iter().map(|fact| match is_taken(&fact.address) {
+        true => (fact.node, format!("localhost:{}", fact.node.0)),
+        false => (fact.node, fact.address.clone()),
+    });
+    let listed = settings.listed.iter().filter(|node| whole || settings.founded.node(node.id).is_some());
+    let nodes: BTreeMap<_, _> = first.chain(listed.map(|node| (node.id, node.address.clone()))).collect();
+    nodes
+        .iter()
+        .try_for_each(|(node, address)| writeln!(out, "\n[[node]]\nid = \"{node}\"\naddress = {}", quote(address)))
 }
 
 fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {

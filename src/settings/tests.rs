@@ -234,7 +234,12 @@ fn plain_connections_beyond_loopback_must_be_asked_for() {
         assert!(small(wide).unwrap_err().message.contains("without TLS"));
         let secure = small(&format!("{wide}[tls]\n")).unwrap();
         assert_eq!((secure.tls_mode().word(), secure.warnings().len()), ("required", 0));
-        assert!(secure.clone().joined(secure.cluster_id(), &secure.founding(), "data/n1").is_ok());
+        assert!(
+            secure
+                .clone()
+                .joined(secure.cluster_id(), &secure.founding(), secure.cluster_map().clone(), "data/n1")
+                .is_ok()
+        );
     }
     for wrong in ["mode = \"on\"", "domain = \"*.a\"", "domain = \"10.0.0.1\"", "domain = \"\"", "key = 1"] {
         assert!(small(&format!("[tls]\n{wrong}\n")).unwrap_err().at.is_some(), "{wrong}");
@@ -353,4 +358,45 @@ fn spans_of_timers_are_microseconds() {
     let settings = small("[timers]\nheartbeat = \"1500us\"\n").unwrap();
     assert_eq!(settings.timers().heartbeat, Span(1500));
     assert_eq!(settings.timers().deadline, super::units::span(Duration::from_secs(2)));
+}
+
+#[test]
+fn a_group_of_two_may_have_a_witness() {
+    let group = |text: &str| Settings::parse(&SMALL.replace("nodes = [\"n1\", \"n2\", \"n3\"]", text), "test.toml");
+    let settings = group("nodes = [\"n1\", \"n3\"]\nwitness = \"n2\"").unwrap();
+    let fact = &settings.cluster_map().groups[0];
+    assert_eq!((&fact.founders[..], &fact.witnesses[..]), (&[1, 3, 2].map(NodeId)[..], &[NodeId(2)][..]));
+    assert!(settings.warnings().is_empty() && settings.shape().contains("group g1 of n1 n3 and the witness n2"));
+    assert_eq!(Settings::parse(&settings.to_toml(), "again").unwrap().cluster_map(), settings.cluster_map());
+    for (text, error) in [
+        ("nodes = [\"n1\"]\nwitness = \"n2\"", "must have 2 to 6 other nodes"),
+        ("nodes = [\"n1\", \"n2\"]\nwitness = \"n2\"", "lists n2 twice"),
+        ("nodes = [\"n1\", \"n2\"]\nwitness = \"n4\"", "no [[node]] with that id"),
+    ] {
+        assert!(group(text).unwrap_err().message.contains(error), "{text}");
+    }
+}
+
+#[test]
+fn the_map_supplies_nodes_and_groups_and_an_export_describes_them() {
+    use drachma_protocol::ids::{DirectoryId, ReplicaId};
+    use drachma_protocol::placement::cluster::ClusterOrder;
+    let first = small("").unwrap();
+    let mut map = first.cluster_map().clone();
+    (map.groups[0].version, map.groups[0].voters) = (ReplicaId(9), [1, 2, 10].map(NodeId).into());
+    map.order(ClusterOrder::RemoveNode(NodeId(3)));
+    map.order(ClusterOrder::Join((NodeId(10), "127.0.0.1:7103".to_owned(), DirectoryId(1))));
+    let join =
+        |settings: Settings| settings.joined(first.cluster_id(), &first.founding(), map.clone(), "data").unwrap();
+    let joined = join(first.clone());
+    assert_eq!((joined.node_address(NodeId(3)), joined.node_address(NodeId(10))), (None, Some("127.0.0.1:7103")));
+    assert_eq!((joined.groups_of(NodeId(10)), joined.founding()), (vec![GroupId(1)], first.founding()));
+    assert_eq!(joined.warnings(), [""; 0]);
+
+    let exported = join(Settings::parse(&joined.export(), "exported").unwrap());
+    assert_eq!((exported.nodes(), exported.shape()), (joined.nodes(), first.shape()));
+    assert_eq!(exported.warnings(), [""; 0]);
+    assert!(Settings::adopted(&exported.to_toml(), "a node").unwrap().listed_address(NodeId(1)).is_none());
+    let exposed = joined.with_address(NodeId(10), "10.0.0.1:7000".to_owned()).unwrap_err();
+    assert!(exposed.message.contains("without TLS"), "{exposed}");
 }

@@ -4,16 +4,19 @@
 //! status as the command line does. So metrics cost nothing between two scrapes.
 
 pub(crate) mod http;
+mod members;
 mod moves;
 mod ready;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::{
     ActorStatus, ClocksStatus, InDoubtPage, LeaderPhase, LeaderStatus, MoveStatus, ReplicaStatus, ShardStatus,
 };
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::time::Span;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
@@ -21,7 +24,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use crate::performance::KindTotals;
-use crate::storage::SnapshotState;
+use crate::storage::{SnapshotState, Space};
 
 pub(crate) use ready::judge as readiness;
 
@@ -75,6 +78,9 @@ pub(crate) struct Snapshot {
     pub(crate) actors: Vec<ActorStatus>,
     pub(crate) requests: Vec<KindTotals>,
     pub(crate) groups: BTreeMap<GroupId, GroupView>,
+    pub(crate) map: Arc<ClusterMap>,
+    /// The disk space, if the node has a witness.
+    pub(crate) witness: Option<Space>,
 }
 
 impl Snapshot {
@@ -182,6 +188,9 @@ impl Collector for Snapshot {
         self.leaders(&mut writer)?;
         self.replicas(&mut writer)?;
         self.in_doubt(&mut writer)?;
+        self.cluster(&mut writer)?;
+        self.members(&mut writer)?;
+        self.witness(&mut writer)?;
         moves::shards(&self.groups, &mut writer)?;
         moves::moves(&self.groups, &mut writer)
     }
@@ -344,12 +353,12 @@ impl Snapshot {
             ("chosen_entries", "Entries known to be chosen on this node", |it| it.chosen.0 as f64),
             ("applied_entries", "Entries applied on this node", |it| it.applied.0 as f64),
             ("apply_lag_entries", "Entries chosen and not yet applied on this node", |it| {
-                it.chosen.0.saturating_sub(it.applied.0) as f64
+                if it.witness { 0.0 } else { it.chosen.0.saturating_sub(it.applied.0) as f64 }
             }),
             (
                 "not_voting",
-                "1 if this replica does not vote: its log tail may be lost, or its data directory is not admitted",
-                |it| flag(it.maybe_truncated || it.foreign),
+                "1 if this replica does not vote: its log tail may be lost, or it is not admitted yet",
+                |it| flag(it.maybe_truncated || (it.foreign && !it.read_only)),
             ),
         ];
         ROWS.into_iter().try_for_each(|(name, help, value)| {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{GroupId, Slot};
+use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::message::operator::LeaderPhase;
+use drachma_protocol::placement::cluster::ClusterMap;
 
 use super::GroupView;
 
@@ -11,13 +12,16 @@ use super::GroupView;
 /// transit.
 const LAG: u64 = 1_000;
 
-/// Whether all `groups` are ready.
+/// Whether all replicas that `map` gives the node are ready. So is a node without any: it serves the map, and must not hold
+/// up a rolling restart.
 ///
 /// # Errors
 /// The reasons, one per line.
-pub(crate) fn judge(groups: impl Iterator<Item = GroupId>, views: &BTreeMap<GroupId, GroupView>) -> Result<(), String> {
+pub(crate) fn judge(node: NodeId, map: &ClusterMap, views: &BTreeMap<GroupId, GroupView>) -> Result<(), String> {
     let unknown = GroupView::default();
-    let reasons = groups.filter_map(|group| Some((group, reason(views.get(&group).unwrap_or(&unknown))?)));
+    // A group does not need a removed member, and one that is learning does not keep the node from serving other groups.
+    let groups = map.open_groups().filter(|fact| fact.voters.contains(&node) || fact.read_only.contains(&node));
+    let reasons = groups.filter_map(|fact| Some((fact.group, reason(views.get(&fact.group).unwrap_or(&unknown))?)));
     let reasons: String = reasons.map(|(group, reason)| format!("not ready: {group} {reason}\n")).collect();
     if reasons.is_empty() { Ok(()) } else { Err(reasons) }
 }
@@ -27,7 +31,7 @@ fn reason(view: &GroupView) -> Option<String> {
     let (Some(leader), Some(replica)) = (&view.leader, &view.replica) else {
         return Some("does not respond".to_owned());
     };
-    if replica.foreign {
+    if replica.foreign && !replica.read_only {
         return Some("has not admitted this data directory; see `drachma member replace-disk`".to_owned());
     }
     if replica.maybe_truncated {
@@ -36,7 +40,8 @@ fn reason(view: &GroupView) -> Option<String> {
     match (leader.phase, leader.leader, replica.announced) {
         (LeaderPhase::Serving, ..) => None,
         (LeaderPhase::Following, Some(_), Some(Slot(announced))) => {
-            let behind = announced.saturating_sub(replica.applied.0);
+            let reached = if replica.witness { replica.length } else { replica.applied };
+            let behind = announced.saturating_sub(reached.0);
             (behind > LAG).then(|| format!("is {behind} entries behind its leader"))
         }
         _ => Some("has no leader".to_owned()),
@@ -45,7 +50,7 @@ fn reason(view: &GroupView) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::ids::{Ballot, NodeId, ReplicaId};
+    use drachma_protocol::ids::{Ballot, ReplicaId};
     use drachma_protocol::message::command::Capacity;
     use drachma_protocol::message::operator::{LeaderStatus, ReplicaStatus};
 
@@ -86,11 +91,25 @@ mod tests {
         (leader, replica)
     }
 
+    fn map() -> ClusterMap {
+        crate::testing::map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1])
+    }
+
+    #[test]
+    fn witnesses_read_only_members_learners_and_nodes_without_groups_are_ready() {
+        assert_eq!(judged(|_, replica| (replica.witness, replica.applied) = (true, Slot(0))), Ok(()));
+        assert!(judged(|_, replica| (replica.witness, replica.length) = (true, Slot(0))).is_err());
+        assert_eq!(judged(|_, replica| (replica.foreign, replica.read_only) = (true, true)), Ok(()));
+        let mut map = map();
+        map.groups[0].joining.push(NodeId(3));
+        assert_eq!([3, 4].map(|node| judge(NodeId(node), &map, &BTreeMap::new())), [Ok(()), Ok(())]);
+    }
+
     fn judged(change: impl Fn(&mut LeaderStatus, &mut ReplicaStatus)) -> Result<(), String> {
         let (mut leader, mut replica) = follower();
         change(&mut leader, &mut replica);
         let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
-        judge([GroupId(1)].into_iter(), &BTreeMap::from([(GroupId(1), view)]))
+        judge(NodeId(1), &map(), &BTreeMap::from([(GroupId(1), view)]))
     }
 
     #[test]
@@ -120,6 +139,6 @@ mod tests {
             judged(|_, replica| replica.foreign = true).is_err()
                 && judged(|_, replica| replica.maybe_truncated = true).is_err()
         );
-        assert_eq!(judge([GroupId(1)].into_iter(), &BTreeMap::new()), unready("does not respond"));
+        assert_eq!(judge(NodeId(1), &map(), &BTreeMap::new()), unready("does not respond"));
     }
 }

@@ -1,6 +1,5 @@
 //! Tests turns and timers of a running actor.
 
-use std::collections::BTreeMap;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -12,11 +11,13 @@ use drachma_protocol::wal::record::Recovered;
 
 use crate::clock::Clock;
 use crate::counters::Counters;
-use crate::group::{self, GroupPlan};
-use crate::mailbox::{GatewayMailbox, Mailbox, MailboxRegistry, Owners, Replies};
+use crate::factory::RoleInit;
+use crate::group::{self, Environment};
+use crate::mailbox::{GatewayMailbox, Learned, Mailbox, MailboxRegistry, Replies};
 use crate::tasks::Tasks;
 use crate::testing::{Builds, CLUSTER, TestLog, acts, at};
-use crate::transport::Identity;
+use crate::transport::{Bells, Identity};
+use crate::view::View;
 
 use super::*;
 
@@ -33,9 +34,9 @@ impl Handler<Replies> for Nobody {
     fn handle(&mut self, _: Replies, _: &mut Context<Self>) {}
 }
 
-impl Handler<Owners> for Nobody {
+impl Handler<Learned> for Nobody {
     type Result = ();
-    fn handle(&mut self, _: Owners, _: &mut Context<Self>) {}
+    fn handle(&mut self, _: Learned, _: &mut Context<Self>) {}
 }
 
 // Starts a group whose replica behaves as `act` defines.
@@ -43,28 +44,25 @@ fn begin<A>(act: A) -> (Mailbox, Vec<Recipient<Halt>>)
 where
     A: FnMut(Time, Input, &mut Effects, &mut Option<Time>) + Clone + Send + Sync + 'static,
 {
-    let registry = MailboxRegistry::default();
+    let registry = MailboxRegistry::new(GatewayMailbox::new(Nobody.start(), Arc::new(Gauge::default())));
     let (node, directory) = (NodeId(1), DirectoryId(1));
-    let started = group::start(GroupPlan {
+    let environment = Environment {
         security: None,
-        group: GROUP,
-        recovered: Recovered::default(),
-        ledger: None,
         factory: Arc::new(Builds(move |_| at(RoleKind::Replica, acts(act.clone())))),
-        identity: Identity { cluster: CLUSTER, node, directory, nodes: [node].into() },
-        nodes: Vec::new(),
+        identity: Identity { cluster: CLUSTER, node, directory, view: View::new(Default::default(), &[]).0 },
         link_bytes: 0,
-        seed: 1,
+        bells: Bells::default(),
         clock: Clock::start(),
         registry: registry.clone(),
         log: TestLog::new(),
         counters: Arc::new(Counters::default()),
         faults: None,
         tasks: Tasks::default(),
-    });
-    let gateway = GatewayMailbox::new(Nobody.start(), Arc::new(Gauge::default()));
+    };
+    let init = RoleInit { group: GROUP, map: Arc::default(), recovered: Recovered::default(), ledger: None };
+    let started = group::start(&environment, init, None);
     let replica = started.mailboxes[0].clone();
-    registry.fill(BTreeMap::from([(GROUP, started.mailboxes)]), gateway);
+    registry.insert(GROUP, started.mailboxes);
     started.begin.send(()).unwrap();
     (replica, started.halts)
 }

@@ -57,8 +57,12 @@ impl Audit {
 
     /// Logs an admitted request if it changes the cluster. These lines are never omitted, so none can be hidden in a flood.
     pub(crate) fn admitted(by: &Grant, Request { group, call }: &Request) {
-        use OperatorCall::{Faults, LeaderTransfer, ReplaceDisk};
-        if let Call::Operator(call @ (LeaderTransfer(_) | ReplaceDisk(_) | Faults(_))) = call {
+        use OperatorCall::{ChangeCluster, ChangeMembers, Close, Faults, LeaderTransfer, Move, ReplaceDisk};
+        if let Call::Operator(
+            call @ (LeaderTransfer(_) | ReplaceDisk(_) | Faults(_) | Move(_) | ChangeMembers(_) | ChangeCluster(_)
+            | Close(_)),
+        ) = call
+        {
             let user = by.user().map(UserName::as_str);
             tracing::info!(target: "audit", user, %group, ?call, "admitted a call that changes the cluster");
         }

@@ -6,6 +6,7 @@ pub(crate) mod reload;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::operator::Counter;
 use drachma_tls::{Access, Credentials, Principal, Proof};
 use tokio::sync::watch;
@@ -19,6 +20,8 @@ use crate::config::TlsConfig;
 pub(crate) struct Trust {
     credentials: Arc<Credentials>,
     access: Arc<Access>,
+    // The text from which `access` was parsed.
+    access_text: Arc<str>,
 }
 
 /// The TLS state of a node. A node without TLS has none.
@@ -47,6 +50,16 @@ impl Security {
             return Err("the certificate's CA is no longer trusted".to_owned());
         }
         trust.access.identify(proof)
+    }
+
+    /// The node to which a certificate belongs; `None` for that of a user, or one without access.
+    pub(crate) fn node_of(&self, proof: &Proof) -> Option<NodeId> {
+        if let Ok(Principal::Node(node)) = self.identify(proof) { Some(node) } else { None }
+    }
+
+    /// The text of the `access.toml` in force.
+    pub(crate) fn access_text(&self) -> String {
+        self.trust.borrow().access_text.to_string()
     }
 
     /// Signals each later change of the files.

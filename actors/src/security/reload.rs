@@ -96,7 +96,7 @@ impl Reloader {
         let domain = directory.domain().clone();
         let parse: Parser<Access> = Box::new(move |text, path| Access::parse(text, path, &domain));
         let (access, users) = Watched::load(directory.access(), Protection::Trusted, parse)?;
-        let trust = watch::Sender::new(Trust { credentials, access: users });
+        let trust = watch::Sender::new(Trust { credentials, access: users, access_text: access.text.as_str().into() });
         let security = Arc::new(Security {
             allows_plain: config.allows_plain,
             audit: Audit::default(),
@@ -115,7 +115,9 @@ impl Reloader {
             sleep(INTERVAL).await;
             self.security.audit.tick();
             if let Some(access) = self.access.poll(&counters).await {
-                self.security.trust.send_modify(|trust| trust.access = access);
+                self.security.trust.send_modify(|trust| {
+                    (trust.access, trust.access_text) = (access, self.access.text.as_str().into())
+                });
                 counters.tls_reloads.bump();
             }
             if let Some(credentials) = self.identity.poll(&counters).await {

@@ -1,6 +1,5 @@
 //! Tests how a shell carries out effects, and which inputs it drops.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 
@@ -16,7 +15,7 @@ use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::role::Effect;
 use drachma_protocol::wire::codec::Nothing;
 
-use crate::mailbox::{GatewayMailbox, Gauge, Inbound, Mailbox, Owners, Replies};
+use crate::mailbox::{GatewayMailbox, Gauge, Inbound, Mailbox, Replies};
 use crate::testing::{TestLog, acts, sized};
 
 use super::*;
@@ -50,9 +49,9 @@ impl Handler<Replies> for Probe {
     }
 }
 
-impl Handler<Owners> for Probe {
+impl Handler<Learned> for Probe {
     type Result = ();
-    fn handle(&mut self, _: Owners, _: &mut Context<Self>) {}
+    fn handle(&mut self, _: Learned, _: &mut Context<Self>) {}
 }
 
 const GROUP: GroupId = GroupId(1);
@@ -67,10 +66,10 @@ fn surround(role: RoleKind, pure: Box<dyn Role>, log: &Arc<TestLog>) -> (Shell, 
     let mailbox = |name| Mailbox::new(probe(name).recipient(), Arc::new(Gauge::default()));
     let mailboxes = ["replica", "leader", "coordinator", "participant", "mover"].map(mailbox);
     let gateway = GatewayMailbox::new(probe("gateway"), Arc::new(Gauge::default()));
-    let registry = MailboxRegistry::default();
-    registry.fill(BTreeMap::from([(GROUP, mailboxes)]), gateway);
+    let registry = MailboxRegistry::new(gateway);
+    registry.insert(GROUP, mailboxes);
     let counters = Arc::new(Counters::default());
-    let links = Rc::new(Links::new(NodeId(1), &[], 0, counters.clone()));
+    let links = Rc::new(Links::new(0, Default::default(), counters.clone()));
     let wiring = Wiring { clock: Clock::start(), registry, links, log: log.clone(), counters };
     (Shell::new(me(role), pure, wiring), seen)
 }

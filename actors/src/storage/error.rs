@@ -65,6 +65,25 @@ pub enum StorageError {
         /// The reason.
         what: &'static str,
     },
+    /// The file with the cluster map is unusable.
+    #[error(
+        "{path}: {what}. The node does not start without its cluster map, which decides which replicas it keeps. Replace \
+         the disk with `drachma member replace-disk NODE --discard`"
+    )]
+    BadMap {
+        /// The file.
+        path: PathBuf,
+        /// The reason.
+        what: &'static str,
+    },
+    /// The node has not finished joining its cluster.
+    #[error("{path}: {node} has not finished joining its cluster. Repeat `drachma node --id {node} --join`")]
+    NotJoined {
+        /// The data directory.
+        path: PathBuf,
+        /// The node.
+        node: NodeId,
+    },
     /// Another version of Drachma has written it.
     #[error(
         "{path}: written by another version of Drachma, in format {found}, which this version cannot read. Start the node \
@@ -97,7 +116,7 @@ pub enum StorageError {
         expected: NodeId,
     },
     /// Its log has a group that the cluster does not have.
-    #[error("{path}: the log has a replica of {group}, which is not in the configuration")]
+    #[error("{path}: the log has a replica of {group}, which is not in the cluster map")]
     UnknownGroup {
         /// The data directory.
         path: PathBuf,

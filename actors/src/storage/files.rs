@@ -24,6 +24,10 @@ impl Layout {
         self.data.join("identity")
     }
 
+    pub(super) fn map(&self) -> PathBuf {
+        self.data.join("map")
+    }
+
     pub(super) fn lock(&self) -> PathBuf {
         self.data.join("lock")
     }
@@ -90,10 +94,11 @@ impl Layout {
         Ok(())
     }
 
-    /// Removes linked files of snapshots that were never completed, or are deleted.
-    pub(super) fn remove_orphans(&self) -> Result<(), StorageError> {
+    /// Removes linked files of snapshots that were never completed, or are deleted, except for the one being written.
+    pub(super) fn remove_orphans(&self, writing: Option<(GroupId, Slot)>) -> Result<(), StorageError> {
         let (snapshots, whole) = (self.snapshots(), self.whole_snapshots()?);
-        let linked: Vec<PathBuf> = whole.iter().map(|(group, slot, _)| self.linked(*group, *slot)).collect();
+        let kept = whole.iter().map(|(group, slot, _)| (*group, *slot)).chain(writing);
+        let linked: Vec<PathBuf> = kept.map(|(group, slot)| self.linked(group, slot)).collect();
         for entry in fs::read_dir(&snapshots).map_err(StorageError::io(&snapshots))? {
             let path = entry.map_err(StorageError::io(&snapshots))?.path();
             if path.extension().is_some_and(|extension| extension == "history") && !linked.contains(&path) {

@@ -1,24 +1,30 @@
 //! The roles' interface to the log thread.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::fs::{self, File};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread::JoinHandle;
 
-use crossbeam_channel::Sender;
+use crossbeam_channel::{Sender, bounded};
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::ids::{GroupId, Slot};
+use drachma_protocol::ids::{GroupId, Incarnation, Slot};
 use drachma_protocol::ledger::snapshot::Snapshot;
 use drachma_protocol::lsm::StorageTask;
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::wal::record::{Record, Recovered};
+use drachma_protocol::wal::segment::Owner;
 
-use super::SnapshotState;
+use super::fatal::fail;
+use super::files::Layout;
 use super::history::HistoryHandle;
 use super::shared::{Append, Fetch, Shared, Work, count};
 use super::snapshot_thread::SnapshotHandle;
+use super::{SnapshotState, identity, map_file};
 
-/// Sends requests to the threads of a data directory. Cheap to clone, never blocks.
+/// Sends requests to the threads of a data directory. Cheap to clone. Only the methods that say so block.
 #[derive(Clone)]
 pub struct LogHandle {
     pub(super) queue: Sender<Work>,
+    pub(super) directory: Arc<Directory>,
     pub(super) shared: Arc<Shared>,
     pub(super) snapshots: SnapshotHandle,
     pub(super) history: HistoryHandle,
@@ -29,7 +35,72 @@ pub struct LogHandle {
 #[derive(Debug)]
 pub struct Full;
 
+/// The log is closed, because the node stops.
+#[derive(Debug)]
+pub struct Closed;
+
+/// The disk space of a node in bytes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Space {
+    /// The size of the log's segments.
+    pub log: u64,
+    /// What is still available on their file system.
+    pub free: u64,
+}
+
+/// The directory of an open log.
+pub(super) struct Directory {
+    pub(super) layout: Layout,
+    pub(super) owner: Owner,
+    /// Weak, so that a remaining handle does not keep a closed directory locked.
+    pub(super) lock: Weak<File>,
+}
+
 impl LogHandle {
+    /// Replaces the cluster map, and blocks until that is durable. One call at a time. A disk error ends the process.
+    ///
+    /// # Errors
+    /// If the log is closed.
+    pub fn save_map(&self, map: &ClusterMap) -> Result<(), Closed> {
+        let Directory { layout, owner, lock } = &*self.directory;
+        let _lock = lock.upgrade().ok_or(Closed)?;
+        map_file::write(layout, *owner, map).map_err(|error| fail(&error))
+    }
+
+    /// Creates an empty replica with a new incarnation (hazard G35), and blocks until that is durable. The log must not
+    /// have the group.
+    ///
+    /// # Errors
+    /// If the log is closed.
+    pub fn enter(&self, group: GroupId, is_witness: bool) -> Result<Recovered, Closed> {
+        let incarnation = Incarnation::new(identity::draw().unwrap_or_else(|error| fail(&error)), is_witness);
+        let (done, entered) = bounded(1);
+        self.queue.send(Work::Enter(group, incarnation, done)).map_err(|_| Closed)?;
+        self.snapshots.enter(group);
+        entered.recv().map_err(|_| Closed)
+    }
+
+    /// Deletes a stopped replica with its snapshots, and blocks until that is durable. Afterwards the only events of the
+    /// group are [`TaskDone`](super::LogEvent::TaskDone), which tell a later replica nothing false.
+    ///
+    /// # Errors
+    /// If the log is closed.
+    pub fn leave(&self, group: GroupId) -> Result<(), Closed> {
+        // The log first, because it must not begin at a deleted snapshot. After a crash, opening it deletes the rest.
+        let (done, left) = bounded(1);
+        self.queue.send(Work::Leave(group, done)).map_err(|_| Closed)?;
+        left.recv().map_err(|_| Closed)?;
+        self.snapshots.leave(group)
+    }
+
+    /// Measures the disk space, which may block; `None` if that fails.
+    pub fn space(&self) -> Option<Space> {
+        let log = self.directory.layout.log();
+        let system = rustix::fs::statvfs(&log).ok()?;
+        let sizes = fs::read_dir(&log).ok()?.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len()));
+        Some(Space { log: sizes.sum(), free: system.f_bavail.saturating_mul(system.f_frsize) })
+    }
+
     /// Queues records of a group; completed by `LogEvent::Persisted`. Tokens of a group must be ascending.
     ///
     /// # Errors

@@ -4,25 +4,27 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
-use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, Incarnation, NodeId};
+use drachma_protocol::ids::{ClusterId, DirectoryId, Incarnation, NodeId};
+use drachma_protocol::placement::cluster::{ClusterMap, Duty};
 use drachma_protocol::wal::segment::Owner;
 use drachma_protocol::wal::store;
 
 use super::device::Files;
 use super::files::{self, Layout};
-use super::{Identity, StorageError, private};
+use super::{Identity, StorageError, map_file, private};
 
 /// Size of the first segment in bytes. Small, because a user waits while it is created.
 const FIRST_SEGMENT: u32 = 4 << 20;
 
-/// Formats a directory that is empty or does not exist, and returns its new random id.
+/// Formats a directory that is empty or does not exist, with the empty replicas that `map` gives the node. Returns its new
+/// random id.
 ///
 /// This happens once, when the cluster is created, because a node that has lost its data must not return as if it were
 /// new (hazard S25). The identity is written last, so an interrupted formatting does not leave a valid data directory.
 ///
 /// # Errors
 /// If the directory is not empty, or an operation fails.
-pub fn format(data: &Path, identity: &Identity, groups: &[GroupId]) -> Result<DirectoryId, StorageError> {
+pub fn format(data: &Path, identity: &Identity, map: &ClusterMap) -> Result<DirectoryId, StorageError> {
     let layout = Layout::new(data);
     refuse_used(&layout)?;
     private::make_directory(data).map_err(StorageError::io(data))?;
@@ -31,11 +33,16 @@ pub fn format(data: &Path, identity: &Identity, groups: &[GroupId]) -> Result<Di
     private::options().write(true).create_new(true).open(&lock).map_err(StorageError::io(&lock))?;
     let directory = DirectoryId(draw()?);
     let owner = Owner { cluster: identity.cluster, node: identity.node, directory };
+    map_file::write(&layout, owner, map)?;
     for part in [layout.log(), layout.promises(), layout.snapshots()] {
         private::make_directory(&part).map_err(StorageError::io(&part))?;
     }
-    let groups = groups.iter().map(|group| Ok((*group, Incarnation::new(draw()?, false))));
-    let groups = groups.collect::<Result<Vec<(GroupId, Incarnation)>, StorageError>>()?;
+    let mut groups = Vec::new();
+    for duty in map.duties(identity.node, []) {
+        if let Duty::Enter { group, is_witness } = duty {
+            groups.push((group, Incarnation::new(draw()?, is_witness)));
+        }
+    }
     store::format(Files::new(layout.clone()), owner, &groups, FIRST_SEGMENT)?;
     let stored = Stored { owner, founding: identity.founding.clone() };
     files::replace_file(&layout.identity(), stored.encode().as_bytes())?;
@@ -74,7 +81,7 @@ pub(super) fn is_empty(path: &Path) -> std::io::Result<bool> {
 }
 
 /// A random number, which no other directory or replica has.
-fn draw() -> Result<u128, StorageError> {
+pub(super) fn draw() -> Result<u128, StorageError> {
     let path = Path::new("/dev/urandom");
     let mut bytes = [0; 16];
     File::open(path).and_then(|mut file| file.read_exact(&mut bytes)).map_err(StorageError::io(path))?;
@@ -90,7 +97,7 @@ pub(super) struct Stored {
 
 /// How the identity begins in every format.
 const NAME: &str = "Drachma data directory, format ";
-const TITLE: &str = "Drachma data directory, format 3. Do not edit: the checksum covers every line.";
+const TITLE: &str = "Drachma data directory, format 4. Do not edit: the checksum covers every line.";
 
 /// The format of an identity that another version has written.
 fn other_format(content: &[u8]) -> Option<u16> {

@@ -3,6 +3,8 @@
 //! | in the data directory | contents |
 //! |---|---|
 //! | `identity` | the directory's owner, and what never changes in its cluster; written last when it is formatted, and never again |
+//! | `map` | the node's [cluster map](drachma_protocol::placement::cluster), replaced before the node acts on a change |
+//! | `cluster.toml` | only on a node that joined without a configuration: the one that it took from its cluster |
 //! | `lock` | held by the process that uses the directory |
 //! | `boot` | only under a relaxed fsync policy: the boot id of the machine with possibly unsynced writes |
 //! | `log/00000001.log`, ... | the segments of the log, see [`drachma_protocol::wal`] |
@@ -22,6 +24,8 @@ mod files;
 mod handle;
 mod history;
 mod identity;
+mod joining;
+mod map_file;
 mod open;
 mod prepare;
 pub mod private;
@@ -33,6 +37,8 @@ mod thread;
 #[cfg(test)]
 mod history_tests;
 #[cfg(test)]
+mod map_tests;
+#[cfg(test)]
 mod snapshot_tests;
 #[cfg(test)]
 mod tests;
@@ -43,12 +49,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{ClusterId, DirectoryId, GroupId, NodeId, Slot};
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::wal::record::Recovered;
 
 pub use error::StorageError;
 pub use fatal::EXIT_DISK;
-pub use handle::{Full, LogHandle};
+pub use handle::{Closed, Full, LogHandle, Space};
 pub use identity::{format, identity};
+pub use joining::{Joining, settings_file};
+pub use map_file::cluster_map;
 pub use open::{LogFiles, open};
 pub use snapshot_files::load;
 
@@ -67,6 +76,8 @@ pub struct Identity {
 pub struct Opened {
     /// The random id from when it was formatted.
     pub directory: DirectoryId,
+    /// The node's cluster map.
+    pub map: ClusterMap,
     /// Each group's recovered state, which is synced again before this returns (hazard S29).
     pub groups: BTreeMap<GroupId, Recovered>,
     /// The log, ready to start.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::wal::recover::Flaw;
-use drachma_protocol::wal::segment::MAX_SEGMENT;
+use drachma_protocol::wal::segment::{MAX_SEGMENT, Owner};
 use drachma_protocol::wal::store::{Found, Store, StoreError};
 use rustix::fs::{FlockOperation, flock};
 
@@ -16,7 +16,7 @@ use super::device::Files;
 use super::files::{self, Layout};
 use super::history::HistoryFiles;
 use super::identity::{self, Stored};
-use super::{Opened, SnapshotState, StorageError, private};
+use super::{Opened, SnapshotState, StorageError, map_file, private};
 use crate::config::{Fsync, StorageConfig};
 
 /// The open log.
@@ -26,7 +26,7 @@ pub struct LogFiles {
     pub(super) store: Store<Files>,
     /// Bytes of a group's log between two snapshots.
     pub(super) snapshot_every: u64,
-    pub(super) cluster: ClusterId,
+    pub(super) owner: Owner,
     /// The snapshots found for each group.
     pub(super) snapshots: BTreeMap<GroupId, SnapshotState>,
     /// Held until the log and the snapshots are closed.
@@ -45,18 +45,30 @@ pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
     let layout = Layout::new(data);
     let stored = identify(&layout, cluster, node)?;
     let lock = lock(&layout)?;
+    let map = map_file::cluster_map(data, cluster, node)?;
+    if map.node(node).is_none() {
+        return Err(StorageError::NotJoined { path: data.to_owned(), node });
+    }
+    // The map may have been renamed into place, but not synced, and the node is about to act on it.
+    files::sync_directory(data)?;
     check_boot(&layout)?;
     // Directories of earlier builds do not have it.
     private::make_directory(&layout.snapshots()).map_err(StorageError::io(&layout.snapshots()))?;
     files::remove_file(&layout.unfinished())?;
-    layout.remove_orphans()?;
     HistoryFiles::new(layout.clone()).clear()?;
     let segment_bytes = u32::try_from(config.segment_bytes).unwrap_or(MAX_SEGMENT).clamp(LEAST_SEGMENT, MAX_SEGMENT);
     let opened = Store::open(Files::new(layout.clone()), stored.owner, segment_bytes);
     let (store, found) = opened.map_err(|error| refusal(&layout, error))?;
     tell(&layout, &found);
     note_boot(&layout, config.fsync)?;
-    store.groups().keys().try_for_each(|group| files::remove_file(&layout.unfinished_snapshot(*group)))?;
+    // A crash may have interrupted the deletion of a replica.
+    for group in map.groups.iter().map(|fact| fact.group) {
+        files::remove_file(&layout.unfinished_snapshot(group))?;
+        if !store.groups().contains_key(&group) {
+            files::remove_file(&layout.promise(group))?;
+        }
+    }
+    layout.remove_orphans(None)?;
     let groups = store.groups().iter().map(|(group, state)| (*group, state.recovered())).collect::<BTreeMap<_, _>>();
     let snapshots = snapshots_of(&layout, &store)?;
     let log = LogFiles {
@@ -64,11 +76,11 @@ pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
         fsync: config.fsync,
         store,
         snapshot_every: config.snapshot_every_bytes,
-        cluster,
+        owner: stored.owner,
         snapshots,
         lock: Arc::new(lock),
     };
-    Ok(Opened { directory: stored.owner.directory, groups, log })
+    Ok(Opened { directory: stored.owner.directory, map, groups, log })
 }
 
 fn snapshots_of(layout: &Layout, store: &Store<Files>) -> Result<BTreeMap<GroupId, SnapshotState>, StorageError> {
@@ -130,7 +142,7 @@ fn identify(layout: &Layout, cluster: ClusterId, node: NodeId) -> Result<Stored,
 
 /// Locks the directory for this process. The operating system releases the lock when the process ends, for whatever
 /// reason.
-fn lock(layout: &Layout) -> Result<File, StorageError> {
+pub(super) fn lock(layout: &Layout) -> Result<File, StorageError> {
     let path = layout.lock();
     let open = private::options().read(true).write(true).create(true).truncate(false).open(&path);
     let mut file = open.map_err(StorageError::io(&path))?;

@@ -2,9 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use crossbeam_channel::Sender;
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::ids::{GroupId, Slot};
-use drachma_protocol::wal::record::Record;
+use drachma_protocol::ids::{GroupId, Incarnation, Slot};
+use drachma_protocol::wal::record::{Record, Recovered};
 
 /// Maximum number of bytes that are queued or being written.
 pub(super) const CREDIT: usize = 16 << 20;
@@ -13,6 +14,10 @@ pub(super) const CREDIT: usize = 16 << 20;
 pub(super) enum Work {
     Append(Append),
     Fetch(Fetch),
+    /// Create an empty replica; the channel gets its state when that is durable.
+    Enter(GroupId, Incarnation, Sender<Recovered>),
+    /// Delete a replica; the channel gets a value when that is durable.
+    Leave(GroupId, Sender<()>),
     Close,
     /// Ends the thread; for the files this is like a crash.
     #[cfg(test)]

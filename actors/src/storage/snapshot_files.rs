@@ -42,6 +42,22 @@ impl SnapshotFiles {
     pub(super) fn new(layout: Layout) -> SnapshotFiles {
         SnapshotFiles { layout, unfinished: BTreeMap::new(), reading: BTreeMap::new() }
     }
+
+    /// Deletes all snapshots of a group, and the files that they link. `writing` is an unfinished one of another group.
+    pub(super) fn remove_group(
+        &mut self,
+        group: GroupId,
+        writing: Option<(GroupId, Slot)>,
+    ) -> Result<(), StorageError> {
+        self.unfinished.remove(&group);
+        self.reading.remove(&group);
+        files::remove_file(&self.layout.unfinished_snapshot(group))?;
+        for (_, slot, _) in self.layout.whole_snapshots()?.into_iter().filter(|(of, ..)| *of == group) {
+            files::remove_file(&self.layout.snapshot(group, slot))?;
+        }
+        self.layout.remove_orphans(writing)?;
+        files::sync_directory(&self.layout.snapshots())
+    }
 }
 
 impl SnapshotDevice for SnapshotFiles {
@@ -49,7 +65,7 @@ impl SnapshotDevice for SnapshotFiles {
 
     fn begin_snapshot(&mut self, group: GroupId) -> Result<(), StorageError> {
         // Remove the linked files of deleted snapshots here: there may be thousands, which would delay the log.
-        self.layout.remove_orphans()?;
+        self.layout.remove_orphans(None)?;
         let path = self.layout.unfinished_snapshot(group);
         let open = private::options().write(true).create(true).truncate(true).open(&path);
         let file = open.map_err(StorageError::io(&path))?;

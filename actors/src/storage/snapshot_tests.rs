@@ -36,7 +36,7 @@ fn entry(slot: u64) -> Vec<u8> {
 }
 
 /// The state of G1 after this many entries.
-fn ledger(accounts: u64, length: u64) -> Ledger {
+pub(super) fn ledger(accounts: u64, length: u64) -> Ledger {
     let mut ledger = Ledger::new(3, &genesis(accounts));
     for slot in 0..length {
         ledger.begin(Slot(slot), entry(slot));

@@ -10,14 +10,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 use drachma_protocol::ids::{ClusterId, GroupId, Slot};
 use drachma_protocol::ledger::snapshot::Snapshot;
 use drachma_protocol::ledger::snapshot::file::{self, SnapshotDevice, SnapshotWriter};
 
 use super::fatal::{AbortOnPanic, fail};
 use super::snapshot_files::SnapshotFiles;
-use super::{LogEvent, SnapshotState, StorageError};
+use super::{Closed, LogEvent, SnapshotState, StorageError};
 
 /// Maximum write rate of snapshots in bytes per second. An ordinary disk writes 200 MiB per second, and so has two
 /// thirds of its time left for the log, on whose syncs all clients wait. 10 million accounts take about 10 s. The
@@ -27,13 +27,12 @@ const RATE: u64 = 64 << 20;
 /// The niceness of the thread, so that threads serving clients have precedence when there are not enough cores.
 const NICE: i32 = 10;
 
-/// Maximum number of requests of a group at once: a replica has one snapshot written, and a few pieces read.
-const QUEUE: usize = 32;
-
-/// A request to the thread.
+/// A request to the thread. There are few at once: a replica has one snapshot written, and a few pieces read.
 enum Work {
     Write(GroupId, Snapshot),
     Read(Read),
+    /// Abandon and delete everything of a group; the channel gets a value afterwards.
+    Leave(GroupId, Sender<()>),
     Close,
 }
 
@@ -47,7 +46,7 @@ struct Read {
 /// The status of each group's snapshots.
 type States = Arc<Mutex<BTreeMap<GroupId, SnapshotState>>>;
 
-/// Sends requests to the thread. Never blocks.
+/// Sends requests to the thread. Only [`leave`](SnapshotHandle::leave) blocks.
 #[derive(Clone)]
 pub(super) struct SnapshotHandle {
     queue: Sender<Work>,
@@ -64,6 +63,18 @@ impl SnapshotHandle {
     /// Reads a piece; completed by `LogEvent::SnapshotRead`, in the order of the requests.
     pub(super) fn read(&self, group: GroupId, slot: Slot, offset: u64) {
         self.send(Work::Read(Read { group, slot, offset }));
+    }
+
+    /// Adds a group without a snapshot.
+    pub(super) fn enter(&self, group: GroupId) {
+        self.states.lock().unwrap_or_else(PoisonError::into_inner).insert(group, SnapshotState::default());
+    }
+
+    /// Abandons the requests of a group and deletes its snapshots; returns when that is done.
+    pub(super) fn leave(&self, group: GroupId) -> Result<(), Closed> {
+        let (done, left) = bounded(1);
+        self.send(Work::Leave(group, done));
+        left.recv().map_err(|_| Closed)
     }
 
     /// The status of each group's snapshots.
@@ -90,8 +101,7 @@ impl SnapshotHandle {
 
     fn send(&self, work: Work) {
         // Once the thread has ended, no caller waits for the result.
-        let full = matches!(self.queue.try_send(work), Err(TrySendError::Full(_)));
-        assert!(!full, "a replica never has more requests than the queue can hold");
+        let _ = self.queue.send(work);
     }
 }
 
@@ -114,7 +124,7 @@ pub(super) fn start(
     lock: Arc<File>,
     sink: Arc<dyn Fn(LogEvent) + Send + Sync>,
 ) -> std::io::Result<SnapshotHandle> {
-    let (queue, work) = bounded(QUEUE * states.len().max(1));
+    let (queue, work) = unbounded();
     let states = Arc::new(Mutex::new(states));
     let thread = SnapshotThread {
         files,
@@ -162,7 +172,7 @@ struct SnapshotThread {
 
 impl SnapshotThread {
     fn run(mut self) -> Result<(), StorageError> {
-        while self.receive() {
+        while self.receive()? {
             while let Some(read) = self.reads.pop_front() {
                 self.read(&read)?;
             }
@@ -172,7 +182,7 @@ impl SnapshotThread {
     }
 
     /// Takes all waiting requests, or waits for one if there is nothing to do. Returns false at the end.
-    fn receive(&mut self) -> bool {
+    fn receive(&mut self) -> Result<bool, StorageError> {
         let first = match &self.current {
             Some(current) => self.work.recv_deadline(current.next),
             None if self.waiting.is_empty() => self.work.recv().map_err(|_| RecvTimeoutError::Disconnected),
@@ -181,17 +191,30 @@ impl SnapshotThread {
         let mut next = match first {
             Ok(work) => Some(work),
             Err(RecvTimeoutError::Timeout) => None,
-            Err(RecvTimeoutError::Disconnected) => return false,
+            Err(RecvTimeoutError::Disconnected) => return Ok(false),
         };
         while let Some(work) = next {
             match work {
                 Work::Write(group, snapshot) => self.waiting.push_back((group, snapshot)),
                 Work::Read(read) => self.reads.push_back(read),
-                Work::Close => return false,
+                Work::Leave(group, done) => {
+                    self.leave(group)?;
+                    // The caller is gone if the node stops.
+                    let _ = done.send(());
+                }
+                Work::Close => return Ok(false),
             }
             next = self.work.try_recv().ok();
         }
-        true
+        Ok(true)
+    }
+
+    fn leave(&mut self, group: GroupId) -> Result<(), StorageError> {
+        self.waiting.retain(|(of, _)| *of != group);
+        self.reads.retain(|read| read.group != group);
+        self.current.take_if(|current| current.group == group);
+        self.states.lock().unwrap_or_else(PoisonError::into_inner).remove(&group);
+        self.files.remove_group(group, self.current.as_ref().map(|current| (current.group, current.slot)))
     }
 
     fn read(&mut self, read: &Read) -> Result<(), StorageError> {

@@ -23,7 +23,7 @@ use super::{Full, Identity, LogEvent, LogHandle, Opened, StorageError, format, o
 use crate::config::{Fsync, StorageConfig};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(42);
-const NODE: NodeId = NodeId(1);
+pub(super) const NODE: NodeId = NodeId(1);
 pub(super) const G1: GroupId = GroupId(1);
 pub(super) const G2: GroupId = GroupId(2);
 pub(super) const CONFIG: StorageConfig =
@@ -41,7 +41,7 @@ impl Directory {
 
     pub(super) fn formatted() -> Directory {
         let directory = Directory::new();
-        format(&directory.0, &identity(), &[G1, G2]).unwrap();
+        format(&directory.0, &identity(), &map(&[1, 2])).unwrap();
         directory
     }
 
@@ -71,7 +71,12 @@ impl Drop for Directory {
 /// The position of the first record after formatting, which writes three: both groups enter, and the log is closed.
 const FIRST: u64 = (HEADER + 3 * HEAD + 2 * 18) as u64;
 
-fn identity() -> Identity {
+/// The map of a cluster of this node, with these groups.
+pub(super) fn map(groups: &[u16]) -> drachma_protocol::placement::cluster::ClusterMap {
+    crate::testing::map(&[(NODE.0, "a:1".to_owned())], groups)
+}
+
+pub(super) fn identity() -> Identity {
     Identity { cluster: CLUSTER, node: NODE, founding: "g1: n1 n2 n3\n".into() }
 }
 
@@ -201,16 +206,16 @@ fn what_was_persisted_comes_back_after_a_crash_and_after_a_clean_stop() {
 fn formatting_is_done_once_and_draws_another_id_each_time() {
     let one = Directory::new();
     fs::create_dir(&one.0).unwrap();
-    let first = format(&one.0, &identity(), &[G1]).unwrap();
-    let error = format(&one.0, &identity(), &[G1]).unwrap_err();
+    let first = format(&one.0, &identity(), &map(&[1])).unwrap();
+    let error = format(&one.0, &identity(), &map(&[1])).unwrap_err();
     assert!(matches!(error, StorageError::AlreadyFormatted { node: NODE, cluster: CLUSTER, .. }), "{error}");
     let other = Directory::new();
-    assert_ne!(format(&other.0, &identity(), &[G1]).unwrap(), first);
+    assert_ne!(format(&other.0, &identity(), &map(&[1])).unwrap(), first);
     assert_eq!(open(&one.0, CLUSTER, NODE, CONFIG).unwrap().directory, first);
     let full = Directory::new();
     fs::create_dir(&full.0).unwrap();
     fs::write(full.0.join("something"), "").unwrap();
-    assert!(matches!(format(&full.0, &identity(), &[G1]), Err(StorageError::NotEmpty { .. })));
+    assert!(matches!(format(&full.0, &identity(), &map(&[1])), Err(StorageError::NotEmpty { .. })));
     assert_eq!(fs::read_dir(&full.0).unwrap().count(), 1);
 }
 

@@ -10,7 +10,7 @@ use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::GroupId;
 
 use super::fatal::{AbortOnPanic, cannot_start, fail};
-use super::handle::LogHandle;
+use super::handle::{Directory, LogHandle};
 use super::history::{self, HistoryFiles};
 use super::open::{self, LogFiles};
 use super::shared::{Append, Fetch, Shared, Work, count};
@@ -34,10 +34,12 @@ impl LogFiles {
         shared.counters.segments_used.store(self.store.segments().into(), Ordering::Relaxed);
         let files = SnapshotFiles::new(self.layout.clone());
         let found = std::mem::take(&mut self.snapshots);
-        let snapshots = snapshot_thread::start(files, self.cluster, found, self.lock.clone(), sink.clone());
+        let snapshots = snapshot_thread::start(files, self.owner.cluster, found, self.lock.clone(), sink.clone());
         let snapshots = snapshots.unwrap_or_else(|error| cannot_start("snapshot", &error));
         let history = history::start(&HistoryFiles::new(self.layout.clone()), &self.lock, &sink);
         let history = history.unwrap_or_else(|error| cannot_start("history", &error));
+        let directory =
+            Arc::new(Directory { layout: self.layout.clone(), owner: self.owner, lock: Arc::downgrade(&self.lock) });
         let thread = {
             let (shared, sizes) = (shared.clone(), snapshots.sizes());
             std::thread::Builder::new().name("log".into()).spawn(move || {
@@ -48,7 +50,7 @@ impl LogFiles {
             })
         };
         let thread = thread.unwrap_or_else(|error| cannot_start("log", &error));
-        LogHandle { queue, shared, snapshots, history, thread: Arc::new(Mutex::new(Some(thread))) }
+        LogHandle { queue, directory, shared, snapshots, history, thread: Arc::new(Mutex::new(Some(thread))) }
     }
 }
 
@@ -101,7 +103,7 @@ impl LogThread {
 
     fn run(mut self) -> Result<(), StorageError> {
         loop {
-            self.receive();
+            self.receive()?;
             if self.ending == Some(Ending::Abrupt) {
                 return Ok(());
             }
@@ -120,18 +122,19 @@ impl LogThread {
     }
 
     /// Takes all waiting requests, or waits for one if there is nothing to do.
-    fn receive(&mut self) {
+    fn receive(&mut self) -> Result<(), StorageError> {
         if self.queued.is_empty() && self.fetches.is_empty() && self.ending.is_none() {
             match self.wait() {
-                Ok(work) => self.take(work),
+                Ok(work) => self.take(work)?,
                 Err(RecvTimeoutError::Timeout) => {}
                 // All handles are gone without closing the log.
                 Err(RecvTimeoutError::Disconnected) => self.ending = Some(Ending::Abrupt),
             }
         }
         while let Ok(work) = self.work.try_recv() {
-            self.take(work);
+            self.take(work)?;
         }
+        Ok(())
     }
 
     fn wait(&self) -> Result<Work, RecvTimeoutError> {
@@ -141,7 +144,7 @@ impl LogThread {
         }
     }
 
-    fn take(&mut self, work: Work) {
+    fn take(&mut self, work: Work) -> Result<(), StorageError> {
         match work {
             Work::Append(append) => self.queued.entry(append.group).or_default().push_back(append),
             Work::Fetch(mut fetch) => {
@@ -149,10 +152,32 @@ impl LogThread {
                 fetch.after = queue.and_then(|queue| queue.back()).map(|append| append.token);
                 self.fetches.push_back(fetch);
             }
+            Work::Enter(group, incarnation, done) => {
+                self.files.store.enter(&[(group, incarnation)])?;
+                self.dirty = None;
+                // The caller is gone if the node stops.
+                let _ = done.send(self.files.store.groups()[&group].recovered());
+            }
+            Work::Leave(group, done) => {
+                self.leave(group)?;
+                let _ = done.send(());
+            }
             Work::Close => self.ending = self.ending.or(Some(Ending::InOrder)),
             #[cfg(test)]
             Work::Crash => self.ending = Some(Ending::Abrupt),
         }
+        Ok(())
+    }
+
+    /// Deletes a replica with its waiting requests, so that a later replica of the group gets none of their results.
+    fn leave(&mut self, group: GroupId) -> Result<(), StorageError> {
+        let queued = self.queued.remove(&group).unwrap_or_default();
+        self.shared.give(queued.iter().map(|append| append.cost).sum());
+        self.fetches.retain(|fetch| fetch.group != group);
+        self.files.store.leave(group)?;
+        self.dirty = None;
+        self.shared.counters.segments_used.store(self.files.store.segments().into(), Ordering::Relaxed);
+        Ok(())
     }
 
     /// Makes one batch as durable as configured, and reports it.

@@ -1,4 +1,5 @@
-//! Compares a caller's Hello with its certificate, and checks open connections again when the node's files change.
+//! Compares a caller's Hello with its certificate, and checks open connections again when the node's files or its
+//! cluster map change.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use drachma_protocol::model::{Grant, UserRole};
 use drachma_tls::Principal;
 
 use super::ServerState;
-use super::hello::{Admitted, goodbye};
+use super::hello::{Admitted, goodbye, removed};
 use super::places::Place;
 use crate::security::Security;
 
@@ -50,6 +51,37 @@ pub(crate) fn judge_again(server: Rc<ServerState>, security: Arc<Security>) -> i
     }
 }
 
+/// Closes the connections of nodes when they are removed from the cluster.
+pub(crate) async fn dismiss_removed(server: Rc<ServerState>) {
+    let mut view = server.identity.view.clone();
+    let mut known = 0;
+    loop {
+        view.changed().await;
+        let count = view.map().nodes.iter().filter(|fact| fact.is_removed).count();
+        if std::mem::replace(&mut known, count) == count {
+            continue;
+        }
+        for (place, side) in server.places.admitted() {
+            match (side, certified_node(&server, &place)) {
+                (Admitted::Peer(node), _) if view.is_removed(node) => place.dismiss(&removed(node)),
+                (Admitted::Client, Some(node)) if view.is_removed(node) => place.dismiss(&stranger(removed(node).text)),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Whether a caller that is not admitted as a peer may send its cluster map, so that this node gets to know it (hazard G33).
+/// It could as well join.
+pub(crate) fn may_introduce(server: &ServerState, place: &Place) -> bool {
+    place.proof.is_none() || certified_node(server, place).is_some()
+}
+
+/// The node whose certificate the caller has.
+fn certified_node(server: &ServerState, place: &Place) -> Option<NodeId> {
+    server.security.as_ref()?.node_of(place.proof.as_ref()?)
+}
+
 fn renew(server: &ServerState, security: &Security, place: &Place, side: Admitted) -> Result<(), Goodbye> {
     let grant = grant(server, identify(security, place)?, side)?;
     if grant.user() != place.grant.borrow().user() {
@@ -78,12 +110,12 @@ fn grant(server: &ServerState, principal: Option<Principal>, claim: Admitted) ->
         (Some(Principal::Node(node)), Admitted::Peer(claimed)) if node != claimed => {
             Err(stranger(format!("the caller claims to be {claimed}, but has the certificate of {node}")))
         }
-        (Some(Principal::Node(node)), _) if server.identity.nodes.contains(&node) => Ok(of_node(node)),
-        (Some(Principal::Node(node)), _) => Err(stranger(format!("{node} is not a node of this cluster"))),
+        (Some(Principal::Node(node)), _) if server.identity.view.is_removed(node) => Err(stranger(removed(node).text)),
+        (Some(Principal::Node(node)), _) => Ok(of_node(node)),
     }
 }
 
-/// A node's own requests are an operator's: after losing its disk, it asks the others how the cluster was founded.
+/// A node's own requests are an operator's: it joins the cluster, or asks for the map after losing its disk.
 fn of_node(node: NodeId) -> Grant {
     let grant = node.to_string().parse().and_then(|name| Grant::new(name, &[UserRole::Operator], None, None));
     grant.expect("a node's id is a valid name")

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use drachma_protocol::ids::{Origin, TxnId};
+use drachma_protocol::ids::{GroupId, Origin, TxnId};
 use drachma_protocol::message::client::{Call, QueryCall, Request, Response, Why};
 use drachma_protocol::message::faults::FailpointStep;
 use drachma_protocol::message::hello::{Goodbye, Refusal};
@@ -40,6 +40,7 @@ pub(crate) struct Waiting {
     pub(crate) kind: RequestKind,
     /// When it arrived.
     pub(crate) since: Time,
+    group: GroupId,
     bytes: usize,
     // The number of results that follow one by one, once the first response is sent.
     late: usize,
@@ -174,7 +175,9 @@ impl Client {
             }
         }
         let kind = RequestKind::of(&request.call);
-        self.waiting.borrow_mut().insert(correlation, Waiting { kind, since: now, bytes, late: 0 });
+        self.waiting
+            .borrow_mut()
+            .insert(correlation, Waiting { kind, since: now, group: request.group, bytes, late: 0 });
         self.shared.requests.take(bytes);
         self.usage().admit(bytes);
         self.bytes.set(self.bytes.get() + bytes);
@@ -185,6 +188,12 @@ impl Client {
     /// Whether a request is unanswered.
     pub(crate) fn waits_for(&self, correlation: u64) -> bool {
         self.waiting.borrow().contains_key(&correlation)
+    }
+
+    /// The unanswered requests for a group.
+    pub(crate) fn waiting_for(&self, group: GroupId) -> Vec<Origin> {
+        let waiting = self.waiting.borrow();
+        waiting.iter().filter(|(_, it)| it.group == group).map(|(correlation, _)| self.origin(*correlation)).collect()
     }
 
     /// Whether so much is unanswered that the connection is not read. One without requests is always read, so that an
@@ -381,7 +390,7 @@ pub(crate) fn repeated() -> Goodbye {
 mod tests {
     use super::*;
     use crate::testing::{read, sized};
-    use drachma_protocol::ids::{Epoch, GroupId};
+    use drachma_protocol::ids::Epoch;
     use drachma_protocol::message::client::{TransactionItem, TransactionsDone};
     use drachma_protocol::message::operator::AccountsCall;
     use drachma_protocol::model::{List, ListOf, TransferResult};

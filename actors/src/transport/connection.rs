@@ -14,9 +14,10 @@ use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal};
 use drachma_protocol::message::peer;
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::role::Input;
 use drachma_protocol::time::{Span, Time};
-use drachma_protocol::wire::codec::from_slice;
+use drachma_protocol::wire::codec::{DecodeError, from_slice};
 use drachma_protocol::wire::frame::{self, Frame, FrameError, Kind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
 use drachma_tls::Records;
 use tokio::net::TcpStream;
@@ -351,6 +352,10 @@ impl FrameSink for ClientSession {
                 let client = client.clone();
                 self.on_request(&client, frame)
             }
+            (Side::Peer(_), Kind::Cluster) => self.on_map(frame),
+            (Side::Client(_), Kind::Cluster) if admission::may_introduce(&self.server, &self.place) => {
+                self.on_map(frame)
+            }
             (_, Kind::Goodbye) => Err(End::Gone),
             (_, kind) => Err(FrameError::Kind(kind as u16).into()),
         }
@@ -408,6 +413,13 @@ impl ClientSession {
             }
             None => self.messages.push((to, vec![input], size)),
         }
+        Ok(())
+    }
+
+    fn on_map(&self, frame: Frame<'_>) -> Result<(), End> {
+        let map: ClusterMap = from_slice(frame.body).map_err(FrameError::Body)?;
+        map.check().map_err(|_| FrameError::Body(DecodeError::Expected("a valid cluster map")))?;
+        self.server.handler.on_map(&map);
         Ok(())
     }
 

@@ -1,10 +1,10 @@
 //! Checks the Hello of a connection.
 
-use std::collections::BTreeSet;
-
 use drachma_protocol::ids::{ClusterId, DirectoryId, NodeId};
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::wire::frame::VERSIONS;
+
+use crate::view::View;
 
 /// The identity of this node.
 #[derive(Clone, Debug)]
@@ -15,8 +15,8 @@ pub(crate) struct Identity {
     pub(crate) node: NodeId,
     /// Its data directory.
     pub(crate) directory: DirectoryId,
-    /// All nodes of the cluster.
-    pub(crate) nodes: BTreeSet<NodeId>,
+    /// Its cluster map, which has the nodes that may call.
+    pub(crate) view: View,
 }
 
 /// An accepted caller.
@@ -65,8 +65,10 @@ impl Identity {
         let (Some(_), Some(node), Some(directory)) = (hello.cluster, hello.node, hello.directory) else {
             return stranger("the Hello of a node must contain its cluster, id and data directory".to_owned());
         };
-        if !self.nodes.contains(&node) {
-            return stranger(format!("{node} is not a node of this cluster"));
+        match self.view.map().node(node) {
+            None => return stranger(format!("{node} is not a node of this cluster")),
+            Some(fact) if fact.is_removed => return Err(removed(node)),
+            Some(_) => {}
         }
         if node == self.node {
             return stranger(format!("{node} is this node itself"));
@@ -97,6 +99,11 @@ fn common_version(lowest: u8, highest: u8) -> Option<u8> {
     (lowest <= common && common >= *VERSIONS.start()).then_some(common)
 }
 
+/// The error for a node that was removed.
+pub(crate) fn removed(node: NodeId) -> Goodbye {
+    goodbye(Refusal::Removed, format!("{node} was removed from this cluster"))
+}
+
 /// Creates a typed error.
 pub(crate) fn goodbye(refusal: Refusal, text: impl Into<String>) -> Goodbye {
     Goodbye { refusal, text: text.into() }
@@ -107,8 +114,9 @@ mod tests {
     use super::*;
 
     fn identity() -> Identity {
-        let nodes = [1, 2, 3].map(NodeId).into();
-        Identity { cluster: ClusterId(7), node: NodeId(1), directory: DirectoryId(11), nodes }
+        let mut map = crate::testing::map(&[1, 2, 3, 5].map(|node| (node, format!("a:{node}"))), &[]);
+        map.nodes[3].is_removed = true;
+        Identity { cluster: ClusterId(7), node: NodeId(1), directory: DirectoryId(11), view: View::new(map, &[]).0 }
     }
 
     fn peer() -> Hello {
@@ -142,6 +150,7 @@ mod tests {
             (Hello { node: None, ..peer() }, Refusal::Stranger),
             (Hello { directory: None, ..peer() }, Refusal::Stranger),
             (Hello { node: Some(NodeId(4)), ..peer() }, Refusal::Stranger),
+            (Hello { node: Some(NodeId(5)), ..peer() }, Refusal::Removed),
             (Hello { node: Some(NodeId(1)), ..peer() }, Refusal::Stranger),
             (Hello { directory: Some(DirectoryId(11)), ..peer() }, Refusal::Stranger),
         ];

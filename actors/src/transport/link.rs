@@ -3,11 +3,14 @@
 //! A link only sends messages; those of the peer arrive on the link that it opens itself. Frames for a link that is
 //! down or full are dropped and counted. The protocols resend them, and nothing here ever blocks. A link reports when
 //! it goes up and down, because a broken connection is the first sign that the peer's process has died.
+//!
+//! The peers are those of the cluster map. A peer that was down while this node joined refuses it. Then this node introduces
+//! itself, by sending its map on a client's connection (hazard G33): all nodes that the peer knows may be gone.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -15,16 +18,18 @@ use drachma_framing::{FrameCodec, ReadError, greet};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::faults::FailpointStep;
-use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::message::hello::{Caller, Hello, Refusal};
 use drachma_protocol::message::{Message, peer};
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
-use drachma_protocol::wire::frame::{LIMIT_HELLO, LIMIT_PEER};
+use drachma_protocol::wire::frame::{self, Kind, LIMIT_HELLO, LIMIT_PEER};
 use drachma_tls::{Principal, Proof, Purpose, Records};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 use tokio_util::codec::Decoder;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::faults::{FaultInjector, Faults, spring};
 use super::hello::Identity;
@@ -49,7 +54,8 @@ const SILENCE_MILLIS: u32 = 5_000;
 /// The links of one thread.
 pub(crate) struct Links {
     budget: usize,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: RefCell<BTreeMap<NodeId, Peer>>,
+    bells: Bells,
     // Links with data to flush.
     dirty: RefCell<Vec<NodeId>>,
     counters: Arc<Counters>,
@@ -60,21 +66,46 @@ pub(crate) struct Links {
 struct Peer {
     address: String,
     outbox: Rc<Outbox>,
-    called: Arc<Notify>,
+    // The last reported state.
+    up: Rc<Cell<Option<bool>>>,
+    // Ends the link's task.
+    _task: DropGuard,
+}
+
+/// Receives the events of a thread's links.
+pub(crate) trait LinkObserver {
+    /// A link has gone up or down.
+    fn on_link(&self, node: NodeId, up: bool);
+    /// A peer has said that this node was removed from the cluster.
+    fn on_removed(&self) {}
+    /// Whether these links introduce the node to peers that do not know it. Those of one thread are enough.
+    fn introduces(&self) -> bool {
+        false
+    }
+}
+
+/// Wakes up the links of all threads to a peer when it connects, because it is then reachable, too.
+#[derive(Clone, Default)]
+pub(crate) struct Bells(Arc<Mutex<BTreeMap<NodeId, watch::Sender<()>>>>);
+
+impl Bells {
+    /// Wakes up the links to a node.
+    pub(crate) fn ring(&self, node: NodeId) {
+        if let Some(bell) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node) {
+            bell.send_replace(());
+        }
+    }
+
+    fn listen(&self, node: NodeId) -> watch::Receiver<()> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(node).or_default().subscribe()
+    }
 }
 
 impl Links {
-    /// Links to `peers`, except for this node, all of them down. `budget` is the maximum number of bytes that wait for
-    /// each.
-    pub(crate) fn new(own: NodeId, peers: &[(NodeId, String)], budget: usize, counters: Arc<Counters>) -> Links {
-        let peer = |address: &String| Peer {
-            address: address.clone(),
-            outbox: Rc::new(Outbox::new(KEEP)),
-            called: Arc::new(Notify::new()),
-        };
-        let others = peers.iter().filter(|(node, _)| *node != own);
-        let peers = others.map(|(node, address)| (*node, peer(address))).collect();
-        Links { budget, peers, dirty: RefCell::default(), counters, injector: None, security: None }
+    /// Links without peers, until they are started. `budget` is the maximum number of bytes that wait for each.
+    pub(crate) fn new(budget: usize, bells: Bells, counters: Arc<Counters>) -> Links {
+        let (peers, dirty) = Default::default();
+        Links { budget, peers, bells, dirty, counters, injector: None, security: None }
     }
 
     /// The same links with fault injection.
@@ -90,7 +121,8 @@ impl Links {
 
     /// Appends a message to the outbox of its node.
     pub(crate) fn send(&self, from: Address, to: Address, message: &Message) {
-        let Some(peer) = self.peers.get(&to.node) else {
+        let peers = self.peers.borrow();
+        let Some(peer) = peers.get(&to.node) else {
             return self.counters.link_down_dropped.bump();
         };
         if !peer.outbox.is_attached() {
@@ -133,37 +165,102 @@ impl Links {
     /// Writes as much as the sockets accept.
     pub(crate) fn flush(&self) {
         for node in self.dirty.borrow_mut().drain(..) {
-            if let Some(peer) = self.peers.get(&node) {
+            if let Some(peer) = self.peers.borrow().get(&node) {
                 peer.outbox.flush();
             }
         }
     }
 
-    /// Wake up the links to a peer when it connects, because it is then reachable, too.
-    pub(crate) fn bells(&self) -> Vec<(NodeId, Arc<Notify>)> {
-        self.peers.iter().map(|(node, peer)| (*node, peer.called.clone())).collect()
+    /// Sends a cluster map to these nodes at once, unless their links are down or full.
+    pub(crate) fn send_map(&self, nodes: &[NodeId], map: &ClusterMap) {
+        let peers = self.peers.borrow();
+        for (node, Peer { outbox, .. }) in nodes.iter().filter_map(|node| peers.get_key_value(node)) {
+            if !outbox.is_attached() || outbox.waiting() >= self.budget {
+                continue;
+            }
+            let version = outbox.version();
+            let encode = |out: &mut Vec<u8>| frame::encode(out, version, Kind::Cluster, 0, map);
+            if !self.injector.as_ref().is_some_and(|injector| injector.takes(*node, outbox, encode)) {
+                if outbox.append(LIMIT_PEER, encode) > LIMIT_PEER {
+                    self.counters.link_oversized_dropped.bump();
+                }
+                outbox.flush();
+            }
+        }
     }
 
-    /// Connects, and reconnects whenever a link fails, until the node stops. Calls `tell` when a link goes up or down.
-    pub(crate) fn start(&self, identity: &Rc<Identity>, seed: u64, tell: &Rc<dyn Fn(NodeId, bool)>, tasks: &Tasks) {
-        let mut rng = Rng::new(seed);
-        for (node, peer) in &self.peers {
-            let link = Link {
-                identity: identity.clone(),
-                node: *node,
-                address: peer.address.clone(),
-                outbox: peer.outbox.clone(),
-                called: peer.called.clone(),
-                tell: tell.clone(),
-                counters: self.counters.clone(),
-                faults: self.injector.as_ref().map(|injector| injector.faults.clone()),
-                security: self.security.clone(),
-                refusal: None,
-                rng: rng.fork(),
-                up: None,
-            };
-            tasks.spawn(link.run());
+    /// Whether each link is up, except for those whose first attempt is in progress.
+    pub(crate) fn states(&self) -> Vec<(NodeId, bool)> {
+        self.peers.borrow().iter().filter_map(|(node, peer)| Some((*node, peer.up.get()?))).collect()
+    }
+
+    /// Keeps a link to every other node of the cluster map, until the node or this thread stops.
+    pub(crate) fn start(
+        self: &Rc<Self>,
+        identity: &Identity,
+        seed: u64,
+        observer: Rc<dyn LinkObserver>,
+        tasks: &Tasks,
+    ) {
+        let (links, mut view, identity) = (self.clone(), identity.view.clone(), Rc::new(identity.clone()));
+        let (mut rng, spawner) = (Rng::new(seed), tasks.clone());
+        tasks.spawn(async move {
+            loop {
+                let mut addresses = view.addresses();
+                addresses.remove(&identity.node);
+                links.close_others(&addresses, &*observer);
+                addresses.retain(|node, _| !links.peers.borrow().contains_key(node));
+                for peer in addresses {
+                    links.open(peer, (&identity, &observer), rng.fork(), &spawner);
+                }
+                view.changed().await;
+            }
+        });
+    }
+
+    // Closes the links to nodes that were removed, or have another address.
+    fn close_others(&self, addresses: &BTreeMap<NodeId, String>, observer: &dyn LinkObserver) {
+        let is_old = |node: &NodeId, peer: &mut Peer| addresses.get(node) != Some(&peer.address);
+        let closed: Vec<(NodeId, Peer)> = self.peers.borrow_mut().extract_if(.., is_old).collect();
+        for (node, peer) in closed {
+            peer.outbox.detach();
+            if peer.up.get() != Some(false) {
+                observer.on_link(node, false);
+            }
         }
+    }
+
+    fn open(
+        &self,
+        (node, address): (NodeId, String),
+        (identity, observer): (&Rc<Identity>, &Rc<dyn LinkObserver>),
+        rng: Rng,
+        tasks: &Tasks,
+    ) {
+        let (outbox, up, end) = (Rc::new(Outbox::new(KEEP)), Rc::new(Cell::new(None)), CancellationToken::new());
+        let link = Link {
+            identity: identity.clone(),
+            node,
+            address: address.clone(),
+            outbox: outbox.clone(),
+            called: self.bells.listen(node),
+            observer: observer.clone(),
+            counters: self.counters.clone(),
+            faults: self.injector.as_ref().map(|injector| injector.faults.clone()),
+            security: self.security.clone(),
+            refusal: None,
+            rng,
+            up: up.clone(),
+        };
+        self.peers.borrow_mut().insert(node, Peer { address, outbox, up, _task: end.clone().drop_guard() });
+        tasks.spawn(async move {
+            // The end comes first, so that a closed link reports nothing more.
+            tokio::select! {
+                biased;
+                () = end.cancelled() => {}
+                () = link.run() => {}
+            }
+        });
     }
 }
 
@@ -172,8 +269,8 @@ struct Link {
     node: NodeId,
     address: String,
     outbox: Rc<Outbox>,
-    called: Arc<Notify>,
-    tell: Rc<dyn Fn(NodeId, bool)>,
+    called: watch::Receiver<()>,
+    observer: Rc<dyn LinkObserver>,
     counters: Arc<Counters>,
     faults: Option<Arc<Faults>>,
     security: Option<Arc<Security>>,
@@ -181,7 +278,7 @@ struct Link {
     refusal: Option<String>,
     rng: Rng,
     // The last reported state.
-    up: Option<bool>,
+    up: Rc<Cell<Option<bool>>>,
 }
 
 /// The receiving side of a link, and the peer's certificate if it uses TLS.
@@ -223,10 +320,11 @@ impl Link {
             let begun = Instant::now();
             let error = self.live().await;
             self.outbox.detach();
-            if self.up == Some(true) {
+            if self.up.get() == Some(true) {
                 self.counters.links_lost.bump();
             }
             self.report(false, Some(&error));
+            self.on_goodbye(&error).await;
             if begun.elapsed() >= GOOD {
                 pause = SHORTEST_PAUSE;
             }
@@ -234,13 +332,52 @@ impl Link {
             // the same time.
             let half = u64::try_from(pause.as_micros() / 2).unwrap_or(u64::MAX);
             let wait = Duration::from_micros(half + self.rng.below(half + 1));
-            let rung = tokio::time::timeout(wait, self.called.notified()).await.is_ok();
+            let rung = tokio::time::timeout(wait, self.called.changed()).await.is_ok();
             pause = if rung { SHORTEST_PAUSE } else { (pause * 2).min(LONGEST_PAUSE) };
             if rung {
                 // The peer may disconnect again at once, so always pause at least this long.
                 tokio::time::sleep(SHORTEST_PAUSE / 4).await;
             }
         }
+    }
+
+    async fn on_goodbye(&self, error: &LinkError) {
+        let LinkError::Read(ReadError::Goodbye(word)) = error else { return };
+        let map = self.identity.view.map();
+        let has_joined = map.node(self.identity.node).is_some_and(|own| own.joined_with.is_some());
+        match word.refusal {
+            Refusal::Removed => self.observer.on_removed(),
+            Refusal::Stranger if has_joined && self.observer.introduces() => {
+                let result = tokio::time::timeout(PATIENCE, Box::pin(self.introduce(&map))).await;
+                tracing::debug!(node = %self.identity.node, peer = %self.node, ?result, "introduction");
+            }
+            _ => {}
+        }
+    }
+
+    async fn introduce(&self, map: &ClusterMap) -> Result<(), LinkError> {
+        if let Some(security) = &self.security {
+            let (stream, credentials) = (self.dial().await?, security.credentials());
+            match drachma_tls::connect(stream, &credentials, Some(self.node), Purpose::Peer).await {
+                Ok((stream, proof)) => {
+                    self.check(security, &proof)?;
+                    return self.present(stream, map).await;
+                }
+                Err(error) if security.allows_plain && drachma_tls::is_plain(&error) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        self.present(self.dial().await?, map).await
+    }
+
+    async fn present(&self, stream: impl AsyncRead + AsyncWrite, map: &ClusterMap) -> Result<(), LinkError> {
+        let hello = Hello { caller: Caller::Operator, ..self.identity.hello() };
+        let mut greeted = greet(tokio::io::split(stream), &hello, LIMIT_HELLO).await?;
+        self.identity.judge_welcome(self.node, &greeted.welcome).map_err(LinkError::Wrong)?;
+        let mut out = Vec::new();
+        frame::encode(&mut out, greeted.welcome.version, Kind::Cluster, 0, map);
+        greeted.writer.write_all(&out).await?;
+        Ok(greeted.writer.shutdown().await?)
     }
 
     // Connects, and returns when the connection has ended.
@@ -361,12 +498,11 @@ impl Link {
             tracing::warn!(node = %self.identity.node, peer = %self.node, why = refusal, "link refused");
         }
         self.refusal = refusal;
-        if self.up == Some(up) {
+        if self.up.replace(Some(up)) == Some(up) {
             return;
         }
-        self.up = Some(up);
         let why = error.map(ToString::to_string).unwrap_or_default();
         tracing::info!(node = %self.identity.node, peer = %self.node, up, why, "link");
-        (self.tell)(self.node, up);
+        self.observer.on_link(self.node, up);
     }
 }

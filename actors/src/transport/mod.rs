@@ -34,7 +34,6 @@ mod link_tests;
 mod tests;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +41,7 @@ use std::time::Duration;
 use drachma_protocol::ids::{NodeId, Origin};
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::Request;
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::role::Input;
 
 use crate::clock::Clock;
@@ -52,7 +52,7 @@ use crate::tasks::Tasks;
 pub(crate) use client::Client;
 pub(crate) use faults::Faults;
 pub(crate) use hello::Identity;
-pub(crate) use link::Links;
+pub(crate) use link::{Bells, LinkObserver, Links};
 use places::Places;
 use reader::Scratch;
 
@@ -77,6 +77,8 @@ pub(crate) trait InboundHandler {
     fn on_peer(&self, node: NodeId);
     /// Messages from one read, from a peer to one role, with a total size of `bytes`.
     fn on_messages(&self, to: Address, inputs: Vec<Input>, bytes: usize);
+    /// A node has sent a valid cluster map.
+    fn on_map(&self, map: &ClusterMap);
     /// A client has sent a valid Hello.
     fn on_client(&self, client: Rc<Client>);
     /// Accepted requests from one read of a client's connection.
@@ -155,17 +157,17 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
-    /// The state without connections. `places` is the maximum number of connections from each other node.
+    /// The state without connections.
     pub(crate) fn new(
         identity: Identity,
         limits: NodeLimits,
-        places: BTreeMap<NodeId, usize>,
         counters: Arc<Counters>,
         clock: Clock,
         handler: Box<dyn InboundHandler>,
         tasks: Tasks,
     ) -> ServerState {
         ServerState {
+            places: Places::new(limits, identity.view.clone(), counters.clone()),
             identity,
             limits,
             clock,
@@ -179,7 +181,6 @@ impl ServerState {
             partial: Rc::new(Budget::new(limits.partial_bytes)),
             peers: Rc::new(Budget::new(limits.peer_bytes)),
             answers: Rc::new(Budget::new(limits.answer_bytes)),
-            places: Places::new(limits, places, counters.clone()),
             last: Cell::new(0),
             counters,
         }

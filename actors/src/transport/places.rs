@@ -27,6 +27,7 @@ use super::owner::{Owner, Usage, network};
 use super::writer::Outbox;
 use crate::config::NodeLimits;
 use crate::counters::Counters;
+use crate::view::{self, View};
 
 /// Time after which a request without a response is abandoned, so that it does not occupy its memory, and its
 /// connection the place, forever. Longer than any client waits.
@@ -148,8 +149,8 @@ impl Row {
 /// All places of a node.
 pub(crate) struct Places {
     limits: NodeLimits,
-    // The maximum for each other node.
-    of_nodes: BTreeMap<NodeId, usize>,
+    // Determines the maximum for each other node.
+    view: View,
     counters: Arc<Counters>,
     taken: RefCell<Taken>,
 }
@@ -164,9 +165,9 @@ struct Taken {
 }
 
 impl Places {
-    /// All places are free. `of_nodes` is the maximum for each other node.
-    pub(crate) fn new(limits: NodeLimits, of_nodes: BTreeMap<NodeId, usize>, counters: Arc<Counters>) -> Places {
-        Places { limits, of_nodes, counters, taken: RefCell::default() }
+    /// All places are free.
+    pub(crate) fn new(limits: NodeLimits, view: View, counters: Arc<Counters>) -> Places {
+        Places { limits, view, counters, taken: RefCell::default() }
     }
 
     /// Adds a new connection. If too many have not sent a Hello, it replaces the oldest of them.
@@ -191,7 +192,7 @@ impl Places {
         match side {
             Admitted::Peer(node) => {
                 let row = taken.peers.entry(node).or_default();
-                if row.0.len() >= self.of_nodes.get(&node).copied().unwrap_or_default()
+                if row.0.len() >= view::places_of(&self.view.map(), node)
                     && let Some(old) = row.quietest(now, now)
                 {
                     taken.remove(&old);
@@ -281,7 +282,7 @@ mod tests {
 
     fn places(clients: usize) -> Places {
         let limits = NodeLimits { clients, before_hello: 2, idle: Span(SECOND), ..NodeLimits::default() };
-        Places::new(limits, [(NodeId(2), 2), (NodeId(3), 2)].into(), Arc::default())
+        Places::new(limits, View::new(Default::default(), &[]).0, Arc::default())
     }
 
     fn arrive(places: &Places, connection: u64, address: [u8; 4], now: u64) -> Rc<Place> {

@@ -160,10 +160,8 @@ fn what_peers_say_to_a_role_that_is_behind_is_dropped_beyond_the_limit_and_count
         at(RoleKind::Replica, slow)
     });
     let nodes = [(1, "127.0.0.1:0".to_owned()), (2, "127.0.0.1:1".to_owned())];
-    let mut config = config(1, &nodes);
     // With a second group, roles have their own threads, and the node continues to read.
-    config.groups.push((GroupId(2), vec![NodeId(1)]));
-    let node = TestNode::start(config, NodeLimits::default(), Arc::new(factory));
+    let node = TestNode::start_in(&[1, 2], config(1, &nodes), NodeLimits::default(), Arc::new(factory));
     let mut peer = peer_of(&node);
     let frame = accept_frame(LIMIT_PEER);
     // The first message is being handled and does not count. Those after it may have 64 MiB, plus one beyond the limit.
@@ -545,9 +543,8 @@ fn what_is_not_here_is_refused_and_the_nodes_own_is_answered() {
 
 #[test]
 fn g45_group_0_is_a_group_and_not_the_node() {
-    let mut config = config(1, &[(1, "127.0.0.1:0".to_owned())]);
-    config.groups[0].0 = GroupId(0);
-    let node = TestNode::start(config, NodeLimits::default(), parrot());
+    let config = config(1, &[(1, "127.0.0.1:0".to_owned())]);
+    let node = TestNode::start_in(&[0], config, NodeLimits::default(), parrot());
     let mut client = node.client();
     client.request(1, 0, read(3));
     assert_eq!(client.response(), (1, sized(3)));
@@ -572,9 +569,8 @@ fn messages_for_a_group_that_is_not_here_are_counted_and_survived() {
 
 #[test]
 fn each_of_several_groups_answers() {
-    let mut config = config(1, &[(1, "127.0.0.1:0".to_owned())]);
-    config.groups.push((GroupId(2), vec![NodeId(1)]));
-    let node = TestNode::start(config, NodeLimits::default(), parrot());
+    let config = config(1, &[(1, "127.0.0.1:0".to_owned())]);
+    let node = TestNode::start_in(&[1, 2], config, NodeLimits::default(), parrot());
     let mut client = node.client();
     for correlation in 0..100 {
         client.request(correlation, 1 + (correlation % 2) as u16, read(50));

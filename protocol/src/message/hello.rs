@@ -65,9 +65,12 @@ pub enum Refusal {
     Overloaded,
     /// The node is shutting down.
     Stopping,
+    /// The calling node was removed from the cluster. Only nodes get this.
+    Removed,
 }
 wire_tags!(Refusal {
     1 => Version, 2 => Cluster, 3 => Stranger, 4 => TooLarge, 5 => Malformed, 6 => Overloaded, 7 => Stopping,
+    8 => Removed,
 });
 
 /// A typed error, after which the connection is closed.

@@ -147,6 +147,12 @@ pub struct NoArguments {}
 pub struct Founding {
     /// The configuration, without what may change.
     pub configuration: String,
+    /// The node's whole configuration, from which a joining node without one takes its timers and limits.
+    #[serde(default)]
+    pub settings: String,
+    /// The `access.toml` in force, for a joining node. Empty without TLS, and unless the caller has a node's certificate.
+    #[serde(default)]
+    pub access: String,
 }
 
 /// Selects a page of keys.

@@ -56,12 +56,22 @@ pub enum Kind {
     Paxos = 32,
     /// A message of two-phase commit, between groups.
     Txn = 33,
+    /// A node's cluster map.
+    Cluster = 34,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Kind; 7] =
-        [Kind::Hello, Kind::Welcome, Kind::Goodbye, Kind::Request, Kind::Response, Kind::Paxos, Kind::Txn];
+    pub const ALL: [Kind; 8] = [
+        Kind::Hello,
+        Kind::Welcome,
+        Kind::Goodbye,
+        Kind::Request,
+        Kind::Response,
+        Kind::Paxos,
+        Kind::Txn,
+        Kind::Cluster,
+    ];
 
     /// The version of such a frame on a connection for which `agreed` was agreed on.
     fn version(self, agreed: u8) -> u8 {

@@ -8,7 +8,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use crate::cluster::common::load::{Load, Plan, outcomes};
 use crate::cluster::common::{World, text};
 
-fn copy_all(from: &Path, to: &Path) {
+pub(super) fn copy_all(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let (path, place) = entry.map(|entry| (entry.path(), to.join(entry.file_name()))).unwrap();

@@ -8,6 +8,7 @@ mod coordinators;
 mod dates;
 mod example;
 mod hot;
+mod joins;
 mod keys;
 mod leaders;
 mod levels;

@@ -267,7 +267,11 @@ pub(crate) fn operator_answer() -> impl Strategy<Value = OperatorAnswer> {
             }
         ),
         any::<bool>().prop_map(|allowed| OperatorAnswer::Faults(FaultsDone { allowed })),
-        text().prop_map(|configuration| OperatorAnswer::Founding(Founding { configuration })),
+        (text(), text(), text()).prop_map(|(configuration, settings, access)| OperatorAnswer::Founding(Founding {
+            configuration,
+            settings,
+            access
+        })),
     ]
 }
 

@@ -1,0 +1,156 @@
+//! Tests whole nodes that follow their cluster map.
+
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex, mpsc};
+
+use drachma_protocol::ids::{GroupId, NodeId, ReplicaId};
+use drachma_protocol::message::address::RoleKind;
+use drachma_protocol::message::client::{Call, MapCall, Response, Why};
+use drachma_protocol::message::hello::Refusal;
+use drachma_protocol::message::members::{ClusterCall, ClusterDone};
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact};
+use drachma_protocol::role::Input;
+use drachma_protocol::wire::frame::Kind;
+
+use crate::config::NodeLimits;
+use crate::testing::{
+    Builds, Heard, Line, TestNode, acts, at, config, directory, map, parrot, peer_hello, read, sized,
+};
+
+/// This node, and a peer that does not run.
+fn nodes() -> [(u16, String); 2] {
+    [(1, "127.0.0.1:0".to_owned()), (2, "127.0.0.1:1".to_owned())]
+}
+
+fn peer(node: &TestNode, id: u16) -> Line {
+    let mut line = node.caller();
+    line.hello(&peer_hello(id));
+    assert!(matches!(line.hear(), Heard::Welcome));
+    line
+}
+
+/// A map in which a group has these voters.
+fn voters(group: u16, version: u32, voters: &[u16]) -> ClusterMap {
+    let mut map = map(&nodes(), &[group]);
+    (map.groups[0].version, map.groups[0].voters) = (ReplicaId(version), voters.iter().copied().map(NodeId).collect());
+    map
+}
+
+fn ask(node: &TestNode, call: Call) -> Response {
+    let mut client = node.client();
+    client.request(1, GroupId::NONE.0, call);
+    client.response().1
+}
+
+fn order(node: &TestNode, order: ClusterOrder) -> ClusterResult {
+    match ask(node, Call::Operator(OperatorCall::ChangeCluster(ClusterCall { order }))) {
+        Response::Operator(OperatorAnswer::ChangeCluster(ClusterDone { result })) => result,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn map_of(node: &TestNode) -> ClusterMap {
+    match ask(node, Call::Operator(OperatorCall::Cluster(NoArguments {}))) {
+        Response::Operator(OperatorAnswer::Cluster(page)) => page.map,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn await_group(node: &TestNode, group: u16) {
+    while !node.status().actors.iter().any(|actor| actor.group == GroupId(group)) {
+        std::thread::yield_now();
+    }
+}
+
+#[test]
+fn groups_stop_and_start_with_the_map_and_waiting_requests_are_answered() {
+    // The group is on the main thread, or on its own.
+    for groups in [&[1][..], &[1, 2]] {
+        let node = TestNode::start_in(groups, config(1, &nodes()), NodeLimits::default(), parrot());
+        let (mut client, mut peer) = (node.client(), peer(&node, 2));
+        for round in 1..=2 {
+            client.read(1, 0);
+            client.read(2, 3);
+            assert_eq!(client.response(), (2, sized(3)));
+            peer.say(Kind::Cluster, 0, &voters(1, 10 * round, &[2]));
+            assert_eq!(client.response(), (1, Response::refused(Why::WrongNode)));
+            client.request(3, 1, read(3));
+            assert_eq!(client.response(), (3, Response::refused(Why::WrongNode)));
+            node.await_count("replicas_deleted", round.into());
+            peer.say(Kind::Cluster, 0, &voters(1, 10 * round + 1, &[2, 1]));
+            await_group(&node, 1);
+        }
+        assert_eq!(node.count("replicas_created"), 2);
+    }
+}
+
+#[test]
+fn roles_get_the_groups_when_they_start_and_after_each_change() {
+    let (tell, told) = mpsc::channel();
+    let tell = Mutex::new(tell);
+    let factory = Builds(move |group| {
+        let tell = tell.lock().unwrap().clone();
+        let report = acts(move |_, input, _, _| {
+            if let Input::Groups(groups) = input {
+                let _ = tell.send((group, groups.len()));
+            }
+        });
+        at(RoleKind::Mover, report)
+    });
+    let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), Arc::new(factory));
+    assert_eq!(told.recv().unwrap(), (GroupId(1), 1));
+    let fact = GroupFact::founding(GroupId(2), vec![NodeId(1)], Vec::new());
+    assert!(matches!(order(&node, ClusterOrder::FoundGroup(fact)), ClusterResult::Done(_)));
+    let mut both = [told.recv().unwrap(), told.recv().unwrap()];
+    both.sort_unstable();
+    assert_eq!(both, [(GroupId(1), 2), (GroupId(2), 2)]);
+}
+
+#[test]
+fn a_node_is_admitted_when_it_has_joined_and_dismissed_when_it_is_removed() {
+    let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), parrot());
+    let refusal = || {
+        let mut line = node.caller();
+        line.hello(&peer_hello(3));
+        line.refusal()
+    };
+    let listed = || match ask(&node, Call::Map(MapCall { epoch: Default::default() })) {
+        Response::Map(map) => map.nodes.len(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(refusal(), Refusal::Stranger);
+    let join = |id| ClusterOrder::Join((NodeId(3), "127.0.0.1:2".to_owned(), directory(id)));
+    assert!(matches!(order(&node, join(3)), ClusterResult::Done(_)));
+    assert!(matches!(order(&node, join(4)), ClusterResult::IdTaken(_)));
+    let mut third = peer(&node, 3);
+    assert_eq!(listed(), 3);
+    assert!(matches!(order(&node, ClusterOrder::RemoveNode(NodeId(3))), ClusterResult::Done(_)));
+    assert_eq!((third.refusal(), refusal(), listed()), (Refusal::Removed, Refusal::Removed, 2));
+}
+
+#[test]
+fn g43_a_second_group_of_one_name_is_reported_and_an_invalid_map_is_refused() {
+    let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), parrot());
+    let (before, mut peer) = (map_of(&node), peer(&node, 2));
+    let mut other = voters(1, 9, &[2]);
+    other.groups[0].founders = vec![NodeId(2)];
+    peer.say(Kind::Cluster, 0, &other);
+    peer.say(Kind::Cluster, 0, &voters(1, 9, &[]));
+    assert_eq!(peer.refusal(), Refusal::Malformed);
+    assert_eq!((node.count("map_conflicts"), map_of(&node)), (1, before));
+}
+
+#[test]
+fn g33_a_node_gets_to_know_one_that_joined_while_it_was_away() {
+    let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let [old, new] = free.map(|listener| listener.local_addr().unwrap().to_string());
+    let founders = [(1, old), (2, "127.0.0.1:1".to_owned())];
+    let first = TestNode::start(config(1, &founders), NodeLimits::default(), parrot());
+    let mut newer = map(&founders, &[1]);
+    newer.order(ClusterOrder::Join((NodeId(10), new.clone(), directory(10))));
+    // It has no group, and the only other node that the first one knows is down.
+    let tenth = TestNode::start_with(newer.clone(), config(10, &[(10, new)]), NodeLimits::default(), parrot());
+    tenth.await_count("maps_received", 1);
+    assert_eq!(map_of(&first), newer);
+}

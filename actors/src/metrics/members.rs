@@ -1,0 +1,76 @@
+//! Metrics of the cluster map, of the members of groups, and of a witness's disk.
+
+use std::fmt;
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::model::Members;
+
+use super::{Labels, Snapshot, Writer, flag};
+use crate::witness;
+
+/// What a node is in its group.
+fn kind(members: &Members, node: NodeId) -> &'static str {
+    match members.voter(node) {
+        Some(voter) if voter.incarnation.is_witness() => "witness",
+        Some(_) => "voter",
+        None if members.read_only.contains(&node) => "read_only",
+        None if members.retired.contains(&node) => "retired",
+        None => "learner",
+    }
+}
+
+impl Snapshot {
+    /// The size of the cluster, according to this node's map.
+    pub(super) fn cluster(&self, writer: &mut Writer<'_>) -> fmt::Result {
+        let one = |value: usize| [(Labels::new(), value as f64)];
+        writer.gauges(("cluster_nodes", "Nodes in this node's cluster map"), one(self.map.present_nodes().count()))?;
+        writer.gauges(("cluster_groups", "Groups in this node's cluster map"), one(self.map.open_groups().count()))
+    }
+
+    /// The members of the groups that this node leads.
+    pub(super) fn members(&self, writer: &mut Writer<'_>) -> fmt::Result {
+        let led = self.groups.iter().filter_map(|(group, view)| {
+            let leader = view.leader.as_ref().filter(|leader| !leader.followers.is_empty())?;
+            Some((group.to_string(), leader.members.as_ref()?, &leader.followers))
+        });
+        let led: Vec<_> = led.collect();
+        let counts = led.iter().flat_map(|(group, members, _)| {
+            ["voter", "witness", "learner", "read_only", "retired"].map(|name| {
+                let count = members.nodes().filter(|node| kind(members, *node) == name).count();
+                (vec![("group", group.as_str()), ("kind", name)], count as f64)
+            })
+        });
+        writer.gauges(("members", "On the leader: replicas of the group, by kind"), counts)?;
+        let changing = led.iter().map(|(group, it, _)| (vec![("group", group.as_str())], flag(!it.is_settled())));
+        writer.gauges(("members_changing", "On the leader: 1 while a change of members is in progress"), changing)?;
+        let followers = led.iter().flat_map(|(group, members, followers)| {
+            followers.iter().map(move |it| (group, it.node.to_string(), kind(members, it.node), it))
+        });
+        let followers: Vec<_> = followers.collect();
+        let rows = followers.iter().map(|(group, node, kind, it)| {
+            (vec![("group", group.as_str()), ("member", node.as_str()), ("kind", *kind)], it)
+        });
+        let lags = rows.clone().map(|(labels, it)| (labels, it.lag as f64));
+        writer.gauges(("member_lag_entries", "On the leader: chosen entries that a replica lacks"), lags)?;
+        let heard = rows.map(|(labels, it)| (labels, flag(it.is_heard)));
+        writer.gauges(("member_up", "On the leader: 1 if a replica has responded recently"), heard)
+    }
+
+    /// Only on a node with a witness.
+    pub(super) fn witness(&self, writer: &mut Writer<'_>) -> fmt::Result {
+        let kept = self.groups.iter().filter_map(|(group, view)| {
+            let replica = view.replica.as_ref().filter(|replica| replica.witness)?;
+            Some((group.to_string(), replica.length.0.saturating_sub(replica.start.0) as f64))
+        });
+        let kept: Vec<_> = kept.collect();
+        let kept = kept.iter().map(|(group, count)| (vec![("group", group.as_str())], *count));
+        writer.gauges(("witness_log_entries", "Entries that a witness keeps"), kept)?;
+        let helps = [
+            "Size of the log of a node with a witness",
+            "Free space on the disk of a node with a witness",
+            "1 if the disk of a node with a witness is running low",
+        ];
+        let mut values = self.witness.into_iter().flat_map(witness::status).zip(helps);
+        values.try_for_each(|(it, help)| writer.gauges((&it.name, help), [(Labels::new(), it.value as f64)]))
+    }
+}

@@ -1,0 +1,102 @@
+//! The data directory of a node that is joining a cluster.
+//!
+//! It is formatted before the cluster is asked, so that its id can identify a repeated request (hazard G43). Its map names
+//! the node only after the cluster has agreed. Until then no node runs on it, and it may be deleted.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use drachma_protocol::ids::{DirectoryId, NodeId};
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::wal::segment::Owner;
+
+use super::files::{self, Layout};
+use super::identity::Stored;
+use super::{StorageError, map_file, open};
+
+/// A formatted directory whose node has not joined yet. It is locked while this exists.
+#[derive(Debug)]
+pub struct Joining {
+    layout: Layout,
+    owner: Owner,
+    _lock: File,
+}
+
+/// The configuration that a node without one has taken from its cluster when it joined.
+pub fn settings_file(data: &Path) -> PathBuf {
+    data.join("cluster.toml")
+}
+
+impl Joining {
+    /// Opens the directory of an unfinished join; `None` if the directory is in any other state. Empties one whose
+    /// formatting for a join was interrupted.
+    ///
+    /// # Errors
+    /// If it is in use or damaged, or an operation fails.
+    pub fn resume(data: &Path, node: NodeId) -> Result<Option<Joining>, StorageError> {
+        let layout = Layout::new(data);
+        if !layout.lock().exists() || !is_unused(&layout, node)? {
+            return Ok(None);
+        }
+        let _lock = open::lock(&layout)?;
+        // Another process may have finished meanwhile.
+        if !is_unused(&layout, node)? {
+            return Ok(None);
+        }
+        match Stored::read(&layout)? {
+            Some(Stored { owner, .. }) => Ok(Some(Joining { layout, owner, _lock })),
+            None => clear(&layout).map(|()| None),
+        }
+    }
+
+    /// The directory's id.
+    pub fn directory(&self) -> DirectoryId {
+        self.owner.directory
+    }
+
+    /// Stores the map that names the node, and the node's configuration if it has no other.
+    ///
+    /// # Errors
+    /// If an operation fails.
+    pub fn finish(self, map: &ClusterMap, settings: Option<&str>) -> Result<(), StorageError> {
+        if let Some(settings) = settings {
+            files::replace_file(&settings_file(&self.layout.data), settings.as_bytes())?;
+        }
+        map_file::write(&self.layout, self.owner, map)
+    }
+
+    /// Empties the directory, because the cluster has refused the node.
+    ///
+    /// # Errors
+    /// If an operation fails.
+    pub fn discard(self) -> Result<(), StorageError> {
+        clear(&self.layout)
+    }
+}
+
+/// Whether no node has ever run on the directory. The map is the first file that formatting writes.
+fn is_unused(layout: &Layout, node: NodeId) -> Result<bool, StorageError> {
+    if layout.map().exists() {
+        let (_, owner, map) = map_file::read(layout)?;
+        return Ok(owner == node && map.node(node).is_none());
+    }
+    let first = [layout.lock(), layout.map().with_extension("next")];
+    Ok(entries(layout)?.iter().all(|path| first.contains(path)))
+}
+
+fn entries(layout: &Layout) -> Result<Vec<PathBuf>, StorageError> {
+    let entries = fs::read_dir(&layout.data).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
+    entries.map_err(StorageError::io(&layout.data))
+}
+
+/// Deletes the contents, in an order in which every state between is recognised as unused.
+fn clear(layout: &Layout) -> Result<(), StorageError> {
+    files::remove_file(&layout.identity())?;
+    files::sync_directory(&layout.data)?;
+    let last = [layout.map(), layout.lock()];
+    for path in entries(layout)?.iter().filter(|path| !last.contains(path)) {
+        if path.is_dir() { files::remove_directory(path) } else { files::remove_file(path) }?;
+    }
+    files::sync_directory(&layout.data)?;
+    last.iter().try_for_each(|path| files::remove_file(path))
+}

@@ -1,0 +1,99 @@
+//! Tests the file of the cluster map, joining, and replicas that are created and deleted while the log is open.
+
+use std::fs;
+
+use drachma_protocol::ids::{NodeId, Slot};
+use drachma_protocol::wal::record::{Record, Recovered};
+
+use super::snapshot_tests::ledger;
+use super::tests::{CLUSTER, Directory, G1, G2, Log, NODE, accept, ballot, flip, identity, map};
+use super::{Joining, StorageError, cluster_map, format, settings_file};
+
+#[test]
+fn a_saved_map_is_there_after_a_crash() {
+    let directory = Directory::formatted();
+    let log = Log::start(directory.open().unwrap());
+    log.handle.save_map(&map(&[1, 2, 3])).unwrap();
+    let late = log.handle.clone();
+    log.handle.crash();
+    assert!(late.save_map(&map(&[1])).is_err(), "the directory is no longer locked");
+    assert_eq!(directory.open().unwrap().map, map(&[1, 2, 3]));
+}
+
+#[test]
+fn nothing_stands_in_for_a_missing_or_damaged_map() {
+    let directory = Directory::formatted();
+    let path = directory.0.join("map");
+    assert!(matches!(cluster_map(&directory.0, CLUSTER, NodeId(2)), Err(StorageError::BadMap { .. })));
+    flip(&path, 30);
+    assert!(matches!(directory.refusal(), StorageError::BadMap { .. }));
+    fs::remove_file(&path).unwrap();
+    assert!(matches!(directory.refusal(), StorageError::BadMap { what: "missing", .. }));
+    assert!(Joining::resume(&directory.0, NODE).unwrap().is_none() && directory.segment(1).exists());
+}
+
+#[test]
+fn g35_a_replica_that_is_created_again_has_nothing_of_the_old_one() {
+    let directory = Directory::formatted();
+    let opened = directory.open().unwrap();
+    let old = opened.groups[&G1].incarnation;
+    let mut log = Log::start(opened);
+    log.append(G1, vec![Record::Promise(ballot(7))]);
+    log.append(G2, vec![accept(0, 0, b"kept")]);
+    log.fill(G1, 0, 20);
+    log.snapshot(G1, &mut ledger(100, 10));
+    // A snapshot and records are still on their way.
+    log.handle.snapshot(G1, ledger(200_000, 20).snapshot());
+    log.send(G1, vec![accept(20, 20, b"late")]);
+    log.handle.leave(G1).unwrap();
+    assert_eq!((directory.files("snapshots"), directory.files("promises")), (Vec::new(), vec!["g2".to_owned()]));
+    assert_eq!(log.handle.snapshots().len(), 1);
+
+    let new = log.handle.enter(G1, true).unwrap();
+    assert!(new.incarnation != old && new.incarnation.is_witness());
+    assert_eq!(new, Recovered { incarnation: new.incarnation, ..Recovered::default() });
+    log.append(G1, vec![accept(0, 0, b"new")]);
+    assert_eq!(log.handle.credit(), super::shared::CREDIT);
+    log.handle.crash();
+    let groups = directory.open().unwrap().groups;
+    assert_eq!((groups[&G1].incarnation, groups[&G1].start), (new.incarnation, Slot(0)));
+    assert!(groups[&G1].tail == ["new"] && groups[&G2].tail == ["kept"] && groups[&G1].promise < ballot(7));
+}
+
+#[test]
+fn what_a_crash_leaves_of_a_deleted_replica_is_removed_at_the_next_start() {
+    let directory = Directory::formatted();
+    let log = Log::start(directory.open().unwrap());
+    log.handle.leave(G1).unwrap();
+    log.handle.crash();
+    fs::create_dir(directory.0.join("snapshots/g1-5.history")).unwrap();
+    for name in ["snapshots/g1-5.snapshot", "snapshots/g1.unfinished", "promises/g1"] {
+        fs::write(directory.0.join(name), "left").unwrap();
+    }
+    assert!(directory.open().unwrap().groups.keys().eq([&G2]));
+    assert_eq!((directory.files("snapshots"), directory.files("promises")), (Vec::new(), vec!["g2".to_owned()]));
+}
+
+#[test]
+fn a_join_can_be_repeated_after_every_step() {
+    let directory = Directory::new();
+    let (data, others) = (&directory.0, crate::testing::map(&[(2, "a:2".to_owned())], &[1]));
+    assert!(Joining::resume(data, NODE).unwrap().is_none());
+    // Formatting was interrupted before the identity, or before the map.
+    format(data, &identity(), &others).unwrap();
+    fs::remove_file(data.join("identity")).unwrap();
+    assert!(Joining::resume(data, NODE).unwrap().is_none() && directory.files("").is_empty());
+    fs::write(data.join("lock"), "").unwrap();
+    assert!(Joining::resume(data, NODE).unwrap().is_none() && directory.files("").is_empty());
+
+    format(data, &identity(), &others).unwrap();
+    Joining::resume(data, NODE).unwrap().unwrap().discard().unwrap();
+    let id = format(data, &identity(), &others).unwrap();
+    assert!(matches!(directory.refusal(), StorageError::NotJoined { .. }));
+    let joining = Joining::resume(data, NODE).unwrap().unwrap();
+    assert_eq!(joining.directory(), id);
+    assert!(matches!(Joining::resume(data, NODE), Err(StorageError::InUse { .. })));
+    joining.finish(&map(&[]), Some("text")).unwrap();
+    assert!(Joining::resume(data, NODE).unwrap().is_none() && settings_file(data).exists());
+    assert!(directory.open().unwrap().groups.is_empty());
+}

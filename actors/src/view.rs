@@ -1,0 +1,76 @@
+//! The cluster map that is on the node's disk, for all its threads.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::message::client::{MapDone, NodeAddress};
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::map::ShardMap;
+use tokio::sync::watch;
+
+/// The current map, and the addresses in the node's own configuration, which take precedence.
+#[derive(Clone, Debug)]
+pub(crate) struct View {
+    map: watch::Receiver<Arc<ClusterMap>>,
+    configured: Arc<BTreeMap<NodeId, String>>,
+}
+
+impl View {
+    /// A view that begins with `map`, and the channel that replaces it.
+    pub(crate) fn new(map: ClusterMap, configured: &[(NodeId, String)]) -> (View, watch::Sender<Arc<ClusterMap>>) {
+        let (publish, map) = watch::channel(Arc::new(map));
+        (View { map, configured: Arc::new(configured.iter().cloned().collect()) }, publish)
+    }
+
+    /// The current map.
+    pub(crate) fn map(&self) -> Arc<ClusterMap> {
+        self.map.borrow().clone()
+    }
+
+    /// Waits for a map that this copy of the view has not waited for yet.
+    pub(crate) async fn changed(&mut self) {
+        if self.map.changed().await.is_err() {
+            std::future::pending().await // The node stops.
+        }
+    }
+
+    /// Whether a node was removed from the cluster.
+    pub(crate) fn is_removed(&self, node: NodeId) -> bool {
+        self.map.borrow().node(node).is_some_and(|fact| fact.is_removed)
+    }
+
+    /// The address of every node that is not removed.
+    pub(crate) fn addresses(&self) -> BTreeMap<NodeId, String> {
+        let map = self.map();
+        let nodes = map.present_nodes();
+        nodes.map(|fact| (fact.node, self.configured.get(&fact.node).unwrap_or(&fact.address).clone())).collect()
+    }
+
+    /// The map for clients. `shards` is the founding shard map, or a later one.
+    pub(crate) fn for_clients(&self, shards: &ShardMap, name: &str) -> MapDone {
+        let mut done = MapDone::of(&self.map(), shards.clone(), name.to_owned());
+        for NodeAddress { node, address } in &mut done.nodes {
+            if let Some(configured) = self.configured.get(node) {
+                address.clone_from(configured);
+            }
+        }
+        done
+    }
+}
+
+/// Maximum number of connections that a node opens to each other one: one for its main thread, and one for each group.
+pub(crate) fn links_of(map: &ClusterMap, node: NodeId) -> usize {
+    1 + map.open_groups().filter(|fact| fact.nodes().any(|other| other == node)).count()
+}
+
+/// Maximum number of connections from a node: as many as it needs, and as many again while they are being replaced.
+pub(crate) fn places_of(map: &ClusterMap, node: NodeId) -> usize {
+    2 * links_of(map, node)
+}
+
+/// Maximum number of connections of `own` to and from other nodes.
+pub(crate) fn peer_connections(map: &ClusterMap, own: NodeId) -> usize {
+    let (others, links) = (map.present_nodes().filter(|fact| fact.node != own), links_of(map, own));
+    others.map(|fact| places_of(map, fact.node) + links).sum()
+}

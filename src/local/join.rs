@@ -1,0 +1,86 @@
+//! Adds nodes to a running local cluster, and follows its changes.
+
+use std::net::{SocketAddr, TcpListener};
+use std::time::{Duration, Instant};
+
+use drachma_actors::storage;
+use drachma_protocol::ids::NodeId;
+
+use super::{LocalCluster, LocalError, data, ports};
+
+/// Polling interval.
+const PAUSE: Duration = Duration::from_millis(5);
+
+impl LocalCluster {
+    /// Updates the nodes and groups of the [settings](LocalCluster::settings) from the maps in the data directories.
+    pub fn reload(&mut self) {
+        let map = data::newest_map(&self.settings, &self.data);
+        if map != *self.settings.cluster_map() {
+            (self.settings, self.client) = (self.settings.clone().with_map(map), None);
+        }
+    }
+
+    /// The nodes that belong on this machine: without removed ones, and those that have joined elsewhere.
+    pub fn local_nodes(&self) -> Vec<NodeId> {
+        let nodes = self.settings.nodes().iter().map(|node| node.id);
+        nodes.filter(|node| data::is_local(&self.settings, &self.data, *node)).collect()
+    }
+
+    /// Starts new nodes that join the running cluster, without any group. Waits until they serve requests, and every running
+    /// node knows them. Nodes that have joined before are only started. See [`LocalCluster::start`] about the thread.
+    ///
+    /// # Errors
+    /// If the cluster refuses one, no node is running, or this takes longer than `timeout`.
+    pub async fn add_nodes(&mut self, nodes: &[NodeId], timeout: Duration) -> Result<(), LocalError> {
+        let end = Instant::now() + timeout;
+        self.reload();
+        let running = self.running();
+        let seeds: Vec<&str> = running.iter().filter_map(|node| self.settings.node_address(*node)).collect();
+        if seeds.is_empty() {
+            return Err(LocalError::State("no node is running; start the cluster with `drachma up`".to_owned()));
+        }
+        let seeds = seeds.join(",");
+        for node in nodes.iter().copied() {
+            self.complete_tls_of(&[node])?;
+            let address = self.address_for(node)?;
+            self.start_with(node, &["--join", &seeds, "--address", &address].map(str::to_owned))?;
+            // One at a time, so that each knows those before it.
+            self.wait_ready(node, end.saturating_duration_since(Instant::now())).await?;
+            self.reload();
+        }
+        while let Some(late) = self.running().into_iter().find(|other| !self.knows(*other, nodes)) {
+            if Instant::now() >= end {
+                return Err(LocalError::State(format!("{late} has not heard of the new nodes; see its log")));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    fn knows(&self, node: NodeId, others: &[NodeId]) -> bool {
+        let map = storage::cluster_map(&data::directory(&self.data, node), self.settings.cluster_id(), node);
+        self.is_paused(node) || map.is_ok_and(|map| others.iter().all(|other| map.node(*other).is_some()))
+    }
+
+    /// The known address of a node; else the port that follows from its id as with `base_port`; else a free one.
+    fn address_for(&mut self, node: NodeId) -> Result<String, LocalError> {
+        if let Some(known) = self.settings.node_address(node).or(self.settings.listed_address(node)) {
+            return Ok(known.to_owned());
+        }
+        let counted = self.settings.nodes().first().filter(|_| self.ports.is_empty()).and_then(|first| {
+            let address: SocketAddr = first.address.parse().ok()?;
+            Some(SocketAddr::new(address.ip(), address.port().checked_add(node.0)?.checked_sub(first.id.0)?))
+        });
+        let is_unused = |address: &String| self.settings.nodes().iter().all(|other| other.address != *address);
+        if let Some(address) =
+            counted.filter(|it| TcpListener::bind(it).is_ok()).map(|it| it.to_string()).filter(is_unused)
+        {
+            return Ok(address);
+        }
+        let taken = ports::take(1, crate::id::random().unwrap_or(0) as u64);
+        let taken = taken.map_err(|error| LocalError::io("cannot find a free port".to_owned(), error))?;
+        let address = format!("127.0.0.1:{}", taken.ports[0]);
+        self.ports.push(taken);
+        Ok(address)
+    }
+}

@@ -1,0 +1,146 @@
+//! The settings of a cluster that exists: its founding, and the nodes and groups that it has now.
+
+use std::net::IpAddr;
+
+use drachma_protocol::ids::{ClusterId, NodeId};
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+
+use super::{Group, Node, Settings, SettingsError, Source, check, shape, tls};
+
+impl Settings {
+    /// The settings for a cluster that exists: what never changes as in its `founding`, the nodes and groups of its `map`,
+    /// both found at `place`, and the rest as configured. The only warning is about a difference.
+    ///
+    /// # Errors
+    /// If this is the configuration of another cluster.
+    pub fn joined(
+        self,
+        id: ClusterId,
+        founding: &str,
+        map: ClusterMap,
+        place: &str,
+    ) -> Result<Settings, SettingsError> {
+        let wrong = |message: String| Err(SettingsError { origin: self.origin.clone(), at: None, message });
+        // It has addresses but no [tls], which `parse` would refuse.
+        let founded = check::settings(&Source { text: founding, origin: place })?;
+        if founded.name != self.name {
+            return wrong(format!(
+                "this is the configuration of cluster `{}`, but {place} belongs to cluster `{}`",
+                self.name, founded.name
+            ));
+        }
+        if let Some(own) = self.id.filter(|own| *own != id) {
+            return wrong(format!("this is the configuration of cluster {own}, but {place} belongs to cluster {id}"));
+        }
+        let written = self.shape();
+        let Settings { founded, map: shards, limits, accounts, initial_balance, .. } = founded;
+        let joined =
+            Settings { id: Some(id), founded, map: shards, limits, accounts, initial_balance, ..self }.with_map(map);
+        Ok(Settings { warnings: joined.ignored(&written, place).into_iter().collect(), ..joined })
+    }
+
+    /// The warning about a configuration with the shape `written`, unless it describes the cluster as it was or is.
+    fn ignored(&self, written: &str, place: &str) -> Option<String> {
+        // A configuration may list any of the cluster's nodes, for their addresses.
+        let is_known = |line: &&str| self.present.nodes.iter().any(|fact| *line == format!("node {}", fact.node));
+        let rest = |shape: &str| shape.lines().filter(|line| !is_known(line)).collect::<Vec<_>>().join("\n");
+        let difference = |settings: &Settings| shape::difference(&rest(&settings.shape()), &rest(written));
+        let (then, now) = (difference(self), difference(&self.as_it_is()));
+        (!then.is_empty() && !now.is_empty()).then(|| {
+            format!(
+                "only addresses, [tls], [timers], [storage], [log], [metrics], [chaos] and some [limits] can change after \
+                 the cluster was created. {place} has other settings, which stay in force (- in force, + ignored):\n{now}"
+            )
+        })
+    }
+
+    /// The newest known cluster map: that of the founding, unless the settings are [joined](Settings::joined).
+    pub fn cluster_map(&self) -> &ClusterMap {
+        &self.present
+    }
+
+    /// The same settings with the nodes and groups of this map.
+    #[must_use]
+    pub fn with_map(self, present: ClusterMap) -> Settings {
+        Settings { present, ..self }.derived()
+    }
+
+    /// The settings for a new cluster with this id, and the nodes and groups with which this one was founded.
+    #[must_use]
+    pub fn founded_again(self, id: ClusterId) -> Settings {
+        let mut map = self.founded.clone();
+        for fact in &mut map.nodes {
+            fact.address = self.listed_address(fact.node).unwrap_or(&fact.address).to_owned();
+        }
+        self.with_id(id).with_map(map)
+    }
+
+    pub(super) fn derived(mut self) -> Settings {
+        let address = |node, known: &String| self.listed_address(node).unwrap_or(known).to_owned();
+        let nodes = self.present.present_nodes().map(|it| Node { id: it.node, address: address(it.node, &it.address) });
+        self.nodes = nodes.collect();
+        self.groups = self.present.open_groups().map(|it| Group { id: it.group, nodes: it.voters.clone() }).collect();
+        self
+    }
+
+    /// The address that the configuration itself gives a node.
+    pub fn listed_address(&self, node: NodeId) -> Option<&str> {
+        self.listed.iter().find(|listed| listed.id == node).map(|listed| listed.address.as_str())
+    }
+
+    /// The same settings, in which a node has this address whatever the cluster map says.
+    ///
+    /// # Errors
+    /// If the node would accept plain connections from the network, and the configuration does not allow that.
+    pub fn with_address(mut self, id: NodeId, address: String) -> Result<Settings, SettingsError> {
+        let node = Node { id, address };
+        let origin = self.origin.clone();
+        let alone = Settings { nodes: vec![node.clone()], ..self.clone() };
+        self.warnings = tls::check_exposure(&Source { text: "", origin: &origin }, alone)?.warnings;
+        self.listed.retain(|listed| listed.id != id);
+        self.listed.push(node);
+        Ok(self.derived())
+    }
+
+    /// The same settings, in which all addresses come from the cluster map.
+    #[must_use]
+    pub fn without_addresses(self) -> Settings {
+        Settings { listed: Vec::new(), ..self }.derived()
+    }
+
+    /// The settings for a node without a configuration, from `text`, that of another node: the same timers, limits and TLS
+    /// mode, but nothing that belongs to the other machine, and no fault injection.
+    ///
+    /// # Errors
+    /// If the text is invalid.
+    pub fn adopted(text: &str, origin: &str) -> Result<Settings, SettingsError> {
+        let other = check::settings(&Source { text, origin })?;
+        let ip = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+        let listen = other.listen.clone().filter(|host| ip(host).is_some_and(|ip| ip.is_unspecified()));
+        let is_anywhere = |host: &str| ip(host).is_some_and(|ip| ip.is_unspecified() || ip.is_loopback());
+        let metrics = other.metrics.clone().filter(|(host, _)| is_anywhere(host));
+        let own = Settings { data_dir: "data".into(), listen, metrics, chaos: false, clocks: Vec::new(), ..other };
+        Ok(own.with_tls_dir(None).without_addresses())
+    }
+
+    /// A complete `cluster.toml` with the nodes and groups that the cluster has now.
+    pub fn export(&self) -> String {
+        self.as_it_is().to_toml()
+    }
+
+    /// The settings of a cluster that is founded with the present nodes, voters and owners.
+    fn as_it_is(&self) -> Settings {
+        let groups = self.present.open_groups().map(|fact| {
+            // A configuration has at most one witness, after the other nodes.
+            let (mut witnesses, mut nodes): (Vec<_>, Vec<_>) =
+                fact.voters.iter().partition(|it| fact.witnesses.contains(it));
+            witnesses.truncate(1);
+            nodes.extend(&witnesses);
+            GroupFact::founding(fact.group, nodes, witnesses)
+        });
+        let founded = ClusterMap::founding(self.nodes.iter().map(|node| (node.id, node.address.clone())), groups);
+        let mut map = self.map.clone();
+        map.learn(self.present.owners.iter().copied());
+        Settings { founded, map, listed: self.nodes.clone(), ..self.clone() }
+    }
+}

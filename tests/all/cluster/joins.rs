@@ -1,0 +1,273 @@
+//! Nodes that join a running cluster, get and lose replicas, and are removed.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Child, Stdio};
+
+use drachma::local::{data, ports};
+use drachma_actors::config::WitnessDisk;
+use drachma_actors::storage::{self, Joining};
+use drachma_protocol::ids::{GroupId, Incarnation, NodeId, Slot};
+use drachma_protocol::message::members::ClusterCall;
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder};
+
+use crate::cluster::common::text;
+use crate::rig::tls::{TLS, until};
+use crate::rig::{PATIENCE, Rig, Scratch, command, configuration};
+
+const N1: NodeId = NodeId(1);
+const N3: NodeId = NodeId(3);
+const N10: NodeId = NodeId(10);
+
+/// A node that runs as if on another machine: in its own directory, without a configuration. Killed when this is dropped.
+struct Elsewhere(Child);
+
+impl Elsewhere {
+    /// Runs `drachma node --id n10` with these arguments, and waits until it serves requests.
+    #[track_caller]
+    fn start(machine: &Scratch, arguments: &[&str]) -> Elsewhere {
+        let log = machine.0.join("log");
+        let mut command = command(&machine.0, &[&["node", "--id", "n10"], arguments].concat());
+        command.stdout(Stdio::piped()).stderr(std::fs::File::create(&log).unwrap());
+        let mut node = Elsewhere(command.spawn().unwrap());
+        let mut line = String::new();
+        BufReader::new(node.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        assert!(line.starts_with("ready n10"), "{}", std::fs::read_to_string(log).unwrap());
+        node
+    }
+}
+
+impl Drop for Elsewhere {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Two free addresses, which stay reserved while the first value exists.
+fn addresses() -> (ports::Ports, [String; 2]) {
+    let taken = ports::take(2, drachma::id::random().unwrap() as u64).unwrap();
+    let addresses = [0, 1].map(|index| format!("127.0.0.1:{}", taken.ports[index]));
+    (taken, addresses)
+}
+
+fn three(name: &str, more: &str) -> Rig {
+    Rig::start(name, &(configuration(3, &[&[1, 2, 3], &[1, 2, 3]]) + more))
+}
+
+#[track_caller]
+fn run(rig: &Rig, line: &str) -> String {
+    let output = rig.cli(&[&line.split(' ').collect::<Vec<_>>()[..], &["--timeout", "30s"]].concat());
+    assert!(output.status.success(), "{line}: {}{}", text(&output.stdout), text(&output.stderr));
+    rig.block_on(rig.client.refresh_map(PATIENCE));
+    text(&output.stdout)
+}
+
+fn add_node(rig: &mut Rig, node: NodeId) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(rig.cluster.add_nodes(&[node], PATIENCE)).unwrap();
+}
+
+fn map_of(rig: &Rig, node: NodeId) -> ClusterMap {
+    match rig.ask(node, GroupId::NONE.0, OperatorCall::Cluster(NoArguments {})) {
+        OperatorAnswer::Cluster(page) => page.map,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The incarnation with which a node votes in a group.
+fn incarnation(rig: &mut Rig, group: u16, node: NodeId) -> Incarnation {
+    let leader = rig.leader(group);
+    match rig.ask(leader, group, OperatorCall::LeaderStatus(NoArguments {})) {
+        OperatorAnswer::LeaderStatus(status) => status.members.unwrap().voter(node).unwrap().incarnation,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The groups of which a data directory has a replica.
+fn replicas(directory: &Path) -> usize {
+    std::fs::read_dir(directory.join("promises")).unwrap().count()
+}
+
+#[test]
+fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
+    let (mut rig, machine, (_ports, [first, second])) = (three("join", ""), Scratch::new("join-n10"), addresses());
+    // This one gets to know the new node although it is down.
+    rig.cluster.kill(N3).unwrap();
+    let seed = rig.address(N1);
+    let node = Elsewhere::start(&machine, &["--join", &seed, "--address", &first]);
+    rig.restart(N3);
+    until("n3 knows n10", || map_of(&rig, N3).node(N10).is_some());
+    run(&rig, "member replace n3 n10");
+    until("n3 has deleted its replicas", || replicas(&data::directory(rig.cluster.data(), N3)) == 0);
+    let settings = std::fs::read_to_string(machine.0.join("data/n10/cluster.toml")).unwrap();
+    assert!(settings.contains("leader_timeout = \"1s\""), "{settings}");
+
+    drop(node);
+    drop(Elsewhere::start(&machine, &[]));
+    // The others find it at a new address, and need it for a majority.
+    let node = Elsewhere::start(&machine, &["--join", &seed, "--address", &second]);
+    until("n1 has the new address", || map_of(&rig, N1).node(N10).unwrap().address == second);
+    rig.cluster.kill(NodeId(2)).unwrap();
+    rig.assert_serves(1);
+    rig.restart(NodeId(2));
+
+    // Its disk is replaced.
+    drop(node);
+    std::fs::remove_dir_all(machine.0.join("data")).unwrap();
+    machine.refused(&["node", "--id", "n10", "--join", &seed, "--address", &second], 2, &["add --format"]);
+    assert!(machine.run(&["node", "--id", "n10", "--join", &seed, "--format"]).status.success());
+    let _node = Elsewhere::start(&machine, &[]);
+    assert_eq!(run(&rig, "member replace-disk n10").matches("admitted").count(), 2);
+}
+
+#[test]
+fn a_node_joins_with_only_the_file_from_cert_join() {
+    let (rig, machine, (_ports, [address, _])) = (three("join-tls", TLS), Scratch::new("join-tls-n10"), addresses());
+    let seed = rig.address(N1);
+    machine.refused(&["node", "--id", "n10", "--join", &seed, "--address", &address], 2, &["requires TLS"]);
+    run(&rig, "cert join n10");
+    let (owner, file) = (rig.identity("owner").display().to_string(), machine.0.join("n10.pem"));
+    let as_owner = ["node", "--id", "n10", "--join", &seed, "--address", &address, "--identity", &owner];
+    machine.refused(&as_owner, 2, &["drachma cert join n10"]);
+    std::fs::rename(rig.identity("n10"), &file).unwrap();
+    drop(Elsewhere::start(&machine, &["--join", "--identity", "n10.pem", "--address", &address]));
+    std::fs::remove_file(file).unwrap();
+    let mut node = Elsewhere::start(&machine, &[]);
+    // The owner reaches it, so it has the cluster's users.
+    run(&rig, "member add g1 n10 --read-only");
+    until("n10 has a replica", || rig.count(N10, "replicas_created") == 1);
+    let OperatorAnswer::Founding(founding) = rig.ask(N10, 0, OperatorCall::Founding(NoArguments {})) else { panic!() };
+    assert_eq!(founding.access, "", "only nodes get the users");
+
+    run(&rig, "member remove g1 n10");
+    run(&rig, "node remove n10");
+    assert_eq!(node.0.wait().unwrap().code(), Some(2));
+    machine.refused(&["node", "--id", "n10"], 2, &["n10 was removed from its cluster"]);
+    let refused = rig.connect_with(&machine.0.join("data/tls/n10.pem")).err();
+    assert!(refused.is_some_and(|error| error.to_string().contains("was removed")));
+}
+
+#[test]
+fn g43_an_id_or_address_is_given_once_and_an_interrupted_join_is_repeated() {
+    let rig = Rig::start("join-twice", &configuration(1, &[&[1], &[1]]));
+    let (machine, other, (_ports, [first, second])) = (Scratch::new("twice-a"), Scratch::new("twice-b"), addresses());
+    let seed = rig.address(N1);
+    // Both machines have formatted their directories, and the cluster has agreed to the first, which has not heard that.
+    let begin = |machine: &Scratch| {
+        data::format_with(rig.cluster.settings(), &map_of(&rig, N1), &machine.0.join("data"), N10).unwrap();
+        Joining::resume(&machine.0.join("data/n10"), N10).unwrap().unwrap().directory()
+    };
+    let [directory, _] = [&machine, &other].map(begin);
+    let order = ClusterOrder::Join((N10, first.clone(), directory));
+    rig.ask(N1, GroupId::NONE.0, OperatorCall::ChangeCluster(ClusterCall { order }));
+
+    let join = |id, address| ["node", "--id", id, "--join", &seed, "--address", address];
+    for id in ["n10", "n10", "n1"] {
+        other.refused(&join(id, &second), 2, &["is already a node of this cluster", "such as n11"]);
+    }
+    other.refused(&join("n11", &first), 2, &["n10 already has the address"]);
+    other.refused(&join("n11", "10.1.1.1:7000"), 2, &["without TLS"]);
+    other.refused(&join("n11", &seed), 2, &["cannot listen"]);
+    other.refused(&["node", "--id", "n11", "--join", &seed], 2, &["needs --address"]);
+    assert!(other.content().is_empty(), "a refused node keeps nothing");
+    let _node = Elsewhere::start(&machine, &["--join", &seed, "--address", &first]);
+    assert_eq!(map_of(&rig, N1).nodes.iter().map(|fact| fact.joined_with).collect::<Vec<_>>(), [None, Some(directory)]);
+}
+
+#[test]
+fn g35_a_node_that_returns_to_a_group_is_a_new_replica() {
+    let mut rig = three("g35", "");
+    add_node(&mut rig, N10);
+    rig.assert_serves(1);
+    let (old, directory) = (incarnation(&mut rig, 1, N3), data::directory(rig.cluster.data(), N3));
+    run(&rig, "member replace n3 n10");
+    until("n3 has deleted its replicas", || rig.count(N3, "replicas_deleted") == 2);
+    assert_eq!(replicas(&directory), 0);
+    rig.assert_serves(2);
+    run(&rig, "member replace n10 n3");
+    assert_ne!(incarnation(&mut rig, 1, N3), old);
+    rig.restart(N3);
+    rig.cluster.kill(N1).unwrap();
+    rig.assert_serves(3);
+    rig.restart(N1);
+    rig.settled();
+}
+
+#[test]
+fn g39_an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
+    let mut rig = three("old-disk", "");
+    add_node(&mut rig, N10);
+    rig.cluster.kill(N3).unwrap();
+    let (directory, copy) = (data::directory(rig.cluster.data(), N3), rig.scratch.0.join("copy"));
+    super::members::copy_all(&directory, &copy);
+    run(&rig, "member replace n3 n10");
+    rig.restart(N3);
+    until("n3 has deleted its replicas", || replicas(&directory) == 0);
+
+    rig.cluster.kill(N3).unwrap();
+    run(&rig, "node remove n3");
+    std::fs::remove_dir_all(&directory).unwrap();
+    std::fs::rename(copy, &directory).unwrap();
+    for _ in 0..2 {
+        let output = rig.cli(&["node", "--id", "n3"]);
+        assert!(text(&output.stderr).contains("n3 was removed from its cluster"), "{}", text(&output.stderr));
+    }
+    let map = storage::cluster_map(&directory, rig.client.cluster(), N3).unwrap();
+    assert!(map.node(N3).unwrap().is_removed);
+    rig.assert_serves(1);
+}
+
+#[test]
+fn a_group_is_founded_with_a_witness_which_restarts_without_a_snapshot() {
+    let text = configuration(3, &[&[1, 2], &[1, 2]]).replace("\"n2\"]\n", "\"n2\"]\nwitness = \"n3\"\n");
+    let mut rig = Rig::start("witness", &text);
+    let start = |rig: &Rig| match rig.ask(N3, 1, OperatorCall::ReplicaStatus(NoArguments {})) {
+        OperatorAnswer::ReplicaStatus(status) if status.witness => status.start,
+        other => panic!("{other:?}"),
+    };
+    let mut seed = 0;
+    until("the witness drops entries", || {
+        seed += 1;
+        rig.assert_serves(seed);
+        start(&rig) > Slot(0)
+    });
+    assert!(rig.count(N3, WitnessDisk::LOG) > 0 && rig.count(N3, WitnessDisk::FREE) > 0);
+    rig.restart(N3);
+    assert_eq!(std::fs::read_dir(rig.cluster.data().join("n3/snapshots")).unwrap().count(), 0);
+    let leader = rig.leader(1);
+    rig.cluster.kill(leader).unwrap();
+    rig.assert_serves(seed + 1);
+}
+
+#[test]
+fn up_and_down_know_the_nodes_that_have_joined() {
+    /// Stops the nodes also if the test fails.
+    struct Up(Scratch);
+    impl Drop for Up {
+        fn drop(&mut self) {
+            self.0.run(&["down"]);
+        }
+    }
+    let (up, taken) = (Up(Scratch::new("up-join")), ports::take(1, drachma::id::random().unwrap() as u64).unwrap());
+    let base = format!("[cluster]\nbase_port = {}\n", taken.ports[0]);
+    up.0.file("cluster.toml", &(configuration(1, &[&[1], &[1]]).replace("[cluster]\n", &base) + TLS));
+    let run = |line: &str| {
+        let output = up.0.run(&line.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{line}: {}", text(&output.stderr));
+        text(&output.stdout)
+    };
+    run("up --detach");
+    assert_eq!(run("up --join n2 n3").matches("joined").count(), 2);
+    run("group add g3 n2 --empty --timeout 30s");
+    run("stop n2");
+    run("start n2");
+    assert_eq!(run("down").matches("stopped").count(), 3);
+    assert!(run("up --detach").contains("3 nodes, 3 groups"));
+    let exported = run("config export");
+    assert!(exported.contains("id = \"g3\"\nnodes = [\"n2\"]") && exported.contains("id = \"n3\""), "{exported}");
+    run("down");
+    assert!(run("up --detach --fresh --yes").contains("1 nodes, 2 groups"));
+    assert!(!up.0.0.join("data/n2").exists());
+}
