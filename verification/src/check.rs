@@ -41,7 +41,7 @@ pub(crate) struct CheckArgs {
     /// Number of crashes that damage the last record of the node's log (only `paxos`) [default: 1]
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "1")]
     pub doubt: Option<u8>,
-    /// Number of timeouts; for `members`, rounds of heartbeats
+    /// Number of timeouts; for `members`, how often a leader sends heartbeats
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "1")]
     pub timers: Option<u8>,
     /// Number of messages to lose

@@ -108,7 +108,7 @@ pub struct Options {
     pub duplicates: u8,
     /// Lost messages. A message that never arrives is equivalent to a lost one, so this only matters for liveness.
     pub drops: u8,
-    /// Timers that fire; in `members`, rounds of heartbeats.
+    /// Timers that fire; in `members`, how often a leader sends heartbeats.
     pub timers: u8,
     /// Client commands, at most 8.
     pub commands: u8,

@@ -72,7 +72,7 @@ pub(super) enum Action {
     Move(usize, usize),
     Submit(usize, u64),
     Timer(usize),
-    /// A round of heartbeats as one step, in `members`. Their order matters little, and would multiply the states.
+    /// Two rounds of heartbeats as one step, in `members`. Their order matters little, and would multiply the states.
     Beat(usize),
 }
 
@@ -110,8 +110,14 @@ impl Paxos {
             state.network.take(&letter);
             let index = index_of(&letter);
             if !self.is_deleted(state, index) {
-                let turn = self.turn(&state.nodes[index], &Action::Deliver(letter), Drive { chatter: true, ..drive });
-                state.follow(index, &turn);
+                let (node, said) =
+                    self.turn(&state.nodes[index], &Action::Deliver(letter.clone()), Drive { chatter: true, ..drive });
+                // Acknowledgements that a heartbeat causes repeat earlier ones.
+                let is_heartbeat = matches!(letter.message, PaxosMessage::Heartbeat(_));
+                let is_repeated = |one: &Said| {
+                    is_heartbeat && matches!(one, Said::Send(it) if matches!(it.message, PaxosMessage::Accepted(_)))
+                };
+                state.follow(index, &(node, Arc::new(said.iter().filter(|one| !is_repeated(one)).cloned().collect())));
             }
         }
     }
@@ -350,6 +356,10 @@ impl Model for Paxos {
         let turn = self.turn(&last.nodes[index], &action, drive);
         state.follow(index, &turn);
         if matches!(action, Action::Beat(_)) {
+            // The first round tells what is chosen, and the responses to the second what is applied.
+            self.answer_heartbeats(&mut state, drive);
+            let again = self.turn(&state.nodes[index], &action, drive);
+            state.follow(index, &again);
             self.answer_heartbeats(&mut state, drive);
         }
         if drive.sync && !self.drive(&last.spent).sync {
