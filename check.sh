@@ -62,6 +62,8 @@ $drachma check commit --bundles --end-at-once --late-account --timers 0 --depth 
 $drachma check commit --elections 0 --crashes 0 --timers 0 --commands 2 --duplicating
 $drachma check commit --timers 0 --cancels 1
 $drachma check commit --bundles --end-at-once --timers 0 --cancels 2 --depth 14
+$drachma check members
+$drachma check members --timers 0 --crashes 1
 $drachma check move
 $drachma check move --elections 0 --cancels 1
 $drachma check move --elections 0 --lossy --duplicating

@@ -68,30 +68,34 @@ impl Drop for Planting {
     }
 }
 
-/// Some bugs need steps in an order so rare that the simulator takes thousands of seeds. The model of commits goes through
-/// all orders, so it looks for these, within the bounds returned here.
-fn modelled(bug: Bug) -> Option<Options> {
+/// Some bugs need steps in an order so rare that the simulator takes thousands of seeds. A model goes through all
+/// orders, so the one returned here looks for these, within these bounds.
+fn modelled(bug: Bug) -> Option<(Name, Options)> {
     let usual = Options::of(Name::Commit);
     let bundles = Options { bundles: true, end_at_once: true, depth: Some(17), threads: 1, ..usual.clone() };
-    match bug {
-        Bug::DeposedPresumes => Some(usual),
-        Bug::OutcomeLeavesHeld => Some(bundles),
-        Bug::VotesForgotten => Some(Options { late_account: true, timers: 0, ..bundles }),
+    let members = Options::of(Name::Members);
+    Some(match bug {
+        Bug::DeposedPresumes => (Name::Commit, usual),
+        Bug::OutcomeLeavesHeld => (Name::Commit, bundles),
+        Bug::VotesForgotten => (Name::Commit, Options { late_account: true, timers: 0, ..bundles }),
         // It only matters if the home is faulty.
         Bug::UnknownBundleEnded => {
-            Some(Options { invariants: vec!["ends-are-known".to_owned()], timers: 0, ..bundles })
+            (Name::Commit, Options { invariants: vec!["ends-are-known".to_owned()], timers: 0, ..bundles })
         }
-        _ => None,
-    }
+        // These only matter if a node is lost for good, which no seed has.
+        Bug::NewMembersNotAsked | Bug::StrangersIgnored => (Name::Members, members),
+        Bug::AdmissionNotSought => (Name::Members, Options { exchanged: 2, ..members }),
+        _ => return None,
+    })
 }
 
-/// Plants a bug and looks for it. Seeds that also fail without the bug are ignored. A bug that only the model of commits
+/// Plants a bug and looks for it. Seeds that also fail without the bug are ignored. A bug that only a model
 /// finds has seed 0, after 0 seeds.
 #[expect(clippy::disallowed_methods, reason = "the duration of a hunt does not affect any run")]
 pub fn hunt(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Finding {
     let begun = Instant::now();
-    if let Some(bounds) = modelled(bug) {
-        let found = by_model(bug, &bounds).map(|violation| (0, violation));
+    if let Some((name, bounds)) = modelled(bug) {
+        let found = by_model(bug, name, &bounds).map(|violation| (0, violation));
         return Finding { bug, found, seeds: 0, time: begun.elapsed() };
     }
     let end = seeds.from.saturating_add(seeds.count);
@@ -115,12 +119,13 @@ pub fn look(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Option<(u64,
     first(simulation, seeds, |violation| shows(bug, violation))
 }
 
-/// Plants a bug and looks for it in the model of commits, which holds without it.
-fn by_model(bug: Bug, bounds: &Options) -> Option<Violation> {
+/// Plants a bug and looks for it in a model, which holds without it.
+fn by_model(bug: Bug, name: Name, bounds: &Options) -> Option<Violation> {
     let _planting = Planting::new(Some(bug));
-    let report = model::check(Name::Commit, bounds, &|_| {});
+    let report = model::check(name, bounds, &|_| {});
     let broken = report.verdicts.into_iter().find(model::Verdict::is_broken)?;
-    Some(Violation { checker: "model", class: Class::Safety, text: broken.name.to_owned() })
+    let class = if bug.harm() == Harm::Liveness { Class::Liveness } else { Class::Safety };
+    Some(Violation { checker: "model", class, text: broken.name.to_owned() })
 }
 
 /// Runs seeds without any planted bug; returns the first one that fails.

@@ -144,7 +144,7 @@ impl Options {
             Name::Paxos => (1, 1, 1, 0, 1),
             Name::Commit => (1, 1, 0, 1, 1),
             Name::Move => (1, 1, 0, 0, 1),
-            Name::Members => (0, 1, 0, 1, 0),
+            Name::Members => (0, 0, 0, 1, 0),
         };
         Options {
             elections,

@@ -66,7 +66,7 @@ fn a_shard_moves_and_comes_back_with_all_that_happened_to_it() {
 
 #[test]
 fn members_are_exchanged_and_a_leader_can_be_elected_at_every_step() {
-    assert_good(&check(Name::Members, &Options { crashes: 0, ..Options::of(Name::Members) }));
+    assert_good(&check(Name::Members, &Options::of(Name::Members)));
 }
 
 #[test]

@@ -18,6 +18,8 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
     let across = Options { across: true, ..moving.clone() };
     let failover = Options { commands: 0, ..Options::of(Name::Move) };
     let cancel = Options { cancels: 1, timers: 0, ..bundles.clone() };
+    let members = Options { threads: 1, ..Options::of(Name::Members) };
+    let stuck = "after a loss of power and of any one node, a leader is elected";
     let found = [
         (Name::Paxos, &paxos, Bug::AcceptedBeforeSync, "durable before said", 1),
         (Name::Paxos, &paxos, Bug::PromiseIgnored, "agreement", 9),
@@ -33,6 +35,7 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
         (Name::Move, &moving, Bug::WrittenWhileFrozen, "nothing is lost or doubled", 19),
         (Name::Move, &across, Bug::FrozenInDoubt, "nothing is lost or doubled", 21),
         (Name::Move, &failover, Bug::FrozenForGood, "without faults everything comes to rest", 10),
+        (Name::Members, &members, Bug::NewMembersNotAsked, stuck, 0),
     ];
     for (model, bounds, bug, property, steps) in found {
         let report = {
