@@ -19,6 +19,8 @@ from drachma import _model as o
 
 R = TypeVar("R")
 ROOT = Path(__file__).resolve().parents[3]
+# Further ports of each cluster, for nodes that join it.
+SPARE = 4
 os.environ.pop("DRACHMA_IDENTITY", None)
 
 
@@ -64,7 +66,7 @@ class RealCluster:
             f"g{group + 1}": [f"n{group * replicas + replica + 1}" for replica in range(replicas)]
             for group in range(groups)
         }
-        self.base = free_ports(self.nodes)
+        self.base = free_ports(self.nodes + SPARE)
         self.config = directory / "cluster.toml"
         nodes = "".join(f'[[node]]\nid = "n{node + 1}"\n' for node in range(self.nodes))
         listed = "".join(f'[[group]]\nid = "{group}"\nnodes = {of!r}\n' for group, of in self.groups.items())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
 from datetime import datetime, timezone
 from typing import Any
@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import drachma
-from conftest import PATIENCE
+from conftest import PATIENCE, Grown, RealCluster, started
 from drachma import Level, _cluster
 from drachma import _messages as m
 from drachma import _model as o
@@ -143,3 +143,46 @@ async def test_reads_use_read_only_members_and_nothing_goes_to_a_witness() -> No
             for level in Level:
                 await client.session().get(b"key", level=level)
         assert all(node == 1 or (node == 3 and isinstance(call, m.ReplicaReadCall)) for node, _, call in fake.asked)
+
+
+@pytest.fixture
+def growing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealCluster]:
+    """Two groups of one node each."""
+    yield from started(tmp_path_factory.mktemp("growing"), 2, 1, "python-growing", "hash")
+
+
+async def test_no_request_fails_while_every_node_and_a_group_are_replaced(growing: RealCluster) -> None:
+    async with await drachma.connect(growing.endpoints, timeout=30) as client:
+        one, two = (next(it for it in range(1, 9000) if client._map.group_of_account(it) == group) for group in (1, 2))
+        session, stop = client.session(), asyncio.Event()
+        paid = await session.transfer(two, one, 1, ledger=1, code=77)
+        token = session.token
+        rounds: Grown[None] = Grown()
+
+        async def work() -> None:
+            while not stop.is_set():
+                await session.transfer(one, two, 1, ledger=1)
+                assert await session.balance(two) == 1000
+                await client.transfer(two, one, 1, ledger=1)
+                assert await session.balance(one, level=Level.ALL) == 1001
+                rounds.append(None)
+
+        async def changes() -> None:
+            for line in (
+                "up --join n3 n4 n5 n6",
+                "group add g3 n3 n4 --witness n5",
+                "group remove g2",
+                "member replace n1 n6",
+                "fail n1",
+                "fail n2",
+            ):
+                await rounds.by(3)
+                await asyncio.to_thread(growing.run, *line.split())
+            await rounds.by(3)
+            stop.set()
+
+        await asyncio.gather(work(), changes())
+        assert await client.session(token).balance(two) == 999
+        assert [row.transfer.id for row in await client.posted_with(o.OfCode(77))] == [paid.id]
+        assert await client.lookup(paid.id, two) is o.Verdict.COMMITTED
+        assert client._map.groups == {1: (6,), 3: (3, 4)}
