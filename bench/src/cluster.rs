@@ -11,7 +11,7 @@ use drachma::local::scratch::TemporaryDirectory;
 use drachma::local::{LocalCluster, LocalOptions};
 use drachma::settings::{Settings, TlsMode};
 use drachma_client::{Client, ClientError, Identity, Options as Reach};
-use drachma_protocol::ids::AccountId;
+use drachma_protocol::ids::{AccountId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, Totals};
 use drachma_protocol::model::{CreateResult, Flags, NewAccount};
 
@@ -110,6 +110,50 @@ impl Cluster {
             ClientError::Identity(_) => Failure::usage(error),
             _ => Failure::unavailable(format!("no cluster: {error}\nstart one with `drachma up`, or use --embedded")),
         })
+    }
+
+    fn local(&mut self) -> Result<&mut LocalCluster, Failure> {
+        self.local.as_mut().ok_or_else(|| Failure::usage("only a benchmark's own cluster can be changed"))
+    }
+
+    /// Starts further nodes, which join without any group.
+    ///
+    /// # Errors
+    /// If they do not start.
+    pub(crate) async fn add_nodes(&mut self, nodes: impl Iterator<Item = NodeId>) -> Result<(), Failure> {
+        let local = self.local()?;
+        local.add_nodes(&nodes.collect::<Vec<_>>(), START).await?;
+        self.endpoints = local.endpoints();
+        Ok(())
+    }
+
+    /// Kills a node.
+    ///
+    /// # Errors
+    /// If it does not run.
+    pub(crate) fn kill(&mut self, node: NodeId) -> Result<(), Failure> {
+        Ok(self.local()?.kill(node)?)
+    }
+
+    /// Runs an operator's command, such as `member replace n3 n4`, and returns its remarks.
+    ///
+    /// # Errors
+    /// If it fails.
+    pub(crate) async fn command(&mut self, words: &str) -> Result<String, Failure> {
+        let (endpoints, local) = (self.endpoints.join(","), self.local()?);
+        let mut command = tokio::process::Command::new(std::env::current_exe()?);
+        command
+            .args(words.split(' '))
+            .args(["--endpoints", &endpoints])
+            .arg("--config")
+            .arg(local.data().join("cluster.toml"));
+        let output = command.arg("--data").arg(local.data()).output().await?;
+        let remarks = String::from_utf8_lossy(&output.stderr).into_owned();
+        if output.status.success() {
+            Ok(remarks)
+        } else {
+            Err(Failure::failed(format!("`drachma {words}` has failed: {remarks}")))
+        }
     }
 
     /// The initial balances of its accounts, if known.

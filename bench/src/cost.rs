@@ -50,6 +50,13 @@ pub(crate) struct Cost {
     pub(crate) processes: BTreeMap<String, ProcessCost>,
 }
 
+impl Cost {
+    /// The CPU time of these nodes together, in microseconds.
+    pub(crate) fn of_nodes(&self, nodes: impl Iterator<Item = NodeId>) -> f64 {
+        nodes.filter_map(|node| self.processes.get(&node.to_string())).map(|cost| cost.user_us + cost.system_us).sum()
+    }
+}
+
 /// The part of a process in [`Cost`].
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub(crate) struct ProcessCost {

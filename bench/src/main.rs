@@ -3,10 +3,11 @@
 //! [`options`] determines what to measure, on a new [`cluster`] or a running one. The logical clients of a [`clients`]
 //! run a workload and record a [`stats`]; [`cost`] has the resources used by the processes. Together they are a
 //! [`result`], which [`page`] shows as diagrams. [`run`] makes one measurement, or one for each value of a sweep;
-//! [`figures`] makes all measurements that are published. [`moves`] measures the move of a shard under load.
+//! [`figures`] makes all measurements that are published. [`moves`] measures the move of a shard under load,
+//! and [`growth`] changes of nodes and groups; both use the clients of [`transfers`].
 //!
 //! The nodes of a new cluster run this same binary, so they are of the same build: `drachma-bench node` is `drachma
-//! node`.
+//! node`, and so are the commands that change them.
 
 mod calls;
 mod clients;
@@ -15,16 +16,20 @@ mod cluster;
 mod compare;
 mod cost;
 mod figures;
+mod growth;
 mod moves;
 mod options;
 mod page;
 mod result;
 mod run;
 mod stats;
+mod transfers;
 
 use std::process::ExitCode;
 
+use drachma::exit::Outcome;
 use drachma::output::Format;
+use tokio::task::LocalSet;
 
 use options::{Cli, Command};
 
@@ -33,16 +38,26 @@ use options::{Cli, Command};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    if std::env::args_os().nth(1).is_some_and(|word| word == "node") {
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|word| ["node", "leader", "member", "group"].iter().any(|command| word == *command))
+    {
         return drachma::cli::main();
     }
     let outcome = match drachma::cli::parse::<Cli>(std::env::args_os()).unwrap_or_else(|error| error.exit()).command {
         Command::Run(options) => run::main(&options),
-        Command::Move(options) => moves::main(&options),
+        Command::Move(options) => on_one_thread(moves::measure(&options)),
+        Command::Replace(options) => on_one_thread(growth::replace(&options)),
+        Command::Grow(options) => on_one_thread(growth::grow(&options)),
         Command::Page(options) => page::main(&options),
         Command::Figures(options) => figures::main(&options),
         #[cfg(feature = "compare")]
         Command::Compare(options) => compare::main(&options),
     };
     outcome.unwrap_or_else(|failure| failure.report(Format::Table)).into()
+}
+
+fn on_one_thread(measurement: impl Future<Output = Outcome>) -> Outcome {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    LocalSet::new().block_on(&runtime, measurement)
 }

@@ -28,6 +28,10 @@ pub(crate) enum Command {
     Figures(crate::figures::FiguresOptions),
     /// Move a large shard under load, and measure what its clients and those of other shards notice
     Move(crate::moves::MoveOptions),
+    /// Replace nodes under load, and measure what clients notice
+    Replace(crate::growth::GrowthOptions),
+    /// Grow from one group to six under load, and compare the capacity with what `drachma group add` predicts
+    Grow(crate::growth::GrowthOptions),
     /// Compare Drachma with etcd and PostgreSQL, if they are installed
     #[cfg(feature = "compare")]
     Compare(crate::compare::CompareOptions),

@@ -1,0 +1,151 @@
+//! Sets of clients that send transfers while a cluster changes, and what they notice, period by period.
+
+use std::cell::RefCell;
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use drachma::audit::{self, SETTLE, Verdict};
+use drachma::exit::{Exit, Outcome};
+use drachma::output::line;
+use drachma_client::{Client, Status};
+use drachma_protocol::ids::{AccountId, TransferId};
+use drachma_protocol::model::{BATCH_LIMIT, Transfer};
+use drachma_protocol::rng::Rng;
+use hdrhistogram::Histogram;
+use tokio::task::JoinSet;
+
+use crate::cluster::Cluster;
+use crate::stats::histogram;
+
+/// The titles of the columns of [`Load::row`].
+pub(crate) const HEADER: &str = "     per s    p50 ms    p99 ms    max ms";
+/// Concurrent batches that write the history.
+const PRELOADING: usize = 4;
+/// The timeout of a batch.
+const ANSWER: Duration = Duration::from_secs(20);
+
+/// Makes transfers between random accounts of one shard, with ascending ids.
+struct Transfers {
+    accounts: RangeInclusive<u64>,
+    rng: Rng,
+    last: u128,
+}
+
+impl Transfers {
+    fn next(&mut self) -> Transfer {
+        let count = self.accounts.end() - self.accounts.start() + 1;
+        let debit = self.rng.below(count);
+        let credit = (debit + 1 + self.rng.below(count - 1)) % count;
+        let [debit, credit] = [debit, credit].map(|at| AccountId(u128::from(self.accounts.start() + at)));
+        self.last += 1;
+        Transfer { id: TransferId(self.last), debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
+    }
+}
+
+/// What the clients share.
+pub(crate) struct Load {
+    transfers: Vec<Transfers>,
+    /// The latencies in microseconds, by period and set. A request counts in the period in which it began.
+    latencies: Vec<Vec<Histogram<u64>>>,
+    failed: u64,
+    /// A sample of the acknowledged transfers, for the audit.
+    acknowledged: Vec<Transfer>,
+    is_over: bool,
+}
+
+pub(crate) type Shared = Rc<RefCell<Load>>;
+
+impl Load {
+    /// A load with a set of clients for each range of accounts.
+    pub(crate) fn new(ranges: impl IntoIterator<Item = RangeInclusive<u64>>) -> Load {
+        let transfers =
+            ranges.into_iter().map(|accounts| Transfers { rng: Rng::new(*accounts.start()), accounts, last: 0 });
+        Load {
+            transfers: transfers.collect(),
+            latencies: Vec::new(),
+            failed: 0,
+            acknowledged: Vec::new(),
+            is_over: false,
+        }
+    }
+
+    /// Makes the clients stop after their current requests.
+    pub(crate) fn end(&mut self) {
+        self.is_over = true;
+    }
+
+    /// The number of a set's answered transfers that began in a period.
+    pub(crate) fn count(&self, period: usize, set: usize) -> u64 {
+        self.latencies[period][set].len()
+    }
+
+    /// Their rate and latencies, in the columns of [`HEADER`].
+    pub(crate) fn row(&self, period: usize, set: usize, length: Duration) -> String {
+        let [p50, p99, max] =
+            [0.5, 0.99, 1.0].map(|quantile| self.latencies[period][set].value_at_quantile(quantile) as f64 / 1e3);
+        let rate = self.count(period, set) as f64 / length.as_secs_f64();
+        format!("{rate:>10.0}{p50:>10.2}{p99:>10.2}{max:>10.2}")
+    }
+
+    /// Begins the next period; the first one has the number 0.
+    pub(crate) fn begin_period(&mut self) -> Instant {
+        self.latencies.push(self.transfers.iter().map(|_| histogram()).collect());
+        Instant::now()
+    }
+
+    fn note(&mut self, transfer: Transfer, status: Status) {
+        if status != Status::Committed {
+            self.failed += 1;
+        } else if transfer.id.0.is_multiple_of(256) {
+            self.acknowledged.push(transfer);
+        }
+    }
+}
+
+/// Sends single transfers of a set until the load is over.
+pub(crate) async fn singles(client: Client, set: usize, load: Shared) {
+    while !load.borrow().is_over {
+        let transfer = load.borrow_mut().transfers[set].next();
+        let (period, begun) = (load.borrow().latencies.len().checked_sub(1), Instant::now());
+        let status = client.transfer(transfer, None).await.status;
+        let mut load = load.borrow_mut();
+        load.note(transfer, status);
+        if let Some(period) = period {
+            load.latencies[period][set].saturating_record(begun.elapsed().as_micros() as u64);
+        }
+    }
+}
+
+/// Sends batches of a set until its ids reach `until`, or the load is over.
+pub(crate) async fn batches(client: Client, set: usize, until: u128, load: Shared) {
+    while !load.borrow().is_over && load.borrow().transfers[set].last < until {
+        let batch: Vec<Transfer> = {
+            let transfers = &mut load.borrow_mut().transfers[set];
+            (0..(until - transfers.last).min(BATCH_LIMIT as u128)).map(|_| transfers.next()).collect()
+        };
+        let answers = client.transfers(&batch, Some(ANSWER)).await;
+        batch.into_iter().zip(answers).for_each(|(transfer, answer)| load.borrow_mut().note(transfer, answer.status));
+    }
+}
+
+/// Writes a history of `count` transfers of the first set.
+pub(crate) async fn preload(client: &Client, count: u64, load: &Shared) {
+    let mut tasks = JoinSet::new();
+    (0..PRELOADING).for_each(|_| drop(tasks.spawn_local(batches(client.clone(), 0, count.into(), load.clone()))));
+    while tasks.join_next().await.is_some() {}
+}
+
+/// Audits the cluster after the load, and shows whether everything went well.
+pub(crate) async fn verdict(operator: &Client, cluster: &Cluster, load: &Shared) -> Outcome {
+    let (failed, acknowledged) = {
+        let mut load = load.borrow_mut();
+        (load.failed, std::mem::take(&mut load.acknowledged))
+    };
+    line(format!("{failed} transfers failed"))?;
+    let audit = audit::audit(operator, cluster.opening(), acknowledged.into_iter(), SETTLE).await;
+    audit.findings.iter().try_for_each(line)?;
+    let is_clean = audit.verdict == Verdict::Clean;
+    line(format!("audit: {}", if is_clean { "clean" } else { "not clean" }))?;
+    Ok(if is_clean && failed == 0 { Exit::Done } else { Exit::Failed })
+}
