@@ -80,6 +80,11 @@ $drachma chaos run scenarios/everything.toml --seed 1
 step "the sample on an embedded cluster"
 $drachma run --embedded samples/first.csv --expect samples/first.expected.json
 
+step "a cluster that grows and shrinks under load"
+grown=$(mktemp -d)
+(script=$PWD/examples/grow.sh; export DRACHMA=$(realpath "$drachma") BASE_PORT=9301; cd "$grown" && "$script" | tail -n 1)
+rm -r "$grown"
+
 if [ -x clients/python/.venv/bin/pytest ]; then
   step "the Python client"
   (cd clients/python && DRACHMA_BIN=$(realpath "../../$drachma") .venv/bin/pytest -q)

@@ -7,6 +7,7 @@ mod common;
 mod coordinators;
 mod dates;
 mod example;
+mod growth;
 mod hot;
 mod joins;
 mod keys;

@@ -11,28 +11,12 @@ use drachma_protocol::model::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::common::load::{Answered, Load, Plan, outcomes};
+use crate::cluster::common::load::{assert_no_errors, outcomes, patient};
 use crate::cluster::common::{PATIENCE, World, text, transfer};
 
 const G1: GroupId = GroupId(1);
 
 impl World {
-    /// Runs a command line that must end with this status. Returns standard output, then standard error.
-    fn says(&self, status: i32, line: &str) -> String {
-        let timeout = if status == 3 { "1s" } else { "30s" };
-        let words: Vec<&str> = line.split(' ').chain(["--timeout", timeout]).collect();
-        let output = self.drachma(&words);
-        let said = text(&output.stdout) + &text(&output.stderr);
-        assert_eq!(output.status.code(), Some(status), "{line}:\n{said}");
-        said
-    }
-
-    #[track_caller]
-    fn expect(&self, status: i32, line: &str, part: &str) {
-        let said = self.says(status, line);
-        assert!(said.contains(part), "{line}: no `{part}` in:\n{said}");
-    }
-
     fn owners(&self) -> Vec<u16> {
         self.wait(self.client.current_map(None)).unwrap().map.owners.iter().map(|group| group.0).collect()
     }
@@ -65,23 +49,11 @@ fn part_in_s0(world: &World) -> String {
         .unwrap()
 }
 
-/// Clients that never give up, so that every answer must be final.
-fn load(world: &mut World) -> Load {
-    Load::start(world, Plan { clients: 8, deadline: PATIENCE, ..Plan::default() })
-}
-
-fn assert_no_errors(answers: &[Answered]) {
-    let is_fine = |it: &&Answered| matches!(it.status, Status::Committed | Status::Rejected(Reason::ExceedsCredits));
-    let failed: Vec<&Answered> = answers.iter().filter(|it| !is_fine(it)).collect();
-    assert!(failed.is_empty(), "{failed:?}");
-    println!("{} transfers, the slowest in {:?}", answers.len(), answers.iter().map(|it| it.took).max());
-}
-
 #[test]
 fn shards_move_away_and_back_under_load_and_survive_a_restart() {
     let mut world = World::start("shards_move_away_and_back_under_load_and_survive_a_restart");
     let mut expected = world.owners();
-    let load = load(&mut world);
+    let load = patient(&mut world);
     for line in ["s0-s2,s30 g3", "s0-s2 g2", "s0,s1 g1"] {
         load.wait_committed(300);
         print!("{}", world.says(0, &format!("shard move {line}")));
@@ -103,7 +75,7 @@ fn shards_move_away_and_back_under_load_and_survive_a_restart() {
 #[test]
 fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     let mut world = World::start("a_move_goes_on_when_the_leaders_of_source_and_target_are_killed");
-    let load = load(&mut world);
+    let load = patient(&mut world);
     load.wait_committed(500);
     // At this rate, s0 takes minutes.
     let (part, value) = (part_in_s0(&world), "x".repeat(60_000));

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use drachma_client::{Client, Options, Status};
 use drachma_protocol::ids::AccountId;
-use drachma_protocol::model::Transfer;
+use drachma_protocol::model::{Reason, Transfer};
 use drachma_workload::transfer::{Settings, Transfers};
 use tokio::runtime::Builder;
 use tokio::task::{JoinSet, LocalSet};
@@ -151,4 +151,16 @@ pub(crate) fn longest_gap<'a>(answers: impl Iterator<Item = &'a Answered>) -> Du
     let committed: Vec<Instant> =
         answers.filter(|answered| answered.status == Status::Committed).map(|answered| answered.at).collect();
     committed.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
+}
+
+/// Clients that never give up, so that every answer must be final.
+pub(crate) fn patient(world: &mut World) -> Load {
+    Load::start(world, Plan { clients: 8, deadline: PATIENCE, ..Plan::default() })
+}
+
+pub(crate) fn assert_no_errors(answers: &[Answered]) {
+    let is_fine = |it: &&Answered| matches!(it.status, Status::Committed | Status::Rejected(Reason::ExceedsCredits));
+    let failed: Vec<&Answered> = answers.iter().filter(|it| !is_fine(it)).collect();
+    assert!(failed.is_empty(), "{failed:?}");
+    println!("{} transfers, the slowest in {:?}", answers.len(), answers.iter().map(|it| it.took).max());
 }

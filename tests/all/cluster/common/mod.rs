@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use drachma::audit::{self, AuditReport, Opening, Verdict};
 use drachma::local::{LocalCluster, LocalOptions};
-use drachma::settings::Settings;
+use drachma::settings::{Group, Settings};
+use drachma::target::Topology;
 use drachma_client::{Client, Options, Status};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId, TxnId};
 use drachma_protocol::message::operator::{AccountsCall, InDoubtPage, NoArguments, OperatorAnswer, OperatorCall};
@@ -191,6 +192,11 @@ impl World {
     /// committed transfers. Any deviation fails the test.
     pub(crate) fn verify(&mut self, sent: &[(Transfer, Status)]) {
         self.start_all();
+        self.verify_replicas(sent, 9);
+    }
+
+    /// The same without starting any node, for a cluster that has this many replicas with state by now.
+    pub(crate) fn verify_replicas(&self, sent: &[(Transfer, Status)], replicas: u64) {
         let mut committed = Vec::new();
         let mut settled = 0;
         for (transfer, status) in sent {
@@ -201,7 +207,11 @@ impl World {
         }
         let report = self.audit(&committed);
         assert_eq!(report.verdict, Verdict::Clean, "{report:?}");
-        assert_eq!((report.in_doubt, report.missing, report.doubled, report.replicas), (0, 0, 0, 9), "{report:?}");
+        assert_eq!(
+            (report.in_doubt, report.missing, report.doubled, report.replicas),
+            (0, 0, 0, replicas),
+            "{report:?}"
+        );
         self.compare_balances(&committed);
         let (all, good) = (sent.len(), committed.len());
         println!("{all} transfers: {good} committed, {settled} settled by a cancel; the audit is clean");
@@ -228,11 +238,11 @@ impl World {
             expected.entry(transfer.debit).or_insert((0, opening)).0 += transfer.amount;
             expected.entry(transfer.credit).or_insert((0, opening)).1 += transfer.amount;
         }
-        let map = self.wait(self.client.current_map(None)).unwrap().map;
-        for group in self.groups() {
-            let owner = |account: &AccountId| map.owner_of(*account) == Some(group);
+        let present = self.wait(self.client.current_map(None)).unwrap();
+        for Group { id: group, nodes } in Topology::from(&present).groups {
+            let owner = |account: &AccountId| present.map.owner_of(*account) == Some(group);
             let expected: BTreeMap<_, _> = expected.iter().filter(|(id, _)| owner(id)).map(|(k, v)| (*k, *v)).collect();
-            for node in self.members(group) {
+            for node in nodes {
                 let found = self.changed(node, group);
                 let found: BTreeMap<_, _> = found.iter().map(|a| (a.id, (a.debits_posted, a.credits_posted))).collect();
                 let differ: Vec<_> = expected
@@ -261,6 +271,22 @@ impl World {
             }
         }
         found
+    }
+
+    /// Runs a command line that must end with this status. Returns standard output, then standard error.
+    pub(crate) fn says(&self, status: i32, line: &str) -> String {
+        let timeout = if status == 3 { "1s" } else { "30s" };
+        let words: Vec<&str> = line.split(' ').chain(["--timeout", timeout]).collect();
+        let output = self.drachma(&words);
+        let said = text(&output.stdout) + &text(&output.stderr);
+        assert_eq!(output.status.code(), Some(status), "{line}:\n{said}");
+        said
+    }
+
+    #[track_caller]
+    pub(crate) fn expect(&self, status: i32, line: &str, part: &str) {
+        let said = self.says(status, line);
+        assert!(said.contains(part), "{line}: no `{part}` in:\n{said}");
     }
 
     /// Runs `drachma` with this cluster's configuration.

@@ -1,0 +1,252 @@
+//! Members, groups and nodes that come and go: under load, with failures, and by every command.
+
+use std::fmt::Write;
+use std::time::Instant;
+
+use drachma::settings::Settings;
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::members::{MembersCall, MembersResult};
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
+use serde_json::Value;
+
+use crate::cluster::common::load::{Load, assert_no_errors, outcomes, patient};
+use crate::cluster::common::{PATIENCE, World};
+
+const G1: GroupId = GroupId(1);
+
+/// A cluster with these groups, whose other nodes have no replicas.
+fn start(test: &str, nodes: u16, groups: &[&str]) -> World {
+    let mut text = "[placement]\nshards = 6\n[data_set]\naccounts = 9000\ninitial_balance = 1000\n".to_owned();
+    (1..=nodes).for_each(|node| writeln!(text, "[[node]]\nid = \"n{node}\"").unwrap());
+    for (group, members) in (1..).zip(groups) {
+        writeln!(text, "[[group]]\nid = \"g{group}\"\nnodes = {:?}", members.split(' ').collect::<Vec<_>>()).unwrap();
+    }
+    World::start_with(test, Settings::parse(&text, "the test").unwrap())
+}
+
+impl World {
+    /// Some columns of the rows that a command prints, as `a b, c d`.
+    fn columns(&self, line: &str, columns: &[&str]) -> String {
+        let said = self.says(0, &format!("{line} --output json"));
+        let rows = said.lines().filter(|line| line.starts_with('{')).map(|line| {
+            let row: Value = serde_json::from_str(line).unwrap();
+            let words = columns.iter().map(|column| row[column].to_string().replace('"', ""));
+            words.collect::<Vec<_>>().join(" ")
+        });
+        let mut rows: Vec<String> = rows.collect();
+        rows.sort();
+        rows.join(", ")
+    }
+
+    fn roles(&self) -> String {
+        self.columns("member list", &["node", "role"])
+    }
+
+    /// Repeats a command until it says this.
+    fn await_words(&self, line: &str, part: &str) {
+        let end = Instant::now() + PATIENCE;
+        loop {
+            let said = self.says(0, line);
+            if said.contains(part) {
+                return;
+            }
+            assert!(Instant::now() < end, "{line}: no `{part}` in:\n{said}");
+        }
+    }
+
+    /// Ends the load, which must have had no error, and checks all replicas.
+    fn finish(&self, load: Load, replicas: u64) {
+        load.wait_committed(100);
+        let answers = load.stop();
+        assert_no_errors(&answers);
+        self.verify_replicas(&outcomes(&answers), replicas);
+    }
+}
+
+#[test]
+fn a_live_leader_and_a_dead_node_are_replaced_under_load() {
+    let mut world = start("a_live_leader_and_a_dead_node_are_replaced_under_load", 5, &["n1 n2 n3", "n1 n2 n3"]);
+    let load = patient(&mut world);
+    load.wait_committed(300);
+    world.says(0, "leader move g1 n1");
+    world.expect(0, "member replace n1 n4 --dry-run", "nothing has changed");
+    assert!(!world.roles().contains("n4"));
+    assert_eq!(world.columns("member replace n1 n4", &["group", "result"]), "g1 changed, g2 changed");
+    world.expect(0, "member replace n1 n4", "Nothing to do");
+    world.says(0, "node remove n1");
+
+    load.wait_committed(100);
+    world.local.kill(NodeId(2)).unwrap();
+    world.await_words("status", "`drachma member replace n2 n5`");
+    assert_eq!(world.columns("node drain n2", &["group", "add", "remove"]), "g1 [n5] [n2], g2 [n5] [n2]");
+    assert_eq!(world.columns("group list", &["group", "shards"]), "g1 3, g2 3");
+    assert_eq!(world.columns("node list", &["node", "state"]), "n1 removed, n2 down, n3 up, n4 up, n5 up");
+
+    // Only the new members are left to form a majority.
+    world.local.kill(NodeId(3)).unwrap();
+    load.wait_committed(100);
+    world.local.start(NodeId(3)).unwrap();
+    world.finish(load, 6);
+}
+
+/// A removed disk that is plugged in again neither votes nor serves, and its node deletes the replica.
+#[test]
+fn g39_a_replaced_node_that_comes_back_has_no_say() {
+    let mut world = start("g39_a_replaced_node_that_comes_back_has_no_say", 4, &["n1 n2 n3"]);
+    let load = patient(&mut world);
+    load.wait_committed(100);
+    world.local.kill(NodeId(3)).unwrap();
+    world.says(0, "member replace n3 n4");
+    world.local.start(NodeId(3)).unwrap();
+    world.await_words("status --actors --output json", r#"{"node":"n3","role":"gateway""#);
+    let end = Instant::now() + PATIENCE;
+    while world.columns("status --actors", &["node", "group"]).contains("n3 g1") {
+        assert!(Instant::now() < end, "n3 keeps its replica");
+    }
+    assert_eq!(world.roles(), "n1 voter, n2 voter, n4 voter");
+    // Under its old name, it is a new replica (hazard G35).
+    world.says(0, "member replace n1 n3");
+    world.finish(load, 3);
+}
+
+#[test]
+fn a_group_is_relocated_under_load_and_survives_a_restart() {
+    let mut world = start("a_group_is_relocated_under_load_and_survives_a_restart", 6, &["n1 n2 n3"]);
+    let load = patient(&mut world);
+    load.wait_committed(300);
+    world.says(0, "group relocate g1 n4 n5 n6 --detach");
+    world.says(0, "group relocate g1 n4 n5 n6");
+    assert_eq!(world.roles(), "n4 voter, n5 voter, n6 voter");
+    load.wait_committed(100);
+    let all = world.nodes();
+    world.local.kill_all(&all).unwrap();
+    all[3..].iter().for_each(|node| world.local.start(*node).unwrap());
+    world.finish(load, 3);
+}
+
+#[test]
+fn a_read_only_member_serves_reads_and_can_become_a_voter() {
+    let mut world = start("a_read_only_member_serves_reads_and_can_become_a_voter", 2, &["n1"]);
+    world.says(0, "transfer 1 2 7");
+    world.says(0, "member add g1 n2 --read-only");
+    assert_eq!(world.columns("status", &["node", "state"]), "n1 leader, n2 read-only");
+    world.expect(2, "leader move g1 n2", "never leads");
+    assert_eq!(world.columns("audit", &["verdict", "replicas"]), "clean 2");
+
+    world.local.kill(NodeId(1)).unwrap();
+    world.expect(0, "balance 2 --level any", "1007");
+    world.expect(3, "member list", "g1 has no leader");
+    world.local.start(NodeId(1)).unwrap();
+    world.leader(G1, None);
+
+    world.says(0, "group relocate g1 n2");
+    assert_eq!(world.roles(), "n2 voter");
+    world.expect(0, "balance 2", "1007");
+}
+
+#[test]
+fn two_replicas_and_a_witness_fail_over_in_both_directions() {
+    let mut world = start("two_replicas_and_a_witness_fail_over_in_both_directions", 3, &["n1"]);
+    let load = patient(&mut world);
+    load.wait_committed(100);
+    world.says(0, "group relocate g1 n1 n2 --witness n3");
+    assert_eq!(world.roles(), "n1 voter, n2 voter, n3 witness");
+    world.expect(2, "leader move g1 n3", "never leads");
+    world.expect(2, "db n3", "no replica with a group's state");
+    for node in [NodeId(1), NodeId(2)] {
+        world.says(0, &format!("leader move g1 {node}"));
+        world.local.kill(node).unwrap();
+        load.wait_committed(200);
+        world.expect(0, "status", &format!("entries for {node}"));
+        world.local.start(node).unwrap();
+        let end = Instant::now() + PATIENCE;
+        while !world.drachma(&["leader", "move", "g1", &node.to_string()]).status.success() {
+            assert!(Instant::now() < end, "{node} does not catch up");
+        }
+    }
+    world.finish(load, 2);
+}
+
+#[test]
+fn groups_are_added_and_removed_under_load() {
+    let mut world = start("groups_are_added_and_removed_under_load", 5, &["n1 n2 n3", "n1"]);
+    let load = patient(&mut world);
+    load.wait_committed(1000);
+    let said = world.says(0, "group add g3 n3 n4 --witness n5 --dry-run");
+    for part in ["2 of 6 shards would move", "from the last", "Expected capacity: 1.", "locality_bits"] {
+        assert!(said.contains(part), "no `{part}` in:\n{said}");
+    }
+    // As if it had been interrupted after the founding.
+    world.expect(0, "group add g3 n3 n4 --witness n5 --empty", "g3 was created");
+    world.expect(0, "group add g3 n4 n3 --witness n5", "g3 already exists");
+    assert_eq!(world.columns("group list", &["group", "shards"]), "g1 2, g2 2, g3 2");
+
+    load.wait_committed(100);
+    world.expect(0, "group remove g1", "`drachma node remove n2`");
+    world.expect(0, "group remove g1", "Nothing to do");
+    assert_eq!(world.columns("group list", &["group", "shards"]), "g2 3, g3 3");
+    world.expect(1, "group add g1 n1", "never used again");
+    world.expect(2, "shard move s0 g1", "there is no group g1; the groups are g2, g3");
+    world.finish(load, 3);
+    assert_eq!(world.says(0, "account list --output json").lines().count(), 9000);
+    ["status", "leader", "ping", "in-doubt", "performance", "db", "log g3 --limit 5", "committed g3", "shard list"]
+        .into_iter()
+        .for_each(|line| drop(world.says(0, line)));
+}
+
+#[test]
+fn bad_orders_are_refused_and_change_nothing() {
+    let mut world = start("bad_orders_are_refused_and_change_nothing", 5, &["n1 n2 n3"]);
+    world.says(0, "leader move g1 n1");
+    world.local.kill_all(&[NodeId(3), NodeId(5)]).unwrap();
+    let shape = |world: &World| world.roles() + &world.columns("node list", &["node", "state", "groups"]);
+    let before = shape(&world);
+    for (status, line, part) in [
+        (2, "member add g9 n4", "there is no group g9"),
+        (2, "member add g1 n77", "there is no node n77"),
+        (2, "member replace n1 n1", "n1 is named twice"),
+        (1, "member add g1 n4", "even number of voters"),
+        (1, "member add g1 n2 --read-only", "n2 already has the role voter"),
+        (1, "member remove g1 n1 n2", "too few of its remaining voters are up"),
+        (1, "member remove g1 n1 n2 n3", "too few full replicas"),
+        (1, "member remove g1 n3 n4", "n4 is not a member of g1"),
+        (1, "member replace n3 n2", "n2 already has a replica of g1"),
+        (3, "member replace n3 n5", "n5 does not respond"),
+        (1, "node drain n2 n3", "g1 would be left short"),
+        (1, "node drain n3 --to n5", "g1 would be left short"),
+        (1, "node remove n4 n3", "n3 has a replica of g1"),
+        (1, "group add g1 n4", "g1 already exists, on n1, n2, n3"),
+        (1, "group add g2 n1 n4", "even number of voters"),
+        (1, "group add g2 n1 --witness n2,n4", "too few full replicas"),
+        (3, "group add g2 n1 n4 n5", "n5 does not respond"),
+        (1, "group remove g1", "the only group"),
+        (2, "group relocate g2 n4", "there is no group g2"),
+        (2, "node --id n1 list", "cannot be used with"),
+    ] {
+        world.expect(status, line, part);
+    }
+    assert_eq!(shape(&world), before);
+}
+
+/// A new voter that is down keeps the change open, so that further orders meet it.
+#[test]
+fn g38_an_open_change_keeps_other_orders_out_until_it_is_cancelled() {
+    let mut world = start("g38_an_open_change_keeps_other_orders_out_until_it_is_cancelled", 5, &["n1 n2 n3"]);
+    world.local.kill(NodeId(4)).unwrap();
+    let (leader, status) = world.wait(world.client.leader(G1, PATIENCE)).unwrap();
+    let after = status.members.unwrap().last;
+    let call = MembersCall { after, add: vec![NodeId(4)], remove: vec![NodeId(3)], ..MembersCall::default() };
+    let order = |world: &World| match world.ask(leader, G1, OperatorCall::ChangeMembers(call.clone())) {
+        Some(OperatorAnswer::ChangeMembers(done)) => done.result,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(order(&world), MembersResult::Ordered);
+    world.await_words("status", "adding n4, removing n3");
+    assert_eq!(world.roles(), "n1 voter, n2 voter, n3 voter, n4 learner");
+    assert_eq!(world.columns("audit", &["verdict", "replicas"]), "clean 3");
+    world.expect(1, "member replace n3 n5", "g1 is already adding n4, removing n3");
+    world.expect(0, "member cancel g1", "cancelled");
+    assert_eq!(order(&world), MembersResult::Outdated);
+    assert_eq!(world.roles(), "n1 voter, n2 voter, n3 voter");
+    world.expect(0, "member cancel g1", "Nothing to do");
+}
