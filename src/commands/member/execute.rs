@@ -262,5 +262,7 @@ pub(super) async fn cancel(context: &Context, group: GroupId) -> Outcome {
     let (add, remove) = (Cell::list(members.change.joining()), Cell::list(&members.change.remove));
     let row = vec![Cell::text(group), add, remove, Cell::text("cancelled")];
     output::print(context.format, &["group", "add", "remove", "result"], &[row])?;
+    // A relocation may have exchanged some voters already.
+    output::remark(format!("The voters of {group} are {}", output::list(members.voters.iter().map(|it| it.node))));
     Ok(Exit::Done)
 }
