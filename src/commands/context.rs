@@ -52,9 +52,9 @@ impl Context {
         let mut settings = settings(globals)?;
         // Endpoints without a configuration may lead to any cluster; a configuration must be that of the cluster.
         let verified = globals.endpoints.is_empty() || globals.config.is_some();
-        if verified && let Ok(joined) = data::joined_by_intact(&settings, &data_dir(globals, &settings)) {
-            // The nodes' directories are on this machine, and have the cluster's id.
-            settings = joined;
+        if verified {
+            // If the nodes' directories are on this machine, they have the cluster's id.
+            settings = present(globals, &settings);
         }
         let endpoints = if globals.endpoints.is_empty() { settings.endpoints() } else { globals.endpoints.clone() };
         let timeout = timeout(globals, &settings);
@@ -179,6 +179,11 @@ pub fn settings(globals: &Globals) -> Result<Settings, Failure> {
         output::remark(format!("warning: {}: {warning}", settings.origin()));
     }
     Ok(settings)
+}
+
+/// The settings with the nodes and groups that the data directories on this machine know; unchanged without intact ones.
+pub fn present(globals: &Globals, settings: &Settings) -> Settings {
+    data::joined_by_intact(settings, &data_dir(globals, settings)).unwrap_or_else(|_| settings.clone())
 }
 
 /// The directory with one data directory per node.

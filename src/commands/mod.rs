@@ -35,4 +35,4 @@ pub mod txn;
 pub mod up;
 pub mod version;
 
-pub use context::{Context, ask, block_on, connect, data_dir, identity, settings, timeout};
+pub use context::{Context, ask, block_on, connect, data_dir, identity, present, settings, timeout};

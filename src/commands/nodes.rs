@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use drachma_protocol::ids::NodeId;
 
-use super::{block_on, data_dir, settings};
+use super::{block_on, data_dir, present, settings};
 use crate::cli::Globals;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::local::{LocalCluster, LocalError, data};
+use crate::local::{LocalCluster, LocalError};
 use crate::output::{self, Cell};
 use crate::target;
 
@@ -30,7 +30,7 @@ fn attach(args: &TargetArgs, globals: &Globals) -> Result<(LocalCluster, Vec<Nod
     let settings = settings(globals)?;
     let data = data_dir(globals, &settings);
     // With the nodes that have joined. If that fails, attaching says why.
-    let present = data::joined_by_intact(&settings, &data).unwrap_or_else(|_| settings.clone());
+    let present = present(globals, &settings);
     let mut nodes = target::nodes(&args.target, &present).map_err(Failure::usage)?;
     let cluster = LocalCluster::attach(settings, data)?.with_identity(globals.identity.clone());
     if args.target == "all" {

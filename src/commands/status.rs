@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use drachma_actors::config::TlsConfig;
+use drachma_actors::config::{TlsConfig, WitnessDisk};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{
     ClocksStatus, LeaderPhase, NoArguments, NodeStatus, OperatorAnswer, OperatorCall, ReplicaStatus,
@@ -113,7 +113,7 @@ fn member_remarks(group: &Group, replica: &Replica, node: Option<&NodeStatus>) -
     }
     let value = |name| counter(node?, name);
     if let (Some(1..), Some(log), Some(free)) =
-        (value("witness_disk_low"), value("witness_log_bytes"), value("witness_disk_free_bytes"))
+        (value(WitnessDisk::LOW), value(WitnessDisk::LOG), value(WitnessDisk::FREE))
     {
         remarks.push(format!("disk nearly full: {} of log, {} free", output::bytes(log), output::bytes(free)));
     }

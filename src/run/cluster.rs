@@ -120,7 +120,8 @@ impl Cluster {
     /// Starts every node. Formats the directories first if all of them are empty.
     pub(super) async fn start(&mut self) -> Result<(), Failure> {
         let Some(local) = &mut self.local else { return Ok(()) };
-        let found = data::inspect(&self.settings, local.data())?;
+        let mut found = data::inspect(&self.settings, local.data())?;
+        found.empty.retain(|node| data::is_local(&self.settings, local.data(), *node));
         match (found.empty.as_slice(), found.filled.is_empty()) {
             (_, true) => local.format_all()?,
             ([], false) => local.join()?,
@@ -148,7 +149,11 @@ impl Cluster {
     }
 
     async fn start_all(&mut self) -> Result<(), Failure> {
-        let nodes: Vec<NodeId> = self.settings.nodes().iter().map(|node| node.id).collect();
+        let Some(local) = &mut self.local else { return Ok(()) };
+        // Nodes and groups may have come and gone since the run began.
+        local.reload();
+        let nodes = local.local_nodes();
+        self.settings = local.settings().clone();
         self.start_nodes(&nodes).await?;
         let groups: Vec<GroupId> = self.settings.groups().iter().map(|group| group.id).collect();
         self.wait_leaders(&groups).await

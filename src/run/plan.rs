@@ -12,6 +12,7 @@ use super::args::RunArgs;
 use super::expect::Expectation;
 use super::identity::{Identities, Work};
 use crate::cli::Globals;
+use crate::commands::present;
 use crate::commands::txn;
 use crate::exit::Failure;
 use crate::output::Format;
@@ -56,7 +57,8 @@ impl Plan {
             None if args.embedded => Settings::by_range().with_tls(TlsMode::Required),
             config => Settings::load(config.as_deref())?,
         };
-        let nodes: Vec<NodeId> = settings.nodes().iter().map(|node| node.id).collect();
+        let present = if args.embedded { settings.clone() } else { present(globals, &settings) };
+        let nodes: Vec<NodeId> = present.nodes().iter().map(|node| node.id).collect();
         scenario.check_nodes(&nodes).map_err(Failure::usage)?;
         if args.deadline.0.is_none() && scenario.needs_control() {
             return Err(Failure::usage(

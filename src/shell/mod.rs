@@ -14,8 +14,8 @@ mod words;
 use clap::Args;
 
 use crate::cli::{Globals, grammar};
-use crate::commands::block_on;
 use crate::commands::level::LevelArgs;
+use crate::commands::{block_on, present};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell, Format};
 use crate::settings::Settings;
@@ -54,7 +54,7 @@ pub fn shell(args: &ShellArgs, globals: &Globals) -> Outcome {
     let settings = Settings::load(globals.config.as_deref())?;
     block_on(async {
         let grammar = grammar(&own(), false);
-        let lines = Lines::open(grammar.clone(), Names::from(&settings));
+        let lines = Lines::open(grammar.clone(), Names::from(&present(globals, &settings)));
         let dispatcher = Dispatcher::here(grammar, globals.clone(), args.at.clone(), lines.interactive());
         let (format, keep_going) = (globals.output, args.keep_going);
         let mut session = Session { lines, dispatcher, block: None, number: 0, keep_going, format };

@@ -188,7 +188,7 @@ fn groups_are_added_and_removed_under_load() {
     world.expect(1, "group add g1 n1", "never used again");
     world.expect(2, "shard move s0 g1", "there is no group g1; the groups are g2, g3");
     world.finish(load, 3);
-    assert_eq!(world.says(0, "account list --output json").lines().count(), 9000);
+    assert_eq!(world.says(0, "account list --output json").matches('{').count(), 9000);
     ["status", "leader", "ping", "in-doubt", "performance", "db", "log g3 --limit 5", "committed g3", "shard list"]
         .into_iter()
         .for_each(|line| drop(world.says(0, line)));
