@@ -6,7 +6,6 @@
 #
 #   DRACHMA     the program; drachma-bench must be beside it (default: drachma)
 #   BASE_PORT   the first of 13 free ports (default: 7101)
-#   RATE        transfers per second (default: 1000)
 set -euo pipefail
 
 program=${DRACHMA:-drachma}
@@ -42,8 +41,8 @@ trap stop EXIT
 
 echo "# Nine nodes under load"
 drachma up --detach
-(exec "$program" bench run transfer --endpoints "127.0.0.1:$port" --batch 1 --clients 16 --connections 2 \
-  --rate "${RATE:-1000}" --ramp-up 0s --warmup 0s --duration 1h) >load.txt 2>load.log &
+(exec "$program" bench run transfer --endpoints "127.0.0.1:$port" --batch 1 --clients 8 --connections 2 \
+  --ramp-up 0s --warmup 0s --duration 1h) >load.txt 2>load.log &
 load=$!
 # `group add` predicts the capacity from recent transfers.
 sleep 3
