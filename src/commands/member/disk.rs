@@ -67,6 +67,13 @@ pub(super) async fn replace_disk(
         }
     }
     prepare(args, globals).await?;
+    if groups.is_empty() {
+        output::remark(format!(
+            "{} votes in no group, so it needs no admission; it copies its replicas by itself",
+            args.node
+        ));
+        return Ok(Exit::Done);
+    }
     let end = Instant::now() + globals.timeout.unwrap_or(PATIENCE);
     let mut rows = Vec::new();
     for group in groups {
