@@ -131,7 +131,7 @@ impl MapKeeper {
         for conflict in conflicts {
             self.counters.map_conflicts.bump();
             if known.len() < CONFLICTS && known.insert(conflict.clone()) {
-                tracing::error!(node = %self.node, "conflict in the cluster map: {conflict}; see docs/operations.md");
+                tracing::error!(node = %self.node, "conflict in the cluster map: {conflict}");
             }
         }
     }

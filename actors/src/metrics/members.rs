@@ -6,6 +6,8 @@ use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::Members;
 
 use super::{Labels, Snapshot, Writer, flag};
+use crate::config::WitnessDisk;
+use crate::storage::Space;
 use crate::witness;
 
 /// What a node is in its group.
@@ -65,12 +67,59 @@ impl Snapshot {
         let kept: Vec<_> = kept.collect();
         let kept = kept.iter().map(|(group, count)| (vec![("group", group.as_str())], *count));
         writer.gauges(("witness_log_entries", "Entries that a witness keeps"), kept)?;
-        let helps = [
-            "Size of the log of a node with a witness",
-            "Free space on the disk of a node with a witness",
-            "1 if the disk of a node with a witness is running low",
-        ];
-        let mut values = self.witness.into_iter().flat_map(witness::status).zip(helps);
-        values.try_for_each(|(it, help)| writer.gauges((&it.name, help), [(Labels::new(), it.value as f64)]))
+        let space = |value: fn(Space) -> f64| self.witness.map(|space| (Labels::new(), value(space)));
+        writer.gauges((WitnessDisk::LOG, "Size of the log of a node with a witness"), space(|it| it.log as f64))?;
+        writer.gauges(
+            (WitnessDisk::FREE, "Free space on the disk of a node with a witness"),
+            space(|it| it.free as f64),
+        )?;
+        let low = space(|it| flag(witness::is_low(it)));
+        writer.gauges((WitnessDisk::LOW, "1 if the disk of a node with a witness is running low"), low)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::ids::{Ballot, GroupId, Incarnation, ReplicaId};
+    use drachma_protocol::message::members::FollowerStatus;
+    use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus};
+    use drachma_protocol::model::Member;
+
+    use super::*;
+    use crate::metrics::GroupView;
+
+    #[test]
+    fn learners_have_their_lag_and_witnesses_their_disk() {
+        let voter = |node, is_witness| Member {
+            replica: ReplicaId(1),
+            node: NodeId(node),
+            incarnation: Incarnation::new(1, is_witness),
+        };
+        let mut members = Members::first(vec![voter(1, false), voter(2, true)]);
+        members.change.add.push(NodeId(10));
+        let leader = LeaderStatus {
+            phase: LeaderPhase::Serving,
+            ballot: Ballot::default(),
+            leader: Some(NodeId(1)),
+            no_quorum: false,
+            waiting: 0,
+            in_flight: 0,
+            elections: 0,
+            clocks: None,
+            differ: Vec::new(),
+            followers: vec![FollowerStatus { node: NodeId(10), is_heard: true, votes: false, lag: 70 }],
+            members: Some(members),
+        };
+        let groups = [(GroupId(1), GroupView { leader: Some(leader), ..GroupView::default() })].into();
+        let text = Snapshot { groups, witness: Some(Space { log: 5, free: 7 }), ..Snapshot::default() }.into_text();
+        for line in [
+            r#"drachma_member_lag_entries{group="g1",member="n10",kind="learner"} 70"#,
+            r#"drachma_members{group="g1",kind="witness"} 1"#,
+            r#"drachma_members_changing{group="g1"} 1"#,
+            "drachma_witness_log_bytes 5",
+            "drachma_witness_disk_low 1",
+        ] {
+            assert!(text.contains(line), "no {line} in {text}");
+        }
     }
 }

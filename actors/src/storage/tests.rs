@@ -197,8 +197,12 @@ fn what_was_persisted_comes_back_after_a_crash_and_after_a_clean_stop() {
         let tail = vec![Bytes::from(format!("entry {last}"))];
         let (promise, accepted, chosen) = (ballot(round), ballot(round), Slot(last));
         let recovered = Recovered { promise, accepted, chosen, tail, reached: chosen.next(), ..Recovered::default() };
-        assert_eq!(opened.groups[&G1], recovered);
-        assert_eq!(opened.groups[&G2], Recovered { promise: ballot(round + 5), ..Recovered::default() });
+        let [first, second] = [G1, G2].map(|group| opened.groups[&group].incarnation);
+        assert_eq!(opened.groups[&G1], Recovered { incarnation: first, ..recovered });
+        assert_eq!(
+            opened.groups[&G2],
+            Recovered { incarnation: second, promise: ballot(round + 5), ..Recovered::default() }
+        );
     }
 }
 
@@ -244,7 +248,7 @@ fn a_directory_of_another_version_is_refused_with_what_to_do() {
     let directory = Directory::formatted();
     let path = directory.0.join("identity");
     let text = fs::read_to_string(&path).unwrap();
-    fs::write(&path, text.replacen("format 3.", "format 7.", 1)).unwrap();
+    fs::write(&path, text.replacen("format 4.", "format 7.", 1)).unwrap();
     let error = directory.refusal();
     assert!(matches!(error, StorageError::OtherFormat { found: 7, .. }), "{error}");
     assert!(error.to_string().contains("drachma up --fresh"), "{error}");

@@ -110,25 +110,28 @@ fn frames_are_lost_doubled_held_and_late_as_was_asked_and_pass_again_after_that(
 fn what_is_broken_or_corrupt_is_refused_by_the_other_side_and_the_link_is_made_again() {
     let Pair { first, second, got } = pair(true);
     let (mut line, mut other) = (first.client(), first.client());
-    for (made, faults) in [
+    for faults in [
         LinkFaults { broken: 1_000, ..LinkFaults::default() },
         LinkFaults { corrupted: 1_000, ..LinkFaults::default() },
-    ]
-    .into_iter()
-    .enumerate()
-    {
+    ] {
         assert!(let_fail(&mut other, to_second(faults)));
+        let made = first.count("links_made");
         line.read(1, 1);
         line.response();
-        first.await_count("links_made", 2 + made as u64);
+        first.await_count("links_made", made + 1);
+    }
+    // The cluster map that is sent on each new link is corrupted, too.
+    while second.count("frames_bad_checksum") + second.count("frames_too_large") + second.count("frames_malformed") == 0
+    {
+        std::thread::yield_now();
     }
     assert!(let_fail(&mut other, FaultsCall::default()));
-    line.read(9, 1);
-    assert_eq!(got.recv_timeout(Duration::from_secs(20)), Ok(9), "all corrupted messages were refused");
-    assert_eq!(
-        second.count("frames_bad_checksum") + second.count("frames_too_large") + second.count("frames_malformed"),
-        1
-    );
+    let arrived = std::iter::repeat_with(|| {
+        line.read(9, 1);
+        line.response();
+        got.recv_timeout(Duration::from_millis(100)).ok()
+    });
+    assert_eq!(arrived.take(200).flatten().next(), Some(9), "all corrupted messages were refused");
 }
 
 #[test]

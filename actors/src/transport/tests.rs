@@ -349,7 +349,7 @@ fn connections_that_say_nothing_keep_out_no_node_and_no_client() {
     assert_eq!(silent[0].refusal(), Refusal::Overloaded, "before Hello");
     assert_eq!(silent[1].refusal(), Refusal::Overloaded, "a client");
     assert_eq!(silent[2].refusal(), Refusal::Overloaded, "a node's old connection");
-    assert!(node.count("connections_open") <= 6, "two of each kind");
+    assert!(node.count("connections_open") <= 8, "two before Hello, two clients, and four of a node with one group");
 }
 
 #[test]

@@ -63,11 +63,11 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
         company.issue(&["*.user.drachma"]),
         company.issue(&["owner.user.drachma.example.com"]),
         company.issue(&["owner.user.drachma", "n1.node.drachma"]),
-        company.issue(&["n7.node.drachma"]),
         company.issue_with(&[], |it| it.distinguished_name.push(DnType::CommonName, "owner.user.drachma")),
     ] {
         assert!(matches!(greet(&identity), Heard::Goodbye(word) if word.refusal == Refusal::Stranger));
     }
+    assert!(matches!(greet(&company.issue(&["n7.node.drachma"])), Heard::Welcome), "a new node may ask to join");
     let unknown = drachma_tls::Authority::generate().unwrap().user(&Default::default(), "owner.user.drachma", 1);
     for (identity, why) in [
         (expired, "has expired"),
@@ -98,8 +98,9 @@ fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
         }
         assert!(sent.join().unwrap() < 30);
     });
-    let completed = rig.count(N1, "handshakes");
-    for missing in (1..500).step_by(23) {
+    // The completed ones are not counted here, because the test's own clients connect to refresh their maps.
+    let (failed, cuts) = (rig.count(N1, "handshakes_failed"), (1..500).step_by(23));
+    for missing in cuts.clone() {
         let mut line = rig.line(N1);
         let mut socket = line.stream().try_clone().unwrap();
         socket.write_all(&line.sealed(&[])).unwrap();
@@ -114,7 +115,7 @@ fn a_handshake_that_is_cut_slow_or_too_old_leaves_nothing_behind() {
     let mut old = first.clone();
     old[first.windows(7).position(|bytes| bytes == [0, 43, 0, 3, 2, 3, 4]).unwrap() + 6] = 3;
     assert_eq!(send_last(&Line::open(&rig.address(N1)), &old), [21, 3, 3, 0, 2, 2, 70], "the alert protocol_version");
-    assert_eq!(rig.count(N1, "handshakes"), completed);
+    assert_eq!(rig.count(N1, "handshakes_failed"), failed + cuts.len() as u64 + 1);
     assert!(rig.log(N1).matches("refused a connection").count() < first.len() / 2, "the log is rate-limited");
     rig.assert_unharmed();
 }
