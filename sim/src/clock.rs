@@ -143,6 +143,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_corrected_clock_counts_as_wrong_while_its_readings_do() {
+        let mut clock = Clock::new(NOMINAL);
+        clock.set_right(5);
+        assert!(!clock.was_wrong(5));
+        clock.set_wrong(10, &mut Rng::new(1));
+        clock.set_right(20);
+        assert!(clock.was_wrong(20 + READING_COUNTS - 1) && !clock.was_wrong(20 + READING_COUNTS));
+    }
+
+    #[test]
     fn a_clock_never_goes_back_and_comes_to_each_moment_in_time() {
         let mut rng = Rng::new(7);
         let mut clock = Clock::new(Drift::Extreme.draw(&mut rng));

@@ -10,7 +10,7 @@ use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::members::{MembersCall, MembersResult};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
-use drachma_protocol::model::Members;
+use drachma_protocol::model::{Member, Members};
 use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult, GroupFact, GroupStage, Merged};
 use drachma_protocol::rng::Rng;
 
@@ -332,6 +332,15 @@ impl World<'_> {
         ledger.is_closed() && self.roster.get(group).is_some_and(|group| !group.is_closed)
     }
 
+    /// Whether a change has gone as far as it can. Retired voters stay while witnesses and missing voters are a majority.
+    fn is_complete(&self, group: GroupId, members: &Members) -> bool {
+        let applies = |member: &&Member| {
+            !member.incarnation.is_witness() && self.healthy.contains(&member.node) && self.holds(group, member)
+        };
+        let must_wait = 2 * members.voters.iter().filter(applies).count() < members.voters.len();
+        members.change.is_empty() && (members.retired.is_empty() || must_wait)
+    }
+
     /// The first change that is not complete, or that a healed node has not followed.
     pub(super) fn unsettled(&self) -> Option<String> {
         if let Some(group) = self.operator.closing {
@@ -340,8 +349,8 @@ impl World<'_> {
         let healthy = || self.nodes.iter().filter(|node| self.healthy.contains(&node.id));
         for group in self.roster.all() {
             let (id, fact) = (group.id(), group.fact());
-            if !group.is_closed && !group.members.as_ref().is_some_and(Members::is_settled) {
-                return Some(format!("the members of {id} are not settled: {:?}", group.members));
+            if !group.is_closed && !group.members.as_ref().is_some_and(|members| self.is_complete(id, members)) {
+                return Some(format!("the members of {id} are not settled: {fact:?}"));
             }
             let is_right =
                 |known: &GroupFact| if group.is_closed { known.stage == GroupStage::Closed } else { *known == fact };

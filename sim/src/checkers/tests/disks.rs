@@ -3,7 +3,9 @@
 use drachma_protocol::durable::{Durable, Gate};
 use drachma_protocol::ids::{Ballot, Incarnation, ReplicaId};
 use drachma_protocol::message::command::LeaderStart;
-use drachma_protocol::message::paxos::{Accepted, Commit, HeartbeatAck, PaxosMessage, Prepare, Promise, Synchronise};
+use drachma_protocol::message::paxos::{
+    Accept, Accepted, Commit, HeartbeatAck, PaxosMessage, Prepare, Promise, Synchronise,
+};
 use drachma_protocol::model::{Member, Members};
 use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, SynchroniseRecord};
 
@@ -524,4 +526,108 @@ fn s19_a_leader_that_counts_what_was_accepted_under_another_ballot_is_found() {
         disks.found()
     };
     assert_eq!((told(1), told(2)), (vec![], vec!["agreement"]));
+}
+
+/// Voters with these incarnations, each on the node with the incarnation's last digit.
+fn voters(incarnations: &[Incarnation]) -> Vec<Member> {
+    let member = |it: &Incarnation| Member { replica: ReplicaId(it.0 as u32), node: node_of(*it), incarnation: *it };
+    incarnations.iter().map(member).collect()
+}
+
+fn node_of(incarnation: Incarnation) -> NodeId {
+    NodeId(incarnation.0 as u16 % 10)
+}
+
+/// The first entry of a group.
+fn founding(incarnations: &[Incarnation]) -> Entry {
+    let capacity = drachma_protocol::message::command::Capacity::default();
+    let start = LeaderStart { ballot: ballot(1, 1), members: Some(voters(incarnations)), capacity };
+    Entry { format: 1, time: LogTime(0), date: Date(0), content: Content::LeaderStart(start) }
+}
+
+impl Disks {
+    /// Starts a replica that has these entries on disk, and knows that the first `chosen` are chosen.
+    fn has(&mut self, incarnation: Incarnation, entries: &[Entry], chosen: u64) {
+        let node = node_of(incarnation).0;
+        self.starts(node, Recovered { incarnation, ..Recovered::default() });
+        let entries = entries.iter().map(|entry| to_vec(entry).into()).collect();
+        let record = SynchroniseRecord { ballot: ballot(1, 1), from: Slot(0), entries, chosen: Slot(chosen) };
+        self.stores(node, Record::Synchronise(record));
+    }
+
+    /// Shows that some replica has applied these entries.
+    fn applied(&mut self, entries: &[Entry]) {
+        for (slot, entry) in (0..).map(Slot).zip(entries.to_vec()) {
+            self.story.happens(move |checker| checker.on_entry(&Chosen { group: G1, slot, entry: &entry }));
+        }
+    }
+}
+
+/// The disks of a group whose first entry is chosen, and its log: that entry, and one that replaces n3 by n4.
+fn replacing() -> (Disks, [Entry; 2]) {
+    let first = founding(&[1, 2, 3].map(Incarnation));
+    let content = Content::Members(Members::first(voters(&[1, 2, 4].map(Incarnation))));
+    let (mut disks, log) = (Disks { story: Story::new(), tokens: 0 }, [first.clone(), Entry { content, ..first }]);
+    disks.has(Incarnation(1), &log, 0);
+    disks.has(Incarnation(3), &log, 0);
+    (disks, log)
+}
+
+#[test]
+fn s24_a_change_that_no_majority_of_the_new_voters_has_is_not_chosen() {
+    let judged = |other: u128| {
+        let (mut disks, log) = replacing();
+        disks.has(Incarnation(other), &log, 0);
+        disks.stores(1, Record::Chosen(Slot(2)));
+        disks.found()
+    };
+    assert_eq!((judged(2), judged(4)), (vec![], vec![]));
+    assert_eq!(judged(5), ["agreement"], "a learner");
+    assert_eq!(judged(14), ["agreement"], "another replica on the new voter's node (hazard G35)");
+}
+
+#[test]
+fn g36_a_replica_that_is_deleted_too_soon_is_found() {
+    let judged = |deleted: u128, informed: &[u16], is_closed: bool| {
+        let (mut disks, log) = replacing();
+        disks.has(Incarnation(4), &log, 0);
+        disks.applied(&log);
+        informed.iter().for_each(|node| disks.stores(*node, Record::Chosen(Slot(2))));
+        let incarnation = Incarnation(deleted);
+        let left = Left { node: node_of(incarnation), group: G1, incarnation, is_closed };
+        disks.story.happens(move |checker| checker.on_leave(&left));
+        disks.found()
+    };
+    assert_eq!(judged(3, &[1, 4], false), NOTHING);
+    assert_eq!(judged(3, &[1, 3], false), ["members"], "only one of the new voters knows");
+    assert_eq!(judged(2, &[1, 4], false), ["members"], "it is still a voter");
+    assert_eq!((judged(2, &[], true), judged(5, &[], false)), (vec![], vec![]), "a closed group, and a learner");
+}
+
+#[test]
+fn a_witness_that_stands_or_drops_too_much_and_a_second_founding_are_found() {
+    let all = [Incarnation(1), Incarnation(2), Incarnation::new(3, true)];
+    let founded = |chosen_on_n2: u64| {
+        let (mut disks, log) = (Disks { story: Story::new(), tokens: 0 }, [founding(&all)]);
+        disks.has(all[2], &log, 0);
+        disks.has(all[0], &log, 0);
+        disks.stores(1, Record::Chosen(Slot(1)));
+        disks.has(all[1], &log, chosen_on_n2);
+        disks.applied(&log);
+        disks
+    };
+    let drops = |chosen_on_n2| {
+        let mut disks = founded(chosen_on_n2);
+        disks.stores(3, Record::Snapshot(Slot(1)));
+        disks.found()
+    };
+    assert_eq!((drops(0), drops(1)), (vec!["members"], vec![]));
+    let proposes = |node: u16, first: &[Incarnation]| {
+        let (mut disks, entry) = (founded(1), to_vec(&founding(first)).into());
+        let accept = Accept { ballot: ballot(1, node.into()), slot: Slot(0), chosen: Slot(0), entry };
+        disks.sends(node, RoleKind::Leader, PaxosMessage::Accept(accept));
+        disks.found()
+    };
+    assert_eq!((proposes(1, &all), proposes(3, &all)), (vec![], vec!["members"]));
+    assert_eq!(proposes(1, &[11, 12, 13].map(Incarnation)), ["members"], "hazard G35");
 }
