@@ -17,6 +17,8 @@ const UNKNOWN: NodeId = NodeId(999);
 pub struct View<'a> {
     /// Its members.
     pub members: &'a Members,
+    /// The nodes of its first members.
+    pub founders: &'a [NodeId],
     /// Its leader, as far as known.
     pub leader: Option<NodeId>,
     /// All nodes of the cluster.
@@ -109,6 +111,9 @@ impl MemberChanger {
         let mut nodes = view.nodes.to_vec();
         nodes.retain(|node| view.members.voter(*node).is_none());
         shuffle(&mut self.rng, &mut nodes);
+        if self.rng.chance(40) {
+            nodes.sort_by_key(|node| !view.founders.contains(node)); // Hazard G35.
+        }
         if self.rng.chance(85) {
             nodes.sort_by_key(|node| view.troubled.contains(node));
         }

@@ -1,6 +1,7 @@
-//! Members change safely. A group is founded once (hazard G35). A voter's replica is deleted only after a majority of later
-//! voters has its removal on disk (hazard G36), or after its group has closed. A witness never stands for election, and drops
-//! only entries that all full replicas have on disk as chosen.
+//! Members change safely. A group is founded once (hazard G35), and every change raises the version of its members (hazard
+//! G38). A replica reports only members that are on its disk. A voter's replica is deleted only after its group has closed, or
+//! every majority of some later voters has a full replica with the removal on disk (hazard G36). A witness never stands for
+//! election, and drops only entries that all full replicas have on disk as chosen.
 //!
 //! That entries are chosen by a majority of each set of voters is part of [`agreement`](super::agreement); that every change
 //! completes, of [`liveness`](super::liveness).
@@ -8,9 +9,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::ids::{GroupId, Incarnation, NodeId, Slot};
-use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::message::command::Entry;
+use drachma_protocol::ids::{GroupId, Incarnation, NodeId, ReplicaId, Slot};
+use drachma_protocol::message::command::{Content, Entry};
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::model::Member;
 use drachma_protocol::wal::record::Record;
@@ -22,6 +22,8 @@ use super::{Checker, Chosen, Left, Persisted, Restarted, Sent, Verdict};
 pub struct Members {
     // The voters after each entry that lists them, with its slot.
     sets: BTreeMap<GroupId, Vec<(Slot, Vec<Member>)>>,
+    // The slot of the entry with each version of the members, except for the first.
+    versions: BTreeMap<GroupId, BTreeMap<ReplicaId, Slot>>,
     logs: BTreeMap<(GroupId, NodeId), Log>,
     // The greatest chosen length that each replica has or had on disk.
     stored: BTreeMap<(GroupId, Incarnation), Slot>,
@@ -64,6 +66,18 @@ impl Members {
         *stored = chosen.max(*stored);
     }
 
+    /// Checks a replica's report that it has this version of the members on disk.
+    fn judge_report(&self, group: GroupId, node: NodeId, version: ReplicaId) -> Verdict {
+        let slot = self.versions.get(&group).and_then(|versions| versions.get(&version));
+        let stored = self.logs.get(&(group, node)).and_then(|log| self.stored.get(&(group, log.incarnation)));
+        match slot.zip(stored) {
+            Some((slot, stored)) if stored <= slot => Err(format!(
+                "{group} on {node} reports the members at {slot}, and has {stored} entries on disk as chosen"
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether a witness may drop the entries before `start`: the full replicas of some set of voters since then have them.
     fn may_drop(&self, group: GroupId, start: Slot) -> bool {
         let sets = self.sets(group);
@@ -81,6 +95,12 @@ impl Checker for Members {
     fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
         let voters = chosen.voters().map(|voters| (chosen.slot, voters.to_vec()));
         self.sets.entry(chosen.group).or_default().extend(voters);
+        let Content::Members(members) = &chosen.entry.content else { return Ok(()) };
+        let versions = self.versions.entry(chosen.group).or_default();
+        if let Some((known, _)) = versions.last_key_value().filter(|(known, _)| **known >= members.last) {
+            return Err(format!("the members of {} have version {} after {known}", chosen.group, members.last));
+        }
+        versions.insert(members.last, chosen.slot);
         Ok(())
     }
 
@@ -125,9 +145,10 @@ impl Checker for Members {
     }
 
     fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
-        let (RoleKind::Leader, Message::Paxos(message)) = (sent.from.role, sent.message) else { return Ok(()) };
+        let Message::Paxos(message) = sent.message else { return Ok(()) };
         let (node, group) = (sent.from.node, sent.from.group);
         let first = match message {
+            PaxosMessage::HeartbeatAck(ack) => return self.judge_report(group, node, ack.members),
             PaxosMessage::Prepare(_) => None,
             PaxosMessage::Accept(it) => Some(&it.entry).filter(|_| it.slot == Slot(0)),
             PaxosMessage::Synchronise(it) => it.entries.first().filter(|_| it.start == Slot(0)),
@@ -152,10 +173,10 @@ impl Checker for Members {
         let Some(last) = sets.iter().rposition(is_voter).filter(|_| !is_closed) else { return Ok(()) };
         let later = &sets[last + 1..];
         let Some((removal, _)) = later.first() else { return Err(format!("{node} deletes a voter of {group}")) };
-        let knows = |member: &&Member| self.has(group, member, removal.next());
-        if later.iter().any(|(_, voters)| 2 * voters.iter().filter(knows).count() > voters.len()) {
+        let knows = |member: &&Member| !member.incarnation.is_witness() && self.has(group, member, removal.next());
+        if later.iter().any(|(_, voters)| 2 * voters.iter().filter(knows).count() >= voters.len()) {
             return Ok(());
         }
-        Err(format!("{node} deletes its replica of {group}; no majority has its removal at {removal} on disk"))
+        Err(format!("{node} deletes its replica of {group}; too few voters have its removal at {removal} on disk"))
     }
 }

@@ -21,7 +21,7 @@ use crate::checkers::Class;
 use crate::coverage::{self, Kind};
 use crate::disk::Crash;
 use crate::draw::{exponential, pick, shuffle};
-use crate::faults::{FaultKind, Point, Swarm};
+use crate::faults::{Act, FaultKind, Point, Swarm, between_sides};
 use crate::member_changer::{MemberChanger, View};
 use crate::node::Node;
 use crate::trace_event::TraceEvent;
@@ -70,10 +70,16 @@ impl World<'_> {
     }
 
     fn change_members(&mut self, group: GroupId) {
-        let Some(members) = self.roster.members(group) else { return };
+        let Some(Group { members: Some(members), founding, .. }) = self.roster.get(group) else { return };
         let nodes: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let troubled: Vec<NodeId> = self.nodes.iter().filter(|it| it.damaged || !it.is_up()).map(|it| it.id).collect();
-        let view = View { members, leader: self.leaders.get(&group).copied(), nodes: &nodes, troubled: &troubled };
+        let view = View {
+            members,
+            founders: &founding.founders,
+            leader: self.leaders.get(&group).copied(),
+            nodes: &nodes,
+            troubled: &troubled,
+        };
         let Some(call) = self.operator.changer.order(&view) else { return };
         if let Some(node) = call.remove.first().and_then(|node| self.index_of(*node)) {
             self.lose_machine(node);
@@ -170,7 +176,7 @@ impl World<'_> {
     }
 
     /// A replica has applied the end of its group before any other.
-    pub(super) fn on_closed(&mut self, group: GroupId) {
+    pub(super) fn on_closed(&mut self, group: GroupId, is_needed: bool) {
         self.trace.event(self.now, b"closed", || TraceEvent::World("CLOSED", group.to_string()));
         self.count(Kind::Growth, "group closed");
         self.roster.get_mut(group).into_iter().for_each(|group| group.is_closed = true);
@@ -178,6 +184,12 @@ impl World<'_> {
         self.follow_roster();
         if let Some(shard) = self.newest.map.shards_of(group).first() {
             self.fail("members", Class::Safety, format!("{group} is closed, and owns {shard}"));
+        } else if is_needed {
+            self.fail(
+                "members",
+                Class::Safety,
+                format!("{group} is closed, with a transaction or move that has not ended"),
+            );
         }
     }
 
@@ -327,9 +339,30 @@ impl World<'_> {
         }
     }
 
-    /// Whether a replica is the first to have applied the end of its group.
-    pub(super) fn is_newly_closed(&self, group: GroupId, ledger: &Ledger) -> bool {
-        ledger.is_closed() && self.roster.get(group).is_some_and(|group| !group.is_closed)
+    /// If a replica is the first to have applied the end of its group: whether it had anything left to do.
+    pub(super) fn newly_closed(&self, group: GroupId, ledger: &Ledger) -> Option<bool> {
+        let is_new =
+            ledger.is_closed() && !ledger.is_busy() && self.roster.get(group).is_some_and(|group| !group.is_closed);
+        is_new.then(|| {
+            let (view, totals) = (ledger.view(), ledger.view().totals());
+            totals.in_doubt + totals.coordinated > 0 || !view.departures().is_empty() || !view.arrivals().is_empty()
+        })
+    }
+
+    /// A group has given a shard away. If it is being closed, this is the moment at which it must not close yet.
+    pub(super) fn close_too_soon(&mut self, group: GroupId) {
+        if self.operator.closing == Some(group) && self.newest.map.shards_of(group).is_empty() {
+            self.ask_leader(group, OperatorCall::Close(NoArguments {}));
+        }
+    }
+
+    /// A node has created a replica. If all founders of the group get new ones, they may be left to themselves (hazard G35).
+    pub(super) fn strand_founders(&mut self, node: usize, group: GroupId) {
+        let (id, Some(fact)) = (self.nodes[node].id, self.roster.get(group).map(Group::fact)) else { return };
+        let are_new = fact.founders.contains(&id) && fact.founders.iter().all(|node| fact.joining.contains(node));
+        if are_new && !self.healed && self.swarm.has(FaultKind::Partition) {
+            self.befall(Act::Cut(between_sides(&[id], &fact.voters, true), 4 * self.swarm.shape.leader_timeout.0));
+        }
     }
 
     /// Whether a change has gone as far as it can. Retired voters stay while witnesses and missing voters are a majority.

@@ -162,6 +162,7 @@ impl World<'_> {
         host.start_group(group, recovered.clone(), self.assembly);
         self.show_start(node, &[(group, recovered)]);
         self.tell_links(node, group);
+        self.strand_founders(node, group);
         self.arm_all(node);
     }
 

@@ -203,6 +203,7 @@ impl World<'_> {
                         TxnOutput::Move(MoveOutput::Changed(it)) => {
                             self.count(Kind::MovePhase, it.phase.kind());
                             self.disturb(it);
+                            self.close_too_soon(it.id.source);
                         }
                         TxnOutput::Move(MoveOutput::Progress(it)) => self.count(Kind::Copy, coverage::copy(it.state)),
                         _ => {}

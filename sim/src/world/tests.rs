@@ -100,7 +100,7 @@ impl Assembly for Fakes {
 /// A run without faults: one group on three nodes, and idle clients.
 fn calm() -> Swarm {
     let mut swarm = Swarm::draw(&mut Rng::new(1));
-    swarm.shape = crate::shape::Shape::draw(&mut Rng::new(2), 1);
+    swarm.shape = Shape::draw(&mut Rng::new(2), 1);
     swarm.kinds.clear();
     swarm.move_shards(None);
     swarm.change_members(None);

@@ -100,13 +100,11 @@ impl World<'_> {
             state: totals.as_ref().map(|totals| State { totals, time: ledger.time(), date: ledger.date() }),
         };
         let found = found.and_then(|()| self.checkers.applied(&seen));
-        let is_newly_closed = self.is_newly_closed(group, ledger);
+        let closed = self.newly_closed(group, ledger);
         let place = &mut self.nodes[node].role_slots[role_slot];
         (place.applied, place.posted) = (until, total);
         members.into_iter().for_each(|members| self.on_members(node, group, members));
-        if is_newly_closed {
-            self.on_closed(group);
-        }
+        closed.into_iter().for_each(|is_needed| self.on_closed(group, is_needed));
         self.on_recovery(node);
         self.check(found);
     }
