@@ -20,7 +20,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::connection::LateResults;
-use crate::request::{AttemptResult, RetryLoop, command, status, within};
+use crate::race::within;
+use crate::request::{AttemptResult, RetryLoop, command, status};
 use crate::{Inner, Status};
 
 /// Commands in progress for a group before further transfers are collected, so that a few callers never wait for each

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::all_groups::between_moves;
 use crate::batch::join_all;
 use crate::position::learn;
-use crate::request::within;
+use crate::race::within;
 use crate::{Client, Inner, Status, maps, single, transaction};
 
 /// The reason why there is no result.

@@ -7,7 +7,7 @@ use drachma_protocol::ids::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::backoff::Backoff;
-use crate::request::within;
+use crate::race::within;
 use crate::router::Seen;
 use crate::{Inner, Status};
 

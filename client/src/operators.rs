@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::connection::SendError;
 use crate::link::Link;
-use crate::race::{first, race};
-use crate::request::{deadline_in, within};
+use crate::race::{first, race, within};
+use crate::request::deadline_in;
 use crate::{Client, ClientError};
 
 /// Once more than half of several nodes have responded, the others have this much time left.

@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 use crate::maps;
 use crate::moves::{Follower, Miss};
-use crate::request::{AttemptResult, RetryLoop, within};
+use crate::race::within;
+use crate::request::{AttemptResult, RetryLoop};
 use crate::single::wrong_answer;
 use crate::{Inner, Status};
 

@@ -1,11 +1,19 @@
-//! Races several futures for one result.
+//! Races several futures for one result, or one against a deadline.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+/// The output of `future`; `None` if the deadline passes first.
+pub(crate) async fn within<T>(deadline: Option<Instant>, future: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline, future).await.ok(),
+        None => Some(future.await),
+    }
+}
 
 /// Returns the first value of any of `futures`. They start one after the other, at intervals of `delay`, or at once
 /// when a running one ends without a value. `None` if none has a value.

@@ -13,8 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::backoff::{Backoff, random};
 use crate::batch::join_all;
 use crate::moves::Miss;
-use crate::race::race;
-use crate::request::within;
+use crate::race::{race, within};
 use crate::single::pause;
 use crate::{Inner, Status};
 

@@ -31,7 +31,7 @@ use drachma_protocol::message::client::{Call, Refused, Request, Response, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::{Encode, encode_array_len};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use crate::backoff::Backoff;
 use crate::connection::{Answer, LateResults, SendError};
@@ -57,14 +57,6 @@ pub(crate) const USUAL_BYTES: usize = 40;
 /// The deadline of a request that begins now; `None` for no limit.
 pub(crate) fn deadline_in(duration: Option<Duration>) -> Option<Instant> {
     Instant::now().checked_add(duration?)
-}
-
-/// The output of `future`; `None` if the deadline passes first.
-pub(crate) async fn within<T>(deadline: Option<Instant>, future: impl Future<Output = T>) -> Option<T> {
-    match deadline {
-        Some(deadline) => timeout_at(deadline, future).await.ok(),
-        None => Some(future.await),
-    }
 }
 
 /// Builds a command for these items. Different content needs a different sequence number.

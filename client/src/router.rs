@@ -17,8 +17,7 @@ use crate::dial::Dialer;
 use crate::hedge::Hedging;
 use crate::link::Link;
 use crate::maps;
-use crate::race::{first, race};
-use crate::request::within;
+use crate::race::{first, race, within};
 
 /// Timeout for getting the shard map from a node.
 const MAP_TIMEOUT: Duration = Duration::from_millis(500);

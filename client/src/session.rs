@@ -20,8 +20,8 @@ use tokio::time::Instant;
 
 use crate::backoff::random;
 use crate::moves::{Follower, Miss};
-use crate::race::first;
-use crate::request::{AttemptResult, RetryLoop, within};
+use crate::race::{first, within};
+use crate::request::{AttemptResult, RetryLoop};
 use crate::single::wrong_answer;
 use crate::{Inner, Status};
 

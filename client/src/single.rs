@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::backoff::Backoff;
 use crate::moves::Follower;
-use crate::request::{AttemptResult, RetryLoop, deadline_in, within};
+use crate::race::within;
+use crate::request::{AttemptResult, RetryLoop, deadline_in};
 use crate::{Inner, Status};
 
 /// The result of a request about one account.

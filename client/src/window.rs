@@ -20,7 +20,7 @@ use drachma_protocol::message::command::CommandKind;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-use crate::request::within;
+use crate::race::within;
 
 /// Maximum window in bytes.
 const MOST: usize = 64 * 1024 * 1024;
