@@ -82,7 +82,6 @@ pub(crate) fn command<'a, T: Encode + 'a>(
 }
 
 /// The events of a [`RetryLoop`] that its caller must handle.
-#[allow(clippy::large_enum_variant)] // Nearly all are answers, which a box would cost an allocation each.
 pub(crate) enum AttemptResult {
     /// A response, which may not be final, or not of the right kind.
     Answer(Response),

@@ -33,7 +33,7 @@ impl Snapshot {
     pub(super) fn members(&self, writer: &mut Writer<'_>) -> fmt::Result {
         let led = self.groups.iter().filter_map(|(group, view)| {
             let leader = view.leader.as_ref().filter(|leader| !leader.followers.is_empty())?;
-            Some((group.to_string(), leader.members.as_ref()?, &leader.followers))
+            Some((group.to_string(), leader.members.as_deref()?, &leader.followers))
         });
         let led: Vec<_> = led.collect();
         let counts = led.iter().flat_map(|(group, members, _)| {
@@ -108,7 +108,7 @@ mod tests {
             clocks: None,
             differ: Vec::new(),
             followers: vec![FollowerStatus { node: NodeId(10), is_heard: true, votes: false, lag: 70 }],
-            members: Some(members),
+            members: Some(Box::new(members)),
         };
         let groups = [(GroupId(1), GroupView { leader: Some(leader), ..GroupView::default() })].into();
         let text = Snapshot { groups, witness: Some(Space { log: 5, free: 7 }), ..Snapshot::default() }.into_text();

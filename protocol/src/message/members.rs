@@ -65,8 +65,8 @@ wire_tags!(MembersResult {
 pub struct MembersDone {
     /// The result.
     pub result: MembersResult,
-    /// The present members.
-    pub members: Members,
+    /// The present members. Boxed, so that the responses on the throughput path stay small.
+    pub members: Box<Members>,
 }
 
 /// What a leader knows about the replica on a node.

@@ -221,7 +221,7 @@ pub struct LeaderStatus {
     pub differ: Vec<NodeId>,
     /// The members, according to the entries applied on this node; `None` before the first one, and on a witness.
     #[serde(default)]
-    pub members: Option<Members>,
+    pub members: Option<Box<Members>>,
     /// On the leader: all replicas of the group, including its own.
     #[serde(default)]
     pub followers: Vec<FollowerStatus>,

@@ -199,7 +199,7 @@ mod tests {
             capacity: crate::message::command::Capacity::default(),
         };
         group.expect(&[entry(Content::LeaderStart(start))]);
-        assert!(group.is_quorum(of(&[1, 2])), "the first entry lists the admitted directories");
+        assert!(group.is_quorum(of(&[1, 2])), "the first entry lists the admitted replicas");
 
         group.apply(Members { last: ReplicaId(3), voters: first.clone(), ..Members::default() });
         let changed =

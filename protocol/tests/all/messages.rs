@@ -14,6 +14,10 @@ use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome}
 use drachma_protocol::message::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
 };
+use drachma_protocol::message::members::{
+    CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
+    MembersResult,
+};
 use drachma_protocol::message::moves::{CancelReason, Destination, MoveAction, MoveOrder, OrderResult};
 use drachma_protocol::message::operator::{
     AccountsCall, AccountsPage, ActorStatus, ClockStatus, ClocksStatus, Counter, Founding, InDoubtPage, InDoubtRow,
@@ -26,12 +30,13 @@ use drachma_protocol::message::token::{GroupSlot, TokenBody};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::{
     Account, Add, BATCH_LIMIT, Balance, BalanceIs, BalancesAt, Condition, CreateResult, ItemResult, KEY_LIMIT, KeyIs,
-    List, ListOf, Listed, ListedRows, NewAccount, OPERATIONS_LIMIT, Operation, Pend, PendingState, PendingTransfer,
-    PostPending, Posted, Put, REPLIES_LIMIT, Reason, Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction,
-    Transfer, VALUE_LIMIT, VoidPending,
+    List, ListOf, Listed, ListedRows, Member, MemberChange, Members, NewAccount, OPERATIONS_LIMIT, Operation, Pend,
+    PendingState, PendingTransfer, PostPending, Posted, Put, REPLIES_LIMIT, Reason, Recorded, Reply, Rows, Scan, Sides,
+    Swap, Swapped, Transaction, Transfer, VALUE_LIMIT, VoidPending,
 };
+use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupStage, NodeFact};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout, SHARDS_LIMIT};
-use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::placement::map::{Ownership, ShardMap};
 use drachma_protocol::wire::codec::Nothing;
 use drachma_protocol::wire::frame::{Kind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
@@ -169,7 +174,8 @@ fn every_definition_is_the_codes() {
         Attempt, Transaction, KeyIs, BalanceIs, Balance, Put, Add, Swap, Scan, TransactionDone, TransactionsDone,
         TransactionItem, Rows, Swapped, QueryCall, QueryDone, Found, WriteCall, WriteDone, PositionCall, PositionDone,
         ReplicaReadCall, ReplicaReadDone, Pend, PostPending, VoidPending, List, Listed, PendingTransfer, BalancesAt,
-        Recorded, Capacity, PingCall, PingDone, MoveOrder, Destination,
+        Recorded, Capacity, PingCall, PingDone, MoveOrder, Destination, Members, Member, MemberChange, ClusterMap, NodeFact,
+        GroupFact, Ownership,
     );
     tolerant_records!(definitions, checked:
         NoArguments, Hello, Welcome, Goodbye, MapCall, MapDone, GroupNodes, NodeAddress, AccountsCall, PageCall, OutcomesCall,
@@ -177,10 +183,10 @@ fn every_definition_is_the_codes() {
         LogPage, InDoubtPage, InDoubtRow, Totals, LedgerTotals, OutcomesPage, Performance, KindPerformance, KeysCall,
         KeysPage, LeaderTransferCall, LeaderTransferDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody, GroupSlot,
         FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus, Founding, ShardsPage, ShardStatus, MoveCall, MoveDone,
-        MovesPage, MoveStatus,
+        MovesPage, MoveStatus, FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
     );
-    choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction);
-    choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, OrderResult, MovePhase, CancelReason);
+    choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult);
+    choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, CloseResult);
     // These two are encoded by hand; the test vectors have all their values.
     let results = [
         ("Committed", 0),
@@ -200,7 +206,8 @@ fn every_definition_is_the_codes() {
     assert_eq!(definitions["Row"], "[key: Key, value: Value]");
     assert_eq!(definitions["KeyPlace"], "[shard: ShardId, key: Key]");
     assert_eq!(definitions["SeenShard"], "[shard: ShardId, group: GroupId]");
-    checked.extend(["Row", "KeyPlace", "SeenShard"].map(str::to_owned));
+    assert_eq!(definitions["NewNode"], "[node: NodeId, address: text, directory: DirectoryId]");
+    checked.extend(["Row", "KeyPlace", "SeenShard", "NewNode"].map(str::to_owned));
 
     let numbers = ["u8", "u16", "u32", "u64", "u128", "bytes"];
     let plain = |definition: &String| numbers.contains(&definition.as_str());

@@ -42,7 +42,7 @@ impl Group {
 
     /// Makes the replicas those of the newest members that one has reported. Returns the nodes that this adds.
     fn adopt_members(&mut self) -> Vec<NodeId> {
-        let reported = self.replicas.iter().filter_map(|replica| replica.leader.as_ref()?.members.as_ref());
+        let reported = self.replicas.iter().filter_map(|replica| replica.leader.as_ref()?.members.as_deref());
         self.members = reported.max_by_key(|members| members.last).cloned();
         let Some(members) = &self.members else { return Vec::new() };
         let (mut old, mut added) = (std::mem::take(&mut self.replicas), Vec::new());
@@ -127,7 +127,7 @@ impl Led {
 pub(in crate::commands) async fn led(context: &Context, group: GroupId) -> Result<Led, Failure> {
     match context.elected(group).await {
         Some((leader, LeaderStatus { members: Some(members), followers, .. })) => {
-            Ok(Led { group, leader, members, followers })
+            Ok(Led { group, leader, members: *members, followers })
         }
         _ => Err(checks::no_leader(group)),
     }

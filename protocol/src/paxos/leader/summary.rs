@@ -52,7 +52,7 @@ impl Leader {
             elections: common.elections,
             clocks: None,
             differ: Vec::new(),
-            members: common.membership.known().cloned(),
+            members: common.membership.known().cloned().map(Box::new),
             followers: Vec::new(),
         };
         match &self.state {

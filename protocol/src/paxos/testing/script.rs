@@ -152,7 +152,7 @@ impl Group {
 
 impl Group {
     fn members(&self, node: NodeId) -> Members {
-        self.nodes[&node].leader.status().members.unwrap_or_default()
+        *self.nodes[&node].leader.status().members.unwrap_or_default()
     }
 }
 

@@ -25,7 +25,7 @@ use proptest::collection::vec;
 use proptest::option;
 
 use super::operations::{key, operation, reply, row};
-use super::{grant, moves};
+use super::{grant, members, moves};
 use proptest::prelude::*;
 
 use super::*;
@@ -90,6 +90,7 @@ pub(crate) fn operator_call() -> impl Strategy<Value = OperatorCall> {
         Just(OperatorCall::NodeStatus(NoArguments {})),
         accounts_call().prop_map(OperatorCall::Accounts),
         moves::call(),
+        members::call(),
         page_call().prop_map(OperatorCall::Posted),
         page_call().prop_map(OperatorCall::PostedDigest),
         page_call().prop_map(OperatorCall::Log),
@@ -251,6 +252,7 @@ pub(crate) fn operator_answer() -> impl Strategy<Value = OperatorAnswer> {
             OperatorAnswer::InDoubt(InDoubtPage { rows, total, waiting, date })
         }),
         totals().prop_map(OperatorAnswer::Totals),
+        members::answer(),
         (vec(row(), 0..4), option::of((shard(), key())), slot())
             .prop_map(|(rows, next, applied)| OperatorAnswer::Keys(KeysPage { rows, next, applied })),
         (vec(option::of(outcome()), 0..20), slot()).prop_map(|(outcomes, applied)| OperatorAnswer::Outcomes(
@@ -284,9 +286,9 @@ prop_compose! {
     fn leader_status()(
         phase in one_of(LeaderPhase::ALL), ballot in ballot(), leader in option::of(node()), no_quorum in any::<bool>(),
         waiting in u64s(), in_flight in u64s(), elections in u64s(), clocks in option::of(clocks()),
-        differ in vec(node(), 0..7),
+        differ in vec(node(), 0..7), (members, followers) in (option::of(members::members()), vec(members::follower(), 0..4)),
     ) -> LeaderStatus {
-        LeaderStatus { phase, ballot, leader, no_quorum, waiting, in_flight, elections, clocks, differ, followers: Vec::new(), members: None }
+        LeaderStatus { phase, ballot, leader, no_quorum, waiting, in_flight, elections, clocks, differ, followers, members: members.map(Box::new) }
     }
 }
 
@@ -304,9 +306,9 @@ prop_compose! {
     fn replica_status()(
         promise in ballot(), accepted in ballot(), length in slot(), chosen in slot(), applied in slot(),
         maybe_truncated in any::<bool>(), foreign in any::<bool>(), capacity in capacity(), used in capacity(),
-        announced in option::of(slot()),
+        (announced, read_only, start, witness) in (option::of(slot()), any::<bool>(), slot(), any::<bool>()),
     ) -> ReplicaStatus {
-        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity, used, announced, read_only: false, start: Slot(0), witness: false }
+        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity, used, announced, read_only, start, witness }
     }
 }
 

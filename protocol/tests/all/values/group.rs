@@ -10,7 +10,7 @@ use drachma_protocol::message::paxos::{self, PaxosMessage};
 use drachma_protocol::message::txn::{
     BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Redirect, Refusal, Resolved, TxnMessage, Vote, VoteKind,
 };
-use drachma_protocol::model::{Grant, Member, Members, Outcome};
+use drachma_protocol::model::{Grant, Member, Outcome};
 use drachma_protocol::placement::Participant;
 use drachma_protocol::time::Time;
 use drachma_protocol::wire::codec::{Encode, from_slice, to_vec};
@@ -46,10 +46,8 @@ fn content() -> BoxedStrategy<Content> {
             incarnation,
         })
     };
-    let members =
-        (replica(), vec(member(), 0..7)).prop_map(|(last, voters)| Members { last, voters, ..Members::default() });
     prop_oneof![
-        members.prop_map(Content::Members),
+        members::members().prop_map(Content::Members),
         (ballot(), option::of(vec(member(), 0..7)), capacity())
             .prop_map(|(ballot, members, capacity)| Content::LeaderStart(LeaderStart { ballot, members, capacity })),
         vec(command(), 0..5).prop_map(Content::Commands),

@@ -2,6 +2,7 @@
 
 mod client;
 mod group;
+mod members;
 mod moves;
 mod operations;
 

@@ -249,7 +249,7 @@ fn can_be_chosen(next: &Members, replication: &Replication, common: &Common) -> 
 }
 
 fn answer_order(origin: Origin, result: MembersResult, cx: &mut Context<'_>) {
-    let members = cx.common.membership.known().expect("a serving leader knows the members").clone();
+    let members = cx.common.membership.known().expect("a serving leader knows the members").clone().into();
     cx.effects.reply(origin, Response::Operator(OperatorAnswer::ChangeMembers(MembersDone { result, members })));
 }
 

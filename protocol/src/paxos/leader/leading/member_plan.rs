@@ -46,7 +46,7 @@ pub(super) fn record(
         () if voters > REPLICAS_LIMIT || next.read_only.len() > REPLICAS_LIMIT => MembersResult::TooMany,
         () if next.change.is_empty() => return Ok(next),
         () if is_majority(witnesses) => MembersResult::NoState,
-        () if voters % 2 == 0 && !call.even => MembersResult::Even,
+        () if voters.is_multiple_of(2) && !call.even => MembersResult::Even,
         () if !is_majority(staying().filter(|member| is_heard(member)).count() + joining) => MembersResult::NoQuorum,
         () if members.retired.len() + next.change.remove.len() > RETIRED_LIMIT => MembersResult::Busy,
         () => return Ok(next),

@@ -1,0 +1,129 @@
+//! Arbitrary members, cluster maps, and the operators' messages about them.
+
+use drachma_protocol::ids::{NodeId, Term};
+use drachma_protocol::message::members::{
+    CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
+    MembersResult,
+};
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::model::{Member, MemberChange, Members};
+use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupStage, NodeFact};
+use drachma_protocol::placement::map::Ownership;
+use drachma_protocol::wire::codec::Nothing;
+use proptest::collection::vec;
+use proptest::option;
+use proptest::prelude::{BoxedStrategy, Just, Strategy, any, prop_oneof};
+
+use super::{directory, group_id, incarnation, node, one_of, replica, shard, text, u64s};
+
+fn nodes() -> BoxedStrategy<Vec<NodeId>> {
+    vec(node(), 0..4).boxed()
+}
+
+pub(super) fn members() -> BoxedStrategy<Members> {
+    let member = (replica(), node(), incarnation()).prop_map(|(replica, node, incarnation)| Member {
+        replica,
+        node,
+        incarnation,
+    });
+    let change = (nodes(), nodes(), nodes()).prop_map(|(add, add_witnesses, remove)| MemberChange {
+        add,
+        add_witnesses,
+        remove,
+    });
+    (replica(), vec(member, 0..7), nodes(), change, nodes())
+        .prop_map(|(last, voters, read_only, change, retired)| Members { last, voters, read_only, change, retired })
+        .boxed()
+}
+
+pub(super) fn follower() -> impl Strategy<Value = FollowerStatus> {
+    (node(), any::<bool>(), any::<bool>(), u64s()).prop_map(|(node, is_heard, votes, lag)| FollowerStatus {
+        node,
+        is_heard,
+        votes,
+        lag,
+    })
+}
+
+fn group() -> BoxedStrategy<GroupFact> {
+    let head = (group_id(), one_of(GroupStage::ALL), replica());
+    (head, nodes(), nodes(), nodes(), nodes(), nodes(), nodes())
+        .prop_map(|((group, stage, version), founders, voters, joining, witnesses, read_only, retired)| GroupFact {
+            group,
+            stage,
+            version,
+            founders,
+            voters,
+            joining,
+            witnesses,
+            read_only,
+            retired,
+        })
+        .boxed()
+}
+
+fn map() -> impl Strategy<Value = ClusterMap> {
+    let node = (node(), any::<bool>(), u64s(), text(), option::of(directory())).prop_map(
+        |(node, is_removed, version, address, joined_with)| NodeFact {
+            node,
+            is_removed,
+            version,
+            address,
+            joined_with,
+        },
+    );
+    let owner =
+        (shard(), u64s(), group_id()).prop_map(|(shard, term, owner)| Ownership { shard, term: Term(term), owner });
+    (vec(node, 0..3), vec(group(), 0..3), vec(owner, 0..3)).prop_map(|(nodes, groups, owners)| ClusterMap {
+        nodes,
+        groups,
+        owners,
+    })
+}
+
+pub(super) fn call() -> BoxedStrategy<OperatorCall> {
+    let order = prop_oneof![
+        (node(), text(), directory()).prop_map(ClusterOrder::Join),
+        node().prop_map(ClusterOrder::RemoveNode),
+        group().prop_map(ClusterOrder::ReserveGroup),
+        group().prop_map(ClusterOrder::FoundGroup),
+    ];
+    let members = (replica(), nodes(), nodes(), nodes(), nodes(), any::<bool>(), any::<bool>()).prop_map(
+        |(after, add, add_witnesses, add_read_only, remove, even, cancel)| MembersCall {
+            after,
+            add,
+            add_witnesses,
+            add_read_only,
+            remove,
+            even,
+            cancel,
+        },
+    );
+    prop_oneof![
+        members.prop_map(OperatorCall::ChangeMembers),
+        order.prop_map(|order| OperatorCall::ChangeCluster(ClusterCall { order })),
+        Just(OperatorCall::Cluster(NoArguments {})),
+        Just(OperatorCall::Close(NoArguments {})),
+    ]
+    .boxed()
+}
+
+pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
+    let result = prop_oneof![
+        Just(ClusterResult::Done(Nothing {})),
+        Just(ClusterResult::IdTaken(Nothing {})),
+        node().prop_map(ClusterResult::AddressTaken),
+        node().prop_map(ClusterResult::NoSuchNode),
+        group_id().prop_map(ClusterResult::InUse),
+        Just(ClusterResult::Invalid(Nothing {})),
+    ];
+    let done = (one_of(MembersResult::ALL), members())
+        .prop_map(|(result, members)| MembersDone { result, members: members.into() });
+    prop_oneof![
+        done.prop_map(OperatorAnswer::ChangeMembers),
+        map().prop_map(|map| OperatorAnswer::Cluster(ClusterPage { map })),
+        result.prop_map(|result| OperatorAnswer::ChangeCluster(ClusterDone { result })),
+        one_of(CloseResult::ALL).prop_map(|result| OperatorAnswer::Close(CloseDone { result })),
+    ]
+    .boxed()
+}
