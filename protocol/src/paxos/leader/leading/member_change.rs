@@ -23,13 +23,16 @@ use crate::paxos::leader::common::{Common, Context};
 use crate::role::Event;
 use crate::time::{Span, Time};
 
+use super::followers::Follower;
 use super::member_plan::{self, Step};
 use super::replication::Replication;
 
+/// How long a new voter may be silent before the operator is told that it is down.
+const PATIENCE: Span = Span::from_millis(5_000);
 /// Maximum number of operators that wait for the same disk.
 const REQUESTERS_LIMIT: usize = 64;
 /// Minimum interval between two attempts to hand over, in election timeouts. One that fails makes requests wait.
-const HAND_OVER_AGAIN: u64 = 8;
+const TRANSFER_AGAIN: u64 = 8;
 
 /// The member changes of a leader.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +44,7 @@ pub(super) struct MemberChanges {
     replacement: Option<(NodeId, Vec<Origin>)>,
     // Who waits for an order to be recorded, and the members then.
     order: Option<(Origin, Members)>,
-    next_hand_over: Time,
+    next_transfer: Time,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -64,7 +67,7 @@ pub(super) enum AfterAdvance {
     /// Propose other entries again, because no change is possible now.
     Resume,
     /// Transfer leadership to this node.
-    HandOver(NodeId),
+    TransferLeader(NodeId),
 }
 
 impl MemberChanges {
@@ -154,9 +157,9 @@ impl MemberChanges {
         match self.next_step(replication, cx.common) {
             Some(Step::Propose(_)) if replication.in_flight() > 0 => self.phase = Phase::Drain,
             Some(Step::Propose(members)) => self.propose(members, replication, cx),
-            Some(Step::HandOver(to)) if cx.common.now >= self.next_hand_over => {
-                self.next_hand_over = cx.common.now + Span(HAND_OVER_AGAIN * cx.common.config.leader_timeout.0);
-                return AfterAdvance::HandOver(to);
+            Some(Step::TransferLeader(to)) if cx.common.now >= self.next_transfer => {
+                self.next_transfer = cx.common.now + Span(TRANSFER_AGAIN * cx.common.config.leader_timeout.0);
+                return AfterAdvance::TransferLeader(to);
             }
             _ if before == Phase::Drain => return AfterAdvance::Resume,
             _ => {}
@@ -176,7 +179,7 @@ impl MemberChanges {
             wanted.into_iter().flatten().map(Step::Propose).chain(member_plan::exchange(members, replication, common));
         steps.into_iter().find(|step| match step {
             Step::Propose(next) => can_be_chosen(next, replication, common),
-            Step::HandOver(_) => true,
+            Step::TransferLeader(_) => true,
         })
     }
 
@@ -190,9 +193,11 @@ impl MemberChanges {
     /// Tells the operators who wait for a disk, if its replica knows that it is a voter, or cannot become one now.
     fn end_replacement(&mut self, replication: &Replication, cx: &mut Context<'_>) {
         let (Some((node, _)), Some(members)) = (&self.replacement, cx.common.membership.known()) else { return };
+        let may_return = |it: &Follower| it.voter.is_some() && cx.common.now.since(it.heard) < PATIENCE;
         let is_stuck = |next: Members| !can_be_chosen(&next, replication, cx.common);
         let end = match replication.followers.heard(cx.common, *node) {
             _ if members.voter(*node).is_none() => ReplaceDiskEnd::NotMember,
+            None if replication.followers.get(*node).is_some_and(may_return) => return,
             None => ReplaceDiskEnd::Down,
             Some(follower) if follower.knows_it_votes(cx.common) => ReplaceDiskEnd::Admitted,
             Some(follower) if follower.is_witness() && follower.voter.is_some() => ReplaceDiskEnd::Admitted,

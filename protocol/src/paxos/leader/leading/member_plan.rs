@@ -16,7 +16,7 @@ pub(super) enum Step {
     /// Propose these members.
     Propose(Members),
     /// Transfer leadership to this node, because no entry removes its own proposer (hazard G40).
-    HandOver(NodeId),
+    TransferLeader(NodeId),
 }
 
 /// The members after an order is recorded. `is_heard` tells which voters respond.
@@ -93,7 +93,7 @@ pub(super) fn exchange(members: &Members, replication: &Replication, common: &Co
     let mut joining: Vec<(NodeId, Incarnation)> = joining.collect::<Option<_>>().filter(|_| !change.is_empty())?;
     if change.remove.contains(&own) {
         if let Some(successor) = closest(&change.remove, replication, common) {
-            return Some(Step::HandOver(successor));
+            return Some(Step::TransferLeader(successor));
         }
         let may_follow = |member: &Member| {
             let is_heard = replication.followers.heard(common, member.node).is_some_and(|it| it.voter.is_some());

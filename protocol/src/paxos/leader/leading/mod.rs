@@ -445,7 +445,7 @@ impl Leading {
         match self.members.advance(self.transfers.is_open(), &mut self.replication, cx) {
             AfterAdvance::GoOn => {}
             AfterAdvance::Resume => self.propose(cx),
-            AfterAdvance::HandOver(to) => self.transfers.begin(to, false, Vec::new(), &self.replication, cx),
+            AfterAdvance::TransferLeader(to) => self.transfers.begin(to, false, Vec::new(), &self.replication, cx),
         }
     }
 
