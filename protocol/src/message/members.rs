@@ -50,7 +50,7 @@ pub enum MembersResult {
     TooMany,
     /// The group would have an even number of voters.
     Even,
-    /// The group would have no voter, or a majority of witnesses.
+    /// The group would have no full replica, or more than one witness.
     NoState,
     /// Too few of the voters that would be left can be reached.
     NoQuorum,

@@ -82,6 +82,12 @@ impl Members {
         Members { last, voters, ..Members::default() }
     }
 
+    /// Whether a group may have this many voters and, among them, witnesses. It needs a full replica. And it has at most one
+    /// witness: what is chosen without it must be on full replicas, because it may skip that.
+    pub fn may_have(voters: usize, witnesses: usize) -> bool {
+        witnesses <= 1 && voters > witnesses
+    }
+
     /// The voter on a node.
     pub fn voter(&self, node: NodeId) -> Option<&Member> {
         self.voters.iter().find(|member| member.node == node)

@@ -11,7 +11,6 @@ use super::layout::SHARDS_LIMIT;
 use super::map::Ownership;
 use crate::ids::{DirectoryId, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::model::{Members, REPLICAS_LIMIT, RETIRED_LIMIT, are_distinct};
-use crate::quorum::Quorum;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
 
 /// The maximum number of nodes that a cluster ever has, including removed ones.
@@ -354,8 +353,7 @@ impl ClusterMap {
     fn found(&mut self, fact: GroupFact, stage: GroupStage) -> Result<(), ClusterResult> {
         let is_order = fact == GroupFact::founding(fact.group, fact.founders.clone(), fact.witnesses.clone());
         let has_room = self.groups.len() < GROUPS_LIMIT || self.group(fact.group).is_some();
-        // Every majority must have a replica with the state.
-        let is_sound = fact.is_sound() && !Quorum::new(fact.voters.len()).is_quorum(fact.witnesses.len());
+        let is_sound = fact.is_sound() && Members::may_have(fact.voters.len(), fact.witnesses.len());
         if !is_order || !is_sound || !has_room || fact.group == GroupId(0) {
             return Err(ClusterResult::Invalid(Nothing {}));
         }

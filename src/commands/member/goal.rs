@@ -162,7 +162,7 @@ pub(in crate::commands) fn judge(
     let voters = full + witnesses;
     match voters {
         _ if voters.max(roles.len() - voters) > REPLICAS_LIMIT => Err(MembersResult::TooMany),
-        _ if full == 0 || Quorum::new(voters).is_quorum(witnesses) => Err(MembersResult::NoState),
+        _ if !Members::may_have(voters, witnesses) => Err(MembersResult::NoState),
         _ if voters % 2 == 0 && !even => Err(MembersResult::Even),
         _ if !Quorum::new(voters).is_quorum(up) || !with(Role::Voter).any(is_up) => Err(MembersResult::NoQuorum),
         _ => Ok(()),

@@ -41,11 +41,11 @@ pub(super) fn record(
     let joining = next.change.joining().count();
     let voters = staying().count() + joining;
     let witnesses = staying().filter(|member| member.incarnation.is_witness()).count() + call.add_witnesses.len();
-    let is_majority = |count| voters == 0 || Quorum::new(voters).is_quorum(count);
+    let is_majority = |count| Quorum::new(voters).is_quorum(count);
     let refusal = match () {
         () if voters > REPLICAS_LIMIT || next.read_only.len() > REPLICAS_LIMIT => MembersResult::TooMany,
         () if next.change.is_empty() => return Ok(next),
-        () if is_majority(witnesses) => MembersResult::NoState,
+        () if !Members::may_have(voters, witnesses) => MembersResult::NoState,
         () if voters.is_multiple_of(2) && !call.even => MembersResult::Even,
         () if !is_majority(staying().filter(|member| is_heard(member)).count() + joining) => MembersResult::NoQuorum,
         () if members.retired.len() + next.change.remove.len() > RETIRED_LIMIT => MembersResult::Busy,
@@ -159,6 +159,7 @@ mod tests {
             (call(&[6, 7, 8, 9, 10, 11], &[]), MembersResult::TooMany),
             (call(&[], &[1, 2, 3]), MembersResult::NoState),
             (MembersCall { add_witnesses: nodes(&[6, 7]), ..call(&[], &[2, 3]) }, MembersResult::NoState),
+            (MembersCall { add_witnesses: nodes(&[6, 7]), ..call(&[], &[]) }, MembersResult::NoState),
             (call(&[], &[1, 2]), MembersResult::NoQuorum),
             (MembersCall { even: true, ..call(&[], &[2]) }, MembersResult::NoQuorum),
         ];
