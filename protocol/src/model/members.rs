@@ -66,7 +66,7 @@ pub struct Members {
     pub last: ReplicaId,
     /// All voting members; at least one, each on a different node.
     pub voters: Vec<Member>,
-    /// Nodes whose replicas follow the log and serve reads, but never vote.
+    /// Nodes whose replicas follow the log and serve reads, but do not vote. One that is being promoted stays here until it is.
     pub read_only: Vec<NodeId>,
     /// The change in progress; empty if there is none.
     pub change: MemberChange,
@@ -102,7 +102,12 @@ impl Members {
     /// All nodes that have a replica or shall get one, the voters first.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<'_> {
         let voters = self.voters.iter().map(|member| member.node);
-        voters.chain(self.change.joining()).chain(self.read_only.iter().chain(&self.retired).copied())
+        voters.chain(self.change.joining()).chain(self.staying_read_only()).chain(self.retired.iter().copied())
+    }
+
+    /// The read-only members that are not being promoted.
+    pub fn staying_read_only(&self) -> impl Iterator<Item = NodeId> + use<'_> {
+        self.read_only.iter().copied().filter(|node| !self.change.add.contains(node))
     }
 
     /// Whether no change is in progress, and the last one is complete.
@@ -125,6 +130,7 @@ impl Members {
             Some(place) => *place = member,
             None => next.voters.push(member),
         }
+        next.read_only.retain(|other| *other != node);
         next.change.add.retain(|other| *other != node);
         next.change.add_witnesses.retain(|other| *other != node);
         next

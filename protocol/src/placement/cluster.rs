@@ -90,7 +90,7 @@ impl GroupFact {
             voters: members.voters.iter().map(|member| member.node).collect(),
             joining: members.change.joining().collect(),
             witnesses: members.nodes().filter(|node| members.is_witness(*node)).collect(),
-            read_only: members.read_only.clone(),
+            read_only: members.staying_read_only().collect(),
             retired: members.retired.clone(),
         }
     }

@@ -34,7 +34,7 @@ pub(super) fn record(
         return Ok(Members { change: MemberChange::default(), ..next });
     }
     let remove: Vec<NodeId> = call.remove.iter().copied().filter(|node| members.voter(*node).is_some()).collect();
-    next.read_only.retain(|node| !call.remove.contains(node) && !call.add.contains(node));
+    next.read_only.retain(|node| !call.remove.contains(node));
     next.read_only.extend(&call.add_read_only);
     next.change = MemberChange { add: call.add.clone(), add_witnesses: call.add_witnesses.clone(), remove };
     let staying = || members.voters.iter().filter(|member| !call.remove.contains(&member.node));
@@ -175,10 +175,11 @@ mod tests {
             Ok((vec![], true))
         );
         let open = judge(&members(), &call(&[4], &[3])).unwrap();
-        assert_eq!((&open.read_only, &open.change.add), (&vec![], &nodes(&[4])));
+        assert_eq!((&open.read_only, &open.change.add), (&nodes(&[4]), &nodes(&[4])));
+        assert_eq!(open.admit(NodeId(4), Incarnation(4)).read_only, []);
         assert_eq!(judge(&open, &MembersCall { after: open.last, ..call(&[6], &[2]) }), Err(MembersResult::Busy));
         let cancelled = judge(&open, &MembersCall { after: open.last, cancel: true, ..call(&[], &[]) }).unwrap();
-        assert_eq!((cancelled.change, cancelled.voters), (MemberChange::default(), members().voters));
+        assert_eq!(cancelled, Members { last: cancelled.last, ..members() });
     }
 
     #[test]
