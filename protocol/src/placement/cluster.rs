@@ -363,7 +363,8 @@ impl ClusterMap {
         // The reservation of a minority gives way to the order that a majority has agreed to.
         let is_taken = |known: &GroupFact| {
             let gives_way = (known.stage, stage) == (GroupStage::Reserved, GroupStage::Open);
-            known.stage == GroupStage::Closed || known.founders != fact.founders && !gives_way
+            let differs = known.founders != fact.founders || known.may_found() && known.witnesses != fact.witnesses;
+            known.stage == GroupStage::Closed || differs && !gives_way
         };
         if self.group(fact.group).is_some_and(is_taken) {
             return Err(ClusterResult::IdTaken(Nothing {}));
@@ -489,6 +490,9 @@ mod tests {
         );
         assert_eq!(two.order(ClusterOrder::ReserveGroup(second.clone())), DONE);
         assert_eq!((one.merge(&two), one.duties(NodeId(4), [])), (Merged::default(), vec![]));
+        let mut third = founded();
+        let orders = [order(2, &[3, 4, 5]), GroupFact { witnesses: nodes(&[5]), ..order(2, &[3, 4, 5]) }];
+        assert_eq!(orders.map(|it| third.order(ClusterOrder::ReserveGroup(it))), [DONE, TAKEN]);
         let mut reckless = two.clone();
         assert_eq!(one.order(ClusterOrder::FoundGroup(first)), DONE);
         assert!(two.merge(&one).is_new && two == one, "the reservation of a minority gives way");

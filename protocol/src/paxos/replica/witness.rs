@@ -16,6 +16,8 @@ use super::snapshots::OwnSnapshots;
 
 /// Minimum number of entries deleted at once, so that a quiet group does not write a record for each.
 const DELETE_AT_ONCE: usize = 8;
+/// No log gets this long, and positions after it do not overflow.
+const LONGEST_LOG: Slot = Slot(u64::MAX / 2);
 
 /// Deletes the entries before `kept`, which all full replicas have.
 pub(super) fn on_kept(kept: Slot, acceptor: &mut Acceptor, log: &mut OwnSnapshots, effects: &mut Effects) {
@@ -31,6 +33,9 @@ pub(super) fn on_kept(kept: Slot, acceptor: &mut Acceptor, log: &mut OwnSnapshot
 /// sequence, so it recognises them by their leader, and keeps them. It skips them only if the others have chosen a later entry
 /// without it, and therefore have all earlier ones.
 pub(super) fn on_log_start(other: &LogStart, acceptor: &mut Acceptor, log: &mut OwnSnapshots, effects: &mut Effects) {
+    if other.start > other.applied || other.applied > LONGEST_LOG {
+        return effects.note(Event::IgnoreMalformed, format!("no log begins at {}", other.start));
+    }
     let (common, accepted) = (other.applied.min(acceptor.log().length()), acceptor.accepted());
     // Too low if the witness has skipped that leader's first entry.
     let leader = acceptor.log().leader_before(common.max(acceptor.log().chosen()));
