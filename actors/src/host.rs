@@ -152,7 +152,7 @@ impl Host {
     }
 
     fn announce(&self, group: GroupId) {
-        for role in [RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover] {
+        for role in [RoleKind::Replica, RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover] {
             // Only the host removes groups from the registry.
             let _ = self.environment.registry.deliver(group, role, vec![Input::Groups(self.announced.clone())]);
         }

@@ -82,7 +82,7 @@ pub enum Input {
         /// Whether the node is reachable now.
         up: bool,
     },
-    /// All groups in the node's cluster map. Coordinators, participants and movers get them when they start, and after each change.
+    /// All groups in the node's cluster map. All roles but the leader get them when they start, and after each change.
     Groups(Vec<GroupFact>),
     /// The time of [`Role::deadline`] has come.
     Timer,

@@ -268,7 +268,7 @@ impl Replica {
             ballot,
             round,
             chosen: acceptor.written_chosen(),
-            members: self.report.version(),
+            members: self.report.version(cx.common.is_witness()),
             life,
             clock,
             digest,
@@ -379,7 +379,7 @@ impl Role for Replica {
                     self.retry_catch_up(effects);
                 }
             }
-            Input::Groups(_) => effects.trace(Event::IgnoreMisdirected, || "groups".to_owned()),
+            Input::Groups(groups) => self.report.on_groups(&groups, self.common.config.group),
             Input::Clock(date) => self.common.set_clock(date),
             Input::Timer => {
                 self.retry_catch_up(effects);

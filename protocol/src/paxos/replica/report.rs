@@ -2,7 +2,7 @@
 //!
 //! Replicas are deleted because of these reports. So a report must stay true after a loss of power (hazard G36).
 
-use crate::ids::{ReplicaId, Slot};
+use crate::ids::{GroupId, ReplicaId, Slot};
 use crate::ledger::Ledger;
 use crate::model::Members;
 use crate::placement::cluster::{GroupFact, GroupStage};
@@ -17,15 +17,25 @@ use super::common::Context;
 #[derive(Clone, Debug, Default)]
 pub(super) struct MembersReport {
     version: ReplicaId,
+    // The version of the members in the node's cluster map, once the node has told it.
+    mapped: Option<ReplicaId>,
     // The next report, which is due when the disk has this chosen length.
     next: Option<(Slot, GroupFact)>,
     is_closed: bool,
 }
 
 impl MembersReport {
-    /// The version of the last members that a restart would find.
-    pub(super) fn version(&self) -> ReplicaId {
-        self.version
+    /// The version of the last members that a restart would find, in the log and in the node's cluster map. An older map may
+    /// still make the node delete this replica, so it must not become a voter yet. A witness applies no members, and only has
+    /// the map.
+    pub(super) fn version(&self, is_witness: bool) -> ReplicaId {
+        let applied = if is_witness { ReplicaId(u32::MAX) } else { self.version };
+        self.mapped.map_or(applied, |mapped| mapped.min(applied))
+    }
+
+    /// Handles the groups in the node's cluster map. The node has done all that its earlier maps asked for.
+    pub(super) fn on_groups(&mut self, groups: &[GroupFact], group: GroupId) {
+        self.mapped = groups.iter().find(|fact| fact.group == group).map(|fact| fact.version);
     }
 
     /// Handles new members, which the first `applied` entries lead to.

@@ -7,6 +7,7 @@
 //! | `group N [witness]` | a new group on n1 to nN, the last one perhaps a witness; first line |
 //! | `create NODE [witness]` | the node starts an empty replica |
 //! | `members NODE WORD NODE..` | an operator orders a change at the first node: `add`, `witness`, `read-only`, `remove`, each with nodes; `even`, `cancel` |
+//! | `map NODE VERSION` | the node tells its replica which members its cluster map has; until then the map limits nothing |
 //! | `voters NODE` | shows the members that the node has applied |
 //! | `time MS` | time advances in steps of 5 ms; timers fire, but no messages are delivered |
 //! | `run MS` | as `time`, but delivers all messages at every step |
@@ -45,15 +46,18 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::{EPOCH, Filter, Group, genesis};
+use super::{EPOCH, Filter, GROUP, Group, genesis};
 use crate::golden;
 use crate::ids::{AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, Slot, Term, TransferId, TxnId};
+use crate::message::address::RoleKind;
 use crate::message::client::{Call, ReadCall};
 use crate::message::command::{ClientCommand, Command, CommandKind, Prepare, Resolve, Verdict};
 use crate::message::level::{PositionCall, ReplicaReadCall, WriteCall};
 use crate::message::members::MembersCall;
 use crate::message::operator::{LeaderTransferCall, OperatorCall, ReplaceDiskCall};
 use crate::model::{Action, Grant, Members, Operation, Transfer};
+use crate::placement::cluster::GroupFact;
+use crate::role::Input;
 use crate::time::{Date, Span};
 use crate::wire::codec::to_vec;
 
@@ -135,6 +139,13 @@ impl Group {
             "members" => {
                 let after = self.members(words.node(1)).last;
                 self.request(words.node(1), order(after, &words));
+            }
+            "map" => {
+                let fact = GroupFact {
+                    version: ReplicaId(words.get(2)),
+                    ..GroupFact::founding(GROUP, self.founders.clone(), Vec::new())
+                };
+                self.step(words.node(1), RoleKind::Replica, Input::Groups(vec![fact]));
             }
             "voters" => {
                 let line = format!("  {}", self.members(words.node(1)));

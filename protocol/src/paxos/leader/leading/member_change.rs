@@ -200,7 +200,7 @@ impl MemberChanges {
             None if replication.followers.get(*node).is_some_and(may_return) => return,
             None => ReplaceDiskEnd::Down,
             Some(follower) if follower.knows_it_votes(cx.common) => ReplaceDiskEnd::Admitted,
-            Some(follower) if follower.is_witness() && follower.voter.is_some() => ReplaceDiskEnd::Admitted,
+
             Some(_) if self.admission(replication, cx.common).is_some_and(is_stuck) => ReplaceDiskEnd::NoQuorum,
             Some(_) => return,
         };

@@ -81,8 +81,8 @@ pub(super) fn caught_up(
     common: &Common,
 ) -> Option<Incarnation> {
     let follower = replication.followers.heard(common, node).filter(|follower| replication.is_near(follower))?;
-    // It must know the present members, whom it asks if the leader is lost in the midst of the change.
-    let is_informed = follower.is_witness() || follower.members >= members.last;
+    // It must know the present members, whom it asks if the leader is lost in the midst of the change. So must its node, which might delete it otherwise.
+    let is_informed = follower.members >= members.last;
     follower.promised.filter(|promised| is_informed && promised.is_witness() == members.is_witness(node))
 }
 
@@ -112,7 +112,9 @@ pub(super) fn exchange(members: &Members, replication: &Replication, common: &Co
 /// The members without the retired ones, once every majority has a voter that would find its place after a restart, and
 /// could be elected (hazard G36).
 pub(super) fn release(members: &Members, replication: &Replication) -> Option<Members> {
-    let knows = |member: &&Member| replication.followers.member(member).is_some_and(|it| it.members >= members.last);
+    let knows = |member: &&Member| {
+        replication.followers.member(member).is_some_and(|it| it.members >= members.last && !it.is_witness())
+    };
     let unaware = members.voters.len() - members.voters.iter().filter(knows).count();
     let is_safe = planted!(Bug::ReleasedUnreported => true, else !Quorum::new(members.voters.len()).is_quorum(unaware));
     (is_safe && !members.retired.is_empty()).then(|| Members { retired: Vec::new(), ..members.next() })
