@@ -154,7 +154,12 @@ impl Applicant<'_> {
         let client = match self.connect(self.globals.timeout.unwrap_or(OTHERS)).await? {
             Ok(client) => client,
             Err(ClientError::Unreachable(_)) if self.seeds.is_none() && self.settings.node_address(node).is_some() => {
-                return Ok(data::format(&self.settings, self.root, node)?);
+                data::format(&self.settings, self.root, node)?;
+                output::remark(format!(
+                    "No other node responds, so {node} is formatted for a new cluster. If it has lost its disk instead, do not start it: \
+                     delete its directory, and format it with --join and the address of a running node"
+                ));
+                return Ok(());
             }
             Err(ClientError::Unreachable(_)) if self.seeds.is_none() => {
                 return Err(missing(node, self.settings.origin()));

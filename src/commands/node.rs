@@ -24,7 +24,7 @@ pub struct NodeArgs {
     /// The node's id, such as n1
     #[arg(long)]
     pub id: NodeId,
-    /// Only format its data directory; do this once per node when you create a cluster, or after replacing its disk
+    /// Only format its data directory; do this once per node when you create a cluster. After replacing its disk, add --join
     #[arg(long)]
     pub format: bool,
     /// Join the running cluster of these nodes, comma-separated, unless it has joined before [default: those in its identity file or configuration]

@@ -133,6 +133,13 @@ async fn list(context: &Context) -> Outcome {
     Ok(Exit::Done)
 }
 
+/// The groups that may get or give shards. An added one that has never had a leader holds up nothing; it has no shards.
+fn working(map: &ClusterMap) -> impl Iterator<Item = GroupId> + use<'_> {
+    let was_added =
+        |fact: &GroupFact| fact.founders.iter().any(|node| map.node(*node).is_some_and(|it| it.joined_with.is_some()));
+    map.open_groups().filter(move |fact| !(fact.may_found() && was_added(fact))).map(|fact| fact.group)
+}
+
 async fn add(context: &Context, map: &ClusterMap, place: &Place, is_empty: bool, options: MoveOptions) -> Outcome {
     let (group, order) = (place.group, place.founding());
     let roles = place.roles(map)?;
@@ -141,7 +148,7 @@ async fn add(context: &Context, map: &ClusterMap, place: &Place, is_empty: bool,
     if !exists {
         checks::can_host(context, map, &order.founders).await?;
     }
-    let mut groups: BTreeSet<GroupId> = map.open_groups().map(|fact| fact.group).filter(|it| *it != group).collect();
+    let mut groups: BTreeSet<GroupId> = working(map).filter(|it| *it != group).collect();
     let (mut survey, mut targets) = (Survey::take(context).await, BTreeMap::new());
     if !is_empty {
         survey.await_leaders(context, groups.clone()).await?;
@@ -173,7 +180,7 @@ async fn remove(context: &Context, map: &ClusterMap, group: GroupId, options: Mo
         return Ok(Exit::Done);
     }
     let nodes: Vec<NodeId> = checks::group(map, group)?.nodes().collect();
-    let mut groups: BTreeSet<GroupId> = map.open_groups().map(|fact| fact.group).collect();
+    let mut groups: BTreeSet<GroupId> = working(map).chain([group]).collect();
     let mut survey = Survey::take(context).await;
     survey.await_leaders(context, groups.clone()).await?;
     groups.remove(&group);

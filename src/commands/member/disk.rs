@@ -155,7 +155,7 @@ fn refusal(group: GroupId, node: NodeId, end: ReplaceDiskEnd) -> String {
         ReplaceDiskEnd::Admitted | ReplaceDiskEnd::Already => format!("{node} is a member of {group}"),
         ReplaceDiskEnd::NotMember => format!("{node} has no replica of {group}"),
         ReplaceDiskEnd::Down => format!(
-            "{group} cannot reach {node}. On its machine, run `drachma node --id {node} --format`, which creates an \
+            "{group} cannot reach {node}. On its machine, run `drachma node --id {node} --format --join`, which creates an \
              empty directory, and `drachma node --id {node}`; then try again"
         ),
         ReplaceDiskEnd::NoQuorum => {
