@@ -424,7 +424,7 @@ impl Swarm {
             &[None, None, Some(5_000_000), Some(2_000_000), Some(1_000_000), Some(300_000)],
         ));
         if swarm.members.is_some() && own.chance(40) {
-            (swarm.witnesses, swarm.shape.witnesses) = (true, pick(&mut own, &[0, 1, 2]));
+            (swarm.witnesses, swarm.shape.witnesses) = (true, pick(&mut own, &[0, 1, 1]));
         }
         swarm
     }

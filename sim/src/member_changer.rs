@@ -75,7 +75,7 @@ impl MemberChanger {
         let mut nodes = nodes.to_vec();
         shuffle(&mut self.rng, &mut nodes);
         let founders = nodes.get(..pick(&mut self.rng, &[1, 3, 3, 3, 5]))?.to_vec();
-        let witnesses = if self.uses_witnesses { between(&mut self.rng, 0, founders.len() as u64 / 2) } else { 0 };
+        let witnesses = if self.uses_witnesses { between(&mut self.rng, 0, (founders.len() > 1).into()) } else { 0 };
         let witnesses = founders[..witnesses as usize].to_vec();
         Some((founders, witnesses))
     }
@@ -94,7 +94,7 @@ impl MemberChanger {
         let staying = voters.split_off(remove.saturating_sub(lacking).min(voters.len()));
         let size = staying.len() + added.len();
         let witnesses = staying.iter().filter(|member| member.incarnation.is_witness()).count();
-        let room = (size.saturating_sub(1) / 2).saturating_sub(witnesses).min(added.len());
+        let room = (size.saturating_sub(1) / 2).min(1).saturating_sub(witnesses).min(added.len());
         let new_witnesses = if self.uses_witnesses && self.rng.chance(60) { room } else { 0 };
         MembersCall {
             after: view.members.last,

@@ -299,7 +299,7 @@ impl Node {
     pub fn tell_groups(&mut self, first: usize) {
         let groups: &[GroupFact] = &self.disk.map.groups;
         for role_slot in &mut self.role_slots[first..] {
-            if !matches!(role_slot.address.role, RoleKind::Replica | RoleKind::Leader) {
+            if role_slot.address.role != RoleKind::Leader {
                 role_slot.mailbox.push_back(Input::Groups(groups.to_vec()));
             }
         }

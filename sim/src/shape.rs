@@ -20,7 +20,7 @@ const STRIDE: u64 = 256;
 pub struct Shape {
     /// Every group with its nodes.
     pub groups: Vec<(GroupId, Vec<NodeId>)>,
-    /// This many of the last nodes of each group are witnesses, as long as they are a minority.
+    /// 1 if the last node of each group of three or more is a witness, otherwise 0.
     pub witnesses: usize,
     /// Nodes that begin without a replica.
     pub spares: Vec<NodeId>,

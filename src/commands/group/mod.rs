@@ -133,11 +133,10 @@ async fn list(context: &Context) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// The groups that may get or give shards. An added one that has never had a leader holds up nothing; it has no shards.
-fn working(map: &ClusterMap) -> impl Iterator<Item = GroupId> + use<'_> {
-    let was_added =
-        |fact: &GroupFact| fact.founders.iter().any(|node| map.node(*node).is_some_and(|it| it.joined_with.is_some()));
-    map.open_groups().filter(move |fact| !(fact.may_found() && was_added(fact))).map(|fact| fact.group)
+/// The groups that may get or give shards. One that has neither shards nor ever had a leader holds up nothing.
+fn working<'a>(map: &'a ClusterMap, survey: &'a Survey) -> impl Iterator<Item = GroupId> + use<'a> {
+    let works = |fact: &&GroupFact| !fact.may_found() || survey.map.owners.contains(&fact.group);
+    map.open_groups().filter(works).map(|fact| fact.group)
 }
 
 async fn add(context: &Context, map: &ClusterMap, place: &Place, is_empty: bool, options: MoveOptions) -> Outcome {
@@ -148,8 +147,8 @@ async fn add(context: &Context, map: &ClusterMap, place: &Place, is_empty: bool,
     if !exists {
         checks::can_host(context, map, &order.founders).await?;
     }
-    let mut groups: BTreeSet<GroupId> = working(map).filter(|it| *it != group).collect();
     let (mut survey, mut targets) = (Survey::take(context).await, BTreeMap::new());
+    let mut groups: BTreeSet<GroupId> = working(map, &survey).filter(|it| *it != group).collect();
     if !is_empty {
         survey.await_leaders(context, groups.clone()).await?;
         groups.insert(group);
@@ -180,8 +179,8 @@ async fn remove(context: &Context, map: &ClusterMap, group: GroupId, options: Mo
         return Ok(Exit::Done);
     }
     let nodes: Vec<NodeId> = checks::group(map, group)?.nodes().collect();
-    let mut groups: BTreeSet<GroupId> = working(map).chain([group]).collect();
     let mut survey = Survey::take(context).await;
+    let mut groups: BTreeSet<GroupId> = working(map, &survey).chain([group]).collect();
     survey.await_leaders(context, groups.clone()).await?;
     groups.remove(&group);
     let mut targets = shard::even(&survey, &groups).ok_or_else(|| {

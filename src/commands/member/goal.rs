@@ -199,9 +199,8 @@ pub(in crate::commands) fn refusal(group: GroupId, members: &Members, result: Me
             "name one node more or less, or allow it with --even; `drachma member replace` exchanges a node".to_owned(),
         ),
         MembersResult::NoState => (
-            format!("{group} would have too few full replicas"),
-            "it needs at least one, and witnesses must not be a majority; `drachma group remove` ends a group"
-                .to_owned(),
+            format!("{group} would have too few full replicas, or too many witnesses"),
+            "it needs at least one, and may have one witness; `drachma group remove` ends a group".to_owned(),
         ),
         MembersResult::NoQuorum => (
             format!("{group} would stop: too few of its remaining voters are up"),
