@@ -1,6 +1,8 @@
 //! The verbs that change members and groups.
 
-use drachma_protocol::ids::{GroupId, NodeId};
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{GroupId, NodeId, ReplicaId};
 use drachma_protocol::message::members::MembersCall;
 use drachma_protocol::model::REPLICAS_LIMIT;
 use drachma_protocol::placement::cluster::GroupFact;
@@ -13,19 +15,21 @@ use crate::faults::Act;
 /// The number of voters of a new group, and the fewest that a group is left with.
 const VOTERS: usize = 3;
 
-/// The groups that a script has added.
+/// The groups that a script has added, and its orders.
 pub(super) struct Growth {
     last: GroupId,
     /// Those that it has not begun to remove.
     added: Vec<GroupId>,
     /// The one that it has removed last.
     removed: Option<GroupId>,
+    /// The version of the members in each group's last order. A second order for it would be refused.
+    ordered: BTreeMap<GroupId, ReplicaId>,
 }
 
 impl Growth {
     /// For a cluster that begins with these groups.
     pub(super) fn new(groups: impl Iterator<Item = GroupId>) -> Growth {
-        Growth { last: groups.max().unwrap_or_default(), added: Vec::new(), removed: None }
+        Growth { last: groups.max().unwrap_or_default(), added: Vec::new(), removed: None, ordered: BTreeMap::new() }
     }
 
     /// The action of a verb, with a description; nothing if it has to wait. `targets` are the nodes that `whom` means now.
@@ -63,10 +67,14 @@ impl Growth {
                 };
                 let is_settled =
                     |fact: &&GroupFact| !fact.may_found() && fact.joining.is_empty() && fact.retired.is_empty();
-                let groups: Vec<&GroupFact> = seen.groups.iter().filter(is_meant).filter(is_settled).collect();
+                let is_free = |fact: &&GroupFact| self.ordered.get(&fact.group) != Some(&fact.version);
+                let groups: Vec<&GroupFact> =
+                    seen.groups.iter().filter(is_meant).filter(is_settled).filter(is_free).collect();
                 let fact = (!groups.is_empty()).then(|| pick(rng, &groups))?;
                 nodes.retain(|node| !fact.voters.contains(node));
-                change(verb, fact, targets, &nodes)
+                let change = change(verb, fact, targets, &nodes)?;
+                self.ordered.insert(fact.group, fact.version);
+                Some(change)
             }
         }
     }

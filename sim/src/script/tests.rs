@@ -105,7 +105,8 @@ fn a_change_waits_for_the_last_one_and_a_removal_is_a_moment() {
         director.due(now, &seen).into_iter().map(|cue| cue.text).collect()
     };
     assert_eq!(due(0, &groups), ["replace g1: n2 out; n5 in"]);
-    groups[0].joining = vec![NodeId(5)];
+    assert_eq!(due(5, &groups), [""; 0], "the order is on its way");
+    (groups[0].version, groups[0].joining) = (ReplicaId(4), vec![NodeId(5)]);
     assert_eq!(due(10, &groups), [""; 0]);
     (groups[0].voters[1], groups[0].joining, groups[0].retired) = (NodeId(5), Vec::new(), vec![NodeId(2)]);
     assert_eq!(due(20, &groups), ["kill all"]);

@@ -89,7 +89,8 @@ impl World<'_> {
                 self.is_enough(id, set, |node| voters.contains(&(node, id))) || set.iter().all(is_there)
             };
             let can_begin = group.members.is_some() || !members.iter().any(|node| self.is_lost(*node));
-            self.hopeless |= !group.is_closed && !(can_begin && group.deciding().all(can_decide));
+            let recovers = group.is_closed || can_begin && group.deciding().all(can_decide);
+            self.hopeless |= !recovers;
             let mut sure: Vec<NodeId> = members.clone();
             sure.retain(|node| voters.contains(&(*node, id)) && self.admits(id, *node));
             if self.swarm.quorum_only && group.is_steady() && !group.is_closed && 2 * sure.len() > members.len() {
