@@ -334,7 +334,7 @@ impl GatewayActor {
     fn own_answer(&mut self, origin: Origin, call: &Call, by: &Grant) -> Response {
         match call {
             Call::Grant(_) => Response::Grant(by.clone()),
-            Call::Map(_) => Response::Map(self.about.view.for_clients(&self.about.shards, &self.about.name)),
+            Call::Map(_) => Response::Map(self.about.view.for_clients(&self.about.shards, &self.about.name).into()),
             Call::Ping(PingCall { request }) => {
                 let client = self.clients.get(origin.connection);
                 let waiting = client.is_some_and(|client| client.waits_for(*request));

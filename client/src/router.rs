@@ -461,7 +461,7 @@ pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<(MapDone, He
             maps::check(&map)
                 .map_err(|what| ConnectionError::Protocol(format!("{address}: invalid shard map: {what}")))?;
             let hello = Hello { cluster: Some(welcome.cluster), ..hello() };
-            Ok((map, hello, welcome.node))
+            Ok((*map, hello, welcome.node))
         }
         Response::Refused(refused) => {
             Err(ConnectionError::Unreachable(format!("{address}: refused: {:?}", refused.why)))

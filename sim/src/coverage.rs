@@ -298,6 +298,7 @@ pub const EXCUSED: &[(Kind, &str, &str)] = &[
     (Kind::Row, "E5", "an end follows from the votes of both groups, which never change"),
     (Kind::Event, "committed_without_record", "a participant never takes effect before its coordinator has decided"),
     (Kind::Event, "ignore_accepted", "a leader asks for a promise first, and nobody accepts more than it has sent"),
+    (Kind::Event, "ignore_non_member", "no role sends to another group's replicas, or in the name of another node"),
     (Kind::Event, "ignore_short_sync", "every leader's log begins with what is chosen"),
     (Kind::Copy, "Differs", "a copy equals its shard, which the checker `moves` demands"),
     (Kind::Copy, "NoRoom", "no run comes near the capacity of a group"),

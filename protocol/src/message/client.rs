@@ -183,7 +183,7 @@ pub enum Response {
     /// The outcome of an id.
     Outcome(OutcomeDone),
     /// The shard map.
-    Map(MapDone),
+    Map(Box<MapDone>),
     /// No result: see [`Refused`].
     Refused(Refused),
     /// The response to an operator's request.

@@ -470,7 +470,7 @@ fn responses() -> Vec<Value> {
         ("no such account", Response::Read(ReadDone { account: None, slot: Slot(1234) })),
         ("cancelled", Response::Outcome(OutcomeDone { outcome: Some(Outcome::Rejected(Reason::Cancelled)) })),
         ("no outcome", Response::Outcome(OutcomeDone { outcome: None })),
-        ("the map", Response::Map(map())),
+        ("the map", Response::Map(map().into())),
         ("another node leads", Response::Refused(refused)),
         ("the node still works on it", Response::Ping(PingDone { request: 7, waiting: true })),
         ("the user and its rights", Response::Grant(grant)),

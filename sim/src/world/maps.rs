@@ -185,7 +185,7 @@ impl World<'_> {
 
     /// A node's response to a client's request for its map.
     pub(super) fn map_of(&self, node: usize) -> Response {
-        Response::Map(MapDone::of(&self.nodes[node].disk.map, self.swarm.shape.map.clone(), String::new()))
+        Response::Map(MapDone::of(&self.nodes[node].disk.map, self.swarm.shape.map.clone(), String::new()).into())
     }
 
     /// Whether a node has saved that a group is closed.

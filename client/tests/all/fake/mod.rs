@@ -266,7 +266,7 @@ async fn serve(node: u16, connection: u64, stream: TcpStream, map: Arc<Mutex<Map
             let Received { correlation, .. } = frame;
             let request: Request = frame.expect(Kind::Request).unwrap().value().unwrap();
             let reply = match request.call {
-                Call::Map(_) => Reply::Answer(Response::Map(map.lock().unwrap().clone())),
+                Call::Map(_) => Reply::Answer(Response::Map(map.lock().unwrap().clone().into())),
                 Call::Ping(PingCall { request }) => match working.get(&request) {
                     Some(waiting) => Reply::Answer(Response::Ping(PingDone { request, waiting: *waiting })),
                     None => Reply::Silence,

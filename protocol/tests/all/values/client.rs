@@ -130,7 +130,7 @@ pub(crate) fn response() -> impl Strategy<Value = Response> {
         vec(one_of(CreateResult::ALL), 0..20).prop_map(|results| Response::Created(CreatedDone { results })),
         (option::of(account()), slot()).prop_map(|(account, slot)| Response::Read(ReadDone { account, slot })),
         option::of(outcome()).prop_map(|outcome| Response::Outcome(OutcomeDone { outcome })),
-        map_done().prop_map(Response::Map),
+        map_done().prop_map(|done| Response::Map(done.into())),
         (one_of(Why::ALL), option::of(node()), span()).prop_map(|(why, leader, after)| Response::Refused(Refused {
             why,
             leader,
