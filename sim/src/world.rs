@@ -5,6 +5,7 @@
 //! goes first is drawn. Messages that leave a node are encoded, and decoded on arrival.
 
 mod altered;
+mod census;
 mod damage;
 mod effects;
 mod events;
@@ -15,7 +16,6 @@ mod late;
 mod maps;
 pub mod past;
 mod repair;
-mod roster;
 mod scripted;
 mod shards;
 mod strike;
@@ -112,7 +112,7 @@ pub struct World<'a> {
     deposed: BTreeMap<GroupId, (NodeId, u64)>,
     // Pairs of nodes: the first has been told that it lost the second.
     lost: BTreeSet<(NodeId, NodeId)>,
-    roster: roster::Roster,
+    census: census::Census,
     // The cluster with its open groups and their present voters.
     present: Shape,
     maps: maps::Maps,
@@ -210,7 +210,7 @@ impl<'a> World<'a> {
             leaders: BTreeMap::new(),
             deposed: BTreeMap::new(),
             lost: BTreeSet::new(),
-            roster: roster::Roster::new(swarm.shape.cluster().groups),
+            census: census::Census::new(swarm.shape.cluster().groups),
             present: swarm.shape.clone(),
             maps: maps::Maps::new(swarm.shape.cluster(), for_growth.fork()),
             operator: growth::Operator::new(swarm, for_growth),

@@ -128,10 +128,12 @@ impl Membership {
         self.is_quorum_of(|member| counts(member.replica))
     }
 
-    /// As [`is_quorum`](Self::is_quorum), for a group that has members.
+    /// As [`is_quorum`](Self::is_quorum), for a group that has members. If a faulty peer has sent a log without any, nothing is a quorum.
     pub(super) fn is_quorum_of(&self, counts: impl Fn(&Member) -> bool) -> bool {
-        assert!(self.known().is_some(), "a leader knows the members");
-        self.sets().all(|set| Quorum::new(set.len()).is_quorum(set.iter().filter(|member| counts(member)).count()))
+        self.known().is_some()
+            && self
+                .sets()
+                .all(|set| Quorum::new(set.len()).is_quorum(set.iter().filter(|member| counts(member)).count()))
     }
 
     /// Whether all members are counted.

@@ -69,7 +69,9 @@ impl Members {
     /// Checks a replica's report that it has this version of the members on disk.
     fn judge_report(&self, group: GroupId, node: NodeId, version: ReplicaId) -> Verdict {
         let slot = self.versions.get(&group).and_then(|versions| versions.get(&version));
-        let stored = self.logs.get(&(group, node)).and_then(|log| self.stored.get(&(group, log.incarnation)));
+        // A witness only reports its node's map.
+        let log = self.logs.get(&(group, node)).filter(|log| !log.incarnation.is_witness());
+        let stored = log.and_then(|log| self.stored.get(&(group, log.incarnation)));
         match slot.zip(stored) {
             Some((slot, stored)) if stored <= slot => Err(format!(
                 "{group} on {node} reports the members at {slot}, and has {stored} entries on disk as chosen"

@@ -71,7 +71,7 @@ impl World<'_> {
             self.nodes.iter().flat_map(|host| &host.role_slots).filter(|role_slot| role_slot.address.group == group);
         // An order that was left in some log may have been chosen only now.
         let is_gone = self
-            .roster
+            .census
             .get(group)
             .is_none_or(|it| it.is_closed || !it.voters().contains(&node) || it.voters().len() == 1);
         if is_gone || role_slots.any(|role_slot| role_slot.role.differ().contains(&node)) {

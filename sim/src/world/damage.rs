@@ -4,7 +4,7 @@
 //!
 //! A flipped bit or a misdirected write may remove a record that its replica has acknowledged. Such a node counts as
 //! damaged until its groups have admitted a replacement disk (`repair`). Damage is done only so that **in every group a
-//! majority of the nodes is never damaged**, in each set of voters while they change (`roster`). This is sufficient for agreement: an entry is chosen when a majority has
+//! majority of the nodes is never damaged**, in each set of voters while they change (`census`). This is sufficient for agreement: an entry is chosen when a majority has
 //! it, and two majorities have a node in common, so an undamaged node always has it. A damaged node does one of the
 //! following:
 //!
@@ -35,7 +35,7 @@ use drachma_protocol::ids::{DirectoryId, NodeId};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wal::segment::{HEAD, HEADER, claimed_length};
 
-use super::roster::Group;
+use super::census::Group;
 use super::{Event, World};
 use crate::checkers::Class;
 use crate::coverage::Kind;
@@ -89,7 +89,7 @@ impl World<'_> {
 
     /// The groups in which a node votes, or may come to. A closed group counts until its undamaged nodes know that.
     pub(super) fn groups_with(&self, node: NodeId) -> impl Iterator<Item = &Group> {
-        self.roster.all().filter(move |group| {
+        self.census.all().filter(move |group| {
             let involved = group.involved();
             let is_done = |node: &NodeId| self.is_damaged(*node) || self.knows_closed(*node, group.id());
             involved.contains(&node) && !(group.is_closed && involved.iter().all(is_done))

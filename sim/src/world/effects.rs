@@ -282,7 +282,7 @@ impl World<'_> {
 
     /// Learns from a leader's message who leads, and which members it proposes.
     fn see_leader(&mut self, from: Address, message: &PaxosMessage) {
-        let Some(group) = self.roster.get_mut(from.group).filter(|group| !group.is_closed) else { return };
+        let Some(group) = self.census.get_mut(from.group).filter(|group| !group.is_closed) else { return };
         if let PaxosMessage::Accept(accept) = message {
             Entry::members(&accept.entry).into_iter().for_each(|members| group.propose(members));
         }

@@ -37,7 +37,7 @@ impl World<'_> {
         }
         self.schedule_fault();
         // A node without replicas is no target, and is not missed.
-        let is_used = |node: &&Node| self.roster.open().any(|group| group.fact().nodes().any(|other| other == node.id));
+        let is_used = |node: &&Node| self.census.open().any(|group| group.fact().nodes().any(|other| other == node.id));
         let used = || self.nodes.iter().filter(is_used);
         let running: Vec<NodeId> = used().filter(|n| n.is_up() && !n.paused).map(|n| n.id).collect();
         let leaders: Vec<NodeId> = self.leaders.values().copied().collect();

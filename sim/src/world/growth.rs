@@ -15,8 +15,8 @@ use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult, GroupFac
 use drachma_protocol::rng::Rng;
 
 use super::World;
+use super::census::Group;
 use super::events::Event;
-use super::roster::Group;
 use crate::checkers::Class;
 use crate::coverage::{self, Kind};
 use crate::disk::Crash;
@@ -57,10 +57,10 @@ impl World<'_> {
         let Some(mean) = self.swarm.members.filter(|_| !self.healed) else { return };
         let pause = 1 + exponential(&mut self.operator.rng, mean);
         self.at(self.now + pause, Event::MemberTurn);
-        let open: Vec<GroupId> = self.roster.open().map(Group::id).collect();
+        let open: Vec<GroupId> = self.census.open().map(Group::id).collect();
         let group = pick(&mut self.operator.rng, &open);
         let has_groups = self.swarm.new_groups > 0 && self.swarm.shard_moves.is_some();
-        let founded = self.roster.all().count() - self.swarm.shape.groups.len();
+        let founded = self.census.all().count() - self.swarm.shape.groups.len();
         // About as many groups come and go in a run, however busy the operator is.
         match self.operator.rng.below((10_000_000 / mean).max(5)) {
             0 if has_groups && founded < self.swarm.new_groups => self.draw_group(),
@@ -70,7 +70,7 @@ impl World<'_> {
     }
 
     fn change_members(&mut self, group: GroupId) {
-        let Some(Group { members: Some(members), founding, .. }) = self.roster.get(group) else { return };
+        let Some(Group { members: Some(members), founding, .. }) = self.census.get(group) else { return };
         let nodes: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let troubled: Vec<NodeId> = self.nodes.iter().filter(|it| it.damaged || !it.is_up()).map(|it| it.id).collect();
         let view = View {
@@ -111,7 +111,7 @@ impl World<'_> {
     fn ask_leader(&mut self, group: GroupId, call: OperatorCall) {
         let Operator { rng, asked, .. } = &mut self.operator;
         let leader = self.leaders.get(&group).copied().filter(|_| rng.chance(90));
-        let node = leader.unwrap_or_else(|| pick(rng, &self.roster.voters(group)));
+        let node = leader.unwrap_or_else(|| pick(rng, &self.census.voters(group)));
         *asked += 1;
         let correlation = *asked;
         self.ask(self.swarm.client_count + 3, node, correlation, &Request { group, call: Call::Operator(call) });
@@ -119,12 +119,12 @@ impl World<'_> {
 
     /// An order for members arrives at a node; returns whether the node gets it.
     pub(super) fn lets_through(&mut self, group: GroupId, request: u64, call: &MembersCall) -> bool {
-        let Some(mut changed) = self.roster.get(group).cloned() else { return true };
+        let Some(mut changed) = self.census.get(group).cloned() else { return true };
         if self.healed {
             return call.cancel && self.altered.is_none();
         }
         let is_bearable = !changed.order(request, call) || self.is_within_budgets(&changed);
-        if let Some(known) = self.roster.get_mut(group).filter(|_| is_bearable) {
+        if let Some(known) = self.census.get_mut(group).filter(|_| is_bearable) {
             *known = changed;
         }
         is_bearable
@@ -152,7 +152,7 @@ impl World<'_> {
             }
             _ => true,
         };
-        if let Some(group) = self.roster.get_mut(group).filter(|_| is_refused) {
+        if let Some(group) = self.census.get_mut(group).filter(|_| is_refused) {
             group.refuse(request);
         }
     }
@@ -160,11 +160,11 @@ impl World<'_> {
     /// The replica on node `first` has applied new members before any other.
     pub(super) fn on_members(&mut self, first: usize, group: GroupId, members: Members) {
         self.trace.event(self.now, b"members", || TraceEvent::World("MEMBERS", format!("{group}: {members:?}")));
-        let before = self.roster.members(group).cloned().unwrap_or_else(|| members.clone());
+        let before = self.census.members(group).cloned().unwrap_or_else(|| members.clone());
         steps(&before, &members).for_each(|step| self.count(Kind::Growth, step));
         self.judge_dismissals(group, &members);
-        self.roster.get_mut(group).into_iter().for_each(|group| group.apply(members.clone()));
-        self.follow_roster();
+        self.census.get_mut(group).into_iter().for_each(|group| group.apply(members.clone()));
+        self.follow_census();
         self.tempt_with_old_disk(first, group);
         // The worst moment for a crash: no other replica may know that the entry is chosen.
         let is_aimed = self.swarm.members.is_some() && self.swarm.has(FaultKind::CrashPoint);
@@ -179,9 +179,9 @@ impl World<'_> {
     pub(super) fn on_closed(&mut self, group: GroupId, is_needed: bool) {
         self.trace.event(self.now, b"closed", || TraceEvent::World("CLOSED", group.to_string()));
         self.count(Kind::Growth, "group closed");
-        self.roster.get_mut(group).into_iter().for_each(|group| group.is_closed = true);
+        self.census.get_mut(group).into_iter().for_each(|group| group.is_closed = true);
         self.leaders.remove(&group);
-        self.follow_roster();
+        self.follow_census();
         if let Some(shard) = self.newest.map.shards_of(group).first() {
             self.fail("members", Class::Safety, format!("{group} is closed, and owns {shard}"));
         } else if is_needed {
@@ -194,10 +194,10 @@ impl World<'_> {
     }
 
     /// Tells everything that aims at groups their present voters.
-    fn follow_roster(&mut self) {
-        self.present.groups = self.roster.open().map(|group| (group.id(), group.voters())).collect();
+    fn follow_census(&mut self) {
+        self.present.groups = self.census.open().map(|group| (group.id(), group.voters())).collect();
         self.injector.follow(&self.present);
-        let targets = self.roster.open().map(Group::id);
+        let targets = self.census.open().map(Group::id);
         self.newest.follow(targets.filter(|group| Some(*group) != self.operator.closing).collect(), &self.swarm.shape);
     }
 
@@ -205,7 +205,7 @@ impl World<'_> {
     fn draw_group(&mut self) {
         let nodes: Vec<NodeId> = self.nodes.iter().filter(|node| !node.damaged).map(|node| node.id).collect();
         let reserved = self.nodes.iter().flat_map(|node| &node.cluster.groups).map(|fact| fact.group);
-        let group = GroupId(reserved.chain(self.roster.all().map(Group::id)).max().map_or(1, |last| last.0 + 1));
+        let group = GroupId(reserved.chain(self.census.all().map(Group::id)).max().map_or(1, |last| last.0 + 1));
         for _ in 0..if self.operator.rng.chance(20) { 2 } else { 1 } {
             if let Some((founders, witnesses)) = self.operator.changer.founders(&nodes) {
                 self.found_group(GroupFact::founding(group, founders, witnesses));
@@ -233,11 +233,11 @@ impl World<'_> {
         }
         self.reserve();
         let is_open = |group: &GroupId, call: &mut MembersCall| {
-            !self.healed && self.roster.members(*group).is_some_and(|members| members.last == call.after)
+            !self.healed && self.census.members(*group).is_some_and(|members| members.last == call.after)
         };
         self.operator.repeated.retain(is_open);
         self.operator.repeated.clone().into_iter().for_each(|(group, call)| self.order_members(group, call));
-        for group in self.roster.open().cloned().collect::<Vec<_>>() {
+        for group in self.census.open().cloned().collect::<Vec<_>>() {
             match &group.members {
                 None => self.spread_founding(&group.founding),
                 Some(it) if self.healed && it.change.joining().any(|node| !self.healthy.contains(&node)) => {
@@ -279,7 +279,7 @@ impl World<'_> {
     }
 
     fn begin_group(&mut self, fact: GroupFact) {
-        if self.roster.get(fact.group).is_some() {
+        if self.census.get(fact.group).is_some() {
             return self.fail("members", Class::Safety, format!("two orders have reserved {}", fact.group));
         }
         self.trace.event(self.now, b"found", || TraceEvent::World("FOUND", format!("{fact:?}")));
@@ -289,8 +289,8 @@ impl World<'_> {
             Ok(())
         });
         self.check(found);
-        self.roster.found(fact.clone());
-        self.follow_roster();
+        self.census.found(fact.clone());
+        self.follow_census();
         self.spread_founding(&fact);
     }
 
@@ -316,19 +316,19 @@ impl World<'_> {
     /// Begins to empty and close a group, unless another one is being closed.
     pub(super) fn close_group(&mut self, group: GroupId) {
         self.operator.closing.get_or_insert(group);
-        self.follow_roster();
+        self.follow_census();
     }
 
     /// Orders shards out of the group that is being closed. It is also told to close too early, which it must refuse.
     fn go_on_closing(&mut self) {
         let Some(group) = self.operator.closing else { return };
-        let others: Vec<GroupId> = self.roster.open().map(Group::id).filter(|other| *other != group).collect();
+        let others: Vec<GroupId> = self.census.open().map(Group::id).filter(|other| *other != group).collect();
         let shards = self.newest.map.shards_of(group).len();
         // Moves may take any time to end, for example while dates differ.
         let gives_up = self.healed && self.scripted.is_none() && shards > 0;
-        if gives_up || others.is_empty() || self.roster.get(group).is_none_or(|group| group.is_closed) {
+        if gives_up || others.is_empty() || self.census.get(group).is_none_or(|group| group.is_closed) {
             self.operator.closing = None;
-            return self.follow_roster();
+            return self.follow_census();
         }
         for number in 0..shards.min(SHARDS_AT_ONCE) {
             let target = pick(&mut self.operator.rng, &others);
@@ -342,7 +342,7 @@ impl World<'_> {
     /// If a replica is the first to have applied the end of its group: whether it had anything left to do.
     pub(super) fn newly_closed(&self, group: GroupId, ledger: &Ledger) -> Option<bool> {
         let is_new =
-            ledger.is_closed() && !ledger.is_busy() && self.roster.get(group).is_some_and(|group| !group.is_closed);
+            ledger.is_closed() && !ledger.is_busy() && self.census.get(group).is_some_and(|group| !group.is_closed);
         is_new.then(|| {
             let (view, totals) = (ledger.view(), ledger.view().totals());
             totals.in_doubt + totals.coordinated > 0 || !view.departures().is_empty() || !view.arrivals().is_empty()
@@ -358,7 +358,7 @@ impl World<'_> {
 
     /// A node has created a replica. If all founders of the group get new ones, they may be left to themselves (hazard G35).
     pub(super) fn strand_founders(&mut self, node: usize, group: GroupId) {
-        let (id, Some(fact)) = (self.nodes[node].id, self.roster.get(group).map(Group::fact)) else { return };
+        let (id, Some(fact)) = (self.nodes[node].id, self.census.get(group).map(Group::fact)) else { return };
         let are_new = fact.founders.contains(&id) && fact.founders.iter().all(|node| fact.joining.contains(node));
         if are_new && !self.healed && self.swarm.has(FaultKind::Partition) {
             self.befall(Act::Cut(between_sides(&[id], &fact.voters, true), 4 * self.swarm.shape.leader_timeout.0));
@@ -380,7 +380,7 @@ impl World<'_> {
             return Some(format!("{group} does not close"));
         }
         let healthy = || self.nodes.iter().filter(|node| self.healthy.contains(&node.id));
-        for group in self.roster.all() {
+        for group in self.census.all() {
             let (id, fact) = (group.id(), group.fact());
             if !group.is_closed && !group.members.as_ref().is_some_and(|members| self.is_complete(id, members)) {
                 return Some(format!("the members of {id} are not settled: {fact:?}"));

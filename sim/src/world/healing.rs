@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::Member;
 
+use super::census::Group;
 use super::events::{Change, Event};
-use super::roster::Group;
 use super::wire::REST_OF_FRAME;
 use super::{REST_EVERY, World};
 use crate::clock::Drift;
@@ -82,7 +82,7 @@ impl World<'_> {
     /// All nodes, or a quorum of each group.
     fn draw_healthy(&mut self, voters: &Voters) -> BTreeSet<NodeId> {
         let mut healthy = BTreeSet::new();
-        for group in self.roster.all().cloned().collect::<Vec<_>>() {
+        for group in self.census.all().cloned().collect::<Vec<_>>() {
             let (id, members) = (group.id(), group.voters());
             let can_decide = |set: &[Member]| {
                 let is_there = |member: &Member| !self.is_lost(member.node) && self.holds(id, member);

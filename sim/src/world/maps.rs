@@ -133,7 +133,7 @@ impl World<'_> {
             }
             Duty::Leave(group) => {
                 let incarnation = host.disk.incarnation(group).unwrap_or_default();
-                let is_closed = self.roster.get(group).is_some_and(|group| group.is_closed);
+                let is_closed = self.census.get(group).is_some_and(|group| group.is_closed);
                 let found =
                     self.checkers.ask(|checker| checker.on_leave(&Left { node: id, group, incarnation, is_closed }));
                 self.check(found);

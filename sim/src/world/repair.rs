@@ -22,8 +22,8 @@ use drachma_protocol::message::operator::{OperatorCall, ReplaceDiskCall};
 use drachma_protocol::model::{Member, Members};
 use drachma_protocol::wal::record::Recovered;
 
+use super::census::Group;
 use super::damage::RETRY;
-use super::roster::Group;
 use super::{Event, World};
 use crate::checkers::Class;
 use crate::coverage::Kind;
@@ -142,7 +142,7 @@ impl World<'_> {
                     reached(known) > reached(then) && rows.any(|row| (row.ballot, row.length) > reached(then))
                 })
             };
-            if !self.roster.voters(group).iter().filter(|other| **other != host.id).all(knows) {
+            if !self.census.voters(group).iter().filter(|other| **other != host.id).all(knows) {
                 return None;
             }
             outdated.insert(group, replica);
@@ -188,7 +188,7 @@ impl World<'_> {
     }
 
     fn request_disk_replacement(&mut self, node: NodeId, group: GroupId) {
-        let nodes = self.roster.voters(group);
+        let nodes = self.census.voters(group);
         let known = self.leaders.get(&group).copied().filter(|_| self.rng.chance(90));
         let leader = known.unwrap_or_else(|| pick(&mut self.rng, &nodes));
         // Sometimes the operator names the wrong node.
@@ -200,9 +200,9 @@ impl World<'_> {
 
     /// Whether a group has the replica on a node among its voters.
     pub(super) fn admits(&self, group: GroupId, node: NodeId) -> bool {
-        match self.roster.members(group) {
+        match self.census.members(group) {
             Some(members) => members.voter(node).is_some_and(|member| self.holds(group, member)),
-            None => self.roster.voters(group).contains(&node), // The first leader accepts all replicas of the founders.
+            None => self.census.voters(group).contains(&node), // The first leader accepts all replicas of the founders.
         }
     }
 
@@ -214,7 +214,7 @@ impl World<'_> {
 
     /// The replica id of a node in an open group, if it is a voter that is trusted.
     fn replica_of(&self, group: GroupId, node: NodeId) -> Option<ReplicaId> {
-        let members = self.roster.get(group).filter(|group| !group.is_closed)?.members.as_ref()?;
+        let members = self.census.get(group).filter(|group| !group.is_closed)?.members.as_ref()?;
         members.voter(node).filter(|member| !member.incarnation.is_vacant()).map(|member| member.replica)
     }
 

@@ -171,7 +171,7 @@ impl World<'_> {
     pub(super) fn order(&mut self, group: GroupId, order: MoveOrder) {
         let Newest { rng, asked, .. } = &mut self.newest;
         let leader = self.leaders.get(&group).copied().filter(|_| self.scripted.is_some() || rng.chance(90));
-        let node = leader.unwrap_or_else(|| pick(rng, &self.roster.voters(group)));
+        let node = leader.unwrap_or_else(|| pick(rng, &self.census.voters(group)));
         *asked += 1;
         let (correlation, call) = (*asked, Call::Operator(OperatorCall::Move(MoveCall { order })));
         self.ask(self.swarm.client_count + 2, node, correlation, &Request { group, call });

@@ -387,7 +387,7 @@ fn l15_only_replicas_that_may_vote_make_a_healed_quorum() {
             incarnation: host.disk.incarnation(group).unwrap(),
         };
         let members = Members::first(world.nodes.iter().map(member).collect());
-        world.roster.get_mut(group).unwrap().apply(members);
+        world.census.get_mut(group).unwrap().apply(members);
         world.heal();
         assert!(!world.healthy.contains(&nodes[0]) && world.healthy.len() * 2 > nodes.len(), "{:?}", world.healthy);
     }

@@ -12,8 +12,8 @@ use drachma_protocol::model::{Account, Grant, Key, Operation, Reply, Scan, Value
 use drachma_protocol::time::{Date, Time};
 use drachma_workload::play::{Play, Rest};
 
+use super::census::Group;
 use super::events::Event;
-use super::roster::Group;
 use super::{SAMPLE_EVERY, World};
 use crate::checkers::{Applied, Checkers, Class, End, ReplicaView, Sample, State};
 use crate::client::key_ranges::KeyRanges;
@@ -119,8 +119,8 @@ impl World<'_> {
     }
 
     fn is_member(&self, group: GroupId, node: NodeId) -> bool {
-        let is_read_only = self.roster.members(group).is_some_and(|members| members.read_only.contains(&node));
-        self.roster.get(group).is_some_and(|group| !group.is_closed) && (is_read_only || self.admits(group, node))
+        let is_read_only = self.census.members(group).is_some_and(|members| members.read_only.contains(&node));
+        self.census.get(group).is_some_and(|group| !group.is_closed) && (is_read_only || self.admits(group, node))
     }
 
     /// The replicas that are checked at the end.
@@ -160,7 +160,7 @@ impl World<'_> {
         }
         let mut end = End::new(&self.swarm.shape, &self.history, &groups, stuck.as_deref());
         (end.map, end.whole, end.dates) = (&self.newest.map, Some(&self.newest.whole), self.dates());
-        end.facts = self.roster.open().map(Group::fact).collect();
+        end.facts = self.census.open().map(Group::fact).collect();
         let found = self.checkers.ask(|checker| checker.at_end(&end));
         self.check(found);
         true

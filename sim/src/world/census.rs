@@ -13,7 +13,7 @@ use drachma_protocol::placement::cluster::GroupFact;
 
 /// All groups that were ever founded.
 #[derive(Debug)]
-pub(super) struct Roster {
+pub(super) struct Census {
     groups: BTreeMap<GroupId, Group>,
 }
 
@@ -34,11 +34,11 @@ pub(super) struct Group {
     ordered: Vec<(u64, Vec<NodeId>)>,
 }
 
-impl Roster {
-    pub(super) fn new(founding: impl IntoIterator<Item = GroupFact>) -> Roster {
-        let mut roster = Roster { groups: BTreeMap::new() };
-        founding.into_iter().for_each(|fact| roster.found(fact));
-        roster
+impl Census {
+    pub(super) fn new(founding: impl IntoIterator<Item = GroupFact>) -> Census {
+        let mut census = Census { groups: BTreeMap::new() };
+        founding.into_iter().for_each(|fact| census.found(fact));
+        census
     }
 
     pub(super) fn found(&mut self, founding: GroupFact) {
@@ -186,8 +186,8 @@ mod tests {
     fn a_budget_holds_for_the_old_and_the_new_voters_until_the_change_is_complete() {
         let member = |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(7) };
         let (first, id) = (Members::first((1..=3).map(member).collect()), GroupId(1));
-        let mut roster = Roster::new([GroupFact::founding(id, nodes(&first.voters), Vec::new())]);
-        let group = roster.get_mut(id).unwrap();
+        let mut census = Census::new([GroupFact::founding(id, nodes(&first.voters), Vec::new())]);
+        let group = census.get_mut(id).unwrap();
         let tolerates = |group: &Group, bad: &[u16]| group.tolerates(|node| bad.contains(&node.0));
         group.apply(first.clone());
         assert!(group.is_steady() && tolerates(group, &[3, 4]) && !tolerates(group, &[2, 3]));
