@@ -1,7 +1,7 @@
 //! Members change safely. A group is founded once (hazard G35), and every change raises the version of its members (hazard
 //! G38). A replica reports only members that are on its disk. A voter's replica is deleted only after its group has closed, or
 //! every majority of some later voters has a full replica with the removal on disk (hazard G36). A witness never stands for
-//! election, and drops only entries that all full replicas have on disk as chosen.
+//! election, and drops only entries that all full replicas have on disk.
 //!
 //! That entries are chosen by a majority of each set of voters is part of [`agreement`](super::agreement); that every change
 //! completes, of [`liveness`](super::liveness).
@@ -27,6 +27,8 @@ pub struct Members {
     logs: BTreeMap<(GroupId, NodeId), Log>,
     // The greatest chosen length that each replica has or had on disk.
     stored: BTreeMap<(GroupId, Incarnation), Slot>,
+    // The same for the length of its log.
+    written: BTreeMap<(GroupId, Incarnation), Slot>,
 }
 
 /// The log of the replica that a node runs.
@@ -35,7 +37,7 @@ struct Log {
     incarnation: Incarnation,
     length: Slot,
     chosen: Slot,
-    pending: VecDeque<(PersistToken, Slot)>,
+    pending: VecDeque<(PersistToken, Slot, Slot)>,
 }
 
 impl Log {
@@ -61,9 +63,11 @@ impl Members {
         self.stored.get(&(group, member.incarnation)).is_some_and(|stored| *stored >= length)
     }
 
-    fn store(&mut self, group: GroupId, incarnation: Incarnation, chosen: Slot) {
-        let stored = self.stored.entry((group, incarnation)).or_default();
-        *stored = chosen.max(*stored);
+    fn store(&mut self, group: GroupId, incarnation: Incarnation, chosen: Slot, length: Slot) {
+        for (known, slot) in [(&mut self.stored, chosen), (&mut self.written, length)] {
+            let known = known.entry((group, incarnation)).or_default();
+            *known = slot.max(*known);
+        }
     }
 
     /// Checks a replica's report that it has this version of the members on disk.
@@ -85,7 +89,10 @@ impl Members {
         let sets = self.sets(group);
         let first = sets.partition_point(|(slot, _)| *slot < start).saturating_sub(1);
         let is_full = |member: &&Member| !member.incarnation.is_witness() && !member.incarnation.is_vacant();
-        sets[first..].iter().any(|(_, voters)| voters.iter().filter(is_full).all(|it| self.has(group, it, start)))
+        // A witness that skips entries cannot wait until the others have recorded them as chosen.
+        let has =
+            |member: &Member| self.written.get(&(group, member.incarnation)).is_some_and(|length| *length >= start);
+        sets[first..].iter().any(|(_, voters)| voters.iter().filter(is_full).all(has))
     }
 }
 
@@ -111,7 +118,7 @@ impl Checker for Members {
         let (incarnation, chosen) = (recovered.incarnation, recovered.chosen);
         let length = chosen.plus(recovered.tail.len());
         self.logs.insert((group, node), Log { incarnation, length, chosen, pending: VecDeque::new() });
-        self.store(group, incarnation, chosen);
+        self.store(group, incarnation, chosen, length);
         Ok(())
     }
 
@@ -129,7 +136,7 @@ impl Checker for Members {
             }
             log.write(record);
         }
-        log.pending.push_back((token, log.chosen));
+        log.pending.push_back((token, log.chosen, log.length));
         match dropped.filter(|start| !self.may_drop(group, *start)) {
             Some(start) => Err(format!(
                 "the witness of {group} on {node} drops entries before {start}, which a full replica lacks"
@@ -140,9 +147,9 @@ impl Checker for Members {
 
     fn on_durable(&mut self, node: NodeId, group: GroupId, token: PersistToken) -> Verdict {
         let log = self.logs.entry((group, node)).or_default();
-        let durable = std::iter::from_fn(|| log.pending.pop_front_if(|(given, _)| *given <= token)).last();
+        let durable = std::iter::from_fn(|| log.pending.pop_front_if(|(given, ..)| *given <= token)).last();
         let incarnation = log.incarnation;
-        durable.into_iter().for_each(|(_, chosen)| self.store(group, incarnation, chosen));
+        durable.into_iter().for_each(|(_, chosen, length)| self.store(group, incarnation, chosen, length));
         Ok(())
     }
 

@@ -53,7 +53,10 @@ impl Image {
     /// A snapshot at `slot` replaces entries. Entries that were never here are taken from `chosen`. Accepted entries
     /// beyond the snapshot stay.
     pub(super) fn fill(&mut self, slot: Slot, chosen: &[Bytes]) -> Result<(), String> {
-        let (from, until) = (self.chosen.0 as usize, slot.0 as usize);
+        // A witness may delete entries that it has, and that are chosen, before any replica has applied them.
+        let is_own = self.log.len() >= slot.0 as usize;
+        let (from, until) =
+            (self.chosen.0 as usize, (slot.0 as usize).min(if is_own { chosen.len() } else { usize::MAX }));
         if until <= from {
             return Ok(());
         }

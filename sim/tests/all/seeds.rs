@@ -90,22 +90,22 @@ fn only_a_canary() -> Checkers {
 #[test]
 fn a_canary_is_reported_with_its_seed_and_how_to_see_it_again() {
     let simulation = Simulation { checkers: &only_a_canary, ..REAL };
-    let failure = simulation.check(3).expect_err("the canary always fails");
-    assert_eq!((failure.seed, failure.violation.checker), (3, "canary"));
+    let failure = simulation.check(4).expect_err("the canary always fails");
+    assert_eq!((failure.seed, failure.violation.checker), (4, "canary"));
     assert!(failure.lines.len() > 50);
-    assert!(failure.to_string().contains("again: drachma sim --seed 3\n"), "{failure}");
+    assert!(failure.to_string().contains("again: drachma sim --seed 4\n"), "{failure}");
 }
 
 #[test]
 fn a_canary_is_shrunk_to_almost_nothing_and_fails_again_as_told() {
     let simulation = Simulation { checkers: &only_a_canary, ..REAL };
-    let (plan, never) = (Plan { seed: 3, with: Overrides::default().safety(6_000_000) }, AtomicBool::new(false));
+    let (plan, never) = (Plan { seed: 4, with: Overrides::default().safety(6_000_000) }, AtomicBool::new(false));
     let outcome = simulation.run_plan(&plan, Keep::NOTHING, u64::MAX);
     let limits = Limits { time: Duration::from_secs(600), runs: 200 };
     let shrunk = shrink(&simulation, &plan, &outcome, limits, &never).expect("it fails");
     assert!(shrunk.events * 10 < shrunk.before && shrunk.runs <= 200, "{shrunk:?}");
     let said = shrunk.plan.with.to_string();
-    let again = Plan { seed: 3, with: said.parse().expect("it is the reported run") };
+    let again = Plan { seed: 4, with: said.parse().expect("it is the reported run") };
     let outcome = simulation.run_plan(&again, Keep::NOTHING, u64::MAX);
     assert_eq!((outcome.events, outcome.violation.map(|found| found.checker)), (shrunk.events, Some("canary")));
 }

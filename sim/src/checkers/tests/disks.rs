@@ -607,17 +607,17 @@ fn g36_a_replica_that_is_deleted_too_soon_is_found() {
 #[test]
 fn a_witness_that_stands_or_drops_too_much_and_a_second_founding_are_found() {
     let all = [Incarnation(1), Incarnation(2), Incarnation::new(3, true)];
-    let founded = |chosen_on_n2: u64| {
+    let founded = |on_n2: usize| {
         let (mut disks, log) = (Disks { story: Story::new(), tokens: 0 }, [founding(&all)]);
         disks.has(all[2], &log, 0);
         disks.has(all[0], &log, 0);
         disks.stores(1, Record::Chosen(Slot(1)));
-        disks.has(all[1], &log, chosen_on_n2);
+        disks.has(all[1], &log[..on_n2], 0);
         disks.applied(&log);
         disks
     };
-    let drops = |chosen_on_n2| {
-        let mut disks = founded(chosen_on_n2);
+    let drops = |on_n2| {
+        let mut disks = founded(on_n2);
         disks.stores(3, Record::Snapshot(Slot(1)));
         disks.found()
     };
