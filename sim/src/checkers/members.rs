@@ -1,7 +1,7 @@
 //! Members change safely. A group is founded once (hazard G35), and every change raises the version of its members (hazard
 //! G38). A replica reports only members that are on its disk. A voter's replica is deleted only after its group has closed, or
 //! every majority of some later voters has a full replica with the removal on disk (hazard G36). A witness never stands for
-//! election, and drops only entries that all full replicas have on disk.
+//! election, and drops only entries that all full replicas have on disk, or so many that they are a majority without it.
 //!
 //! That entries are chosen by a majority of each set of voters is part of [`agreement`](super::agreement); that every change
 //! completes, of [`liveness`](super::liveness).
@@ -92,7 +92,10 @@ impl Members {
         // A witness that skips entries cannot wait until the others have recorded them as chosen.
         let has =
             |member: &Member| self.written.get(&(group, member.incarnation)).is_some_and(|length| *length >= start);
-        sets[first..].iter().any(|(_, voters)| voters.iter().filter(is_full).all(has))
+        sets[first..].iter().any(|(_, voters)| {
+            let full = || voters.iter().filter(is_full);
+            full().all(has) || 2 * full().filter(|member| has(member)).count() > voters.len()
+        })
     }
 }
 
