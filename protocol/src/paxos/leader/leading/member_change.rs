@@ -9,7 +9,7 @@
 //! - **A replaced disk.** The new replica on a voter's node is a learner. When it has caught up, it takes the old one's place
 //!   with a new id, so nothing that the lost one promised or accepted counts any more (hazard S25).
 //! - **An order**, which is only recorded. Requests end with the leadership, but every leader goes on with a recorded order.
-//! - **The steps of that order**: see [`member_plan`](super::member_plan).
+//! - **The steps of that order**: see [`member_plan`].
 
 use std::collections::BTreeSet;
 
