@@ -200,27 +200,32 @@ mod tests {
         Ballot { round, replica: ReplicaId(replica) }
     }
 
+    /// The leader role on the first of three nodes.
+    fn n1(promise: Ballot) -> Leader {
+        Leader::new(LeaderConfig {
+            node: NodeId(1),
+            group: GroupId(1),
+            may_found: true,
+            founders: (1..=3).map(NodeId).collect(),
+            incarnation: Incarnation(1),
+            heartbeat: Span::from_millis(50),
+            leader_timeout: Span::from_millis(300),
+            promise,
+            capacity: Capacity::default(),
+            seed: 1,
+        })
+    }
+
     /// Whether n1 takes over from n2, which leads with 4.r2, if the highest ballot that it knows is `highest`.
     fn takes_over(highest: Ballot) -> bool {
-        let nodes = vec![NodeId(1), NodeId(2), NodeId(3)];
+        let nodes = [NodeId(1), NodeId(2), NodeId(3)];
         let member = |node: &NodeId| Member {
             replica: ReplicaId(node.0.into()),
             node: *node,
             incarnation: Incarnation(node.0.into()),
         };
         let members = Members::first(nodes.iter().map(member).collect());
-        let mut leader = Leader::new(LeaderConfig {
-            node: NodeId(1),
-            group: GroupId(1),
-            may_found: true,
-            founders: nodes,
-            incarnation: Incarnation(1),
-            heartbeat: Span::from_millis(50),
-            leader_timeout: Span::from_millis(300),
-            promise: highest,
-            capacity: Capacity::default(),
-            seed: 1,
-        });
+        let mut leader = n1(highest);
         let at = |node, role| Address { node: NodeId(node), group: GroupId(1), role };
         let mut effects = Effects::new(at(1, RoleKind::Leader));
         let known = MembersApplied { members, leader: ballot(4, 2), applied: Slot(1) };
@@ -242,5 +247,18 @@ mod tests {
         assert!(takes_over(ballot(4, 2)));
         assert!(takes_over(ballot(5, 1)));
         assert!(!takes_over(ballot(5, 3)), "n3 may be about to lead");
+    }
+
+    #[test]
+    fn a_proposal_without_a_leadership_stops_all_roles() {
+        let at = |role| Address { node: NodeId(1), group: GroupId(1), role };
+        let (mut effects, message) =
+            (Effects::new(at(RoleKind::Leader)), Message::Local(LocalMessage::Propose(Vec::new())));
+        n1(Ballot::default()).step(Time(1), Input::Message { from: at(RoleKind::Mover), message }, &mut effects);
+        let stopped = std::iter::from_fn(|| effects.pop()).filter_map(|effect| match effect {
+            Effect::Send { to, message: Message::Local(LocalMessage::Follow(_)) } => Some(to.role),
+            _ => None,
+        });
+        assert!(stopped.eq(RoleKind::ALL.into_iter().filter(|role| *role != RoleKind::Leader)));
     }
 }

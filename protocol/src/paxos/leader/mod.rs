@@ -15,7 +15,7 @@ mod planted;
 mod summary;
 
 use crate::ids::{Ballot, GroupId, Incarnation, NodeId, Origin};
-use crate::message::address::{Address, RoleKind};
+use crate::message::address::Address;
 use crate::message::client::{Call, Request, Response};
 use crate::message::command::{Capacity, Entry};
 use crate::message::local::{HeartbeatSeen, MembersApplied};
@@ -277,11 +277,9 @@ impl Leader {
                     (LeaderState::Candidate(candidate), LocalMessage::Applied(applied)) => {
                         return candidate.on_applied(&applied, &mut cx);
                     }
-                    // Proposals of the other roles are lost while this one does not lead.
-                    (_, LocalMessage::Propose(_)) => {
-                        let follow = LocalMessage::Follow(cx.common.follow_hint());
-                        cx.effects.send_local(RoleKind::Replica, follow);
-                    }
+                    // The sender serves although this role does not lead: the replica has applied the first entry of a
+                    // leadership that had already ended. The proposal is lost, and all roles must stop together.
+                    (_, LocalMessage::Propose(_)) => cx.tell_follow(),
                     _ => {}
                 }
             }
