@@ -59,7 +59,6 @@ impl RoleFactory for RealRoles {
         let leader = Leader::new(LeaderConfig {
             node,
             group,
-            may_found: fact.may_found(),
             founders: nodes.clone(),
             incarnation: recovered.incarnation,
             heartbeat: config.timers.heartbeat,

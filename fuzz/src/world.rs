@@ -201,7 +201,6 @@ fn roles(
     let leader = Leader::new(LeaderConfig {
         node: id,
         group: OWN,
-        may_found: true,
         founders: members.to_vec(),
         incarnation: incarnation(id),
         heartbeat: Span::from_millis(20),

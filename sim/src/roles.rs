@@ -117,7 +117,6 @@ impl Assembly for RealRoles {
         let leader = Leader::new(LeaderConfig {
             node,
             group,
-            may_found: fact.may_found(),
             founders: founders.clone(),
             incarnation,
             heartbeat: self.shape.heartbeat,

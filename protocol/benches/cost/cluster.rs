@@ -69,7 +69,6 @@ impl Cluster {
                 let leader = LeaderConfig {
                     node,
                     group: *group,
-                    may_found: true,
                     founders: nodes(*group),
                     incarnation: Incarnation(seed.into()),
                     heartbeat: Span::from_millis(50),

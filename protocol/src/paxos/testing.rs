@@ -55,8 +55,7 @@ struct Filter<'a> {
 pub(super) struct Group {
     nodes: BTreeMap<NodeId, Node>,
     founders: Vec<NodeId>,
-    // Whether a replica has reported members, as the nodes' cluster maps would tell.
-    has_begun: bool,
+
     now: Time,
     wires: VecDeque<(Address, Address, PaxosMessage)>,
     cut: BTreeSet<(NodeId, NodeId)>,
@@ -124,7 +123,7 @@ impl Group {
         let mut group = Group {
             nodes: BTreeMap::new(),
             founders: (1..=count).map(NodeId).collect(),
-            has_begun: false,
+
             now: Time(0),
             wires: VecDeque::new(),
             cut: BTreeSet::new(),
@@ -146,7 +145,7 @@ impl Group {
         let starts = self.nodes.get(&node).map_or(0, |old| old.disk.starts + 50);
         let incarnation = Incarnation::new(u128::from(node.0) + 100 * u128::from(starts), is_witness).0;
         let mut disk = Disk { incarnation, starts, ..Disk::default() };
-        let (leader, replica) = boot(node, (&self.founders, !self.has_begun), &mut disk, self.snapshot_every);
+        let (leader, replica) = boot(node, &self.founders, &mut disk, self.snapshot_every);
         self.nodes.insert(
             node,
             Node { leader, replica, up: true, boot: self.now, wrong: 0, disk, replaced: Disk::default() },
@@ -242,7 +241,6 @@ impl Group {
     }
 
     fn on_report(&mut self, node: NodeId, fact: &GroupFact) {
-        self.has_begun = true;
         if fact.version.0 as usize > self.founders.len() {
             self.say(&format!("  {node} has the members {} on disk", fact.version));
         }
@@ -462,10 +460,10 @@ impl Group {
     }
 
     fn start(&mut self, id: NodeId) {
-        let (founders, may_found) = (self.founders.clone(), !self.has_begun);
+        let founders = self.founders.clone();
         let (now, snapshot_every) = (self.now, self.snapshot_every);
         let node = self.node(id);
-        (node.leader, node.replica) = boot(id, (&founders, may_found), &mut node.disk, snapshot_every);
+        (node.leader, node.replica) = boot(id, &founders, &mut node.disk, snapshot_every);
         (node.up, node.boot) = (true, now);
         self.step(id, RoleKind::Replica, Input::Turn);
     }
@@ -527,7 +525,7 @@ impl Group {
     }
 }
 
-fn boot(node: NodeId, (all, may_found): (&[NodeId], bool), disk: &mut Disk, snapshot_every: u64) -> (Leader, Replica) {
+fn boot(node: NodeId, all: &[NodeId], disk: &mut Disk, snapshot_every: u64) -> (Leader, Replica) {
     disk.snapshot = None;
     let (recovered, _) = disk.recover();
     let incarnation = Incarnation(disk.incarnation);
@@ -552,7 +550,6 @@ fn boot(node: NodeId, (all, may_found): (&[NodeId], bool), disk: &mut Disk, snap
     let leader = LeaderConfig {
         node,
         group: GROUP,
-        may_found,
         founders: all.to_vec(),
         incarnation,
         heartbeat: Span::from_millis(50),

@@ -159,7 +159,6 @@ fn leader(promise: Ballot) -> Leader {
     Leader::new(LeaderConfig {
         node: NodeId(1),
         group: GROUP,
-        may_found: true,
         founders: vec![NodeId(1), NodeId(2), NodeId(3)],
         incarnation: Incarnation(1),
         heartbeat: Span::from_millis(50),

@@ -314,9 +314,6 @@ impl Candidate {
         if !(all || enough || self.appointed) {
             return Next::Stay;
         }
-        if common.membership.known().is_none() && !planted!(Bug::FoundedAnew => true, else common.config.may_found) {
-            return Next::Stay; // These replicas were made anew, and the group lives elsewhere (hazard G35).
-        }
         let old_copies = if enough { old_copies } else { BTreeSet::new() };
         let result = self.adopt(&common.membership, common.config.node, all, old_copies);
         result.map_or(Next::Stay, |result| Next::Lead(Box::new(result)))

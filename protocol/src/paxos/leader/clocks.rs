@@ -258,7 +258,6 @@ mod tests {
         let mut common = Leader::new(LeaderConfig {
             node: NodeId(1),
             group: GroupId(1),
-            may_found: true,
             founders: nodes,
             incarnation: Incarnation(1),
             heartbeat: Span(0),

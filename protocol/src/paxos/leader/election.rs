@@ -205,7 +205,6 @@ mod tests {
         Leader::new(LeaderConfig {
             node: NodeId(1),
             group: GroupId(1),
-            may_found: true,
             founders: (1..=3).map(NodeId).collect(),
             incarnation: Incarnation(1),
             heartbeat: Span::from_millis(50),

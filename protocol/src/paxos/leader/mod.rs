@@ -45,8 +45,7 @@ pub struct LeaderConfig {
     pub group: GroupId,
     /// The nodes of the group's first members, in the order of their replica ids.
     pub founders: Vec<NodeId>,
-    /// Whether the group is not known to have begun. Otherwise replicas with empty logs elect nobody (hazard G35).
-    pub may_found: bool,
+
     /// The id of the group's replica on this node.
     pub incarnation: Incarnation,
     /// Interval between heartbeats.

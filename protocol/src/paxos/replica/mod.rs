@@ -226,6 +226,10 @@ impl Replica {
             effects.note(Event::IgnoreNotMember, format!("a candidate on {node} that is not a voter"));
             return self.common.with(effects).send(node, hint);
         }
+        if self.report.has_begun() && prepare.length.max(self.acceptor.log().length()) == Slot(0) {
+            // Empty logs would found the group again. That needs every founder, so one that knows better prevents it (hazard G35).
+            return effects.trace(Event::IgnoreNotMember, || format!("an empty candidate on {node}"));
+        }
         if node == self.common.config.node && self.is_restoring() {
             return; // The candidate could not lead, and the others would wait for it.
         }

@@ -33,6 +33,11 @@ impl MembersReport {
         self.mapped.map_or(applied, |mapped| mapped.min(applied))
     }
 
+    /// Whether the node's cluster map says that the group has chosen its first entry.
+    pub(super) fn has_begun(&self) -> bool {
+        planted!(Bug::FoundedAnew => false, else self.mapped > Some(ReplicaId(0)))
+    }
+
     /// Handles the groups in the node's cluster map. The node has done all that its earlier maps asked for.
     pub(super) fn on_groups(&mut self, groups: &[GroupFact], group: GroupId) {
         self.mapped = groups.iter().find(|fact| fact.group == group).map(|fact| fact.version);

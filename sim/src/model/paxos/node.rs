@@ -114,7 +114,6 @@ impl Node {
         let leader = Leader::new(LeaderConfig {
             node: id,
             group: GROUP,
-            may_found: true,
             founders: FOUNDERS.to_vec(),
             incarnation,
             heartbeat: Span::from_millis(50),
