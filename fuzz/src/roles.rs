@@ -208,7 +208,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 life,
                 clock,
                 digest,
-                members: Default::default(),
+                members: accepted.replica,
             })
         }
         (true, 5) => PaxosMessage::StartElection(StartElection { ballot }),
@@ -261,7 +261,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 chosen,
                 succession,
                 acknowledged,
-                kept: Slot(0),
+                kept: start,
             })
         }
         (false, 5) => PaxosMessage::FetchChosen(FetchChosen { from: slot }),

@@ -121,8 +121,11 @@ fn what_is_broken_or_corrupt_is_refused_by_the_other_side_and_the_link_is_made_a
         first.await_count("links_made", made + 1);
     }
     // The cluster map that is sent on each new link is corrupted, too.
-    while second.count("frames_bad_checksum") + second.count("frames_too_large") + second.count("frames_malformed") == 0
-    {
+    let refused =
+        || ["frames_bad_checksum", "frames_too_large", "frames_malformed"].iter().any(|name| second.count(name) > 0);
+    let end = std::time::Instant::now() + Duration::from_secs(20);
+    while !refused() {
+        assert!(std::time::Instant::now() < end, "a corrupted frame is refused");
         std::thread::yield_now();
     }
     assert!(let_fail(&mut other, FaultsCall::default()));

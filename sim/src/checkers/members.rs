@@ -1,7 +1,8 @@
 //! Members change safely. A group is founded once (hazard G35), and every change raises the version of its members (hazard
 //! G38). A replica reports only members that are on its disk. A voter's replica is deleted only after its group has closed, or
 //! every majority of some later voters has a full replica with the removal on disk (hazard G36). A witness never stands for
-//! election, and drops only entries that all full replicas have on disk, or so many that they are a majority without it.
+//! election, and drops only entries that are on the disks of all full replicas, or of a majority of the voters without it. A
+//! leader releases only entries that all full replicas have on disk as chosen.
 //!
 //! That entries are chosen by a majority of each set of voters is part of [`agreement`](super::agreement); that every change
 //! completes, of [`liveness`](super::liveness).
@@ -84,17 +85,28 @@ impl Members {
         }
     }
 
-    /// Whether a witness may drop the entries before `start`: the full replicas of some set of voters since then have them.
-    fn may_drop(&self, group: GroupId, start: Slot) -> bool {
+    /// Whether any set of voters since `start` passes a test, which gets its full replicas and its size.
+    fn any_set_since(&self, group: GroupId, start: Slot, test: impl Fn(Vec<&Member>, usize) -> bool) -> bool {
         let sets = self.sets(group);
         let first = sets.partition_point(|(slot, _)| *slot < start).saturating_sub(1);
         let is_full = |member: &&Member| !member.incarnation.is_witness() && !member.incarnation.is_vacant();
-        // A witness that skips entries cannot wait until the others have recorded them as chosen.
+        sets[first..].iter().any(|(_, voters)| test(voters.iter().filter(is_full).collect(), voters.len()))
+    }
+
+    /// Whether a leader may say that all full replicas have `length` entries on disk as chosen.
+    fn is_kept(&self, group: GroupId, length: Slot) -> bool {
+        let have_it = |full: Vec<&Member>, _| full.iter().all(|member| self.has(group, member, length));
+        length == Slot(0) || self.sets(group).is_empty() || self.any_set_since(group, length, have_it)
+    }
+
+    /// Whether a witness may drop the entries before `start`. One that skips entries cannot wait until the others have recorded
+    /// them as chosen.
+    fn may_drop(&self, group: GroupId, start: Slot) -> bool {
         let has =
-            |member: &Member| self.written.get(&(group, member.incarnation)).is_some_and(|length| *length >= start);
-        sets[first..].iter().any(|(_, voters)| {
-            let full = || voters.iter().filter(is_full);
-            full().all(has) || 2 * full().filter(|member| has(member)).count() > voters.len()
+            |member: &&&Member| self.written.get(&(group, member.incarnation)).is_some_and(|length| *length >= start);
+        self.any_set_since(group, start, |full, voters| {
+            let count = full.iter().filter(has).count();
+            count == full.len() || 2 * count > voters
         })
     }
 }
@@ -161,6 +173,12 @@ impl Checker for Members {
         let (node, group) = (sent.from.node, sent.from.group);
         let first = match message {
             PaxosMessage::HeartbeatAck(ack) => return self.judge_report(group, node, ack.members),
+            PaxosMessage::Heartbeat(it) if !self.is_kept(group, it.kept) => {
+                return Err(format!(
+                    "{node} lets witnesses of {group} drop entries before {}, which a full replica lacks",
+                    it.kept
+                ));
+            }
             PaxosMessage::Prepare(_) => None,
             PaxosMessage::Accept(it) => Some(&it.entry).filter(|_| it.slot == Slot(0)),
             PaxosMessage::Synchronise(it) => it.entries.first().filter(|_| it.start == Slot(0)),
