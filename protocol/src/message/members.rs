@@ -11,8 +11,8 @@ use crate::wire::tolerant::{strict, strict_field, tolerant};
 strict_field!(MembersResult, CloseResult, Members);
 tolerant!(MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone);
 
-/// Orders a change of a group's members. The response comes when the order is in the log; from then on every leader goes
-/// on with it, until [`Members::is_settled`].
+/// Orders a change of a group's members. The response comes when the order is in the log; from then on every leader
+/// continues it, until [`Members::is_settled`].
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MembersCall {
     /// The [`Members::last`] for which the order was made (hazard G38).

@@ -1,7 +1,7 @@
 //! The members of a group, and how they change.
 //!
 //! A change takes three entries, each with all [`Members`] after it. The first records the [`MemberChange`], so that every
-//! later leader goes on with it, and the nodes that join create their replicas. The second exchanges the voters. The third
+//! later leader continues it, and the nodes that join create their replicas. The second exchanges the voters. The third
 //! releases the removed ones, which may then delete their replicas.
 
 use std::fmt;
@@ -168,7 +168,7 @@ impl fmt::Display for Members {
             incarnation.is_vacant(),
             incarnation.is_witness(),
         ) {
-            (true, _) => format!("nobody on {node}"),
+            (true, _) => format!("vacant on {node}"),
             (_, true) => format!("{replica} on {node} (witness)"),
             _ => format!("{replica} on {node}"),
         };

@@ -134,7 +134,7 @@ impl Group {
         self.members.as_ref().is_some_and(Members::is_settled) && self.proposed.is_empty() && self.ordered.is_empty()
     }
 
-    /// The sets of voters of which the group may need a majority to go on. None before it has begun.
+    /// The sets of voters of which the group may need a majority to make progress. None before it has begun.
     pub(super) fn deciding(&self) -> impl Iterator<Item = &[Member]> {
         let logged = self.members.iter().chain(&self.proposed).map(|members| members.voters.as_slice());
         logged.chain(self.earlier.iter().map(Vec::as_slice))

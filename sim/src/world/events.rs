@@ -141,7 +141,7 @@ pub(super) enum Event {
     },
     /// An operator decides how to change members or groups.
     MemberTurn,
-    /// It goes on with what it has begun.
+    /// It continues its unfinished work.
     FollowUp,
     /// A node's cluster map is on its disk.
     MapSaved {

@@ -26,7 +26,7 @@ use crate::member_changer::{MemberChanger, View};
 use crate::node::Node;
 use crate::trace_event::TraceEvent;
 
-/// Interval at which the operator goes on with what it has begun, in microseconds.
+/// Interval at which the operator continues its unfinished work, in microseconds.
 pub(super) const FOLLOW_UP_EVERY: u64 = 250_000;
 /// The number of shards that it orders out of a group at a time.
 const SHARDS_AT_ONCE: usize = 4;
@@ -225,7 +225,7 @@ impl World<'_> {
         }
     }
 
-    /// Goes on with everything that the operator has begun.
+    /// Continues the operator's unfinished work.
     pub(super) fn follow_up(&mut self) {
         self.at(self.now + FOLLOW_UP_EVERY, Event::FollowUp);
         if self.altered.is_some() {

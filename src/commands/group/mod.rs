@@ -133,7 +133,7 @@ async fn list(context: &Context) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// The groups that may get or give shards. One that has neither shards nor ever had a leader holds up nothing.
+/// The groups that may get or give shards. Omits those that have no shards and have never had a leader.
 fn working<'a>(map: &'a ClusterMap, survey: &'a Survey) -> impl Iterator<Item = GroupId> + use<'a> {
     let works = |fact: &&GroupFact| !fact.may_found() || survey.map.owners.contains(&fact.group);
     map.open_groups().filter(works).map(|fact| fact.group)

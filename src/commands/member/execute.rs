@@ -13,7 +13,7 @@ use drachma_protocol::placement::cluster::ClusterMap;
 use tokio::time::{Instant, sleep};
 
 use super::goal::{Goal, Role, in_progress, refusal};
-use super::replicas::{self, Led};
+use super::replicas::{self, LeaderView};
 use super::{ChangeOptions, checks};
 use crate::commands::Context;
 use crate::commands::context::{ELECTION, unexpected};
@@ -31,7 +31,7 @@ const QUIET: Duration = Duration::from_secs(1);
 /// What a command wants of one group.
 pub(in crate::commands) struct Change {
     /// The state for which the goal was made.
-    pub(in crate::commands) led: Led,
+    pub(in crate::commands) led: LeaderView,
     pub(in crate::commands) goal: Goal,
 }
 
@@ -117,7 +117,7 @@ async fn plan(context: &Context, map: &ClusterMap, changes: Vec<Change>) -> Resu
     let up = checks::responding(context, &old).await;
     let (mut steps, mut new) = (Vec::new(), Vec::new());
     for change in changes {
-        let Change { led: Led { group, members, .. }, goal } = &change;
+        let Change { led: LeaderView { group, members, .. }, goal } = &change;
         if goal.open(members).next().is_none() {
             let voters = output::list(members.voters.iter().map(|member| member.node));
             let others = output::list(&members.read_only);
@@ -138,7 +138,7 @@ async fn plan(context: &Context, map: &ClusterMap, changes: Vec<Change>) -> Resu
 async fn preview(context: &Context, steps: &[Step], is_dry_run: bool) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for step in steps {
-        let Led { group, leader, .. } = step.change.led;
+        let LeaderView { group, leader, .. } = step.change.led;
         let copying: Vec<NodeId> = step.joining().filter(|(_, role)| *role != Role::Witness).map(|it| it.0).collect();
         let size = if copying.is_empty() { 0 } else { estimate::group_bytes(context, group, leader).await? };
         let seconds = size.div_ceil(SNAPSHOT_RATE).max(1);
@@ -187,7 +187,7 @@ async fn run(context: &Context, steps: &mut [Step], detach: bool, progress: &mut
 }
 
 /// What the group still waits for; `None` if it has reached the goal.
-async fn awaited(context: &Context, led: &Led, goal: &Goal) -> Option<String> {
+async fn awaited(context: &Context, led: &LeaderView, goal: &Goal) -> Option<String> {
     let mut parts: Vec<String> =
         in_progress(&led.members).filter(|_| goal.open(&led.members).next().is_some()).into_iter().collect();
     for node in led.members.change.joining().filter(|node| goal.roles.contains_key(node)) {
@@ -213,7 +213,7 @@ async fn awaited(context: &Context, led: &Led, goal: &Goal) -> Option<String> {
 /// tells whether that was an earlier copy of it.
 async fn order(
     context: &Context,
-    Led { group, members: base, .. }: &Led,
+    LeaderView { group, members: base, .. }: &LeaderView,
     mut call: MembersCall,
     is_ordered: impl Fn(&Members) -> bool,
 ) -> Result<ReplicaId, Failure> {

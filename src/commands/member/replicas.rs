@@ -109,14 +109,14 @@ async fn ask(context: &Context, groups: &mut [Group], asked: Vec<(NodeId, GroupI
 }
 
 /// A group according to its leader.
-pub(in crate::commands) struct Led {
+pub(in crate::commands) struct LeaderView {
     pub(in crate::commands) group: GroupId,
     pub(in crate::commands) leader: NodeId,
     pub(in crate::commands) members: Members,
     followers: Vec<FollowerStatus>,
 }
 
-impl Led {
+impl LeaderView {
     /// See [`Group::lag`].
     pub(super) fn lag(&self, node: NodeId) -> Option<u64> {
         lag(&self.followers, node)
@@ -124,17 +124,21 @@ impl Led {
 }
 
 /// Asks the leader of a group; waits for an election if necessary.
-pub(in crate::commands) async fn led(context: &Context, group: GroupId) -> Result<Led, Failure> {
+pub(in crate::commands) async fn led(context: &Context, group: GroupId) -> Result<LeaderView, Failure> {
     match context.elected(group).await {
         Some((leader, LeaderStatus { members: Some(members), followers, .. })) => {
-            Ok(Led { group, leader, members: *members, followers })
+            Ok(LeaderView { group, leader, members: *members, followers })
         }
         _ => Err(checks::no_leader(group)),
     }
 }
 
 /// The groups that have a replica on one of these nodes.
-pub(super) async fn groups_of(context: &Context, map: &ClusterMap, nodes: &[NodeId]) -> Result<Vec<Led>, Failure> {
+pub(super) async fn groups_of(
+    context: &Context,
+    map: &ClusterMap,
+    nodes: &[NodeId],
+) -> Result<Vec<LeaderView>, Failure> {
     let mut groups = Vec::new();
     for fact in map.open_groups().filter(|fact| fact.nodes().any(|node| nodes.contains(&node))) {
         groups.push(led(context, fact.group).await?);

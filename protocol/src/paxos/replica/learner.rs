@@ -141,8 +141,8 @@ impl Learner {
     }
 }
 
-/// Asks all known nodes for entries beyond the `chosen` length, if this replica is not a voter. Without a leader nobody
-/// tells a new member that its admission is chosen, and the old ones may be unable to stand (hazard G34).
+/// Asks all known nodes for entries beyond the `chosen` length, if this replica is not a voter. Without a leader, a new
+/// member does not learn otherwise that its admission is chosen, and the old ones may be unable to stand (hazard G34).
 pub(super) fn ask_around(chosen: Slot, cx: &mut Context<'_>) {
     if planted!(Bug::AdmissionNotSought => false, else cx.common.me.is_none() && !cx.common.is_witness()) {
         let others: Vec<NodeId> = cx.common.others().collect();

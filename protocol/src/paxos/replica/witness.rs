@@ -27,7 +27,7 @@ pub(super) fn on_kept(kept: Slot, acceptor: &mut Acceptor, log: &mut OwnSnapshot
     }
 }
 
-/// Goes on with a full replica's log, which begins after the entries that this witness knows to be chosen.
+/// Continues from a full replica's log, which begins after the entries that this witness knows to be chosen.
 ///
 /// The witness may have accepted the entries between, perhaps as the only one beside the sender. A ballot has only one
 /// sequence, so it recognises them by their leader, and keeps them. It skips them only if the others have chosen a later entry
@@ -44,7 +44,10 @@ pub(super) fn on_log_start(other: &LogStart, acceptor: &mut Acceptor, log: &mut 
     }
     let is_left_out = common < other.applied || accepted < other.leader || leader > other.leader;
     if is_left_out && acceptor.log().chosen() < other.start {
-        effects.note(Event::Snapshot, format!("the others went on without this witness: it skips to {}", other.start));
+        effects.note(
+            Event::Snapshot,
+            format!("the other replicas have continued without this witness: skipping to {}", other.start),
+        );
         acceptor.skip_to(other.start);
         log.begin_log_at(other.start, acceptor, effects);
     }

@@ -159,7 +159,7 @@ impl Followers {
         planted!(Bug::OwnDiskAlone => self.written(), else membership.length(|member| self.accepted_by(member)))
     }
 
-    /// The length that all voters have accepted under this ballot. Learners hold up nobody (hazard G41).
+    /// The length that all voters have accepted under this ballot. Learners do not count (hazard G41).
     pub(super) fn accepted_by_all(&self, membership: &Membership) -> Slot {
         membership.voters().map(|member| self.accepted_by(member)).min().unwrap_or_default()
     }

@@ -8,7 +8,7 @@
 //!   like a lost one: its place becomes vacant, and an operator may admit it again.
 //! - **A replaced disk.** The new replica on a voter's node is a learner. When it has caught up, it takes the old one's place
 //!   with a new id, so nothing that the lost one promised or accepted counts any more (hazard S25).
-//! - **An order**, which is only recorded. Requests end with the leadership, but every leader goes on with a recorded order.
+//! - **An order**, which is only recorded. Requests end with the leadership, but every leader continues a recorded order.
 //! - **The steps of that order**: see [`member_plan`].
 
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ use super::followers::Follower;
 use super::member_plan::{self, Step};
 use super::replication::Replication;
 
-/// How long a new voter may be silent before the operator is told that it is down.
+/// Time without a response from a new voter after which the operator is told that it is down.
 const PATIENCE: Span = Span::from_millis(5_000);
 /// Maximum number of operators that wait for the same disk.
 const REQUESTERS_LIMIT: usize = 64;
