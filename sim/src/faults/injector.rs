@@ -1,0 +1,469 @@
+//! Draws the faults of a run one by one, from the kinds that its [`Swarm`] has.
+
+use std::collections::BTreeSet;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::faults::FailpointStep;
+use drachma_protocol::message::members::MembersCall;
+use drachma_protocol::placement::cluster::GroupFact;
+use drachma_protocol::rng::Rng;
+
+use crate::clock::{Drift, HOUR};
+use crate::disk::Crash;
+use crate::draw::{between, exponential, permille, pick, shuffle};
+use crate::network::{Endpoint, Link, Weather};
+use crate::shape::Shape;
+
+use super::{FaultKind, FaultPoint, Point, Swarm, Withheld};
+
+/// The state of the cluster, as far as the injector sees it.
+pub struct Seen<'a> {
+    /// The nodes that are up and not paused.
+    pub running: &'a [NodeId],
+    /// How many nodes are down or paused.
+    pub down: usize,
+    /// The nodes that lead a group, judging by their traffic.
+    pub leaders: &'a [NodeId],
+}
+
+/// Damage to a disk. The world ensures that no group suffers more than it can tolerate.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Harm {
+    /// A stored bit flips.
+    Rot,
+    /// A bit flips in the next read; the disk has the correct data.
+    Misread,
+    /// A completed write went to the wrong location.
+    Misdirect,
+    /// The end of a file is missing.
+    Truncate,
+    /// No space for another file, until the node has stopped because of it.
+    Fill,
+    /// One of the next syncs fails.
+    FailSync,
+    /// The directory is emptied while the node is down.
+    Wipe {
+        /// An operator formats it again.
+        formatted: bool,
+    },
+}
+
+/// One crash of a series.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Fall {
+    /// Time since the last start, in microseconds.
+    pub up: u64,
+    /// How.
+    pub crash: Crash,
+    /// Downtime in microseconds.
+    pub down: u64,
+}
+
+/// An action for the world. Durations are in microseconds.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Act {
+    /// Cut these links for this long.
+    Cut(BTreeSet<Link>, u64),
+    /// Stall these links, each for its duration.
+    Clog(Vec<(Link, u64)>),
+    /// Stall all links of these nodes, each from one time to another, counted from now.
+    Swizzle(Vec<(NodeId, u64, u64)>),
+    /// Crash this node; it restarts after this long.
+    Crash(NodeId, Crash, u64),
+    /// Crash this node, or any node if there is none, when it reaches this point for the nth time; it restarts after
+    /// this long.
+    CrashAt(Option<NodeId>, Point, u32, Crash, u64),
+    /// Crash this node during its next sync for this long, then again in each of these ways.
+    CrashLoop(NodeId, u64, Vec<Fall>),
+    /// Pause this node for this long.
+    Pause(NodeId, u64),
+    /// Pause this node, or any node if there is none, for this long when it reaches this point for the nth time.
+    PauseAt(Option<NodeId>, Point, u32, u64),
+    /// Damage the disk of this node; if the node stops because of that, it stays down for this long.
+    Damage(NodeId, Harm, u64),
+    /// Every step of this node takes the first duration, for the second.
+    Slow(NodeId, u64, u64),
+    /// Crash these nodes; each restarts after its own downtime.
+    Blackout(Crash, Vec<(NodeId, u64)>),
+    /// Move this node's monotonic clock forward.
+    ClockJump(NodeId, u64),
+    /// Run this node's monotonic clock at this many millionths of the correct rate.
+    ClockDrift(NodeId, u64),
+    /// Set all wall clocks again.
+    WallClock,
+    /// Apply this weather to these links for this long, on top of everything else.
+    Weather(BTreeSet<Link>, Weather, u64),
+    /// Restart this node at once, or start it if it is down.
+    Restart(NodeId),
+    /// Resume this node if it is paused.
+    Resume(NodeId),
+    /// An operator transfers the leadership of this group.
+    LeaderTransfer(GroupId),
+    /// An operator moves a shard from the first group to the second. The number, modulo that of its shards, says which.
+    MoveShard(GroupId, GroupId, usize),
+    /// An operator orders a change of a group's members, and repeats the order until they change.
+    ChangeMembers(GroupId, MembersCall),
+    /// An operator founds a group.
+    AddGroup(GroupFact),
+    /// An operator moves all shards out of a group, and closes it.
+    RemoveGroup(GroupId),
+}
+
+/// Chooses the faults of a run.
+pub struct Injector {
+    // Each fault has its own stream, so that leaving one out changes no other.
+    streams: Rng,
+    rng: Rng,
+    drawn: u64,
+    withheld: Withheld,
+    kinds: Vec<FaultKind>,
+    mean_gap: u64,
+    mean_length: u64,
+    leader_timeout: u64,
+    inquire_after: u64,
+    most_down: usize,
+    torn: u64,
+    mean_sync: u64,
+    drift: Drift,
+    nodes: Vec<NodeId>,
+    groups: Vec<Vec<NodeId>>,
+    clients: u32,
+    has_moves: bool,
+    has_changes: bool,
+}
+
+impl Injector {
+    /// The injector of a run.
+    pub fn new(swarm: &Swarm, mut streams: Rng) -> Injector {
+        Injector {
+            rng: streams.fork(),
+            streams,
+            drawn: 0,
+            withheld: swarm.withheld.clone(),
+            kinds: swarm.kinds.clone(),
+            mean_gap: swarm.mean_gap,
+            mean_length: swarm.mean_length,
+            leader_timeout: swarm.shape.leader_timeout.0,
+            inquire_after: swarm.shape.inquire_after.0,
+            most_down: swarm.most_down,
+            torn: swarm.disk.torn,
+            mean_sync: swarm.disk.mean_sync,
+            drift: swarm.drift,
+            nodes: swarm.shape.nodes(),
+            groups: swarm.shape.groups.iter().map(|(_, nodes)| nodes.clone()).collect(),
+            clients: swarm.client_count,
+            has_moves: swarm.shard_moves.is_some(),
+            has_changes: swarm.members.is_some(),
+        }
+    }
+
+    /// Aims at the present voters of groups from now on.
+    pub fn follow(&mut self, present: &Shape) {
+        self.groups = present.groups.iter().map(|(_, nodes)| nodes.clone()).collect();
+    }
+
+    /// The number of faults drawn so far, including those left out.
+    pub fn drawn(&self) -> u64 {
+        self.drawn
+    }
+
+    /// Time until the next fault, or nothing if there are none.
+    pub fn gap(&mut self) -> Option<u64> {
+        self.rng = self.streams.fork();
+        let gap = exponential(&mut self.rng, self.mean_gap);
+        (!self.kinds.is_empty()).then_some(gap)
+    }
+
+    /// The next fault, if one is possible now.
+    pub fn act(&mut self, seen: &Seen<'_>) -> Option<(FaultKind, Act)> {
+        // There are many points, so they need a larger share.
+        let mut aimed = [FaultKind::CrashPoint, FaultKind::PausePoint].into_iter();
+        let aimed = aimed.find(|kind| self.kinds.contains(kind) && self.rng.chance(20));
+        let kind = if let Some(kind) = aimed { kind } else { pick(&mut self.rng, &self.kinds) };
+        let number = self.drawn;
+        self.drawn += 1;
+        if self.withheld.covers(number, kind) {
+            return None;
+        }
+        let length = exponential(&mut self.rng, self.mean_length).max(1);
+        let act = match kind {
+            FaultKind::Partition | FaultKind::OneWay => Some(Act::Cut(self.sides(kind, seen), length)),
+            FaultKind::Bridge => Some(Act::Cut(self.bridge(), length)),
+            FaultKind::ClientCut => Some(Act::Cut(self.clients_off(), length)),
+            FaultKind::Clog => Some(Act::Clog(self.clogs(length))),
+            FaultKind::Swizzle => Some(Act::Swizzle(self.swizzle(length))),
+            FaultKind::Kill => self.victim(seen).map(|node| Act::Crash(node, Crash::Kill, length)),
+            FaultKind::PowerLoss => self.victim(seen).map(|node| Act::Crash(node, self.power_loss(), length)),
+            FaultKind::CrashPoint => self.victim(seen).map(|node| {
+                let (crash, skip) = (self.crash(), self.rng.below(4) as u32);
+                let node = self.rng.chance(30).then_some(node);
+                Act::CrashAt(node, self.point(), skip, crash, length)
+            }),
+            FaultKind::CrashLoop => {
+                self.victim(seen).map(|node| Act::CrashLoop(node, length / 4 + 1, self.falls(length)))
+            }
+            FaultKind::Pause => self.victim(seen).map(|node| Act::Pause(node, self.nap(length))),
+            FaultKind::PausePoint => self.victim(seen).map(|node| {
+                let (skip, node) = (self.rng.below(4) as u32, self.rng.chance(30).then_some(node));
+                // A leader has most to lose between a round and its responses.
+                let point = match self.rng.below(4) {
+                    0 | 1 => Point::After(FaultPoint::Leaves(FailpointStep::Heartbeat)),
+                    2 => Point::AfterRequest,
+                    _ => self.point(),
+                };
+                Act::PauseAt(node, point, skip, self.nap(length))
+            }),
+            FaultKind::BitRot => self.harm(seen, Harm::Rot, length),
+            FaultKind::Misread => self.harm(seen, Harm::Misread, length),
+            FaultKind::Misdirected => self.harm(seen, Harm::Misdirect, length),
+            FaultKind::DiskFull => self.harm(seen, Harm::Fill, length),
+            FaultKind::FailedSync => self.harm(seen, Harm::FailSync, length),
+            FaultKind::Wipe => {
+                let formatted = self.rng.chance(50);
+                self.harm(seen, Harm::Wipe { formatted }, length)
+            }
+            FaultKind::Slow => self.victim(seen).map(|node| {
+                let step = pick(&mut self.rng, &[40, 200, 1_000, 4_000]);
+                Act::Slow(node, step, length)
+            }),
+            // All at once is less frequent than one at a time.
+            FaultKind::GroupLoss => self.rng.chance(20).then(|| self.group_loss(length)),
+            FaultKind::Blackout => self.rng.chance(20).then(|| self.blackout(length, self.nodes.clone())),
+            FaultKind::ClockJump => {
+                let longest = pick(&mut self.rng, &[100_000, 2_000_000, 60_000_000, HOUR]);
+                let by = between(&mut self.rng, 1, longest);
+                Some(Act::ClockJump(pick(&mut self.rng, &self.nodes), by))
+            }
+            FaultKind::ClockDrift => {
+                let rate = self.drift.draw(&mut self.rng);
+                Some(Act::ClockDrift(pick(&mut self.rng, &self.nodes), rate))
+            }
+            FaultKind::WallClock => Some(Act::WallClock),
+        };
+        act.map(|act| (kind, act))
+    }
+
+    fn harm(&mut self, seen: &Seen<'_>, harm: Harm, length: u64) -> Option<Act> {
+        self.victim(seen).map(|node| Act::Damage(node, harm, length))
+    }
+
+    fn victim(&mut self, seen: &Seen<'_>) -> Option<NodeId> {
+        if seen.down >= self.most_down || seen.running.is_empty() {
+            return None;
+        }
+        let leaders: Vec<NodeId> = seen.leaders.iter().copied().filter(|node| seen.running.contains(node)).collect();
+        let aims_at_leader = self.rng.chance(50) && !leaders.is_empty();
+        Some(pick(&mut self.rng, if aims_at_leader { &leaders } else { seen.running }))
+    }
+
+    /// The duration of a pause: often just long enough for the other nodes to elect a new leader, and sometimes until
+    /// nodes that wait for the group begin to ask all of its members.
+    fn nap(&mut self, length: u64) -> u64 {
+        let (timeout, inquiries) = (self.leader_timeout, 8 * self.inquire_after);
+        match self.rng.below(4) {
+            0 | 1 => between(&mut self.rng, timeout, 5 * timeout),
+            2 => 2 * timeout + between(&mut self.rng, 0, inquiries),
+            _ => length,
+        }
+    }
+
+    /// Kills, each soon after the previous start, while recovered data may not have been synced; then a power loss.
+    fn falls(&mut self, length: u64) -> Vec<Fall> {
+        let (kills, last) = (self.rng.below(3), self.power_loss());
+        let mean_up = 2 * self.mean_sync;
+        let mut fall = |crash, down| Fall { up: 1 + exponential(&mut self.rng, mean_up), crash, down };
+        let mut falls: Vec<Fall> = (0..kills).map(|_| fall(Crash::Kill, length / 4 + 1)).collect();
+        falls.push(fall(last, length));
+        falls
+    }
+
+    fn power_loss(&self) -> Crash {
+        Crash::PowerLoss { torn: self.torn }
+    }
+
+    fn crash(&mut self) -> Crash {
+        if self.rng.chance(50) { Crash::Kill } else { self.power_loss() }
+    }
+
+    fn point(&mut self) -> Point {
+        let of_move = self.has_moves && self.rng.chance(50);
+        let of_growth = self.has_changes && !of_move && self.rng.chance(25);
+        let is_meant = |point: &Point| (point.is_of_move(), point.is_of_growth()) == (of_move, of_growth);
+        let points: Vec<Point> = Point::all().into_iter().filter(is_meant).collect();
+        match pick(&mut self.rng, &points) {
+            Point::Effects(_) => Point::Effects(between(&mut self.rng, 1, 40) as u32),
+            point => point,
+        }
+    }
+
+    fn sides(&mut self, kind: FaultKind, seen: &Seen<'_>) -> BTreeSet<Link> {
+        let mut nodes = self.nodes.clone();
+        shuffle(&mut self.rng, &mut nodes);
+        let alone = self.rng.chance(50);
+        if let (true, Some(leader)) = (alone, seen.leaders.first()) {
+            let leader = if seen.leaders.len() > 1 { pick(&mut self.rng, seen.leaders) } else { *leader };
+            nodes.sort_by_key(|node| *node != leader);
+        }
+        let first = if alone { 1 } else { between(&mut self.rng, 1, nodes.len().max(2) as u64 - 1) as usize };
+        let (left, right) = nodes.split_at(first.min(nodes.len()));
+        let mut links = between_sides(left, right, kind != FaultKind::OneWay);
+        if kind == FaultKind::OneWay && self.rng.chance(50) {
+            links = links.into_iter().map(|(a, b)| (b, a)).collect();
+        }
+        links
+    }
+
+    /// Two majorities of one of the groups, with one node in common.
+    fn bridge(&mut self) -> BTreeSet<Link> {
+        let group = self.rng.below(self.groups.len() as u64) as usize;
+        bridge(&mut self.rng, &self.groups[group], &self.nodes)
+    }
+
+    fn swizzle(&mut self, length: u64) -> Vec<(NodeId, u64, u64)> {
+        let mut nodes = self.nodes.clone();
+        shuffle(&mut self.rng, &mut nodes);
+        nodes.truncate(between(&mut self.rng, 1, nodes.len() as u64) as usize);
+        swizzle(&mut self.rng, &nodes, length)
+    }
+
+    fn group_loss(&mut self, length: u64) -> Act {
+        let group = self.rng.below(self.groups.len() as u64) as usize;
+        let long = length.saturating_mul(between(&mut self.rng, 3, 10)).min(20_000_000);
+        self.blackout(long, self.groups[group].clone())
+    }
+
+    fn clients_off(&mut self) -> BTreeSet<Link> {
+        let (requests, answers) = pick(&mut self.rng, &[(true, false), (false, true), (true, true)]);
+        let mut links = BTreeSet::new();
+        for node in self.nodes.iter().map(|node| Endpoint::Node(*node)) {
+            for client in (0..self.clients).map(Endpoint::Client) {
+                if requests {
+                    links.insert((client, node));
+                }
+                if answers {
+                    links.insert((node, client));
+                }
+            }
+        }
+        links
+    }
+
+    fn clogs(&mut self, length: u64) -> Vec<(Link, u64)> {
+        let mut clogs = Vec::new();
+        let share = between(&mut self.rng, 50, 700);
+        for (a, b) in self.nodes.iter().flat_map(|a| self.nodes.iter().map(move |b| (*a, *b))) {
+            if a != b && permille(&mut self.rng, share) {
+                clogs.push(((Endpoint::Node(a), Endpoint::Node(b)), exponential(&mut self.rng, length) + 1));
+            }
+        }
+        clogs
+    }
+
+    fn blackout(&mut self, length: u64, nodes: Vec<NodeId>) -> Act {
+        let crash = self.crash();
+        let back = nodes.into_iter().map(|node| (node, length + exponential(&mut self.rng, 100_000))).collect();
+        Act::Blackout(crash, back)
+    }
+}
+
+/// Two majorities of these members with one node in common; every other node is on one of the sides.
+pub(crate) fn bridge(rng: &mut Rng, members: &[NodeId], nodes: &[NodeId]) -> BTreeSet<Link> {
+    let mut sides = members.to_vec();
+    shuffle(rng, &mut sides);
+    sides.pop(); // The node that reaches both sides.
+    let (left, right) = sides.split_at(sides.len() / 2);
+    let (mut left, mut right) = (left.to_vec(), right.to_vec());
+    for node in nodes.iter().filter(|node| !members.contains(node)) {
+        if rng.chance(50) { left.push(*node) } else { right.push(*node) }
+    }
+    between_sides(&left, &right, true)
+}
+
+/// All links of these nodes stall, one node after the other, and recover in another order: node, start, end.
+pub(crate) fn swizzle(rng: &mut Rng, nodes: &[NodeId], length: u64) -> Vec<(NodeId, u64, u64)> {
+    let mut nodes = nodes.to_vec();
+    let step = length / nodes.len() as u64;
+    let last = length;
+    let stops: Vec<(u64, NodeId)> = (0..).map(|n| n * step).zip(nodes.iter().copied()).collect();
+    shuffle(rng, &mut nodes);
+    let release = |node| last + step * nodes.iter().position(|other| *other == node).map_or(0, |n| n as u64);
+    stops.into_iter().map(|(stop, node)| (node, stop, release(node).max(stop + 1))).collect()
+}
+
+/// The links from one side to the other, and back if `both`.
+pub(crate) fn between_sides(left: &[NodeId], right: &[NodeId], both: bool) -> BTreeSet<Link> {
+    let mut links = BTreeSet::new();
+    for (a, b) in left.iter().flat_map(|a| right.iter().map(move |b| (*a, *b))) {
+        links.insert((Endpoint::Node(a), Endpoint::Node(b)));
+        if both {
+            links.insert((Endpoint::Node(b), Endpoint::Node(a)));
+        }
+    }
+    links
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_kind_is_drawn_and_can_act() {
+        let mut acted = BTreeSet::new();
+        for seed in 0..100 {
+            let mut rng = Rng::new(seed);
+            let swarm = Swarm::draw(&mut rng);
+            let nodes = swarm.shape.nodes();
+            let mut injector = Injector::new(&swarm, rng);
+            let seen = Seen { running: &nodes, down: 0, leaders: &nodes[..1] };
+            for _ in 0..20 {
+                if injector.gap().is_some() {
+                    acted.extend(injector.act(&seen).map(|(kind, _)| kind));
+                }
+            }
+        }
+        assert_eq!(acted.into_iter().collect::<Vec<_>>(), FaultKind::ALL);
+    }
+
+    #[test]
+    fn a_bridge_leaves_two_majorities_of_a_group_that_share_one_node() {
+        for seed in 0..200 {
+            let mut rng = Rng::new(seed);
+            let swarm = Swarm::draw(&mut rng);
+            let links = Injector::new(&swarm, rng).bridge();
+            let reaches = |a: NodeId, b: NodeId| !links.contains(&(Endpoint::Node(a), Endpoint::Node(b)));
+            let is_bridged = |nodes: &Vec<NodeId>| {
+                let heard = |node: &&NodeId| nodes.iter().filter(|other| reaches(**node, **other)).count();
+                let all = nodes.iter().filter(|node| heard(node) == nodes.len()).count();
+                let halves = nodes.iter().filter(|node| heard(node) == nodes.len() / 2 + 1).count();
+                (all, halves) == (1, nodes.len() - 1)
+            };
+            assert!(swarm.shape.groups.iter().any(|(_, nodes)| is_bridged(nodes)), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_swizzle_stops_nodes_one_by_one_and_releases_them_in_another_order() {
+        let mut orders = BTreeSet::new();
+        for seed in 0..200 {
+            let mut rng = Rng::new(seed);
+            let swarm = Swarm::draw(&mut rng);
+            let stops = Injector::new(&swarm, rng).swizzle(1_000_000);
+            assert!(stops.iter().all(|(_, stop, release)| stop < release));
+            assert!(stops.is_sorted_by_key(|(_, stop, _)| *stop));
+            orders.insert(stops.is_sorted_by_key(|(.., release)| *release));
+        }
+        assert_eq!(orders.len(), 2);
+    }
+
+    #[test]
+    fn no_more_nodes_go_down_than_may() {
+        for seed in 0..50 {
+            let mut rng = Rng::new(seed);
+            let mut swarm = Swarm::draw(&mut rng);
+            (swarm.kinds, swarm.most_down) = (vec![FaultKind::Kill, FaultKind::Pause], 1);
+            let nodes = swarm.shape.nodes();
+            let mut injector = Injector::new(&swarm, rng);
+            assert_eq!(injector.act(&Seen { running: &nodes, down: 1, leaders: &[] }), None);
+        }
+    }
+}
