@@ -29,6 +29,8 @@ pub(super) struct Common {
     pub(super) now: Time,
     // The highest ballot seen.
     pub(super) highest: Ballot,
+    // The highest ballot that the own replica has promised.
+    pub(super) promised: Ballot,
     pub(super) horizon: Horizon,
     // The current leader, as far as this role knows.
     pub(super) leader: Option<(Ballot, NodeId)>,

@@ -157,8 +157,9 @@ impl Context<'_> {
         // A leader that has just been removed is only known by its heartbeats.
         let leads = common.membership.node(message.ballot.replica) == Some(node)
             || common.leader == Some((message.ballot, node));
-        // A higher ballot of this node itself is that of an election that it could not win, and no reason to stay.
-        let is_older = message.ballot < common.highest && Some(common.highest.replica) != common.me();
+        // A higher ballot of this node itself is that of an election that it could not win, and no reason to stay. Nor is
+        // one that was only heard of: if no replica has promised it, it never deposes the leader.
+        let is_older = message.ballot < common.promised && Some(common.promised.replica) != common.me();
         if !leads || !follows || is_older {
             self.effects.trace(Event::IgnoreStartElection, || format!("of {} from {node}", message.ballot));
             return Next::Stay;
@@ -175,6 +176,7 @@ impl Context<'_> {
     pub(super) fn on_promised(&mut self, ballot: Ballot) -> Option<Time> {
         let common = &mut *self.common;
         common.highest = common.highest.max(ballot);
+        common.promised = common.promised.max(ballot);
         if Some(ballot.replica) == common.me() {
             return None;
         }
@@ -215,8 +217,9 @@ mod tests {
         })
     }
 
-    /// Whether n1 takes over from n2, which leads with 4.r2, if the highest ballot that it knows is `highest`.
-    fn takes_over(highest: Ballot) -> bool {
+    /// Whether n1 takes over from n2, which leads with 4.r2, if its replica has promised `promised`, and the highest
+    /// ballot that it knows is `highest`.
+    fn takes_over(promised: Ballot, highest: Ballot) -> bool {
         let nodes = [NodeId(1), NodeId(2), NodeId(3)];
         let member = |node: &NodeId| Member {
             replica: ReplicaId(node.0.into()),
@@ -224,7 +227,8 @@ mod tests {
             incarnation: Incarnation(node.0.into()),
         };
         let members = Members::first(nodes.iter().map(member).collect());
-        let mut leader = n1(highest);
+        let mut leader = n1(promised);
+        leader.common.highest = highest;
         let at = |node, role| Address { node: NodeId(node), group: GroupId(1), role };
         let mut effects = Effects::new(at(1, RoleKind::Leader));
         let known = MembersApplied { members, leader: ballot(4, 2), applied: Slot(1) };
@@ -243,9 +247,14 @@ mod tests {
 
     #[test]
     fn an_own_ballot_that_has_not_won_does_not_prevent_taking_over() {
-        assert!(takes_over(ballot(4, 2)));
-        assert!(takes_over(ballot(5, 1)));
-        assert!(!takes_over(ballot(5, 3)), "n3 may be about to lead");
+        assert!(takes_over(ballot(4, 2), ballot(4, 2)));
+        assert!(takes_over(ballot(5, 1), ballot(5, 1)));
+        assert!(!takes_over(ballot(5, 3), ballot(5, 3)), "n3 may be about to lead");
+    }
+
+    #[test]
+    fn a_ballot_that_was_only_heard_of_does_not_prevent_taking_over() {
+        assert!(takes_over(ballot(4, 2), ballot(5, 3)));
     }
 
     #[test]

@@ -45,7 +45,6 @@ pub struct LeaderConfig {
     pub group: GroupId,
     /// The nodes of the group's first members, in the order of their replica ids.
     pub founders: Vec<NodeId>,
-
     /// The id of the group's replica on this node.
     pub incarnation: Incarnation,
     /// Interval between heartbeats.
@@ -93,6 +92,7 @@ impl Leader {
             rng,
             now: Time(0),
             highest: config.promise,
+            promised: config.promise,
             horizon: Horizon::default(),
             leader: None,
             failure_detector: FailureDetector::new(config.leader_timeout),
