@@ -149,8 +149,8 @@ impl Candidate {
         let me = common.me().filter(|_| common.may_stand())?;
         // No election has counted that far, but a peer may have sent such a ballot. Ballots are never reused, so none
         // is left.
-        let Some(round) = common.highest.round.checked_add(1) else {
-            cx.effects.trace(Event::NoBallotLeft, || format!("after {}", common.highest));
+        let Some(round) = common.ballots.highest.round.checked_add(1) else {
+            cx.effects.trace(Event::NoBallotLeft, || format!("after {}", common.ballots.highest));
             return None;
         };
         let ballot = planted!(
@@ -158,7 +158,7 @@ impl Candidate {
             else Ballot { round, replica: me }
         );
         common.membership.expect_nothing();
-        common.highest = ballot;
+        common.ballots.highest = ballot;
         cx.effects.note(Event::Stand, format!("with {ballot}"));
         let candidate = Candidate {
             ballot,
@@ -244,7 +244,7 @@ impl Candidate {
         if cx.common.shown_by(node, refused).is_some_and(contradicts) {
             return Next::Stay; // Its later promises cannot elect a leader either.
         }
-        cx.common.highest = cx.common.highest.max(refused.promised);
+        cx.common.ballots.highest = cx.common.ballots.highest.max(refused.promised);
         if refused.promised > self.ballot { cx.depose(self.ballot, refused.promised) } else { Next::Stay }
     }
 
@@ -385,6 +385,6 @@ impl Candidate {
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self, common: &Common) {
         assert!(self.applied <= self.chosen, "only chosen entries are applied");
-        assert!(self.ballot <= common.highest, "`highest` includes the own ballot");
+        assert!(self.ballot <= common.ballots.highest, "`highest` includes the own ballot");
     }
 }

@@ -27,10 +27,7 @@ pub(super) struct Common {
     pub(super) memory: Memory,
     pub(super) rng: Rng,
     pub(super) now: Time,
-    // The highest ballot seen.
-    pub(super) highest: Ballot,
-    // The highest ballot that the own replica has promised.
-    pub(super) promised: Ballot,
+    pub(super) ballots: Ballots,
     pub(super) horizon: Horizon,
     // The current leader, as far as this role knows.
     pub(super) leader: Option<(Ballot, NodeId)>,
@@ -40,6 +37,15 @@ pub(super) struct Common {
     pub(super) elections: u64,
     // Responses left over from an earlier leadership.
     pub(super) answers: ReplyQueue,
+}
+
+/// The highest ballots that a leader role knows.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ballots {
+    // The highest one seen in any message.
+    pub(super) highest: Ballot,
+    // The highest one that the own replica has promised.
+    pub(super) promised: Ballot,
 }
 
 /// Everything that a handler may use besides the state of its phase.

@@ -60,7 +60,7 @@ impl PreVote {
 
     fn ask(&mut self, cx: &mut Context<'_>) {
         self.again = cx.common.now + ASK_AGAIN;
-        let message = PreVoteRequest { round: self.round, ballot: cx.common.highest };
+        let message = PreVoteRequest { round: self.round, ballot: cx.common.ballots.highest };
         let own = cx.common.config.node;
         for node in cx.common.membership.electorate().into_iter().filter(|node| *node != own) {
             cx.effects.send_paxos(node, RoleKind::Leader, PaxosMessage::PreVoteRequest(message.clone()));
@@ -71,7 +71,7 @@ impl PreVote {
         if self.round != reply.round || !cx.common.membership.electorate().contains(&node) {
             return Next::Stay;
         }
-        cx.common.highest = cx.common.highest.max(reply.ballot);
+        cx.common.ballots.highest = cx.common.ballots.highest.max(reply.ballot);
         self.heard.insert(node);
         if reply.lost {
             self.lost.insert(node);
@@ -134,7 +134,7 @@ impl Context<'_> {
     /// Responds to another node's pre-vote request.
     pub(super) fn on_pre_vote(&mut self, node: NodeId, check: &PreVoteRequest, leads: bool) {
         let lost = !leads && self.common.has_lost_leader();
-        let reply = PreVoteReply { round: check.round, lost, ballot: self.common.highest };
+        let reply = PreVoteReply { round: check.round, lost, ballot: self.common.ballots.highest };
         self.effects.send_paxos(node, RoleKind::Leader, PaxosMessage::PreVoteReply(reply));
     }
 
@@ -159,13 +159,13 @@ impl Context<'_> {
             || common.leader == Some((message.ballot, node));
         // A higher ballot of this node itself is that of an election that it could not win, and no reason to stay. Nor is
         // one that was only heard of: if no replica has promised it, it never deposes the leader.
-        let is_older = message.ballot < common.promised && Some(common.promised.replica) != common.me();
+        let is_older = message.ballot < common.ballots.promised && Some(common.ballots.promised.replica) != common.me();
         if !leads || !follows || is_older {
             self.effects.trace(Event::IgnoreStartElection, || format!("of {} from {node}", message.ballot));
             return Next::Stay;
         }
         self.effects.note(Event::StartElection, format!("from {node}, which leads with {}", message.ballot));
-        common.highest = common.highest.max(message.ballot);
+        common.ballots.highest = common.ballots.highest.max(message.ballot);
         common.no_quorum = false;
         common.elections += 1;
         Next::Stand { appointed: planted!(Bug::TransferWithoutPhaseOne => true, else false) }
@@ -175,8 +175,8 @@ impl Context<'_> {
     /// candidate can win.
     pub(super) fn on_promised(&mut self, ballot: Ballot) -> Option<Time> {
         let common = &mut *self.common;
-        common.highest = common.highest.max(ballot);
-        common.promised = common.promised.max(ballot);
+        common.ballots.highest = common.ballots.highest.max(ballot);
+        common.ballots.promised = common.ballots.promised.max(ballot);
         if Some(ballot.replica) == common.me() {
             return None;
         }
@@ -228,7 +228,7 @@ mod tests {
         };
         let members = Members::first(nodes.iter().map(member).collect());
         let mut leader = n1(promised);
-        leader.common.highest = highest;
+        leader.common.ballots.highest = highest;
         let at = |node, role| Address { node: NodeId(node), group: GroupId(1), role };
         let mut effects = Effects::new(at(1, RoleKind::Leader));
         let known = MembersApplied { members, leader: ballot(4, 2), applied: Slot(1) };

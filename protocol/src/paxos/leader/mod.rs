@@ -31,7 +31,7 @@ use crate::role::{Effects, Event, Input, ReplyQueue, Role, Timer};
 use crate::time::{Date, Span, Time};
 
 use candidate::Candidate;
-use common::{Common, Context, Next};
+use common::{Ballots, Common, Context, Next};
 use election::PreVote;
 use failure_detector::FailureDetector;
 use leading::{ClientCall, Leading};
@@ -91,8 +91,7 @@ impl Leader {
             memory: Memory::default(),
             rng,
             now: Time(0),
-            highest: config.promise,
-            promised: config.promise,
+            ballots: Ballots { highest: config.promise, promised: config.promise },
             horizon: Horizon::default(),
             leader: None,
             failure_detector: FailureDetector::new(config.leader_timeout),
@@ -190,7 +189,7 @@ impl Leader {
             effects.trace(Event::IgnoreNonMember, || format!("{} from {from:?}", message.kind()));
             return Next::Stay;
         }
-        let highest = common.highest;
+        let highest = common.ballots.highest;
         if let Some(ballot) = message.highest_ballot().filter(|ballot| !common.horizon.reaches(*ballot, highest)) {
             effects.note(Event::IgnoreMalformed, format!("{}: no election can have used {ballot}", from.node));
             return Next::Stay;
@@ -251,7 +250,7 @@ impl Leader {
         let (state, mut cx) = self.parts(effects);
         match state {
             LeaderState::Following { .. } | LeaderState::PreVote(_) => {
-                cx.common.highest = cx.common.highest.max(refused.promised);
+                cx.common.ballots.highest = cx.common.ballots.highest.max(refused.promised);
                 Next::Stay
             }
             LeaderState::Candidate(candidate) => candidate.on_refused(node, refused, &mut cx),
@@ -290,13 +289,13 @@ impl Leader {
     /// Handles a leader's heartbeat to this node's replica.
     fn on_heard(&mut self, heard: HeartbeatSeen, effects: &mut Effects) -> Next {
         let common = &mut self.common;
-        if heard.ballot < common.highest && common.leader.is_some_and(|(ballot, _)| ballot > heard.ballot) {
+        if heard.ballot < common.ballots.highest && common.leader.is_some_and(|(ballot, _)| ballot > heard.ballot) {
             return Next::Stay;
         }
         if matches!(&self.state, LeaderState::Candidate(candidate) if heard.ballot < candidate.ballot) {
             return Next::Stay; // From a leader that the own replica no longer follows.
         }
-        common.highest = common.highest.max(heard.ballot);
+        common.ballots.highest = common.ballots.highest.max(heard.ballot);
         if Some(heard.ballot.replica) == common.me() {
             return Next::Stay; // This leader's own heartbeat, from its own replica.
         }
@@ -337,7 +336,7 @@ impl Leader {
         effects: &mut Effects,
     ) -> Next {
         let (state, mut cx) = self.parts(effects);
-        cx.common.highest = cx.common.highest.max(leader);
+        cx.common.ballots.highest = cx.common.ballots.highest.max(leader);
         cx.common.membership.apply(members);
         match state {
             LeaderState::Following { .. } | LeaderState::PreVote(_) => Next::Stay,
@@ -398,7 +397,7 @@ impl Leader {
     fn check(&self) {
         let common = &self.common;
         assert!(
-            common.leader.is_none_or(|(ballot, _)| ballot <= common.highest),
+            common.leader.is_none_or(|(ballot, _)| ballot <= common.ballots.highest),
             "`highest` includes the leader's ballot"
         );
         match &self.state {

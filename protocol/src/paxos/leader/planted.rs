@@ -6,6 +6,6 @@ use super::common::Common;
 
 /// The ballot from before a restart if there is one, otherwise the next one.
 pub(super) fn continued_ballot(common: &Common, round: u64, me: ReplicaId) -> Ballot {
-    let last = common.highest;
+    let last = common.ballots.highest;
     if last == common.config.promise && last.replica == me { last } else { Ballot { round, replica: me } }
 }

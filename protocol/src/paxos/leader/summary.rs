@@ -22,7 +22,7 @@ impl Leader {
         let leader =
             common.leader.map_or_else(|| "none known".to_owned(), |(ballot, node)| format!("{node} ({ballot})"));
         shown.push(("leader", leader));
-        shown.push(("highest ballot", common.highest.to_string()));
+        shown.push(("highest ballot", common.ballots.highest.to_string()));
         if common.no_quorum {
             shown.push(("quorum", "none was found".to_owned()));
         }
@@ -44,7 +44,7 @@ impl Leader {
         let common = &self.common;
         let status = LeaderStatus {
             phase: LeaderPhase::Following,
-            ballot: common.highest,
+            ballot: common.ballots.highest,
             leader: common.leader.map(|(_, node)| node),
             no_quorum: common.no_quorum,
             waiting: 0,

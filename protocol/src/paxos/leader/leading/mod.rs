@@ -365,7 +365,7 @@ impl Leading {
             self.distrust(node, cx); // Its later promises cannot elect a leader either.
             return Next::Stay;
         }
-        cx.common.highest = cx.common.highest.max(promised);
+        cx.common.ballots.highest = cx.common.ballots.highest.max(promised);
         if promised > own.0 {
             // During a leadership transfer, a heartbeat of the successor will follow soon, so waiting requests stay.
             return if self.supersede(promised) { Next::Stay } else { cx.depose(own.0, promised) };

@@ -310,7 +310,7 @@ impl Replication {
 
     /// Asserts the invariants that hold between two inputs.
     pub(super) fn check(&self, common: &Common) {
-        assert!(self.ballot <= common.highest, "`highest` includes the own ballot");
+        assert!(self.ballot <= common.ballots.highest, "`highest` includes the own ballot");
         let is_news = self.committed < self.log.chosen();
         assert_eq!(self.commit_at.is_some(), is_news, "a new chosen length is sent, and only once");
         self.log.check();
