@@ -587,6 +587,24 @@ fn s24_a_change_that_no_majority_of_the_new_voters_has_is_not_chosen() {
 }
 
 #[test]
+fn what_a_voter_accepted_as_a_learner_of_a_deposed_leader_is_not_chosen() {
+    let first = founding(&[1, 2, 3].map(Incarnation));
+    let change =
+        Entry { content: Content::Members(Members::first(voters(&[1, 2, 4].map(Incarnation)))), ..first.clone() };
+    let at = |time| Entry { time: LogTime(time), content: Content::Commands(Vec::new()), ..first.clone() };
+    let mut disks = Disks { story: Story::new(), tokens: 0 };
+    for node in 1..=4 {
+        let lost = if node == 1 || node == 4 { vec![at(1), at(2)] } else { Vec::new() };
+        disks.has(Incarnation(node), &[vec![first.clone()], lost].concat(), 0);
+    }
+    let entries: Vec<Bytes> = [change, at(3)].iter().map(|entry| to_vec(entry).into()).collect();
+    let record = SynchroniseRecord { ballot: ballot(2, 2), from: Slot(1), entries, chosen: Slot(1) };
+    (2..=4).for_each(|node| disks.stores(node, Record::Synchronise(record.clone())));
+    disks.stores(1, Record::Promise(ballot(2, 2)));
+    assert_eq!(disks.found(), NOTHING);
+}
+
+#[test]
 fn g36_a_replica_that_is_deleted_too_soon_is_found() {
     let judged = |deleted: u128, informed: &[u16], is_closed: bool| {
         let (mut disks, log) = replacing();
