@@ -584,7 +584,7 @@ pub struct ReplaceDiskCall {
 /// The result of replacing a disk.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum ReplaceDiskEnd {
-    /// The node's directory is now a member.
+    /// The node's directory is now a member, and enough replicas know that for the group to survive the loss of another disk.
     Admitted,
     /// The node's directory was already a member.
     Already,

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use drachma_protocol::message::members::MembersCall;
 use drachma_protocol::model::{Member, Members};
 use drachma_protocol::placement::cluster::GroupFact;
@@ -32,6 +32,8 @@ pub(super) struct Group {
     proposed: Vec<Members>,
     /// The voters that orders ask for, which a leader may still put into its log; with the number of each request.
     ordered: Vec<(u64, Vec<NodeId>)>,
+    /// The newest version of the members that each full replica has reported to be on its disk.
+    reported: BTreeMap<Incarnation, ReplicaId>,
 }
 
 impl Census {
@@ -76,7 +78,7 @@ impl Census {
 impl Group {
     pub(super) fn new(founding: GroupFact) -> Group {
         let (earlier, proposed, ordered) = (Vec::new(), Vec::new(), Vec::new());
-        Group { founding, members: None, is_closed: false, earlier, proposed, ordered }
+        Group { founding, members: None, is_closed: false, earlier, proposed, ordered, reported: BTreeMap::new() }
     }
 
     pub(super) fn id(&self) -> GroupId {
@@ -103,6 +105,22 @@ impl Group {
         self.proposed.retain(|proposed| proposed.last > members.last);
         self.ordered.clear();
         self.members = Some(members);
+    }
+
+    /// A replica has this version of the members on its disk.
+    pub(super) fn report(&mut self, replica: Incarnation, version: ReplicaId) {
+        let known = self.reported.entry(replica).or_default();
+        *known = version.max(*known);
+    }
+
+    /// Whether every majority of the voters has a replica that knows the admission of the voter on a node. Until then, the
+    /// group may need a majority of the voters from before it.
+    pub(super) fn knows_admission(&self, node: NodeId) -> bool {
+        let Some((members, voter)) = self.members.as_ref().and_then(|it| Some((it, it.voter(node)?))) else {
+            return true;
+        };
+        let is_unaware = |member: &&Member| self.reported.get(&member.incarnation) < Some(&voter.replica);
+        2 * members.voters.iter().filter(is_unaware).count() <= members.voters.len()
     }
 
     /// A leader has proposed these members.
@@ -178,7 +196,6 @@ fn changed(members: &Members, add: impl Iterator<Item = NodeId>, remove: &[NodeI
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::ids::{Incarnation, ReplicaId};
 
     use super::*;
 

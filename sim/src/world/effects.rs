@@ -174,7 +174,14 @@ impl World<'_> {
             Effect::Owners(owners) => {
                 self.change_map(node, |map| Merged { is_new: map.learn_owners(owners), conflicts: Vec::new() });
             }
-            Effect::Group(fact) => self.change_map(node, |map| map.learn_group(&fact)),
+            Effect::Group(fact) => {
+                if let Some((group, replica)) =
+                    self.census.get_mut(fact.group).zip(self.nodes[node].disk.incarnation(fact.group))
+                {
+                    group.report(replica, fact.version);
+                }
+                self.change_map(node, |map| map.learn_group(&fact));
+            }
             Effect::Continue => {
                 let at = self.now + between(&mut self.rng, 1, LONGEST_AGAIN);
                 self.at(at, Event::Again { node, boot, role_slot });

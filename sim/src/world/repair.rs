@@ -1,8 +1,8 @@
 //! An operator who replaces lost disks and has the new ones admitted.
 //!
-//! Until its group has admitted it, a new disk counts for nothing, and the node stays damaged. From then on it is as
-//! good as any other: a majority of the old members has accepted the change, and with it everything before, and later
-//! entries are chosen by a majority of the new members. So another disk may be damaged then.
+//! Until its group has admitted it, a new disk counts for nothing, and the node stays damaged. It is as good as any other once
+//! every majority of the voters has a replica that knows of the admission, which is when a leader tells the operator. So
+//! another disk may be damaged then.
 //!
 //! The operator makes mistakes. One is to replace a good disk, and to put it back when the new one is about to be
 //! admitted, or has been. The old disk has everything that it ever acknowledged, but it belongs to a group only until
@@ -265,7 +265,7 @@ impl World<'_> {
             self.admits(group, id)
                 && role_slots.all(|role_slot| role_slot.address.role != RoleKind::Replica || role_slot.role.may_vote())
         };
-        if self.groups_with(id).map(Group::id).all(votes) {
+        if self.groups_with(id).all(|group| votes(group.id()) && group.knows_admission(id)) {
             (self.nodes[node].damaged, self.nodes[node].outdated) = (false, BTreeMap::new());
             self.count(Kind::Damage, "admitted again");
             self.trace

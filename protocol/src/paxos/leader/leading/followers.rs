@@ -145,6 +145,11 @@ impl Followers {
         self.get(member.node).filter(|follower| follower.promised.is_some_and(|promised| member.is(promised)))
     }
 
+    /// Whether a member has reported that it would find this version of the members after a restart.
+    pub(super) fn has_on_disk(&self, member: &Member, version: ReplicaId) -> bool {
+        self.member(member).is_some_and(|follower| follower.members >= version)
+    }
+
     fn accepted_by(&self, member: &Member) -> Slot {
         self.member(member).map_or(Slot(0), |follower| follower.accepted)
     }

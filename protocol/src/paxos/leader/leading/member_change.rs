@@ -130,7 +130,7 @@ impl MemberChanges {
             }
             (Some(_), _) => ReplaceDiskEnd::Busy,
             (None, None) => ReplaceDiskEnd::Down,
-            (None, Some(follower)) if follower.voter.is_some() => ReplaceDiskEnd::Already,
+            (None, Some(follower)) if is_admitted(follower, members, replication, cx.common) => ReplaceDiskEnd::Already,
             (None, Some(_)) => {
                 self.replacement = Some((node, vec![origin]));
                 return cx.effects.note(Event::Admit, format!("the new replica on {node}"));
@@ -190,16 +190,20 @@ impl MemberChanges {
         members.voter(*node).filter(|old| !old.is(incarnation)).map(|_| members.admit(*node, incarnation))
     }
 
-    /// Tells the operators who wait for a disk, if its replica knows that it is a voter, or cannot become one now.
+    /// Tells the operators who wait for a disk, if its replica [is admitted](is_admitted), or cannot be now.
     fn end_replacement(&mut self, replication: &Replication, cx: &mut Context<'_>) {
         let (Some((node, _)), Some(members)) = (&self.replacement, cx.common.membership.known()) else { return };
         let may_return = |it: &Follower| it.voter.is_some() && cx.common.now.since(it.heard) < PATIENCE;
+        let may_learn = |member: &Member| replication.followers.member(member).is_some_and(may_return);
         let is_stuck = |next: Members| !can_be_chosen(&next, replication, cx.common);
         let end = match replication.followers.heard(cx.common, *node) {
             _ if members.voter(*node).is_none() => ReplaceDiskEnd::NotMember,
             None if replication.followers.get(*node).is_some_and(may_return) => return,
             None => ReplaceDiskEnd::Down,
-            Some(follower) if follower.knows_it_votes(cx.common) => ReplaceDiskEnd::Admitted,
+            Some(follower) if is_admitted(follower, members, replication, cx.common) => ReplaceDiskEnd::Admitted,
+            Some(follower) if follower.voter.is_some() && !member_plan::is_established(members, may_learn) => {
+                ReplaceDiskEnd::NoQuorum
+            }
 
             Some(_) if self.admission(replication, cx.common).is_some_and(is_stuck) => ReplaceDiskEnd::NoQuorum,
             Some(_) => return,
@@ -246,6 +250,12 @@ impl MemberChanges {
         }
         assert!(self.phase != Phase::Change || replication.in_flight() <= 1, "nothing follows a member change");
     }
+}
+
+/// Whether a replica is a voter, knows that, and so do enough others that the group can lose another disk.
+fn is_admitted(follower: &Follower, members: &Members, replication: &Replication, common: &Common) -> bool {
+    let is_known = |id| member_plan::is_established(members, |member| replication.followers.has_on_disk(member, id));
+    follower.knows_it_votes(common) && follower.voter.is_some_and(is_known)
 }
 
 /// Whether these members are valid, and majorities of them and of the present ones have responded lately.

@@ -109,14 +109,17 @@ pub(super) fn exchange(members: &Members, replication: &Replication, common: &Co
     Some(Step::Propose(joining.into_iter().fold(next, |next, (node, incarnation)| next.admit(node, incarnation))))
 }
 
-/// The members without the retired ones, once every majority has a voter that would find its place after a restart, and
-/// could be elected (hazard G36).
+/// Whether every majority of the voters has one that `knows` of a change, and could be elected. Then the group no longer needs
+/// the voters from before it (hazard G36).
+pub(super) fn is_established(members: &Members, knows: impl Fn(&Member) -> bool) -> bool {
+    let unaware = members.voters.iter().filter(|member| member.incarnation.is_witness() || !knows(member)).count();
+    !Quorum::new(members.voters.len()).is_quorum(unaware)
+}
+
+/// The members without the retired ones, once their removal [is established](is_established).
 pub(super) fn release(members: &Members, replication: &Replication) -> Option<Members> {
-    let knows = |member: &&Member| {
-        replication.followers.member(member).is_some_and(|it| it.members >= members.last && !it.is_witness())
-    };
-    let unaware = members.voters.len() - members.voters.iter().filter(knows).count();
-    let is_safe = planted!(Bug::ReleasedUnreported => true, else !Quorum::new(members.voters.len()).is_quorum(unaware));
+    let knows = |member: &Member| replication.followers.has_on_disk(member, members.last);
+    let is_safe = planted!(Bug::ReleasedUnreported => true, else is_established(members, knows));
     (is_safe && !members.retired.is_empty()).then(|| Members { retired: Vec::new(), ..members.next() })
 }
 
