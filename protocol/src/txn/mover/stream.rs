@@ -70,6 +70,8 @@ pub(super) struct Rounds {
     current: Option<(Time, u64)>,
     /// The duration and bytes of the last one.
     last: Option<(Span, u64)>,
+    /// The bytes of the largest one.
+    largest: u64,
     /// Rounds that end before this time lead to no attempt.
     rest_until: Time,
     ended: Time,
@@ -80,11 +82,22 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
+    /// Counts the bytes of a piece. A round that outgrows all earlier ones shows that clients write faster than the copy goes.
+    /// Each further one would be longer by the same factor, so the rate is lifted at once.
+    fn add(&mut self, bytes: u64, now: Time) {
+        let Some((begun, total)) = &mut self.current else { return };
+        *total += bytes;
+        if self.count > 0 && *total > self.largest && now.since(*begun) > SHORT_ROUND {
+            self.stalls = self.stalls.max(STALLS);
+        }
+    }
+
     fn end(&mut self, now: Time) {
         let Some((begun, bytes)) = self.current.take() else { return };
         let took = now.since(begun);
         let is_stall = took > SHORT_ROUND && self.last.is_some_and(|(before, _)| took.0 > before.0 / 4 * 3);
         self.stalls = self.stalls.saturating_add(u32::from(is_stall));
+        self.largest = self.largest.max(bytes);
         (self.last, self.ended, self.count) = (Some((took, bytes)), now, self.count + 1);
     }
 
@@ -210,7 +223,7 @@ impl Stream {
         self.is_pulling = false;
         self.next_pull = self.next_pull + Span(bytes.saturating_mul(1_000_000) / record.to.bytes_per_second.max(1));
         (self.rounds.rows_left, self.rounds.waits_for) = (rows_left, waits_for);
-        self.rounds.current.iter_mut().for_each(|(_, total)| *total += bytes);
+        self.rounds.add(bytes, cx.now);
         let seal = piece.seal.as_ref().map(|seal| (seal.attempt, seal.summary.clone(), false));
         self.seal = planted!(Bug::OlderSealCounted => seal.or(self.seal.take()), else seal);
         self.probe.get_or_insert(Repeat::at(cx.now + Stream::patience(need, cx)));

@@ -7,7 +7,8 @@
 //! > cut | heal                               all messages are lost, or none
 //! > hold | release                           a transfer in s0 is prepared for g2, or aborted
 //! > write N                                  g1 applies N transfers in s0
-//! > lead G                                   a new leader starts
+//! > load N MS                                it does so every 5 ms, for this long or until s0 has left
+//! > lead G                                    a new leader starts
 //! > close                                    the order to close g1
 //! > closed G                                 the other group learns that this one is closed
 //! > brief                                    from now on, messages are not shown
@@ -308,6 +309,14 @@ impl World {
         self.apply(0, Content::Commands(vec![Command::client(command, Grant::UNRESTRICTED)]));
     }
 
+    fn load(&mut self, count: u32, span: Span) {
+        let until = self.now + span;
+        while self.now < until && self.groups[0].ledger.view().map().owners[0] == GroupId(1) {
+            self.write(count);
+            self.wait(Span::from_millis(5));
+        }
+    }
+
     fn command(&mut self, line: &str) -> Vec<String> {
         let words: Vec<&str> = line.split(' ').collect();
         let key = |name: &str| words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
@@ -332,6 +341,7 @@ impl World {
             "cut" | "heal" => self.is_cut = words[0] == "cut",
             "hold" | "release" => self.hold(words[0] == "hold"),
             "write" => self.write(words[1].parse().unwrap()),
+            "load" => self.load(words[1].parse().unwrap(), Span::from_millis(words[2].parse().unwrap())),
             "lead" => self.lead(usize::from(words[1].parse::<GroupId>().unwrap().0) - 1),
             other => panic!("no command {other}"),
         }
@@ -359,6 +369,7 @@ scripts!(
     g10_a_new_leader_of_the_source_begins_a_new_stream,
     g11_the_seal_of_a_failed_attempt_does_not_count,
     g22_each_attempt_gets_twice_the_time,
+    g22_a_shard_moves_although_clients_write_faster_than_its_rate,
     g31_a_group_closes_when_its_last_move_is_acknowledged,
     g31_a_move_to_a_closed_group_is_cancelled,
     g31_a_closed_target_has_acknowledged_the_decision,
