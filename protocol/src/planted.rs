@@ -91,6 +91,8 @@ bugs! {
     AdmissionNotSought = "admission-not-sought", Liveness:
         "A learner without a leader does not ask whether its admission is chosen (hazard G34).";
     FoundedAnew = "founded-anew", Safety: "Empty replicas found a group that has begun long ago (hazard G35).";
+    FounderWithoutOrder = "founder-without-order", Safety:
+        "A new replica that the founding order does not name founds its group alone (hazard G35).";
     ReleasedUnreported = "released-unreported", Safety:
         "A removed replica is deleted before the new members have reported the change (hazard G36).";
     ReportedBeforeDisk = "reported-before-disk", Safety:

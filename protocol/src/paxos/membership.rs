@@ -32,8 +32,10 @@ pub(super) struct Membership {
 }
 
 impl Membership {
-    /// A group of which only the first members' nodes are known.
-    pub(super) fn new(founders: Vec<NodeId>) -> Membership {
+    /// A group of which the replica on `node` only knows the first members' nodes.
+    #[cfg_attr(not(any(feature = "planted", debug_assertions)), expect(unused_variables))]
+    pub(super) fn new(node: NodeId, founders: Vec<NodeId>) -> Membership {
+        let founders = planted!(Bug::FounderWithoutOrder => if founders.contains(&node) { founders } else { vec![node] }, else founders);
         Membership { founders, applied: None, coming: Vec::new() }
     }
 
@@ -191,7 +193,7 @@ mod tests {
 
     #[test]
     fn s24_a_change_needs_a_majority_of_the_old_and_of_the_new_members() {
-        let mut group = Membership::new((1..=3).map(NodeId).collect());
+        let mut group = Membership::new(NodeId(1), (1..=3).map(NodeId).collect());
         let first: Vec<Member> = (1..=3).map(|n| member(n, n as u16, u128::from(n))).collect();
         assert!(group.is_quorum(of(&[1, 2, 3])) && !group.is_quorum(of(&[1, 2])), "a new group needs all members");
 

@@ -413,7 +413,7 @@ impl Swarm {
             shard_moves: None,
             members: None,
             witnesses: false,
-            new_groups: pick(&mut own, &[0, 1, 3]),
+            new_groups: pick(&mut own, &[1, 1, 3]),
             repairs,
             rights,
             liveness: None,
@@ -423,7 +423,7 @@ impl Swarm {
         swarm.move_shards(shard_moves.filter(|_| groups > 1));
         swarm.change_members(pick(
             &mut own,
-            &[None, None, Some(5_000_000), Some(2_000_000), Some(1_000_000), Some(300_000)],
+            &[None, Some(10_000_000), Some(5_000_000), Some(2_000_000), Some(1_000_000), Some(300_000)],
         ));
         if swarm.members.is_some() && own.chance(40) {
             (swarm.witnesses, swarm.shape.witnesses) = (true, pick(&mut own, &[0, 1, 1]));

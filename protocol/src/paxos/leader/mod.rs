@@ -87,7 +87,7 @@ impl Leader {
         let patience = config.leader_timeout.0 / 4 * place + rng.below(config.leader_timeout.0 / 8 + 1);
         let until = Time(0) + config.heartbeat + Span(patience);
         let common = Common {
-            membership: Membership::new(config.founders.clone()),
+            membership: Membership::new(config.node, config.founders.clone()),
             memory: Memory::default(),
             rng,
             now: Time(0),

@@ -42,7 +42,7 @@ pub(super) struct Context<'a> {
 
 impl Common {
     pub(super) fn new(config: ReplicaConfig) -> Common {
-        let membership = Membership::new(config.founders.clone());
+        let membership = Membership::new(config.node, config.founders.clone());
         Common {
             me: membership.replica(config.node, config.incarnation),
             membership,

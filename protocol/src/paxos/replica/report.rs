@@ -35,7 +35,7 @@ impl MembersReport {
 
     /// Whether the node's cluster map says that the group has chosen its first entry.
     pub(super) fn has_begun(&self) -> bool {
-        planted!(Bug::FoundedAnew => false, else self.mapped > Some(ReplicaId(0)))
+        planted!(Bug::FoundedAnew => false, Bug::FounderWithoutOrder => false, else self.mapped > Some(ReplicaId(0)))
     }
 
     /// Handles the groups in the node's cluster map. The node has done all that its earlier maps asked for.
