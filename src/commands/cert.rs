@@ -8,6 +8,7 @@ use drachma_protocol::model::{UserName, UserRole};
 use drachma_tls::files::{self, Protection};
 use drachma_tls::{Certificate, DAY, Directory, FileError, Keys, NewUser, USER_DAYS, WARNING};
 
+use super::context::present;
 use super::{data_dir, settings};
 use crate::cli::Globals;
 use crate::exit::{Exit, Failure, Outcome};
@@ -78,6 +79,7 @@ pub fn cert(args: CertArgs, globals: &Globals) -> Outcome {
         CertCommand::User(args) => user(&directory, args)?,
         CertCommand::Join { node: NodeId(0) } => return Err(Failure::usage("nodes are numbered from n1")),
         CertCommand::Join { node } => {
+            let settings = present(globals, &settings);
             let others = settings.nodes().iter().filter(|other| other.id != node).map(|other| other.address.clone());
             let seeds = if globals.endpoints.is_empty() { others.collect() } else { globals.endpoints.clone() };
             (vec![directory.join(node, &seeds)?], format!("This file contains the key of {node}: keep it secret"))

@@ -8,7 +8,7 @@ use drachma_protocol::ids::NodeId;
 use super::{block_on, data_dir, present, settings};
 use crate::cli::Globals;
 use crate::exit::{Exit, Failure, Outcome};
-use crate::local::{LocalCluster, LocalError};
+use crate::local::{LocalCluster, LocalError, data};
 use crate::output::{self, Cell};
 use crate::target;
 
@@ -36,6 +36,10 @@ fn attach(args: &TargetArgs, globals: &Globals) -> Result<(LocalCluster, Vec<Nod
     if args.target == "all" {
         nodes = cluster.local_nodes();
     }
+    if let Some(node) = nodes.iter().find(|node| data::is_elsewhere(cluster.settings(), cluster.data(), **node)) {
+        let failure = Failure::usage(format!("{node} has joined on another machine, or in another directory"));
+        return Err(failure.hint("start and stop it there"));
+    }
     Ok((cluster, nodes))
 }
 
@@ -53,7 +57,7 @@ pub fn stop(args: &TargetArgs, globals: &Globals) -> Outcome {
 /// # Errors
 /// Exit status 3 if the cluster was not started by `up`.
 pub fn fail(args: &TargetArgs, globals: &Globals) -> Outcome {
-    end(args, globals, "killed", |cluster, nodes| nodes.iter().try_for_each(|node| cluster.kill(*node)))
+    end(args, globals, "killed", LocalCluster::kill_all)
 }
 
 fn end(

@@ -9,6 +9,9 @@ use drachma_protocol::placement::cluster::ClusterMap;
 use super::LocalError;
 use crate::settings::Settings;
 
+/// The suffix of a [`joined_mark`].
+pub(super) const JOINED: &str = ".joined";
+
 /// The state of the data directories of a configuration.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Inventory {
@@ -48,13 +51,24 @@ pub(super) fn named(data: &Path, suffix: &str) -> Vec<NodeId> {
     nodes
 }
 
-/// Whether a node belongs on this machine: it is configured and has replicas, or has a directory here with which it is a
-/// node of the cluster.
+/// The empty file which says that a node has joined on this machine. It outlasts the loss of the node's directory.
+pub(super) fn joined_mark(data: &Path, node: NodeId) -> PathBuf {
+    data.join(format!("{node}{JOINED}"))
+}
+
+/// Whether a node has joined on another machine, so that nothing here may format or start it.
+pub fn is_elsewhere(settings: &Settings, data: &Path, node: NodeId) -> bool {
+    let is_expected = settings.listed_address(node).is_some() || joined_mark(data, node).exists();
+    !is_expected && matches!(read(&directory(data, node)), Ok(None))
+}
+
+/// Whether a node runs on this machine: it has replicas and has not joined elsewhere, or has a directory here with which it
+/// is a node of the cluster.
 pub fn is_local(settings: &Settings, data: &Path, node: NodeId) -> bool {
     let directory = directory(data, node);
     match read(&directory) {
         Ok(Some((_, map))) => map.node(node).is_some(),
-        Ok(None) => settings.listed_address(node).is_some() && !settings.groups_of(node).is_empty(),
+        Ok(None) => !is_elsewhere(settings, data, node) && !settings.groups_of(node).is_empty(),
         // Starting it says what is wrong.
         Err(_) => true,
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use drachma_actors::storage;
 use drachma_protocol::ids::NodeId;
 
-use super::{LocalCluster, LocalError, data, ports};
+use super::{LocalCluster, LocalError, data, ports, state};
 
 /// Polling interval.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -46,6 +46,7 @@ impl LocalCluster {
             self.start_with(node, &["--join", &seeds, "--address", &address].map(str::to_owned))?;
             // One at a time, so that each knows those before it.
             self.wait_ready(node, end.saturating_duration_since(Instant::now())).await?;
+            state::write(&data::joined_mark(&self.data, node), "")?;
             self.reload();
         }
         while let Some(late) = self.running().into_iter().find(|other| !self.knows(*other, nodes)) {

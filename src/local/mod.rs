@@ -161,7 +161,9 @@ impl LocalCluster {
     /// If there are none, or from a different configuration.
     pub fn attach(settings: Settings, data: PathBuf) -> Result<LocalCluster, LocalError> {
         let wrong = |what: &str| {
-            let message = format!("{what} ({} in {}); start it with `drachma up`", settings.origin(), data.display());
+            let (origin, data) = (settings.origin(), data.display());
+            let message =
+                format!("{what} (this command uses {origin}, and the data in {data}); start it with `drachma up`");
             Err(LocalError::State(message))
         };
         let Some(state) = state::load(&data)? else { return wrong("`drachma up` has not started this cluster") };
@@ -264,6 +266,11 @@ impl LocalCluster {
         (self.noted, self.client) = (false, None);
         for node in data::inspect(&self.settings, &self.data)?.filled {
             data::wipe(&self.data, node)?;
+        }
+        for node in data::named(&self.data, data::JOINED) {
+            let mark = data::joined_mark(&self.data, node);
+            std::fs::remove_file(&mark)
+                .map_err(|error| LocalError::io(format!("cannot delete {}", mark.display()), error))?;
         }
         for node in self.settings.nodes() {
             data::wipe(&self.data, node.id)?;

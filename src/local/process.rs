@@ -95,11 +95,12 @@ impl Process {
     }
 
     /// A killed process loses its memory, and its arguments with it, before it releases its port and its files: some
-    /// milliseconds before if it has much memory.
+    /// milliseconds before if it has much memory. Its main thread may be a zombie while another one still closes them.
     fn is_ending(&self) -> bool {
         let has_lost_its_memory =
             std::fs::read(format!("/proc/{}/cmdline", self.pid)).is_ok_and(|line| line.is_empty());
-        has_lost_its_memory && self.state().is_some_and(|state| !matches!(state, 'Z' | 'X'))
+        let threads = || std::fs::read_dir(format!("/proc/{}/task", self.pid)).map_or(0, Iterator::count);
+        has_lost_its_memory && self.state().is_some_and(|state| !matches!(state, 'Z' | 'X') || threads() > 1)
     }
 
     /// Whether it is running.

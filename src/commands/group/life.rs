@@ -71,6 +71,15 @@ pub(super) async fn found(context: &Context, map: &ClusterMap, order: &GroupFact
             }
             // A node that does not know one of the founders yet soon will.
             if Instant::now() >= end {
+                if let Some(ClusterResult::NoSuchNode(node)) =
+                    results.iter().find(|result| matches!(result, ClusterResult::NoSuchNode(_)))
+                {
+                    let failure =
+                        Failure::failed(format!("{node} was removed meanwhile, or most nodes do not know it"));
+                    return Err(
+                        failure.hint("see `drachma node list`; with other nodes, choose another id for the group")
+                    );
+                }
                 let failure = format!("only {done} of {} nodes have agreed to create {group}", nodes.len());
                 return Err(Failure::unavailable(failure)
                     .hint("a majority must be up; `drachma node list` shows them. Repeating the command is safe"));

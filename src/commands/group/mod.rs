@@ -10,7 +10,7 @@ mod life;
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
-use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupStage};
 
@@ -139,6 +139,22 @@ fn working<'a>(map: &'a ClusterMap, survey: &'a Survey) -> impl Iterator<Item = 
     map.open_groups().filter(works).map(|fact| fact.group)
 }
 
+/// Warns of the target groups that have fewer voters than a group from which they get a shard.
+fn warn_of_fewer_copies<'a>(
+    groups: impl Iterator<Item = &'a GroupFact>,
+    survey: &Survey,
+    targets: &BTreeMap<ShardId, GroupId>,
+) {
+    let voters: BTreeMap<GroupId, usize> = groups.map(|fact| (fact.group, fact.voters.len())).collect();
+    let is_weaker = |(shard, to): &(&ShardId, &GroupId)| voters.get(to) < voters.get(&survey.owner(**shard).owner);
+    let weaker: BTreeSet<GroupId> = targets.iter().filter(is_weaker).map(|(_, to)| *to).collect();
+    for group in weaker {
+        output::remark(format!(
+            "warning: {group} has fewer voters than a group whose shards it gets, and survives fewer failures"
+        ));
+    }
+}
+
 async fn add(context: &Context, map: &ClusterMap, place: &Place, is_empty: bool, options: MoveOptions) -> Outcome {
     let (group, order) = (place.group, place.founding());
     let roles = place.roles(map)?;
@@ -153,6 +169,9 @@ async fn add(context: &Context, map: &ClusterMap, place: &Place, is_empty: bool,
         survey.await_leaders(context, groups.clone()).await?;
         groups.insert(group);
         targets = shard::even(&survey, &groups).unwrap_or_default();
+        // Moves between other groups keep their rate, or stay paused.
+        targets.retain(|shard, to| *to == group || survey.undecided(*shard).is_none());
+        warn_of_fewer_copies(map.open_groups().chain([&order]), &survey, &targets);
         forecast::show(context, &survey, &targets, options.pace, options.dry_run).await?;
     }
     let nodes = output::list(&order.founders);
@@ -189,6 +208,7 @@ async fn remove(context: &Context, map: &ClusterMap, group: GroupId, options: Mo
     })?;
     // The shards of other groups stay, however they are spread.
     targets.retain(|shard, _| [survey.owner(*shard).owner, survey.heading(*shard)].contains(&group));
+    warn_of_fewer_copies(map.open_groups(), &survey, &targets);
     forecast::show(context, &survey, &targets, options.pace, options.dry_run).await?;
     if options.dry_run {
         output::remark(format!("Dry run: {group} would be removed"));

@@ -101,6 +101,11 @@ async fn prepare(args: ReplaceDiskArgs, globals: &Globals) -> Result<(), Failure
         Err(error) if args.discard => return Err(error.into()),
         Err(_) => return Ok(()), // It runs elsewhere and gets the request.
     };
+    if data::is_elsewhere(cluster.settings(), &root, node) {
+        let failure =
+            Failure::usage(format!("{node} has joined on another machine, so --discard cannot move its data"));
+        return if args.discard { Err(failure) } else { Ok(()) };
+    }
     if cluster.is_running(node) {
         if args.discard {
             return Err(Failure::usage(format!("{node} is running; stop it before you discard its data directory")));

@@ -173,7 +173,12 @@ async fn run(context: &Context, steps: &mut [Step], detach: bool, progress: &mut
                     step.stage = Stage::Cancelled;
                     return Err(Failure::failed(format!("another order has cancelled the change of {}", led.group)));
                 }
-                Ok(now) => awaited(context, &now, goal).await,
+                Ok(now) => {
+                    if begun.elapsed() >= QUIET {
+                        check_not_removed(context, &now, goal).await?;
+                    }
+                    awaited(context, &now, goal).await
+                }
                 Err(failure) => Some(failure.message),
             };
             match doing {
@@ -184,6 +189,27 @@ async fn run(context: &Context, steps: &mut [Step], detach: bool, progress: &mut
         }
     }
     Ok(())
+}
+
+/// Fails if the group waits for a node that was removed from the cluster at the time of the order.
+async fn check_not_removed(context: &Context, led: &LeaderView, goal: &Goal) -> Result<(), Failure> {
+    let is_silent = |node: &&NodeId| goal.roles[node].is_some() && led.lag(**node).is_none();
+    let silent: Vec<NodeId> = goal.roles.keys().filter(is_silent).copied().collect();
+    if silent.is_empty() {
+        return Ok(());
+    }
+    // The leader's map suffices, and a silent node would delay a question to all.
+    let answer = context.ask(led.leader, GroupId::NONE, OperatorCall::Cluster(NoArguments {})).await;
+    let Ok(OperatorAnswer::Cluster(page)) = answer else { return Ok(()) };
+    let is_removed = |node: &NodeId| page.map.node(*node).is_some_and(|fact| fact.is_removed);
+    let Some(node) = silent.into_iter().find(is_removed) else { return Ok(()) };
+    let group = led.group;
+    let undo = match led.members.change.joining().any(|other| other == node) {
+        true => format!("`drachma member cancel {group}` ends the change"),
+        false => format!("`drachma member remove {group} {node}` takes it out of the group"),
+    };
+    Err(Failure::failed(format!("{node} was removed from the cluster meanwhile, so {group} waits for it in vain"))
+        .hint(undo))
 }
 
 /// What the group still waits for; `None` if it has reached the goal.

@@ -267,7 +267,28 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     assert!(run("up --detach").contains("3 nodes, 3 groups"));
     let exported = run("config export");
     assert!(exported.contains("id = \"g3\"\nnodes = [\"n2\"]") && exported.contains("id = \"n3\""), "{exported}");
+    let refusal = |line: &str| {
+        let output = up.0.run(&line.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status.code(), Some(2), "{line}: {}", text(&output.stderr));
+        text(&output.stderr)
+    };
+
+    // The seeds include the nodes that have joined. Nothing here formats or starts a node that has joined elsewhere.
+    run("cert join n10");
+    let (data, machine, (_reserved, [address, _])) = (up.0.0.join("data"), Scratch::new("up-join-n10"), addresses());
+    let identity = data.join("tls/n10.pem");
+    let file = std::fs::read_to_string(&identity).unwrap();
+    assert_eq!(file.lines().find(|line| line.contains("Seeds")).unwrap().matches("127.0.0.1").count(), 3);
+    let tenth =
+        Elsewhere::start(&machine, &["--join", "--identity", identity.to_str().unwrap(), "--address", &address]);
+    run("group relocate g3 n2 n3 n10 --timeout 30s");
+    assert!(run("member replace-disk n10").contains("already a member") && !data.join("n10").exists());
+    assert!(refusal("fail n10").contains("n10 has joined on another machine"));
+    drop(tenth);
+
     run("down");
+    std::fs::remove_dir_all(data.join("n2")).unwrap();
+    assert!(refusal("up --detach").contains("but none of n2;"));
     assert!(run("up --detach --fresh --yes").contains("1 nodes, 2 groups"));
-    assert!(!up.0.0.join("data/n2").exists());
+    assert!(!data.join("n3").exists() && !data.join("n3.joined").exists());
 }
