@@ -11,7 +11,7 @@ use crate::settings::Node;
 const HEADERS: [&str; 8] = ["node", "kind", "count", "per_s", "refused", "p50_us", "p99_us", "max_us"];
 
 /// Shows each node's request rates and latencies since the last such call. Nodes that do not respond are omitted, with
-/// a remark.
+/// a remark. Further remarks name the moves and learners that compete with the requests.
 ///
 /// # Errors
 /// If standard output fails. The exit status is 3 if a node does not respond.
@@ -19,7 +19,8 @@ pub async fn performance(context: &Context) -> Outcome {
     let (mut rows, mut exit) = (Vec::new(), Exit::Done);
     let nodes = &context.topology().nodes;
     let call = |node: &Node| (node.id, GroupId::NONE, OperatorCall::Performance(NoArguments {}));
-    let answers = context.ask_all(nodes.iter().map(call).collect()).await;
+    let answers = context.ask_all(nodes.iter().map(call).collect());
+    let (answers, work) = tokio::join!(answers, super::status::background_work(context));
     for (node, answer) in nodes.iter().zip(answers) {
         let Ok(OperatorAnswer::Performance(performance)) = answer else {
             output::remark(format!("{} does not respond", node.id));
@@ -41,5 +42,6 @@ pub async fn performance(context: &Context) -> Outcome {
         }));
     }
     output::print(context.format, &HEADERS, &rows)?;
+    work.into_iter().for_each(output::remark);
     Ok(exit)
 }

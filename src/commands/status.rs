@@ -56,25 +56,45 @@ pub async fn status(context: &Context, actors: bool) -> Outcome {
 
 /// The rows of all replicas, and a hint for each node with a replica that does not respond.
 async fn replica_rows(context: &Context) -> (Vec<Vec<Cell>>, Vec<String>) {
-    let topology = context.topology();
-    let asked: Vec<(NodeId, GroupId)> =
-        topology.groups.iter().flat_map(|group| group.nodes.iter().map(|node| (*node, group.id))).collect();
-    let calls = asked.iter().map(|(node, group)| (*node, *group, OperatorCall::Moves(NoArguments {}))).collect();
-    let (groups, moves, nodes) =
-        tokio::join!(replicas::of_all_groups(context), context.ask_all(calls), node_statuses(context));
-    let moves: BTreeMap<_, _> = asked.into_iter().zip(moves).collect();
+    let (groups, moves, nodes) = tokio::join!(replicas::of_all_groups(context), moves(context), node_statuses(context));
     let mut rows = Vec::new();
     for group in &groups {
         for replica in &group.replicas {
             let mut remarks = member_remarks(group, replica, nodes.get(&replica.node));
             remarks.extend(tls_remarks(&nodes, replica.node));
-            if let Some(Ok(OperatorAnswer::Moves(page))) = moves.get(&(replica.node, group.id)) {
-                remarks.extend(page.moves.iter().filter_map(shard::remark));
-            }
+            remarks.extend(moves.get(&(replica.node, group.id)).into_iter().flatten().cloned());
             rows.push(replica_row(group.id, replica, remarks));
         }
     }
     (rows, hints(&groups, &nodes))
+}
+
+/// The moves in progress, as each replica reports them.
+async fn moves(context: &Context) -> BTreeMap<(NodeId, GroupId), Vec<String>> {
+    let topology = context.topology();
+    let asked: Vec<(NodeId, GroupId)> =
+        topology.groups.iter().flat_map(|group| group.nodes.iter().map(|node| (*node, group.id))).collect();
+    let calls = asked.iter().map(|(node, group)| (*node, *group, OperatorCall::Moves(NoArguments {}))).collect();
+    let remarks = |answer| match answer {
+        Ok(OperatorAnswer::Moves(page)) => page.moves.iter().filter_map(shard::remark).collect(),
+        _ => Vec::new(),
+    };
+    asked.into_iter().zip(context.ask_all(calls).await.into_iter().map(remarks)).collect()
+}
+
+/// The work that groups do besides serving requests, a line each: moves of shards, and learners that catch up.
+pub(super) async fn background_work(context: &Context) -> Vec<String> {
+    let (groups, moves) = tokio::join!(replicas::of_all_groups(context), moves(context));
+    let moves =
+        moves.into_iter().flat_map(|((_, group), moves)| moves.into_iter().map(move |it| format!("{group}: {it}")));
+    let learners = groups.iter().flat_map(|group| {
+        let joining = group.replicas.iter().filter(|replica| matches!(replica.standing, Standing::Joining(_)));
+        joining.map(|replica| match group.lag(replica.node) {
+            Some(lag) => format!("{}: {} is a learner, {lag} entries behind", group.id, replica.node),
+            None => format!("{}: {} is a learner, and does not respond", group.id, replica.node),
+        })
+    });
+    moves.chain(learners).collect()
 }
 
 /// The command that replaces a node that is down. A group without a leader cannot replace any.
