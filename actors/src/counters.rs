@@ -117,6 +117,8 @@ counters! {
     maps_written,
     /// Facts refused because they concern another node or group of the same name.
     map_conflicts,
+    /// Hellos refused because two processes run as the calling node.
+    twins_refused,
     /// Replicas created because the cluster map names this node.
     replicas_created,
     /// Replicas deleted because the cluster map no longer names this node.

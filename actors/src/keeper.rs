@@ -16,9 +16,10 @@ use drachma_protocol::ids::{NodeId, Origin};
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::members::ClusterDone;
 use drachma_protocol::message::operator::OperatorAnswer;
-use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, Merged};
+use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, Merged, NodeFact};
 use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::rng::Rng;
+use drachma_protocol::time::Date;
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 
@@ -90,9 +91,9 @@ impl MapKeeper {
         self.change(Source::Here, |draft| merged(draft.learn_owners(owners)));
     }
 
-    /// Records the node's own address.
-    pub(crate) fn assert_address(&self, address: &str) {
-        self.change(Source::Here, |draft| merged(draft.assert_address(self.node, address)));
+    /// Records the address with which the node starts.
+    pub(crate) fn assert_address(&self, address: &str, now: Date) {
+        self.change(Source::Here, |draft| merged(draft.assert_address(self.node, address, now)));
     }
 
     /// Records that this node was removed, as a peer has said in place of sending its map.
@@ -185,7 +186,10 @@ impl MapKeeper {
     /// Logs what has changed about nodes and groups.
     fn tell(&self, old: &ClusterMap, new: &ClusterMap) {
         let node = self.node;
-        for fact in new.nodes.iter().filter(|fact| old.node(fact.node) != Some(fact)) {
+        let is_known = |fact: &NodeFact| {
+            old.node(fact.node).is_some_and(|old| (&old.address, old.is_removed) == (&fact.address, fact.is_removed))
+        };
+        for fact in new.nodes.iter().filter(|fact| !is_known(fact)) {
             tracing::info!(%node, peer = %fact.node, address = fact.address, removed = fact.is_removed, "cluster map");
         }
         for fact in new.groups.iter().filter(|fact| old.group(fact.group) != Some(fact)) {

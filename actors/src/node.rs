@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use actix::{Addr, AsyncContext, Context};
 use actix_rt::{Arbiter, System};
-use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, Slot};
+use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ProcessId, Slot};
 use drachma_protocol::ledger::snapshot::file::SnapshotName;
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::RoleKind;
@@ -263,7 +263,13 @@ async fn assemble(
     let (view, saved) = View::new(disk.map, &config.nodes);
     let environment = Environment {
         factory,
-        identity: Identity { cluster: config.cluster, node: config.node, directory: disk.directory, view },
+        identity: Identity {
+            cluster: config.cluster,
+            node: config.node,
+            directory: disk.directory,
+            process: ProcessId(factory::seed().into()),
+            view,
+        },
         link_bytes: limits.link_bytes,
         bells: Bells::default(),
         clock,
@@ -278,7 +284,7 @@ async fn assemble(
     let links = environment.links(GroupId::NONE);
     let keeper = Rc::new(MapKeeper::new(config.node, saved, links.clone(), counters.clone()));
     if let Some((_, address)) = config.nodes.iter().find(|(node, _)| *node == config.node) {
-        keeper.assert_address(address);
+        keeper.assert_address(address, clock.date());
     }
     let (about, clients) = (about(config, &environment, keeper.clone()), Clients::default());
     tasks.spawn(witness::watch(config.node, identity.view.clone(), log.clone(), about.witness.clone()));

@@ -324,7 +324,7 @@ pub(crate) fn count(status: &NodeStatus, name: &str) -> u64 {
 
 /// The Hello of a client.
 pub(crate) fn client_hello() -> Hello {
-    Hello { lowest: 1, highest: 1, cluster: None, caller: Caller::Client, node: None, directory: None }
+    Hello { lowest: 1, highest: 1, cluster: None, caller: Caller::Client, node: None, directory: None, process: None }
 }
 
 /// The Hello of a peer.

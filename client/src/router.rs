@@ -474,7 +474,7 @@ pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<(MapDone, He
 pub(crate) fn hello() -> Hello {
     use drachma_protocol::wire::frame::VERSIONS;
     let (lowest, highest) = (*VERSIONS.start(), *VERSIONS.end());
-    Hello { lowest, highest, cluster: None, caller: Caller::Client, node: None, directory: None }
+    Hello { lowest, highest, cluster: None, caller: Caller::Client, node: None, directory: None, process: None }
 }
 
 #[cfg(test)]

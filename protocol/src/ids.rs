@@ -135,6 +135,8 @@ hex_id! {
     ClusterId,
     /// The random id of a data directory, generated when it is formatted.
     DirectoryId,
+    /// The random id of a node's process, generated when it starts.
+    ProcessId,
     /// The random id of a replica in a data directory, generated when it is created. If the directory gives up a group
     /// and takes it up again later, the new replica is not taken for the old one (hazard G35).
     Incarnation,

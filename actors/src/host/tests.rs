@@ -138,7 +138,7 @@ fn g43_a_second_group_of_one_name_is_reported_and_an_invalid_map_is_refused() {
     peer.say(Kind::Cluster, 0, &other);
     peer.say(Kind::Cluster, 0, &voters(1, 9, &[]));
     assert_eq!(peer.refusal(), Refusal::Malformed);
-    assert_eq!((node.count("map_conflicts"), map_of(&node)), (1, before));
+    assert_eq!((node.count("map_conflicts"), map_of(&node).groups), (1, before.groups));
 }
 
 #[test]
@@ -152,5 +152,10 @@ fn g33_a_node_gets_to_know_one_that_joined_while_it_was_away() {
     // It has no group, and the only other node that the first one knows is down.
     let tenth = TestNode::start_with(newer.clone(), config(10, &[(10, new)]), NodeLimits::default(), parrot());
     tenth.await_count("maps_received", 1);
-    assert_eq!(map_of(&first), newer);
+    // Each start raises a node's version.
+    let without_versions = |mut map: ClusterMap| {
+        map.nodes.iter_mut().for_each(|fact| fact.version = 0);
+        map
+    };
+    assert_eq!(without_versions(map_of(&first)), without_versions(newer));
 }

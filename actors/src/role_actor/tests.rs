@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix::Recipient;
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::ids::{DirectoryId, GroupId, NodeId};
+use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ProcessId};
 use drachma_protocol::role::{Effect, Effects, Input};
 use drachma_protocol::wal::record::Recovered;
 
@@ -49,7 +49,13 @@ where
     let environment = Environment {
         security: None,
         factory: Arc::new(Builds(move |_| at(RoleKind::Replica, acts(act.clone())))),
-        identity: Identity { cluster: CLUSTER, node, directory, view: View::new(Default::default(), &[]).0 },
+        identity: Identity {
+            cluster: CLUSTER,
+            node,
+            directory,
+            process: ProcessId(1),
+            view: View::new(Default::default(), &[]).0,
+        },
         link_bytes: 0,
         bells: Bells::default(),
         clock: Clock::start(),

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use drachma_protocol::ids::NodeId;
+use drachma_protocol::ids::{NodeId, ProcessId};
 use drachma_protocol::message::hello::{Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::model::{Grant, UserRole};
 use drachma_tls::Principal;
@@ -12,6 +12,7 @@ use drachma_tls::Principal;
 use super::ServerState;
 use super::hello::{Admitted, goodbye, removed};
 use super::places::Place;
+use super::twins::Verdict;
 use crate::security::Security;
 
 /// Checks a Hello, and sets the connection's grant.
@@ -31,6 +32,31 @@ pub(crate) fn judge(server: &ServerState, place: &Place, hello: &Hello) -> Resul
         Err(word) => security.audit.refused(place.address, place.proof.as_ref(), &word.text),
     }
     judged
+}
+
+/// Ensures that only one process speaks for a peer that [`judge`] has accepted.
+///
+/// # Errors
+/// The Goodbye, if several processes run as this node.
+pub(crate) fn judge_process(server: &ServerState, node: NodeId, process: ProcessId) -> Result<(), Goodbye> {
+    let verdict = server.processes.borrow_mut().on_hello(node, process, server.clock.now());
+    let word = match verdict {
+        Verdict::Same => return Ok(()),
+        Verdict::Successor => goodbye(Refusal::Overloaded, format!("another process has connected as {node}")),
+        Verdict::Twins => stranger(format!(
+            "two processes run as {node}, and both are refused: stop both, delete the copy of its data directory, and start \
+             the original"
+        )),
+    };
+    // After the first refusal there are no connections left, so each conflict is logged once.
+    if server.places.dismiss_peer(node, &word) && verdict == Verdict::Twins {
+        tracing::error!(node = %server.identity.node, peer = %node, "{}", word.text);
+    }
+    if verdict == Verdict::Twins {
+        server.counters.twins_refused.bump();
+        return Err(word);
+    }
+    Ok(())
 }
 
 /// Updates the grants of open connections after each reload, and closes those that have lost their access.

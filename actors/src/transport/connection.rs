@@ -373,6 +373,9 @@ impl ClientSession {
             }
             End::Word(word)
         })?;
+        if let (Admitted::Peer(node), Some(process)) = (admitted, hello.process) {
+            admission::judge_process(&server, node, process).map_err(End::Word)?;
+        }
         server.places.admit(&self.place, admitted, server.clock.now()).map_err(End::Word)?;
         self.place.outbox.agree(welcome.version);
         self.place

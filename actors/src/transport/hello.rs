@@ -1,6 +1,6 @@
 //! Checks the Hello of a connection.
 
-use drachma_protocol::ids::{ClusterId, DirectoryId, NodeId};
+use drachma_protocol::ids::{ClusterId, DirectoryId, NodeId, ProcessId};
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::wire::frame::VERSIONS;
 
@@ -15,6 +15,8 @@ pub(crate) struct Identity {
     pub(crate) node: NodeId,
     /// Its data directory.
     pub(crate) directory: DirectoryId,
+    /// Its process.
+    pub(crate) process: ProcessId,
     /// Its cluster map, which has the nodes that may call.
     pub(crate) view: View,
 }
@@ -38,6 +40,7 @@ impl Identity {
             caller: Caller::Peer,
             node: Some(self.node),
             directory: Some(self.directory),
+            process: Some(self.process),
         }
     }
 
@@ -116,7 +119,13 @@ mod tests {
     fn identity() -> Identity {
         let mut map = crate::testing::map(&[1, 2, 3, 5].map(|node| (node, format!("a:{node}"))), &[]);
         map.nodes[3].is_removed = true;
-        Identity { cluster: ClusterId(7), node: NodeId(1), directory: DirectoryId(11), view: View::new(map, &[]).0 }
+        Identity {
+            cluster: ClusterId(7),
+            node: NodeId(1),
+            directory: DirectoryId(11),
+            process: ProcessId(5),
+            view: View::new(map, &[]).0,
+        }
     }
 
     fn peer() -> Hello {
@@ -133,7 +142,7 @@ mod tests {
         assert_eq!(admitted, Admitted::Peer(NodeId(2)));
         assert_eq!(welcome, Welcome { version: 1, cluster: ClusterId(7), node: NodeId(1) });
         for caller in [Caller::Client, Caller::Operator] {
-            let hello = Hello { caller, cluster: None, node: None, directory: None, ..peer() };
+            let hello = Hello { caller, cluster: None, node: None, directory: None, process: None, ..peer() };
             assert_eq!(identity().judge(&hello).unwrap().0, Admitted::Client);
         }
     }

@@ -8,7 +8,7 @@
 //! a peer whose link is full, and disconnecting clients that do not read. All of this is counted.
 //!
 //! With TLS, a connection first passes the [`handshake`] thread, and [`admission`] compares its Hello with its
-//! certificate. Places and budgets are shared by [`owner`].
+//! certificate. Places and budgets are shared by [`owner`]. [`twins`] keeps out two processes that run as one node.
 //!
 //! For tests of whole clusters, [`faults`] can be injected if the configuration allows it.
 
@@ -24,6 +24,7 @@ pub(crate) mod lobby;
 pub(crate) mod owner;
 pub(crate) mod places;
 pub(crate) mod reader;
+pub(crate) mod twins;
 pub(crate) mod writer;
 
 #[cfg(test)]
@@ -55,6 +56,7 @@ pub(crate) use hello::Identity;
 pub(crate) use link::{Bells, LinkObserver, Links};
 use places::Places;
 use reader::Scratch;
+use twins::Processes;
 
 /// Configures the socket of a connection: no delayed sending, and the operating system detects when the other side has
 /// disappeared, so that the process need not wake up to check.
@@ -152,6 +154,8 @@ pub(crate) struct ServerState {
     pub(crate) tasks: Tasks,
     /// Decides which connections stay.
     pub(crate) places: Places,
+    /// The processes of other nodes.
+    pub(crate) processes: RefCell<Processes>,
     /// The number of the last connection; never reused.
     pub(crate) last: Cell<u64>,
 }
@@ -181,6 +185,7 @@ impl ServerState {
             partial: Rc::new(Budget::new(limits.partial_bytes)),
             peers: Rc::new(Budget::new(limits.peer_bytes)),
             answers: Rc::new(Budget::new(limits.answer_bytes)),
+            processes: RefCell::default(),
             last: Cell::new(0),
             counters,
         }

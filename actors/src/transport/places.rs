@@ -219,6 +219,13 @@ impl Places {
         Ok(())
     }
 
+    /// Closes all connections of a node. Returns whether it had any.
+    pub(crate) fn dismiss_peer(&self, node: NodeId, word: &Goodbye) -> bool {
+        let row = self.taken.borrow_mut().peers.remove(&node).unwrap_or_default();
+        row.0.values().for_each(|place| place.dismiss(word));
+        !row.0.is_empty()
+    }
+
     /// What the owner of an admitted client has in use.
     pub(crate) fn usage(&self, place: &Place) -> Rc<Usage> {
         self.taken.borrow().owners.get(&place.owner()).map(|(_, usage)| usage.clone()).unwrap_or_default()

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ClusterId, DirectoryId, NodeId};
+use crate::ids::{ClusterId, DirectoryId, NodeId, ProcessId};
 use crate::wire::codec::wire_tags;
 use crate::wire::tolerant::{strict_field, tolerant};
 
@@ -35,6 +35,9 @@ pub struct Hello {
     /// The data directory of the calling node, if it is a peer.
     #[serde(default)]
     pub directory: Option<DirectoryId>,
+    /// The process of the calling node, if it is a peer.
+    #[serde(default)]
+    pub process: Option<ProcessId>,
 }
 
 /// The response to Hello.

@@ -11,6 +11,7 @@ use super::layout::SHARDS_LIMIT;
 use super::map::Ownership;
 use crate::ids::{DirectoryId, GroupId, Incarnation, NodeId, ReplicaId};
 use crate::model::{Members, REPLICAS_LIMIT, RETIRED_LIMIT, are_distinct};
+use crate::time::Date;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
 
 /// The maximum number of nodes that a cluster ever has, including removed ones.
@@ -27,7 +28,7 @@ pub struct NodeFact {
     pub node: NodeId,
     /// Whether it has left the cluster for good. Its id is never used again.
     pub is_removed: bool,
-    /// 0 at the founding, 1 when it joins; the node raises it when its address changes.
+    /// 0 at the founding, 1 when it joins; the node raises it whenever it starts.
     pub version: u64,
     /// Host and port.
     pub address: String,
@@ -308,10 +309,15 @@ impl ClusterMap {
         merged.is_new = true;
     }
 
-    /// Records a node's own address when it starts. Returns whether it is a new one.
-    pub fn assert_address(&mut self, node: NodeId, address: &str) -> bool {
-        let fact = self.nodes.iter_mut().find(|fact| fact.node == node && fact.address != address);
-        fact.map(|fact| (fact.version, fact.address) = (fact.version.saturating_add(1), address.to_owned())).is_some()
+    /// Records a node's own address when it starts. Returns whether the map knows the node.
+    ///
+    /// The version is at least the date, because the cluster may know a later address than this map does: the directory may be
+    /// from a backup, or a copy of it may have run elsewhere.
+    pub fn assert_address(&mut self, node: NodeId, address: &str, now: Date) -> bool {
+        let Some(fact) = self.nodes.iter_mut().find(|fact| fact.node == node) else { return false };
+        fact.version = fact.version.saturating_add(1).max(now.0);
+        address.clone_into(&mut fact.address);
+        true
     }
 
     /// Carries out an operator's order, or changes nothing. Every order may be repeated.
@@ -434,13 +440,24 @@ mod tests {
         let (mut one, mut two) = (founded(), founded());
         one.learn_group(&at(9, &[1, 2, 4]));
         two.learn_group(&at(4, &[1, 2, 3]));
-        assert!(two.assert_address(NodeId(5), "new:5") && !two.assert_address(NodeId(5), "new:5"));
+        assert!(two.assert_address(NodeId(5), "new:5", Date(0)));
         assert!(two.learn_owners([Ownership { shard: ShardId(3), term: Term(2), owner: G1 }]));
         let before = one.clone();
         assert!(one.merge(&two).is_new && two.merge(&before).is_new && !one.merge(&founded()).is_new);
         assert_eq!((&one, one.check()), (&two, Ok(())));
         assert_eq!((one.groups[0].version.0, one.nodes[4].address.as_str(), one.owners.len()), (9, "new:5", 1));
         assert_eq!(from_slice(&to_vec(&one)), Ok(one));
+    }
+
+    #[test]
+    fn the_address_of_the_last_start_counts_even_from_an_older_map() {
+        let (mut original, mut copy) = (founded(), founded());
+        copy.assert_address(NodeId(5), "copy:5", Date(100));
+        original.assert_address(NodeId(5), "host:5", Date(200));
+        assert!(!original.merge(&copy).is_new && copy.merge(&original).is_new);
+        assert_eq!(copy.nodes[4].address, "host:5");
+        original.assert_address(NodeId(5), "new:5", Date(7));
+        assert!(copy.merge(&original).is_new, "a clock that went back");
     }
 
     #[test]

@@ -519,7 +519,15 @@ fn responses() -> Vec<Value> {
 
 fn frames() -> Vec<Value> {
     let cluster = ClusterId(0x1234_5678_9abc_def0_1234_5678_9abc_def0);
-    let stranger = Hello { lowest: 1, highest: 1, cluster: None, caller: Caller::Client, node: None, directory: None };
+    let stranger = Hello {
+        lowest: 1,
+        highest: 1,
+        cluster: None,
+        caller: Caller::Client,
+        node: None,
+        directory: None,
+        process: None,
+    };
     let client = Hello { cluster: Some(cluster), ..stranger.clone() };
     let goodbye = Goodbye { refusal: Refusal::Cluster, text: "another cluster".to_owned() };
     let mut vectors = vec![

@@ -114,7 +114,15 @@ fn a_newer_program_does_without_the_fields_that_an_older_one_lacks() {
     assert_eq!(from_slice(&written(&older_leader_status())), Ok(leader_status()));
     assert_eq!(read(&to_vec(&node_status())), Ok(newer_node_status(false, None, Vec::new())));
     // The shortest `Hello` of a client.
-    let hello = Hello { lowest: 1, highest: 1, cluster: None, caller: Caller::Client, node: None, directory: None };
+    let hello = Hello {
+        lowest: 1,
+        highest: 1,
+        cluster: None,
+        caller: Caller::Client,
+        node: None,
+        directory: None,
+        process: None,
+    };
     assert_eq!(from_slice(&[0x94, 1, 1, 0xc0, 2]), Ok(hello));
 }
 

@@ -1,6 +1,8 @@
 //! Members, groups and nodes that come and go: under load, with failures, and by every command.
 
 use std::fmt::Write;
+use std::net::TcpListener;
+use std::process::Command;
 use std::time::Instant;
 
 use drachma::settings::Settings;
@@ -26,7 +28,7 @@ fn start(test: &str, nodes: u16, groups: &[&str]) -> World {
 
 impl World {
     /// Some columns of the rows that a command prints, as `a b, c d`.
-    fn columns(&self, line: &str, columns: &[&str]) -> String {
+    pub(super) fn columns(&self, line: &str, columns: &[&str]) -> String {
         let said = self.says(0, &format!("{line} --output json"));
         let rows = said.lines().filter(|line| line.starts_with('{')).map(|line| {
             let row: Value = serde_json::from_str(line).unwrap();
@@ -55,7 +57,7 @@ impl World {
     }
 
     /// Ends the load, which must have had no error, and checks all replicas.
-    fn finish(&self, load: Load, replicas: u64) {
+    pub(super) fn finish(&self, load: Load, replicas: u64) {
         load.wait_committed(100);
         let answers = load.stop();
         assert_no_errors(&answers);
@@ -106,6 +108,61 @@ fn g39_a_replaced_node_that_comes_back_has_no_say() {
     assert_eq!(world.roles(), "n1 voter, n2 voter, n4 voter");
     // Under its old name, it is a new replica (hazard G35).
     world.says(0, "member replace n1 n3");
+    world.finish(load, 3);
+}
+
+#[test]
+fn g43_a_copied_disk_that_runs_beside_the_original_is_refused() {
+    let mut world = start("g43_a_copied_disk_that_runs_beside_the_original_is_refused", 3, &["n1 n2 n3"]);
+    let load = patient(&mut world);
+    load.wait_committed(100);
+    let (n3, data) = (NodeId(3), world.local.data().to_owned());
+    let elsewhere = data.join("elsewhere");
+    world.local.kill(n3).unwrap();
+    std::fs::create_dir(&elsewhere).unwrap();
+    let copied = Command::new("cp").arg("-a").args([&data.join("n3"), &elsewhere]).status();
+    assert!(copied.unwrap().success());
+    world.start_node(n3);
+
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let (data_dir, parent) = (elsewhere.display(), std::process::id());
+    let mut copy =
+        world.spawn(&format!("node --id n3 --data {data_dir} --address {address} --die-with-parent {parent}"));
+    for log in ["n1.log", "n2.log"] {
+        let has_refused = || std::fs::read_to_string(data.join(log)).unwrap().contains("two processes run as n3");
+        world.until("both are refused", has_refused);
+    }
+    load.wait_committed(100);
+
+    copy.kill().unwrap();
+    copy.wait().unwrap();
+    world.local.kill(n3).unwrap();
+    world.start_node(n3);
+    world.local.kill(NodeId(1)).unwrap();
+    load.wait_committed(100);
+    world.local.start(NodeId(1)).unwrap();
+    world.finish(load, 3);
+}
+
+/// Each kill comes right after the node has logged a step, so it hits the next one at some point.
+#[test]
+fn a_node_is_killed_while_it_creates_and_deletes_replicas() {
+    let mut world = start("a_node_is_killed_while_it_creates_and_deletes_replicas", 4, &["n1 n2 n3"]);
+    let load = patient(&mut world);
+    load.wait_committed(100);
+    for (step, order) in
+        [("cluster map", "n3 n4"), ("cluster map", "n4 n3"), ("created", "n3 n4"), ("deleted", "n4 n3")]
+    {
+        let path = world.local.data().join("n4.log");
+        let count = || std::fs::read_to_string(&path).unwrap().matches(step).count();
+        let before = count();
+        world.says(0, &format!("member replace {order} --detach"));
+        world.until(step, || count() > before);
+        world.local.kill(NodeId(4)).unwrap();
+        world.start_all();
+        world.says(0, &format!("member replace {order}"));
+    }
+    assert_eq!(world.roles(), "n1 voter, n2 voter, n3 voter");
     world.finish(load, 3);
 }
 
@@ -173,6 +230,8 @@ fn groups_are_added_and_removed_under_load() {
     let load = patient(&mut world);
     load.wait_committed(1000);
     let said = world.says(0, "group add g3 n3 n4 --witness n5 --dry-run");
+    assert!(!said.contains("fewer voters"), "{said}");
+    world.expect(0, "group add g3 n4 --dry-run", "warning: g3 has fewer voters");
     for part in ["2 of 6 shards would move", "from the last", "Expected capacity: 1.", "locality_bits"] {
         assert!(said.contains(part), "no `{part}` in:\n{said}");
     }
@@ -243,6 +302,7 @@ fn g38_an_open_change_keeps_other_orders_out_until_it_is_cancelled() {
     assert_eq!(order(&world), MembersResult::Ordered);
     world.await_words("status", "adding n4, removing n3");
     assert_eq!(world.roles(), "n1 voter, n2 voter, n3 voter, n4 learner");
+    world.expect(3, "performance", "g1: n4 is a learner");
     assert_eq!(world.columns("audit", &["verdict", "replicas"]), "clean 3");
     world.expect(1, "member replace n3 n5", "g1 is already adding n4, removing n3");
     world.expect(0, "member cancel g1", "cancelled");

@@ -1,6 +1,6 @@
 //! Shards that move between groups: under load, with failures, and by every command.
 
-use std::process::{Command, Stdio};
+use std::process::Child;
 
 use drachma::settings::Settings;
 use drachma_client::{Client, Level, Status};
@@ -159,6 +159,53 @@ fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_i
 }
 
 #[test]
+fn the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move() {
+    let world = World::start("the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move");
+    let session = format!("--session {}", world.local.data().join("session").display());
+    (1..=5).for_each(|id| world.expect(0, &format!("transfer 1 2 1 --id {id} {session}"), "committed"));
+    world.expect(1, "lookup 6 --at 1 --cancel", "cancelled");
+    world.expect(0, "transfer 1 2000 3 --id 7 --pending", "committed");
+    let first = world.says(0, "transfer list --account 1 --limit 2");
+    let cursor = first.trim_end().rsplit_once("--from ").unwrap().1;
+
+    world.says(0, "shard move s0 g3");
+    assert_eq!(world.says(0, &format!("balance 2 {session}")).lines().next(), Some("15"));
+    world.expect(0, "transfer 1 2 1 --id 1 --output json", r#""replayed":true"#);
+    world.expect(1, "transfer 1 2 1 --id 6", "cancelled");
+    let rest = world.columns(&format!("transfer list --account 1 --from {cursor}"), &["id"]);
+    assert_eq!(Vec::from_iter(rest.split(", ").map(|id| id.trim_start_matches('0'))), ["3", "4", "5"]);
+    world.expect(0, "transfer post 7 1 2000", "committed");
+    assert_eq!(world.says(0, &format!("balance 1 {session}")).lines().next(), Some("2"));
+    world.expect(0, "audit", "clean");
+}
+
+#[test]
+fn removing_a_group_can_be_interrupted_and_repeated() {
+    let mut world = World::start("removing_a_group_can_be_interrupted_and_repeated");
+    let load = patient(&mut world);
+    // At this rate, s0 takes minutes.
+    let (part, value) = (part_in_s0(&world), "x".repeat(60_000));
+    (0..8).for_each(|number| drop(world.says(0, &format!("put {part}/{number} {value}"))));
+    let removing = world.spawn("group remove g1 --rate 1KiB");
+    world.await_move(0, |status| status.phase == MovePhase::Copying && status.bytes > 0);
+    world.expect(0, "performance", "g1: s0 to g");
+    assert!(interrupt(removing).contains("Interrupted"));
+
+    load.wait_committed(100);
+    world.expect(0, "group remove g1", "g1 was removed");
+    assert_eq!(world.columns("group list", &["group", "shards"]), "g2 33, g3 33");
+    world.finish(load, 6);
+}
+
+/// Presses Ctrl-C, and returns standard error.
+fn interrupt(command: Child) -> String {
+    kill_process(Pid::from_child(&command), Signal::INT).unwrap();
+    let output = command.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(130), "{}", text(&output.stderr));
+    text(&output.stderr)
+}
+
+#[test]
 fn a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled() {
     let mut world = World::start("a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled");
     let founding = world.owners();
@@ -171,13 +218,9 @@ fn a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled() {
 
     world.kill_all(GroupId(3));
     world.expect(3, "shard move s65 g1", "g3 has no leader");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
-    command.args(["shard", "move", "s0,s1", "g3", "--config"]).arg(world.local.data().join("cluster.toml"));
-    let waiting = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let waiting = world.spawn("shard move s0,s1 g3");
     world.await_move(0, |status| status.phase == MovePhase::Waiting);
-    kill_process(Pid::from_child(&waiting), Signal::INT).unwrap();
-    let output = waiting.wait_with_output().unwrap();
-    assert_eq!(output.status.code(), Some(130), "{}", text(&output.stderr));
+    interrupt(waiting);
     world.expect(0, "status", "s0 to g3: waiting (no response from g3)");
     world.expect(1, "shard move s0 g2", "s0 is already moving to g3");
     world.says(0, "shard move s1-s7 g3 --detach");

@@ -18,6 +18,7 @@ from ._model import (
     Nothing,
     Operation,
     Outcome,
+    ProcessId,
     ReplicaId,
     Reply,
     SessionId,
@@ -59,6 +60,7 @@ class Hello(Growing):
     caller: Caller
     node: NodeId | None = None
     directory: DirectoryId | None = None
+    process: ProcessId | None = None
 
 
 @dataclass(frozen=True, slots=True)

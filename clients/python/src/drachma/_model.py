@@ -35,6 +35,7 @@ TransferId = U128
 SessionId = U128
 ClusterId = U128
 DirectoryId = U128
+ProcessId = U128
 Time = U64
 Span = U64
 Date = Annotated[datetime, Moment()]

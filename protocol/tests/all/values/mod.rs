@@ -8,8 +8,8 @@ mod operations;
 
 use bytes::Bytes;
 use drachma_protocol::ids::{
-    AccountId, Age, Attempt, Ballot, ClusterId, DirectoryId, Epoch, GroupId, Incarnation, NodeId, ReplicaId, Session,
-    SessionId, ShardId, Slot, Term, TransferId, TxnId,
+    AccountId, Age, Attempt, Ballot, ClusterId, DirectoryId, Epoch, GroupId, Incarnation, NodeId, ProcessId, ReplicaId,
+    Session, SessionId, ShardId, Slot, Term, TransferId, TxnId,
 };
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
@@ -148,9 +148,9 @@ prop_compose! {
 prop_compose! {
     pub(crate) fn hello()(
         lowest in any::<u8>(), highest in any::<u8>(), cluster in option::of(cluster()), caller in one_of(Caller::ALL),
-        node in option::of(node()), directory in option::of(directory()),
+        node in option::of(node()), directory in option::of(directory()), process in option::of(u128s()),
     ) -> Hello {
-        Hello { lowest, highest, cluster, caller, node, directory }
+        Hello { lowest, highest, cluster, caller, node, directory, process: process.map(ProcessId) }
     }
 }
 

@@ -6,7 +6,7 @@ pub(crate) mod wire;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use drachma::audit::{self, AuditReport, Opening, Verdict};
@@ -287,6 +287,13 @@ impl World {
     pub(crate) fn expect(&self, status: i32, line: &str, part: &str) {
         let said = self.says(status, line);
         assert!(said.contains(part), "{line}: no `{part}` in:\n{said}");
+    }
+
+    /// Starts a command line, and does not wait for it.
+    pub(crate) fn spawn(&self, line: &str) -> Child {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
+        command.args(line.split(' ')).arg("--config").arg(self.local.data().join("cluster.toml"));
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     }
 
     /// Runs `drachma` with this cluster's configuration.

@@ -31,7 +31,7 @@ impl Wire {
         stream.set_nodelay(true).unwrap();
         let mut wire = Wire { stream, received: BytesMut::new(), next: 1 };
         let (cluster, caller) = (Some(cluster), Caller::Client);
-        let hello = Hello { lowest: 1, highest: 1, cluster, caller, node: None, directory: None };
+        let hello = Hello { lowest: 1, highest: 1, cluster, caller, node: None, directory: None, process: None };
         wire.send(Kind::Hello, &hello);
         let _: Welcome = wire.receive(Kind::Welcome);
         wire
