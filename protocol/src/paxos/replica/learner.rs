@@ -274,7 +274,8 @@ impl Replica {
         }
         let others: Vec<NodeId> = cx.common.others().collect();
         let index = others.iter().position(|node| *node == from).map_or(0, |index| index + 1);
-        let Some(next) = others.get(index % others.len().max(1)).copied() else { return };
+        // The entries applied so far may be from a time when this node was the only member.
+        let next = others.get(index % others.len().max(1)).copied().unwrap_or(from);
         self.learner.catch_up.iter_mut().for_each(|catch_up| catch_up.from = next);
         self.learner.request(PaxosMessage::FetchChosen(FetchChosen { from: lacks }), cx);
     }
