@@ -56,6 +56,14 @@ impl World {
         }
     }
 
+    /// Transfers the leadership of g1 to a node, as soon as that has caught up.
+    fn await_leadership(&self, node: NodeId) {
+        let end = Instant::now() + PATIENCE;
+        while !self.drachma(&["leader", "move", "g1", &node.to_string()]).status.success() {
+            assert!(Instant::now() < end, "{node} does not catch up");
+        }
+    }
+
     /// Ends the load, which must have had no error, and checks all replicas.
     pub(super) fn finish(&self, load: Load, replicas: u64) {
         load.wait_committed(100);
@@ -70,7 +78,7 @@ fn a_live_leader_and_a_dead_node_are_replaced_under_load() {
     let mut world = start("a_live_leader_and_a_dead_node_are_replaced_under_load", 5, &["n1 n2 n3", "n1 n2 n3"]);
     let load = patient(&mut world);
     load.wait_committed(300);
-    world.says(0, "leader move g1 n1");
+    world.await_leadership(NodeId(1));
     world.expect(0, "member replace n1 n4 --dry-run", "nothing has changed");
     assert!(!world.roles().contains("n4"));
     assert_eq!(world.columns("member replace n1 n4", &["group", "result"]), "g1 changed, g2 changed");
@@ -211,15 +219,12 @@ fn two_replicas_and_a_witness_fail_over_in_both_directions() {
     world.expect(2, "leader move g1 n3", "never leads");
     world.expect(2, "db n3", "no replica with a group's state");
     for node in [NodeId(1), NodeId(2)] {
-        world.says(0, &format!("leader move g1 {node}"));
+        world.await_leadership(node);
         world.local.kill(node).unwrap();
         load.wait_committed(200);
         world.expect(0, "status", &format!("entries for {node}"));
         world.local.start(node).unwrap();
-        let end = Instant::now() + PATIENCE;
-        while !world.drachma(&["leader", "move", "g1", &node.to_string()]).status.success() {
-            assert!(Instant::now() < end, "{node} does not catch up");
-        }
+        world.await_leadership(node);
     }
     world.finish(load, 2);
 }
