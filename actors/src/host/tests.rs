@@ -57,6 +57,12 @@ fn map_of(node: &TestNode) -> ClusterMap {
     }
 }
 
+/// The map without the versions of its nodes, which depend on when they started.
+fn without_versions(mut map: ClusterMap) -> ClusterMap {
+    map.nodes.iter_mut().for_each(|fact| fact.version = 0);
+    map
+}
+
 fn await_group(node: &TestNode, group: u16) {
     while !node.status().actors.iter().any(|actor| actor.group == GroupId(group)) {
         std::thread::yield_now();
@@ -138,7 +144,7 @@ fn g43_a_second_group_of_one_name_is_reported_and_an_invalid_map_is_refused() {
     peer.say(Kind::Cluster, 0, &other);
     peer.say(Kind::Cluster, 0, &voters(1, 9, &[]));
     assert_eq!(peer.refusal(), Refusal::Malformed);
-    assert_eq!((node.count("map_conflicts"), map_of(&node).groups), (1, before.groups));
+    assert_eq!((node.count("map_conflicts"), without_versions(map_of(&node))), (1, without_versions(before)));
 }
 
 #[test]
@@ -152,10 +158,5 @@ fn g33_a_node_gets_to_know_one_that_joined_while_it_was_away() {
     // It has no group, and the only other node that the first one knows is down.
     let tenth = TestNode::start_with(newer.clone(), config(10, &[(10, new)]), NodeLimits::default(), parrot());
     tenth.await_count("maps_received", 1);
-    // Each start raises a node's version.
-    let without_versions = |mut map: ClusterMap| {
-        map.nodes.iter_mut().for_each(|fact| fact.version = 0);
-        map
-    };
     assert_eq!(without_versions(map_of(&first)), without_versions(newer));
 }
