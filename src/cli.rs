@@ -282,6 +282,8 @@ mod tests {
             "node --id n1 --die-with-parent 7",
             "run a.csv b.csv --embedded --isolate-sets --clients 64 --deadline none --run-id x --expect f --step",
             "status --actors --output json",
+            "health --ignore disk_low",
+            "health --may-stop n1,n4",
             "leader",
             "leader move g1 n2 --timeout 1s --output json",
             "shard list --moving",

@@ -44,19 +44,6 @@ pub struct NodeConfig {
     pub clock_ahead: i64,
 }
 
-/// The names of the counters that only a node with a witness has in its status.
-#[derive(Clone, Copy, Debug)]
-pub struct WitnessDisk;
-
-impl WitnessDisk {
-    /// The size of the node's log in bytes.
-    pub const LOG: &str = "witness_log_bytes";
-    /// The free bytes on its disk.
-    pub const FREE: &str = "witness_disk_free_bytes";
-    /// 1 if the disk is running low, else 0.
-    pub const LOW: &str = "witness_disk_low";
-}
-
 /// The TLS settings of a node.
 #[derive(Clone, Debug)]
 pub struct TlsConfig {
@@ -73,8 +60,6 @@ impl TlsConfig {
     pub const EXPIRES: &str = "certificate_expires_seconds";
     /// In the same status: the name of the hash of the `access.toml` in force.
     pub const ACCESS_HASH: &str = "access_hash";
-    /// In the same status: the name of the number of files that cannot be reloaded at the moment.
-    pub const UNUSABLE_FILES: &str = "tls_files_unusable";
 }
 
 /// Intervals and timeouts.

@@ -16,6 +16,7 @@ use drachma_protocol::ids::{GroupId, NodeId, Origin};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, PingCall, PingDone, Request, Response, Why};
 use drachma_protocol::message::faults::FaultsDone;
+use drachma_protocol::message::health::ProblemsPage;
 use drachma_protocol::message::members::ClusterPage;
 use drachma_protocol::message::operator::{
     Counter, Founding, LeaderTransferCall, NoArguments, NodeStatus, OperatorAnswer, OperatorCall,
@@ -28,16 +29,18 @@ use tokio::sync::oneshot;
 
 use crate::clock::Clock;
 use crate::counters::Counters;
+use crate::disk::DiskWatch;
 use crate::keeper::MapKeeper;
 use crate::mailbox::{EndOfTurn, Gauge, Halt, Learned, MailboxRegistry, Replies};
 use crate::metrics::http::{Page, Scrape};
 use crate::metrics::{self, GroupView, Snapshot};
+use crate::outcomes::Outcomes;
 use crate::performance::Recorder;
+use crate::problems::{CHECK_EVERY, Problems, Recent, Vitals};
 use crate::security::{Audit, Security};
 use crate::shell::Log;
-use crate::transport::{Bells, Client, Faults, InboundHandler};
+use crate::transport::{Bells, Client, Faults, InboundHandler, Links};
 use crate::view::View;
-use crate::witness;
 
 /// The clients, by the number of their connection, which is never reused.
 #[derive(Clone, Default)]
@@ -119,7 +122,6 @@ struct StatusPoll {
     // The number of missing responses.
     open: usize,
     views: BTreeMap<GroupId, GroupView>,
-    asked_by: Vec<Scrape>,
 }
 
 /// The connection number of the node's own requests. Clients are numbered from 1.
@@ -187,8 +189,9 @@ pub(crate) struct About {
     pub(crate) shards: ShardMap,
     pub(crate) view: View,
     pub(crate) keeper: Rc<MapKeeper>,
-    /// The disk space, if the node has a witness.
-    pub(crate) witness: witness::Measured,
+    pub(crate) disk: Rc<DiskWatch>,
+    /// The links of the main thread.
+    pub(crate) links: Rc<Links>,
     /// What was decided when the cluster was founded.
     pub(crate) founding: Founding,
     pub(crate) clock: Clock,
@@ -219,6 +222,13 @@ pub(crate) struct GatewayActor {
     // Whether the node is shutting down.
     stopping: bool,
     poll_status: Option<StatusPoll>,
+    // The scrapes, and the operators' requests for problems, that wait for the end of a poll.
+    scrapes: Vec<Scrape>,
+    operators: Vec<Origin>,
+    problems: Problems,
+    duplicates: Recent,
+    oversized: Recent,
+    outcomes: Outcomes,
     log: Arc<dyn Log>,
 }
 
@@ -247,6 +257,7 @@ impl Responder {
             Call::Operator(call) => match call {
                 OperatorCall::NodeStatus(_)
                 | OperatorCall::Performance(_)
+                | OperatorCall::Problems(_)
                 | OperatorCall::Faults(_)
                 | OperatorCall::Founding(_)
                 | OperatorCall::Cluster(_)
@@ -299,6 +310,12 @@ impl GatewayActor {
             leaving: None,
             stopping: false,
             poll_status: None,
+            scrapes: Vec::new(),
+            operators: Vec::new(),
+            problems: Problems::default(),
+            duplicates: Recent::default(),
+            oversized: Recent::default(),
+            outcomes: Outcomes::default(),
             log,
         }
     }
@@ -311,10 +328,19 @@ impl GatewayActor {
         }
     }
 
+    /// Begins a turn without a counted message.
+    fn begin_own_turn(&mut self) {
+        self.gauge.sent(0);
+        self.begin_turn();
+    }
+
     fn route(&mut self, origin: Origin, request: Request, by: &Grant) {
         let Responder::Role(role) = Responder::of(&request.call) else {
             if let Call::Operator(OperatorCall::ChangeCluster(call)) = request.call {
                 return self.about.keeper.order(origin, call.order);
+            }
+            if let Call::Operator(OperatorCall::Problems(_)) = request.call {
+                return self.operators.push(origin);
             }
             let response = self.own_answer(origin, &request.call, by);
             return self.answer(origin, &response);
@@ -367,7 +393,6 @@ impl GatewayActor {
     }
 
     fn status(&self) -> NodeStatus {
-        let witness = self.about.witness.get().into_iter().flat_map(witness::status);
         let log = self.log.counters().into_iter().map(|(name, value)| Counter { name: name.to_owned(), value });
         let tls = self.about.security.iter().flat_map(|security| security.status());
         NodeStatus {
@@ -375,7 +400,7 @@ impl GatewayActor {
             process: std::process::id(),
             uptime: self.about.clock.now().0,
             actors: self.registry.status(),
-            counters: self.about.counters.all().into_iter().chain(log).chain(tls).chain(witness).collect(),
+            counters: self.about.counters.all().into_iter().chain(log).chain(tls).collect(),
         }
     }
 
@@ -414,22 +439,22 @@ impl GatewayActor {
 
     fn show(&mut self, scrape: Scrape, ctx: &mut Context<Self>) {
         match scrape.0 {
-            Page::Metrics => self.poll_status(scrape, ctx),
             // The caller may be gone.
             Page::Health | Page::Ready if self.stopping => {
                 drop(scrape.1.send(Err("the node is stopping\n".to_owned())))
             }
             Page::Health => drop(scrape.1.send(Ok("healthy\n".to_owned()))),
-            Page::Ready => self.poll_status(scrape, ctx),
+            Page::Metrics | Page::Ready if self.scrapes.len() < SCRAPES => {
+                self.scrapes.push(scrape);
+                self.poll_status(ctx);
+            }
+            Page::Metrics | Page::Ready => {}
         }
     }
 
-    /// Requests the status of every leader role, replica and mover.
-    fn poll_status(&mut self, scrape: Scrape, ctx: &mut Context<Self>) {
-        if let Some(poll_status) = &mut self.poll_status {
-            if poll_status.asked_by.len() < SCRAPES {
-                poll_status.asked_by.push(scrape);
-            }
+    /// Requests the status of every leader role, replica and mover, unless a poll is in progress.
+    fn poll_status(&mut self, ctx: &mut Context<Self>) {
+        if self.poll_status.is_some() {
             return;
         }
         let groups = self.registry.groups();
@@ -437,7 +462,7 @@ impl GatewayActor {
         use OperatorCall::{InDoubt, LeaderStatus, Moves, ReplicaStatus, Shards};
         let calls = [LeaderStatus, ReplicaStatus, InDoubt, Shards, Moves];
         let open = groups.len() * calls.len();
-        self.poll_status = Some(StatusPoll { number, open, views: BTreeMap::new(), asked_by: vec![scrape] });
+        self.poll_status = Some(StatusPoll { number, open, views: BTreeMap::new() });
         if groups.is_empty() {
             return self.end_status_poll();
         }
@@ -449,6 +474,7 @@ impl GatewayActor {
         ctx.run_later(STATUS_POLL, move |gateway, _| {
             if gateway.poll_status.as_ref().is_some_and(|poll_status| poll_status.number == number) {
                 gateway.questions.retain(|_, question| !matches!(question, Question::View(..)));
+                gateway.begin_own_turn();
                 gateway.end_status_poll();
             }
         });
@@ -473,13 +499,35 @@ impl GatewayActor {
         }
     }
 
+    fn vitals(&mut self) -> Vitals {
+        let About { disk, links, security, counters, clock, .. } = &self.about;
+        let now = clock.now();
+        let duplicates = counters.twins_refused.get() + counters.map_conflicts.get();
+        let oversized = counters.link_oversized_dropped.get() + counters.responses_oversized.get();
+        Vitals {
+            space: disk.space(),
+            stalled: disk.stalled_for(now),
+            links: links.states(),
+            certificate_expires: security.as_ref().map(|security| security.expires_in()),
+            reload_fails: security.as_ref().is_some_and(|security| security.reload_fails()),
+            has_duplicates: self.duplicates.has_grown(duplicates, now),
+            has_oversized: self.oversized.has_grown(oversized, now),
+        }
+    }
+
     fn end_status_poll(&mut self) {
         let Some(poll_status) = self.poll_status.take() else { return };
-        let (metrics, ready): (Vec<_>, Vec<_>) =
-            poll_status.asked_by.into_iter().partition(|asked| asked.0 == Page::Metrics);
+        let (node, map, vitals) = (self.about.node, self.about.view.map(), self.vitals());
+        self.problems.update(self.about.clock.now(), (node, &map), &vitals, &poll_status.views);
+        let problems = self.problems.current();
+        for origin in std::mem::take(&mut self.operators) {
+            let page = ProblemsPage { problems: problems.clone() };
+            self.answer(origin, &Response::Operator(OperatorAnswer::Problems(page)));
+        }
+        let (metrics, ready): (Vec<_>, Vec<_>) = self.scrapes.drain(..).partition(|asked| asked.0 == Page::Metrics);
         if !ready.is_empty() {
-            let readiness = metrics::readiness(self.about.node, &self.about.view.map(), &poll_status.views)
-                .map(|()| "ready\n".to_owned());
+            let readiness =
+                metrics::readiness(node, &map, &poll_status.views, &problems).map(|()| "ready\n".to_owned());
             // The caller may be gone.
             ready.into_iter().for_each(|Scrape(_, told)| drop(told.send(readiness.clone())));
         }
@@ -488,7 +536,6 @@ impl GatewayActor {
         }
         let snapshot = Snapshot {
             uptime: self.about.clock.now().0,
-            certificate_expires: self.about.security.as_ref().map(|security| security.expires_in()),
             counters: self.about.counters.told(),
             log: self.log.counters().into_iter().collect(),
             syncs: self.log.sync_times(),
@@ -497,8 +544,10 @@ impl GatewayActor {
             actors: self.registry.status(),
             requests: self.recorder.totals(&metrics::BOUNDS),
             groups: poll_status.views,
-            map: self.about.view.map(),
-            witness: self.about.witness.get(),
+            map,
+            vitals,
+            problems: self.problems.lasting(),
+            outcomes: self.outcomes.clone(),
         };
         let text = snapshot.into_text();
         metrics.into_iter().for_each(|Scrape(_, told)| drop(told.send(Ok(text.clone()))));
@@ -536,6 +585,7 @@ impl GatewayActor {
             }
         }
         self.recorder.record(waiting.kind, now.since(waiting.since), response);
+        self.outcomes.record(waiting.count, response);
         self.answered.push(client.connection());
     }
 }
@@ -544,6 +594,10 @@ impl Actor for GatewayActor {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Context<Self>) {
+        context.run_interval(CHECK_EVERY, |gateway, context| {
+            gateway.begin_own_turn();
+            gateway.poll_status(context);
+        });
         context.run_interval(ORPHAN_SWEEP, |gateway, _| {
             gateway.clients.orphans.borrow_mut().retain(|_, orphan| {
                 orphan.sweep(gateway.about.clock.now());
@@ -556,7 +610,7 @@ impl Actor for GatewayActor {
 impl Handler<Requests> for GatewayActor {
     type Result = ();
 
-    fn handle(&mut self, Requests(requests, by): Requests, _: &mut Context<Self>) {
+    fn handle(&mut self, Requests(requests, by): Requests, ctx: &mut Context<Self>) {
         self.begin_turn();
         for (origin, request) in requests {
             if request.call.role().is_some_and(|role| !by.has(role)) {
@@ -565,6 +619,9 @@ impl Handler<Requests> for GatewayActor {
                 Audit::admitted(&by, &request);
                 self.route(origin, request, &by);
             }
+        }
+        if !self.operators.is_empty() {
+            self.poll_status(ctx);
         }
     }
 }
@@ -598,8 +655,7 @@ impl Handler<GroupGone> for GatewayActor {
     type Result = ();
 
     fn handle(&mut self, GroupGone(group): GroupGone, _: &mut Context<Self>) {
-        self.gauge.sent(0);
-        self.begin_turn();
+        self.begin_own_turn();
         self.routed.retain(|(of, ..)| *of != group);
         // A refusal says nothing about the outcome, so it also fits a command that was proposed.
         for origin in self.clients.waiting_for(group) {
@@ -612,8 +668,7 @@ impl Handler<TransferAllLeaders> for GatewayActor {
     type Result = ();
 
     fn handle(&mut self, TransferAllLeaders(done): TransferAllLeaders, _: &mut Context<Self>) {
-        self.gauge.sent(0);
-        self.begin_turn();
+        self.begin_own_turn();
         self.leave(done);
     }
 }
@@ -622,8 +677,7 @@ impl Handler<Scrape> for GatewayActor {
     type Result = ();
 
     fn handle(&mut self, scrape: Scrape, ctx: &mut Context<Self>) {
-        self.gauge.sent(0);
-        self.begin_turn();
+        self.begin_own_turn();
         self.show(scrape, ctx);
     }
 }

@@ -12,12 +12,15 @@
 //!
 //! The node follows its cluster map. The `keeper` writes the map and exchanges it with peers, and all threads read it through
 //! a `view`. The `host` starts and stops groups accordingly, and the `transport` its links.
+//!
+//! Everything that needs an operator is collected in `problems`.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod clock;
 pub mod config;
 mod counters;
+mod disk;
 mod doors;
 pub mod factory;
 mod gateway;
@@ -27,7 +30,9 @@ mod keeper;
 mod mailbox;
 mod metrics;
 pub mod node;
+mod outcomes;
 mod performance;
+mod problems;
 mod role_actor;
 mod security;
 mod shell;
@@ -37,4 +42,3 @@ mod tasks;
 mod testing;
 mod transport;
 mod view;
-mod witness;

@@ -32,6 +32,7 @@ use tokio::task::JoinHandle;
 
 use crate::clock::{Clock, duration};
 use crate::config::{NodeConfig, NodeLimits};
+use crate::disk;
 use crate::doors::Doors;
 use crate::factory::{self, RealRoles, RoleFactory};
 use crate::gateway::{About, Clients, Front, GatewayActor, TransferAllLeaders};
@@ -45,9 +46,8 @@ use crate::security::reload::Reloader;
 use crate::shell::Log;
 use crate::storage::{self, LogEvent, Opened, StorageError};
 use crate::tasks::Tasks;
-use crate::transport::{Bells, Faults, Identity, ServerState, admission, listener};
+use crate::transport::{Bells, Faults, Identity, Links, ServerState, admission, listener};
 use crate::view::{self, View};
-use crate::witness;
 
 /// Maximum time for transferring this node's leaderships when it stops.
 const LEAVE: Duration = Duration::from_secs(3);
@@ -286,8 +286,8 @@ async fn assemble(
     if let Some((_, address)) = config.nodes.iter().find(|(node, _)| *node == config.node) {
         keeper.assert_address(address, clock.date());
     }
-    let (about, clients) = (about(config, &environment, keeper.clone()), Clients::default());
-    tasks.spawn(witness::watch(config.node, identity.view.clone(), log.clone(), about.witness.clone()));
+    let (about, clients) = (about(config, &environment, keeper.clone(), links.clone()), Clients::default());
+    tasks.spawn(disk::watch(log.clone(), clock, about.disk.clone()));
     context.run(GatewayActor::new(
         about,
         registry.clone(),
@@ -308,7 +308,7 @@ async fn assemble(
     Node { server, groups, gateway, host: actix_rt::spawn(host.run()), log }
 }
 
-fn about(config: &NodeConfig, environment: &Environment, keeper: Rc<MapKeeper>) -> About {
+fn about(config: &NodeConfig, environment: &Environment, keeper: Rc<MapKeeper>, links: Rc<Links>) -> About {
     let Environment { identity, clock, counters, faults, security, .. } = environment.clone();
     let (configuration, settings) = (config.founding.clone(), config.settings.clone());
     About {
@@ -317,7 +317,8 @@ fn about(config: &NodeConfig, environment: &Environment, keeper: Rc<MapKeeper>) 
         shards: config.genesis.map.clone(),
         view: identity.view,
         keeper,
-        witness: Rc::default(),
+        disk: Rc::default(),
+        links,
         founding: Founding { configuration, settings, access: String::new() },
         clock,
         counters,

@@ -21,7 +21,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::role::{CLOCK_EVERY, Effect, Effects, Input, Role, Trace};
+use drachma_protocol::role::{CLOCK_EVERY, Effect, Effects, Event, Input, Role, Trace};
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wire::frame::LIMIT_PEER;
@@ -29,7 +29,7 @@ use drachma_protocol::wire::frame::LIMIT_PEER;
 use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::mailbox::{Learned, MailboxRegistry, name};
-use crate::storage::{Closed, Full, LogHandle, SnapshotState, Space};
+use crate::storage::{Closed, Full, LogHandle, Progress, SnapshotState, Space};
 use crate::transport::Links;
 
 /// The part of the log's credit that entries from other nodes must leave free.
@@ -77,6 +77,12 @@ pub(crate) trait Log: Send + Sync {
     fn space(&self) -> Option<Space> {
         None
     }
+    /// Blocks until the disk has completed a small write.
+    fn probe(&self) {}
+    /// The progress of its thread.
+    fn progress(&self) -> Progress {
+        Progress::default()
+    }
     /// Writes everything queued, then stops.
     fn close(&self);
 }
@@ -105,6 +111,14 @@ impl Log for LogHandle {
 
     fn space(&self) -> Option<Space> {
         LogHandle::space(self)
+    }
+
+    fn probe(&self) {
+        LogHandle::probe(self);
+    }
+
+    fn progress(&self) -> Progress {
+        LogHandle::progress(self)
     }
 
     fn append(&self, group: GroupId, token: PersistToken, records: Vec<Record>) -> Result<(), Full> {
@@ -346,15 +360,32 @@ impl Shell {
         let Address { node, group, role } = self.me;
         let role = name(role);
         match trace {
-            Trace::Event { event, detail, notable: true } => {
-                tracing::info!(%node, %group, role, event = event.name(), "{detail}")
-            }
+            Trace::Event { event, detail, notable: true } => match warning(*event) {
+                Some(text) => tracing::warn!(%node, %group, role, event = event.name(), "{text}: {detail}"),
+                None => tracing::info!(%node, %group, role, event = event.name(), "{detail}"),
+            },
             Trace::Event { event, detail, .. } => {
                 tracing::debug!(%node, %group, role, event = event.name(), "{detail}")
             }
             Trace::Timer(timer) => tracing::debug!(%node, %group, role, timer = timer.name()),
         }
     }
+}
+
+// An explanation of the event, if it does not occur in a healthy cluster.
+fn warning(event: Event) -> Option<&'static str> {
+    Some(match event {
+        Event::CommittedWithoutRecord => "another group has committed a transaction that this one never prepared",
+        Event::Diverged => "the replicas' states have diverged, so the group stops writing",
+        Event::IgnoreMalformed => "ignored an invalid message from another node",
+        Event::IgnoreSnapshot => "discarded a damaged snapshot from another node",
+        Event::NoBallotLeft => "cannot start an election",
+        Event::NotAdmitted => "could not admit a replaced disk",
+        Event::OldDisk => "a node runs on an old copy of its data directory",
+        Event::Restore => "rebuilding the state from other replicas",
+        Event::StepDown => "gave up the leadership",
+        _ => return None,
+    })
 }
 
 // The number of bytes that a replica will persist because of this message, if it contains entries and may be dropped.

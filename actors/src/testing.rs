@@ -13,12 +13,15 @@ use bytes::{Bytes, BytesMut};
 use drachma_framing::{FrameCodec, ReadError, read_blocking};
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{AccountId, ClusterId, DirectoryId, Epoch, GroupId, Incarnation, NodeId, Slot};
+use drachma_protocol::ids::{Ballot, ReplicaId};
 use drachma_protocol::ledger::snapshot::Snapshot;
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{Call, ReadCall, Request, Response};
+use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
+use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, ReplicaStatus};
 use drachma_protocol::message::operator::{LogPage, NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::layout::Layout;
@@ -195,7 +198,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
             deadline: Span::from_millis(1000),
         },
         storage: StorageConfig { fsync: Fsync::Never, segment_bytes: 1 << 20, snapshot_every_bytes: u64::MAX },
-        capacity: drachma_protocol::message::command::Capacity::default(),
+        capacity: Capacity::default(),
         metrics: None,
         tls: None,
         faults: false,
@@ -439,4 +442,39 @@ pub(crate) fn at(role: RoleKind, played: Box<dyn Role>) -> [Box<dyn Role>; 5] {
     let mut roles = RoleKind::ALL.map(|_| idle());
     roles[role as usize] = played;
     roles
+}
+
+/// A follower that has applied 5,000 entries.
+pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
+    let ballot = Ballot { round: 3, replica: ReplicaId(1) };
+    let leader = LeaderStatus {
+        phase: LeaderPhase::Following,
+        ballot,
+        leader: Some(NodeId(2)),
+        no_quorum: false,
+        waiting: 0,
+        in_flight: 0,
+        elections: 0,
+        clocks: None,
+        differ: Vec::new(),
+        followers: Vec::new(),
+        members: None,
+    };
+    let nothing = Capacity { accounts: 0, key_bytes: 0 };
+    let replica = ReplicaStatus {
+        promise: ballot,
+        accepted: ballot,
+        length: Slot(5_000),
+        chosen: Slot(5_000),
+        applied: Slot(5_000),
+        maybe_truncated: false,
+        foreign: false,
+        capacity: nothing,
+        used: nothing,
+        announced: Some(Slot(5_010)),
+        read_only: false,
+        start: Slot(0),
+        witness: false,
+    };
+    (leader, replica)
 }

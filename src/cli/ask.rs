@@ -7,6 +7,7 @@ use crate::commands::account::AccountCommand;
 use crate::commands::balance::BalanceArgs;
 use crate::commands::db::DbArgs;
 use crate::commands::group::GroupCommand;
+use crate::commands::health::HealthArgs;
 use crate::commands::keys::KeyCommand;
 use crate::commands::leader::{LeaderArgs, LeaderCommand};
 use crate::commands::log::LogArgs;
@@ -25,6 +26,8 @@ use crate::exit::Outcome;
 pub(crate) enum Ask {
     /// Show every replica: role, log positions and health
     Status(StatusArgs),
+    /// List everything that needs an operator, or check whether nodes may stop; fails if redundancy is lost
+    Health(HealthArgs),
     /// Show the leader of each group, or transfer leadership to another node
     Leader(LeaderArgs),
     /// List shards, or move them between groups while the cluster serves
@@ -72,7 +75,7 @@ impl Ask {
     fn is_for_operators(&self) -> bool {
         match self {
             Ask::Status(_) | Ask::Leader(_) | Ask::Ping | Ask::InDoubt | Ask::Performance | Ask::Audit => true,
-            Ask::Db(_) | Ask::Log(_) | Ask::Committed(_) | Ask::Shard(_) | Ask::Group(_) => true,
+            Ask::Health(_) | Ask::Db(_) | Ask::Log(_) | Ask::Committed(_) | Ask::Shard(_) | Ask::Group(_) => true,
             Ask::Pending(args) => args.account.is_none(),
             Ask::Account(command) => matches!(command, AccountCommand::List { .. }),
             Ask::Whoami | Ask::Balance(_) | Ask::Transfer(_) | Ask::Lookup(_) | Ask::Key(_) | Ask::Txn(_) => false,
@@ -92,6 +95,7 @@ impl Ask {
         match self {
             Ask::Whoami => commands::rights::whoami(context).await,
             Ask::Status(args) => commands::status::status(context, args.actors).await,
+            Ask::Health(args) => commands::health::health(context, args).await,
             Ask::Leader(LeaderArgs { command: None }) => commands::leader::leader(context).await,
             Ask::Leader(LeaderArgs { command: Some(LeaderCommand::Move { group, node }) }) => {
                 commands::leader::move_to(context, *group, *node).await

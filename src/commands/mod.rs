@@ -11,6 +11,7 @@ mod context;
 pub mod db;
 mod estimate;
 pub mod group;
+pub mod health;
 pub mod in_doubt;
 mod join;
 pub mod keys;

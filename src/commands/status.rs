@@ -3,18 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use drachma_actors::config::{TlsConfig, WitnessDisk};
+use drachma_actors::config::TlsConfig;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::operator::{
-    ClocksStatus, LeaderPhase, NoArguments, NodeStatus, OperatorAnswer, OperatorCall, ReplicaStatus,
-};
+use drachma_protocol::message::operator::{LeaderPhase, NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
 
 use super::Context;
 use super::cert::expiry;
+use super::health::{self, Reports};
 use super::member::goal::{self, Role, Standing};
 use super::member::replicas::{self, Group, Replica};
 use super::shard;
-use crate::exit::{Exit, Outcome};
+use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell};
 use crate::settings::Node;
 
@@ -26,9 +25,6 @@ pub struct StatusArgs {
     pub actors: bool,
 }
 
-/// Clocks that deviate further from their group's date are reported, in microseconds.
-const WRONG_CLOCK: u64 = 1_000_000;
-
 const REPLICAS: [&str; 9] = ["group", "node", "state", "ballot", "length", "chosen", "applied", "waiting", "remark"];
 const ACTORS: [&str; 5] = ["node", "group", "role", "depth", "handled"];
 
@@ -36,37 +32,44 @@ const ACTORS: [&str; 5] = ["node", "group", "role", "depth", "handled"];
 /// are shown at the leader of their group.
 ///
 /// # Errors
-/// If standard output fails.
+/// If standard output fails. The exit status is 3 if a group has no quorum, or has stopped writing.
 pub async fn status(context: &Context, actors: bool) -> Outcome {
-    if actors {
-        output::print(context.format, &ACTORS, &actor_rows(context).await)?;
-    } else {
-        let (rows, hints) = replica_rows(context).await;
-        output::print(context.format, &REPLICAS, &rows)?;
-        hints.into_iter().for_each(output::remark);
-    }
+    let exit = match actors {
+        true => output::print(context.format, &ACTORS, &actor_rows(context).await).map(|()| Exit::Done)?,
+        false => show_replicas(context).await?,
+    };
     if let Some(file) = context.client.identity()
         && let Ok(own) = drachma_tls::Credentials::load(file)
         && let Some(expires) = expiry(own.expires() - drachma_tls::now())
     {
         output::remark(format!("warning: {}: a certificate {expires}; see `drachma cert --help`", file.display()));
     }
-    Ok(Exit::Done)
+    Ok(exit)
 }
 
-/// The rows of all replicas, and a hint for each node with a replica that does not respond.
-async fn replica_rows(context: &Context) -> (Vec<Vec<Cell>>, Vec<String>) {
-    let (groups, moves, nodes) = tokio::join!(replicas::of_all_groups(context), moves(context), node_statuses(context));
+/// Prints all replicas, and then what to do about their problems.
+async fn show_replicas(context: &Context) -> Outcome {
+    let (groups, moves, nodes, reports) =
+        tokio::join!(replicas::of_all_groups(context), moves(context), node_statuses(context), Reports::fetch(context));
     let mut rows = Vec::new();
     for group in &groups {
         for replica in &group.replicas {
-            let mut remarks = member_remarks(group, replica, nodes.get(&replica.node));
+            let mut remarks: Vec<String> = reports.of(replica.node, group.id).map(|it| it.text.clone()).collect();
+            remarks.extend(member_remarks(group, replica));
             remarks.extend(tls_remarks(&nodes, replica.node));
             remarks.extend(moves.get(&(replica.node, group.id)).into_iter().flatten().cloned());
             rows.push(replica_row(group.id, replica, remarks));
         }
     }
-    (rows, hints(&groups, &nodes))
+    output::print(context.format, &REPLICAS, &rows)?;
+    hints(&groups, &nodes).into_iter().for_each(output::remark);
+    health::hints(reports.all().map(|(_, problem)| problem.advice.as_str()));
+    let mut exit = Exit::Done;
+    for (group, why) in groups.iter().filter_map(|group| Some((group.id, reports.outage(group)?))) {
+        exit =
+            Failure::unavailable(format!("{group} does not serve: {}", output::visible(&why))).report(context.format);
+    }
+    Ok(exit)
 }
 
 /// The moves in progress, as each replica reports them.
@@ -116,7 +119,7 @@ fn hints(groups: &[Group], up: &BTreeMap<NodeId, NodeStatus>) -> Vec<String> {
 }
 
 /// A replica's part in a change of members, its lag if it does not vote, and what a witness has to keep.
-fn member_remarks(group: &Group, replica: &Replica, node: Option<&NodeStatus>) -> Vec<String> {
+fn member_remarks(group: &Group, replica: &Replica) -> Vec<String> {
     let mut remarks = Vec::from_iter(replica.standing.change());
     if matches!(replica.standing, Standing::Joining(_) | Standing::Member(Role::ReadOnly)) {
         remarks.extend(group.lag(replica.node).filter(|lag| *lag > 0).map(|lag| format!("{lag} entries behind")));
@@ -130,12 +133,6 @@ fn member_remarks(group: &Group, replica: &Replica, node: Option<&NodeStatus>) -
     if !down.is_empty() {
         let kept = status.length.0.saturating_sub(status.start.0);
         remarks.push(format!("keeps {kept} entries for {}", output::list(down)));
-    }
-    let value = |name| counter(node?, name);
-    if let (Some(1..), Some(log), Some(free)) =
-        (value(WitnessDisk::LOW), value(WitnessDisk::LOG), value(WitnessDisk::FREE))
-    {
-        remarks.push(format!("disk nearly full: {} of log, {} free", output::bytes(log), output::bytes(free)));
     }
     remarks
 }
@@ -156,7 +153,7 @@ async fn node_statuses(context: &Context) -> BTreeMap<NodeId, NodeStatus> {
     nodes.iter().zip(answers).filter_map(status).collect()
 }
 
-/// Warns if a node's certificate expires soon or a reload fails, and shows the hash of its `access.toml` if not all have
+/// Warns if a node's certificate expires soon, and shows the hash of its `access.toml` if not all have
 /// the same.
 fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Vec<String> {
     let hashes: BTreeSet<u64> = nodes.values().filter_map(|status| counter(status, TlsConfig::ACCESS_HASH)).collect();
@@ -164,35 +161,25 @@ fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Vec<String
     let expires = own(TlsConfig::EXPIRES).and_then(|left| expiry(left.try_into().ok()?));
     let hash = own(TlsConfig::ACCESS_HASH).filter(|_| hashes.len() > 1);
     let differs = hash.map(|hash| format!("access.toml differs between nodes: {hash:08x}"));
-    let unusable = own(TlsConfig::UNUSABLE_FILES).is_some_and(|files| files > 0);
-    let unusable = unusable.then(|| "cannot reload access.toml or the certificate: see the node's log".to_owned());
-    expires.map(|expires| format!("certificate {expires}")).into_iter().chain(differs).chain(unusable).collect()
+    expires.map(|expires| format!("certificate {expires}")).into_iter().chain(differs).collect()
 }
 
-fn replica_row(group: GroupId, Replica { node, standing, status, leader }: &Replica, more: Vec<String>) -> Vec<Cell> {
+fn replica_row(
+    group: GroupId,
+    Replica { node, standing, status, leader }: &Replica,
+    remarks: Vec<String>,
+) -> Vec<Cell> {
     let Some(replica) = status else {
         let mut row = vec![Cell::text(group), Cell::text(node), Cell::text("down")];
         row.resize(REPLICAS.len() - 1, Cell::None);
         let role = (*standing != Standing::Member(Role::Voter)).then(|| standing.role());
-        let remarks: Vec<String> = role.into_iter().chain(standing.change()).collect();
+        let remarks: Vec<String> = role.into_iter().chain(remarks).collect();
         row.push(if remarks.is_empty() { Cell::None } else { Cell::Text(remarks.join("; ")) });
         return row;
     };
     let leader = leader.as_ref();
     let may_lead = matches!(standing, Standing::Member(Role::Voter) | Standing::Leaving(Role::Voter));
-    let is_foreign = replica.foreign && may_lead;
-    let differ: Vec<String> = leader.iter().flat_map(|leader| &leader.differ).map(ToString::to_string).collect();
-    let remark = match (is_foreign, replica.maybe_truncated, leader.is_some_and(|leader| leader.no_quorum)) {
-        _ if !differ.is_empty() => Cell::text(format!("writing stopped: the state of {} differs", differ.join(", "))),
-        (true, _, _) => Cell::text("data directory not admitted (new, or an old copy), not voting"),
-        (_, true, _) => Cell::text("log tail may be lost, not voting"),
-        (_, _, true) => Cell::text("no quorum"),
-        _ => {
-            let clocks = leader.and_then(|leader| leader.clocks.as_ref()).and_then(clocks);
-            let remarks: Vec<String> = clocks.into_iter().chain(nearly_full(replica)).chain(more).collect();
-            if remarks.is_empty() { Cell::None } else { Cell::Text(remarks.join("; ")) }
-        }
-    };
+    let remark = if remarks.is_empty() { Cell::None } else { Cell::Text(remarks.join("; ")) };
     vec![
         Cell::text(group),
         Cell::text(node),
@@ -204,29 +191,6 @@ fn replica_row(group: GroupId, Replica { node, standing, status, leader }: &Repl
         leader.filter(|_| may_lead).map_or(Cell::None, |leader| Cell::number(leader.waiting)),
         remark,
     ]
-}
-
-/// Problems with the wall clocks of a group's nodes, if any.
-fn clocks(clocks: &ClocksStatus) -> Option<String> {
-    let wrong = clocks.clocks.iter().filter(|clock| clock.ahead.unsigned_abs() > WRONG_CLOCK);
-    let wrong: Vec<String> = wrong.map(|it| format!("{} {:+.1} s", it.node, it.ahead as f64 / 1e6)).collect();
-    let wrong = wrong.join(", ");
-    match (clocks.agree, wrong.is_empty()) {
-        (true, true) => None,
-        (true, false) => Some(format!("wrong clock: {wrong}")),
-        (false, _) => Some(format!("clocks disagree: {wrong}")),
-    }
-}
-
-/// Resources used to at least four fifths of `[limits]`.
-fn nearly_full(replica: &ReplicaStatus) -> Option<String> {
-    let (used, most) = (&replica.used, &replica.capacity);
-    let parts = [("accounts", used.accounts, most.accounts), ("key_bytes", used.key_bytes, most.key_bytes)];
-    let percent = |used: u64, most: u64| u128::from(used) * 100 / u128::from(most.max(1));
-    let full = parts.into_iter().filter(|(_, used, most)| percent(*used, *most) >= 80);
-    let texts: Vec<String> =
-        full.map(|(name, used, most)| format!("{}% of [limits] {name}", percent(used, most))).collect();
-    (!texts.is_empty()).then(|| texts.join(", "))
 }
 
 /// A phase in one word.

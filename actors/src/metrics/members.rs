@@ -1,4 +1,4 @@
-//! Metrics of the cluster map, of the members of groups, and of a witness's disk.
+//! Metrics of the cluster map and of the members of groups.
 
 use std::fmt;
 
@@ -6,9 +6,6 @@ use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::Members;
 
 use super::{Labels, Snapshot, Writer, flag};
-use crate::config::WitnessDisk;
-use crate::storage::Space;
-use crate::witness;
 
 /// What a node is in its group.
 fn kind(members: &Members, node: NodeId) -> &'static str {
@@ -66,15 +63,7 @@ impl Snapshot {
         });
         let kept: Vec<_> = kept.collect();
         let kept = kept.iter().map(|(group, count)| (vec![("group", group.as_str())], *count));
-        writer.gauges(("witness_log_entries", "Entries that a witness keeps"), kept)?;
-        let space = |value: fn(Space) -> f64| self.witness.map(|space| (Labels::new(), value(space)));
-        writer.gauges((WitnessDisk::LOG, "Size of the log of a node with a witness"), space(|it| it.log as f64))?;
-        writer.gauges(
-            (WitnessDisk::FREE, "Free space on the disk of a node with a witness"),
-            space(|it| it.free as f64),
-        )?;
-        let low = space(|it| flag(witness::is_low(it)));
-        writer.gauges((WitnessDisk::LOW, "1 if the disk of a node with a witness is running low"), low)
+        writer.gauges(("witness_log_entries", "Entries that a witness keeps"), kept)
     }
 }
 
@@ -89,7 +78,7 @@ mod tests {
     use crate::metrics::GroupView;
 
     #[test]
-    fn learners_have_their_lag_and_witnesses_their_disk() {
+    fn learners_have_their_lag() {
         let voter = |node, is_witness| Member {
             replica: ReplicaId(1),
             node: NodeId(node),
@@ -111,13 +100,11 @@ mod tests {
             members: Some(Box::new(members)),
         };
         let groups = [(GroupId(1), GroupView { leader: Some(leader), ..GroupView::default() })].into();
-        let text = Snapshot { groups, witness: Some(Space { log: 5, free: 7 }), ..Snapshot::default() }.into_text();
+        let text = Snapshot { groups, ..Snapshot::default() }.into_text();
         for line in [
             r#"drachma_member_lag_entries{group="g1",member="n10",kind="learner"} 70"#,
             r#"drachma_members{group="g1",kind="witness"} 1"#,
             r#"drachma_members_changing{group="g1"} 1"#,
-            "drachma_witness_log_bytes 5",
-            "drachma_witness_disk_low 1",
         ] {
             assert!(text.contains(line), "no {line} in {text}");
         }

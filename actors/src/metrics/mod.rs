@@ -3,6 +3,7 @@
 //! Nothing is stored here. The counters are those of `status` and `performance`, and the roles are asked for their
 //! status as the command line does. So metrics cost nothing between two scrapes.
 
+mod health;
 pub(crate) mod http;
 mod members;
 mod moves;
@@ -13,6 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::health::Problem;
 use drachma_protocol::message::operator::{
     ActorStatus, ClocksStatus, InDoubtPage, LeaderPhase, LeaderStatus, MoveStatus, ReplicaStatus, ShardStatus,
 };
@@ -23,10 +25,12 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, 
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
+use crate::outcomes::Outcomes;
 use crate::performance::KindTotals;
-use crate::storage::{SnapshotState, Space};
+use crate::problems::Vitals;
+use crate::storage::SnapshotState;
 
-pub(crate) use ready::judge as readiness;
+pub(crate) use ready::{LAG, judge as readiness};
 
 /// The bounds of the histogram of request latencies.
 pub(crate) const BOUNDS: [Span; 15] = [
@@ -64,8 +68,6 @@ pub(crate) struct GroupView {
 pub(crate) struct Snapshot {
     /// Microseconds since the node started.
     pub(crate) uptime: u64,
-    /// Seconds until the node's certificate expires; `None` without TLS.
-    pub(crate) certificate_expires: Option<u64>,
     /// The node's counters, with their descriptions.
     pub(crate) counters: Vec<(&'static str, &'static str, u64)>,
     /// The log's counters.
@@ -79,8 +81,9 @@ pub(crate) struct Snapshot {
     pub(crate) requests: Vec<KindTotals>,
     pub(crate) groups: BTreeMap<GroupId, GroupView>,
     pub(crate) map: Arc<ClusterMap>,
-    /// The disk space, if the node has a witness.
-    pub(crate) witness: Option<Space>,
+    pub(crate) vitals: Vitals,
+    pub(crate) problems: Vec<Problem>,
+    pub(crate) outcomes: Outcomes,
 }
 
 impl Snapshot {
@@ -182,9 +185,11 @@ impl Collector for Snapshot {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut writer = Writer(encoder);
         self.node(&mut writer)?;
+        self.health(&mut writer)?;
         self.log(&mut writer)?;
         self.snapshots(&mut writer)?;
         self.requests(&mut writer)?;
+        self.outcomes(&mut writer)?;
         self.leaders(&mut writer)?;
         self.replicas(&mut writer)?;
         self.in_doubt(&mut writer)?;
@@ -203,7 +208,7 @@ impl Snapshot {
         writer.gauges(("uptime_seconds", "Time since the process started"), [(Labels::new(), seconds(self.uptime))])?;
         let resident = resident().map(|bytes| (Labels::new(), bytes));
         writer.gauges(("resident_memory_bytes", "Resident memory of the process"), resident)?;
-        let expires = self.certificate_expires.map(|left| (Labels::new(), left as f64));
+        let expires = self.vitals.certificate_expires.map(|left| (Labels::new(), left as f64));
         writer
             .gauges(("certificate_expires_seconds", "Time until a certificate in the node's file expires"), expires)?;
         for (name, help, value) in &self.counters {
@@ -376,13 +381,13 @@ impl Snapshot {
             self.by_group(writer, (name, help), |view| view.pending.as_ref(), value)
         })?;
         let what = ("in_doubt_oldest_seconds", "Age of the oldest transaction among the first 1,000 in doubt");
-        self.by_group(writer, what, |view| view.pending.as_ref().map(|_| view), |view| seconds(oldest(view).0))
+        self.by_group(writer, what, |view| view.pending.as_ref().map(|_| view), |view| seconds(oldest_in_doubt(view).0))
     }
 }
 
 /// The age of the oldest transaction in doubt. If the leader's date is known, it is more accurate than the one of the
 /// last entry, which may be old.
-fn oldest(view: &GroupView) -> Span {
+pub(crate) fn oldest_in_doubt(view: &GroupView) -> Span {
     let Some(page) = &view.pending else { return Span(0) };
     let clocks = view.leader.as_ref().and_then(|leader| leader.clocks.as_ref());
     let now = clocks.map_or(page.date, |clocks| clocks.date.max(page.date));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
+use drachma_protocol::message::health::{Impact, Problem};
 use drachma_protocol::message::operator::LeaderPhase;
 use drachma_protocol::placement::cluster::ClusterMap;
 
@@ -10,19 +11,34 @@ use super::GroupView;
 
 /// Maximum number of entries by which a ready replica may lag behind its leader. Under load, some entries are always in
 /// transit.
-const LAG: u64 = 1_000;
+pub(crate) const LAG: u64 = 1_000;
 
-/// Whether all replicas that `map` gives the node are ready. So is a node without any: it serves the map, and must not hold
-/// up a rolling restart.
+/// Whether the node can serve clients: all replicas that `map` gives it are ready, and no problem takes one out of service.
+/// A node without replicas is ready while it reaches another node: it serves the map, and must not hold up a rolling restart.
 ///
 /// # Errors
 /// The reasons, one per line.
-pub(crate) fn judge(node: NodeId, map: &ClusterMap, views: &BTreeMap<GroupId, GroupView>) -> Result<(), String> {
+pub(crate) fn judge(
+    node: NodeId,
+    map: &ClusterMap,
+    views: &BTreeMap<GroupId, GroupView>,
+    problems: &[Problem],
+) -> Result<(), String> {
     let unknown = GroupView::default();
+    let failure = |group: Option<GroupId>| {
+        problems.iter().find(|it| it.group == group && it.impact > Impact::Warning).map(|it| it.text.clone())
+    };
     // A group does not need a removed member, and one that is learning does not keep the node from serving other groups.
     let groups = map.open_groups().filter(|fact| fact.voters.contains(&node) || fact.read_only.contains(&node));
-    let reasons = groups.filter_map(|fact| Some((fact.group, reason(views.get(&fact.group).unwrap_or(&unknown))?)));
-    let reasons: String = reasons.map(|(group, reason)| format!("not ready: {group} {reason}\n")).collect();
+    let groups: Vec<GroupId> = groups.map(|fact| fact.group).collect();
+    let is_lost = |peer: NodeId| peer == node || problems.iter().any(|it| it.peer == Some(peer));
+    let is_cut_off = groups.is_empty() && map.present_nodes().all(|fact| is_lost(fact.node));
+    let of_groups = groups.iter().filter_map(|group| match reason(views.get(group).unwrap_or(&unknown)) {
+        Some(reason) => Some(format!("{group} {reason}")),
+        None => failure(Some(*group)).map(|text| format!("{group}: {text}")),
+    });
+    let of_node = failure(None).or_else(|| is_cut_off.then(|| "no other node is reachable".to_owned()));
+    let reasons: String = of_node.into_iter().chain(of_groups).map(|reason| format!("not ready: {reason}\n")).collect();
     if reasons.is_empty() { Ok(()) } else { Err(reasons) }
 }
 
@@ -50,46 +66,10 @@ fn reason(view: &GroupView) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::ids::{Ballot, ReplicaId};
-    use drachma_protocol::message::command::Capacity;
     use drachma_protocol::message::operator::{LeaderStatus, ReplicaStatus};
 
     use super::*;
-
-    /// A follower that has applied 5,000 entries.
-    fn follower() -> (LeaderStatus, ReplicaStatus) {
-        let ballot = Ballot { round: 3, replica: ReplicaId(1) };
-        let leader = LeaderStatus {
-            phase: LeaderPhase::Following,
-            ballot,
-            leader: Some(NodeId(2)),
-            no_quorum: false,
-            waiting: 0,
-            in_flight: 0,
-            elections: 0,
-            clocks: None,
-            differ: Vec::new(),
-            followers: Vec::new(),
-            members: None,
-        };
-        let nothing = Capacity { accounts: 0, key_bytes: 0 };
-        let replica = ReplicaStatus {
-            promise: ballot,
-            accepted: ballot,
-            length: Slot(5_000),
-            chosen: Slot(5_000),
-            applied: Slot(5_000),
-            maybe_truncated: false,
-            foreign: false,
-            capacity: nothing,
-            used: nothing,
-            announced: Some(Slot(5_010)),
-            read_only: false,
-            start: Slot(0),
-            witness: false,
-        };
-        (leader, replica)
-    }
+    use crate::testing::follower;
 
     fn map() -> ClusterMap {
         crate::testing::map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1])
@@ -102,14 +82,14 @@ mod tests {
         assert_eq!(judged(|_, replica| (replica.foreign, replica.read_only) = (true, true)), Ok(()));
         let mut map = map();
         map.groups[0].joining.push(NodeId(3));
-        assert_eq!([3, 4].map(|node| judge(NodeId(node), &map, &BTreeMap::new())), [Ok(()), Ok(())]);
+        assert_eq!([3, 4].map(|node| judge(NodeId(node), &map, &BTreeMap::new(), &[])), [Ok(()), Ok(())]);
     }
 
     fn judged(change: impl Fn(&mut LeaderStatus, &mut ReplicaStatus)) -> Result<(), String> {
         let (mut leader, mut replica) = follower();
         change(&mut leader, &mut replica);
         let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
-        judge(NodeId(1), &map(), &BTreeMap::from([(GroupId(1), view)]))
+        judge(NodeId(1), &map(), &BTreeMap::from([(GroupId(1), view)]), &[])
     }
 
     #[test]
@@ -121,6 +101,31 @@ mod tests {
             }),
             Ok(())
         );
+    }
+
+    #[test]
+    fn a_node_that_can_serve_no_client_is_not_ready() {
+        let problem = |impact, group, peer| Problem {
+            kind: String::new(),
+            impact,
+            group,
+            peer,
+            text: "broken".to_owned(),
+            advice: String::new(),
+        };
+        let (leader, replica) = follower();
+        let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
+        let views = BTreeMap::from([(GroupId(1), view)]);
+        let judged = |node, problems: &[Problem]| judge(NodeId(node), &map(), &views, problems);
+        assert_eq!(judged(1, &[problem(Impact::Warning, None, None)]), Ok(()));
+        assert_eq!(judged(1, &[problem(Impact::Replica, None, None)]), Err("not ready: broken\n".to_owned()));
+        assert_eq!(
+            judged(1, &[problem(Impact::Group, Some(GroupId(1)), None)]),
+            Err("not ready: g1: broken\n".to_owned())
+        );
+        let links = [1, 2].map(|peer| problem(Impact::Warning, None, Some(NodeId(peer))));
+        assert_eq!(judged(3, &links[..1]), Ok(()));
+        assert_eq!(judged(3, &links), Err("not ready: no other node is reachable\n".to_owned()));
     }
 
     #[test]
@@ -139,6 +144,6 @@ mod tests {
             judged(|_, replica| replica.foreign = true).is_err()
                 && judged(|_, replica| replica.maybe_truncated = true).is_err()
         );
-        assert_eq!(judge(NodeId(1), &map(), &BTreeMap::new()), unready("does not respond"));
+        assert_eq!(judge(NodeId(1), &map(), &BTreeMap::new(), &[]), unready("does not respond"));
     }
 }

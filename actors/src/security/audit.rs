@@ -35,7 +35,7 @@ impl Audit {
                 let days = left / DAY;
                 tracing::warn!(target: "audit", %from, name, serial, days, "accepted a certificate that expires soon");
             }
-            Some(_) => tracing::info!(target: "audit", %from, name, serial, "accepted a connection"),
+            Some(_) => tracing::debug!(target: "audit", %from, name, serial, "accepted a connection"),
         }
     }
 

@@ -72,11 +72,15 @@ impl Security {
         u64::try_from(self.credentials().expires() - drachma_tls::now()).unwrap_or(0)
     }
 
+    /// Whether the identity file or `access.toml` cannot be reloaded at the moment.
+    pub(crate) fn reload_fails(&self) -> bool {
+        self.unusable_files.load(Ordering::Relaxed) > 0
+    }
+
     /// The values that `status` checks.
-    pub(crate) fn status(&self) -> [Counter; 3] {
-        let unusable = self.unusable_files.load(Ordering::Relaxed);
+    pub(crate) fn status(&self) -> [Counter; 2] {
         let hash = self.trust.borrow().access.hash().into();
-        [(TlsConfig::EXPIRES, self.expires_in()), (TlsConfig::ACCESS_HASH, hash), (TlsConfig::UNUSABLE_FILES, unusable)]
+        [(TlsConfig::EXPIRES, self.expires_in()), (TlsConfig::ACCESS_HASH, hash)]
             .map(|(name, value)| Counter { name: name.to_owned(), value })
     }
 }

@@ -1,8 +1,10 @@
 //! The roles' interface to the log thread.
 
 use std::fs::{self, File};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread::JoinHandle;
+use std::time::SystemTime;
 
 use crossbeam_channel::{Sender, bounded};
 use drachma_protocol::durable::PersistToken;
@@ -16,7 +18,7 @@ use drachma_protocol::wal::segment::Owner;
 use super::fatal::fail;
 use super::files::Layout;
 use super::history::HistoryHandle;
-use super::shared::{Append, Fetch, Shared, Work, count};
+use super::shared::{Append, CREDIT, Fetch, Shared, Work, count};
 use super::snapshot_thread::SnapshotHandle;
 use super::{SnapshotState, identity, map_file};
 
@@ -46,6 +48,17 @@ pub struct Space {
     pub log: u64,
     /// What is still available on their file system.
     pub free: u64,
+    /// The size of that file system.
+    pub total: u64,
+}
+
+/// The progress of the log thread.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Progress {
+    /// The number of batches of records that it has completed.
+    pub batches: u64,
+    /// Whether records are queued or being written.
+    pub is_busy: bool,
 }
 
 /// The directory of an open log.
@@ -98,7 +111,20 @@ impl LogHandle {
         let log = self.directory.layout.log();
         let system = rustix::fs::statvfs(&log).ok()?;
         let sizes = fs::read_dir(&log).ok()?.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len()));
-        Some(Space { log: sizes.sum(), free: system.f_bavail.saturating_mul(system.f_frsize) })
+        let bytes = |blocks: u64| blocks.saturating_mul(system.f_frsize);
+        Some(Space { log: sizes.sum(), free: bytes(system.f_bavail), total: bytes(system.f_blocks) })
+    }
+
+    /// Blocks until the disk has completed a small write. Changes no data.
+    pub fn probe(&self) {
+        let Some(lock) = self.directory.lock.upgrade() else { return };
+        // Only the time matters: the log's own writes detect errors.
+        let _ = lock.set_modified(SystemTime::now()).and_then(|()| lock.sync_all());
+    }
+
+    /// The progress of the log thread.
+    pub fn progress(&self) -> Progress {
+        Progress { batches: self.shared.batches.load(Ordering::Relaxed), is_busy: self.credit() < CREDIT }
     }
 
     /// Queues records of a group; completed by `LogEvent::Persisted`. Tokens of a group must be ascending.

@@ -46,6 +46,8 @@ pub(super) struct Fetch {
 #[derive(Default)]
 pub(super) struct Shared {
     outstanding: AtomicUsize,
+    /// The number of times that credit was returned.
+    pub(super) batches: AtomicU64,
     pub(super) counters: Counters,
     pub(super) syncs: Times,
 }
@@ -128,5 +130,6 @@ impl Shared {
     /// Returns credit.
     pub(super) fn give(&self, cost: usize) {
         self.outstanding.fetch_sub(cost, Ordering::Relaxed);
+        count(&self.batches, 1);
     }
 }

@@ -9,7 +9,7 @@ use drachma_protocol::ids::{GroupId, Origin, TxnId};
 use drachma_protocol::message::client::{Call, QueryCall, Request, Response, Why};
 use drachma_protocol::message::faults::FailpointStep;
 use drachma_protocol::message::hello::{Goodbye, Refusal};
-use drachma_protocol::message::level::ReplicaReadCall;
+use drachma_protocol::message::level::{ReplicaReadCall, WriteCall};
 use drachma_protocol::message::operator::{InDoubtRow, OperatorCall};
 use drachma_protocol::model::{
     Account, BATCH_LIMIT, Grant, LIST_LIMIT, Operation, Outcome, Posted, REPLIES_LIMIT, VALUE_LIMIT,
@@ -40,6 +40,8 @@ pub(crate) struct Waiting {
     pub(crate) kind: RequestKind,
     /// When it arrived.
     pub(crate) since: Time,
+    /// The number of its transfers or transactions.
+    pub(crate) count: u32,
     group: GroupId,
     bytes: usize,
     // The number of results that follow one by one, once the first response is sent.
@@ -175,9 +177,13 @@ impl Client {
             }
         }
         let kind = RequestKind::of(&request.call);
+        let count = match &request.call {
+            Call::Command(command) | Call::Write(WriteCall { command, .. }) => command.count,
+            _ => 0,
+        };
         self.waiting
             .borrow_mut()
-            .insert(correlation, Waiting { kind, since: now, group: request.group, bytes, late: 0 });
+            .insert(correlation, Waiting { kind, since: now, count, group: request.group, bytes, late: 0 });
         self.shared.requests.take(bytes);
         self.usage().admit(bytes);
         self.bytes.set(self.bytes.get() + bytes);

@@ -498,11 +498,16 @@ impl Link {
             tracing::warn!(node = %self.identity.node, peer = %self.node, why = refusal, "link refused");
         }
         self.refusal = refusal;
-        if self.up.replace(Some(up)) == Some(up) {
+        let before = self.up.replace(Some(up));
+        if before == Some(up) {
             return;
         }
-        let why = error.map(ToString::to_string).unwrap_or_default();
-        tracing::info!(node = %self.identity.node, peer = %self.node, up, why, "link");
+        let (node, peer) = (self.identity.node, self.node);
+        // A link that stays down becomes a problem of the node, and only this line has the reason.
+        match error {
+            Some(why) => tracing::info!(%node, %peer, address = self.address, %why, "link down"),
+            None => tracing::debug!(%node, %peer, "link up"),
+        }
         self.observer.on_link(self.node, up);
     }
 }

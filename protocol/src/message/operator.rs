@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot, Term, TxnId};
 use crate::message::command::Capacity;
 use crate::message::faults::{FaultsCall, FaultsDone};
+use crate::message::health::ProblemsPage;
 use crate::message::members::{
     CloseDone, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
 };
@@ -66,12 +67,14 @@ pub enum OperatorCall {
     ChangeCluster(ClusterCall),
     /// End a group that has given away all its shards. Only for the leader.
     Close(NoArguments),
+    /// Everything on the node that needs an operator. To [`GroupId::NONE`].
+    Problems(NoArguments),
 }
 wire_enum!(OperatorCall {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
-    22 => ChangeCluster, 23 => Close,
+    22 => ChangeCluster, 23 => Close, 24 => Problems,
 });
 
 /// The response to an operator's request.
@@ -123,12 +126,14 @@ pub enum OperatorAnswer {
     ChangeCluster(ClusterDone),
     /// To [`OperatorCall::Close`].
     Close(CloseDone),
+    /// To [`OperatorCall::Problems`].
+    Problems(ProblemsPage),
 }
 wire_enum!(OperatorAnswer {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
-    22 => ChangeCluster, 23 => Close,
+    22 => ChangeCluster, 23 => Close, 24 => Problems,
 });
 
 strict_field!(LeaderPhase, LeaderTransferEnd, ReplaceDiskEnd, MoveOrder, OrderResult, MovePhase, CancelReason);

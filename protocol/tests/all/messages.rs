@@ -10,6 +10,7 @@ use drachma_protocol::message::client::{
 };
 use drachma_protocol::message::command::{Capacity, ClientCommand, CommandKind};
 use drachma_protocol::message::faults::{Failpoint, FailpointStep, FaultsCall, FaultsDone, LinkFaults};
+use drachma_protocol::message::health::{Impact, Problem, ProblemsPage};
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::message::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
@@ -184,9 +185,10 @@ fn every_definition_is_the_codes() {
         KeysPage, LeaderTransferCall, LeaderTransferDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody, GroupSlot,
         FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus, Founding, ShardsPage, ShardStatus, MoveCall, MoveDone,
         MovesPage, MoveStatus, FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
+        ProblemsPage, Problem,
     );
     choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult);
-    choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, CloseResult);
+    choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, CloseResult, Impact);
     // These two are encoded by hand; the test vectors have all their values.
     let results = [
         ("Committed", 0),

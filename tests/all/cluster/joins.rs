@@ -5,7 +5,6 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 
 use drachma::local::{data, ports};
-use drachma_actors::config::WitnessDisk;
 use drachma_actors::storage::{self, Joining};
 use drachma_protocol::ids::{GroupId, Incarnation, NodeId, Slot};
 use drachma_protocol::message::members::ClusterCall;
@@ -233,7 +232,6 @@ fn a_group_is_founded_with_a_witness_which_restarts_without_a_snapshot() {
         rig.assert_serves(seed);
         start(&rig) > Slot(0)
     });
-    assert!(rig.count(N3, WitnessDisk::LOG) > 0 && rig.count(N3, WitnessDisk::FREE) > 0);
     rig.restart(N3);
     assert_eq!(std::fs::read_dir(rig.cluster.data().join("n3/snapshots")).unwrap().count(), 0);
     let leader = rig.leader(1);

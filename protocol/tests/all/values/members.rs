@@ -1,6 +1,7 @@
 //! Arbitrary members, cluster maps, and the operators' messages about them.
 
 use drachma_protocol::ids::{NodeId, Term};
+use drachma_protocol::message::health::{Impact, Problem, ProblemsPage};
 use drachma_protocol::message::members::{
     CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
     MembersResult,
@@ -104,6 +105,7 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         order.prop_map(|order| OperatorCall::ChangeCluster(ClusterCall { order })),
         Just(OperatorCall::Cluster(NoArguments {})),
         Just(OperatorCall::Close(NoArguments {})),
+        Just(OperatorCall::Problems(NoArguments {})),
     ]
     .boxed()
 }
@@ -119,7 +121,11 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
     ];
     let done = (one_of(MembersResult::ALL), members())
         .prop_map(|(result, members)| MembersDone { result, members: members.into() });
+    let problem = (".{0,8}", one_of(Impact::ALL), option::of(group_id()), option::of(node())).prop_map(
+        |(text, impact, group, peer)| Problem { kind: text.clone(), impact, group, peer, advice: text.clone(), text },
+    );
     prop_oneof![
+        vec(problem, 0..3).prop_map(|problems| OperatorAnswer::Problems(ProblemsPage { problems })),
         done.prop_map(OperatorAnswer::ChangeMembers),
         map().prop_map(|map| OperatorAnswer::Cluster(ClusterPage { map })),
         result.prop_map(|result| OperatorAnswer::ChangeCluster(ClusterDone { result })),

@@ -1,0 +1,51 @@
+//! Metrics of the node's problems, its disk, its links, and the results that its clients get.
+
+use std::fmt;
+
+use super::{Labels, Snapshot, Writer, flag, seconds};
+use crate::storage::Space;
+
+/// A row whose labels own their values. Labels without a value are left out.
+type Row = (Vec<(&'static str, Option<String>)>, f64);
+
+fn borrowed(rows: &[Row]) -> impl Iterator<Item = (Labels<'_>, f64)> {
+    rows.iter().map(|(labels, value)| {
+        (labels.iter().filter_map(|(name, label)| Some((*name, label.as_deref()?))).collect(), *value)
+    })
+}
+
+fn label(name: &'static str, value: Option<impl ToString>) -> (&'static str, Option<String>) {
+    (name, value.map(|value| value.to_string()))
+}
+
+impl Snapshot {
+    pub(super) fn health(&self, writer: &mut Writer<'_>) -> fmt::Result {
+        let problems = self
+            .problems
+            .iter()
+            .map(|it| (vec![label("kind", Some(&it.kind)), label("group", it.group), label("peer", it.peer)], 1.0));
+        let problems: Vec<Row> = problems.collect();
+        writer.gauges(("problem", "1 while the node has a problem of this kind"), borrowed(&problems))?;
+        let links = self.vitals.links.iter().map(|(peer, is_up)| (vec![label("peer", Some(peer))], flag(*is_up)));
+        let links: Vec<Row> = links.collect();
+        writer.gauges(("link_up", "1 if this node's connection to a peer is up"), borrowed(&links))?;
+        let space = |bytes: fn(Space) -> u64| self.vitals.space.map(|space| (Labels::new(), bytes(space) as f64));
+        writer.gauges(("disk_free_bytes", "Free space on the disk of the data directory"), space(|it| it.free))?;
+        writer.gauges(("disk_size_bytes", "Size of the disk of the data directory"), space(|it| it.total))?;
+        writer.gauges(("log_size_bytes", "Size of the log on disk"), space(|it| it.log))?;
+        let stalled = [(Labels::new(), seconds(self.vitals.stalled.0))];
+        writer.gauges(("disk_stalled_seconds", "How long the disk has not responded"), stalled)
+    }
+
+    pub(super) fn outcomes(&self, writer: &mut Writer<'_>) -> fmt::Result {
+        let results =
+            self.outcomes.results().into_iter().map(|(outcome, reason, count)| {
+                (vec![label("outcome", Some(outcome)), ("reason", reason)], count as f64)
+            });
+        let results: Vec<Row> = results.collect();
+        writer.counters(("outcomes", "Results of transfers and transactions sent to clients"), borrowed(&results))?;
+        let refusals = self.outcomes.refusals().into_iter();
+        let refusals: Vec<Row> = refusals.map(|(why, count)| (vec![("reason", Some(why))], count as f64)).collect();
+        writer.counters(("refusals", "Requests refused, by reason"), borrowed(&refusals))
+    }
+}

@@ -1,0 +1,102 @@
+//! Counts the results that clients get, by reason.
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::message::client::{Response, Why};
+use drachma_protocol::message::level::{WriteDone, WriteResult};
+use drachma_protocol::model::{Outcome, Reason, TransferResult};
+
+/// The results of transfers and transactions, and the refusals of requests, since the node started.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Outcomes {
+    committed: u64,
+    rejected: BTreeMap<Reason, u64>,
+    others: BTreeMap<&'static str, u64>,
+    refused: BTreeMap<Why, u64>,
+}
+
+impl Outcomes {
+    /// Counts a response to a request with `count` transfers or transactions.
+    pub(crate) fn record(&mut self, count: u32, response: &Response) {
+        match response {
+            Response::Transfers(done) | Response::Written(WriteDone { result: WriteResult::Transfers(done), .. }) => {
+                self.batch(count, done.items.iter().map(|item| (item.result, item.replayed)));
+            }
+            Response::Transactions(done) => {
+                self.batch(count, done.items.iter().map(|item| (item.done.result, item.done.replayed)));
+            }
+            Response::Transaction(done)
+            | Response::Written(WriteDone { result: WriteResult::Transaction(done), .. }) => {
+                self.one(done.result, done.replayed);
+            }
+            Response::Late(item) => self.one(item.done.result, item.done.replayed),
+            Response::Refused(refused) => *self.refused.entry(refused.why).or_default() += 1,
+            _ => {}
+        }
+    }
+
+    // A response omits those that have simply committed.
+    fn batch(&mut self, count: u32, items: impl ExactSizeIterator<Item = (TransferResult, bool)>) {
+        self.committed += u64::from(count).saturating_sub(items.len() as u64);
+        items.for_each(|(result, replayed)| self.one(result, replayed));
+    }
+
+    fn one(&mut self, result: TransferResult, replayed: bool) {
+        let name = match result {
+            _ if replayed => "replayed",
+            TransferResult::Done(Outcome::Committed) => return self.committed += 1,
+            TransferResult::Done(Outcome::Rejected(reason)) => return *self.rejected.entry(reason).or_default() += 1,
+            TransferResult::Waiting => return, // A late response follows.
+            TransferResult::Retry => "retry",
+            TransferResult::Moved => "moved",
+            TransferResult::Unavailable => "unavailable",
+            TransferResult::Unknown => "unknown",
+            TransferResult::Denied => "denied",
+        };
+        *self.others.entry(name).or_default() += 1;
+    }
+
+    /// The number of results by outcome and, for rejections, by reason.
+    pub(crate) fn results(&self) -> Vec<(&'static str, Option<String>, u64)> {
+        let rejected = self.rejected.iter().map(|(reason, count)| ("rejected", Some(reason.to_string()), *count));
+        let others = self.others.iter().map(|(name, count)| (*name, None, *count));
+        [("committed", None, self.committed)].into_iter().chain(rejected).chain(others).collect()
+    }
+
+    /// The number of refused requests by reason, such as `not_leader`.
+    pub(crate) fn refusals(&self) -> Vec<(String, u64)> {
+        self.refused.iter().map(|(why, count)| (snake_case(&format!("{why:?}")), *count)).collect()
+    }
+}
+
+fn snake_case(name: &str) -> String {
+    let underscore = |(index, letter): (usize, char)| (index > 0 && letter.is_ascii_uppercase()).then_some('_');
+    name.char_indices().flat_map(|it| underscore(it).into_iter().chain([it.1.to_ascii_lowercase()])).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::message::client::{TransactionItem, TransfersDone};
+    use drachma_protocol::model::ItemResult;
+
+    use super::*;
+
+    #[test]
+    fn every_transfer_of_a_batch_counts_once() {
+        let (committed, poor) = (Outcome::Committed, Outcome::Rejected(Reason::ExceedsCredits));
+        let results = [
+            (TransferResult::Done(poor), false),
+            (TransferResult::Done(committed), true),
+            (TransferResult::Waiting, false),
+        ];
+        let items = (0..).zip(results).map(|(index, (result, replayed))| ItemResult { index, result, replayed });
+        let mut outcomes = Outcomes::default();
+        outcomes.record(10, &Response::Transfers(TransfersDone { items: items.collect() }));
+        outcomes
+            .record(10, &Response::Late(TransactionItem { index: 2, done: TransferResult::Done(committed).into() }));
+        outcomes.record(10, &Response::refused(Why::NotLeader));
+        let rejected = ("rejected", Some("exceeds_credits".to_owned()), 1);
+        assert_eq!(outcomes.results(), [("committed", None, 8), rejected, ("replayed", None, 1)]);
+        assert_eq!(outcomes.refusals(), [("not_leader".to_owned(), 1)]);
+    }
+}

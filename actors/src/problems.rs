@@ -1,0 +1,120 @@
+//! Everything on a node that needs an operator, in one list.
+//!
+//! Every second, and on request, the node derives its problems from its state. The log says when each begins and ends, and
+//! `status`, `health`, `/ready` and the metric `drachma_problem` all show the same list.
+//!
+//! To add a problem: name it in [`kinds`], derive it in [`find`], and give it an alert in `deploy/prometheus/alerts.yml` and a
+//! section in `docs/runbook.md`.
+
+mod find;
+mod kinds;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::health::{Impact, Problem};
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::time::{Span, Time};
+use tracing::field::display;
+
+use crate::metrics::GroupView;
+use find::Finding;
+pub(crate) use find::Vitals;
+
+/// Interval between two checks.
+pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A problem that lasts is logged again after this long.
+const REPEAT: Span = Span::from_millis(600_000);
+/// How long a single event counts as a problem: long enough for several scrapes.
+const RECENT: Span = Span::from_millis(120_000);
+
+/// The problems of a node over time.
+#[derive(Debug, Default)]
+pub(crate) struct Problems(BTreeMap<Key, Open>);
+
+type Key = (Option<GroupId>, &'static str, Option<NodeId>);
+
+#[derive(Debug)]
+struct Open {
+    problem: Problem,
+    is_routine: bool,
+    since: Time,
+    // When it was last logged; `None` until it has outlasted its kind's delay.
+    logged: Option<Time>,
+}
+
+impl Problems {
+    /// Replaces the problems by those of the node's present state, and logs the differences.
+    pub(crate) fn update(
+        &mut self,
+        now: Time,
+        (node, map): (NodeId, &ClusterMap),
+        vitals: &Vitals,
+        views: &BTreeMap<GroupId, GroupView>,
+    ) {
+        let mut ended = std::mem::take(&mut self.0);
+        for finding in find::all(node, map, vitals, views) {
+            let (kind, key) = (finding.kind, (finding.group, finding.kind.name, finding.peer));
+            let (since, mut logged) = ended.remove(&key).map_or((now, None), |open| (open.since, open.logged));
+            let problem = describe(node, finding);
+            if logged.map_or(now.since(since) >= kind.delay, |at| now.since(at) >= REPEAT) {
+                logged = Some(now);
+                log(node, &problem);
+            }
+            self.0.insert(key, Open { problem, is_routine: kind.is_routine, since, logged });
+        }
+        for Open { problem, since, .. } in ended.into_values().filter(|open| open.logged.is_some()) {
+            let (group, seconds) = (problem.group.map(display), now.since(since).0 / 1_000_000);
+            tracing::info!(%node, group, problem = problem.kind, seconds, "resolved: {}", problem.text);
+        }
+    }
+
+    /// The problems for `status`, `health` and `/ready`.
+    pub(crate) fn current(&self) -> Vec<Problem> {
+        self.select(|open| open.logged.is_some() || !open.is_routine)
+    }
+
+    /// The problems for alerts: those that have outlasted their kind's delay.
+    pub(crate) fn lasting(&self) -> Vec<Problem> {
+        self.select(|open| open.logged.is_some())
+    }
+
+    fn select(&self, is_wanted: fn(&Open) -> bool) -> Vec<Problem> {
+        self.0.values().filter(|open| is_wanted(open)).map(|open| open.problem.clone()).collect()
+    }
+}
+
+fn describe(node: NodeId, Finding { kind, group, peer, text }: Finding) -> Problem {
+    let advice = (kind.advice.replace("NODE", &node.to_string()))
+        .replace("GROUP", &group.unwrap_or(GroupId::NONE).to_string())
+        .replace("PEER", &peer.unwrap_or(node).to_string());
+    Problem { kind: kind.name.to_owned(), impact: kind.impact, group, peer, text, advice }
+}
+
+fn log(node: NodeId, Problem { kind, impact, group, text, advice, .. }: &Problem) {
+    let group = group.map(display);
+    match impact {
+        Impact::Warning => tracing::warn!(%node, group, problem = kind, "{text}; {advice}"),
+        Impact::Replica | Impact::Group => tracing::error!(%node, group, problem = kind, "{text}; {advice}"),
+    }
+}
+
+/// Turns a counter of events into a condition.
+#[derive(Debug, Default)]
+pub(crate) struct Recent {
+    count: u64,
+    grew: Option<Time>,
+}
+
+impl Recent {
+    /// Whether the counter, now at `count`, has grown recently.
+    pub(crate) fn has_grown(&mut self, count: u64, now: Time) -> bool {
+        if std::mem::replace(&mut self.count, count) != count {
+            self.grew = Some(now);
+        }
+        self.grew.is_some_and(|grew| now.since(grew) < RECENT)
+    }
+}

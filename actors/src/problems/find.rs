@@ -1,0 +1,175 @@
+//! Derives a node's problems from its state. Has no I/O.
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::operator::{ClocksStatus, LeaderPhase, LeaderStatus, MovePhase, ReplicaStatus};
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+use drachma_protocol::time::Span;
+
+use super::kinds::{self, Kind};
+use crate::disk;
+use crate::metrics::{self, GroupView, LAG};
+use crate::storage::Space;
+
+/// A disk that has completed nothing for this long is stalled.
+const STALL: Span = Span::from_millis(2_000);
+/// A transaction is normally in doubt for milliseconds, and during an election for less than a second.
+const LONG_IN_DOUBT: Span = Span::from_millis(10_000);
+/// Clocks that deviate further from their group's date are reported, in microseconds.
+const CLOCK_ERROR: u64 = 1_000_000;
+
+/// The state of a node, apart from its groups.
+#[derive(Debug, Default)]
+pub(crate) struct Vitals {
+    pub(crate) space: Option<Space>,
+    /// How long the disk has completed nothing.
+    pub(crate) stalled: Span,
+    /// Whether the link to each peer is up.
+    pub(crate) links: Vec<(NodeId, bool)>,
+    /// Seconds until the node's certificate expires; `None` without TLS.
+    pub(crate) certificate_expires: Option<u64>,
+    /// Whether the identity file or `access.toml` cannot be reloaded.
+    pub(crate) reload_fails: bool,
+    /// Whether a node or group has appeared twice under one id recently.
+    pub(crate) has_duplicates: bool,
+    /// Whether a message was too large to be sent recently.
+    pub(crate) has_oversized: bool,
+}
+
+/// A problem that exists at this moment.
+#[derive(Debug)]
+pub(super) struct Finding {
+    pub(super) kind: &'static Kind,
+    pub(super) group: Option<GroupId>,
+    pub(super) peer: Option<NodeId>,
+    pub(super) text: String,
+}
+
+/// Collects the findings for the node, or for one of its groups.
+struct Findings {
+    group: Option<GroupId>,
+    all: Vec<Finding>,
+}
+
+impl Findings {
+    fn add(&mut self, kind: &'static Kind, text: impl Into<String>) {
+        self.all.push(Finding { kind, group: self.group, peer: None, text: text.into() });
+    }
+
+    fn add_if(&mut self, exists: bool, kind: &'static Kind, text: &str) {
+        if exists {
+            self.add(kind, text);
+        }
+    }
+
+    fn add_for(&mut self, peer: NodeId, kind: &'static Kind, text: String) {
+        self.all.push(Finding { kind, group: self.group, peer: Some(peer), text });
+    }
+}
+
+/// All problems of `node`; at most one for each kind, group and peer.
+pub(super) fn all(
+    node: NodeId,
+    map: &ClusterMap,
+    vitals: &Vitals,
+    views: &BTreeMap<GroupId, GroupView>,
+) -> Vec<Finding> {
+    let mut found = Findings { group: None, all: Vec::new() };
+    of_node(vitals, &mut found);
+    let silent = GroupView::default();
+    for fact in map.open_groups().filter(|fact| fact.nodes().any(|member| member == node)) {
+        found.group = Some(fact.group);
+        of_group(node, fact, views.get(&fact.group).unwrap_or(&silent), &mut found);
+    }
+    found.all
+}
+
+fn of_node(vitals: &Vitals, found: &mut Findings) {
+    if vitals.stalled >= STALL {
+        found.add(&kinds::DISK_STALLED, format!("the disk has not responded for {} s", vitals.stalled.0 / 1_000_000));
+    }
+    if let Some(Space { free, total, .. }) = vitals.space.filter(|space| disk::is_low(*space)) {
+        found.add(&kinds::DISK_LOW, format!("disk nearly full: {} of {} MiB free", free >> 20, total >> 20));
+    }
+    for (peer, _) in vitals.links.iter().filter(|(_, is_up)| !is_up) {
+        found.add_for(*peer, &kinds::LINK_DOWN, format!("cannot reach {peer}"));
+    }
+    let has_expired = vitals.certificate_expires == Some(0);
+    found.add_if(has_expired, &kinds::CERTIFICATE_EXPIRED, "new connections fail: the certificate has expired");
+    found.add_if(vitals.reload_fails, &kinds::RELOAD_FAILED, "cannot reload access.toml or the certificate");
+    found.add_if(vitals.has_duplicates, &kinds::DUPLICATE_ID, "two nodes or groups use the same id");
+    found.add_if(vitals.has_oversized, &kinds::OVERSIZED_MESSAGE, "dropped a message that fits no frame");
+}
+
+fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findings) {
+    let (Some(leader), Some(replica)) = (&view.leader, &view.replica) else {
+        return found.add(&kinds::GROUP_HANGS, "the group's thread does not respond");
+    };
+    // Learners and retired voters are not expected to vote, or to hear a leader.
+    let is_voter = fact.voters.contains(&node);
+    if is_voter && replica.foreign {
+        found.add(&kinds::NOT_ADMITTED, "data directory not admitted (new, or an old copy), not voting");
+    } else if is_voter && replica.maybe_truncated {
+        found.add(&kinds::LOG_TAIL_LOST, "log tail may be lost, not voting");
+    } else if is_voter && leader.no_quorum {
+        found.add(&kinds::NO_QUORUM, "no quorum");
+    } else if is_voter || fact.read_only.contains(&node) {
+        let follows = leader.phase == LeaderPhase::Following && leader.leader.is_some();
+        found.add_if(!follows && leader.phase != LeaderPhase::Serving, &kinds::NO_LEADER, "no leader");
+    }
+    if !leader.differ.is_empty() {
+        found.add(&kinds::WRITING_STOPPED, format!("writing stopped: the state of {} differs", list(&leader.differ)));
+    }
+    leader.clocks.iter().filter_map(wrong_clocks).for_each(|text| found.add(&kinds::WRONG_CLOCK, text));
+    near_limits(replica).into_iter().for_each(|text| found.add(&kinds::NEAR_LIMIT, text));
+    if leader.phase == LeaderPhase::Serving {
+        of_leader(fact, leader, view, found);
+    }
+}
+
+fn of_leader(fact: &GroupFact, leader: &LeaderStatus, view: &GroupView, found: &mut Findings) {
+    for follower in leader.followers.iter().filter(|it| !fact.retired.contains(&it.node)) {
+        let peer = follower.node;
+        if !follower.is_heard {
+            found.add_for(peer, &kinds::MEMBER_DOWN, format!("{peer} does not respond"));
+        } else if follower.votes && follower.lag > LAG {
+            found.add_for(peer, &kinds::MEMBER_LAGS, format!("{peer} is {} entries behind", follower.lag));
+        }
+    }
+    let oldest = metrics::oldest_in_doubt(view);
+    if oldest >= LONG_IN_DOUBT {
+        found.add(&kinds::IN_DOUBT, format!("a transaction has been in doubt for {} s", oldest.0 / 1_000_000));
+    }
+    let stuck = view
+        .moves
+        .iter()
+        .filter(|it| matches!(it.phase, MovePhase::Waiting | MovePhase::DatesDiffer | MovePhase::Committed));
+    let shards: Vec<_> = stuck.map(|it| it.shard).collect();
+    found.add_if(!shards.is_empty(), &kinds::MOVE_STUCK, &format!("the move of {} cannot continue", list(&shards)));
+}
+
+fn wrong_clocks(clocks: &ClocksStatus) -> Option<String> {
+    let wrong = clocks.clocks.iter().filter(|clock| clock.ahead.unsigned_abs() > CLOCK_ERROR);
+    let wrong: Vec<String> = wrong.map(|it| format!("{} {:+.1} s", it.node, it.ahead as f64 / 1e6)).collect();
+    match (clocks.agree, wrong.is_empty()) {
+        (true, true) => None,
+        (true, false) => Some(format!("wrong clock: {}", list(&wrong))),
+        (false, _) => Some(format!("clocks disagree: {}", list(&wrong))),
+    }
+}
+
+/// Resources used to at least four fifths of `[limits]`.
+fn near_limits(replica: &ReplicaStatus) -> Option<String> {
+    let (used, most) = (&replica.used, &replica.capacity);
+    let parts = [("accounts", used.accounts, most.accounts), ("key_bytes", used.key_bytes, most.key_bytes)];
+    let percent = |used: u64, most: u64| u128::from(used) * 100 / u128::from(most.max(1));
+    let full = parts.into_iter().filter(|(_, used, most)| percent(*used, *most) >= 80);
+    let texts: Vec<String> =
+        full.map(|(name, used, most)| format!("{}% of [limits] {name}", percent(used, most))).collect();
+    (!texts.is_empty()).then(|| list(&texts))
+}
+
+fn list(items: &[impl ToString]) -> String {
+    items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,57 @@
+//! The kinds of problems. Each has an alert in `deploy/prometheus/alerts.yml` and a section in `docs/runbook.md`.
+
+use drachma_protocol::message::health::Impact;
+use drachma_protocol::time::Span;
+
+/// A kind of problem.
+#[derive(Debug)]
+pub(crate) struct Kind {
+    /// Its name in reports, logs and metrics.
+    pub(crate) name: &'static str,
+    pub(crate) impact: Impact,
+    /// How long a problem must last before it is logged and exported.
+    pub(crate) delay: Span,
+    /// Whether it also occurs briefly in a healthy cluster. Then `status`, too, shows it only after the delay.
+    pub(crate) is_routine: bool,
+    /// What to do. `GROUP`, `NODE` and `PEER` stand for the ids.
+    pub(crate) advice: &'static str,
+}
+
+macro_rules! kinds {
+    ($($kind:ident: $name:literal, $impact:ident, $when:ident($seconds:literal), $advice:literal;)+) => {
+        $(pub(super) const $kind: Kind = Kind {
+            name: $name,
+            impact: Impact::$impact,
+            delay: Span::from_millis($seconds * 1_000),
+            is_routine: kinds!(@is_routine $when),
+            advice: $advice,
+        };)+
+
+        #[cfg(test)]
+        pub(super) const ALL: &[Kind] = &[$($kind),+];
+    };
+    (@is_routine shown_after) => { true };
+    (@is_routine logged_after) => { false };
+}
+
+kinds! {
+    NO_LEADER: "no_leader", Replica, shown_after(3), "start the nodes of GROUP that are down, and check the network between them";
+    NO_QUORUM: "no_quorum", Replica, logged_after(3), "start the nodes of GROUP that are down, and check the network between them";
+    WRITING_STOPPED: "writing_stopped", Group, logged_after(0), "delete and replace nothing yet; follow `writing_stopped` in docs/runbook.md";
+    NOT_ADMITTED: "not_admitted", Replica, logged_after(2), "if its disk was replaced or restored, run `drachma member replace-disk NODE`";
+    LOG_TAIL_LOST: "log_tail_lost", Replica, logged_after(5), "start all nodes of GROUP, so that NODE can catch up; then check its disk";
+    GROUP_HANGS: "group_hangs", Replica, shown_after(5), "check the CPU, memory and disk of NODE; restart it if this lasts";
+    MEMBER_DOWN: "member_down", Warning, shown_after(3), "start PEER; if it is lost for good, run `drachma member replace PEER NEW`";
+    MEMBER_LAGS: "member_lags", Warning, shown_after(10), "check the disk and network of PEER, and stop no other node of GROUP meanwhile";
+    IN_DOUBT: "in_doubt", Warning, logged_after(0), "`drachma in-doubt` names the group that decides: restore its majority, or the links to it";
+    MOVE_STUCK: "move_stuck", Warning, shown_after(30), "`drachma shard list --moving` says what it waits for";
+    NEAR_LIMIT: "near_limit", Warning, logged_after(0), "raise the limit on all nodes, or move shards to other groups";
+    WRONG_CLOCK: "wrong_clock", Warning, logged_after(5), "synchronise the clocks with NTP";
+    LINK_DOWN: "link_down", Warning, shown_after(3), "start PEER if it is down; otherwise check its address, its certificate and the network";
+    DISK_STALLED: "disk_stalled", Replica, logged_after(0), "check the disk of NODE; if it does not recover, run `drachma member replace NODE NEW`";
+    DISK_LOW: "disk_low", Warning, logged_after(0), "add disk space: NODE stops when its disk is full";
+    CERTIFICATE_EXPIRED: "certificate_expired", Replica, logged_after(0), "replace the identity file of NODE; it needs no restart";
+    RELOAD_FAILED: "reload_failed", Warning, logged_after(0), "correct the file that the log of NODE names";
+    DUPLICATE_ID: "duplicate_id", Warning, logged_after(0), "the log of NODE names the id; follow `duplicate_id` in docs/runbook.md";
+    OVERSIZED_MESSAGE: "oversized_message", Warning, logged_after(0), "report this bug, with the log of NODE";
+}

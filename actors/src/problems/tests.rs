@@ -1,0 +1,88 @@
+use drachma_protocol::message::members::FollowerStatus;
+use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, ReplicaStatus};
+
+use super::*;
+use crate::storage::Space;
+use crate::testing::{follower, map};
+
+const SECOND: u64 = 1_000_000;
+
+/// The problems of n1, a voter of g1, after it has been in one state for some seconds.
+fn after(seconds: u64, change: impl Fn(&mut Vitals, &mut LeaderStatus, &mut ReplicaStatus)) -> Problems {
+    let (mut vitals, (mut leader, mut replica)) = (Vitals::default(), follower());
+    change(&mut vitals, &mut leader, &mut replica);
+    let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
+    let (mut problems, views) = (Problems::default(), [(GroupId(1), view)].into());
+    let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]);
+    (0..=seconds).for_each(|second| problems.update(Time(second * SECOND), (NodeId(1), &map), &vitals, &views));
+    problems
+}
+
+fn names(problems: Vec<Problem>) -> String {
+    problems.into_iter().map(|problem| problem.kind).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn each_fault_is_one_problem() {
+    let found = |change: fn(&mut Vitals, &mut LeaderStatus, &mut ReplicaStatus)| names(after(60, change).lasting());
+    assert_eq!(found(|_, _, _| {}), "");
+    assert_eq!(found(|vitals, _, _| vitals.stalled = Span(SECOND)), "");
+    assert_eq!(found(|vitals, _, _| vitals.stalled = Span(2 * SECOND)), "disk_stalled");
+    assert_eq!(found(|vitals, _, _| vitals.space = Some(Space { log: 1, free: 5, total: 9 })), "disk_low");
+    assert_eq!(found(|vitals, _, _| vitals.links = vec![(NodeId(2), false), (NodeId(3), true)]), "link_down");
+    assert_eq!(found(|vitals, _, _| vitals.certificate_expires = Some(0)), "certificate_expired");
+    assert_eq!(found(|_, leader, _| leader.leader = None), "no_leader");
+    assert_eq!(found(|_, leader, _| (leader.leader, leader.no_quorum) = (None, true)), "no_quorum");
+    assert_eq!(found(|_, leader, _| leader.differ.push(NodeId(2))), "writing_stopped");
+    assert_eq!(found(|_, _, replica| replica.foreign = true), "not_admitted");
+    assert_eq!(found(|_, _, replica| replica.maybe_truncated = true), "log_tail_lost");
+    assert_eq!(found(|_, _, replica| (replica.used.accounts, replica.capacity.accounts) = (8, 10)), "near_limit");
+}
+
+#[test]
+fn a_leader_names_the_member_and_the_command() {
+    let leads = |is_heard, lag| {
+        let problems = after(60, |_, leader, _| {
+            leader.phase = LeaderPhase::Serving;
+            leader.followers = vec![FollowerStatus { node: NodeId(2), is_heard, votes: true, lag }];
+        });
+        problems.current().pop().map(|problem| format!("{}; {}", problem.text, problem.advice))
+    };
+    assert_eq!(leads(true, 1_000), None);
+    assert!(leads(true, 1_001).unwrap().starts_with("n2 is 1001 entries behind; check the disk and network of n2"));
+    assert!(leads(false, 0).unwrap().ends_with("run `drachma member replace n2 NEW`"));
+}
+
+#[test]
+fn an_election_is_no_problem_and_a_short_fault_raises_no_alert() {
+    let electing = after(2, |_, leader, _| leader.leader = None);
+    assert_eq!((names(electing.current()), names(electing.lasting())), (String::new(), String::new()));
+    let mut cut_off = after(2, |_, leader, _| leader.no_quorum = true);
+    assert_eq!((names(cut_off.current()), names(cut_off.lasting())), ("no_quorum".to_owned(), String::new()));
+    cut_off.update(Time(3 * SECOND), (NodeId(1), &ClusterMap::default()), &Vitals::default(), &BTreeMap::new());
+    assert_eq!(cut_off.current(), []);
+}
+
+#[test]
+fn an_event_counts_for_two_minutes() {
+    let mut recent = Recent::default();
+    let seen =
+        [(0, 0), (1, 1), (1, 120), (1, 121), (2, 122)].map(|(count, at)| recent.has_grown(count, Time(at * SECOND)));
+    assert_eq!(seen, [false, true, true, false, true]);
+}
+
+#[test]
+fn every_kind_has_an_alert_and_every_alert_a_section_of_the_runbook() {
+    let (alerts, runbook) =
+        (include_str!("../../../deploy/prometheus/alerts.yml"), include_str!("../../../docs/runbook.md"));
+    for kind in kinds::ALL {
+        let rule = format!("expr: drachma_problem{{kind=\"{}\"}}", kind.name);
+        let alert = alerts.split("- alert: ").find(|alert| alert.contains(&rule));
+        let link = format!("runbook.md#{}", kind.name);
+        assert!(alert.is_some_and(|alert| alert.contains(&link)), "no alert with `{rule}` and `{link}`");
+    }
+    for alert in alerts.split("- alert: ").skip(1) {
+        let section = alert.split_once("runbook.md#").and_then(|(_, rest)| rest.split(['"', '\n']).next());
+        assert!(section.is_some_and(|it| runbook.contains(&format!("\n## {it}\n"))), "no section for {alert}");
+    }
+}

@@ -1,0 +1,149 @@
+# Alerts for a Drachma cluster. Add this file to `rule_files`; docs/runbook.md explains each alert.
+#
+# Nodes export `drachma_problem` only once a problem has lasted, so most rules need no `for`.
+groups:
+  - name: drachma
+    rules:
+      - alert: DrachmaNoLeader
+        expr: drachma_problem{kind="no_leader"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.group }} has no leader, as seen from {{ $labels.instance }}"
+          runbook: docs/runbook.md#no_leader
+      - alert: DrachmaNoQuorum
+        expr: drachma_problem{kind="no_quorum"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a majority of {{ $labels.group }}"
+          runbook: docs/runbook.md#no_quorum
+      - alert: DrachmaWritingStopped
+        expr: drachma_problem{kind="writing_stopped"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.group }} has stopped writing"
+          runbook: docs/runbook.md#writing_stopped
+      - alert: DrachmaNotAdmitted
+        expr: drachma_problem{kind="not_admitted"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not vote in {{ $labels.group }}: its data directory is new, or an old copy"
+          runbook: docs/runbook.md#not_admitted
+      - alert: DrachmaLogTailLost
+        expr: drachma_problem{kind="log_tail_lost"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not vote in {{ $labels.group }}: the end of its log may be lost"
+          runbook: docs/runbook.md#log_tail_lost
+      - alert: DrachmaGroupHangs
+        expr: drachma_problem{kind="group_hangs"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.group }} does not respond on {{ $labels.instance }}"
+          runbook: docs/runbook.md#group_hangs
+      - alert: DrachmaMemberDown
+        expr: drachma_problem{kind="member_down"}
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.peer }} does not respond to the leader of {{ $labels.group }}"
+          runbook: docs/runbook.md#member_down
+      - alert: DrachmaMemberLags
+        expr: drachma_problem{kind="member_lags"}
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.peer }} is far behind in {{ $labels.group }}"
+          runbook: docs/runbook.md#member_lags
+      - alert: DrachmaInDoubt
+        expr: drachma_problem{kind="in_doubt"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.group }} has had a transaction in doubt for over ten seconds"
+          runbook: docs/runbook.md#in_doubt
+      - alert: DrachmaMoveStuck
+        expr: drachma_problem{kind="move_stuck"}
+        labels: { severity: warning }
+        annotations:
+          summary: "a shard cannot leave {{ $labels.group }}"
+          runbook: docs/runbook.md#move_stuck
+      - alert: DrachmaNearLimit
+        expr: drachma_problem{kind="near_limit"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }} has used 80 % of its accounts or key bytes"
+          runbook: docs/runbook.md#near_limit
+      - alert: DrachmaWrongClock
+        expr: drachma_problem{kind="wrong_clock"}
+        labels: { severity: warning }
+        annotations:
+          summary: "a clock in {{ $labels.group }} is wrong by more than a second"
+          runbook: docs/runbook.md#wrong_clock
+      - alert: DrachmaLinkDown
+        expr: drachma_problem{kind="link_down"}
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach {{ $labels.peer }}"
+          runbook: docs/runbook.md#link_down
+      - alert: DrachmaDiskStalled
+        expr: drachma_problem{kind="disk_stalled"}
+        labels: { severity: critical }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} does not respond"
+          runbook: docs/runbook.md#disk_stalled
+      - alert: DrachmaDiskLow
+        expr: drachma_problem{kind="disk_low"}
+        labels: { severity: warning }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} is nearly full"
+          runbook: docs/runbook.md#disk_low
+      - alert: DrachmaCertificateExpired
+        expr: drachma_problem{kind="certificate_expired"}
+        labels: { severity: critical }
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} has expired"
+          runbook: docs/runbook.md#certificate_expired
+      - alert: DrachmaReloadFailed
+        expr: drachma_problem{kind="reload_failed"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reload its certificate or access.toml"
+          runbook: docs/runbook.md#reload_failed
+      - alert: DrachmaDuplicateId
+        expr: drachma_problem{kind="duplicate_id"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has seen two nodes or groups with one id"
+          runbook: docs/runbook.md#duplicate_id
+      - alert: DrachmaOversizedMessage
+        expr: drachma_problem{kind="oversized_message"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} dropped a message that fits no frame"
+          runbook: docs/runbook.md#oversized_message
+      - alert: DrachmaNodeDown
+        expr: up{job="drachma"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} does not respond"
+          runbook: docs/runbook.md#node_down
+      - alert: DrachmaNodeRestarts
+        expr: resets(drachma_uptime_seconds[15m]) > 2
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps restarting"
+          runbook: docs/runbook.md#node_restarts
+      - alert: DrachmaRequestsFail
+        expr: sum by (instance) (rate(drachma_outcomes_total{outcome=~"unavailable|unknown"}[1m])) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "clients of {{ $labels.instance }} get no final answers"
+          runbook: docs/runbook.md#requests_fail
+      - alert: DrachmaDamagedFrames
+        expr: increase(drachma_frames_bad_checksum_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} receives damaged frames"
+          runbook: docs/runbook.md#damaged_frames

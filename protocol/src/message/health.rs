@@ -1,0 +1,53 @@
+//! The problems that a node reports about itself and its groups.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{GroupId, NodeId};
+use crate::wire::codec::wire_tags;
+use crate::wire::tolerant::{strict_field, tolerant};
+
+strict_field!(Impact);
+tolerant!(ProblemsPage);
+
+/// The current problems of a node.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ProblemsPage {
+    /// Those of the whole node first, then by group.
+    pub problems: Vec<Problem>,
+}
+
+/// A condition that needs an operator.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Problem {
+    /// Its name in metrics and in `docs/runbook.md`, such as `disk_stalled`.
+    pub kind: String,
+    /// What it takes out of service.
+    pub impact: Impact,
+    /// The affected group; `None` for the whole node.
+    pub group: Option<GroupId>,
+    /// The other node that it concerns, such as one that is unreachable.
+    pub peer: Option<NodeId>,
+    /// What is wrong, in a few words.
+    pub text: String,
+    /// What to do about it.
+    pub advice: String,
+}
+
+/// What a problem takes out of service.
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub enum Impact {
+    /// Nothing on the reporting node.
+    Warning,
+    /// The node's replica of the group; without a group, all its replicas.
+    Replica,
+    /// The whole group.
+    Group,
+}
+wire_tags!(Impact { 1 => Warning, 2 => Replica, 3 => Group });
+
+impl Problem {
+    /// Whether it concerns the reporting node's replica of `group`.
+    pub fn concerns(&self, group: GroupId) -> bool {
+        self.group.is_none_or(|own| own == group)
+    }
+}
