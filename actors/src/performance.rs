@@ -70,7 +70,7 @@ impl RequestKind {
             Call::Command(command) => match command.kind {
                 CommandKind::Register => RequestKind::Register,
                 CommandKind::Transfers | CommandKind::TransfersAtOnce => RequestKind::Transfer,
-                CommandKind::Transact => RequestKind::Transact,
+                CommandKind::Transact | CommandKind::TransactAtOnce => RequestKind::Transact,
                 CommandKind::CreateAccounts => RequestKind::CreateAccounts,
                 CommandKind::Transaction | CommandKind::TransactionsAtOnce => RequestKind::Transaction,
                 CommandKind::TransactOver => RequestKind::TransactOver,

@@ -20,7 +20,7 @@ use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
 
-use crate::batcher::{Batchable, Batcher, together};
+use crate::batcher::{Batchable, Batcher, Lane, together};
 use crate::moves::Follower;
 use crate::race::first;
 use crate::request::{AttemptResult, RetryLoop, USUAL_BYTES, command, status};
@@ -78,10 +78,12 @@ pub(crate) async fn transfers(inner: &Arc<Inner>, transfers: &[Transfer], deadli
     // Boxed, because futures are moved, and the one for a separate transfer is large and rarely needed.
     let [transfer] = transfers else { return Box::pin(all(inner, transfers, deadline)).await };
     let (map, _) = inner.router.map();
-    let group = map.map.owner_of(transfer.debit).filter(|group| map.map.owner_of(transfer.credit) == Some(*group));
-    let group = group.filter(|_| transfer.id != TransferId(0));
-    let Some(group) = group else { return Box::pin(all(inner, transfers, deadline)).await };
-    match together(inner, (group, map.map.epoch), *transfer, deadline).await {
+    let groups = map.map.owner_of(transfer.debit).zip(map.map.owner_of(transfer.credit));
+    // Transfers to an unavailable group would occupy their lane until their deadlines.
+    let has_lane = |(home, target): &(GroupId, GroupId)| home == target || !inner.router.unavailable(*target);
+    let groups = groups.filter(|groups| transfer.id != TransferId(0) && has_lane(groups));
+    let Some((home, target)) = groups else { return Box::pin(all(inner, transfers, deadline)).await };
+    match together(inner, (Lane { home, target }, map.map.epoch), *transfer, deadline).await {
         (Some(answer), _) => vec![answer],
         (None, sent) => {
             let mut answers = Box::pin(all(inner, transfers, deadline)).await;
@@ -92,9 +94,12 @@ pub(crate) async fn transfers(inner: &Arc<Inner>, transfers: &[Transfer], deadli
 }
 
 impl Batchable for Transfer {
-    const KIND: CommandKind = CommandKind::TransfersAtOnce;
     const LIMIT: usize = BATCH_LIMIT;
     type Answer = Answer;
+
+    fn kind(lane: Lane) -> CommandKind {
+        if lane.home == lane.target { CommandKind::TransfersAtOnce } else { CommandKind::TransactAtOnce }
+    }
 
     fn batcher(inner: &Inner) -> &Batcher<Transfer> {
         &inner.transfers

@@ -5,7 +5,8 @@
 //! timer: a single caller never waits for others, and more callers lead to larger commands.
 //!
 //! No caller is delayed by another one's transfer: the results of those that have to wait follow separately. The command
-//! is sent once; transfers that end without an outcome continue separately.
+//! is sent once; transfers that end without an outcome continue separately. Transfers across groups are collected for each
+//! pair of groups, so a group that is down delays only those that need it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,18 +25,35 @@ use crate::race::within;
 use crate::request::{AttemptResult, RetryLoop, command, status};
 use crate::{Inner, Status};
 
-/// Commands in progress for a group before further transfers are collected, so that a few callers never wait for each
+/// Commands in progress in a lane before further transfers are collected, so that a few callers never wait for each
 /// other.
 const UNDER_WAY: usize = 4;
 
+/// The groups of requests that are collected together.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub(crate) struct Lane {
+    /// The group that gets the command.
+    pub(crate) home: GroupId,
+    /// The other group that they need; `home` if there is none.
+    pub(crate) target: GroupId,
+}
+
+impl Lane {
+    /// For requests within one group.
+    pub(crate) fn within(group: GroupId) -> Lane {
+        Lane { home: group, target: group }
+    }
+}
+
 /// A request that can be combined with others of its type.
 pub(crate) trait Batchable: Encode + Clone + PartialEq + Send + Sync + 'static {
-    /// The kind of command that contains them, which is answered at once.
-    const KIND: CommandKind;
     /// Maximum number of requests in a command.
     const LIMIT: usize;
     /// The answer to the caller.
     type Answer: Send + 'static;
+
+    /// The kind of command that contains them, which is answered at once.
+    fn kind(lane: Lane) -> CommandKind;
 
     /// The batcher for this type.
     fn batcher(inner: &Inner) -> &Batcher<Self>;
@@ -50,10 +68,10 @@ pub(crate) trait Batchable: Encode + Clone + PartialEq + Send + Sync + 'static {
     fn over(status: Status, attempts: u32) -> Self::Answer;
 }
 
-/// The collected requests of each group.
-pub(crate) struct Batcher<T: Batchable>(Mutex<HashMap<GroupId, GroupQueue<T>>>);
+/// The collected requests of each lane.
+pub(crate) struct Batcher<T: Batchable>(Mutex<HashMap<Lane, Queue<T>>>);
 
-struct GroupQueue<T: Batchable> {
+struct Queue<T: Batchable> {
     under_way: usize,
     waiting: Vec<Waiting<T>>,
 }
@@ -81,22 +99,22 @@ impl<T: Batchable> Default for Batcher<T> {
     }
 }
 
-impl<T: Batchable> Default for GroupQueue<T> {
-    fn default() -> GroupQueue<T> {
-        GroupQueue { under_way: 0, waiting: Vec::new() }
+impl<T: Batchable> Default for Queue<T> {
+    fn default() -> Queue<T> {
+        Queue { under_way: 0, waiting: Vec::new() }
     }
 }
 
 impl<T: Batchable> Batcher<T> {
     // No panic can leave the state inconsistent, so a poisoned lock is still usable.
-    fn lanes(&self) -> MutexGuard<'_, HashMap<GroupId, GroupQueue<T>>> {
+    fn lanes(&self) -> MutexGuard<'_, HashMap<Lane, Queue<T>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Removes a request whose caller no longer waits; returns false if it is in progress.
-    fn withdraw(&self, group: GroupId, item: &T) -> bool {
+    fn withdraw(&self, lane: Lane, item: &T) -> bool {
         let mut lanes = self.lanes();
-        let waiting = &mut lanes.entry(group).or_default().waiting;
+        let waiting = &mut lanes.entry(lane).or_default().waiting;
         let place = waiting.iter().position(|waiting| waiting.caller.is_closed() && waiting.item == *item);
         place.map(|place| waiting.swap_remove(place)).is_some()
     }
@@ -105,24 +123,24 @@ impl<T: Batchable> Batcher<T> {
 /// The right to have a command in progress. When it ends, the requests collected meanwhile are sent.
 struct Turn<T: Batchable> {
     inner: Arc<Inner>,
-    group: GroupId,
+    lane: Lane,
     gathered: Vec<Waiting<T>>,
 }
 
 impl<T: Batchable> Turn<T> {
-    /// Takes the collected requests of a group, if another command may be sent now.
-    fn take(inner: &Arc<Inner>, group: GroupId) -> Option<Turn<T>> {
+    /// Takes the collected requests of a lane, if another command may be sent now.
+    fn take(inner: &Arc<Inner>, lane: Lane) -> Option<Turn<T>> {
         let mut lanes = T::batcher(inner).lanes();
-        let lane = lanes.entry(group).or_default();
-        if lane.under_way == UNDER_WAY || lane.waiting.is_empty() {
+        let queue = lanes.entry(lane).or_default();
+        if queue.under_way == UNDER_WAY || queue.waiting.is_empty() {
             return None;
         }
-        lane.under_way += 1;
+        queue.under_way += 1;
         // Probably as many will be collected until the next command.
-        let mut rest = Vec::with_capacity(lane.waiting.len());
-        rest.extend(lane.waiting.drain(lane.waiting.len().min(T::LIMIT)..));
-        let gathered = std::mem::replace(&mut lane.waiting, rest);
-        Some(Turn { inner: Arc::clone(inner), group, gathered })
+        let mut rest = Vec::with_capacity(queue.waiting.len());
+        rest.extend(queue.waiting.drain(queue.waiting.len().min(T::LIMIT)..));
+        let gathered = std::mem::replace(&mut queue.waiting, rest);
+        Some(Turn { inner: Arc::clone(inner), lane, gathered })
     }
 
     /// Executes the command in its own task, so that it continues if callers are dropped.
@@ -134,15 +152,16 @@ impl<T: Batchable> Turn<T> {
     }
 
     async fn carry_out(&mut self) {
-        let (inner, group, waiting) = (&*self.inner, self.group, std::mem::take(&mut self.gathered));
+        let (inner, waiting) = (&*self.inner, std::mem::take(&mut self.gathered));
+        let (Lane { home: group, target }, kind) = (self.lane, T::kind(self.lane));
         let (map, seen) = inner.router.map();
-        let command = command(inner, T::KIND, map.map.epoch, waiting.iter().map(|waiting| &waiting.item));
+        let command = command(inner, kind, map.map.epoch, waiting.iter().map(|waiting| &waiting.item));
         // The latest deadline of all callers.
         let last =
             waiting.iter().map(|waiting| waiting.deadline).max_by_key(|deadline| (deadline.is_none(), *deadline));
         let last = last.flatten();
         let routed = waiting.iter().map(|waiting| waiting.epoch).min().unwrap_or(seen.epoch);
-        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), last).routed_by(routed);
+        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group, target]), last).routed_by(routed);
         let heard = retries.answer(&|deadline| Call::Command(ClientCommand { deadline, ..command.clone() })).await;
         let attempts = retries.attempts();
         let late: BTreeSet<u32> = match &heard {
@@ -166,7 +185,7 @@ impl<T: Batchable> Turn<T> {
             }
             // Of several requests, each must find out separately whether it is the malformed one.
             AttemptResult::Refused(Why::Malformed) if waiting.len() == 1 => {
-                tracing::error!(%group, kind = ?T::KIND, "a node rejected a command as malformed");
+                tracing::error!(%group, ?kind, "a node rejected a command as malformed");
                 Some(vec![Some(T::over(Status::Unknown, attempts))])
             }
             _ => None,
@@ -213,25 +232,25 @@ async fn pass_on<T: Batchable>(
 
 impl<T: Batchable> Drop for Turn<T> {
     fn drop(&mut self) {
-        T::batcher(&self.inner).lanes().entry(self.group).or_default().under_way -= 1;
-        if let Some(turn) = Turn::<T>::take(&self.inner, self.group) {
+        T::batcher(&self.inner).lanes().entry(self.lane).or_default().under_way -= 1;
+        if let Some(turn) = Turn::<T>::take(&self.inner, self.lane) {
             turn.spawn();
         }
     }
 }
 
-/// Executes a request within `group`, together with others. `epoch` is that of the map by which it was routed. If there
+/// Executes a request together with others of its lane. `epoch` is that of the map by which it was routed. If there
 /// is no outcome, the caller has to continue separately. The second value is how often it was sent.
 pub(crate) async fn together<T: Batchable>(
     inner: &Arc<Inner>,
-    (group, epoch): (GroupId, Epoch),
+    (lane, epoch): (Lane, Epoch),
     item: T,
     deadline: Option<Instant>,
 ) -> (Option<T::Answer>, u32) {
     let (caller, told) = oneshot::channel();
     let waiting = Waiting { item: item.clone(), epoch, deadline, caller };
-    T::batcher(inner).lanes().entry(group).or_default().waiting.push(waiting);
-    match Turn::<T>::take(inner, group) {
+    T::batcher(inner).lanes().entry(lane).or_default().waiting.push(waiting);
+    match Turn::<T>::take(inner, lane) {
         // A single request needs no task.
         Some(mut turn) if turn.gathered.len() == 1 && turn.gathered[0].item == item => {
             Box::pin(turn.carry_out()).await;
@@ -243,8 +262,8 @@ pub(crate) async fn together<T: Batchable>(
         Some(Ok(BatchedAnswer { answer, attempts })) => (answer, attempts),
         Some(Err(_)) => (None, 1), // The task that executed its command ended.
         None => {
-            let attempts = u32::from(!T::batcher(inner).withdraw(group, &item));
-            (Some(T::over(status(&inner.router, [&group]), attempts)), 0)
+            let attempts = u32::from(!T::batcher(inner).withdraw(lane, &item));
+            (Some(T::over(status(&inner.router, [&lane.home, &lane.target]), attempts)), 0)
         }
     }
 }

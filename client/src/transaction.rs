@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 use crate::backoff::random;
 use crate::batch::join_all;
-use crate::batcher::{Batchable, Batcher, together};
+use crate::batcher::{Batchable, Batcher, Lane, together};
 use crate::maps;
 use crate::moves::{Follower, Miss};
 use crate::request::{AttemptResult, RetryLoop};
@@ -59,9 +59,12 @@ impl Encode for Small {
 }
 
 impl Batchable for Small {
-    const KIND: CommandKind = CommandKind::TransactionsAtOnce;
     const LIMIT: usize = COMMAND_BYTES / SMALL;
     type Answer = TransactionAnswer;
+
+    fn kind(_: Lane) -> CommandKind {
+        CommandKind::TransactionsAtOnce
+    }
 
     fn batcher(inner: &Inner) -> &Batcher<Small> {
         &inner.transactions
@@ -104,9 +107,9 @@ pub(crate) async fn transact(
     // A malformed one would invalidate the whole command.
     if body.len() <= SMALL
         && transaction.fault().is_none()
-        && let Some(route) = only_group(&inner.router.map().0.map, transaction)
+        && let Some((group, epoch)) = only_group(&inner.router.map().0.map, transaction)
     {
-        match together(inner, route, Small(body.clone()), deadline).await {
+        match together(inner, (Lane::within(group), epoch), Small(body.clone()), deadline).await {
             (Some(done), _) => {
                 let replies = done.replies.or_else(|| plain(transaction, done.status));
                 return TransactionAnswer { replies, ..done };

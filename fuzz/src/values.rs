@@ -160,7 +160,10 @@ impl Draw<'_> {
             CommandKind::TransactionsAtOnce,
         ]);
         let (count, mut body) = match kind {
-            CommandKind::Transfers | CommandKind::TransfersAtOnce | CommandKind::Transact => self.array(Draw::transfer),
+            CommandKind::Transfers
+            | CommandKind::TransfersAtOnce
+            | CommandKind::Transact
+            | CommandKind::TransactAtOnce => self.array(Draw::transfer),
             CommandKind::CreateAccounts => self.array(Draw::new_account),
             CommandKind::TransactionsAtOnce => self.array(Draw::raw_transaction),
             CommandKind::Transaction | CommandKind::TransactOver => (1, to_vec(&self.raw_transaction()).into()),

@@ -48,6 +48,7 @@ names! {
     COPIES, copy of CopyState: { Partial, Complete, DatesDiffer, Differs, NoRoom }
     COMMANDS, command of CommandKind: {
         Register, Transfers, Transact, CreateAccounts, Transaction, TransactOver, TransfersAtOnce, TransactionsAtOnce,
+        TransactAtOnce,
     }
     WIRES, wire of Wire: {
         Lost, Doubled, Straggled, Truncated, Corrupted, Swallowed, Reset, Misdirected, Mangled, Echoed,

@@ -216,7 +216,10 @@ impl Words {
 
     fn add_client(&mut self, command: &ClientCommand) {
         match command.kind {
-            CommandKind::Transfers | CommandKind::TransfersAtOnce | CommandKind::Transact => {
+            CommandKind::Transfers
+            | CommandKind::TransfersAtOnce
+            | CommandKind::Transact
+            | CommandKind::TransactAtOnce => {
                 let transfers: Vec<Transfer> = from_slice(&command.body).unwrap_or_default();
                 transfers.iter().for_each(|transfer| self.add(transfer.id, self::transfer(transfer)));
             }

@@ -263,7 +263,7 @@ async fn callers_that_give_up_hold_nobody_up() {
     let seen = Arc::clone(&asked);
     let fake = Fake::start(&[&[1]], &[], move |question| {
         seen.add_permits(1);
-        if question.transfers()[0].id.0 < 5 { Reply::Silence } else { committed() }
+        if question.transfers()[0].id.0 < 5 { Reply::Working } else { committed() }
     })
     .await;
     let client = fake.client().await;
@@ -311,4 +311,29 @@ async fn a_node_that_does_not_answer_is_not_sent_everything() {
 async fn a_node_that_is_overloaded_is_not_sent_everything_in_turn() {
     let heard = batches_heard_of(|| refused(Why::Overloaded, None)).await;
     assert!((1..10).contains(&heard), "{heard}");
+}
+
+#[tokio::test]
+async fn single_transfers_across_groups_are_combined_for_each_target() {
+    let commands = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&commands);
+    let fake = Fake::start(&[&[1], &[2], &[3]], &[], move |question| {
+        assert_eq!((question.request.group, question.command().kind), (GroupId(1), CommandKind::TransactAtOnce));
+        let credits: Vec<u128> = question.transfers().iter().map(|transfer| transfer.credit.0).collect();
+        assert!(credits.iter().all(|credit| *credit == credits[0]), "{credits:?}");
+        seen.lock().unwrap().push(credits.len());
+        // g3 is lost, so its transfers get no response.
+        if credits[0] == 201 { Reply::Working } else { committed() }
+    })
+    .await;
+    let client = fake.client().await;
+    let pay = |id, credit| {
+        let client = client.clone();
+        tokio::spawn(async move { client.transfer(transfer(id, 1, credit), None).await })
+    };
+    let _waiting: Vec<_> = (1..=100).map(|id| pay(id, 201)).collect();
+    for payment in (101..=200).map(|id| pay(id, 101)).collect::<Vec<_>>() {
+        assert_eq!(payment.await.unwrap().status, Status::Committed);
+    }
+    assert!(commands.lock().unwrap().iter().any(|count| *count > 50), "{commands:?}");
 }

@@ -82,7 +82,8 @@ impl Call {
                 CommandKind::Register
                 | CommandKind::Transfers
                 | CommandKind::TransfersAtOnce
-                | CommandKind::Transact => UserRole::Poster,
+                | CommandKind::Transact
+                | CommandKind::TransactAtOnce => UserRole::Poster,
                 CommandKind::CreateAccounts => UserRole::Manager,
             },
             Call::Operator(_) => UserRole::Operator,

@@ -214,21 +214,24 @@ pub enum CommandKind {
     /// Independent transactions, each as in [`CommandKind::Transaction`], with a response at once as for
     /// [`CommandKind::TransfersAtOnce`]. The body is an array of them.
     TransactionsAtOnce,
+    /// As [`CommandKind::Transact`], but the response only waits for the transfers that are bundled: one that needs a
+    /// transaction of its own is `Waiting` there, and its result follows in a separate response.
+    TransactAtOnce,
 }
 wire_tags!(CommandKind {
     1 => Register, 2 => Transfers, 3 => Transact, 4 => CreateAccounts, 5 => Transaction, 6 => TransactOver,
-    7 => TransfersAtOnce, 8 => TransactionsAtOnce,
+    7 => TransfersAtOnce, 8 => TransactionsAtOnce, 9 => TransactAtOnce,
 });
 
 impl CommandKind {
     /// Whether it is for the coordinator; the leader handles all others.
     pub fn is_coordinated(self) -> bool {
-        matches!(self, CommandKind::Transact | CommandKind::TransactOver)
+        matches!(self, CommandKind::Transact | CommandKind::TransactAtOnce | CommandKind::TransactOver)
     }
 
     /// Whether the response has the results that exist at once, and the others follow one by one.
     pub fn is_answered_at_once(self) -> bool {
-        matches!(self, CommandKind::TransfersAtOnce | CommandKind::TransactionsAtOnce)
+        matches!(self, CommandKind::TransfersAtOnce | CommandKind::TransactionsAtOnce | CommandKind::TransactAtOnce)
     }
 }
 

@@ -147,6 +147,7 @@ scripts! {
     a_bundle_is_answered_after_one_round,
     a_bundle_that_its_home_does_not_know_is_void,
     a_bundle_waits_for_a_sign_of_its_target,
+    a_transfer_that_waits_delays_no_other_of_a_request_at_once,
     a_credit_account_that_nobody_owns_is_rejected_by_the_own_group,
     a_decided_record_of_one_group_is_forgotten_t5,
     a_decision_never_overtakes_its_begin_s9,

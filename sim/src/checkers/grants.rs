@@ -78,7 +78,7 @@ fn role_of(operation: &Operation) -> UserRole {
 fn items_of(command: &ClientCommand) -> Vec<Transaction> {
     let alone = |id, operation| Transaction { id, conditions: Vec::new(), operations: vec![operation] };
     match command.kind {
-        CommandKind::Transfers | CommandKind::TransfersAtOnce | CommandKind::Transact => {
+        CommandKind::Transfers | CommandKind::TransfersAtOnce | CommandKind::Transact | CommandKind::TransactAtOnce => {
             let transfers: Vec<Transfer> = from_slice(&command.body).unwrap_or_default();
             transfers.into_iter().map(|transfer| alone(transfer.id, Operation::Transfer(transfer))).collect()
         }

@@ -136,11 +136,13 @@ impl Client {
 
     /// A batch of one kind, sometimes under a session, which it does not need.
     pub(super) fn transfers_ask(&mut self, group: GroupId, across: bool, transfers: Vec<Transfer>) -> Ask {
-        let kind = match across {
-            true => CommandKind::Transact,
-            // Choose about a third of them, deterministically.
-            false if transfers.iter().all(|transfer| transfer.id.0.is_multiple_of(3)) => CommandKind::TransfersAtOnce,
-            false => CommandKind::Transfers,
+        // Choose about a third of them, deterministically.
+        let at_once = transfers.iter().all(|transfer| transfer.id.0.is_multiple_of(3));
+        let kind = match (across, at_once) {
+            (true, true) => CommandKind::TransactAtOnce,
+            (true, false) => CommandKind::Transact,
+            (false, true) => CommandKind::TransfersAtOnce,
+            (false, false) => CommandKind::Transfers,
         };
         let identity = self.sessions.pick(&mut self.rng);
         let session = self.sessions.in_group(identity, group).filter(|_| self.rng.chance(50));

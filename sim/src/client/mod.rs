@@ -474,7 +474,8 @@ impl Client {
                 rest.push(*transfer);
             }
         }
-        let across = matches!(exchange.ask, Ask::Transfers { kind: CommandKind::Transact, .. });
+        let across =
+            matches!(exchange.ask, Ask::Transfers { kind: CommandKind::Transact | CommandKind::TransactAtOnce, .. });
         let group = exchange.group;
         exchange.over = true;
         self.add_part(part.job);

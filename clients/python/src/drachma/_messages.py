@@ -91,6 +91,7 @@ class CommandKind(Name):
     TRANSACT_OVER = 6
     TRANSFERS_AT_ONCE = 7
     TRANSACTIONS_AT_ONCE = 8
+    TRANSACT_AT_ONCE = 9
 
 
 @dataclass(frozen=True, slots=True)

@@ -320,7 +320,7 @@ impl LedgerState {
                 Ok(Opened::Job(Job::Transfers(batch)))
             }
             // The coordinator splits these up, so they are never logged as such.
-            CommandKind::Transact | CommandKind::TransactOver => Err(Why::Malformed),
+            CommandKind::Transact | CommandKind::TransactAtOnce | CommandKind::TransactOver => Err(Why::Malformed),
             CommandKind::Transaction => {
                 self.check_session(command.session, by.number)?;
                 let transaction: Arc<Transaction> = from_slice(&command.body).map_err(|_| Why::Malformed)?;

@@ -34,8 +34,9 @@ use crate::txn::role::Context;
 use crate::wire::codec::{Encode, encode_array_len};
 
 /// How long transfers wait for a sign of their target before they continue separately. A bundle cannot be aborted, so none
-/// begins with a group that may be down.
-const SIGN_WITHIN: Span = Span::from_millis(20);
+/// begins with a group that may be down. But a target that is only slow must not get separate transactions: they cost it five
+/// times as much, so it would fall further behind. Transfers to a group that is known to be unavailable do not wait.
+const SIGN_WITHIN: Span = Span::from_millis(500);
 
 /// A client's transfer.
 type Item = (RequestItem, Transfer);
@@ -46,17 +47,33 @@ pub(super) struct Bundles {
     gathered: BTreeMap<GroupId, Gathered>,
     progress: BTreeMap<BundleId, Progress>,
     ends: Ends,
-    // Transfers whose id was in progress, with the number of the newest bundle then.
-    busy: Vec<(u64, Item)>,
+    // Transfers whose id was in progress, with the bundle that refused them.
+    busy: Vec<(BundleId, Item)>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Gathered {
     items: VecDeque<Item>,
-    // When the silent target was asked for a sign.
+    // Since when the target is silent. Meanwhile it counts as a peer with work, and so is probed.
     asked: Option<Time>,
     // When the first client's time is over.
     until: Option<Time>,
+}
+
+impl Gathered {
+    /// Begins, continues or ends the wait for a sign of the target. Returns whether the transfers wait.
+    fn await_sign(&mut self, target: GroupId, is_silent: bool, peers: &mut Peers, cx: &mut Context<'_>) -> bool {
+        let has_time = self.asked.is_none_or(|asked| cx.now < asked + SIGN_WITHIN);
+        let waits = is_silent && has_time && !cx.shared.leaders.unavailable(target);
+        if waits && self.asked.is_none() {
+            self.asked = Some(cx.now);
+            peers.add([target], cx.now + cx.shared.probe_after);
+            cx.send(target, None, TxnMessage::Probe(Probe { group: cx.shared.me.group, ..Probe::default() }));
+        } else if !waits && self.asked.take().is_some() {
+            peers.sub([target]);
+        }
+        waits
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -144,20 +161,10 @@ impl Bundles {
                 requests.finish(*item, &late, cx.effects);
                 gathered.items.pop_front();
             }
-            if gathered.items.is_empty() {
-                gathered.asked = None;
-            } else if !cx.shared.leaders.responds(*target, cx.now) {
-                let asked = *gathered.asked.get_or_insert_with(|| {
-                    let probe = Probe { group: cx.shared.me.group, ..Probe::default() };
-                    cx.send(*target, None, TxnMessage::Probe(probe));
-                    cx.now
-                });
-                if cx.now >= asked + SIGN_WITHIN {
-                    gathered.asked = None;
-                    alone.extend(gathered.items.drain(..).map(|(item, transfer)| (item, Action::from(transfer))));
-                }
-            } else {
-                gathered.asked = None;
+            let is_silent = !gathered.items.is_empty() && !cx.shared.leaders.responds(*target, cx.now);
+            if !gathered.await_sign(*target, is_silent, peers, cx) && is_silent {
+                alone.extend(gathered.items.drain(..).map(|(item, transfer)| (item, Action::from(transfer))));
+            } else if !is_silent && !gathered.items.is_empty() {
                 let with = || self.progress.iter().filter(|(id, _)| id.target == *target);
                 let voting = with().filter(|(_, progress)| matches!(progress, Progress::Voting(_))).count();
                 let room = BUNDLES_PER_TARGET.saturating_sub(with().count());
@@ -250,7 +257,7 @@ impl Bundles {
                 Some(Refusal::Moved) => TransferResult::Moved.into(),
                 Some(Refusal::Denied) => TransferResult::Denied.into(),
                 Some(Refusal::Busy) => {
-                    self.busy.push((id.number, (item, transfer)));
+                    self.busy.push((id, (item, transfer)));
                     continue;
                 }
                 Some(Refusal::Later) => {
@@ -284,8 +291,18 @@ impl Bundles {
         self.progress.insert(id, Progress::Ended(end));
         let open = self.progress.iter().filter(|(_, progress)| !matches!(progress, Progress::Ended(_)));
         let oldest = open.map(|(open, _)| if open.ballot == id.ballot { open.number } else { 0 }).min();
-        let over = |(newest, _): &mut (u64, Item)| oldest.is_none_or(|oldest| *newest < oldest);
-        self.busy.extract_if(.., over).map(|(_, (item, transfer))| (item, Action::from(transfer))).collect()
+        let over = |(newest, _): &mut (BundleId, Item)| oldest.is_none_or(|oldest| newest.number < oldest);
+        let mut alone = Vec::new();
+        // Most are retries of overloaded clients, for which another bundle finds the outcome at little cost. An id that is
+        // still in progress then belongs to a transaction, and only a transaction can wait for that.
+        for (BundleId { target, .. }, (mut item, transfer)) in self.busy.extract_if(.., over) {
+            if std::mem::replace(&mut item.was_busy, true) {
+                alone.push((item, Action::from(transfer)));
+            } else {
+                self.gathered.entry(target).or_default().items.push_back((item, transfer));
+            }
+        }
+        alone
     }
 
     /// Handles an acknowledgement. Returns whether it is the first one.

@@ -1,9 +1,11 @@
-//! Client requests in progress. Each gets one response when its last transfer has a result.
+//! Client requests in progress. Each gets one response when its last transfer has a result, unless it is to be answered at once:
+//! then the response does not wait for transfers that need a transaction of their own, and their results follow one by one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::Origin;
-use crate::message::client::{Refused, Response, TransactionDone, TransfersDone};
+use crate::message::client::{Refused, Response, TransactionDone, TransactionItem, TransfersDone};
+use crate::message::command::ClientCommand;
 use crate::model::{Grant, ItemResult, Outcome, TransferResult, UserName};
 use crate::role::{Effects, ReplyQueue};
 use crate::time::Time;
@@ -13,6 +15,8 @@ use crate::time::Time;
 pub(super) struct RequestItem {
     pub(super) request: u64,
     index: u32,
+    /// Whether a bundle has refused it because a copy was in progress.
+    pub(super) was_busy: bool,
 }
 
 /// The requests without a response.
@@ -32,37 +36,68 @@ struct Open {
     give_up: Time,
     count: usize,
     remaining: usize,
-    // Whether the request is a single transaction instead of a batch.
-    alone: bool,
+    form: Form,
     items: Vec<ItemResult>,
+    // The transfers without a result for which the response does not wait.
+    deferred: BTreeSet<u32>,
+}
+
+/// How a request is answered.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Form {
+    /// A single transaction.
+    Alone,
+    /// A batch, in one response.
+    Whole,
+    /// A batch whose response may leave out deferred transfers.
+    AtOnce,
+    /// Such a batch after its response.
+    Late,
+}
+
+impl Open {
+    /// Sends the response of a batch if it waits for nothing more.
+    fn respond_if_ready(&mut self, effects: &mut Effects) {
+        if self.remaining > self.deferred.len() {
+            return;
+        }
+        let waiting = |index| ItemResult { index, result: TransferResult::Waiting, replayed: false };
+        let mut items = std::mem::take(&mut self.items);
+        items.extend(std::mem::take(&mut self.deferred).into_iter().map(waiting));
+        items.sort_unstable_by_key(|item| item.index);
+        effects.reply(self.origin, Response::Transfers(TransfersDone { items }));
+        self.form = Form::Late;
+    }
 }
 
 impl Requests {
-    /// Adds a request with `count` transfers, whose preparing ends at `give_up`.
+    /// Adds a request with transfers, whose preparing ends at `give_up`.
     pub(super) fn open(
         &mut self,
         origin: Origin,
         by: Grant,
         give_up: Time,
-        count: u32,
+        command: &ClientCommand,
     ) -> impl Iterator<Item = RequestItem> + use<> {
-        let request = self.insert(origin, by, give_up, count as usize, false);
-        (0..count).map(move |index| RequestItem { request, index })
+        let form = if command.kind.is_answered_at_once() { Form::AtOnce } else { Form::Whole };
+        let request = self.insert(origin, by, give_up, command.count as usize, form);
+        (0..command.count).map(move |index| RequestItem { request, index, was_busy: false })
     }
 
     /// Adds a request that is a single transaction.
     pub(super) fn open_alone(&mut self, origin: Origin, by: Grant, give_up: Time) -> RequestItem {
-        RequestItem { request: self.insert(origin, by, give_up, 1, true), index: 0 }
+        RequestItem { request: self.insert(origin, by, give_up, 1, Form::Alone), index: 0, was_busy: false }
     }
 
-    fn insert(&mut self, origin: Origin, by: Grant, give_up: Time, count: usize, alone: bool) -> u64 {
+    fn insert(&mut self, origin: Origin, by: Grant, give_up: Time, count: usize, form: Form) -> u64 {
         assert!(count > 0, "a request has transfers");
         self.last += 1;
         self.waiting += count;
         if let Some(user) = by.user() {
             *self.of_users.entry(user.clone()).or_default() += count;
         }
-        self.open.insert(self.last, Open { origin, by, give_up, count, remaining: count, alone, items: Vec::new() });
+        let (items, deferred) = Default::default();
+        self.open.insert(self.last, Open { origin, by, give_up, count, remaining: count, form, items, deferred });
         self.last
     }
 
@@ -84,7 +119,7 @@ impl Requests {
         &self.open.get(&waiter.request).expect("a request exists until all its transfers have results").by
     }
 
-    /// Whether the request of a transfer has no response yet.
+    /// Whether the request of a transfer still lacks a result.
     pub(super) fn is_open(&self, waiter: RequestItem) -> bool {
         self.open.contains_key(&waiter.request)
     }
@@ -102,24 +137,32 @@ impl Requests {
         let TransactionDone { result, replayed, .. } = *done;
         let open = self.open.get_mut(&waiter.request).expect("a request exists until all its transfers have results");
         assert!(open.remaining > 0, "every transfer gets one result");
-        if open.alone {
-            let done = done.clone();
-            effects.reply(open.origin, Response::Transaction(done));
-            self.waiting -= 1;
-            self.remove(waiter.request);
-            return;
-        }
-        if replayed || result != TransferResult::Done(Outcome::Committed) {
-            open.items.push(ItemResult { index: waiter.index, result, replayed });
-        }
         open.remaining -= 1;
         self.waiting -= 1;
-        if open.remaining > 0 {
-            return;
+        match open.form {
+            Form::Alone => effects.reply(open.origin, Response::Transaction(done.clone())),
+            Form::Late => {
+                let done = TransactionDone { result, replayed, replies: None };
+                effects.reply(open.origin, Response::Late(TransactionItem { index: waiter.index, done }));
+            }
+            Form::Whole | Form::AtOnce => {
+                if replayed || result != TransferResult::Done(Outcome::Committed) {
+                    open.items.push(ItemResult { index: waiter.index, result, replayed });
+                }
+                open.deferred.remove(&waiter.index);
+                open.respond_if_ready(effects);
+            }
         }
-        if let Some(mut open) = self.remove(waiter.request) {
-            open.items.sort_unstable_by_key(|item| item.index);
-            effects.reply(open.origin, Response::Transfers(TransfersDone { items: open.items }));
+        if open.remaining == 0 {
+            self.remove(waiter.request);
+        }
+    }
+
+    /// Records that a transfer without a result may take long, so that it delays no others of a request that is answered at once.
+    pub(super) fn defer(&mut self, waiter: RequestItem, effects: &mut Effects) {
+        if let Some(open) = self.open.get_mut(&waiter.request).filter(|open| open.form == Form::AtOnce) {
+            open.deferred.insert(waiter.index);
+            open.respond_if_ready(effects);
         }
     }
 

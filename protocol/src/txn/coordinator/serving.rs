@@ -242,7 +242,7 @@ impl Serving {
             }
             Asked::Transfers(transfers) => transfers,
         };
-        for (item, transfer) in self.requests.open(origin, by, give_up, command.count).zip(transfers) {
+        for (item, transfer) in self.requests.open(origin, by, give_up, command).zip(transfers) {
             let txn = TxnId::from(&transfer);
             let is_bundled = cx.shared.bundles > 0;
             let is_known = self.txns.contains_key(&txn) || self.decisions.has(txn);
@@ -272,8 +272,8 @@ impl Serving {
             return self.requests.finish(waiter, &TransferResult::Moved.into(), cx.effects);
         }
         match self.attach(id, waiter, &action) {
-            Attached::No => {}
-            Attached::Waiting => return,
+            Attached::No => self.requests.defer(waiter, cx.effects),
+            Attached::Waiting => return self.requests.defer(waiter, cx.effects),
             Attached::Decided(done) => return self.requests.finish(waiter, &done, cx.effects),
         }
         // An account without an owner does not exist. Any participant rejects the transaction and records that.

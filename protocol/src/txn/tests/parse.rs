@@ -240,7 +240,7 @@ fn local(me: Address, message: LocalMessage) -> Input {
     Input::Message { from: Address { role: RoleKind::Replica, ..me }, message: Message::Local(message) }
 }
 
-// `request ORIGIN deadline=MS [by=USER] TRANSFER...`; `count=N`, `kind=create` and `cut` make it invalid.
+// `request ORIGIN deadline=MS [by=USER] [at_once] TRANSFER...`; `count=N`, `kind=create` and `cut` make it invalid.
 fn request(me: Address, words: &mut Words<'_>) -> Input {
     let origin = Origin { connection: 1, correlation: words.number() };
     let transfers = words.transfers();
@@ -249,7 +249,11 @@ fn request(me: Address, words: &mut Words<'_>) -> Input {
         body.pop();
     }
     let command = ClientCommand {
-        kind: if words.flag("create") { CommandKind::CreateAccounts } else { CommandKind::Transact },
+        kind: match (words.flag("create"), words.flag("at_once")) {
+            (true, _) => CommandKind::CreateAccounts,
+            (_, true) => CommandKind::TransactAtOnce,
+            _ => CommandKind::Transact,
+        },
         session: None,
         sequence: 1,
         deadline: Span::from_millis(words.key("deadline").unwrap_or(2000)),

@@ -138,6 +138,7 @@ fn reply(response: &Response) -> String {
             };
             done.items.iter().map(item).collect::<Vec<_>>().join(", ")
         }
+        Response::Late(item) => format!("late [{}] {:?}", item.index, item.done.result),
         Response::Refused(refused) => {
             let leader = refused.leader.map_or(String::new(), |node| format!(", leader {node}"));
             let after =
