@@ -1,6 +1,7 @@
 //! PostgreSQL: a primary that waits for one of two standbys. A transfer is one call of a stored function.
 
-use std::os::unix::fs::chown;
+use std::fs::Permissions;
+use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -84,6 +85,11 @@ impl Programs {
     fn directory(&self, path: &Path) -> std::io::Result<()> {
         std::fs::create_dir_all(path)?;
         let Some((user, group)) = self.owner else { return Ok(()) };
+        // A temporary directory is private, and the other user must pass through it.
+        if let Some(parent) = path.parent() {
+            let mode = std::fs::metadata(parent)?.permissions().mode();
+            std::fs::set_permissions(parent, Permissions::from_mode(mode | 0o001))?;
+        }
         chown(path, Some(user), Some(group))
     }
 }
