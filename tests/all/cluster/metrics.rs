@@ -25,7 +25,7 @@ fn configuration(scratch: &Scratch) -> (LocalCluster, String, SocketAddr) {
 }
 
 /// One request over its own connection: status and body.
-fn ask(address: SocketAddr, request: &str) -> (u16, String) {
+pub(super) fn ask(address: SocketAddr, request: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     stream.write_all(request.as_bytes()).unwrap();

@@ -8,6 +8,7 @@ mod coordinators;
 mod dates;
 mod example;
 mod growth;
+mod health;
 mod hot;
 mod joins;
 mod keys;
