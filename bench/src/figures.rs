@@ -222,7 +222,13 @@ const RATIOS: [Ratio; 19] = [
         to: Some("local"),
         aim: "0.45",
     },
-    Ratio { what: CPU_ACROSS[0].0, figure: Figure::Cpu, of: "across", to: Some("local"), aim: "2" },
+    Ratio {
+        what: "CPU, across groups, relative to within one",
+        figure: Figure::Cpu,
+        of: "across",
+        to: Some("local"),
+        aim: "2",
+    },
     Ratio {
         what: "rate in batches, across groups, relative to within one",
         figure: Figure::Rate,
@@ -230,7 +236,13 @@ const RATIOS: [Ratio; 19] = [
         to: Some("batches-local"),
         aim: "0.45",
     },
-    Ratio { what: CPU_ACROSS[1].0, figure: Figure::Cpu, of: "batches-across", to: Some("batches-local"), aim: "2" },
+    Ratio {
+        what: "CPU in batches, across groups, relative to within one",
+        figure: Figure::Cpu,
+        of: "batches-across",
+        to: Some("batches-local"),
+        aim: "2",
+    },
     Ratio {
         what: "p50 of one client with one replica a group, across groups, relative to within one",
         figure: Figure::P50,
@@ -310,19 +322,6 @@ const RATIOS: [Ratio; 19] = [
     },
 ];
 
-/// The ratios that determine the capacity of several groups, and the names of their kinds of transfers.
-const CPU_ACROSS: [(&str, &str); 2] = [
-    ("CPU, across groups, relative to within one", "single transfers"),
-    ("CPU in batches, across groups, relative to within one", "batches"),
-];
-
-/// How much more than one group `groups` carry, each with machines of its own, if the partners of each transfer are random.
-/// `cost` is the CPU time of a transfer across groups, relative to one within a group.
-fn capacity(groups: u32, cost: f64) -> f64 {
-    let groups = f64::from(groups);
-    groups / (1.0 / groups + (1.0 - 1.0 / groups) * cost)
-}
-
 /// Measures all rows and prints them as tables in Markdown.
 ///
 /// # Errors
@@ -375,7 +374,7 @@ fn tables(rows: &[&Row], results: &BTreeMap<&str, Vec<RunResult>>) -> String {
         let told = figures.map(|figure| spread(runs.iter().filter_map(|run| figure.of(run)).collect()));
         text += &format!("| {} | `{}` | {} | {} |\n", row.what, row.options, told.join(" | "), row.aim);
     }
-    let (mut ratios, mut estimates) = (String::new(), String::new());
+    let mut ratios = String::new();
     for ratio in &RATIOS {
         let (Some(of), to) = (results.get(ratio.of), ratio.to.map(|to| results.get(to))) else { continue };
         let one = |(round, run): (usize, &RunResult)| match to {
@@ -383,19 +382,12 @@ fn tables(rows: &[&Row], results: &BTreeMap<&str, Vec<RunResult>>) -> String {
             Some(to) => Some(ratio.figure.of(run)? / ratio.figure.of(&to?[round])?),
         };
         let values: Vec<f64> = of.iter().enumerate().filter_map(one).collect();
-        if let Some((_, kind)) = CPU_ACROSS.iter().find(|(what, _)| *what == ratio.what) {
-            for (groups, aim) in [(2, "1.3"), (3, "1.8"), (8, "4.2")] {
-                let capacities = values.iter().map(|cost| capacity(groups, *cost)).collect();
-                let what = format!("capacity of {groups} groups, relative to one, {kind} with random partners");
-                estimates += &format!("| {what} | {} | {aim} |\n", spread(capacities));
-            }
-        }
         if !values.is_empty() {
             ratios += &format!("| {} | {} | {} |\n", ratio.what, spread(values), ratio.aim);
         }
     }
     if !ratios.is_empty() {
-        text += &format!("\n| | measured | target |\n|---|---|---|\n{ratios}{estimates}");
+        text += &format!("\n| | measured | target |\n|---|---|---|\n{ratios}");
     }
     text
 }
@@ -433,13 +425,6 @@ mod tests {
             assert!(chosen(&of).is_ok(), "{}", ratio.what);
         }
         assert!(chosen(&["none".to_owned()]).is_err_and(|error| error.contains("expected one of batches, ")));
-    }
-
-    #[test]
-    fn groups_that_trade_with_each_other_carry_more_than_one() {
-        let rounded = |groups, cost| (capacity(groups, cost) * 10.0).round() / 10.0;
-        assert_eq!([2, 3, 8].map(|groups| rounded(groups, 2.0)), [1.3, 1.8, 4.3]);
-        assert_eq!([1, 2, 8].map(|groups| rounded(groups, 1.0)), [1.0, 2.0, 8.0]);
     }
 
     #[test]
