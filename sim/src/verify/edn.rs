@@ -1,4 +1,4 @@
-//! The subset of EDN (the Extensible Data Notation of Clojure) that histories use, with the line of each value.
+//! Reads EDN, the Extensible Data Notation of Clojure, with the line of each value.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ pub enum Edn {
     Text(String),
     /// `:name`, without the colon.
     Keyword(String),
-    /// Any other single word: a symbol, a fraction, a character.
+    /// Any other single word: a symbol, a fraction, a character, `##NaN`.
     Word(String),
     /// `[...]`, `(...)` or `#{...}`.
     List(Vec<Edn>),
@@ -72,7 +72,7 @@ impl fmt::Display for Edn {
     }
 }
 
-/// Invalid EDN, or a part of EDN that is not supported.
+/// Invalid EDN.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct BadEdn {
     /// The line number, from 1.
@@ -81,26 +81,28 @@ pub struct BadEdn {
     pub what: String,
 }
 
-/// Reads all values of a text, or the elements if the text is a single vector, each with its line number from 1.
+/// Reads all values of a text, or the elements if the text is a single vector or list, each with its line number from 1.
 ///
 /// # Errors
 /// At the first position where the text is not valid EDN.
 pub fn read(text: &str) -> Result<Vec<(usize, Edn)>, BadEdn> {
     let mut parser = Parser { rest: text, line: 1 };
     let mut values = Vec::new();
-    let is_vector = parser.skip(0)? && parser.rest.starts_with('[');
-    if is_vector {
+    parser.skip(0)?;
+    let outer =
+        [('[', ']', "vector"), ('(', ')', "list")].into_iter().find(|(open, ..)| parser.rest.starts_with(*open));
+    if outer.is_some() {
         parser.next();
     }
     while parser.skip(0)? {
-        if is_vector && parser.rest.starts_with(']') {
+        if let Some((_, _, name)) = outer.filter(|(_, close, _)| parser.rest.starts_with(*close)) {
             parser.next();
-            return if parser.skip(0)? { parser.bad("something follows the vector") } else { Ok(values) };
+            return if parser.skip(0)? { parser.bad(format!("something follows the {name}")) } else { Ok(values) };
         }
         let line = parser.line;
         values.push((line, parser.value(0)?));
     }
-    if is_vector { parser.bad("the vector is not closed") } else { Ok(values) }
+    outer.map_or(Ok(values), |(_, _, name)| parser.bad(format!("the {name} is not closed")))
 }
 
 /// Reads the values of one line.
@@ -169,6 +171,10 @@ impl<'a> Parser<'a> {
                 self.next();
                 self.list('}', depth).map(Edn::List)
             }
+            Some('#') if self.rest.starts_with("##") => match self.word() {
+                word @ ("##NaN" | "##Inf" | "##-Inf") => Ok(Edn::Word(word.to_owned())),
+                word => self.bad(format!("`{word}` is not ##NaN, ##Inf or ##-Inf")),
+            },
             Some('#') => self.tagged(depth),
             Some(c) if "])}".contains(c) => self.bad(format!("`{c}` closes nothing")),
             _ => Ok(word(self.word())),
@@ -225,6 +231,10 @@ impl<'a> Parser<'a> {
                     Some('n') => text.push('\n'),
                     Some('t') => text.push('\t'),
                     Some('r') => text.push('\r'),
+                    Some('b') => text.push('\u{8}'),
+                    Some('f') => text.push('\u{c}'),
+                    Some('u') => self.unicode(&mut text)?,
+                    Some(first @ '0'..='7') => text.push(self.octal(first)?),
                     Some(c @ ('"' | '\\')) => text.push(c),
                     _ => return self.bad("no such escape in a text"),
                 },
@@ -233,8 +243,43 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Reads the UTF-16 of consecutive escapes, after the first `\u`.
+    fn unicode(&mut self, text: &mut String) -> Result<(), BadEdn> {
+        let mut units = Vec::new();
+        loop {
+            let digits = self.rest.get(..4).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
+            let Some(unit) = digits.and_then(|digits| u16::from_str_radix(digits, 16).ok()) else {
+                return self.bad("`\\u` needs four hexadecimal digits");
+            };
+            units.push(unit);
+            self.rest = &self.rest[4..];
+            let Some(rest) = self.rest.strip_prefix("\\u") else { break };
+            self.rest = rest;
+        }
+        for decoded in char::decode_utf16(units) {
+            match decoded {
+                Ok(c) => text.push(c),
+                // Java's strings may have half a pair. Different halves must stay different values.
+                Err(half) => text.push_str(&format!("\u{fffd}{:04x}", half.unpaired_surrogate())),
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads an escape of up to three octal digits, after the first one.
+    fn octal(&mut self, first: char) -> Result<char, BadEdn> {
+        let more = self.rest.bytes().take(2).take_while(|digit| matches!(digit, b'0'..=b'7')).count();
+        let (digits, rest) = self.rest.split_at(more);
+        self.rest = rest;
+        u8::from_str_radix(&format!("{first}{digits}"), 8)
+            .map(char::from)
+            .or_else(|_| self.bad("an escape beyond \\377"))
+    }
+
     fn word(&mut self) -> &'a str {
-        let is_end = |(at, c): &(usize, char)| *at > 0 && (c.is_whitespace() || ",;\"[](){}".contains(*c));
+        // The character after a backslash is the value, whatever it is: `\(`, `\"`.
+        let taken = usize::from(self.rest.starts_with('\\'));
+        let is_end = |(at, c): &(usize, char)| *at > taken && (c.is_whitespace() || ",;\"[](){}".contains(*c));
         let end = self.rest.char_indices().find(is_end).map_or(self.rest.len(), |(at, _)| at);
         let (word, rest) = self.rest.split_at(end);
         self.rest = rest;
@@ -275,6 +320,21 @@ mod tests {
         assert_eq!(one("#jepsen.independent.MapEntry[3 4] #{1 2} ()"), "1: [3 4] | 1: [1 2] | 1: []");
         assert_eq!(one("[1\n[2 3]] ; the end"), "1: 1 | 2: [2 3]");
         assert_eq!(one(""), "");
+    }
+
+    #[test]
+    fn lists_escapes_characters_and_symbolic_numbers_are_read() {
+        assert_eq!(one("; a history\n({:f :read}\n {:f :write})"), "2: {:f :read} | 3: {:f :write}");
+        assert_eq!(one("{:value ##NaN} {:value [##Inf ##-Inf]}"), "1: {:value ##NaN} | 1: {:value [##Inf ##-Inf]}");
+        assert_eq!(one(r#"{:value [\( \" \; \] \space \u00e9]}"#), r#"1: {:value [\( \" \; \] \space \u00e9]}"#);
+        let text = |edn| read_row(edn).map(|values| values[0].plain());
+        assert_eq!(text(r#""\b\f\u00e9\ud83d\ude00\101\0""#), Ok("\u{8}\u{c}\u{e9}\u{1f600}A\0".to_owned()));
+        assert_ne!(text(r#""\ud83d""#), text(r#""\ud83e""#));
+        assert!(
+            [r#""\u12""#, "\"\\u12\u{e9}\u{e9}\"", r#""\400""#, "##Nan", "(1", "(1]"]
+                .iter()
+                .all(|it| read(it).is_err())
+        );
     }
 
     #[test]
