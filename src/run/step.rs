@@ -5,7 +5,7 @@ use rustix::process::{Signal, getpid, kill_process};
 use crate::cli::{Globals, grammar};
 use crate::output;
 use crate::settings::Settings;
-use crate::shell::{Dispatcher, LINE_LIMIT, Line, Lines, Names, Said, split};
+use crate::shell::{Dispatcher, LINE_LIMIT, Line, Lines, Names, Said, split, unfinished};
 
 const PROMPT: &str = "step> ";
 const HELP: &str =
@@ -25,7 +25,7 @@ impl Stepper {
         let mut dispatcher = Dispatcher::aside(grammar.clone(), globals);
         let lines = self.lines.get_or_insert_with(|| Lines::open(grammar, Names::from(settings)));
         loop {
-            let text = match lines.next(PROMPT).await {
+            let text = match lines.next(PROMPT, |_| unfinished).await {
                 Ok(Line::Text(text)) => text,
                 Ok(Line::End) | Err(_) => return,
                 Ok(Line::Interrupted) => return interrupt().await,

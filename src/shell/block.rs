@@ -2,6 +2,7 @@
 
 use drachma_protocol::model::{OPERATIONS_LIMIT, Transaction};
 
+use super::lines::Unfinished;
 use super::words;
 use crate::commands::text;
 use crate::commands::txn::line::{self, wrong};
@@ -45,6 +46,15 @@ impl Block {
     /// An empty block, whose first line has this number.
     pub(super) fn new(args: TxnArgs, first: u64) -> Block {
         Block { first, wrong: None, args, bytes: 0, content: Content::Nothing }
+    }
+
+    /// How to find the end of what begins with this line.
+    pub(super) fn syntax(&self, line: &str) -> Unfinished {
+        match self.content {
+            Content::Toml(_) => unfinished_toml,
+            Content::Nothing if is_toml(line) => unfinished_toml,
+            Content::Nothing | Content::Words(_) => words::unfinished,
+        }
     }
 
     /// Adds a line.
@@ -120,6 +130,31 @@ fn is_toml(line: &str) -> bool {
     let line = line.trim_start();
     let name = line.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(line.len());
     line.starts_with('[') || name > 0 && line[name..].trim_start().starts_with('=')
+}
+
+/// The quotes of a TOML string over several lines that is open at the end of this one.
+fn unfinished_toml(line: &str) -> Option<&'static str> {
+    let mut rest = line.as_bytes();
+    let mut open: Option<&'static str> = None;
+    while let Some(first) = rest.first() {
+        let mut used = 1;
+        match open {
+            None if *first == b'#' => break,
+            None => {
+                open = ["\"\"\"", "'''", "\"", "'"].into_iter().find(|quote| rest.starts_with(quote.as_bytes()));
+                used = open.map_or(1, str::len);
+            }
+            Some(quote) if *first == b'\\' && quote.starts_with('"') => used = 2,
+            Some(quote) if rest.starts_with(quote.as_bytes()) => {
+                // Up to two quotes before the last three belong to the string.
+                used = if quote.len() == 1 { 1 } else { rest.iter().take(5).take_while(|byte| *byte == first).count() };
+                open = None;
+            }
+            Some(_) => {}
+        }
+        rest = rest.get(used..).unwrap_or_default();
+    }
+    open.filter(|quote| quote.len() == 3)
 }
 
 /// The transaction of these lines, without the last one.

@@ -16,6 +16,11 @@ use crate::output;
 /// Maximum length of a line in bytes: twice that of the largest value in hexadecimal digits.
 pub(crate) const LINE_LIMIT: usize = 1 << 20;
 
+const CONTINUATION_PROMPT: &str = "> ";
+
+/// If a line is continued by the next one: a text that leaves the same quote open, to be put before that one.
+pub(crate) type Unfinished = fn(&str) -> Option<&'static str>;
+
 /// The result of reading a line.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) enum Line {
@@ -37,6 +42,8 @@ pub(crate) struct Lines {
     prompts: mpsc::Sender<String>,
     lines: mpsc::Receiver<io::Result<Line>>,
     interactive: bool,
+    /// The number of lines read so far.
+    count: u64,
     usual: Option<Termios>,
 }
 
@@ -56,7 +63,7 @@ impl Lines {
                 }
             }
         });
-        Lines { prompts, lines, interactive, usual }
+        Lines { prompts, lines, interactive, count: 0, usual }
     }
 
     /// Whether they are typed at a terminal.
@@ -64,11 +71,43 @@ impl Lines {
         self.interactive
     }
 
-    /// The next line.
+    /// The number of lines read so far.
+    pub(crate) fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// The next command: a line, and those that continue it. `syntax` chooses by the first line how to find its end.
     ///
     /// # Errors
     /// If standard input fails.
-    pub(crate) async fn next(&mut self, prompt: &str) -> io::Result<Line> {
+    pub(crate) async fn next(&mut self, prompt: &str, syntax: impl FnOnce(&str) -> Unfinished) -> io::Result<Line> {
+        let mut text = match self.next_line(prompt).await? {
+            Line::Text(text) => text,
+            other => return Ok(other),
+        };
+        let unfinished = syntax(&text);
+        let mut open = unfinished(&text);
+        while let Some(opening) = open {
+            let line = match self.next_line(CONTINUATION_PROMPT).await? {
+                Line::Text(line) => line,
+                Line::End => break,
+                Line::Interrupted => return Ok(Line::Interrupted),
+                unreadable => {
+                    // The quote may or may not end here, so no later line can be trusted to be a command.
+                    while !self.interactive && self.next_line("").await? != Line::End {}
+                    return Ok(unreadable);
+                }
+            };
+            open = unfinished(&format!("{opening}{line}"));
+            if text.len() <= LINE_LIMIT {
+                text.extend(["\n", &line]);
+            }
+        }
+        Ok(if text.len() > LINE_LIMIT { Line::TooLong } else { Line::Text(text) })
+    }
+
+    async fn next_line(&mut self, prompt: &str) -> io::Result<Line> {
+        self.count += 1;
         if self.prompts.send(prompt.to_owned()).await.is_err() {
             return Ok(Line::End);
         }

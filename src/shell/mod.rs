@@ -23,7 +23,7 @@ use block::Block;
 pub(crate) use complete::Names;
 pub(crate) use dispatch::{Dispatcher, Said};
 pub(crate) use lines::{LINE_LIMIT, Line, Lines};
-pub(crate) use words::split;
+pub(crate) use words::{split, unfinished};
 
 /// The transaction that is entered with these lines.
 #[cfg(test)]
@@ -72,7 +72,7 @@ struct Session {
     lines: Lines,
     dispatcher: Dispatcher,
     block: Option<Block>,
-    /// The number of the last line read, from 1.
+    /// The number of the line where the last command began, from 1.
     number: u64,
     keep_going: bool,
     format: Format,
@@ -116,8 +116,9 @@ impl Session {
     /// Reads and executes a line.
     async fn next(&mut self) -> Result<Ended, Failure> {
         let prompt = if self.block.is_some() { BLOCK_PROMPT } else { PROMPT };
-        let line = self.lines.next(prompt).await?;
-        self.number += 1;
+        self.number = self.lines.count() + 1;
+        let syntax = |line: &str| self.block.as_ref().map_or(unfinished as _, |block| block.syntax(line));
+        let line = self.lines.next(prompt, syntax).await?;
         let mut typed = String::new();
         let outcome = match line {
             Line::End => return Ok(Ended::Session),

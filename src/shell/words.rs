@@ -17,6 +17,8 @@ pub(super) struct Word {
 pub(super) enum Open {
     /// A quote.
     Quote(char),
+    /// `$'`.
+    Escapes,
     /// A backslash.
     Escape,
     /// `$'...'` whose bytes are not UTF-8.
@@ -27,7 +29,7 @@ pub(super) enum Open {
 pub(super) fn read(line: &str) -> (Vec<Word>, Option<Open>) {
     let mut words: Vec<Word> = Vec::new();
     let mut word: Option<Word> = None;
-    let mut quote = None;
+    let (mut quote, mut fault) = (None, None);
     let mut characters = line.char_indices();
     while let Some((start, character)) = characters.next() {
         if quote.is_none() && character == '$' && characters.as_str().starts_with('\'') {
@@ -35,6 +37,7 @@ pub(super) fn read(line: &str) -> (Vec<Word>, Option<Open>) {
             let word = word.get_or_insert_with(|| Word { start, text: String::new() });
             match escaped(&mut characters) {
                 Ok(text) => word.text += &text,
+                Err(Open::Bytes) => fault = Some(Open::Bytes),
                 Err(open) => {
                     words.push(word.clone());
                     return (words, Some(open));
@@ -45,11 +48,13 @@ pub(super) fn read(line: &str) -> (Vec<Word>, Option<Open>) {
         match (quote, character) {
             (Some(open), c) if c == open => quote = None,
             (None, c) if c.is_whitespace() => words.extend(word.take()),
-            (None, '#') if word.is_none() => return (words, None),
+            (None, '#') if word.is_none() => return (words, fault),
             (None, '"' | '\'') => {
                 quote = Some(character);
                 word.get_or_insert_with(|| Word { start, text: String::new() });
             }
+            // A backslash at the end of a line joins it with the next one.
+            (None | Some('"'), '\\') if characters.as_str().starts_with('\n') => drop(characters.next()),
             (None | Some('"'), '\\') => {
                 let word = word.get_or_insert_with(|| Word { start, text: String::new() });
                 match characters.next() {
@@ -67,7 +72,7 @@ pub(super) fn read(line: &str) -> (Vec<Word>, Option<Open>) {
         }
     }
     words.extend(word);
-    (words, quote.map(Open::Quote))
+    (words, quote.map(Open::Quote).or(fault))
 }
 
 /// The content of `$'...'`, after the first quote.
@@ -75,7 +80,7 @@ fn escaped(characters: &mut CharIndices<'_>) -> Result<String, Open> {
     let mut bytes: Vec<u8> = Vec::new();
     loop {
         let mut next = |open| characters.next().map(|(_, character)| character).ok_or(open);
-        let character = match next(Open::Quote('\''))? {
+        let character = match next(Open::Escapes)? {
             '\'' => return String::from_utf8(bytes).map_err(|_| Open::Bytes),
             '\\' => match next(Open::Escape)? {
                 'n' => '\n',
@@ -110,6 +115,18 @@ fn byte(characters: &mut CharIndices<'_>, first: u32, radix: u32, most: usize) -
     value as u8
 }
 
+/// If the command continues in the next line: a text that leaves the same things open.
+pub(crate) fn unfinished(line: &str) -> Option<&'static str> {
+    match read(&format!("{line}\n")).1 {
+        Some(Open::Quote('"')) => Some("\""),
+        Some(Open::Quote(_)) => Some("'"),
+        Some(Open::Escapes) => Some("$'"),
+        // Within a word, `#` starts no comment.
+        _ if read(line).1 == Some(Open::Escape) => Some(if line.ends_with(" \\") || line == "\\" { "" } else { "''" }),
+        _ => None,
+    }
+}
+
 /// The words of a complete line.
 ///
 /// # Errors
@@ -118,6 +135,7 @@ pub(crate) fn split(line: &str) -> Result<Vec<String>, String> {
     match read(line) {
         (words, None) => Ok(words.into_iter().map(|word| word.text).collect()),
         (_, Some(Open::Quote(quote))) => Err(format!("missing closing quote {quote}")),
+        (_, Some(Open::Escapes)) => Err("missing closing quote '".to_owned()),
         (_, Some(Open::Escape)) => Err("nothing follows the last backslash".to_owned()),
         (_, Some(Open::Bytes)) => Err("the text in $'...' is not UTF-8; pass bytes with --hex".to_owned()),
     }
@@ -162,6 +180,17 @@ mod tests {
         assert!(split("put 'a").unwrap_err().contains("quote '"));
         assert!(split("put \"a\\\"").unwrap_err().contains("quote \""));
         assert!(split("put a\\").unwrap_err().contains("backslash"));
+    }
+
+    #[test]
+    fn open_quotes_and_a_last_backslash_continue_in_the_next_line() {
+        for (line, open) in
+            [("a \"b", "\""), ("a 'b\\", "'"), ("a $'b\\'", "$'"), ("a \\", ""), ("$'\\377' \"b\\", "\"")]
+        {
+            assert_eq!(unfinished(line), Some(open), "{line}");
+        }
+        assert_eq!(["a # it's", "a \\\\", "a \"'\"", "$'\\377'"].map(unfinished), [None; 4]);
+        assert_eq!(words("put \\\n a\\\nb 'c\\\nd' \"e\\\nf\ng\""), ["put", "ab", "c\\\nd", "ef\ng"]);
     }
 
     #[test]

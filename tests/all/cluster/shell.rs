@@ -53,6 +53,7 @@ fn a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error() {
     errors(&world, &home);
     errors_as_json(&world, &home);
     blocks(&world, &home);
+    values_over_several_lines(&world, &home);
     sessions(&world, &home);
     assert!(!home.0.join("drachma").exists(), "only what is typed has a history");
     ended(&told(&world, &home, &[], b"audit\n"), 0);
@@ -104,17 +105,42 @@ fn errors(world: &World, home: &Scratch) {
     assert!(err.contains("line 1: error: the line has more than 1048576 bytes") && out == "after\n", "{out}{err}");
 }
 
+/// No inner line of a value runs as a command, or ends a transaction.
+fn values_over_several_lines(world: &World, home: &Scratch) {
+    for (lines, value) in [
+        ("put v/1 \"a\nput v/0 ran\nb\"", "a\nput v/0 ran\nb"),
+        ("put v/1 'a\n\n# \"\nput v/0 ran\n'", "a\n\n# \"\nput v/0 ran\n"),
+        ("put v/1 $'a\\'\nput v/0 ran\n'", "a'\nput v/0 ran\n"),
+        ("put \\\nv/1 joined", "joined"),
+        ("txn\nput v/1 \"a\nabort\nput v/0 ran\n\"\ncommit", "a\nabort\nput v/0 ran\n"),
+        (
+            "txn\n[[operations]] # it's\n[operations.put]\nkey = 'v/1'\nvalue = '''b\nabort\nput v/0 ran\n'''\ncommit",
+            "b\nabort\nput v/0 ran\n",
+        ),
+    ] {
+        let (out, _) = ended(&told(world, home, &["--keep-going"], format!("{lines}\nget v/1\n").as_bytes()), 0);
+        assert!(out.ends_with(&format!("\n{value}\n")), "{lines}: {out}");
+    }
+    let long = format!("put v/1 \"{}put v/0 ran\n\"\nfrobnicate\n", format!("{}\n", "x".repeat(1 << 19)).repeat(3));
+    let (_, err) = ended(&told(world, home, &["--keep-going"], long.as_bytes()), 2);
+    assert!(err.contains("line 1: error: the line has more") && err.contains("line 6: error: unrec"), "{err}");
+    for lines in [&b"put v/1 \"a\nput v/0 ran\n"[..], b"put v/1 \"a\n\xff\nput v/0 ran\n\"\n"] {
+        ended(&told(world, home, &["--keep-going"], lines), 2);
+    }
+    ended(&told(world, home, &[], b"get v/0\n"), 1);
+}
+
 /// Errors as JSON: the line, the problem, and what to do.
 fn errors_as_json(world: &World, home: &Scratch) {
     let lines =
-        b"get no/such/key\nbalance x\nput 'a\nbalance 9001\nconfig check --config none.toml\ntransfer 1 2 999\n\
+        b"get no/such/key\nbalance x\nput $'\\377'\nbalance 9001\nconfig check --config none.toml\ntransfer 1 2 999\n\
         txn\nput a\ncommit\nget a --endpoints 127.0.0.1:1 --timeout 300ms\n";
     let (out, err) = ended(&told(world, home, &["--keep-going", "--output", "json"], lines), 1);
     let errors = objects(&err);
     for (line, status, part) in [
         (1, 1, "key no/such/key does not exist"),
         (2, 2, "invalid value 'x'"),
-        (3, 2, "missing closing quote"),
+        (3, 2, "is not UTF-8"),
         (4, 1, "account 9001 does not exist"),
         (5, 2, "ended with exit status 2"),
         (6, 1, "ended with exit status 1"),
