@@ -75,8 +75,9 @@ impl From<Status> for ReadError {
 pub struct WithLevel<T> {
     /// The answer.
     pub answer: T,
-    /// At level `all`: whether every replica has the data. At other levels, false only if a write is final but the
-    /// session did not get the groups' positions, so that its next reads may not include the write.
+    /// At level `all`: whether every replica has the data. At other levels, false if a write is final but the
+    /// session did not get the groups' positions, so that its next reads may not include the write. At every level, false
+    /// if the write is `Unavailable`, `Unknown` or `Denied`.
     pub level_met: bool,
 }
 
@@ -310,7 +311,7 @@ impl Session {
                             return Some((told, done.level_met || level != Level::All));
                         }
                         TransferResult::Moved => return None,
-                        TransferResult::Denied => return Some((TransactionAnswer::without(Status::Denied), true)),
+                        TransferResult::Denied => return Some((TransactionAnswer::without(Status::Denied), false)),
                         TransferResult::Retry => {
                             unavailable = false;
                             retries.again_soon();
@@ -325,12 +326,12 @@ impl Session {
                 AttemptResult::Refused(Why::Moved) => return None,
                 AttemptResult::Refused(why @ (Why::Malformed | Why::Level)) => {
                     tracing::error!(%group, ?why, "a node refused a write");
-                    return Some((TransactionAnswer::without(Status::Unknown), true));
+                    return Some((TransactionAnswer::without(Status::Unknown), false));
                 }
                 AttemptResult::Refused(_) => retries.again(false),
                 AttemptResult::Over => {
                     let status = if unavailable { Status::Unavailable } else { retries.status() };
-                    return Some((TransactionAnswer::without(status), true));
+                    return Some((TransactionAnswer::without(status), false));
                 }
             }
         }
@@ -352,8 +353,10 @@ impl Session {
         level: Level,
         until: Option<Instant>,
     ) -> bool {
-        // Otherwise it is unknown whether the write took effect.
-        !status.is_final() || self.see(shards, level == Level::All, until).await.is_some()
+        match status {
+            Status::Unavailable | Status::Unknown | Status::Denied => false,
+            _ => !status.is_final() || self.see(shards, level == Level::All, until).await.is_some(),
+        }
     }
 
     /// Gets the positions of the owners of these shards, and returns them. `None` unless all have responded, and, if

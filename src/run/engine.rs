@@ -247,7 +247,9 @@ impl<'a> Engine<'a> {
         let outcome = Outcome::from(&reply);
         self.in_flight.remove(&index);
         self.stats.answered(self.began.elapsed(), outcome.name, reply.is_write(), latency);
-        if outcome.level_met == Some(false) {
+        // A write without an outcome is counted as that.
+        let is_open = matches!(&reply, Reply::LeveledWrite(answer, _) if !answer.status.is_final());
+        if outcome.level_met == Some(false) && !is_open {
             self.stats.level_missed();
         }
         match reply {

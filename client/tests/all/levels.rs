@@ -108,6 +108,17 @@ async fn after_a_write_over_groups_each_group_tells_how_far_it_is() {
 }
 
 #[tokio::test]
+async fn a_write_without_an_outcome_meets_no_level() {
+    let fake = Fake::start(&[&[1], &[2]], &[], |_| Reply::Answer(Response::refused(Why::Overloaded))).await;
+    let session = fake.client().await.session();
+    // Within a group, and across groups.
+    for (credit, level) in [(2, Level::All), (101, Level::All), (2, Level::Session), (2, Level::Any)] {
+        let done = session.transfer(transfer(1, 1, credit), level, Some(Duration::from_millis(50))).await.unwrap();
+        assert!(!done.answer.status.is_final() && !done.level_met, "{credit} at {level:?}: {done:?}");
+    }
+}
+
+#[tokio::test]
 async fn level_any_tells_the_age_and_that_a_write_is_only_accepted() {
     let fake = Fake::start(&[&[1, 2]], &[], |question| match &question.request.call {
         Call::Write(_) => {

@@ -139,7 +139,7 @@ pub(super) fn outcome(
         output::remark("Accepted, not final yet. To see the outcome:");
         output::remark(format!("  drachma lookup {id} {}", at(context, transaction)));
     }
-    Ok(requests.exit(exit, leveled.level_met))
+    Ok(requests.exit(exit, leveled.level_met || leveled.answer.status == Status::Denied))
 }
 
 /// The account or key that the id of a transaction belongs to, as an option for `lookup`.

@@ -73,6 +73,11 @@ class Result:
     # Whether the requested level was met; for a session's writes, whether the session knows their log positions.
     level_met: bool = True
 
+    def __post_init__(self) -> None:
+        """A write without an outcome meets no level."""
+        if isinstance(self.error, Denied | NotFinal):
+            object.__setattr__(self, "level_met", False)
+
     @property
     def committed(self) -> bool:
         """Whether it took effect."""
