@@ -8,12 +8,11 @@ use jiff::tz::TimeZone;
 
 use crate::settings::units;
 
-/// Numbers between this and [`MICROSECONDS`] are present-day seconds or milliseconds since 1970.
-const SECONDS: u64 = 1_000_000_000;
 /// Microseconds of a day.
 const DAY: u64 = 86_400_000_000;
-/// Microseconds since 1970 have been larger than this since 1973.
-const MICROSECONDS: u64 = 100_000_000_000_000;
+/// The digits of microseconds since 1970, from 2001 to 2286. Any other number is more likely something else: a year, a
+/// date without hyphens, seconds, milliseconds or nanoseconds.
+const MICROSECONDS_DIGITS: usize = 16;
 
 /// Formats a time given in microseconds since 1970: `2026-11-01T10:00:00.000000Z`, always with six digits of a second,
 /// so that texts sort in the order of time. After the year 9999, which RFC 3339 does not support, it is the number
@@ -24,7 +23,7 @@ pub fn show(micros: u64) -> String {
 }
 
 /// Reads a time from the command line, in microseconds since 1970: a date or a time (in UTC unless it has an offset),
-/// `today` and `yesterday` (also in UTC), an age (`3d`, `2h`), or the microseconds themselves.
+/// `today` and `yesterday` (also in UTC), an age (`3d`, `2h`), or the microseconds themselves, in 16 digits.
 ///
 /// # Errors
 /// The allowed values.
@@ -41,12 +40,13 @@ fn parse_at(text: &str, now: u64) -> Result<u64, String> {
         )
     };
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return match text.parse().map_err(|_| wrong())? {
-            SECONDS..MICROSECONDS => Err(format!(
-                "expected microseconds since 1970 (16 digits); `{text}` looks like seconds or milliseconds"
-            )),
-            micros => Ok(micros),
-        };
+        if text.len() == MICROSECONDS_DIGITS && !text.starts_with('0') || text == "0" {
+            return text.parse().map_err(|_| wrong());
+        }
+        return Err(format!(
+            "`{text}` is ambiguous: write a date with hyphens (2026-11-01), an age with its unit (3d), or microseconds \
+             since 1970 (16 digits), not seconds or milliseconds"
+        ));
     }
     let today = now - now % DAY;
     match text {
@@ -81,11 +81,11 @@ mod tests {
             (NOVEMBER, "2026-11-01T00:00:00.000000Z"),
             (NOVEMBER + 1, "2026-11-01T00:00:00.000001Z"),
             (NOVEMBER - 500_000, "2026-10-31T23:59:59.500000Z"),
-            (u64::MAX, "18446744073709551615"),
         ] {
             assert_eq!(show(micros), text);
             assert_eq!(parse(text), Ok(micros), "{text}");
         }
+        assert_eq!(show(u64::MAX), "18446744073709551615");
     }
 
     #[test]
@@ -112,13 +112,18 @@ mod tests {
 
     #[test]
     fn what_is_no_moment_is_refused() {
-        for wrong in ["", "x", "-5", "2026-13-01", "2026-02-29", "01.11.2026", "3 d", "1.5h", "99999999999999999999"] {
+        for wrong in ["", "x", "-5", "2026-13-01", "2026-02-29", "01.11.2026", "3 d", "1.5h"] {
             assert!(parse(wrong).unwrap_err().contains("expected a date (2026-11-01,"), "{wrong}");
         }
         assert!(parse("2026-11-01T10:00:00[Europe/Paris]").is_err(), "it has no offset");
         assert!(parse("1969-12-31").unwrap_err().contains("after 1970"));
-        for wrong in ["1793491200", "1793491200000"] {
-            assert!(parse(wrong).unwrap_err().contains("looks like seconds or milliseconds"), "{wrong}");
+    }
+
+    #[test]
+    fn numbers_that_may_mean_something_else_are_refused() {
+        let dates = ["2028", "202803", "280301", "20280301", "202803011200", "20280301120000", "20280301120000123"];
+        for wrong in dates.into_iter().chain(["7", "1793491200", "1793491200000", "1793491200000000000"]) {
+            assert!(parse(wrong).unwrap_err().contains("is ambiguous"), "{wrong}");
         }
     }
 }

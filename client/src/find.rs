@@ -150,7 +150,7 @@ async fn find_in(
     let mut list = List { of, newest: false, since: None, until: None, from: None, limit: LIST_LIMIT };
     let mut found = Vec::new();
     loop {
-        let page = transaction::list(inner, group, list, until).await?;
+        let page = transaction::list(inner, group, list.clone(), until).await?;
         let ListedRows::Recorded(rows) = page.rows else { return Err(Status::Unknown) };
         found.extend(rows);
         if page.next.is_none() {

@@ -327,7 +327,7 @@ pub(crate) async fn list(
             };
             return Ok(Listed { rows, next: None, by: Vec::new() });
         }
-        match list_in(inner, (group, seen.epoch), list, deadline).await {
+        match list_in(inner, (group, seen.epoch), list.clone(), deadline).await {
             Ok(listed) => return Ok(listed),
             Err(miss) => follower.after(inner, seen, miss, deadline).await?,
         }

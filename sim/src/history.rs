@@ -118,7 +118,7 @@ pub struct PageRecord {
     /// Its transfers.
     pub rows: Vec<TxnId>,
     /// The cursor of the next page.
-    pub next: Option<u128>,
+    pub next: Option<drachma_protocol::model::Cursor>,
 }
 
 /// One command to create accounts, as its client saw it.

@@ -103,7 +103,7 @@ impl Ask {
             Ask::Shard(command) => commands::shard::shard(context, command).await,
             Ask::Group(command) => commands::group::group(context, command).await,
             Ask::Ping => commands::ping::ping(context).await,
-            Ask::Pending(args) => commands::pending::pending(context, *args).await,
+            Ask::Pending(args) => commands::pending::pending(context, args).await,
             Ask::InDoubt => commands::in_doubt::in_doubt(context).await,
             Ask::Audit => crate::audit::command(context, globals.timeout).await,
             Ask::Performance => commands::performance::performance(context).await,

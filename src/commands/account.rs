@@ -10,6 +10,7 @@ use drachma_protocol::placement::map::ShardMap;
 
 use super::level::WriteArgs;
 use super::lists::HistoryArgs;
+use super::paging::PageArgs;
 use super::txn::fields::CreateFields;
 use super::{Context, balance, context::unexpected, lists, transfer, txn};
 use crate::exit::{Exit, Failure, Outcome};
@@ -33,11 +34,13 @@ pub(crate) enum AccountCommand {
     Open(SwitchArgs),
     /// Show an account's balances after each change, if it was created with `--history`
     History(HistoryArgs),
-    /// List all accounts
+    /// List all accounts, by id
     List {
         /// Include the shards' reserved accounts
         #[arg(long)]
         all: bool,
+        #[command(flatten)]
+        page: PageArgs,
     },
 }
 
@@ -77,8 +80,8 @@ pub(crate) async fn account(context: &Context, command: &AccountCommand) -> Outc
     match command {
         AccountCommand::Create(args) => create(context, args).await,
         AccountCommand::Show { id } => show(context, *id).await,
-        AccountCommand::List { all } => list(context, *all).await,
-        AccountCommand::History(args) => lists::history(context, *args).await,
+        AccountCommand::List { all, page } => list(context, *all, page).await,
+        AccountCommand::History(args) => lists::history(context, args).await,
         AccountCommand::Close(args) => switch(context, args, Operation::Close(args.account)).await,
         AccountCommand::Open(args) => switch(context, args, Operation::Open(args.account)).await,
     }
@@ -149,12 +152,9 @@ async fn show(context: &Context, id: AccountId) -> Outcome {
 }
 
 /// Exit status 3 if a group has no leader.
-async fn list(context: &Context, all: bool) -> Outcome {
-    let mut accounts = all_accounts(context, all).await?;
-    accounts.sort_by_key(|account| account.id);
-    let rows: Vec<Vec<Cell>> = accounts.iter().map(row).collect();
-    output::print(context.format, &HEADERS, &rows)?;
-    Ok(Exit::Done)
+async fn list(context: &Context, all: bool, page: &PageArgs) -> Outcome {
+    let accounts = all_accounts(context, all).await?;
+    page.print(context, &HEADERS, accounts.iter().map(|account| (account.id.0, row(account))))
 }
 
 /// The accounts of all groups, each once.

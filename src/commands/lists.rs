@@ -1,50 +1,56 @@
 //! `drachma transfer list` and `drachma account history`.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use clap::Args;
 use drachma_client::Status;
-use drachma_protocol::ids::{AccountId, GroupId, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, GroupId, TransferId};
 use drachma_protocol::model::{
-    Balance, BalancesAt, LIST_LIMIT, List, ListOf, Listed, ListedRows, PendingTransfer, Posted, Reason, Sides, UserName,
+    Balance, BalancesAt, Cursor, Filter, LIST_LIMIT, List, ListOf, Listed, ListedRows, PendingTransfer, Posted, Reason,
+    Sides, UserName,
 };
 use drachma_protocol::time::Date;
 
+use super::paging::{self, TransferKey};
 use super::{Context, balance};
 use crate::date;
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{Failure, Outcome};
 use crate::literals::read;
-use crate::output::{self, Cell};
+use crate::output::Cell;
 
-/// `drachma transfer list`.
-#[derive(Args, Clone, Copy, Debug)]
-#[command(group = clap::ArgGroup::new("of").required(true))]
+/// `drachma transfer list`. A transfer must satisfy all conditions.
+#[derive(Args, Clone, Debug)]
+#[command(group = clap::ArgGroup::new("of").required(true).multiple(true))]
 pub struct ListArgs {
     /// Posted transfers of this account
     #[arg(long, value_name = "ACCOUNT", group = "of", value_parser = read::<AccountId>)]
     pub account: Option<AccountId>,
-    /// Posted transfers with this code
+    /// The pending transfers of this account, ended or not, instead of posted ones
+    #[arg(long, value_name = "ACCOUNT", group = "of", conflicts_with = "account", value_parser = read::<AccountId>)]
+    pub pending: Option<AccountId>,
+    /// Only transfers with this code
     #[arg(long, value_name = "N", group = "of", value_parser = read::<u16>)]
     pub code: Option<u16>,
-    /// Posted transfers with these 128 bits of user data
+    /// Only transfers with these 128 bits of user data
     #[arg(long, value_name = "N", group = "of", value_parser = read::<u128>)]
     pub user_data_128: Option<u128>,
-    /// Posted transfers with these 64 bits of user data
+    /// Only transfers with these 64 bits of user data
     #[arg(long, value_name = "N", group = "of", value_parser = read::<u64>)]
     pub user_data_64: Option<u64>,
-    /// Posted transfers with these 32 bits of user data
+    /// Only transfers with these 32 bits of user data
     #[arg(long, value_name = "N", group = "of", value_parser = read::<u32>)]
     pub user_data_32: Option<u32>,
-    /// The pending transfers of this account, ended or not
-    #[arg(long, value_name = "ACCOUNT", group = "of", value_parser = read::<AccountId>)]
-    pub pending: Option<AccountId>,
+    /// Only transfers in this ledger; needs one of the other conditions
+    #[arg(long, value_name = "N", value_parser = read::<u32>)]
+    pub ledger: Option<u32>,
     /// Which page
     #[command(flatten)]
     pub page: ListPage,
 }
 
 /// A page of a list.
-#[derive(Args, Clone, Copy, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct ListPage {
     /// Newest first
     #[arg(long)]
@@ -55,16 +61,16 @@ pub struct ListPage {
     /// End date, exclusive; waits for transfers in doubt that may still get an earlier date
     #[arg(long, value_name = "DATE", value_parser = date::parse)]
     pub until: Option<u64>,
-    /// Start of the page, as printed with the previous one; only for lists of one account
-    #[arg(long)]
-    pub from: Option<u128>,
+    /// Start of the page, as printed with the previous one; keep the other options
+    #[arg(long, value_name = "CURSOR")]
+    pub from: Option<String>,
     /// Maximum number of rows
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: u32,
 }
 
 /// `drachma account history`.
-#[derive(Args, Clone, Copy, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct HistoryArgs {
     /// The account
     #[arg(value_parser = read::<AccountId>)]
@@ -73,6 +79,9 @@ pub struct HistoryArgs {
     #[command(flatten)]
     pub page: ListPage,
 }
+
+/// The minimum number of rows that a list of all groups requests at once: it must read all rows of its last date.
+const SMALLEST_PAGE: u32 = 256;
 
 /// Postings by id and date.
 type Changes = BTreeMap<(TransferId, Date), Posted>;
@@ -111,92 +120,92 @@ const BALANCES: [&str; 10] = [
 ///
 /// # Errors
 /// Exit status 1 if the account does not exist, 2 if the page is invalid, 3 if a group does not respond in time.
-pub async fn transfers(context: &Context, args: ListArgs) -> Outcome {
-    let of = args.account.map(ListOf::Account);
-    let of = of.or(args.code.map(ListOf::Code)).or(args.user_data_128.map(ListOf::UserData128));
-    let of = of.or(args.user_data_64.map(ListOf::UserData64)).or(args.user_data_32.map(ListOf::UserData32));
-    let of = of.or(args.pending.map(ListOf::Pending)).ok_or_else(|| {
-        Failure::usage(
-            "say what to list: --account, --code, --user-data-128, --user-data-64, --user-data-32 or --pending",
-        )
-    })?;
-    if matches!(of, ListOf::UserData128(0) | ListOf::UserData64(0) | ListOf::UserData32(0)) {
+pub async fn transfers(context: &Context, args: &ListArgs) -> Outcome {
+    let ListArgs { account, pending, code, user_data_128, user_data_64, user_data_32, ledger, ref page } = *args;
+    if user_data_128 == Some(0) || user_data_64 == Some(0) || user_data_32 == Some(0) {
         return Err(Failure::usage("user data 0 means none, and cannot be listed"));
     }
-    show(context, list(of, args.page)).await
+    let filter = Filter {
+        account,
+        ledger,
+        code,
+        user_data_128: user_data_128.unwrap_or(0),
+        user_data_64: user_data_64.unwrap_or(0),
+        user_data_32: user_data_32.unwrap_or(0),
+    };
+    show(context, pending.map_or(ListOf::Matching(filter), ListOf::Pending), filter, page).await
 }
 
 /// Shows an account's balances after each change, with the transfers posted: an account statement.
 ///
 /// # Errors
 /// See [`transfers`].
-pub async fn history(context: &Context, args: HistoryArgs) -> Outcome {
-    show(context, list(ListOf::Balances(args.account), args.page)).await
+pub async fn history(context: &Context, args: &HistoryArgs) -> Outcome {
+    show(context, ListOf::Balances(args.account), Filter::default(), &args.page).await
 }
 
-fn list(of: ListOf, page: ListPage) -> List {
-    let ListPage { newest, since, until, from, limit } = page;
-    List { of, newest, since: since.map(Date), until: until.map(Date), from, limit }
-}
-
-async fn show(context: &Context, list: List) -> Outcome {
-    if let (Some(since), Some(until)) = (list.since, list.until)
-        && since >= until
-    {
+/// Shows a page. Nodes do not filter pending transfers, so `filter` does.
+async fn show(context: &Context, of: ListOf, filter: Filter, page: &ListPage) -> Outcome {
+    let ListPage { newest, since, until, ref from, limit } = *page;
+    if since.zip(until).is_some_and(|(since, until)| since >= until) {
         return Err(Failure::usage("--since must be before --until"));
     }
-    match list.of.account() {
-        Some(account) => show_one(context, list, account).await,
-        None if list.from.is_some() => {
-            Err(Failure::usage("--from works only for lists of one account; use --since or --until"))
-        }
-        None => show_all(context, list).await,
+    let list = List { of, newest, since: since.map(Date), until: until.map(Date), from: None, limit };
+    match of.account() {
+        Some(account) => show_one(context, List { from: paging::cursor(from)?, ..list }, filter, account).await,
+        None => show_all(context, &list, paging::cursor(from)?).await,
     }
 }
 
-/// The requested number of rows, page by page, from one group.
-async fn pages(context: &Context, group: GroupId, mut list: List) -> Result<(Vec<Listed>, Option<u128>), Failure> {
-    let (mut pages, mut left) = (Vec::new(), list.limit);
-    loop {
-        list.limit = left.min(LIST_LIMIT);
-        let found = context.client.list(group, list, Some(context.timeout)).await;
-        let Listed { rows, next, by } = found.map_err(|status| match (status, list.of.account()) {
-            (Status::Denied, Some(account)) => super::rights::denied(format!("read account {account}")),
-            (Status::Rejected(Reason::NoSuchAccount), Some(account)) => balance::no_account(account),
-            (Status::Rejected(Reason::NoHistory), Some(account)) => Failure::failed(format!(
-                "account {account} was created without --history"
-            ))
-            .hint("`transfer list --account` shows its transfers; only `account create --history` records balances"),
-            _ => Failure::unavailable(format!("timed out reading from {group}: {status:?}"))
-                .hint("`drachma status` shows why"),
-        })?;
-        let count = match &rows {
-            ListedRows::Posted(rows) => rows.len(),
-            ListedRows::Pending(rows) => rows.len(),
-            ListedRows::Balances(rows) => rows.len(),
-            ListedRows::Recorded(rows) => rows.len(),
-        };
-        left = left.saturating_sub(u32::try_from(count).unwrap_or(u32::MAX));
-        pages.push(Listed { rows, next, by });
-        list.from = next;
-        if next.is_none() || left == 0 {
-            return Ok((pages, next));
+/// One page from one group.
+async fn page(context: &Context, group: GroupId, list: &List) -> Result<Listed, Failure> {
+    let asked = List { limit: list.limit.min(LIST_LIMIT), ..list.clone() };
+    let began = Instant::now();
+    let found = context.client.list(group, asked, Some(context.timeout)).await;
+    found.map_err(|status| match (status, list.of.account()) {
+        (Status::Denied, Some(account)) => super::rights::denied(format!("read account {account}")),
+        (Status::Denied, None) => super::rights::denied("read transfers".to_owned()),
+        (Status::Rejected(Reason::NoSuchAccount), Some(account)) => balance::no_account(account),
+        (Status::Rejected(Reason::NoHistory), Some(account)) => {
+            Failure::failed(format!("account {account} was created without --history"))
+                .hint("`transfer list --account` shows its transfers; only `account create --history` records balances")
         }
-    }
+        // A node refuses a cursor of another kind of list at once; the client library has no word for that.
+        (Status::Unknown, _) if list.from.is_some() && began.elapsed() < context.timeout / 2 => paging::wrong_cursor(),
+        _ => Failure::unavailable(format!("timed out reading from {group}: {status:?}"))
+            .hint("`drachma status` shows why"),
+    })
 }
 
-/// The same from the group that owns an account.
+/// The requested number of rows of an account, page by page, and the cursor after them. Of pending transfers, only those
+/// that match `filter`.
 pub(super) async fn pages_of(
     context: &Context,
     account: AccountId,
-    list: List,
-) -> Result<(Vec<Listed>, Option<u128>), Failure> {
+    mut list: List,
+    filter: Filter,
+) -> Result<(Vec<Listed>, Option<Cursor>), Failure> {
     let group = context.client.map().map.owner_of(account).ok_or_else(|| balance::no_account(account))?;
-    pages(context, group, list).await
+    let mut pages = Vec::new();
+    loop {
+        let mut found = page(context, group, &list).await?;
+        if let ListedRows::Pending(rows) = &mut found.rows {
+            let mut matches = rows.iter().map(|row| filter.matches(&row.transfer));
+            found.by.retain(|_| matches.next() == Some(true));
+            rows.retain(|row| filter.matches(&row.transfer));
+        }
+        list.limit = list.limit.saturating_sub(u32::try_from(found.rows.len()).unwrap_or(u32::MAX));
+        list.from = found.next.take();
+        pages.push(found);
+        if list.from.is_none() || list.limit == 0 {
+            return Ok((pages, list.from));
+        }
+    }
 }
 
-async fn show_one(context: &Context, list: List, account: AccountId) -> Outcome {
-    let (pages, next) = pages_of(context, account, list).await?;
+async fn show_one(context: &Context, list: List, filter: Filter, account: AccountId) -> Outcome {
+    let of = list.of;
+    let (pages, next) = pages_of(context, account, list, filter).await?;
     let group = context.client.map().map.owner_of(account).ok_or_else(|| balance::no_account(account))?;
     let changes = changes(context, account, &pages).await?;
     let mut rows = Vec::new();
@@ -212,16 +221,12 @@ async fn show_one(context: &Context, list: List, account: AccountId) -> Outcome 
             ListedRows::Recorded(_) => {} // Lists by id: see `drachma lookup`.
         }
     }
-    let headers = match list.of {
+    let headers = match of {
         ListOf::Pending(_) => &PENDING[..],
         ListOf::Balances(_) => &BALANCES[..],
         _ => &POSTED[..],
     };
-    output::page(context.format, headers, rows, next.map(Cell::number))?;
-    if let Some(next) = next {
-        output::remark(format!("More rows exist; continue with --from {next}"));
-    }
-    Ok(Exit::Done)
+    paging::print(context, headers, rows, next)
 }
 
 /// The transfers posted at the changes in these rows, by id and date. Reserved and released amounts are not included.
@@ -232,47 +237,64 @@ async fn changes(context: &Context, account: AccountId, pages: &[Listed]) -> Res
     let until = Some(Date(last.saturating_add(1)));
     let of = ListOf::Account(account);
     let list = List { of, newest: false, since: Some(first), until, from: None, limit: u32::MAX };
-    let (pages, _) = pages_of(context, account, list).await?;
+    let (pages, _) = pages_of(context, account, list, Filter::default()).await?;
     let posted =
         pages.into_iter().flat_map(|page| if let ListedRows::Posted(rows) = page.rows { rows } else { Vec::new() });
     Ok(posted.map(|row| ((row.transfer.id, row.posted_at), row)).collect())
 }
 
-/// The rows of all groups, and whether there are more. The two sides of a transfer become one row.
-async fn of_all(context: &Context, list: List) -> Result<(Vec<(GroupId, Posted, Cell)>, bool), Failure> {
-    let mut found: BTreeMap<TxnId, (GroupId, Posted, Cell)> = BTreeMap::new();
-    let mut is_more = false;
+/// The first `list.limit + 1` transfers of all groups after a key, in the order of the list. The two sides of a transfer
+/// become one row.
+///
+/// A group's rows are only nearly in the order of their dates. So each group is read to its end, but the period shrinks
+/// as soon as enough rows are known, and the group skips the rows outside it.
+async fn of_all(
+    context: &Context,
+    list: &List,
+    after: Option<TransferKey>,
+) -> Result<Vec<(TransferKey, Vec<Cell>)>, Failure> {
+    let (newest, wanted) = (list.newest, (list.limit as usize).saturating_add(1));
+    let mut list = List { limit: list.limit.saturating_add(1).max(SMALLEST_PAGE), ..list.clone() };
+    let end_with = |list: &mut List, key: &TransferKey, is_latest: bool| match is_latest {
+        true => list.until = Some(list.until.unwrap_or(Date(u64::MAX)).min(Date(key.date.0.saturating_add(1)))),
+        false => list.since = list.since.max(Some(key.date)),
+    };
+    after.iter().for_each(|after| end_with(&mut list, after, newest));
+    let mut found: BTreeMap<TransferKey, Vec<Cell>> = BTreeMap::new();
     for group in &context.topology().groups {
-        let (pages, next) = pages(context, group.id, list).await?;
-        is_more |= next.is_some();
-        for page in pages {
-            let ListedRows::Posted(rows) = &page.rows else { continue };
-            for (row, by) in with_users(rows, &page.by) {
-                let txn = TxnId::from(&row.transfer);
-                if row.sides == Sides::Debit || !found.contains_key(&txn) {
-                    found.insert(txn, (group.id, *row, by));
+        loop {
+            let Listed { rows: ListedRows::Posted(rows), next, by } = page(context, group.id, &list).await? else {
+                return Err(Failure::unavailable("unexpected response from a node; does it run another version?"));
+            };
+            for (row, by) in with_users(&rows, &by) {
+                let key = TransferKey::new(row.posted_at, &row.transfer);
+                let is_after = after.is_none_or(|after| if newest { key < after } else { key > after });
+                if is_after && (row.sides == Sides::Debit || !found.contains_key(&key)) {
+                    found.insert(key, posted(group.id, row, by));
                 }
+                if found.len() > wanted {
+                    if newest {
+                        found.pop_first()
+                    } else {
+                        found.pop_last()
+                    };
+                }
+            }
+            let last = if newest { found.first_key_value() } else { found.last_key_value() };
+            last.iter().filter(|_| found.len() == wanted).for_each(|(key, _)| end_with(&mut list, key, !newest));
+            list.from = next;
+            if list.from.is_none() {
+                break;
             }
         }
     }
-    Ok((found.into_values().collect(), is_more))
+    Ok(if newest { found.into_iter().rev().collect() } else { found.into_iter().collect() })
 }
 
 /// Merges the lists of all groups by date.
-async fn show_all(context: &Context, list: List) -> Outcome {
-    let (mut rows, mut is_more) = context.between_moves(|| of_all(context, list)).await?;
-    rows.sort_by_key(|(_, row, _)| (row.posted_at, row.transfer.id.0));
-    if list.newest {
-        rows.reverse();
-    }
-    let limit = list.limit as usize;
-    is_more |= rows.len() > limit;
-    let rows: Vec<Vec<Cell>> = rows.into_iter().take(limit).map(|(group, row, by)| posted(group, &row, by)).collect();
-    output::print(context.format, &POSTED, &rows)?;
-    if is_more {
-        output::remark("More rows exist; raise --limit, or narrow the dates with --since and --until");
-    }
-    Ok(Exit::Done)
+async fn show_all(context: &Context, list: &List, after: Option<TransferKey>) -> Outcome {
+    let rows = context.between_moves(|| of_all(context, list, after)).await?;
+    paging::print_first(context, &POSTED, rows, list.limit)
 }
 
 /// The rows of a page, each with its user, if the page has one for it.

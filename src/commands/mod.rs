@@ -23,6 +23,7 @@ pub mod lookup;
 pub mod member;
 pub mod node;
 pub mod nodes;
+mod paging;
 pub mod pending;
 pub mod performance;
 pub mod ping;

@@ -2,19 +2,23 @@
 
 use clap::Args;
 use drachma_protocol::ids::AccountId;
-use drachma_protocol::model::{List, ListOf, ListedRows, PendingState, PendingTransfer};
+use drachma_protocol::model::{Filter, List, ListOf, ListedRows, PendingState, PendingTransfer};
 
+use super::paging::{PageArgs, TransferKey};
 use super::{Context, account, lists};
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{Failure, Outcome};
 use crate::literals::read;
-use crate::output::{self, Cell};
+use crate::output::Cell;
 
 /// `drachma pending`.
-#[derive(Args, Clone, Copy, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct PendingArgs {
     /// Only pending transfers from or to this account [default: all]
     #[arg(value_parser = read::<AccountId>)]
     pub account: Option<AccountId>,
+    /// Which page
+    #[command(flatten)]
+    pub page: PageArgs,
 }
 
 const HEADERS: [&str; 8] = ["id", "debit", "credit", "amount", "ledger", "code", "made_at", "expires_at"];
@@ -23,7 +27,7 @@ const HEADERS: [&str; 8] = ["id", "debit", "credit", "amount", "ledger", "code",
 ///
 /// # Errors
 /// Exit status 1 if the account does not exist, 3 if a group does not respond in time.
-pub async fn pending(context: &Context, args: PendingArgs) -> Outcome {
+pub async fn pending(context: &Context, args: &PendingArgs) -> Outcome {
     let mut open = Vec::new();
     match args.account {
         Some(account) => open = open_at(context, account).await?,
@@ -36,16 +40,14 @@ pub async fn pending(context: &Context, args: PendingArgs) -> Outcome {
             }
         }
     }
-    open.sort_by_key(|row| (row.made_at, row.transfer.id.0));
-    let rows: Vec<Vec<Cell>> = open.iter().map(row).collect();
-    output::print(context.format, &HEADERS, &rows)?;
-    Ok(Exit::Done)
+    let rows = open.iter().map(|open| (TransferKey::new(open.made_at, &open.transfer), row(open)));
+    args.page.print(context, &HEADERS, rows)
 }
 
 async fn open_at(context: &Context, account: AccountId) -> Result<Vec<PendingTransfer>, Failure> {
     let list =
         List { of: ListOf::Pending(account), newest: false, since: None, until: None, from: None, limit: u32::MAX };
-    let (pages, _) = lists::pages_of(context, account, list).await?;
+    let (pages, _) = lists::pages_of(context, account, list, Filter::default()).await?;
     let rows =
         pages.into_iter().flat_map(|page| if let ListedRows::Pending(rows) = page.rows { rows } else { Vec::new() });
     Ok(rows.filter(|row| row.state == PendingState::Open).collect())

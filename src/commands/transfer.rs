@@ -80,7 +80,7 @@ const HEADERS: [&str; 5] = ["id", "outcome", "reason", "replayed", "attempts"];
 /// outcome is unknown; then the command that gets a final answer is printed. It is also 3 if the level was not met.
 pub(crate) async fn transfer(context: &Context, args: &TransferArgs) -> Outcome {
     if let Some(TransferCommand::List(list)) = &args.command {
-        return lists::transfers(context, *list).await;
+        return lists::transfers(context, list).await;
     }
     let operation = args.operation(drachma_client::new_id()).map_err(Failure::usage)?;
     let TxnId { id, first } = operation.named().expect("it has an id");
@@ -130,7 +130,7 @@ fn told(
         output::remark("Accepted, not final yet. To see the outcome:");
         output::remark(format!("  drachma lookup {id} --at {first}"));
     }
-    Ok(requests.exit(exit, done.level_met))
+    Ok(requests.exit(exit, done.level_met || done.answer.status == Status::Denied))
 }
 
 fn row(id: TransferId, answer: &Answer) -> (Vec<Cell>, Exit) {

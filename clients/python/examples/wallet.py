@@ -37,7 +37,7 @@ class Wallet:
 
     async def open_accounts(self, *customers: int) -> None:
         """Creates the accounts; existing ones stay as they are."""
-        owing = [NewAccount(BANK, EUR, flags=0), NewAccount(FEES, EUR)]
+        owing = [NewAccount(BANK, EUR, flags=drachma.NO_LIMIT), NewAccount(FEES, EUR)]
         created = await self.client.create_accounts([*owing, *(NewAccount(one, EUR) for one in customers)])
         assert all(one in (drachma.CreateResult.CREATED, drachma.CreateResult.EXISTS) for one in created), created
 

@@ -180,7 +180,7 @@ async def test_lists_go_page_by_page_in_both_directions(client: drachma.Client) 
     within = [row.transfer.id async for row in client.posted(account, since=dates[1], until=dates[3])]
     assert within == [identity for identity, date in zip(ids, dates, strict=True) if dates[1] <= date < dates[3]]
     found: list[int] = []
-    place: int | None = None
+    place: bytes | None = None
     while True:
         page = await client.list_page(drachma.List(OfAccount(account), limit=2, from_=place))
         assert isinstance(page.rows, drachma._model.PostedRows)
@@ -205,3 +205,37 @@ async def test_an_account_keeps_its_history_if_it_is_to(nine: RealCluster, singl
             await client.transfer(source, kept, amount, ledger=1)
         assert [row.credits_posted async for row in client.history(kept)] == [1, 3, 6]
         assert [row.credits_posted async for row in client.history(kept, newest=True)] == [6, 3, 1]
+
+
+async def test_no_flag_removes_the_limit_as_a_side_effect(single: RealCluster) -> None:
+    async with await drachma.connect(single.endpoints, timeout=30) as client:
+        other, limit = new_id(), drachma.DEBITS_MUST_NOT_EXCEED_CREDITS
+        await client.create_accounts([NewAccount(other, 1)])
+        for flags in (HISTORY, drachma.CLOSED, HISTORY | drachma.CLOSED):
+            alone, within = NewAccount(new_id(), 1, flags=flags), NewAccount(new_id(), 1, flags=flags)
+            await client.create_accounts([alone])
+            await client.transact([], [within])
+            for account in (alone.id, within.id):
+                await client.open_account(account)
+                assert await reason(client.transfer(account, other, 1, ledger=1)) is Reason.EXCEEDS_CREDITS
+        owing = new_id()
+        await client.create_accounts([NewAccount(owing, 1, flags=HISTORY | drachma.NO_LIMIT)])
+        await client.transfer(owing, other, 1, ledger=1)
+        assert [row.debits_posted async for row in client.history(owing)] == [1]
+        with pytest.raises(drachma.InvalidRequest, match="not both"):
+            await client.create_accounts([NewAccount(new_id(), 1, flags=limit | drachma.NO_LIMIT)])
+
+
+async def test_the_transfers_of_all_groups_come_in_pages(single: RealCluster) -> None:
+    async with await drachma.connect(single.endpoints, timeout=30) as client:
+        bank, shop, mark = new_id(), new_id(), new_id()
+        await client.create_accounts([NewAccount(bank, 1, flags=drachma.NO_LIMIT), NewAccount(shop, 1)])
+        for _ in range(2):
+            legs = [drachma.Transfer.part(bank, shop, 1, ledger=1, code=n % 2, user_data_128=mark) for n in range(8)]
+            await client.transact([], legs)
+        for account, newest in ((None, False), (None, True), (shop, False)):
+            of = drachma.Filter(account, code=1, user_data_128=mark)
+            found: list[drachma.Posted] = []
+            while page := await client.posted_with(of, newest=newest, after=found[-1] if found else None, limit=3):
+                found += page
+            assert (len(found), found) == (8, await client.posted_with(of, newest=newest))

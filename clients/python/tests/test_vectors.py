@@ -211,7 +211,7 @@ def test_values_of_transactions_come_back() -> None:
             model.Void(1, 2, 3, 4),
             model.Close(5),
             model.Open(6),
-            model.List(model.OfUserData128(1 << 127), True, moment, moment, 3, 4),
+            model.List(model.OfUserData128(1 << 127), True, moment, moment, b"3", 4),
         ),
     )
     data = encode(model.Transaction, transaction)

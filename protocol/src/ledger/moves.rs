@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::ids::{MoveId, ShardId, Slot, TxnId};
 use crate::ledger::digest::DigestSum;
+use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::outcomes::OutcomeRow;
 use crate::ledger::section::{Fault, Row};
 use crate::ledger::shards::Shards;
@@ -16,7 +17,7 @@ use crate::ledger::users::UserNumber;
 use crate::lsm::StorageTask;
 use crate::message::command::Capacity;
 use crate::message::moves::{CopyProgress, Departure, DeparturePhase, HistoryCursor};
-use crate::model::{BalancesAt, Posted, Reply, UserName};
+use crate::model::{Posted, Reply, UserName};
 use crate::wire::codec::{Nothing, wire_enum, wire_struct};
 
 /// A row of a piece. Users have their numbers in the source.
@@ -29,7 +30,7 @@ pub(crate) enum ShardRow {
     /// The outcome of an id whose first account is in the shard (hazard G6).
     Outcome((TxnId, OutcomeRow)),
     /// The balances of an account after a change.
-    Balances(BalancesAt),
+    Balances(BalanceRow),
     /// The stored replies of a transaction.
     Replies((TxnId, Vec<Reply>)),
     /// An account, a key or a pending transfer.

@@ -1,12 +1,16 @@
 //! Finds rows of a log by an attribute: the postings of an account, of a code, or with some user data.
 //!
-//! Each row is indexed by (attribute hash, row number). These entries are collected for a run of rows and then sorted
+//! Each row is indexed by (attribute hash, ledger hash, row number). These entries are collected for a run of rows and then sorted
 //! once, so adding a row needs no lookup, and finding one searches each run. There is no list per attribute that would
 //! have to grow and move. The entries of several runs are merged when they are flushed.
+//!
+//! A search in some ledgers never examines the rows of others. So neither where it stops nor what it costs tells a user
+//! anything about them.
 //!
 //! Dates mostly grow with the position, but not always: the index has the earliest and latest date of each run, and
 //! skips the runs outside the requested period.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hash};
 use std::ops::{Range, RangeInclusive};
@@ -22,10 +26,14 @@ use crate::wire::codec::wire_struct;
 
 /// Maximum number of rows in a run.
 pub(crate) const RUN: usize = 4096;
-/// The bits of an index entry with the row's number in its run; the others are from the attribute's hash.
+/// The bits of an index entry with the row's number in its run.
 const ROW: u64 = RUN as u64 - 1;
-/// The bits of a flushed index entry with the run and the row.
-const FLUSHED_ROW: u64 = (CHUNKS * RUN) as u64 - 1;
+/// The number of bits above these with the hash of the row's ledger.
+const LEDGER_BITS: u32 = 20;
+/// The lowest of the next bits, with the run's number in its flushed batch; they are 0 in memory.
+const FIRST_OF_RUN: u64 = (RUN as u64) << LEDGER_BITS;
+/// The remaining bits, with the attribute's hash.
+const ATTRIBUTE: u64 = !(FIRST_OF_RUN * CHUNKS as u64 - 1);
 /// Flushed index entries per page: 4 KiB.
 const PAGE: usize = 512;
 
@@ -33,6 +41,8 @@ const PAGE: usize = 512;
 pub(crate) const LOOKS: usize = 2048;
 /// Cost of reading a page from a file, in examined rows: a disk may take a tenth of a millisecond.
 const PAGE_LOOKS: usize = 8;
+/// Ledgers that can be searched in a run in the time of one examined row.
+const LEDGERS_PER_LOOK: usize = 4;
 
 /// A row that the index can find.
 pub(crate) trait Indexed {
@@ -47,6 +57,11 @@ pub(crate) trait Indexed {
 
     /// The row's date.
     fn date(&self) -> Date;
+
+    /// The row's ledger, if it is searched by [`Wanted::ledgers`].
+    fn ledger(&self) -> u32 {
+        0
+    }
 
     /// The id whose outcome this row records, if any; no other row records it.
     fn id(&self) -> Option<TxnId> {
@@ -96,6 +111,8 @@ pub(crate) struct AttributeIndex {
 pub(crate) struct Wanted<A> {
     /// The attribute that the rows must have.
     pub(crate) of: A,
+    /// The ledgers of the rows; `None` for all.
+    pub(crate) ledgers: Option<Vec<u32>>,
     pub(crate) positions: Range<u64>,
     pub(crate) dates: RangeInclusive<Date>,
     /// Whether to return the newest rows first instead of the oldest.
@@ -141,8 +158,9 @@ impl AttributeIndex {
         }
         self.dates.resize(run + 1, Dates::NONE);
         self.dates[run].add(row.date());
+        let rest = hash_of_ledger(row.ledger()) | row_of_run as u64;
         for of in row.attributes() {
-            self.open.push(self.hash(&of) | row_of_run as u64);
+            self.open.push(self.hash(&of) | rest);
         }
     }
 
@@ -173,7 +191,7 @@ impl AttributeIndex {
     }
 
     fn hash(&self, of: &impl Hash) -> u64 {
-        self.hasher.hash_one(of) & !ROW
+        self.hasher.hash_one(of) & ATTRIBUTE
     }
 
     /// Finds rows. Stops when it has examined as many runs and rows as the budget `looks` allows, and reduces the
@@ -184,7 +202,39 @@ impl AttributeIndex {
         looks: &mut usize,
         row: impl Fn(u64) -> T,
     ) -> Found<T> {
-        let Wanted { of, mut positions, dates, newest, limit } = wanted;
+        self.find_where(wanted, looks, row, |_| true)
+    }
+
+    /// Finds the first row, and examines no further one. If the budget ends before, returns where to continue.
+    pub(crate) fn first<T: Indexed>(
+        &self,
+        wanted: Wanted<T::Attribute>,
+        looks: &mut usize,
+        row: impl Fn(u64) -> T,
+    ) -> Result<Option<T>, u64> {
+        // A page without room stops at the first row that it would take.
+        let is_found = Cell::new(false);
+        let note = |_: &T| {
+            is_found.set(true);
+            true
+        };
+        match self.find_where(Wanted { limit: 0, ..wanted }, looks, &row, note).next {
+            Some(position) if !is_found.get() => Err(position),
+            found => Ok(found.map(row)),
+        }
+    }
+
+    /// Like [`AttributeIndex::find`], but only the rows that satisfy `is_wanted`.
+    pub(crate) fn find_where<T: Indexed>(
+        &self,
+        wanted: Wanted<T::Attribute>,
+        looks: &mut usize,
+        row: impl Fn(u64) -> T,
+        is_wanted: impl Fn(&T) -> bool,
+    ) -> Found<T> {
+        let Wanted { of, ledgers, mut positions, dates, newest, limit } = wanted;
+        let entries = entries(self.hash(&of), ledgers.as_deref());
+        let is_in_ledgers = |row: &T| ledgers.as_ref().is_none_or(|ledgers| ledgers.contains(&row.ledger()));
         let mut rows = Vec::new();
         while !positions.is_empty() {
             let edge = if newest { positions.end - 1 } else { positions.start };
@@ -198,14 +248,18 @@ impl AttributeIndex {
                 }
                 continue;
             }
-            let with = || self.rows_with(first as usize / self.run, self.hash(&of));
+            let with = || self.rows_with(first as usize / self.run, &entries);
             let Some(mut here) = look(looks, with) else { return Found { rows, next: Some(edge) } };
+            *looks = looks.saturating_sub(entries.len() / LEDGERS_PER_LOOK);
             if newest {
                 here.reverse();
             }
             for position in here.into_iter().map(|row| first + row).filter(|position| positions.contains(position)) {
                 let Some(found) = look(looks, || row(position)) else { return Found { rows, next: Some(position) } };
                 if !dates.contains(&found.date()) || found.attributes().all(|attribute| attribute != of) {
+                    continue;
+                }
+                if !is_in_ledgers(&found) || !is_wanted(&found) {
                     continue;
                 }
                 if rows.len() == limit {
@@ -222,24 +276,34 @@ impl AttributeIndex {
         Found { rows, next: None }
     }
 
-    /// The rows of a run with the given hash, counted from the run's first.
-    fn rows_with(&self, run: usize, hash: u64) -> Vec<u64> {
-        if let Some(attributes) = self.flushed.get(run / CHUNKS) {
-            return attributes.rows_with(run % CHUNKS, hash);
-        }
-        let attributes = match self.runs.get(run - self.flushed.len() * CHUNKS) {
-            Some(attributes) => &attributes[attributes.partition_point(|attribute| *attribute < hash)..],
-            None => {
-                return self
-                    .open
-                    .iter()
-                    .filter(|attribute| **attribute & !ROW == hash)
-                    .map(|attribute| attribute & ROW)
-                    .collect();
+    /// The rows of a run whose index entries are in these ranges, counted from the run's first, in order.
+    fn rows_with(&self, run: usize, ranges: &[RangeInclusive<u64>]) -> Vec<u64> {
+        let mut rows = Vec::new();
+        for range in ranges {
+            if let Some(attributes) = self.flushed.get(run / CHUNKS) {
+                rows.extend(attributes.rows_with(run % CHUNKS, range));
+            } else if let Some(sorted) = self.runs.get(run - self.flushed.len() * CHUNKS) {
+                let from = &sorted[sorted.partition_point(|entry| entry < range.start())..];
+                rows.extend(from.iter().take_while(|entry| range.contains(entry)).map(|entry| entry & ROW));
+            } else {
+                rows.extend(self.open.iter().filter(|entry| range.contains(entry)).map(|entry| entry & ROW));
             }
-        };
-        attributes.iter().take_while(|attribute| **attribute & !ROW == hash).map(|attribute| attribute & ROW).collect()
+        }
+        rows.sort_unstable();
+        rows.dedup(); // Two attributes of a row, or two ledgers, may have the same hash.
+        rows
     }
+}
+
+/// A ledger's bits of an index entry. With Fibonacci hashing, ledgers less than 500,000 apart never share them.
+fn hash_of_ledger(ledger: u32) -> u64 {
+    (u64::from(ledger).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - LEDGER_BITS)) * RUN as u64
+}
+
+/// The ranges of index entries with an attribute's hash, in these ledgers or in all.
+fn entries(hash: u64, ledgers: Option<&[u32]>) -> Vec<RangeInclusive<u64>> {
+    let of_ledger = |ledger: &u32| hash | hash_of_ledger(*ledger)..=hash | hash_of_ledger(*ledger) | ROW;
+    ledgers.map_or_else(|| vec![hash..=hash | (FIRST_OF_RUN - 1)], |ledgers| ledgers.iter().map(of_ledger).collect())
 }
 
 /// Full runs to flush, and their dates.
@@ -248,7 +312,7 @@ pub(super) struct FullRuns {
     dates: Vec<Dates>,
 }
 
-/// Flushed runs. Their entries have fewer bits of the hash, which is harmless because the caller checks each row.
+/// Flushed runs.
 pub(super) struct FlushedAttributes {
     pages: Pages,
     // The first entry of each page.
@@ -262,8 +326,7 @@ impl FlushedAttributes {
     pub(super) fn write<D: RowDevice>(runs: &FullRuns, device: &mut D) -> Result<FlushedAttributes, D::Error> {
         let mut attributes: Vec<u64> = Vec::with_capacity(runs.attributes.iter().map(|run| run.len()).sum());
         for (run, of_run) in runs.attributes.iter().enumerate() {
-            attributes
-                .extend(of_run.iter().map(|attribute| attribute & !FLUSHED_ROW | (run * RUN) as u64 | attribute & ROW));
+            attributes.extend(of_run.iter().map(|attribute| attribute | (run as u64 * FIRST_OF_RUN)));
         }
         attributes.sort(); // Fast, because each run is sorted already.
         let mut writer = PageWriter::new(device)?;
@@ -288,9 +351,8 @@ impl FlushedAttributes {
         self.pages.file()
     }
 
-    fn rows_with(&self, run: usize, hash: u64) -> Vec<u64> {
-        let first = hash & !FLUSHED_ROW | (run * RUN) as u64;
-        let last = first | ROW;
+    fn rows_with(&self, run: usize, entries: &RangeInclusive<u64>) -> Vec<u64> {
+        let [first, last] = [entries.start(), entries.end()].map(|entry| entry | (run as u64 * FIRST_OF_RUN));
         // Entries equal to the first one of a page may begin in the page before.
         let page = self.fences.partition_point(|fence| *fence < first).saturating_sub(1);
         let pages = self.fences[page..].iter().take_while(|fence| **fence <= last).enumerate();
@@ -338,7 +400,7 @@ mod tests {
     }
 
     fn pages(index: &AttributeIndex, rows: Range<u64>, newest: bool, limit: usize, looks: usize) -> Vec<u64> {
-        pages_of(index, Wanted { of: 3, positions: rows, dates: ALL, newest, limit }, looks)
+        pages_of(index, Wanted { of: 3, ledgers: None, positions: rows, dates: ALL, newest, limit }, looks)
     }
 
     fn pages_of(index: &AttributeIndex, wanted: Wanted<u64>, looks: usize) -> Vec<u64> {
@@ -382,19 +444,24 @@ mod tests {
                 if newest {
                     expected.reverse();
                 }
-                let wanted = Wanted { of: 3, positions: 0..ROWS, dates: dates.clone(), newest, limit: 3 };
+                let wanted =
+                    Wanted { of: 3, ledgers: None, positions: 0..ROWS, dates: dates.clone(), newest, limit: 3 };
                 assert_eq!(pages_of(&index, wanted, LOOKS), expected, "{dates:?}");
             }
         }
         let (mut looks, dates) = (LOOKS, Date(0)..=Date(93));
-        index.find(Wanted { of: 3, positions: 0..ROWS, dates, newest: false, limit: 3 }, &mut looks, Row);
+        index.find(
+            Wanted { of: 3, ledgers: None, positions: 0..ROWS, dates, newest: false, limit: 3 },
+            &mut looks,
+            Row,
+        );
         assert_eq!(looks, LOOKS, "no run has such a date");
     }
 
     #[test]
     fn a_search_stops_when_it_has_looked_at_enough() {
         let index = index();
-        let absent = |newest| Wanted { of: 7, positions: 0..ROWS, dates: ALL, newest, limit: 10 };
+        let absent = |newest| Wanted { of: 7, ledgers: None, positions: 0..ROWS, dates: ALL, newest, limit: 10 };
         let mut looks = 2;
         let page = index.find(absent(false), &mut looks, Row);
         assert_eq!((page, looks), (Found { rows: vec![], next: Some(2 * RUN) }, 0));

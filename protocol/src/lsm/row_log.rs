@@ -482,7 +482,7 @@ mod tests {
         assert!(log.from(0).eq((0..rows).map(row)), "{rows} rows");
         for newest in [false, true] {
             let (of, dates) = (3, Date(0)..=Date(rows));
-            let wanted = Wanted { of, positions: 1..rows, dates, newest, limit: usize::MAX };
+            let wanted = Wanted { of, ledgers: None, positions: 1..rows, dates, newest, limit: usize::MAX };
             let found = log.index().find(wanted, &mut LOOKS.clone(), |at| log.at(at));
             let mut wanted: Vec<Row> = (1..rows).filter(|row| row % 7 == 3).map(row).collect();
             if newest {

@@ -69,7 +69,7 @@ pub struct NewAccount {
     pub ledger: u32,
     /// The client's own classification.
     pub code: u16,
-    /// The rules.
+    /// All rules and options; only the flags that are named here apply.
     pub flags: Flags,
     /// Arbitrary user data, such as a customer number.
     pub user_data_128: u128,
@@ -81,6 +81,18 @@ pub struct NewAccount {
 wire_struct!(NewAccount { id, ledger, code, flags, user_data_128, user_data_64, user_data_32 });
 
 impl NewAccount {
+    /// An account whose balance never falls below zero, with code 1, as on the command line. (`NewAccount::default()` has no
+    /// rule.) Add flags with [`NewAccount::with`]: assigning `flags` replaces the rule, too.
+    pub fn new(id: AccountId, ledger: u32) -> NewAccount {
+        NewAccount { id, ledger, code: 1, flags: Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, ..NewAccount::default() }
+    }
+
+    /// The same account with more flags, such as [`Flags::HISTORY`].
+    #[must_use]
+    pub fn with(self, flags: Flags) -> NewAccount {
+        NewAccount { flags: self.flags.with(flags), ..self }
+    }
+
     /// Whether an existing account matches this request. Ignores whether it is closed, because that may have changed
     /// before a retry.
     pub fn is(&self, account: &Account) -> bool {

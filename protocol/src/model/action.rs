@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::wire::codec::{Decode, Reader, from_slice, to_vec, wire_enum, wire_struct, wire_tags};
 
+use super::digest::ContentDigest;
 use super::pending::Expire;
 use super::transaction::Transaction;
 use super::transfer::Transfer;
@@ -26,11 +27,11 @@ wire_enum!(Action { 1 => Transfer, 2 => Transaction, 3 => Expire });
 
 impl Action {
     /// A digest of the whole content.
-    pub fn digest(&self) -> u128 {
+    pub fn digest(&self) -> ContentDigest {
         match self {
             Action::Transfer(transfer) => transfer.digest(),
             Action::Transaction(transaction) => transaction.digest(),
-            Action::Expire(expire) => xxhash_rust::xxh3::xxh3_128(&to_vec(&**expire)),
+            Action::Expire(expire) => ContentDigest::of(&**expire),
         }
     }
 
@@ -84,8 +85,8 @@ impl EncodedAction {
     }
 
     /// The same as [`Action::digest`], because each value has only one valid encoding.
-    pub(crate) fn digest(&self) -> u128 {
-        xxhash_rust::xxh3::xxh3_128(&self.body)
+    pub(crate) fn digest(&self) -> ContentDigest {
+        ContentDigest::of_encoded(&self.body)
     }
 
     /// The size in bytes.

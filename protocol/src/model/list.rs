@@ -1,8 +1,14 @@
 //! Lists: postings by account, code or user data, and an account's pending transfers and balances.
 
+use std::fmt;
+use std::str::FromStr;
+
+use bytes::Bytes;
+
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::time::Date;
-use crate::wire::codec::{wire_enum, wire_struct};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, encode_bin, wire_enum, wire_struct};
+use crate::wire::hex::from_hex;
 
 use super::account::BalancesAt;
 use super::grant::UserName;
@@ -28,19 +34,131 @@ pub enum ListOf {
     UserData32(u32),
     /// An account's pending transfers, including those that have ended.
     Pending(AccountId),
-    /// An account's balances after each change, if it stores them.
+    /// An account's balances after each change, if it stores them. With `since` or `until` they are those of a statement:
+    /// the balances at the period's start, plus the listed changes so far. So the newest row before `until` has the
+    /// balances at that date.
     Balances(AccountId),
     /// All records of an id, under any account. Order and dates cannot be chosen. The transfers of one transaction stay
     /// together, so a page may exceed its limit by a few rows.
     Id(TransferId),
+    /// Posted transfers that satisfy several conditions.
+    Matching(Filter),
 }
 wire_enum!(ListOf {
     1 => Account, 2 => Code, 3 => UserData128, 4 => UserData64, 5 => UserData32, 6 => Pending, 7 => Balances,
-    8 => Id,
+    8 => Id, 9 => Matching,
 });
 
+/// Conditions on a transfer, all of which must hold. A list needs at least one other than the ledger, which has no index.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Filter {
+    /// Its debit or credit account; `None` for any.
+    pub account: Option<AccountId>,
+    /// Its ledger; `None` for any.
+    pub ledger: Option<u32>,
+    /// Its code; `None` for any.
+    pub code: Option<u16>,
+    /// Its user data; 0 for any.
+    pub user_data_128: u128,
+    /// As `user_data_128`.
+    pub user_data_64: u64,
+    /// As `user_data_128`.
+    pub user_data_32: u32,
+}
+
+impl Filter {
+    /// The names of the fields, in the order of their encoding.
+    pub const FIELDS: &'static [&'static str] =
+        &["account", "ledger", "code", "user_data_128", "user_data_64", "user_data_32"];
+
+    /// Whether a transfer satisfies all conditions.
+    pub fn matches(&self, transfer: &Transfer) -> bool {
+        self.account.is_none_or(|account| [transfer.debit, transfer.credit].contains(&account))
+            && self.ledger.is_none_or(|ledger| ledger == transfer.ledger)
+            && self.code.is_none_or(|code| code == transfer.code)
+            && [0, transfer.user_data_128].contains(&self.user_data_128)
+            && [0, transfer.user_data_64].contains(&self.user_data_64)
+            && [0, transfer.user_data_32].contains(&self.user_data_32)
+    }
+}
+
+impl Encode for Filter {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let Filter { account, ledger, code, user_data_128, user_data_64, user_data_32 } = self;
+        let fields: [&dyn Encode; 6] = [account, ledger, code, user_data_128, user_data_64, user_data_32];
+        encode_array_len(out, fields.len());
+        fields.into_iter().for_each(|field| field.encode(out));
+    }
+}
+
+impl Decode for Filter {
+    fn decode(reader: &mut Reader<'_>) -> Result<Filter, DecodeError> {
+        reader.array_of(6)?;
+        let filter = Filter {
+            account: Decode::decode(reader)?,
+            ledger: Decode::decode(reader)?,
+            code: Decode::decode(reader)?,
+            user_data_128: Decode::decode(reader)?,
+            user_data_64: Decode::decode(reader)?,
+            user_data_32: Decode::decode(reader)?,
+        };
+        if (Filter { ledger: None, ..filter }) == Filter::default() {
+            return Err(DecodeError::Expected("a filter with an account, a code or user data"));
+        }
+        Ok(filter)
+    }
+}
+
+/// Where a list continues: 1 to 128 opaque bytes. As text, hexadecimal digits.
+///
+/// Use it with the same list, order and dates. A list with a cursor that no node has issued may be empty or meaningless,
+/// but has no rows that its user may not read.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Cursor(Bytes);
+
+impl Cursor {
+    /// The maximum length in bytes.
+    pub const LIMIT: usize = 128;
+
+    /// A cursor of these bytes; `None` if there are none or too many.
+    pub fn new(bytes: &[u8]) -> Option<Cursor> {
+        (1..=Cursor::LIMIT).contains(&bytes.len()).then(|| Cursor(Bytes::copy_from_slice(bytes)))
+    }
+
+    /// Its bytes.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = &'static str;
+
+    fn from_str(digits: &str) -> Result<Cursor, &'static str> {
+        from_hex(digits).and_then(|bytes| Cursor::new(&bytes)).ok_or("2 to 256 hexadecimal digits")
+    }
+}
+
+impl Encode for Cursor {
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_bin(out, &self.0);
+    }
+}
+
+impl Decode for Cursor {
+    fn decode(reader: &mut Reader<'_>) -> Result<Cursor, DecodeError> {
+        Cursor::new(reader.bin()?).ok_or(DecodeError::Expected("a cursor of 1 to 128 bytes"))
+    }
+}
+
 /// Requests a page of a list.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct List {
     /// The contents of the list.
     pub of: ListOf,
@@ -51,7 +169,7 @@ pub struct List {
     /// The date before which rows must be; `None` for no limit.
     pub until: Option<Date>,
     /// The start of the page: `next` of the previous one. In the list of an account, it stays valid when the shard moves.
-    pub from: Option<u128>,
+    pub from: Option<Cursor>,
     /// Maximum number of rows, up to [`LIST_LIMIT`].
     pub limit: u32,
 }
@@ -63,7 +181,7 @@ pub struct Listed {
     /// The rows, in the requested order.
     pub rows: ListedRows,
     /// The start of the next page, if there are more rows.
-    pub next: Option<u128>,
+    pub next: Option<Cursor>,
     /// For operators: the user who posted or reserved each transfer. Empty for other users and lists, and if no row has a user.
     pub by: Vec<Option<UserName>>,
 }
@@ -102,7 +220,8 @@ wire_struct!(Recorded { txn, outcome, at, transfer, state });
 
 impl ListedRows {
     /// The number of rows.
-    pub(crate) fn len(&self) -> usize {
+    #[expect(clippy::len_without_is_empty, reason = "pages are counted, and an empty one is not the last")]
+    pub fn len(&self) -> usize {
         match self {
             ListedRows::Posted(rows) => rows.len(),
             ListedRows::Pending(rows) => rows.len(),
@@ -127,6 +246,7 @@ impl ListOf {
     pub fn account(&self) -> Option<AccountId> {
         match self {
             ListOf::Account(account) | ListOf::Pending(account) | ListOf::Balances(account) => Some(*account),
+            ListOf::Matching(filter) => filter.account,
             _ => None,
         }
     }

@@ -4,6 +4,7 @@
 
 mod account;
 mod action;
+mod digest;
 mod grant;
 mod key;
 mod list;
@@ -20,10 +21,11 @@ mod tests;
 
 pub use account::{Account, Balance, BalancesAt, CreateResult, Flags, NewAccount};
 pub use action::{Action, EncodedAction};
+pub use digest::ContentDigest;
 pub(crate) use grant::is_within_share;
 pub use grant::{BOUNDS_LIMIT, Grant, NAME_LIMIT, UserName, UserRole};
 pub use key::{KEY_LIMIT, Key, VALUE_LIMIT, Value};
-pub use list::{LIST_LIMIT, List, ListOf, Listed, ListedRows, Recorded};
+pub use list::{Cursor, Filter, LIST_LIMIT, List, ListOf, Listed, ListedRows, Recorded};
 pub(crate) use members::are_distinct;
 pub use members::{Member, MemberChange, Members, REPLICAS_LIMIT, RETIRED_LIMIT};
 pub use operation::{Add, BalanceIs, Condition, KeyIs, Operation, Put, SCAN_LIMIT, Scan, Subject, Swap};

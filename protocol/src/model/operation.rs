@@ -1,9 +1,10 @@
 //! The conditions and operations of a transaction.
 
 use crate::ids::{AccountId, TransferId, TxnId};
-use crate::wire::codec::{to_vec, wire_enum, wire_struct};
+use crate::wire::codec::{wire_enum, wire_struct};
 
 use super::account::{Balance, NewAccount};
+use super::digest::ContentDigest;
 use super::grant::{Grant, UserRole};
 use super::key::{Key, Value};
 use super::list::List;
@@ -220,10 +221,10 @@ impl Operation {
     }
 
     /// A digest of its content, for the record under its own id.
-    pub(crate) fn digest(&self) -> u128 {
+    pub(crate) fn digest(&self) -> ContentDigest {
         match self {
             Operation::Transfer(transfer) => transfer.digest(),
-            other => xxhash_rust::xxh3::xxh3_128(&to_vec(other)),
+            other => ContentDigest::of(other),
         }
     }
 

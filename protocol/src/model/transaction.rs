@@ -11,6 +11,7 @@ use crate::ids::{AccountId, TransferId, TxnId};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, to_vec};
 
 use super::account::NewAccount;
+use super::digest::ContentDigest;
 use super::grant::{Grant, UserRole};
 use super::key::{Key, Value};
 use super::operation::{Add, Condition, Operation, Put, Scan, Subject, Swap};
@@ -118,8 +119,8 @@ impl Transaction {
     }
 
     /// A digest of the whole content. The same id with a different digest is an `id_conflict`.
-    pub fn digest(&self) -> u128 {
-        xxhash_rust::xxh3::xxh3_128(&to_vec(self))
+    pub fn digest(&self) -> ContentDigest {
+        ContentDigest::of(self)
     }
 
     /// The approximate size in bytes.

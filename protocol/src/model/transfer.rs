@@ -4,6 +4,7 @@ use crate::ids::{AccountId, TransferId, TxnId};
 use crate::time::Date;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, to_vec, wire_struct, wire_tags};
 
+use super::digest::ContentDigest;
 use super::outcome::{Outcome, Reason};
 
 /// The maximum number of transfers in a batch.
@@ -35,7 +36,13 @@ wire_struct!(Transfer { id, debit, credit, amount, ledger, code, user_data_128, 
 
 impl Transfer {
     /// A digest of the whole content. The same id with a different digest is an `id_conflict`.
-    pub fn digest(&self) -> u128 {
+    pub fn digest(&self) -> ContentDigest {
+        ContentDigest::of(self)
+    }
+
+    /// A fast hash of the whole content, for the digest of the state. Clients can make it collide, so it must never
+    /// decide whether two transfers are equal.
+    pub(crate) fn checksum(&self) -> u128 {
         xxhash_rust::xxh3::xxh3_128(&to_vec(self))
     }
 }

@@ -30,10 +30,10 @@ use drachma_protocol::message::operator::{
 use drachma_protocol::message::token::{GroupSlot, TokenBody};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::{
-    Account, Add, BATCH_LIMIT, Balance, BalanceIs, BalancesAt, Condition, CreateResult, ItemResult, KEY_LIMIT, KeyIs,
-    List, ListOf, Listed, ListedRows, Member, MemberChange, Members, NewAccount, OPERATIONS_LIMIT, Operation, Pend,
-    PendingState, PendingTransfer, PostPending, Posted, Put, REPLIES_LIMIT, Reason, Recorded, Reply, Rows, Scan, Sides,
-    Swap, Swapped, Transaction, Transfer, VALUE_LIMIT, VoidPending,
+    Account, Add, BATCH_LIMIT, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Filter, ItemResult, KEY_LIMIT,
+    KeyIs, List, ListOf, Listed, ListedRows, Member, MemberChange, Members, NewAccount, OPERATIONS_LIMIT, Operation,
+    Pend, PendingState, PendingTransfer, PostPending, Posted, Put, REPLIES_LIMIT, Reason, Recorded, Reply, Rows, Scan,
+    Sides, Swap, Swapped, Transaction, Transfer, VALUE_LIMIT, VoidPending,
 };
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupStage, NodeFact};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout, SHARDS_LIMIT};
@@ -174,7 +174,7 @@ fn every_definition_is_the_codes() {
         ReadDone, Account, CancelCall, TxnId, OutcomeDone, ShardMap, AccountRange, HashLayout, Refused, Nothing, Ballot, Posted,
         Attempt, Transaction, KeyIs, BalanceIs, Balance, Put, Add, Swap, Scan, TransactionDone, TransactionsDone,
         TransactionItem, Rows, Swapped, QueryCall, QueryDone, Found, WriteCall, WriteDone, PositionCall, PositionDone,
-        ReplicaReadCall, ReplicaReadDone, Pend, PostPending, VoidPending, List, Listed, PendingTransfer, BalancesAt,
+        ReplicaReadCall, ReplicaReadDone, Pend, PostPending, VoidPending, List, Filter, Listed, PendingTransfer, BalancesAt,
         Recorded, Capacity, PingCall, PingDone, MoveOrder, Destination, Members, Member, MemberChange, ClusterMap, NodeFact,
         GroupFact, Ownership,
     );

@@ -19,10 +19,10 @@ use drachma_protocol::message::operator::{
     ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd,
 };
 use drachma_protocol::model::{
-    Account, Add, Balance, BalanceIs, Condition, CreateResult, Flags, Grant, ItemResult, Key, KeyIs, List, ListOf,
-    Listed, ListedRows, NewAccount, Operation, Outcome, Pend, PendingState, PendingTransfer, PostPending, Posted, Put,
-    Reason, Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer, TransferResult, UserRole,
-    VoidPending,
+    Account, Add, Balance, BalanceIs, Condition, CreateResult, Cursor, Filter, Flags, Grant, ItemResult, Key, KeyIs,
+    List, ListOf, Listed, ListedRows, NewAccount, Operation, Outcome, Pend, PendingState, PendingTransfer, PostPending,
+    Posted, Put, Reason, Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer, TransferResult,
+    UserRole, VoidPending,
 };
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout};
 use drachma_protocol::placement::map::ShardMap;
@@ -253,6 +253,8 @@ fn values() -> Vec<Value> {
     }
     vectors.push(value("Transaction", "the body of Transaction and TransactOver", &transaction()));
     vectors.push(value("ListOf", "what is known of an id", &ListOf::Id(transfer().id)));
+    let filter = Filter { account: Some(AccountId(17)), code: Some(7), user_data_64: 9, ..Filter::default() };
+    vectors.push(value("ListOf", "an account's transfers with a code and user data", &ListOf::Matching(filter)));
     vectors.push(value("Transaction", "the posting of a pending transfer", &posting()));
     vectors.extend(results());
     vectors
@@ -311,8 +313,14 @@ fn recorded() -> Recorded {
 /// A request for the second page of an account's postings, newest first.
 fn list() -> Call {
     let of = ListOf::Account(AccountId(17));
-    let list =
-        List { of, newest: true, since: Some(Date(1_800_000_000_000_000)), until: None, from: Some(41), limit: 100 };
+    let list = List {
+        of,
+        newest: true,
+        since: Some(Date(1_800_000_000_000_000)),
+        until: None,
+        from: Cursor::new(&[41]),
+        limit: 100,
+    };
     let (operations, deadline) = (vec![Operation::List(list)], Span::from_millis(2000));
     Call::Query(QueryCall { operations, confirmed: true, deadline, epoch: Epoch(1) })
 }
@@ -329,7 +337,7 @@ fn replies() -> Vec<Reply> {
         Reply::Number(-7),
         Reply::Length(8),
         Reply::Swapped(Swapped { left: Some(text("x")), right: None }),
-        Reply::Listed(Listed { rows: ListedRows::Pending(vec![pending()]), next: Some(7), by: Vec::new() }),
+        Reply::Listed(Listed { rows: ListedRows::Pending(vec![pending()]), next: Cursor::new(&[7]), by: Vec::new() }),
         Reply::Listed(Listed {
             rows: ListedRows::Posted(vec![posted()]),
             next: None,

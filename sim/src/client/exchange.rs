@@ -196,9 +196,12 @@ impl Exchange {
                 let (operations, confirmed) = (operations.clone(), *confirmed);
                 Call::Query(QueryCall { operations, confirmed, deadline, epoch })
             }
-            Ask::Page { list, .. } => {
-                Call::Query(QueryCall { operations: vec![Operation::List(*list)], confirmed: true, deadline, epoch })
-            }
+            Ask::Page { list, .. } => Call::Query(QueryCall {
+                operations: vec![Operation::List(list.clone())],
+                confirmed: true,
+                deadline,
+                epoch,
+            }),
             Ask::Look { look: Look { account, level, .. }, after } => {
                 let (operations, after, settled) = (vec![Operation::Read(*account)], *after, *level != Level::Any);
                 Call::ReplicaRead(ReplicaReadCall { operations, after, settled, deadline, epoch })

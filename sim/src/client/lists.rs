@@ -27,7 +27,7 @@ impl Client {
         });
         self.list = Some(record);
         let ListRecord { account, newest, ref pages } = history.lists[record];
-        let (from, limit) = (pages.last().and_then(|page| page.next), pick(&mut self.rng, &[1, 1, 3, 20]));
+        let (from, limit) = (pages.last().and_then(|page| page.next.clone()), pick(&mut self.rng, &[1, 1, 3, 20]));
         let list = List { of: ListOf::Account(account), newest, since: None, until: None, from, limit };
         self.lone(now, self.group_of(account), Ask::Page { account, list, record, page: pages.len() });
     }
@@ -40,7 +40,7 @@ impl Client {
                 let pages = &mut history.lists[record].pages;
                 if pages.len() == page {
                     let rows = rows.iter().map(|row| TxnId::from(&row.transfer)).collect();
-                    pages.push(PageRecord { invoked: sent, rows, next: *next });
+                    pages.push(PageRecord { invoked: sent, rows, next: next.clone() });
                 }
             }
             Some(_) => history.surprises.push(format!("a page was asked for, and {done:?} found")),

@@ -72,6 +72,7 @@ debug = false
 [profile.dev.package]
 crc32c = { opt-level = 3 }
 lz4_flex = { opt-level = 3 }
+sha2 = { opt-level = 3 }
 xxhash-rust = { opt-level = 3 }
 
 [workspace]

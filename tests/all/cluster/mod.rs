@@ -14,6 +14,7 @@ mod joins;
 mod keys;
 mod leaders;
 mod levels;
+mod lists;
 mod members;
 mod metrics;
 mod mixtures;

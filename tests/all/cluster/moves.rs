@@ -7,7 +7,7 @@ use drachma_client::{Client, Level, Status};
 use drachma_protocol::ids::{AccountId, GroupId, ShardId, TransferId, TxnId};
 use drachma_protocol::message::operator::{MovePhase, MoveStatus, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{
-    Key, List, ListOf, ListedRows, Outcome, Pend, PendingState, PostPending, Reason, Transfer,
+    Cursor, Key, List, ListOf, ListedRows, Outcome, Pend, PendingState, PostPending, Reason, Transfer,
 };
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -97,7 +97,7 @@ fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     world.verify(&outcomes(&answers));
 }
 
-fn page(world: &World, client: &Client, from: Option<u128>, limit: u32) -> (Vec<u128>, Option<u128>) {
+fn page(world: &World, client: &Client, from: Option<Cursor>, limit: u32) -> (Vec<u128>, Option<Cursor>) {
     let list = List { of: ListOf::Account(AccountId(1)), newest: false, since: None, until: None, from, limit };
     let listed = world.wait(client.list(G1, list, None)).unwrap();
     let ListedRows::Posted(rows) = listed.rows else { panic!("{listed:?}") };
@@ -131,7 +131,7 @@ fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_i
     let again = world.wait(clients[1].transfer(paid(1), None));
     assert_eq!((again.status, again.replayed), (Status::Committed, true));
     assert_eq!(world.wait(clients[2].transfer(paid(6), None)).status, cancelled.into());
-    assert_eq!(page(&world, &clients[3], cursor, 10), (vec![3, 4, 5], None));
+    assert_eq!(page(&world, &clients[3], cursor.clone(), 10), (vec![3, 4, 5], None));
     let states = || Vec::from_iter(world.wait(clients[4].find(held.id, None)).unwrap().iter().map(|row| row.state));
     assert_eq!(states(), [Some(PendingState::Open)]);
     let Transfer { id: pending, debit, credit, .. } = held;

@@ -85,10 +85,20 @@ class Size:
 
 
 @dataclasses.dataclass(frozen=True)
+class Choice:
+    """The flags of a sum that are rules, the rule that other flags keep, and the flag that asks for no rule."""
+
+    rules: int
+    default: int
+    none: int
+
+
+@dataclasses.dataclass(frozen=True)
 class Sum:
     """The annotation of a number that is a sum of flags."""
 
     known: int
+    choice: Choice | None = None
 
 
 @dataclasses.dataclass(frozen=True)
@@ -319,7 +329,23 @@ def _sum(known: Sum) -> _Form:
             raise _UnfitError("a sum of flags such as HISTORY", value)
         return int(value)
 
-    return _Form(flags, flags)
+    choice = known.choice
+    if choice is None:
+        return _Form(flags, flags)
+
+    def lower(value: Any) -> int:
+        if isinstance(value, int) and value > 0 and value & choice.none:
+            if value & choice.rules:
+                raise _UnfitError("a sum of flags such as HISTORY, with a rule or NO_LIMIT, not both", value)
+            return flags(value & ~choice.none)
+        bits = flags(value)
+        return bits if bits == 0 or bits & choice.rules else bits | choice.default
+
+    def raise_(plain: Any) -> int:
+        bits = flags(plain)
+        return bits if bits == 0 or bits & choice.rules else bits | choice.none
+
+    return _Form(lower, raise_)
 
 
 def _optional(inner: _Form) -> _Form:

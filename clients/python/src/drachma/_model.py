@@ -13,6 +13,7 @@ from ._codec import (
     U64,
     U128,
     Bare,
+    Choice,
     Microseconds,
     Moment,
     Name,
@@ -48,7 +49,12 @@ DEBITS_MUST_NOT_EXCEED_CREDITS = 1
 CREDITS_MUST_NOT_EXCEED_DEBITS = 2
 CLOSED = 4
 HISTORY = 8
+# For `NewAccount`: the balance has no limit. It is not sent, and `Account.flags` never has it.
+NO_LIMIT = 16
 Flags = Annotated[int, Sum(15)]
+# Without a rule or `NO_LIMIT`, flags keep the default rule.
+NewFlags = Annotated[int, Sum(15, Choice(rules=3, default=DEBITS_MUST_NOT_EXCEED_CREDITS, none=NO_LIMIT))]
+Cursor = Annotated[bytes, Size(1, 128)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,12 +152,16 @@ TransferResult = Annotated[Union[Verdict, Reason, NotYet], Names()]
 
 @dataclass(frozen=True, slots=True)
 class NewAccount(Record):
-    """An account to create, also as an operation of a transaction whose transfers may use it."""
+    """An account to create, also as an operation of a transaction whose transfers may use it.
+
+    Its balance never falls below zero, unless `flags` has another rule or `NO_LIMIT`, or is 0. So `flags=HISTORY` keeps
+    the limit, and `flags=HISTORY | NO_LIMIT` has none.
+    """
 
     id: AccountId
     ledger: U32
     code: U16 = 1
-    flags: Flags = DEBITS_MUST_NOT_EXCEED_CREDITS
+    flags: NewFlags = DEBITS_MUST_NOT_EXCEED_CREDITS
     user_data_128: U128 = 0
     user_data_64: U64 = 0
     user_data_32: U32 = 0
@@ -421,8 +431,20 @@ class OfId(Bare):
     id: TransferId
 
 
+@dataclass(frozen=True, slots=True)
+class Filter(Record):
+    """The posted transfers that satisfy all given conditions; a list needs one other than `ledger`."""
+
+    account: AccountId | None = None
+    ledger: U32 | None = None
+    code: U16 | None = None
+    user_data_128: U128 = 0
+    user_data_64: U64 = 0
+    user_data_32: U32 = 0
+
+
 ListOf = Annotated[
-    Union[OfAccount, OfCode, OfUserData128, OfUserData64, OfUserData32, OfPending, OfBalances, OfId],
+    Union[OfAccount, OfCode, OfUserData128, OfUserData64, OfUserData32, OfPending, OfBalances, OfId, Filter],
     Tagged(
         {
             1: OfAccount,
@@ -433,6 +455,7 @@ ListOf = Annotated[
             6: OfPending,
             7: OfBalances,
             8: OfId,
+            9: Filter,
         }
     ),
 ]
@@ -446,7 +469,7 @@ class List(Record):
     newest: bool = False
     since: Date | None = None
     until: Date | None = None
-    from_: U128 | None = None
+    from_: Cursor | None = None
     limit: U32 = 1024
 
 
@@ -649,7 +672,7 @@ class Listed(Record):
     """A page of a list, and where the next one starts."""
 
     rows: ListedRows
-    next: U128 | None
+    next: Cursor | None
     # For operators: the user of each transfer. Empty for other users, and if no row has a user.
     by: tuple[str | None, ...] = ()
 

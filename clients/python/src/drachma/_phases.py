@@ -32,7 +32,9 @@ WALKS = 16
 # The possible members of a batch with chains.
 Member = o.Transfer | Phase
 # The attributes by which transfers of all groups can be listed.
-ByContent = o.OfCode | o.OfUserData128 | o.OfUserData64 | o.OfUserData32
+ByContent = o.OfCode | o.OfUserData128 | o.OfUserData64 | o.OfUserData32 | o.Filter
+# The order of the transfers of all groups: date, id and debit account.
+_Order = tuple[datetime, int, int]
 T = TypeVar("T")
 R = TypeVar("R", o.PostedRows, o.PendingRows, o.BalanceRows, o.RecordedRows)
 
@@ -289,26 +291,61 @@ class Phases(Store):
     async def history(
         self, account: int, *, newest: bool = False, since: datetime | None = None, until: datetime | None = None
     ) -> AsyncIterator[o.BalancesAt]:
-        """The totals of an account after each change, if it was created with `HISTORY`; the period as for `posted`."""
+        """The totals of an account after each change, if it was created with `HISTORY`.
+
+        With a period, as for `posted`, they are those of a statement: the totals at its start, plus the listed changes
+        so far. So with `newest` and `until`, the first row has the balance at that date.
+        """
         async for page in self._pages(o.List(o.OfBalances(account), newest, since, until)):
             for row in _rows(o.BalanceRows, page).rows:
                 yield row
 
-    async def posted_with(self, of: ByContent, timeout: Timeout = Default.TIMEOUT) -> list[o.Posted]:
-        """The posted transfers of all groups with a code or user data, by date; each transfer once."""
-        deadline = self._deadline(timeout)
-        return await self._between_moves(lambda: self._posted_with(of, deadline), deadline)
+    async def posted_with(
+        self,
+        of: ByContent,
+        timeout: Timeout = Default.TIMEOUT,
+        *,
+        newest: bool = False,
+        since: datetime | None = None,
+        until: datetime | None = None,
+        after: o.Posted | None = None,
+        limit: int | None = None,
+    ) -> list[o.Posted]:
+        """The posted transfers of all groups with a code, user data or several conditions, by date; each transfer once.
 
-    async def _posted_with(self, of: ByContent, deadline: Deadline) -> list[o.Posted]:
-        found: dict[tuple[int, int], o.Posted] = {}
-        for group in self._map.groups:
-            async for page in self._pages(o.List(of), group, deadline):
+        For pages, set `limit`, and pass the last row of each as `after`. That cursor stays valid when shards move.
+        """
+        if limit is not None and limit < 1:
+            raise InvalidRequest(f"limit must be at least 1, got {limit}")
+        deadline, wanted = self._deadline(timeout), o.List(of, newest, since, until)
+        return await self._between_moves(lambda: self._posted_with(wanted, after, limit, deadline), deadline)
+
+    async def _posted_with(
+        self, wanted: o.List, after: o.Posted | None, limit: int | None, deadline: Deadline
+    ) -> list[o.Posted]:
+        # A group's rows are only nearly in the order of their dates. So each group is read to its end, but the period
+        # shrinks as soon as enough rows are known.
+        newest, found = wanted.newest, dict[_Order, o.Posted]()
+        if after is not None:
+            wanted = _bounded(wanted, after.posted_at, is_latest=newest)
+        is_of_account = isinstance(wanted.of, o.Filter) and wanted.of.account is not None
+        for group in [None] if is_of_account else self._map.groups:
+            while True:
+                page = await self._page(wanted, group, deadline)
                 for row in _rows(o.PostedRows, page).rows:
+                    key = _order(row)
+                    is_after = after is None or (key < _order(after) if newest else key > _order(after))
                     # The two sides of a transfer across groups are one row: that of its debit.
-                    identity = (row.transfer.id, row.transfer.debit)
-                    if identity not in found or row.sides is o.Sides.DEBIT:
-                        found[identity] = row
-        return sorted(found.values(), key=lambda row: (row.posted_at, row.transfer.id))
+                    if is_after and (key not in found or row.sides is o.Sides.DEBIT):
+                        found[key] = row
+                if limit is not None and len(found) >= limit:
+                    kept = sorted(found, reverse=newest)[:limit]
+                    found = {key: found[key] for key in kept}
+                    wanted = _bounded(wanted, kept[-1][0], is_latest=not newest)
+                wanted = replace(wanted, from_=page.next)
+                if page.next is None:
+                    break
+        return [found[key] for key in sorted(found, reverse=newest)]
 
     async def _pages(
         self, wanted: o.List, group: int | None = None, deadline: Deadline | None = None
@@ -323,7 +360,9 @@ class Phases(Store):
         backoff = Backoff.of_moves()
         while True:
             of = wanted.of
-            if isinstance(of, o.OfAccount | o.OfPending | o.OfBalances):
+            if isinstance(of, o.Filter) and replace(of, ledger=None) == o.Filter():
+                raise InvalidRequest("a filter needs an account, a code or user data")
+            if isinstance(of, o.OfAccount | o.OfPending | o.OfBalances | o.Filter) and of.account is not None:
                 group = self._map.group_of_account(of.account)
                 if group is None:
                     raise Rejected(o.Reason.NO_SUCH_ACCOUNT)
@@ -380,6 +419,18 @@ def _chains(batch: Sequence[tuple[Member, bool]]) -> list[list[int]]:
         if not flag:
             chains.append([])
     return [chain for chain in chains if chain]
+
+
+def _order(row: o.Posted) -> _Order:
+    return row.posted_at, row.transfer.id, row.transfer.debit
+
+
+def _bounded(wanted: o.List, date: datetime, *, is_latest: bool) -> o.List:
+    """The same list without the rows after a date of its period, or without those before it."""
+    if is_latest:
+        until = date + timedelta.resolution
+        return replace(wanted, until=min(until, wanted.until or until))
+    return replace(wanted, since=max(date, wanted.since or date))
 
 
 def _merged(found: list[o.Recorded]) -> list[o.Recorded]:

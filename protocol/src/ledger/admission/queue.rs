@@ -17,7 +17,7 @@ use crate::ledger::digest::DigestSum;
 use crate::ledger::section::{Fault, Row};
 use crate::ledger::shards::AccountRef;
 use crate::ledger::users::UserNumber;
-use crate::model::{Transaction, Transfer};
+use crate::model::{ContentDigest, Transaction, Transfer};
 use crate::time::LogTime;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
@@ -39,18 +39,17 @@ wire_struct!(Requester { command, index, alone, session });
 #[derive(Clone, Debug)]
 pub(crate) struct QueuedTransfer {
     pub(crate) transfer: Transfer,
-    pub(crate) digest: u128,
     pub(crate) effects: AccountEffects,
     pub(crate) by: UserNumber,
 }
-wire_struct!(QueuedTransfer { transfer, digest, effects, by });
+wire_struct!(QueuedTransfer { transfer, effects, by });
 
 /// A waiting transaction within this group.
 #[derive(Clone, Debug)]
 pub(crate) struct QueuedTransaction {
     pub(crate) txn: TxnId,
     pub(crate) transaction: Arc<Transaction>,
-    pub(crate) digest: u128,
+    pub(crate) digest: ContentDigest,
     pub(crate) by: UserNumber,
 }
 wire_struct!(QueuedTransaction { txn, transaction, digest, by });
@@ -113,10 +112,10 @@ impl QueuedOperation {
         let QueuedOperation { what, txn_age, deadline, at: _, requesters } = self;
         let (lane, arrival) = (turn.lane as u8, turn.arrival);
         let (kind, account, content, by) = match what {
-            QueuedKind::Transfer(waiting) => (1u8, AccountId(0), waiting.digest, waiting.by),
+            QueuedKind::Transfer(waiting) => (1u8, AccountId(0), waiting.transfer.checksum(), waiting.by),
             QueuedKind::Prepare(_) => (2, AccountId(0), 0, UserNumber::NONE),
             QueuedKind::Read(account, _) => (3, *account, 0, UserNumber::NONE),
-            QueuedKind::Transaction(waiting) => (4, AccountId(0), waiting.digest, waiting.by),
+            QueuedKind::Transaction(waiting) => (4, AccountId(0), waiting.digest.checksum(), waiting.by),
         };
         let head: [&dyn Encode; 4] = [&lane, &arrival, &txn_age.age, &txn_age.txn];
         let rest: [&dyn Encode; 4] = [deadline, &kind, &account, &(content, by)];

@@ -136,7 +136,7 @@ impl Importing {
                 // If this group has taken part, it knows the id already.
                 let named =
                     posted.transaction.is_none() && !is_here(state, txn.first) && state.history.outcome(txn).is_none();
-                state.history.push_posted(&PostedRow { posted, named, by: user(by) }, posted.transfer.digest());
+                state.history.push_posted(&PostedRow { posted, named, by: user(by) }, posted.transfer.checksum());
             }
             ShardRow::Outcome((txn, mut row))
                 if is_in(txn.first) && row.outcome != Outcome::Rejected(Reason::IdConflict) =>
@@ -144,7 +144,7 @@ impl Importing {
                 row.by = user(row.by);
                 state.history.import_outcome(txn, row);
             }
-            ShardRow::Balances(row) if is_in(row.account) => state.history.push_balances(row),
+            ShardRow::Balances(row) if is_in(row.after.account) => state.history.push_balances(row),
             ShardRow::Replies((txn, replies)) if is_in(txn.first) => state.replies.import(txn, &replies),
             ShardRow::Outcome(_) | ShardRow::Balances(_) | ShardRow::Replies(_) => return Err(FOREIGN),
             ShardRow::Table(mut row) => {

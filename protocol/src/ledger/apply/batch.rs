@@ -18,8 +18,8 @@ use crate::message::client::{TransactionDone, TransactionItem, Why};
 use crate::message::command::{ClientCommand, CommandKind};
 use crate::message::output::{CommandResult, Output};
 use crate::model::{
-    BATCH_LIMIT, CreateResult, Grant, ItemResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer,
-    TransferResult,
+    BATCH_LIMIT, ContentDigest, CreateResult, Grant, ItemResult, NewAccount, Operation, Outcome, Reply, Transaction,
+    Transfer, TransferResult,
 };
 use crate::time::LogTime;
 use crate::wire::codec::{Decode, DecodeError, Reader};
@@ -95,7 +95,7 @@ pub(crate) struct TransactionBatch {
     session: Option<Session>,
     sequence: u64,
     deadline: LogTime,
-    body: Body<(Arc<Transaction>, u128)>,
+    body: Body<(Arc<Transaction>, ContentDigest)>,
     next: usize,
     /// The number of transactions whose pages of the history were prefetched.
     foreseen: usize,
@@ -218,11 +218,15 @@ impl<T> Body<T> {
     }
 }
 
-/// Computes the digest from the received bytes, which is correct because each value has only one valid encoding.
-fn item_with_digest<T: Decode>(reader: &mut Reader<'_>, from: &[u8]) -> Result<(T, u128), DecodeError> {
-    let item = T::decode(reader)?;
-    let used = from.len() - reader.remaining();
-    Ok((item, xxhash_rust::xxh3::xxh3_128(&from[..used])))
+/// A transfer with its checksum, from the received bytes: each value has only one valid encoding.
+fn transfer_item(reader: &mut Reader<'_>, from: &[u8]) -> Result<(Transfer, u128), DecodeError> {
+    let transfer = Transfer::decode(reader)?;
+    Ok((transfer, xxhash_rust::xxh3::xxh3_128(&from[..from.len() - reader.remaining()])))
+}
+
+fn transaction_item(reader: &mut Reader<'_>, from: &[u8]) -> Result<(Arc<Transaction>, ContentDigest), DecodeError> {
+    let transaction = Decode::decode(reader)?;
+    Ok((transaction, ContentDigest::of_encoded(&from[..from.len() - reader.remaining()])))
 }
 
 fn account_item(reader: &mut Reader<'_>, _from: &[u8]) -> Result<NewAccount, DecodeError> {
@@ -238,7 +242,7 @@ impl LedgerState {
         outputs: &mut Vec<Output>,
     ) -> Option<Box<TransferBatch>> {
         if batch.body.is_open() {
-            match batch.body.step(item_with_digest) {
+            match batch.body.step(transfer_item) {
                 Err(_) => {
                     outputs.push(client(batch.command, CommandResult::Refused(Why::Malformed)));
                     return None;
@@ -259,10 +263,10 @@ impl LedgerState {
                 return Some(batch);
             }
         }
-        if let Some((transfer, digest)) = batch.body.items.get(batch.next) {
+        if let Some((transfer, checksum)) = batch.body.items.get(batch.next) {
             let (index, places) = (batch.next as u32, batch.places[batch.next % AHEAD]);
             let requester = Requester { command: batch.command, index, alone: false, session: batch.session };
-            match self.submit(transfer, *digest, places, requester, &batch.by, batch.deadline) {
+            match self.submit(transfer, *checksum, places, requester, &batch.by, batch.deadline) {
                 Submitted::Committed => {}
                 Submitted::Waits => {
                     batch.waiting += 1;
@@ -293,7 +297,7 @@ impl LedgerState {
         outputs: &mut Vec<Output>,
     ) -> Option<Box<TransactionBatch>> {
         if batch.body.is_open() {
-            return match batch.body.step(item_with_digest) {
+            return match batch.body.step(transaction_item) {
                 Err(_) => {
                     outputs.push(client(batch.command, CommandResult::Refused(Why::Malformed)));
                     None

@@ -160,7 +160,7 @@ impl Preparing {
     fn vote(
         state: &mut LedgerState,
         id: BundleId,
-        BundledTransfer { transfer, digest, .. }: &BundledTransfer,
+        BundledTransfer { transfer, .. }: &BundledTransfer,
         by: &Grant,
         account: Lookup,
         has_room: bool,
@@ -168,7 +168,7 @@ impl Preparing {
         let (txn, is_home) = (TxnId::from(transfer), is_home(state, id));
         // An id of another group is in progress once, says that group. But an attempt may not have heard of its end yet.
         let rival = if is_home { state.is_under_way(txn) } else { state.commits.held(txn).is_some() };
-        let known = state.view().known(txn, *digest);
+        let known = state.history.known_transfer(transfer);
         let mut place = None;
         let accounts = if is_home { [account, Lookup::Remote] } else { [Lookup::Remote, account] };
         let row = match Access::part(state, by).transfer(transfer, accounts) {
@@ -264,7 +264,7 @@ impl Ending {
         let Some(transfers) = transfers_of(&bundle) else { return false };
         let is_refused = |index: u32| end.refused.iter().any(|(refused, _)| *refused == index);
         let mut commits = (0..).zip(&transfers).filter(|(index, _)| !is_refused(*index));
-        commits.all(|(_, it)| state.view().known(TxnId::from(&it.transfer), it.digest) == Known::Committed)
+        commits.all(|(_, it)| state.history.known_transfer(&it.transfer) == Known::Committed)
     }
 
     /// Performs the next step of ending a bundle; returns `None` after the last.
@@ -328,15 +328,15 @@ impl Ending {
                 // Without a place, it had committed here before: this was a late copy of the bundle.
                 let Some(place) = it.place else { return };
                 let places = if is_home { (Some(place), None) } else { (None, Some(place)) };
-                let posting = Posting::new(*transfer, it.digest, places).expect("one account is here");
+                let posting = Posting::new(*transfer, it.checksum, places).expect("one account is here");
                 // The outcome may have come first, with the shard of the debit account (hazard G3).
                 let is_new = is_home || state.view().outcome(txn).is_none();
                 let posting = if is_new { posting.named() } else { posting };
                 state.post_all(&[posting], Stamp { date: end.date.unwrap_or_default(), by }, None);
             }
             Verdict::Reject(reason) => {
-                if state.view().known(txn, it.digest) == Known::Open {
-                    state.record(txn, Some(it.digest), Outcome::Rejected(reason), by);
+                if state.view().outcome(txn).is_none() {
+                    state.record(txn, Some(transfer.digest()), Outcome::Rejected(reason), by);
                 }
             }
             Verdict::Abort => {}

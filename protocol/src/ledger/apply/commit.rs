@@ -24,7 +24,7 @@ use crate::message::client::Why;
 use crate::message::command::{Begin, Cancel, Decide, Prepare, Resolve, Verdict};
 use crate::message::output::{CommandResult, Coordinated, Output, TxnOutput};
 use crate::message::txn::VoteKind;
-use crate::model::{Action, Grant, OperationReply, Outcome, PendingState, Reason, Reply, TransferResult, UserRole};
+use crate::model::{Action, ContentDigest, Grant, OperationReply, Outcome, Reason, Reply, TransferResult, UserRole};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, LogTime};
 
@@ -49,7 +49,13 @@ fn is_sound(shards: &Shards, Begin { txn, attempt, participants, .. }: &Begin, a
 }
 
 /// Records an outcome that another group has decided. It may have arrived before, with the shard of its id (hazard G3).
-fn record_decided(state: &mut LedgerState, txn: TxnId, digest: Option<u128>, outcome: Outcome, by: UserNumber) {
+fn record_decided(
+    state: &mut LedgerState,
+    txn: TxnId,
+    digest: Option<ContentDigest>,
+    outcome: Outcome,
+    by: UserNumber,
+) {
     if state.view().outcome(txn).is_none() {
         state.record(txn, digest, outcome, by);
     }
@@ -113,7 +119,7 @@ impl LedgerState {
         outputs.push(Output::Txn(output));
     }
 
-    fn begin_now(&mut self, begin: Begin, action: Action, digest: u128, outputs: &mut Vec<Output>) {
+    fn begin_now(&mut self, begin: Begin, action: Action, digest: ContentDigest, outputs: &mut Vec<Output>) {
         let Begin { txn, attempt, age, participants, action: _, deadline, by } = begin;
         let number = self.users.number(by.user());
         let deadline = self.clock.time + deadline;
@@ -369,10 +375,10 @@ impl LedgerState {
         let stamp = Stamp { date, by: held.by };
         match &held.action {
             Action::Transfer(transfer) => {
-                self.post_all(&[alone(transfer, held.digest, &held.needs.effects)], stamp, None);
+                self.post_all(&[alone(transfer, transfer.checksum(), &held.needs.effects)], stamp, None);
             }
             Action::Expire(expire) => {
-                self.end_pending(expire.named(), Some(held.listed(&self.shards)), (PendingState::Expired, 0), date);
+                self.end_expired(expire.named(), Some(held.listed(&self.shards)), date);
             }
             Action::Transaction(transaction) => {
                 let examined = evaluate_prepared(held.scope(&self.shards), transaction);

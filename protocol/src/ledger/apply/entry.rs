@@ -19,7 +19,7 @@ use crate::message::client::Why;
 use crate::message::command::{ClientCommand, Command, CommandKind, LeaderStart, Submission};
 use crate::message::moves::{MoveCommand, MoveOutput};
 use crate::message::output::{ClientOutput, CommandResult, Output};
-use crate::model::{Action, Members, Transaction};
+use crate::model::{Action, ContentDigest, Members, Transaction};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, LogTime};
 use crate::wal::entry;
@@ -88,7 +88,7 @@ pub(super) struct LoneTransaction {
     deadline: LogTime,
     transaction: Arc<Transaction>,
     /// The digest of its content.
-    digest: u128,
+    digest: ContentDigest,
 }
 
 impl EntryCursor {
@@ -324,8 +324,7 @@ impl LedgerState {
             CommandKind::Transaction => {
                 self.check_session(command.session, by.number)?;
                 let transaction: Arc<Transaction> = from_slice(&command.body).map_err(|_| Why::Malformed)?;
-                // Each value has only one valid encoding, so the digest can be computed from the received bytes.
-                let digest = xxhash_rust::xxh3::xxh3_128(&command.body);
+                let digest = ContentDigest::of_encoded(&command.body);
                 let requester = Requester { command: place, index: 0, alone: true, session: command.session };
                 prefetch::transaction(&mut self.history, &self.shards, &transaction);
                 let lone = LoneTransaction { by, requester, sequence: command.sequence, deadline, transaction, digest };

@@ -1,10 +1,12 @@
 //! Executes transactions: computes their replies, and applies their writes.
 
+use super::balances::Legs;
 use crate::collections::small_map::SmallMap;
 use crate::ids::{ShardId, TransferId, TxnId};
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::{nested, swapped};
 use crate::ledger::shards::post::Posting;
+use crate::ledger::shards::scope::Scope;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Stamp;
 use crate::model::{
@@ -43,23 +45,12 @@ impl LedgerState {
                 self.shards.set_key(&key, value, self.clock.applied);
             }
         }
-        let scope = self.shards.scope(listed);
-        let post = |(index, operation): (usize, &Operation)| {
-            let transfer = match operation {
-                Operation::Transfer(transfer) => *transfer,
-                Operation::Post(post) => post.posted(&scope.pending(post.named())?.pending.transfer),
-                _ => return None,
-            };
-            let id = if transfer.id == TransferId(0) { unnamed(txn, index) } else { transfer.id };
-            let transfer = Transfer { id, ..transfer };
-            Posting::new(transfer, transfer.digest(), scope.places(transfer.debit, transfer.credit))
-        };
-        let posts = transaction.operations.iter().enumerate().filter_map(post);
-        let posts: Vec<Posting> = planted!(Bug::ChainInPart => posts.take(1).collect(), else posts.collect());
+        let (posts, legs) = postings(self.shards.scope(listed), txn, transaction);
         for operation in &transaction.operations {
             self.carry_out_on_pending(operation, listed, stamp);
         }
         self.post_all(&posts, stamp, Some(txn));
+        legs.write(self, stamp.date);
         for operation in transaction.operations.iter().filter(|operation| operation.pending().is_some()) {
             for subject in operation.subjects() {
                 if let Some(Subject::Account(account)) = subject
@@ -95,6 +86,37 @@ impl LedgerState {
             _ => {}
         }
     }
+}
+
+/// What a transaction posts in a scope, and all its changes to the accounts there that store their balances.
+fn postings(scope: Scope<'_>, txn: TxnId, transaction: &Transaction) -> (Vec<Posting>, Legs) {
+    let (mut posts, mut legs) = (Vec::new(), Legs::default());
+    for (index, operation) in transaction.operations.iter().enumerate() {
+        let transfer = match operation {
+            Operation::Transfer(transfer) => Some(*transfer),
+            Operation::Post(post) => scope.pending(post.named()).map(|row| post.posted(&row.pending.transfer)),
+            Operation::Pend(pend) => {
+                legs.reserve(scope, &pend.transfer);
+                None
+            }
+            Operation::Void(void) => {
+                legs.end(scope, void.named(), None);
+                None
+            }
+            _ => None,
+        };
+        let Some(transfer) = transfer else { continue };
+        let id = if transfer.id == TransferId(0) { unnamed(txn, index) } else { transfer.id };
+        let (transfer, places) = (Transfer { id, ..transfer }, scope.places(transfer.debit, transfer.credit));
+        let Some(posting) = Posting::new(transfer, transfer.checksum(), places) else { continue };
+        planted!(Bug::ChainInPart => if !posts.is_empty() { continue }, else {});
+        match operation {
+            Operation::Post(post) => legs.end(scope, post.named(), Some(&transfer)),
+            _ => legs.posting(scope.shards, &posting),
+        }
+        posts.push(posting);
+    }
+    (posts, legs)
 }
 
 /// A derived id for posting a transfer without its own id: the same in both groups, and unique.

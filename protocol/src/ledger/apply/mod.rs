@@ -1,6 +1,7 @@
 //! Applies log entries. This module connects the parts of the state, and only it may change all of them.
 
 mod arrival;
+mod balances;
 pub(super) mod batch;
 mod bundle;
 mod close;

@@ -10,7 +10,6 @@ use crate::ledger::admission::in_doubt::refusal;
 use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet};
 use crate::ledger::admission::locks::Lock;
 use crate::ledger::apply::transfer::{OperationError, check_content};
-use crate::ledger::history::outcomes::Known;
 use crate::ledger::shards::AccountRef;
 use crate::ledger::shards::accounts::{AccountRow, Lookup, SideChange};
 use crate::ledger::shards::pending::PendingRow;
@@ -246,6 +245,9 @@ impl<'a> LockSetBuilder<'a> {
     /// known once no other transaction has it locked. Operations that wait for the lock are evaluated again then, and
     /// so are their needs.
     fn end(&mut self, named: PendingRef, amount: Option<Option<u128>>) -> Result<(), OperationError> {
+        if self.scope.lookup(named.txn.first) == Lookup::Unowned {
+            return Err(OperationError::Never(Reason::NoSuchAccount)); // No group would look for the pending transfer.
+        }
         let lock = Lock::Pending(named.txn);
         let free = !self.state.admission.is_locked(&lock);
         let same = |row: &&PendingRow| row.is_open() && row.pending.transfer.credit == named.credit;
@@ -262,7 +264,7 @@ impl<'a> LockSetBuilder<'a> {
                 }
                 Lookup::NotFound => here = true,
                 Lookup::Remote => self.elsewhere = true,
-                Lookup::Unowned => {}
+                Lookup::Unowned => {} // The debit account's group rejects it.
             }
         }
         if planted!(Bug::PendingUnlocked => false, else here) {
@@ -276,9 +278,7 @@ impl<'a> LockSetBuilder<'a> {
         let map = self.state.shards.map();
         let here = |txn: &TxnId| self.scope.lookup(txn.first).is_own();
         match operation.named().filter(here).filter(|txn| *txn != transaction.txn(map)) {
-            Some(txn) if self.state.view().known(txn, 0) != Known::Open => {
-                Err(OperationError::Never(Reason::IdConflict))
-            }
+            Some(txn) if self.state.view().outcome(txn).is_some() => Err(OperationError::Never(Reason::IdConflict)),
             Some(txn) if self.state.is_under_way(txn) => Err(OperationError::Busy),
             _ => Ok(()),
         }

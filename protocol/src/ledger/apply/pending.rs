@@ -1,5 +1,6 @@
 //! Begins pending transfers, and ends them, by an operation or when they expire.
 
+use super::balances::Legs;
 use crate::ids::{ShardId, TransferId, TxnId};
 use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::WaitPoint;
@@ -12,9 +13,7 @@ use crate::ledger::shards::{AccountRef, reserve};
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Stamp;
 use crate::message::output::{Output, TxnOutput};
-use crate::model::{
-    Account, Action, BalancesAt, Expire, Flags, Pend, PendingRef, PendingState, PendingTransfer, Transfer,
-};
+use crate::model::{Action, Expire, Pend, PendingRef, PendingState, PendingTransfer, Transfer};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Span};
 use crate::wire::codec::to_vec;
@@ -26,25 +25,10 @@ const TELL_AGAIN: Span = Span::from_millis(1_000);
 const TELL_AGAIN_AT_LAST: Span = Span::from_millis(10_000);
 
 impl LedgerState {
-    /// If the account keeps a history, adds a row with its balances after this transfer.
-    pub(crate) fn note_balances(&mut self, place: AccountRef, transfer: TransferId, at: Date) {
-        let row = self.shards.row(place);
-        if row.flags.has(Flags::HISTORY) {
-            let Account { id: account, debits_pending, debits_posted, credits_pending, credits_posted, .. } =
-                row.account();
-            let row =
-                BalancesAt { account, transfer, at, debits_pending, debits_posted, credits_pending, credits_posted };
-            self.history.push_balances(row);
-        }
-    }
-
     /// Reserves the amount of a pending transfer that has passed all checks, on the `listed` shards.
     pub(crate) fn begin_pending(&mut self, pend: &Pend, listed: Option<&[ShardId]>, stamp: Stamp) {
         let places = self.shards.scope(listed).places(pend.transfer.debit, pend.transfer.credit);
         let places = self.shards.begin_pending(pend, places, stamp, self.clock.date);
-        for place in places.into_iter().flatten() {
-            self.note_balances(place, pend.transfer.id, stamp.date);
-        }
         self.changed(places);
     }
 
@@ -58,10 +42,15 @@ impl LedgerState {
         date: Date,
     ) {
         let places = self.shards.end_pending(named, listed, end, date);
-        for place in places.into_iter().flatten().filter(|_| end.0 != PendingState::Posted) {
-            self.note_balances(place, named.txn.id, date); // A posting adds its own row.
-        }
         self.changed(places);
+    }
+
+    /// Releases the amount of an expired pending transfer on the `listed` shards.
+    pub(crate) fn end_expired(&mut self, named: PendingRef, listed: Option<&[ShardId]>, date: Date) {
+        let mut legs = Legs::default();
+        legs.end(self.shards.scope(listed), named, None);
+        self.end_pending(named, listed, (PendingState::Expired, 0), date);
+        legs.write(self, date);
     }
 
     /// Closes or reopens an account of this group.
@@ -101,7 +90,7 @@ impl LedgerState {
         if free
             && planted!(Bug::ExpiresWhileFrozen => true, else self.shards.closing_at([credit]) != Some(Closing::Frozen))
         {
-            self.end_pending(expire.named(), None, (PendingState::Expired, 0), now);
+            self.end_expired(expire.named(), None, now);
         } else {
             look_again(&mut self.shards, &due, now + LOOK_AGAIN);
         }

@@ -8,7 +8,7 @@ use crate::ledger::shards::evaluate::evaluate_prepared;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::UserNumber;
 use crate::message::output::CommandResult;
-use crate::model::{Expire, Outcome, PendingState, Reason};
+use crate::model::{Expire, Outcome, Reason};
 use crate::time::{Date, Span};
 
 /// Prepared attempts are released after this time.
@@ -28,7 +28,7 @@ pub(super) fn post_again(state: &mut LedgerState, txn: TxnId) {
     if let Some(transfer) = transfer
         && let Ok(effects) = effects_in(state, state.shards.scope(None), &transfer)
     {
-        state.post_all(&[alone(&transfer, transfer.digest(), &effects)], state.clock.stamp(UserNumber::NONE), None);
+        state.post_all(&[alone(&transfer, transfer.checksum(), &effects)], state.clock.stamp(UserNumber::NONE), None);
     }
 }
 
@@ -49,7 +49,7 @@ pub(super) fn cancel_unseen(state: &mut LedgerState, txn: TxnId) -> CommandResul
 
 /// Ends an expired pending transfer in this group only. Returns true, because there was one.
 pub(super) fn expire_here(state: &mut LedgerState, expire: Expire) -> bool {
-    state.end_pending(expire.named(), None, (PendingState::Expired, 0), state.clock.date);
+    state.end_expired(expire.named(), None, state.clock.date);
     true
 }
 

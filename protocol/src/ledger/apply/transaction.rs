@@ -17,7 +17,7 @@ use crate::ledger::state::LedgerState;
 use crate::ledger::users::Author;
 use crate::message::client::TransactionDone;
 use crate::message::output::Output;
-use crate::model::{Outcome, Reason, Transaction, TransferResult};
+use crate::model::{ContentDigest, Outcome, Reason, Transaction, TransferResult};
 use crate::time::LogTime;
 
 impl LedgerState {
@@ -25,7 +25,7 @@ impl LedgerState {
     pub(crate) fn transact(
         &mut self,
         transaction: Arc<Transaction>,
-        digest: u128,
+        digest: ContentDigest,
         requester: Requester,
         author: &Author,
         deadline: LogTime,
@@ -43,7 +43,7 @@ impl LedgerState {
         if let Some(known) = self.known_result(txn, digest) {
             return Some(known);
         }
-        match self.attach(txn, digest, requester) {
+        match self.attach(txn, || digest, requester) {
             Some(Submitted::Waits) => return None,
             Some(_) => return Some(TransferResult::Retry.into()),
             None => {}
@@ -74,7 +74,7 @@ impl LedgerState {
     }
 
     /// The result of a transaction that was submitted before.
-    pub(crate) fn known_result(&self, txn: TxnId, digest: u128) -> Option<TransactionDone> {
+    pub(crate) fn known_result(&self, txn: TxnId, digest: ContentDigest) -> Option<TransactionDone> {
         let (outcome, replayed) = self.view().known(txn, digest).answer()?;
         let replies = if outcome == Outcome::Committed { self.replies.of(txn) } else { None };
         Some(TransactionDone { result: TransferResult::Done(outcome), replayed, replies })

@@ -2,6 +2,7 @@
 
 use smallvec::SmallVec;
 
+use super::balances::Legs;
 use super::needs;
 use crate::ids::{AccountId, Age, TransferId, TxnId};
 use crate::ledger::access::Access;
@@ -19,7 +20,7 @@ use crate::message::client::{TransactionDone, TransactionItem};
 use crate::message::command::ReadCommand;
 use crate::message::output::{ClientOutput, CommandResult, Output};
 use crate::message::txn::VoteKind;
-use crate::model::{Outcome, Reason, Reply, Transfer, TransferResult};
+use crate::model::{ContentDigest, Flags, Outcome, Reason, Reply, Transfer, TransferResult};
 use crate::planted::{Bug, planted};
 use crate::time::LogTime;
 
@@ -72,7 +73,7 @@ impl LedgerState {
     pub(crate) fn submit(
         &mut self,
         transfer: &Transfer,
-        digest: u128,
+        checksum: u128,
         accounts: [Lookup; 2],
         requester: Requester,
         author: &Author,
@@ -89,10 +90,10 @@ impl LedgerState {
             planted!(Bug::DenialIsFinal => super::planted::record_denial(self, txn, by), else {});
             return Submitted::now(barred.into());
         }
-        if let Some((outcome, replayed)) = self.view().known(txn, digest).answer() {
+        if let Some((outcome, replayed)) = self.history.known_transfer(transfer).answer() {
             return Submitted::Known { result: TransferResult::Done(outcome), replayed };
         }
-        let attached = planted!(Bug::WaitingUnknown => None, else self.attach(txn, digest, requester));
+        let attached = planted!(Bug::WaitingUnknown => None, else self.attach(txn, || transfer.digest(), requester));
         if let Some(submitted) = attached {
             return submitted;
         }
@@ -104,12 +105,12 @@ impl LedgerState {
             Ok(effects) => effects,
             Err(OperationError::Moved) => return Submitted::now(TransferResult::Moved),
             Err(OperationError::Busy) => return Submitted::now(TransferResult::Retry),
-            Err(OperationError::Never(reason)) => return self.reject_now(txn, digest, reason, by),
+            Err(OperationError::Never(reason)) => return self.reject_now(transfer, reason, by),
         };
         match self.admission.judge_effects(&self.shards, &effects, Ahead::All) {
-            Fit::Never(reason) => self.reject_now(txn, digest, reason, by),
+            Fit::Never(reason) => self.reject_now(transfer, reason, by),
             Fit::Now => {
-                self.post_all(&[alone(transfer, digest, &effects).named()], self.clock.stamp(by), None);
+                self.post_all(&[alone(transfer, checksum, &effects).named()], self.clock.stamp(by), None);
                 Submitted::Committed
             }
             Fit::Later => {
@@ -119,7 +120,7 @@ impl LedgerState {
                 self.clock.ages = self.clock.ages.saturating_add(1);
                 let txn_age = TxnAge { age: Age { counter: self.clock.ages, id: transfer.id }, txn };
                 let needs = LockSet::from(effects.clone());
-                let waiting = QueuedTransfer { transfer: *transfer, digest, effects, by };
+                let waiting = QueuedTransfer { transfer: *transfer, effects, by };
                 let what = QueuedKind::Transfer(Box::new(waiting));
                 self.enqueue(PriorityClass::Local, (what, txn_age, vec![requester]), deadline, &needs);
                 Submitted::Waits
@@ -129,17 +130,22 @@ impl LedgerState {
 
     /// Adds a client that retries an operation in progress; it gets the same result later (hazard S16). If the content
     /// differs there is no result yet, because the operation may still end without an outcome.
-    pub(crate) fn attach(&mut self, txn: TxnId, digest: u128, requester: Requester) -> Option<Submitted> {
+    pub(crate) fn attach(
+        &mut self,
+        txn: TxnId,
+        digest: impl Fn() -> ContentDigest,
+        requester: Requester,
+    ) -> Option<Submitted> {
         let attached = if let Some(turn) = self.admission.queue().named(txn) {
             let waiter = self.admission.queue().get(turn).expect("the index refers to a waiting operation");
             let same = match &waiter.what {
-                QueuedKind::Transfer(waiting) => waiting.digest == digest,
-                QueuedKind::Transaction(waiting) => waiting.digest == digest,
+                QueuedKind::Transfer(waiting) => waiting.transfer.digest() == digest(),
+                QueuedKind::Transaction(waiting) => waiting.digest == digest(),
                 QueuedKind::Prepare(_) | QueuedKind::Read(..) => false,
             };
             same && self.admission.attach(turn, requester)
         } else if self.commits.is_under_way(txn) {
-            self.commits.attach(txn, digest, requester, self.limits.waiting)
+            self.commits.attach(txn, digest(), requester, self.limits.waiting)
         } else {
             return None;
         };
@@ -152,16 +158,16 @@ impl LedgerState {
         Some(Submitted::Waits)
     }
 
-    fn reject_now(&mut self, txn: TxnId, digest: u128, reason: Reason, by: UserNumber) -> Submitted {
+    fn reject_now(&mut self, transfer: &Transfer, reason: Reason, by: UserNumber) -> Submitted {
         planted!(
             Bug::RejectionNotRecorded => {},
-            else self.record(txn, Some(digest), Outcome::Rejected(reason), by)
+            else self.record(TxnId::from(transfer), Some(transfer.digest()), Outcome::Rejected(reason), by)
         );
         Submitted::now(TransferResult::Done(Outcome::Rejected(reason)))
     }
 
     /// Records the first outcome of an id.
-    pub(crate) fn record(&mut self, txn: TxnId, digest: Option<u128>, outcome: Outcome, by: UserNumber) {
+    pub(crate) fn record(&mut self, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, by: UserNumber) {
         self.history.record(txn, digest, outcome, self.clock.stamp(by));
     }
 
@@ -170,8 +176,13 @@ impl LedgerState {
     pub(crate) fn post_all(&mut self, posts: &[Posting], stamp: Stamp, transaction: Option<TxnId>) {
         for post in posts {
             let row = self.shards.post(post, stamp, transaction);
-            self.history.push_posted(&row, post.digest);
-            post.places().for_each(|place| self.note_balances(place, post.transfer.id, stamp.date));
+            self.history.push_posted(&row, post.checksum);
+            // A transaction writes the rows of all its operations together.
+            if transaction.is_none() && post.places().any(|place| self.shards.row(place).flags.has(Flags::HISTORY)) {
+                let mut legs = Legs::default();
+                legs.posting(&self.shards, post);
+                legs.write(self, stamp.date);
+            }
         }
         for posting in posts {
             post::check(&self.shards, posting);
@@ -209,7 +220,7 @@ impl LedgerState {
             }
             QueuedKind::Prepare(txn) => self.reconsider_prepare(*txn, turn, outputs),
             QueuedKind::Transfer(waiting) => {
-                let QueuedTransfer { transfer, digest, effects, by } = (**waiting).clone();
+                let QueuedTransfer { transfer, effects, by } = (**waiting).clone();
                 let outcome = match self.admission.judge_effects(&self.shards, &effects, Ahead::Before(turn)) {
                     Fit::Later => return self.admission.keep_waiting(&mut self.shards, turn, &effects.into()),
                     Fit::Never(reason) => Outcome::Rejected(reason),
@@ -218,9 +229,13 @@ impl LedgerState {
                 let waiter = self.admission.dequeue(&mut self.shards, turn);
                 assert!(self.view().outcome(TxnId::from(&transfer)).is_none(), "an outcome is final");
                 if outcome == Outcome::Committed {
-                    self.post_all(&[alone(&transfer, digest, &effects).named()], self.clock.stamp(by), None);
+                    self.post_all(
+                        &[alone(&transfer, transfer.checksum(), &effects).named()],
+                        self.clock.stamp(by),
+                        None,
+                    );
                 } else {
-                    self.record(TxnId::from(&transfer), Some(digest), outcome, by);
+                    self.record(TxnId::from(&transfer), Some(transfer.digest()), outcome, by);
                 }
                 self.tell(&waiter.requesters, false, TransferResult::Done(outcome), None, outputs);
             }
@@ -311,12 +326,12 @@ pub(super) fn stop_waiting(state: &mut LedgerState, turn: QueuePosition, outputs
 }
 
 /// A transfer to be posted on its own, with its effects.
-pub(crate) fn alone(transfer: &Transfer, digest: u128, effects: &AccountEffects) -> Posting {
+pub(crate) fn alone(transfer: &Transfer, checksum: u128, effects: &AccountEffects) -> Posting {
     let side = |debit: bool| {
         let found = effects.as_slice().iter().find(|effect| (effect.debit.posts > 0) == debit);
         found.map(|effect| effect.place)
     };
-    let post = Posting::new(*transfer, digest, (side(true), side(false)));
+    let post = Posting::new(*transfer, checksum, (side(true), side(false)));
     post.expect("a transfer with effects here has an account here")
 }
 

@@ -27,8 +27,8 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
 #[derive(Clone, Debug)]
 pub(crate) struct BundledTransfer {
     pub(crate) transfer: Transfer,
-    /// The digest of its content.
-    pub(crate) digest: u128,
+    /// The transfer's checksum.
+    pub(crate) checksum: u128,
     /// The account of this group, if something is held there: the vote is yes.
     pub(crate) place: Option<AccountRef>,
     /// Whether its id is in progress because of this bundle; only at home.
@@ -262,8 +262,8 @@ pub(crate) fn decode_some(
     for _ in 0..count {
         let from = &rest[rest.len() - reader.remaining()..];
         let transfer = Transfer::decode(&mut reader)?;
-        let digest = xxhash_rust::xxh3::xxh3_128(&from[..from.len() - reader.remaining()]);
-        found.push(BundledTransfer { transfer, digest, place: None, in_progress: false });
+        let checksum = xxhash_rust::xxh3::xxh3_128(&from[..from.len() - reader.remaining()]);
+        found.push(BundledTransfer { transfer, checksum, place: None, in_progress: false });
     }
     *at = body.len() - reader.remaining();
     Ok(())

@@ -28,7 +28,7 @@ use crate::ledger::users::UserNumber;
 use crate::message::command::Verdict;
 use crate::message::output::{Coordinated, InDoubt};
 use crate::message::txn::VoteKind;
-use crate::model::{Action, Operation, OperationReply};
+use crate::model::{Action, ContentDigest, Operation, OperationReply};
 use crate::placement::Participants;
 use crate::time::Date;
 use crate::wire::codec::{Encode, wire_struct};
@@ -44,7 +44,7 @@ pub(crate) struct Participation {
     pub(crate) participants: Participants,
     pub(crate) txn_age: TxnAge,
     pub(crate) action: Action,
-    pub(crate) digest: u128,
+    pub(crate) digest: ContentDigest,
     pub(crate) needs: LockSet,
     pub(crate) since: Date,
     /// Its position in the queue; `None` once it has voted yes.
@@ -80,7 +80,7 @@ impl Participation {
 #[derive(Clone)]
 pub(crate) struct CoordinatorRecord {
     pub(crate) record: Coordinated,
-    pub(crate) digest: u128,
+    pub(crate) digest: ContentDigest,
     /// Clients that sent the same transfer as one within this group, and get the result of the decision.
     pub(crate) requesters: Vec<Requester>,
 }
@@ -253,7 +253,7 @@ impl CommitRecords {
 
     /// Adds a client that gets the result of an undecided transaction with this content. Returns false if that is
     /// impossible.
-    pub(crate) fn attach(&mut self, txn: TxnId, digest: u128, requester: Requester, limit: usize) -> bool {
+    pub(crate) fn attach(&mut self, txn: TxnId, digest: ContentDigest, requester: Requester, limit: usize) -> bool {
         let Some(coordination) = self.coordinated.get_mut(&txn) else { return false };
         let live = coordination.record.verdict.is_none();
         if !live || coordination.digest != digest || self.attached >= limit {
@@ -339,7 +339,7 @@ impl CommitRecords {
         verdict: Verdict,
         date: Date,
         swapped: Vec<OperationReply>,
-    ) -> (Attempt, u128, Vec<Requester>) {
+    ) -> (Attempt, ContentDigest, Vec<Requester>) {
         let coordination = Arc::make_mut(self.coordinated.get_mut(&txn).expect("only a live record can be decided"));
         assert!(coordination.record.verdict.is_none(), "only the first decision counts");
         (coordination.record.verdict, coordination.record.date) = (Some(verdict), date);

@@ -2,7 +2,7 @@
 
 use crate::ids::AccountId;
 use crate::lsm::attribute_index::Indexed;
-use crate::model::{BalancesAt, PendingTransfer, Posted, Sides, Transfer};
+use crate::model::{PendingTransfer, Posted, Sides, Transfer};
 use crate::time::Date;
 
 /// An attribute of rows.
@@ -47,18 +47,6 @@ impl Indexed for PendingTransfer {
 
     fn date(&self) -> Date {
         self.made_at
-    }
-}
-
-impl Indexed for BalancesAt {
-    type Attribute = Attribute;
-
-    fn attributes(&self) -> impl Iterator<Item = Attribute> {
-        [Attribute::Account(self.account)].into_iter()
-    }
-
-    fn date(&self) -> Date {
-        self.at
     }
 }
 

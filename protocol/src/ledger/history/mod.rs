@@ -1,9 +1,10 @@
 //! The history of a group: rows that never change and are kept permanently. Most of a group's data is here.
 //!
 //! It consists of three logs ([`RowLog`]): the [posted transfers](posted), the [other outcomes](outcomes), and the
-//! balances of accounts that store them, in the order of the changes.
+//! [balances] of accounts that store them, in the order of the changes.
 
 pub(crate) mod attribute;
+pub(crate) mod balances;
 pub(crate) mod linked;
 pub(crate) mod outcomes;
 pub(crate) mod posted;
@@ -14,8 +15,8 @@ use crate::ledger::section::Rows;
 use crate::lsm::StorageTask;
 use crate::lsm::row_log::{RowLog, RowsSnapshot};
 use crate::message::moves::HistoryCursor;
-use crate::model::BalancesAt;
 use crate::wire::codec::to_vec;
+use balances::BalanceRow;
 use outcomes::OutcomeRow;
 use posted::PostedRow;
 use prefetch::Prefetch;
@@ -25,7 +26,7 @@ use prefetch::Prefetch;
 pub(crate) struct History {
     posted: RowLog<PostedRow>,
     outcomes: RowLog<(TxnId, OutcomeRow)>,
-    balances: RowLog<BalancesAt>,
+    balances: RowLog<BalanceRow>,
     prefetch: Prefetch,
 }
 
@@ -57,7 +58,7 @@ impl History {
     }
 
     /// The balances of accounts that store them.
-    pub(crate) fn balances(&self) -> &RowLog<BalancesAt> {
+    pub(crate) fn balances(&self) -> &RowLog<BalanceRow> {
         &self.balances
     }
 
@@ -77,7 +78,7 @@ impl History {
     }
 
     /// Records the balances of an account after a change.
-    pub(crate) fn push_balances(&mut self, row: BalancesAt) {
+    pub(crate) fn push_balances(&mut self, row: BalanceRow) {
         let mut bytes = to_vec(&(self.balances.len(), row));
         bytes.push(b'b');
         self.balances.push(&row, xxhash_rust::xxh3::xxh3_128(&bytes));

@@ -11,7 +11,7 @@ use crate::ledger::history::attribute::Attribute;
 use crate::ledger::section::Fault;
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::lsm::attribute_index::Indexed;
-use crate::model::{Outcome, Reason};
+use crate::model::{ContentDigest, Outcome, Reason, Transfer};
 use crate::time::Date;
 use crate::wire::codec::wire_struct;
 
@@ -44,7 +44,7 @@ impl Known {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OutcomeRow {
     /// The digest of the content.
-    pub(crate) digest: u128,
+    pub(crate) digest: ContentDigest,
     /// Whether the outcome applies to any content, because the content is unknown or irrelevant.
     pub(crate) any: bool,
     pub(crate) outcome: Outcome,
@@ -105,23 +105,39 @@ impl History {
     }
 
     /// The outcome of an id, compared with this content.
-    pub(crate) fn known(&self, txn: TxnId, digest: u128) -> Known {
+    pub(crate) fn known(&self, txn: TxnId, digest: ContentDigest) -> Known {
+        self.compare(txn, |posted| posted.digest() == digest, || digest)
+    }
+
+    /// The same for a plain transfer. It is compared with its posted row field by field, so only the retry of a rejected
+    /// transfer, or of one with a separate outcome, pays for a digest.
+    pub(crate) fn known_transfer(&self, transfer: &Transfer) -> Known {
+        self.compare(TxnId::from(transfer), |posted| posted == transfer, || transfer.digest())
+    }
+
+    fn compare(&self, txn: TxnId, is: impl Fn(&Transfer) -> bool, digest: impl Fn() -> ContentDigest) -> Known {
         match self.find(txn) {
             None => Known::Open,
-            Some(Record::Posted(row)) if row.posted.transfer.digest() != digest => Known::Conflict,
+            Some(Record::Posted(row)) if !is(&row.posted.transfer) => Known::Conflict,
             Some(Record::Posted(_)) => Known::Committed,
-            Some(Record::Row(row)) if !row.any && row.digest != digest => Known::Conflict,
+            Some(Record::Row(row)) if !row.any && row.digest != digest() => Known::Conflict,
             Some(Record::Row(OutcomeRow { outcome: Outcome::Committed, .. })) => Known::Committed,
             Some(Record::Row(OutcomeRow { outcome: Outcome::Rejected(reason), .. })) => Known::Rejected(reason),
         }
     }
 
     /// Records an outcome. It must be the first one of the id.
-    pub(crate) fn record(&mut self, txn: TxnId, digest: Option<u128>, outcome: Outcome, Stamp { date: at, by }: Stamp) {
+    pub(crate) fn record(
+        &mut self,
+        txn: TxnId,
+        digest: Option<ContentDigest>,
+        outcome: Outcome,
+        Stamp { date: at, by }: Stamp,
+    ) {
         // Outcomes of cancels apply to any content: either the id was unknown, or the cancel ended whatever was in
         // progress.
         let any = digest.is_none() || outcome == Outcome::Rejected(Reason::Cancelled);
-        let row = OutcomeRow { digest: digest.unwrap_or(0), any, outcome, at, posted: self.posted.len(), by };
+        let row = OutcomeRow { digest: digest.unwrap_or_default(), any, outcome, at, posted: self.posted.len(), by };
         assert!(row.outcome != Outcome::Rejected(Reason::IdConflict), "a conflict is not recorded");
         assert!(self.insert(txn, row), "an outcome is final");
     }
@@ -157,7 +173,7 @@ fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {
     RowHasher::new(b'i')
         .put(&txn.id.0.to_be_bytes())
         .put(&txn.first.0.to_be_bytes())
-        .put(&row.digest.to_be_bytes())
+        .put(&row.digest.checksum().to_be_bytes())
         .put(&[tag, u8::from(row.any)])
         .put(&row.at.0.to_be_bytes())
         .put(&row.posted.to_be_bytes())

@@ -38,24 +38,29 @@ impl Indexed for PostedRow {
         self.posted.posted_at
     }
 
+    fn ledger(&self) -> u32 {
+        self.posted.transfer.ledger
+    }
+
     fn id(&self) -> Option<TxnId> {
         self.named.then(|| TxnId::from(&self.posted.transfer))
     }
 }
 
 impl History {
-    /// Appends a posted transfer; `digest` is that of its content.
-    pub(crate) fn push_posted(&mut self, row: &PostedRow, digest: u128) {
+    /// Appends a posted transfer; `checksum` is that of the transfer.
+    pub(crate) fn push_posted(&mut self, row: &PostedRow, checksum: u128) {
         let sides = match row.posted.sides {
             Sides::Debit => 1,
             Sides::Credit => 2,
             Sides::Both => 3,
         };
-        // Most transfers have no transaction, and the fixed-size row has no room for it, so mix it into the digest.
-        let digest = row.posted.transaction.map_or(digest, |txn| xxhash_rust::xxh3::xxh3_128(&to_vec(&(txn, digest))));
+        // Most transfers have no transaction, and the fixed-size row has no room for it, so mix it into the checksum.
+        let checksum =
+            row.posted.transaction.map_or(checksum, |txn| xxhash_rust::xxh3::xxh3_128(&to_vec(&(txn, checksum))));
         let packer = RowHasher::new(b'p')
             .put(&self.posted.len().to_be_bytes())
-            .put(&digest.to_be_bytes())
+            .put(&checksum.to_be_bytes())
             .put(&[sides | u8::from(row.named) << 2])
             .put(&row.posted.posted_at.0.to_be_bytes())
             .put(&row.by.0.to_be_bytes());
@@ -67,7 +72,7 @@ impl History {
         if row.named && self.outcome(TxnId::from(&row.posted.transfer)).is_some() {
             return Err("an id twice");
         }
-        self.push_posted(row, row.posted.transfer.digest());
+        self.push_posted(row, row.posted.transfer.checksum());
         Ok(())
     }
 }

@@ -12,9 +12,9 @@ use crate::ids::Term;
 use crate::ledger::history::attribute::Attribute;
 use crate::lsm::attribute_index::{Indexed, Wanted};
 use crate::lsm::row_log::RowLog;
-use crate::model::{LIST_LIMIT, List};
+use crate::model::{Cursor, LIST_LIMIT, List};
 use crate::time::Date;
-use crate::wire::codec::{Decode, Encode, to_vec};
+use crate::wire::codec::{Decode, Encode, from_slice, to_vec, wire_struct};
 
 /// A row with its position.
 pub(super) struct At<T> {
@@ -32,31 +32,37 @@ impl<T: Indexed> Indexed for At<T> {
     fn date(&self) -> Date {
         self.row.date()
     }
+
+    fn ledger(&self) -> u32 {
+        self.row.ledger()
+    }
 }
 
-/// The parts of a cursor. From the lowest bit: 63 for the position, 1 for `is_seeking`, 16 for `moves`, 48 for `last`.
-#[derive(Clone, Copy, Default)]
-struct Cursor {
-    position: u64,
+/// The content of a list's cursor; `None` for the first page, and `Err` if it is not one of this kind of list.
+pub(super) fn content<C: Decode>(list: &List) -> Result<Option<C>, ForeignCursor> {
+    list.from.as_ref().map(|cursor| from_slice(cursor.as_bytes()).map_err(|_| ForeignCursor)).transpose()
+}
+
+/// A cursor of another kind of list, or one that no node has issued.
+pub(super) struct ForeignCursor;
+
+/// The cursor with this content.
+pub(super) fn cursor(content: &impl Encode) -> Cursor {
+    Cursor::new(&to_vec(content)).expect("the largest cursor, a statement's, has 104 bytes")
+}
+
+/// A place in the rows of an account.
+#[derive(Clone, Copy)]
+pub(super) struct Place {
+    /// The shard's term, in which the position is valid.
+    pub(super) term: Term,
+    pub(super) position: u64,
     /// Whether the search for the last row continues at the position.
-    is_seeking: bool,
-    /// The number of the shard's moves, modulo 2^16.
-    moves: u16,
+    pub(super) is_seeking: bool,
     /// The fingerprint of the last row; 0 before the first.
-    last: u64,
+    pub(super) last: u64,
 }
-
-impl Cursor {
-    fn of(number: u128) -> Cursor {
-        let (position, is_seeking) = (number as u64 & (u64::MAX >> 1), number >> 63 & 1 == 1);
-        Cursor { position, is_seeking, moves: (number >> 64) as u16, last: (number >> 80) as u64 }
-    }
-
-    fn number(self) -> u128 {
-        let low = self.position | u64::from(self.is_seeking) << 63;
-        u128::from(low) | u128::from(self.moves) << 64 | u128::from(self.last) << 80
-    }
-}
+wire_struct!(Place { term, position, is_seeking, last });
 
 /// The fingerprint of a row's content: 48 bits, never 0.
 pub(super) fn fingerprint(content: &impl Encode) -> u64 {
@@ -73,31 +79,48 @@ pub(super) fn wanted(list: &List, of: Attribute, all: Range<u64>, from: Option<u
     let until = list.until.map_or(Some(Date(u64::MAX)), |until| until.0.checked_sub(1).map(Date));
     let positions = if until.is_some() { positions } else { 0..0 };
     let dates = list.since.unwrap_or_default()..=until.unwrap_or_default();
-    Wanted { of, positions, dates, newest: list.newest, limit: list.limit.min(LIST_LIMIT) as usize }
+    Wanted { of, ledgers: None, positions, dates, newest: list.newest, limit: list.limit.min(LIST_LIMIT) as usize }
 }
 
-/// A page of an account's rows, and the cursor of the next one. The shard is here at `term`, and its rows begin at `since`.
-pub(super) fn page<T: Encode + Decode + Indexed<Attribute = Attribute>>(
-    log: &RowLog<T>,
-    (list, of): (&List, Attribute),
-    (term, since): (Term, u64),
-    fingerprint: impl Fn(&T) -> u64,
-    looks: &mut usize,
-) -> (Vec<T>, Option<u128>) {
-    let (moves, cursor) = ((term.0 - 1) as u16, list.from.map(Cursor::of).unwrap_or_default());
-    let is_own = list.from.is_some() && cursor.moves == moves;
-    let mut search = wanted(list, of, since..log.len(), is_own.then_some(cursor.position));
-    let row = |position| At { position, row: log.at(position) };
-    let next = |position, is_seeking, last| Cursor { position, is_seeking, moves, last }.number();
-    if cursor.last != 0 && (cursor.is_seeking || !is_own) {
-        let found = log.index().find(Wanted { limit: LIST_LIMIT as usize, ..search.clone() }, looks, row);
-        match found.rows.iter().find(|at| fingerprint(&at.row) == cursor.last) {
-            Some(last) if list.newest => search.positions.end = last.position,
-            Some(last) => search.positions.start = last.position + 1,
-            None => return (Vec::new(), found.next.map(|position| next(position, true, cursor.last))),
-        }
+/// The rows of an account in a log.
+pub(super) struct AccountRows<'a, T> {
+    pub(super) log: &'a RowLog<T>,
+    pub(super) of: Attribute,
+    /// The term at which the account's shard is here.
+    pub(super) term: Term,
+    /// The position at which the shard's rows begin.
+    pub(super) since: u64,
+    pub(super) fingerprint: fn(&T) -> u64,
+}
+
+impl<T: Encode + Decode + Indexed<Attribute = Attribute>> AccountRows<'_, T> {
+    pub(super) fn at(&self, position: u64) -> At<T> {
+        At { position, row: self.log.at(position) }
     }
-    let found = log.index().find(search, looks, row);
-    let last = found.rows.last().map_or(cursor.last, |at| fingerprint(&at.row));
-    (found.rows.into_iter().map(|at| at.row).collect(), found.next.map(|position| next(position, false, last)))
+
+    /// A page of the rows that satisfy `is_wanted`, and the place of the next one.
+    pub(super) fn page(
+        &self,
+        list: &List,
+        from: Option<Place>,
+        is_wanted: impl Fn(&T) -> bool,
+        looks: &mut usize,
+    ) -> (Vec<T>, Option<Place>) {
+        let AccountRows { log, of, term, since, fingerprint } = *self;
+        let (own, last) = (from.filter(|from| from.term == term), from.map_or(0, |from| from.last));
+        let mut search = wanted(list, of, since..log.len(), own.map(|own| own.position));
+        let row = |position| self.at(position);
+        let next = |position, is_seeking, last| Place { term, position, is_seeking, last };
+        if last != 0 && own.is_none_or(|own| own.is_seeking) {
+            let found = log.index().find(Wanted { limit: LIST_LIMIT as usize, ..search.clone() }, looks, row);
+            match found.rows.iter().find(|at| fingerprint(&at.row) == last) {
+                Some(last) if list.newest => search.positions.end = last.position,
+                Some(last) => search.positions.start = last.position + 1,
+                None => return (Vec::new(), found.next.map(|position| next(position, true, last))),
+            }
+        }
+        let found = log.index().find_where(search, looks, row, |at| is_wanted(&at.row));
+        let last = found.rows.last().map_or(last, |at| fingerprint(&at.row));
+        (found.rows.into_iter().map(|at| at.row).collect(), found.next.map(|position| next(position, false, last)))
+    }
 }

@@ -153,7 +153,7 @@ impl Export {
         } else if self.history.balances < round.history.balances {
             let row = state.history.balances().at(self.history.balances);
             self.history.balances += 1;
-            if self.has(state, row.account) {
+            if self.has(state, row.after.account) {
                 ShardRow::Balances(row).encode(&mut self.rows);
             }
         } else if let Some((row, next)) = state.replies.next(self.replies).filter(|(_, next)| *next <= round.replies) {

@@ -1,18 +1,21 @@
 //! Lists: pages of postings, pending transfers and balances, found by [`crate::lsm::attribute_index`].
 
-use super::cursor::{At, fingerprint, page, wanted};
+use super::cursor::{AccountRows, At, ForeignCursor, content, cursor, fingerprint, wanted};
+use super::statement;
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::ledger::commit::Participation;
 use crate::ledger::commit::bundles::BundledTransfer;
 use crate::ledger::history::attribute::Attribute;
+use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::posted::PostedRow;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::{moves, reserve};
 use crate::ledger::state::{LedgerState, View};
 use crate::ledger::users::UserNumber;
-use crate::lsm::attribute_index::Indexed;
+use crate::lsm::attribute_index::{Indexed, Wanted};
 use crate::model::{
-    Action, Grant, List, ListOf, Listed, ListedRows, Operation, PendingTransfer, Posted, Sides, Transfer, UserRole,
+    Action, Cursor, Filter, Grant, List, ListOf, Listed, ListedRows, Operation, PendingTransfer, Posted, Sides,
+    Transfer, UserRole,
 };
 use crate::planted::{Bug, planted};
 use crate::time::Date;
@@ -26,56 +29,91 @@ fn of(of: ListOf) -> Result<Attribute, TransferId> {
         ListOf::UserData64(data) => Attribute::Data64(data),
         ListOf::UserData32(data) => Attribute::Data32(data),
         ListOf::Id(id) => return Err(id),
+        // By the condition that usually has the fewest rows; but only an account's cursor survives a move.
+        ListOf::Matching(filter) => match filter {
+            Filter { account: Some(account), .. } => Attribute::Account(account),
+            Filter { user_data_128: data @ 1.., .. } => Attribute::Data128(data),
+            Filter { user_data_64: data @ 1.., .. } => Attribute::Data64(data),
+            Filter { user_data_32: data @ 1.., .. } => Attribute::Data32(data),
+            Filter { code, .. } => Attribute::Code(code.unwrap_or_default()),
+        },
     })
 }
 
-/// The rows of a page, the cursor of the next one, and the user of each row.
-type Page = (ListedRows, Option<u128>, Vec<UserNumber>);
-
-/// The position in a cursor that has nothing else.
-pub(super) fn position(list: &List) -> Option<u64> {
-    list.from.map(|from| u64::try_from(from).unwrap_or(u64::MAX))
+/// Whether a transfer that was found by the attribute of a list belongs to it.
+fn belongs(list: &List, transfer: &Transfer) -> bool {
+    if let ListOf::Matching(filter) = &list.of { filter.matches(transfer) } else { true }
 }
 
+/// The rows of a page, the cursor of the next one, and the user of each row.
+type Page = (ListedRows, Option<Cursor>, Vec<UserNumber>);
+
 /// A page of the list of an account; `None` if its shard is not here.
-fn of_account(state: &LedgerState, list: &List, account: AccountId, looks: &mut usize) -> Option<Page> {
+fn of_account(
+    state: &LedgerState,
+    list: &List,
+    account: AccountId,
+    looks: &mut usize,
+) -> Result<Option<Page>, ForeignCursor> {
     let (shards, of) = (&state.shards, Attribute::Account(account));
-    let shard = shards.map().shard_of(account)?;
-    let (term, since) = (moves::term(shards, shard)?, shards.own().since(shard)?);
-    Some(match list.of {
+    let here = |shard| moves::term(shards, shard).zip(shards.own().since(shard));
+    let Some((term, since)) = shards.map().shard_of(account).and_then(here) else { return Ok(None) };
+    Ok(Some(match list.of {
         // They keep their positions when they move.
         ListOf::Pending(_) => {
-            let all = shards.scope(None).pending_at(account)?;
+            let Some(all) = shards.scope(None).pending_at(account) else { return Ok(None) };
             let found =
-                all.index().find(wanted(list, of, 0..all.len(), position(list)), looks, |position| all.at(position));
+                all.index().find(wanted(list, of, 0..all.len(), content(list)?), looks, |position| all.at(position));
             let (rows, users) = found.rows.iter().map(|row| (reserve::shown(shards, row), row.by)).unzip();
-            (ListedRows::Pending(rows), found.next.map(u128::from), users)
+            (ListedRows::Pending(rows), found.next.as_ref().map(cursor), users)
         }
         ListOf::Balances(_) => {
-            let (rows, next) = page(state.history.balances(), (list, of), (term, since.balances), fingerprint, looks);
+            let fingerprint = |row: &BalanceRow| fingerprint(row);
+            let all = AccountRows { log: state.history.balances(), of, term, since: since.balances, fingerprint };
+            let (rows, next) = if list.since.is_some() || list.until.is_some() {
+                let (rows, next) = statement::page(&all, list, content(list)?, looks);
+                (rows, next.as_ref().map(cursor))
+            } else {
+                let (rows, next) = all.page(list, content(list)?, |_| true, looks);
+                (rows.iter().map(|row| row.after).collect(), next.as_ref().map(cursor))
+            };
             (ListedRows::Balances(rows), next, Vec::new())
         }
         _ => {
             // Not the sides, which a move changes.
-            let content =
+            let fingerprint =
                 |row: &PostedRow| fingerprint(&(row.posted.transfer, row.posted.posted_at, row.posted.transaction));
             let since = planted!(Bug::DepartedRowsCount => 0, else since.posted);
-            let (rows, next) = page(state.history.posted(), (list, of), (term, since), content, looks);
+            let all = AccountRows { log: state.history.posted(), of, term, since, fingerprint };
+            let (rows, next) = all.page(list, content(list)?, |row| belongs(list, &row.posted.transfer), looks);
             let (rows, users) = rows.iter().map(|row| (row.posted, row.by)).unzip();
-            (ListedRows::Posted(rows), next, users)
+            (ListedRows::Posted(rows), next.as_ref().map(cursor), users)
         }
-    })
+    }))
 }
 
 /// A page of the transfers with an attribute that are posted in the shards of this group, and that the user may see.
-fn of_group(state: &LedgerState, list: &List, of: Attribute, by: &Grant, looks: &mut usize) -> Page {
+fn of_group(
+    state: &LedgerState,
+    list: &List,
+    of: Attribute,
+    by: &Grant,
+    looks: &mut usize,
+) -> Result<Page, ForeignCursor> {
     let log = state.history.posted();
+    let ledgers = match list.of {
+        ListOf::Matching(Filter { ledger: Some(ledger), .. }) => {
+            Some(Vec::from_iter(by.has_in_ledger(UserRole::Reader, ledger).then_some(ledger)))
+        }
+        _ if by.has_in_all_ledgers(UserRole::Reader) => None,
+        _ => Some(by.ledgers().filter(|_| by.has(UserRole::Reader)).unwrap_or_default().to_vec()),
+    };
+    let search = Wanted { ledgers, ..wanted(list, of, 0..log.len(), content(list)?) };
     let row = |position| At { position, row: log.at(position) };
-    let found = log.index().find(wanted(list, of, 0..log.len(), position(list)), looks, row);
-    let visible = found.rows.iter().filter(|at| by.has_in_ledger(UserRole::Reader, at.row.posted.transfer.ledger));
+    let found = log.index().find_where(search, looks, row, |at| belongs(list, &at.row.posted.transfer));
     let counted = |at: &At<PostedRow>| Some((moves::counted(&state.shards, at.position, at.row.posted)?, at.row.by));
-    let (rows, users) = visible.filter_map(counted).unzip();
-    (ListedRows::Posted(rows), found.next.map(u128::from), users)
+    let (rows, users) = found.rows.iter().filter_map(counted).unzip();
+    Ok((ListedRows::Posted(rows), found.next.as_ref().map(cursor), users))
 }
 
 impl View<'_> {
@@ -99,31 +137,32 @@ impl View<'_> {
     }
 
     /// A page of a list. Transactions in doubt are not included. `looks` is the budget for examining rows, shared with
-    /// subsequent lists. Transfers of other ledgers than the user's are left out, so a page may be short.
-    pub(crate) fn list(self, list: &List, by: &Grant, looks: &mut usize) -> Listed {
+    /// subsequent lists. The transfers of ledgers that the user may not read affect neither the rows nor the cursor.
+    /// Returns `None` if the cursor is not one of this kind of list.
+    pub(crate) fn list(self, list: &List, by: &Grant, looks: &mut usize) -> Option<Listed> {
         let (rows, next, users) = match of(list.of) {
-            Ok(Attribute::Account(account)) => of_account(self.state, list, account, looks).unwrap_or((
+            Ok(Attribute::Account(account)) => of_account(self.state, list, account, looks).ok()?.unwrap_or((
                 ListedRows::Posted(Vec::new()),
                 None,
                 Vec::new(),
             )),
-            Ok(of) => of_group(self.state, list, of, by, looks),
-            Err(id) => return self.recorded(id, list, by, looks),
+            Ok(of) => of_group(self.state, list, of, by, looks).ok()?,
+            Err(id) => return Some(self.recorded(id, list.limit, content(list).ok()?, by, looks)),
         };
         let is_shown = by.has(UserRole::Operator) && users.iter().any(|user| *user != UserNumber::NONE);
         let names = users.into_iter().map(|user| self.state.users.name(user).cloned());
-        Listed { rows, next, by: if is_shown { names.collect() } else { Vec::new() } }
+        Some(Listed { rows, next, by: if is_shown { names.collect() } else { Vec::new() } })
     }
 
     /// Whether one of these lists has to wait: see [`Ledger::query_as_of`](crate::ledger::Ledger::query_as_of).
-    pub fn lacks(self, operations: &[Operation], asked: Date) -> bool {
-        operations.iter().any(|operation| matches!(operation, Operation::List(list) if self.awaits(list, asked)))
+    pub fn lacks(self, operations: &[Operation], by: &Grant, asked: Date) -> bool {
+        operations.iter().any(|operation| matches!(operation, Operation::List(list) if self.awaits(list, by, asked)))
     }
 
     /// Whether a transaction in doubt that had voted by `asked` may still add rows to a list. Later votes are ignored,
     /// so waiting terminates under any load. No transaction is dated before its vote, so a list up to a past date is
-    /// complete.
-    pub(crate) fn awaits(self, list: &List, asked: Date) -> bool {
+    /// complete. Waiting for another ledger's transfer would reveal it.
+    pub(crate) fn awaits(self, list: &List, by: &Grant, asked: Date) -> bool {
         if let Some(account) = list.of.account() {
             return match self.state.shards.lookup(account) {
                 Lookup::Local(place) => {
@@ -138,18 +177,23 @@ impl View<'_> {
                 _ => false,
             };
         }
+        let sees = |ledger| by.has_in_ledger(UserRole::Reader, ledger);
         let of = match of(list.of) {
             Ok(of) => of,
             Err(id) => {
                 // Clients know the result of a bundle before it ends, at its home, too.
                 let (commits, here) = (&self.state.commits, self.state.shards.group());
-                return commits.is_any_held(None, asked, |held| held.withholds(id, here))
-                    || commits.bundles.is_any_held(None, asked, |it| it.transfer.id == id);
+                let is_seen = |held: &Participation| {
+                    let effects = held.needs.effects.as_slice();
+                    effects.is_empty() || effects.iter().any(|effect| sees(self.state.shards.row(effect.place).ledger))
+                };
+                return commits.is_any_held(None, asked, |held| held.withholds(id, here) && is_seen(held))
+                    || commits.bundles.is_any_held(None, asked, |it| it.transfer.id == id && sees(it.transfer.ledger));
             }
         };
         let posts = |transfer: &Transfer| {
             let posted = Posted { transfer: *transfer, sides: Sides::Both, posted_at: asked, transaction: None };
-            posted.attributes().any(|mark| mark == of)
+            sees(transfer.ledger) && belongs(list, transfer) && posted.attributes().any(|mark| mark == of)
         };
         let bundled = |it: &BundledTransfer| posts(&it.transfer);
         if self.state.commits.bundles.is_any_held(list.until, asked, bundled) {

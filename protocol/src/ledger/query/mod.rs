@@ -8,6 +8,7 @@ mod pages;
 mod planted;
 pub(super) mod read;
 mod recorded;
+mod statement;
 pub(super) mod totals;
 
 use crate::ids::Ballot;

@@ -12,7 +12,9 @@ use crate::lsm::attribute_index::LOOKS;
 use crate::message::client::Found;
 use crate::message::output::{Coordinated, InDoubt};
 use crate::message::txn::VoteKind;
-use crate::model::{Account, Flags, Grant, List, ListOf, Operation, Outcome, REPLIES_LIMIT, Reply, Scan};
+use crate::model::{
+    Account, ContentDigest, Flags, Grant, List, ListOf, Operation, Outcome, REPLIES_LIMIT, Reply, Scan,
+};
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
 use crate::time::Date;
@@ -40,6 +42,8 @@ pub enum QueryState {
     Moved,
     /// The user may not read some of the data.
     Denied,
+    /// The cursor of a list is not one of that kind of list.
+    BadCursor,
 }
 
 impl View<'_> {
@@ -85,24 +89,9 @@ impl View<'_> {
                     Lookup::NotFound | Lookup::Unowned => Found { reply: Reply::Done(Nothing {}), version: Slot(0) },
                     Lookup::Remote => return QueryState::Moved,
                 },
-                Operation::List(list) => match list.of.account().map(|account| self.state.shards.lookup(account)) {
-                    Some(Lookup::Remote) => return QueryState::Moved,
-                    Some(Lookup::NotFound)
-                        if settled && list.of.account().is_some_and(|id| self.state.is_being_created(id)) =>
-                    {
-                        return QueryState::InDoubt;
-                    }
-                    // Return `Done`, because an empty page would mean that the account exists.
-                    Some(Lookup::NotFound | Lookup::Unowned) => {
-                        Found { reply: Reply::Done(Nothing {}), version: Slot(0) }
-                    }
-                    // Return the account itself, because an empty page would mean that it stores its balances.
-                    Some(Lookup::Local(place)) if lacks_history(self.state, list, place) => {
-                        let reply = Reply::Account(self.state.shards.row(place).account());
-                        Found { reply, version: self.state.shards.row(place).version }
-                    }
-                    _ if asked.is_some_and(|asked| self.awaits(list, asked)) => return QueryState::InDoubt,
-                    _ => Found { reply: Reply::Listed(self.list(list, by, &mut looks)), version: self.state.applied() },
+                Operation::List(list) => match page(self, list, (by, asked), &mut looks) {
+                    Ok(found) => found,
+                    Err(state) => return state,
                 },
                 Operation::Get(key) | Operation::Scan(Scan { from: key, .. }) if self.state.shards.owns(key) => {
                     return QueryState::InDoubt;
@@ -124,7 +113,7 @@ impl View<'_> {
     }
 
     /// Whether an id is known, with this content or another one.
-    pub(crate) fn known(self, txn: TxnId, digest: u128) -> Known {
+    pub(crate) fn known(self, txn: TxnId, digest: ContentDigest) -> Known {
         self.state.history.known(txn, digest)
     }
 
@@ -169,6 +158,34 @@ impl LedgerState {
     /// Whether an operation under this id is in doubt or waits.
     pub fn is_under_way(&self, txn: TxnId) -> bool {
         self.admission.queue().named(txn).is_some() || self.commits.is_under_way(txn)
+    }
+}
+
+/// Reads a page of a list, as [`View::look`] does.
+fn page(
+    view: View<'_>,
+    list: &List,
+    (by, asked): (&Grant, Option<Date>),
+    looks: &mut usize,
+) -> Result<Found, QueryState> {
+    let state = view.state;
+    match list.of.account().map(|account| (account, state.shards.lookup(account))) {
+        Some((_, Lookup::Remote)) => Err(QueryState::Moved),
+        Some((account, Lookup::NotFound)) if asked.is_some() && state.is_being_created(account) => {
+            Err(QueryState::InDoubt)
+        }
+        // Return `Done`, because an empty page would mean that the account exists.
+        Some((_, Lookup::NotFound | Lookup::Unowned)) => Ok(Found { reply: Reply::Done(Nothing {}), version: Slot(0) }),
+        // Return the account itself, because an empty page would mean that it stores its balances.
+        Some((_, Lookup::Local(place))) if lacks_history(state, list, place) => {
+            let row = state.shards.row(place);
+            Ok(Found { reply: Reply::Account(row.account()), version: row.version })
+        }
+        _ if asked.is_some_and(|asked| view.awaits(list, by, asked)) => Err(QueryState::InDoubt),
+        _ => {
+            let page = view.list(list, by, looks).ok_or(QueryState::BadCursor)?;
+            Ok(Found { reply: Reply::Listed(page), version: state.applied() })
+        }
     }
 }
 

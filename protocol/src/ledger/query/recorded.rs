@@ -3,42 +3,51 @@
 //! An id belongs to the group of its account, but a client may only know the id. The search covers both logs that
 //! record outcomes, posted transfers and other outcomes, page by page like any list.
 
+use super::cursor::cursor;
 use crate::ids::{TransferId, TxnId};
 use crate::ledger::access::Access;
 use crate::ledger::history::outcomes::OutcomeRow;
 use crate::ledger::state::View;
 
-use crate::lsm::attribute_index::{Indexed, look};
+use crate::lsm::attribute_index::{Indexed, LOOKS, look};
 use crate::lsm::row_log::RowLog;
-use crate::model::{Grant, LIST_LIMIT, List, Listed, ListedRows, Outcome, Posted, Recorded};
+use crate::model::{Grant, LIST_LIMIT, Listed, ListedRows, Outcome, Posted, Recorded, UserRole};
 use crate::wire::codec::{Decode, Encode};
 
 /// A page being built.
 struct Page<'a> {
     id: TransferId,
     limit: usize,
+    access: Access<'a>,
     looks: &'a mut usize,
+    /// A separate budget for the records that the user may not see, so that they do not affect where a page ends.
+    hidden_looks: usize,
     rows: Vec<Recorded>,
 }
 
 impl Page<'_> {
-    /// Adds records from a log, starting at a position. `tell` converts a row to a record, or returns `None` if the
-    /// budget is used up. Returns where to continue, if there may be more.
+    /// Adds records from a log, starting at a position. `tell` converts a row to records, and counts the rows
+    /// that it examines. Returns where to continue, if there may be more.
     fn add<T: Encode + Decode + Indexed>(
         &mut self,
         log: &RowLog<T>,
         mut from: u64,
-        tell: impl Fn(&T, &mut usize) -> Option<Vec<Recorded>>,
+        tell: impl Fn(&T, &mut usize) -> Vec<Recorded>,
     ) -> Option<u64> {
         loop {
             let (found, next) = log.with_id(self.id, from, self.looks);
             for position in found {
-                let row = if self.rows.len() < self.limit { look(self.looks, || log.at(position)) } else { None };
-                let Some(row) = row else { return Some(position) };
-                if row.id().is_some() {
-                    let Some(told) = tell(&row, self.looks) else { return Some(position) };
-                    self.rows.extend(told);
+                // Only the row tells whose budget it takes.
+                let mut left = usize::MAX;
+                let row = look(&mut left, || log.at(position)).filter(|row| row.id().is_some());
+                let mut told = row.map(|row| tell(&row, &mut left)).unwrap_or_default();
+                told.retain(|record| self.access.sees(record));
+                let budget = if told.is_empty() { &mut self.hidden_looks } else { &mut *self.looks };
+                if *budget == 0 || !told.is_empty() && self.rows.len() >= self.limit {
+                    return Some(position);
                 }
+                *budget = budget.saturating_sub(usize::MAX - left);
+                self.rows.extend(told);
             }
             match next {
                 Some(next) if next > from => from = next,
@@ -51,12 +60,21 @@ impl Page<'_> {
 impl View<'_> {
     /// A page of the records of an id. Positions are even for posted transfers, and odd for other outcomes, which come
     /// second. Both logs only grow, so an outcome from before the first page is always found in one of them.
-    pub(crate) fn recorded(self, id: TransferId, list: &List, by: &Grant, looks: &mut usize) -> Listed {
-        let mut page = Page { id, limit: list.limit.min(LIST_LIMIT) as usize, looks, rows: Vec::new() };
-        let from = super::lists::position(list).unwrap_or(0);
+    pub(crate) fn recorded(
+        self,
+        id: TransferId,
+        limit: u32,
+        from: Option<u64>,
+        by: &Grant,
+        looks: &mut usize,
+    ) -> Listed {
+        let (limit, access) = (limit.min(LIST_LIMIT) as usize, Access::whole(self.state, by));
+        let hidden_looks = if *looks > 0 { LOOKS } else { 0 };
+        let mut page = Page { id, limit, access, looks, hidden_looks, rows: Vec::new() };
+        let from = from.unwrap_or(0);
         let posted = if from.is_multiple_of(2) {
             page.add(self.state.history.posted(), from / 2, |row, _| {
-                Some(vec![recorded(TxnId::from(&row.posted.transfer), &row.posted)])
+                vec![recorded(TxnId::from(&row.posted.transfer), &row.posted)]
             })
         } else {
             None
@@ -70,27 +88,28 @@ impl View<'_> {
                 next.map(|position| position * 2 + 1)
             }
         };
-        page.rows.retain(|record| Access::whole(self.state, by).sees(record));
-        Listed { rows: ListedRows::Recorded(page.rows), next: next.map(u128::from), by: Vec::new() }
+        // So a query has the second budget only once.
+        let spent = if by.has_everywhere(UserRole::Reader) { hidden_looks - page.hidden_looks } else { usize::MAX };
+        *page.looks = page.looks.saturating_sub(spent);
+        Listed { rows: ListedRows::Recorded(page.rows), next: next.as_ref().map(cursor), by: Vec::new() }
     }
 }
 
-/// The record for an outcome, with the transfer that was reserved or posted under it; `None` if the budget is used
-/// up.
-fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> Option<Vec<Recorded>> {
+/// The record for an outcome, with the transfer that was reserved or posted under it.
+fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> Vec<Recorded> {
     let OutcomeRow { outcome, at, .. } = *row;
     let alone = Recorded { txn, outcome, at, transfer: None, state: None };
     if outcome != Outcome::Committed {
-        return Some(vec![alone]);
+        return vec![alone];
     }
     if let Some(pending) = view.pending(txn) {
         let (transfer, state) = (Some(pending.transfer), Some(pending.state));
-        return Some(vec![Recorded { at: pending.made_at, transfer, state, ..alone }]);
+        return vec![Recorded { at: pending.made_at, transfer, state, ..alone }];
     }
     let mut told = Vec::new();
     let mut transaction = None;
     for position in (0..row.posted.min(view.state.history.posted().len())).rev() {
-        let posted = look(looks, || view.state.history.posted().at(position))?.posted;
+        let Some(posted) = look(looks, || view.state.history.posted().at(position).posted) else { break };
         // Transfers posted together are adjacent, right before the position noted in their outcome.
         if transaction.is_some() && posted.transaction != transaction {
             break;
@@ -104,7 +123,7 @@ fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> O
         transaction = posted.transaction;
     }
     told.reverse();
-    Some(if told.is_empty() { vec![alone] } else { told })
+    if told.is_empty() { vec![alone] } else { told }
 }
 
 fn recorded(txn: TxnId, posted: &Posted) -> Recorded {

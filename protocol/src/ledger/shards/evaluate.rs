@@ -6,8 +6,8 @@ use super::scope::Scope;
 use crate::collections::small_map::SmallMap;
 use crate::ids::TxnId;
 use crate::model::{
-    Action, Condition, Key, Operation, OperationReply, REPLIES_LIMIT, Reason, Reply, Swap, Swapped, Transaction,
-    VALUE_LIMIT, Value,
+    Action, Condition, ContentDigest, Key, Operation, OperationReply, REPLIES_LIMIT, Reason, Reply, Swap, Swapped,
+    Transaction, VALUE_LIMIT, Value,
 };
 use crate::wire::codec::Nothing;
 
@@ -165,7 +165,7 @@ pub(crate) fn has_values_for(scope: Scope<'_>, action: &Action, values: &[Operat
 
 /// The operations in a transaction with their own ids, as far as this group is responsible for them, with the
 /// digests of their content (hazard A11).
-pub(crate) fn nested(scope: Scope<'_>, txn: TxnId, transaction: &Transaction) -> Vec<(TxnId, u128)> {
+pub(crate) fn nested(scope: Scope<'_>, txn: TxnId, transaction: &Transaction) -> Vec<(TxnId, ContentDigest)> {
     let here = |named: &TxnId| scope.lookup(named.first).is_own();
     let nested = |operation: &Operation| {
         let named = operation.named().filter(|named| *named != txn).filter(here)?;

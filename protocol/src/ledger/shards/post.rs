@@ -22,10 +22,10 @@ pub(crate) fn sides(debit: Option<AccountRef>, credit: Option<AccountRef>) -> Op
 /// A transfer to be posted, with references to this group's accounts.
 pub(crate) struct Posting {
     pub(crate) transfer: Transfer,
-    /// The digest of its content.
-    pub(crate) digest: u128,
-    debit: Option<AccountRef>,
-    credit: Option<AccountRef>,
+    /// The transfer's checksum.
+    pub(crate) checksum: u128,
+    pub(crate) debit: Option<AccountRef>,
+    pub(crate) credit: Option<AccountRef>,
     sides: Sides,
     /// Whether the row in the history is also the outcome of the transfer's id.
     named: bool,
@@ -35,12 +35,12 @@ impl Posting {
     /// Returns `None` if neither account belongs to this group.
     pub(crate) fn new(
         transfer: Transfer,
-        digest: u128,
+        checksum: u128,
         places: (Option<AccountRef>, Option<AccountRef>),
     ) -> Option<Posting> {
         let (debit, credit) = places;
         let sides = sides(debit, credit)?;
-        Some(Posting { transfer, digest, debit, credit, sides, named: false })
+        Some(Posting { transfer, checksum, debit, credit, sides, named: false })
     }
 
     /// Makes the posted row the only record of the transfer's id.

@@ -155,10 +155,12 @@ pub(crate) fn check_pending_transfers(scope: Scope<'_>, transaction: &Transactio
     transaction.operations.iter().try_for_each(|operation| match operation {
         Operation::Post(post) => check_ending(scope, post.named(), post.amount, Some(today)),
         Operation::Void(void) => check_ending(scope, void.named(), None, Some(today)),
-        // The debit account's group decides about the id; in any case a shard has only one row for it.
+        // The debit account's group decides about the id; in any case a shard has only one row for it. A row of another
+        // ledger at the credit account must not show: the debit account has that ledger, too, so its group votes no.
         Operation::Pend(Pend { transfer, .. }) => {
-            let has = |account| scope.pending_at(account).is_some_and(|rows| rows.get(TxnId::from(transfer)).is_some());
-            if has(transfer.debit) || has(transfer.credit) { Err(Reason::IdConflict) } else { Ok(()) }
+            let row = |account| scope.pending_at(account)?.get(TxnId::from(transfer));
+            let at_credit = row(transfer.credit).filter(|row| row.pending.transfer.ledger == transfer.ledger);
+            if row(transfer.debit).or(at_credit).is_some() { Err(Reason::IdConflict) } else { Ok(()) }
         }
         _ => Ok(()),
     })
@@ -182,7 +184,9 @@ fn check_ending(scope: Scope<'_>, named: PendingRef, amount: Option<u128>, now: 
     let row = scope.pending(named).ok_or(Reason::PendingNotFound)?;
     let Transfer { credit, amount: reserved, .. } = row.pending.transfer;
     if credit != named.credit {
-        return Err(Reason::PendingDifferentAccounts);
+        // Without the debit account, this group has checked the user's rights for neither account of the row.
+        let is_checked = scope.lookup(named.txn.first).is_own();
+        return Err(if is_checked { Reason::PendingDifferentAccounts } else { Reason::PendingNotFound });
     }
     let state = row.pending.state;
     let refusal = planted!(

@@ -11,6 +11,7 @@ use crate::ledger::commit::Participation;
 use crate::ledger::commit::bundles::{OpenBundle, effect, is_recorded, transfers_of};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::history::History;
+use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::linked::{Linked, Log, RowAt};
 use crate::ledger::section::Fault;
 use crate::ledger::shards::accounts::Lookup;
@@ -22,7 +23,7 @@ use crate::lsm::row_log::Lost;
 use crate::lsm::{RowFile, StorageTask};
 use crate::message::command::Bundle;
 use crate::message::txn::BundleVote;
-use crate::model::{BalancesAt, Flags};
+use crate::model::Flags;
 use crate::wire::codec::{Decode, DecodeError, Reader, from_slice};
 
 /// The reason why chunks are not a valid snapshot of this group's ledger.
@@ -498,8 +499,8 @@ fn state_of(Tables { seed, parts }: Tables, head: &Head) -> LedgerState {
 }
 
 /// Adds the next row of the balance history.
-fn load_balances(state: &mut LedgerState, row: BalancesAt) -> Result<(), Fault> {
-    let kept = match state.shards.lookup(row.account) {
+fn load_balances(state: &mut LedgerState, row: BalanceRow) -> Result<(), Fault> {
+    let kept = match state.shards.lookup(row.after.account) {
         Lookup::Local(place) => state.shards.row(place).flags.has(Flags::HISTORY),
         Lookup::Remote => true, // Its shard has left, or is arriving.
         Lookup::NotFound | Lookup::Unowned => false,

@@ -4,8 +4,8 @@ use super::keys::{of, pair};
 use super::*;
 use crate::ledger::QueryState;
 use crate::model::{
-    BalancesAt, Flags, Grant, LIST_LIMIT, List, ListOf, Listed, ListedRows, Operation, Pend, PendingState, PostPending,
-    Reply,
+    BalancesAt, Cursor, Filter, Flags, Grant, LIST_LIMIT, List, ListOf, Listed, ListedRows, Operation, Pend,
+    PendingState, PostPending, Reply,
 };
 use crate::wire::codec::Nothing;
 
@@ -24,7 +24,7 @@ pub(super) fn listed(world: &World, list: List) -> Option<Listed> {
 }
 
 /// The ids of a page of postings, and where the next page begins.
-pub(super) fn ids(world: &World, list: List) -> (Vec<u128>, Option<u128>) {
+pub(super) fn ids(world: &World, list: List) -> (Vec<u128>, Option<Cursor>) {
     let listed = listed(world, list).expect("nothing is in doubt");
     let ListedRows::Posted(rows) = listed.rows else { panic!("{:?}", listed.rows) };
     (rows.iter().map(|row| row.transfer.id.0).collect(), listed.next)
@@ -86,15 +86,47 @@ fn pages_follow_each_other_in_both_directions_and_within_times() {
         assert_eq!(found, wanted);
     }
     let within = |since, until, newest| {
-        ids(&world, List { since: Some(Date(since)), until: Some(Date(until)), newest, limit: 100, ..all }).0
+        ids(&world, List { since: Some(Date(since)), until: Some(Date(until)), newest, from: None, limit: 100, ..all })
+            .0
     };
     assert_eq!(within(30, 60, false), [3, 4, 5], "the first time is included, the last is not");
     assert_eq!(within(31, 61, true), [6, 5, 4]);
     assert!(within(60, 30, false).is_empty() && within(91, 1000, true).is_empty());
-    assert_eq!(ids(&world, List { limit: 0, ..all }), (vec![], Some(0)));
-    assert_eq!(ids(&world, List { from: Some(u64::MAX.into()), ..all }), (vec![], None));
-    assert_eq!(ids(&world, List { from: Some(u64::MAX.into()), newest: true, limit: 1, ..all }).0, [9]);
-    assert_eq!(ids(&world, List { from: Some(u128::MAX), ..all }), (vec![], None), "its last row is not found");
+    let (none, first) = ids(&world, List { limit: 0, from: None, ..all });
+    assert_eq!((none, ids(&world, List { from: first, ..all }).0), (vec![], vec![1, 2, 3, 4]));
+    // The term, the position, whether it seeks, and the fingerprint of the last row.
+    let forged = |term: u64, last: u64| {
+        Cursor::new(&[&[0x94][..], &to_vec(&(term, u64::MAX, false))[1..], &to_vec(&last)].concat())
+    };
+    assert_eq!(ids(&world, List { from: forged(1, 0), ..all }), (vec![], None));
+    assert_eq!(ids(&world, List { from: forged(1, 0), newest: true, limit: 1, ..all }).0, [9]);
+    assert_eq!(ids(&world, List { from: forged(2, 5), ..all }), (vec![], None), "its last row is not found");
+    let of_code = Operation::List(List { from: forged(1, 0), ..ALL });
+    assert_eq!(world.ledger.query(&[of_code], &Grant::UNRESTRICTED), QueryState::BadCursor);
+}
+
+#[test]
+fn conditions_combine_and_pages_are_full() {
+    let (world, any) = (world(), Filter::default());
+    let account = |id| Some(AccountId(id));
+    for (filter, expected) in [
+        (Filter { account: account(1), code: Some(2), ..any }, &[6, 8][..]),
+        (Filter { account: account(2), user_data_64: 8, ..any }, &[3, 9]),
+        (Filter { code: Some(2), user_data_128: 7, user_data_32: 9, ..any }, &[6, 9]),
+        (Filter { code: Some(1), ledger: Some(1), ..any }, &[1, 2, 3, 4]),
+        (Filter { code: Some(1), ledger: Some(2), ..any }, &[]),
+        (Filter { account: account(1), ledger: Some(2), ..any }, &[]),
+        (Filter { user_data_64: 8, user_data_32: 1, ..any }, &[]),
+    ] {
+        let (mut pages, mut from) = (Vec::new(), None);
+        while pages.is_empty() || from.is_some() {
+            let (page, next) = ids(&world, List { of: ListOf::Matching(filter), from, limit: 1, ..ALL });
+            pages.push(page);
+            from = next;
+        }
+        assert_eq!((&pages.concat()[..], pages.len()), (expected, expected.len().max(1)), "{filter:?}");
+    }
+    assert!(crate::wire::codec::from_slice::<Filter>(&to_vec(&Filter { ledger: Some(1), ..any })).is_err());
 }
 
 #[test]

@@ -19,6 +19,7 @@ mod recorded;
 mod reserved;
 mod rights;
 mod rules;
+mod statements;
 mod transactions;
 mod waiting;
 

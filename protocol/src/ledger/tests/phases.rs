@@ -314,7 +314,7 @@ fn over_groups_both_rows_end_by_one_decision() {
     g1.one(late.decide(reason, Vec::new()));
     let wrong = Over::new(void(5, (2, 1, 12)), 5);
     assert_eq!(voted(&g1.one(wrong.begin())).0, VoteKind::No(Reason::PendingDifferentAccounts));
-    assert_eq!(voted(&g2.one(wrong.prepare())).0, VoteKind::No(Reason::PendingDifferentAccounts));
+    assert_eq!(voted(&g2.one(wrong.prepare())).0, VoteKind::No(Reason::PendingNotFound));
     let unknown = Over::new(void(6, (7, 1, 11)), 6);
     assert_eq!(voted(&g2.one(unknown.prepare())).0, VoteKind::No(Reason::PendingNotFound));
     for (id, world) in [(1, &g1), (1, &g2)] {
@@ -598,4 +598,31 @@ fn what_a_transaction_may_not_say_of_pending_transfers() {
     assert!(fault(1, &[reserve(2), reserve(2)]));
     let switch = [Operation::Close(AccountId(1)), Operation::Open(AccountId(1))];
     assert!(fault(1, &switch));
+}
+
+#[test]
+fn an_account_outside_all_ranges_rejects_every_operation_and_the_rest_of_its_transaction() {
+    let (pending, debit, credit) = (TransferId(42), AccountId(900), AccountId(901));
+    let operations = [
+        Operation::Post(PostPending { pending, debit, credit, amount: Some(5), ..PostPending::default() }),
+        Operation::Post(PostPending { id: TransferId(8), pending, debit, credit, ..PostPending::default() }),
+        Operation::Void(VoidPending { pending, debit, credit, ..VoidPending::default() }),
+        Operation::Void(VoidPending { pending, debit, credit: AccountId(3), ..VoidPending::default() }),
+        Operation::Pend(Pend { transfer: move_money(42, 900, 901, 1), timeout: None }),
+        pay(900, 901, 1),
+        Operation::Close(debit),
+        Operation::Open(debit),
+        Operation::Read(debit),
+        Operation::Create(NewAccount { id: debit, ledger: 1, ..NewAccount::default() }),
+    ];
+    let rejected = Some(TransferResult::Done(Outcome::Rejected(Reason::NoSuchAccount)));
+    for operation in operations {
+        for both in [[pay(1, 2, 1), operation.clone()], [operation.clone(), pay(1, 2, 1)]] {
+            let mut world = World::new(G1);
+            let result = world.transact(&of(7, &both)).map(|done| done.result);
+            assert_eq!((result, world.balance(2)), (rejected, 10), "{both:?}");
+        }
+        let across = Over::new(of(7, &[pay(1, 11, 1), operation.clone()]), 1);
+        assert_eq!(votes(&World::new(G1).one(across.begin())), [VoteKind::No(Reason::NoSuchAccount)], "{operation:?}");
+    }
 }

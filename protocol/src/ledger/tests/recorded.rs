@@ -6,11 +6,11 @@ use crate::ledger::QueryState;
 use crate::lsm::MemoryDevice;
 use crate::lsm::attribute_index::LOOKS;
 use crate::model::{
-    Grant, LIST_LIMIT, List, ListOf, ListedRows, Operation, Pend, PendingState, PostPending, Recorded, Reply,
+    Cursor, Grant, LIST_LIMIT, List, ListOf, ListedRows, Operation, Pend, PendingState, PostPending, Recorded, Reply,
     VoidPending,
 };
 
-fn list(id: u128, from: Option<u128>) -> List {
+fn list(id: u128, from: Option<Cursor>) -> List {
     List { of: ListOf::Id(TransferId(id)), newest: false, since: None, until: None, from, limit: LIST_LIMIT }
 }
 
@@ -18,7 +18,7 @@ fn list(id: u128, from: Option<u128>) -> List {
 fn found_with(world: &World, id: u128, looks: usize) -> Vec<Recorded> {
     let (mut found, mut from) = (Vec::new(), None);
     loop {
-        let page = world.ledger.view().list(&list(id, from), &Grant::UNRESTRICTED, &mut looks.clone());
+        let page = world.ledger.view().list(&list(id, from.clone()), &Grant::UNRESTRICTED, &mut looks.clone()).unwrap();
         let ListedRows::Recorded(rows) = page.rows else { panic!("{:?}", page.rows) };
         found.extend(rows);
         assert!(page.next.is_none() || page.next != from, "a page goes on");

@@ -10,8 +10,8 @@ use crate::message::operator::PageCall;
 use crate::message::txn::Refusal;
 use crate::model::UserRole::{self, Manager, Operator, Poster, Reader};
 use crate::model::{
-    Add, Balance, BalanceIs, Condition, CreateResult, Key, KeyIs, List, ListOf, Listed, Operation, Pend, PostPending,
-    Put, Reply, Scan, Swap, Transaction, UserName, Value, VoidPending,
+    Add, Balance, BalanceIs, Condition, CreateResult, Filter, Key, KeyIs, List, ListOf, Listed, Operation, Pend,
+    PostPending, Put, Reply, Scan, Swap, Transaction, UserName, Value, VoidPending,
 };
 use crate::wire::codec::Nothing;
 
@@ -288,4 +288,83 @@ fn the_reads_of_a_reader_displace_no_stored_replies() {
         assert_eq!(decided(&world.one(over.decide(Verdict::Commit, replies.clone()))), Some(Verdict::Commit));
         assert_eq!(world.ledger.replies.of(over.txn).is_some(), is_kept);
     }
+}
+
+/// Every page that mallory gets for a list, for each small budget and limit.
+fn pages_of_mallory(world: &World, of: ListOf) -> Vec<(usize, bool)> {
+    let page = |(limit, looks): (u32, usize)| {
+        let list = List { of, newest: false, since: None, until: None, from: None, limit };
+        let page = world.ledger.view().list(&list, &mallory(), &mut looks.clone()).unwrap();
+        (page.rows.len(), page.next.is_some())
+    };
+    (0..3).flat_map(|limit| (0..8).map(move |looks| (limit, looks))).map(page).collect()
+}
+
+#[test]
+fn no_cursor_depends_on_the_transfers_of_other_ledgers() {
+    let marked = |id, mark: u16| Transfer {
+        code: mark,
+        user_data_128: mark.into(),
+        user_data_64: mark.into(),
+        user_data_32: mark.into(),
+        ..move_money(id, 1, 2, 1)
+    };
+    // Mallory has one transfer with the mark and the id 7. Alice has used them, too, or others.
+    let [with, without] = [7, 8].map(|mark| {
+        let mut world = world();
+        let own = Transfer { debit: AccountId(101), credit: AccountId(102), ledger: 2, ..marked(7, 7) };
+        pay(&mut world, &alice(), marked(mark.into(), mark));
+        pay(&mut world, &mallory(), own);
+        pay(&mut world, &alice(), marked(9, mark));
+        pay(&mut world, &alice(), Transfer { debit: AccountId(3), amount: 99, ..marked(mark.into(), mark) });
+        world
+    });
+    let filter = |ledger| ListOf::Matching(Filter { ledger, code: Some(7), user_data_32: 7, ..Filter::default() });
+    let by_data = [ListOf::UserData128(7), ListOf::UserData64(7), ListOf::UserData32(7)];
+    for of in [ListOf::Code(7), ListOf::Id(TransferId(7)), filter(None), filter(Some(1))].into_iter().chain(by_data) {
+        assert_eq!(pages_of_mallory(&with, of), pages_of_mallory(&without, of), "{of:?}");
+        assert_eq!(list(&with, &mallory(), of).unwrap().rows.len(), usize::from(of != filter(Some(1))), "{of:?}");
+    }
+}
+
+#[test]
+fn no_list_waits_for_the_transfers_of_other_ledgers() {
+    let mut g2 = World::new(G2);
+    let hold = Operation::Pend(Pend { transfer: move_money(6, 1, 12, 1), timeout: None });
+    g2.prepare(Transfer { user_data_32: 9, ..move_money(5, 1, 11, 1) }, 1, 1);
+    g2.one(Over::new(transaction(6, &[hold]), 2).prepare());
+    for of in [ListOf::Code(1), ListOf::UserData32(9), ListOf::Id(TransferId(6))] {
+        let asked = [Operation::List(List { of, ..lists::ALL })];
+        assert_eq!(
+            [alice(), mallory()].map(|by| g2.ledger.view().lacks(&asked, &by, Date(0))),
+            [true, false],
+            "{of:?}"
+        );
+    }
+}
+
+#[test]
+fn no_vote_depends_on_the_pending_transfers_of_other_ledgers() {
+    // Alice's hold from 11, in g2, to 103, in the shard of mallory's account.
+    let mut world = world();
+    world.create(&[account(103, 1)]);
+    let (debit, credit) = (AccountId(11), AccountId(101));
+    let pend = |transfer| Operation::Pend(Pend { transfer, timeout: None });
+    let hold = Over::new(transaction(1, &[Operation::Close(AccountId(1)), pend(move_money(50, 11, 103, 5))]), 1);
+    assert_eq!(votes(&world.one(hold.begin())), [VoteKind::Yes]);
+    world.one(hold.decide(Verdict::Commit, vec![Reply::Done(Nothing {}); 2]));
+    let probes = |id| {
+        let pending = TransferId(id);
+        let probes = [
+            Operation::Void(VoidPending { pending, debit, credit, ..VoidPending::default() }),
+            Operation::Post(PostPending { pending, debit, credit, ..PostPending::default() }),
+            pend(Transfer { ledger: 2, ..move_money(id, 11, 101, 1) }),
+        ];
+        probes.map(|probe| {
+            let asked = Over::new(transaction(2, &[Operation::Read(credit), probe]), 2);
+            votes(&world.clone().one(sent_by(&mallory(), asked.begin())))
+        })
+    };
+    assert_eq!(probes(50), probes(51));
+    assert_eq!(probes(50)[0], [VoteKind::No(Reason::PendingNotFound)]);
 }

@@ -224,3 +224,39 @@ fn a_session_in_use_does_not_expire() {
     // An empty batch counts as use of the session.
     assert_eq!(world.ledger.sessions.len(), 1);
 }
+
+/// Two transfers with one id whose checksums collide: XXH3 only adds and multiplies the last two words, after masking
+/// them with a public secret, so they can be exchanged.
+fn colliding(amount: u128) -> [Transfer; 2] {
+    [(0x5555, 0x8355555555aaaa06, 0xaaaaaaaa), (0x063e, 0x839e895a6ef9c106, 0x6176a591)].map(
+        |(low, user_data_64, user_data_32): (u128, u64, u32)| Transfer {
+            user_data_128: 1 << 64 | low,
+            user_data_64,
+            user_data_32,
+            ..move_money(1 << 64, 1, 2, amount)
+        },
+    )
+}
+
+#[test]
+fn content_with_the_same_checksum_is_still_a_conflict() {
+    let conflict = Some(TransferResult::Done(Outcome::Rejected(Reason::IdConflict)));
+    // Posted, and rejected.
+    for amount in [1, 99] {
+        let ([first, second], mut world) = (colliding(amount), World::new(G1));
+        assert!(first != second && first.checksum() == second.checksum());
+        let outcome = world.transfer(first);
+        assert_eq!((world.transfer(second), world.transfer(first)), (conflict, outcome), "{outcome:?}");
+    }
+    // Waiting for a transaction in doubt.
+    let ([first, second], mut world) = (colliding(5), World::new(G1));
+    world.begin(move_money(9, 1, 11, 8), 1, 1);
+    assert_eq!((world.transfer(first), world.transfer(second)), (None, Some(TransferResult::Retry)));
+}
+
+#[test]
+fn the_content_digest_is_the_sha_256_of_the_encoding() {
+    let transfer = move_money(1, 2, 3, 4);
+    assert_eq!(to_vec(&transfer), [0x99, 1, 2, 3, 4, 1, 1, 0, 0, 0]);
+    assert_eq!(format!("{:?}", transfer.digest()), "a7e0ab409cb1282c22119905ebda60be411ccf66153d06ed0c693c8512de1cc1");
+}

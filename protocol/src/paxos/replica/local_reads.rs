@@ -204,6 +204,7 @@ impl LocalReads {
             Some(QueryState::Ready(found)) => Some(found),
             Some(QueryState::Moved) => return cx.effects.reply(waiting.origin, Response::refused(Why::Moved)),
             Some(QueryState::Denied) => return cx.effects.reply(waiting.origin, Response::refused(Why::Denied)),
+            Some(QueryState::BadCursor) => return cx.effects.reply(waiting.origin, Response::refused(Why::Malformed)),
             // Nothing is in doubt, so the result exceeds the size limit.
             Some(QueryState::InDoubt) => None,
             None if over => return refuse(waiting.origin, cx),

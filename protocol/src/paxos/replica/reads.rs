@@ -195,7 +195,8 @@ impl Reads {
     /// Serves a read of several keys and accounts at this position. If something is in doubt, the client reads again in
     /// a transaction, which waits. Transactions cannot read lists, so these wait here.
     fn serve_query(&mut self, ticket: QueryTicket, asked: Date, end: Time, ledger: &Ledger, cx: &mut Context<'_>) {
-        if cx.common.now < end && self.lists.len() < LISTS && ledger.view().lacks(&ticket.operations, asked) {
+        if cx.common.now < end && self.lists.len() < LISTS && ledger.view().lacks(&ticket.operations, &ticket.by, asked)
+        {
             return self.lists.push((ticket, asked, end));
         }
         let found = match ledger.query_as_of(&ticket.operations, &ticket.by, asked) {
@@ -203,6 +204,7 @@ impl Reads {
             QueryState::InDoubt => None,
             QueryState::Denied => return cx.effects.reply(ticket.origin, Response::refused(Why::Denied)),
             QueryState::Moved => return cx.effects.reply(ticket.origin, Response::refused(Why::Moved)),
+            QueryState::BadCursor => return cx.effects.reply(ticket.origin, Response::refused(Why::Malformed)),
         };
         let done = QueryDone { slot: ledger.applied(), found };
         cx.effects.reply(ticket.origin, Response::Queried(done));

@@ -2,9 +2,9 @@
 
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{
-    Account, Action, Add, Balance, BalanceIs, BalancesAt, Condition, Expire, Key, KeyIs, List, ListOf, Listed,
-    ListedRows, Operation, OperationReply, Outcome, Pend, PendingState, PendingTransfer, PostPending, Posted, Put,
-    Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Value, VoidPending,
+    Account, Action, Add, Balance, BalanceIs, BalancesAt, Condition, Cursor, Expire, Filter, Key, KeyIs, List, ListOf,
+    Listed, ListedRows, Operation, OperationReply, Outcome, Pend, PendingState, PendingTransfer, PostPending, Posted,
+    Put, Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Value, VoidPending,
 };
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wire::codec::Nothing;
@@ -80,6 +80,10 @@ fn post() -> impl Strategy<Value = PostPending> {
     })
 }
 
+fn cursor() -> impl Strategy<Value = Cursor> {
+    vec(any::<u8>(), 1..=Cursor::LIMIT).prop_map(|bytes| Cursor::new(&bytes).unwrap())
+}
+
 fn list() -> impl Strategy<Value = List> {
     let of = prop_oneof![
         account_id().prop_map(ListOf::Account),
@@ -90,16 +94,21 @@ fn list() -> impl Strategy<Value = List> {
         account_id().prop_map(ListOf::Pending),
         account_id().prop_map(ListOf::Balances),
         transfer_id().prop_map(ListOf::Id),
+        (option::of(account_id()), option::of(u32s()), transfer()).prop_map(|(account, ledger, like)| {
+            let (code, user_data_128, user_data_64) = (Some(like.code), like.user_data_128, like.user_data_64);
+            ListOf::Matching(Filter {
+                account,
+                ledger,
+                code,
+                user_data_128,
+                user_data_64,
+                user_data_32: like.user_data_32,
+            })
+        }),
     ];
     let times = (option::of(date()), option::of(date()));
-    (of, any::<bool>(), times, option::of(u128s()), u32s()).prop_map(|(of, newest, (since, until), from, limit)| List {
-        of,
-        newest,
-        since,
-        until,
-        from,
-        limit,
-    })
+    (of, any::<bool>(), times, option::of(cursor()), u32s())
+        .prop_map(|(of, newest, (since, until), from, limit)| List { of, newest, since, until, from, limit })
 }
 
 fn listed() -> impl Strategy<Value = Listed> {
@@ -139,7 +148,7 @@ fn listed() -> impl Strategy<Value = Listed> {
         vec(balances, 0..4).prop_map(ListedRows::Balances),
         vec(recorded, 0..4).prop_map(ListedRows::Recorded),
     ];
-    (rows, option::of(u128s()), users()).prop_map(|(rows, next, by)| Listed { rows, next, by })
+    (rows, option::of(cursor()), users()).prop_map(|(rows, next, by)| Listed { rows, next, by })
 }
 
 fn ending() -> impl Strategy<Value = (TransferId, TransferId, AccountId, AccountId)> {

@@ -140,7 +140,7 @@ fn pages_with_a_gap_or_a_repetition_or_without_the_newest_row_are_found() {
         let page = |(number, ids): (usize, &&[u128])| PageRecord {
             invoked: 30,
             rows: ids.iter().map(|id| TxnId::from(&transfer(*id, 1, 2, 1))).collect(),
-            next: (!is_complete || number + 1 < pages.len()).then_some(1),
+            next: (!is_complete || number + 1 < pages.len()).then(|| "01".parse().unwrap()),
         };
         let pages = pages.iter().enumerate().map(page).collect();
         story.history.lists.push(ListRecord { account: AccountId(1), newest, pages });

@@ -1,0 +1,84 @@
+//! Writes the history of the accounts that store their balances.
+//!
+//! The transfers of a transaction take effect together, by their net effect, but each has its own row. The rows of an
+//! account are ordered so that each of them obeys its rule: money arrives before it leaves.
+
+use crate::ids::TransferId;
+use crate::ledger::history::balances::{AccountTotals, BalanceChange, BalanceRow};
+use crate::ledger::shards::post::Posting;
+use crate::ledger::shards::scope::Scope;
+use crate::ledger::shards::{AccountRef, Shards};
+use crate::ledger::state::LedgerState;
+use crate::model::{Account, BalancesAt, Flags, PendingRef, Transfer};
+use crate::time::Date;
+
+/// The changes of one operation or transaction to accounts that store their balances.
+#[derive(Default)]
+pub(super) struct Legs(Vec<Leg>);
+
+struct Leg {
+    place: AccountRef,
+    transfer: TransferId,
+    change: BalanceChange,
+    /// Whether the account's rule limits this side. Without a rule, debits count as limited.
+    is_limited: bool,
+}
+
+impl Legs {
+    /// Adds a change of both sides of a transfer, as far as they are in the scope.
+    fn add(&mut self, scope: Scope<'_>, transfer: &Transfer, amounts: [u128; 3]) {
+        self.add_at(scope.shards, scope.places(transfer.debit, transfer.credit), transfer.id, amounts);
+    }
+
+    fn add_at(
+        &mut self,
+        shards: &Shards,
+        (debit, credit): (Option<AccountRef>, Option<AccountRef>),
+        transfer: TransferId,
+        [reserved, released, posted]: [u128; 3],
+    ) {
+        for (place, is_debit) in [(debit, true), (credit, false)] {
+            let Some(place) = place.filter(|place| shards.row(*place).flags.has(Flags::HISTORY)) else { continue };
+            let is_limited = is_debit != shards.row(place).flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
+            let change = BalanceChange { is_debit, reserved, released, posted };
+            self.0.push(Leg { place, transfer, change, is_limited });
+        }
+    }
+
+    /// Adds a transfer that is posted at once.
+    pub(super) fn posting(&mut self, shards: &Shards, Posting { transfer, debit, credit, .. }: &Posting) {
+        self.add_at(shards, (*debit, *credit), transfer.id, [0, 0, transfer.amount]);
+    }
+
+    /// Adds a reservation.
+    pub(super) fn reserve(&mut self, scope: Scope<'_>, transfer: &Transfer) {
+        self.add(scope, transfer, [transfer.amount, 0, 0]);
+    }
+
+    /// Adds the end of a pending transfer, with the transfer that is posted instead, if any.
+    pub(super) fn end(&mut self, scope: Scope<'_>, named: PendingRef, posted: Option<&Transfer>) {
+        let Some(row) = scope.pending(named) else { return };
+        let reserved = &row.pending.transfer;
+        self.add(scope, posted.unwrap_or(reserved), [0, reserved.amount, posted.map_or(0, |posted| posted.amount)]);
+    }
+
+    /// Writes the rows. All changes must have taken effect.
+    pub(super) fn write(mut self, state: &mut LedgerState, at: Date) {
+        // The limited side first falls, then rises to its final amount, while the other side has its own already.
+        self.0.sort_by_key(|leg| (leg.place, leg.is_limited, leg.change.released == 0));
+        for legs in self.0.chunk_by(|one, other| one.place == other.place) {
+            let Account { id: account, debits_pending, debits_posted, credits_pending, credits_posted, .. } =
+                state.shards.row(legs[0].place).account();
+            let transfer = TransferId(0);
+            let last =
+                BalancesAt { account, transfer, at, debits_pending, debits_posted, credits_pending, credits_posted };
+            let mut totals = legs.iter().rfold(AccountTotals::of(&last), |totals, leg| totals.without(&leg.change));
+            for Leg { transfer, change, .. } in legs {
+                totals = totals.with(change);
+                let after = totals.in_row(BalancesAt { transfer: *transfer, ..last });
+                state.history.push_balances(BalanceRow { after, change: *change });
+            }
+            assert_eq!(totals, AccountTotals::of(&last), "an account's rows add up to its totals");
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The balances of accounts that store them: a row for each change, in the order of posting.
+
+use super::attribute::Attribute;
+use crate::lsm::attribute_index::Indexed;
+use crate::model::BalancesAt;
+use crate::time::Date;
+use crate::wire::codec::wire_struct;
+
+/// The four totals of an account.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct AccountTotals {
+    debits_pending: u128,
+    debits_posted: u128,
+    credits_pending: u128,
+    credits_posted: u128,
+}
+wire_struct!(AccountTotals { debits_pending, debits_posted, credits_pending, credits_posted });
+
+/// What one transfer does to one side of an account.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BalanceChange {
+    pub(crate) is_debit: bool,
+    /// The increase of the pending amount.
+    pub(crate) reserved: u128,
+    /// The decrease of the pending amount.
+    pub(crate) released: u128,
+    /// The increase of the posted amount.
+    pub(crate) posted: u128,
+}
+wire_struct!(BalanceChange { is_debit, reserved, released, posted });
+
+/// The totals of an account after a change, and the change itself: a statement adds up the changes of its period.
+#[derive(Clone, Copy)]
+pub(crate) struct BalanceRow {
+    pub(crate) after: BalancesAt,
+    pub(crate) change: BalanceChange,
+}
+wire_struct!(BalanceRow { after, change });
+
+// Totals saturate, because a statement takes them from the client's cursor.
+impl AccountTotals {
+    pub(crate) fn of(row: &BalancesAt) -> AccountTotals {
+        let BalancesAt { debits_pending, debits_posted, credits_pending, credits_posted, .. } = *row;
+        AccountTotals { debits_pending, debits_posted, credits_pending, credits_posted }
+    }
+
+    /// A row with these totals instead of its own.
+    pub(crate) fn in_row(self, row: BalancesAt) -> BalancesAt {
+        let AccountTotals { debits_pending, debits_posted, credits_pending, credits_posted } = self;
+        BalancesAt { debits_pending, debits_posted, credits_pending, credits_posted, ..row }
+    }
+
+    /// The totals after a change.
+    pub(crate) fn with(mut self, change: &BalanceChange) -> AccountTotals {
+        let (pending, posted) = self.side(change);
+        *pending = pending.saturating_sub(change.released).saturating_add(change.reserved);
+        *posted = posted.saturating_add(change.posted);
+        self
+    }
+
+    /// The totals before a change.
+    pub(crate) fn without(mut self, change: &BalanceChange) -> AccountTotals {
+        let (pending, posted) = self.side(change);
+        *pending = pending.saturating_sub(change.reserved).saturating_add(change.released);
+        *posted = posted.saturating_sub(change.posted);
+        self
+    }
+
+    fn side(&mut self, change: &BalanceChange) -> (&mut u128, &mut u128) {
+        match change.is_debit {
+            true => (&mut self.debits_pending, &mut self.debits_posted),
+            false => (&mut self.credits_pending, &mut self.credits_posted),
+        }
+    }
+}
+
+impl Indexed for BalanceRow {
+    type Attribute = Attribute;
+
+    fn attributes(&self) -> impl Iterator<Item = Attribute> {
+        [Attribute::Account(self.after.account)].into_iter()
+    }
+
+    fn date(&self) -> Date {
+        self.after.at
+    }
+}

@@ -1,0 +1,101 @@
+//! Pages of lists on the command line: `--limit`, `--from`, and the cursor that follows the rows.
+
+use std::fmt::{self, Display};
+use std::str::FromStr;
+
+use clap::Args;
+use drachma_protocol::ids::AccountId;
+use drachma_protocol::model::Transfer;
+use drachma_protocol::time::Date;
+
+use super::Context;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::output::{self, Cell};
+
+/// A page of a list that is complete by default.
+#[derive(Args, Clone, Debug)]
+pub struct PageArgs {
+    /// Start of the page, as printed with the previous one
+    #[arg(long, value_name = "CURSOR")]
+    pub from: Option<String>,
+    /// Maximum number of rows [default: all]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    pub limit: Option<u32>,
+}
+
+impl PageArgs {
+    /// Prints the requested page of these rows, in the order of their keys.
+    pub(super) fn print<K: Display + FromStr + Ord>(
+        &self,
+        context: &Context,
+        headers: &[&str],
+        rows: impl Iterator<Item = (K, Vec<Cell>)>,
+    ) -> Outcome {
+        let after: Option<K> = cursor(&self.from)?;
+        let mut rows: Vec<_> = rows.filter(|(key, _)| after.as_ref().is_none_or(|after| key > after)).collect();
+        rows.sort_by(|one, other| one.0.cmp(&other.0));
+        print_first(context, headers, rows, self.limit.unwrap_or(u32::MAX))
+    }
+}
+
+/// The order of transfers in a list of all groups. As a cursor it names no group, so it stays valid when shards move.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct TransferKey {
+    pub(super) date: Date,
+    id: u128,
+    debit: AccountId,
+}
+
+impl TransferKey {
+    pub(super) fn new(date: Date, transfer: &Transfer) -> TransferKey {
+        TransferKey { date, id: transfer.id.0, debit: transfer.debit }
+    }
+}
+
+impl Display for TransferKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{:x}-{}", self.date.0, self.id, self.debit.0)
+    }
+}
+
+impl FromStr for TransferKey {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<TransferKey, Self::Err> {
+        let mut parts = text.splitn(3, '-');
+        let mut next = || parts.next().unwrap_or_default();
+        let (date, id) = (Date(next().parse()?), u128::from_str_radix(next(), 16)?);
+        Ok(TransferKey { date, id, debit: AccountId(next().parse()?) })
+    }
+}
+
+/// Reads the value of `--from`.
+pub(super) fn cursor<C: FromStr>(from: &Option<String>) -> Result<Option<C>, Failure> {
+    from.as_deref().map(|from| from.parse().map_err(|_| wrong_cursor())).transpose()
+}
+
+pub(super) fn wrong_cursor() -> Failure {
+    Failure::usage("--from is not a cursor of this list")
+        .hint("pass the cursor that was printed with the previous page, and keep the other options")
+}
+
+/// Prints the first rows. If there are more, the key of the last printed one is the cursor.
+pub(super) fn print_first<K: Display>(
+    context: &Context,
+    headers: &[&str],
+    rows: Vec<(K, Vec<Cell>)>,
+    limit: u32,
+) -> Outcome {
+    let has_more = rows.len() > limit as usize;
+    let (mut keys, rows): (Vec<K>, _) = rows.into_iter().take(limit as usize).unzip();
+    print(context, headers, rows, keys.pop().filter(|_| has_more))
+}
+
+/// Prints a page, and how to get the next one.
+pub(super) fn print(context: &Context, headers: &[&str], rows: Vec<Vec<Cell>>, next: Option<impl Display>) -> Outcome {
+    output::page(context.format, headers, rows, next.as_ref().map(Cell::text))?;
+    if let Some(next) = next {
+        output::remark(format!("More rows exist; continue with --from {next}"));
+    }
+    Ok(Exit::Done)
+}
