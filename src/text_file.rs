@@ -7,8 +7,12 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-/// The largest file, in bytes.
-pub const LIMIT: usize = u32::MAX as usize;
+/// The largest file with data, in bytes: transactions, results, histories.
+pub const LIMIT: usize = 1 << 30;
+/// The largest other file, in bytes: configurations, shard files, scripts, session tokens.
+const SMALL: usize = 4 << 20;
+/// The number of bytes that must be text before the rest of a file is read.
+const HEAD: usize = 64 * 1024;
 
 const MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -24,21 +28,39 @@ pub struct TextError {
     pub message: String,
 }
 
-/// Reads a text file.
+/// Reads a text file of at most 4 MiB.
 ///
 /// # Errors
-/// If it cannot be read, has more than [`LIMIT`] bytes, or is not UTF-8.
+/// If it cannot be read, is larger, or is not UTF-8.
 pub fn read(path: &Path) -> Result<String, TextError> {
+    read_at_most(path, SMALL)
+}
+
+/// Reads a text file of at most [`LIMIT`] bytes.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_large(path: &Path) -> Result<String, TextError> {
+    read_at_most(path, LIMIT)
+}
+
+fn read_at_most(path: &Path, limit: usize) -> Result<String, TextError> {
     let name = path.display().to_string();
     let error = |message: String| TextError { file: name.clone(), at: None, message };
-    let file = File::open(path).map_err(|cause| error(cause.to_string()))?;
-    let mut bytes = Vec::new();
-    // The size of a pipe or device is not known in advance.
-    file.take(LIMIT as u64 + 1).read_to_end(&mut bytes).map_err(|cause| error(cause.to_string()))?;
-    if bytes.len() > LIMIT {
-        return Err(error(format!("the file has more than {LIMIT} bytes; split it")));
+    let failed = |cause: std::io::Error| error(cause.to_string());
+    let too_large = || error(format!("the file has more than {} MiB, which is the limit for its kind", limit >> 20));
+    let file = File::open(path).map_err(failed)?;
+    if file.metadata().map_err(failed)?.len() > limit as u64 {
+        return Err(too_large());
     }
-    decode(&name, bytes)
+    // The size of a pipe or device is not known in advance.
+    let (mut file, mut bytes) = (file.take(limit as u64 + 1), Vec::new());
+    (&mut file).take(HEAD as u64).read_to_end(&mut bytes).map_err(failed)?;
+    let is_invalid = str::from_utf8(&bytes).is_err_and(|wrong| wrong.error_len().is_some());
+    if !is_invalid && !is_utf16(&bytes) {
+        file.read_to_end(&mut bytes).map_err(failed)?;
+    }
+    if bytes.len() > limit { Err(too_large()) } else { decode(&name, bytes) }
 }
 
 /// The text of a file's bytes; `file` names it in errors.
@@ -47,8 +69,11 @@ pub fn read(path: &Path) -> Result<String, TextError> {
 /// If it is not UTF-8.
 pub fn decode(file: &str, mut bytes: Vec<u8>) -> Result<String, TextError> {
     if is_utf16(&bytes) {
-        let message = "the file is UTF-16, as some Windows programs save text; save it as UTF-8".to_owned();
-        return Err(TextError { file: file.to_owned(), at: None, message });
+        let message = match bytes.starts_with(&[0, 0]) {
+            true => "expected UTF-8 text, found zero bytes",
+            false => "the file is UTF-16, as some Windows programs save text; save it as UTF-8",
+        };
+        return Err(TextError { file: file.to_owned(), at: None, message: message.to_owned() });
     }
     if bytes.starts_with(MARK) {
         bytes.drain(..MARK.len());

@@ -48,7 +48,7 @@ impl Expectation {
     /// # Errors
     /// With the file's name, if it cannot be read or is not JSON with rows.
     pub(super) fn read(path: &Path) -> Result<Expectation, String> {
-        let text = text_file::read(path).map_err(|error| error.to_string())?;
+        let text = text_file::read_large(path).map_err(|error| error.to_string())?;
         Expectation::parse(&text).map_err(|error| format!("{}:{error}", path.display()))
     }
 

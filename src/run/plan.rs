@@ -159,7 +159,7 @@ fn check_transactions(scenario: &Scenario, identities: &Identities) -> Result<()
 fn read(args: &RunArgs) -> Result<Scenario, Failure> {
     let mut scenario = Scenario::new(args.ledger, args.code);
     for file in &args.files {
-        let text = text_file::read(file).map_err(Failure::usage)?;
+        let text = text_file::read_large(file).map_err(Failure::usage)?;
         scenario.add(&file.display().to_string(), text).map_err(Failure::usage)?;
     }
     Ok(scenario)

@@ -1,6 +1,5 @@
 //! `drachma verify`: checks a recorded history for linearizability.
 
-use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -18,9 +17,6 @@ use drachma::text_file;
 
 /// The default timeout of a check.
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Maximum size of a history in bytes.
-const LARGEST: u64 = 1 << 30;
 
 /// `drachma verify`.
 #[derive(Args, Clone, Debug)]
@@ -94,19 +90,14 @@ impl History {
 /// If the file cannot be read or is not a history, or if standard output fails.
 pub(crate) fn verify(args: &VerifyArgs, globals: &Globals) -> Outcome {
     let path = args.file.display();
-    let bad = |error: &dyn std::fmt::Display| Failure::usage(format!("{path}: {error}"));
-    let size = fs::metadata(&args.file).map_err(|error| bad(&error))?.len();
-    if size > LARGEST {
-        return Err(bad(&format!("{size} bytes: a history can have at most {LARGEST}")));
-    }
-    let text = text_file::read(&args.file).map_err(Failure::usage)?;
+    let text = text_file::read_large(&args.file).map_err(Failure::usage)?;
     let history = History::read(&text, args.initial.as_deref())
         .map_err(|(line, what)| Failure::usage(format!("{path}:{line}: {what}")))?;
     let patience = globals.timeout.unwrap_or(PATIENCE);
     let begun = Instant::now();
     let verdict = history.judge(&|| begun.elapsed() > patience);
     if let Verdict::Unclear(what) = &verdict {
-        return Err(bad(what));
+        return Err(Failure::usage(format!("{path}: {what}")));
     }
     let size = history.size();
     match globals.output {

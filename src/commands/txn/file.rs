@@ -26,7 +26,7 @@ pub fn read(path: &Path) -> Result<Vec<Transaction>, String> {
         Some("jsonl" | "json") => json,
         _ => return Err(format!("{origin}: expected a file named .txn or .toml (TOML), or .jsonl or .json (JSON)")),
     };
-    let text = text_file::read(path).map_err(|error| error.to_string())?;
+    let text = text_file::read_large(path).map_err(|error| error.to_string())?;
     let transactions = read(&text).map_err(|error| format!("{origin}{error}"))?;
     if transactions.is_empty() {
         return Err(format!("{origin}: expected a transaction, found none"));
