@@ -230,7 +230,9 @@ pub fn main() -> ExitCode {
         Command::Completions { shell } => completions(shell),
         Command::Version => commands::version::version(globals),
     };
-    outcome.unwrap_or_else(|failure| failure.report(globals.output)).into()
+    let exit = outcome.unwrap_or_else(|failure| failure.report(globals.output));
+    drachma_actors::logging::flush();
+    exit.into()
 }
 
 fn completions(shell: clap_complete::Shell) -> Outcome {
@@ -341,6 +343,8 @@ mod tests {
             "cert user a --role poster,operator --ledgers 1,2 --keys all --days 30",
             "cert show a.pem",
             "cert join n10",
+            "cert renew n1 payments --days 30",
+            "node --id n1 --address a:1 --listen :: --metrics 0.0.0.0:9100",
             "ping --identity a.pem",
             "bench --help",
             "sim --help",

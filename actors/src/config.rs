@@ -24,8 +24,11 @@ pub struct NodeConfig {
     pub data: PathBuf,
     /// The address on which it listens, as `host:port`.
     pub listen: String,
-    /// The configured addresses of nodes, including this one. The cluster map supplies the others.
+    /// The address that this node publishes, and the configured ones of others. Those count until a node has published its
+    /// own, and are seeds afterwards.
     pub nodes: Vec<(NodeId, String)>,
+    /// Further addresses at which it looks for peers that it cannot reach.
+    pub seeds: Vec<String>,
     /// The initial state of every group, except for the group's id.
     pub genesis: Genesis,
     /// The timers.
@@ -49,16 +52,16 @@ pub struct NodeConfig {
 pub struct TlsConfig {
     /// Whether connections without TLS are allowed, too, while a cluster changes over.
     pub allows_plain: bool,
-    /// The directory with the node's identity file and `access.toml`.
-    pub dir: PathBuf,
+    /// The node's identity file.
+    pub identity: PathBuf,
+    /// Its `access.toml`.
+    pub access: PathBuf,
     /// The suffix of the names in certificates.
     pub domain: String,
 }
 
 impl TlsConfig {
-    /// In the status of a node with TLS: the name of the seconds until its certificate expires.
-    pub const EXPIRES: &str = "certificate_expires_seconds";
-    /// In the same status: the name of the hash of the `access.toml` in force.
+    /// In the status of a node with TLS: the name of the hash of the `access.toml` in force.
     pub const ACCESS_HASH: &str = "access_hash";
 }
 

@@ -7,6 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use drachma_protocol::message::operator::Counter;
 
+/// The description of the one counter that belongs to the process.
+const LOG_LINES_DROPPED: &str = " Log lines lost because standard error was not read, or could not be written.";
+
 /// A counter.
 #[derive(Debug, Default)]
 pub(crate) struct Count(AtomicU64);
@@ -48,7 +51,8 @@ macro_rules! counters {
 
             /// The name, description and value of every counter, in the same order.
             pub(crate) fn told(&self) -> Vec<(&'static str, &'static str, u64)> {
-                vec![$((stringify!($name), $help, self.$name.get())),+]
+                let dropped = ("log_lines_dropped", LOG_LINES_DROPPED, crate::logging::dropped());
+                vec![$((stringify!($name), $help, self.$name.get())),+, dropped]
             }
         }
     };

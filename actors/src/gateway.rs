@@ -228,6 +228,7 @@ pub(crate) struct GatewayActor {
     problems: Problems,
     duplicates: Recent,
     oversized: Recent,
+    lost_lines: Recent,
     outcomes: Outcomes,
     log: Arc<dyn Log>,
 }
@@ -315,6 +316,7 @@ impl GatewayActor {
             problems: Problems::default(),
             duplicates: Recent::default(),
             oversized: Recent::default(),
+            lost_lines: Recent::default(),
             outcomes: Outcomes::default(),
             log,
         }
@@ -509,6 +511,8 @@ impl GatewayActor {
             stalled: disk.stalled_for(now),
             links: links.states(),
             certificate_expires: security.as_ref().map(|security| security.expires_in()),
+            certificate_due: security.as_ref().and_then(|security| security.credentials().due()),
+            has_lost_lines: self.lost_lines.has_grown(crate::logging::dropped(), now),
             reload_fails: security.as_ref().is_some_and(|security| security.reload_fails()),
             has_duplicates: self.duplicates.has_grown(duplicates, now),
             has_oversized: self.oversized.has_grown(oversized, now),

@@ -27,6 +27,7 @@ mod gateway;
 mod group;
 mod host;
 mod keeper;
+pub mod logging;
 mod mailbox;
 mod metrics;
 pub mod node;
@@ -36,6 +37,7 @@ mod problems;
 mod role_actor;
 mod security;
 mod shell;
+pub mod signals;
 pub mod storage;
 mod tasks;
 #[cfg(test)]

@@ -8,8 +8,10 @@
 //! the groups that its cluster map gives it, and listens. It stops in reverse order. A panic on any thread ends the
 //! process, because a partly working node is worse than none, and the next start recovers.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::io::Write;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -39,13 +41,16 @@ use crate::gateway::{About, Clients, Front, GatewayActor, TransferAllLeaders};
 use crate::group::Environment;
 use crate::host::{self, Host};
 use crate::keeper::MapKeeper;
+use crate::logging;
 use crate::mailbox::{GatewayMailbox, Gauge, Halt, MailboxRegistry};
 use crate::metrics::http;
 use crate::security::Security;
 use crate::security::reload::Reloader;
 use crate::shell::Log;
+use crate::signals::Stop;
 use crate::storage::{self, LogEvent, Opened, StorageError};
 use crate::tasks::Tasks;
+use crate::transport::seeds::{self, Seeker};
 use crate::transport::{Bells, Faults, Identity, Links, ServerState, admission, listener};
 use crate::view::{self, View};
 
@@ -88,25 +93,11 @@ pub enum NodeError {
     },
 }
 
-/// Runs a node until it receives SIGTERM, SIGINT or SIGHUP. Calls `ready` with its address when it has recovered and
-/// listens.
+/// Runs a node until it is asked to `stop`. Calls `ready` with its address when it has recovered and listens.
 ///
 /// # Errors
 /// If the node cannot start, or is removed from its cluster. A later disk error ends the process.
-pub fn run(config: &NodeConfig, ready: impl FnOnce(SocketAddr)) -> Result<(), NodeError> {
-    let factory = Arc::new(RealRoles(config.clone()));
-    run_with(config, factory, ready)
-}
-
-/// As [`run`], with roles created by `factory`.
-///
-/// # Errors
-/// As [`run`].
-pub fn run_with(
-    config: &NodeConfig,
-    factory: Arc<dyn RoleFactory>,
-    ready: impl FnOnce(SocketAddr),
-) -> Result<(), NodeError> {
+pub fn run(config: &NodeConfig, stop: &Stop, ready: impl FnOnce(SocketAddr)) -> Result<(), NodeError> {
     abort_on_panic();
     // Opening the directory says what is wrong if there is no map.
     let map = storage::cluster_map(&config.data, config.cluster, config.node).unwrap_or_default();
@@ -124,7 +115,11 @@ pub fn run_with(
         let start = Box::new(move |sink| Arc::new(log.start(sink)) as Arc<dyn Log>);
         Ok(Disk { directory, map, groups, ledgers, start })
     };
-    serve(config, limits, factory, disk, ready, asked_to_stop())
+    let ready = |address| {
+        stop.make_graceful();
+        ready(address);
+    };
+    serve(config, limits, Arc::new(RealRoles(config.clone())), disk, ready, stop.requested())
 }
 
 // Loads the snapshots at which the logs begin, of all groups concurrently, because the node serves nothing before the
@@ -260,6 +255,7 @@ async fn assemble(
     let (context, gauge) = (Context::<GatewayActor>::new(), Arc::new(Gauge::default()));
     let gateway = context.address();
     let registry = MailboxRegistry::new(GatewayMailbox::new(gateway.clone(), gauge.clone()));
+    let seeds = seeds::of(config, &disk.map);
     let (view, saved) = View::new(disk.map, &config.nodes);
     let environment = Environment {
         factory,
@@ -283,7 +279,8 @@ async fn assemble(
     let Environment { identity, bells, registry, log, counters, faults, security, tasks, .. } = environment.clone();
     let links = environment.links(GroupId::NONE);
     let keeper = Rc::new(MapKeeper::new(config.node, saved, links.clone(), counters.clone()));
-    if let Some((_, address)) = config.nodes.iter().find(|(node, _)| *node == config.node) {
+    let address = config.nodes.iter().find(|(node, _)| *node == config.node).map(|(_, address)| address);
+    if let Some(address) = address {
         keeper.assert_address(address, clock.date());
     }
     let (about, clients) = (about(config, &environment, keeper.clone(), links.clone()), Clients::default());
@@ -296,10 +293,17 @@ async fn assemble(
         gateway.clone(),
         log.clone(),
     ));
-    let mut host = Host::new(environment, gateway.clone(), links, keeper.clone());
+    let mut host = Host::new(environment, gateway.clone(), links.clone(), keeper.clone());
     host.begin(disk.groups, disk.ledgers).await;
     // Only now may the map change: the snapshots were loaded for the one on disk.
     tasks.spawn(keeper.clone().run(log.clone(), registry.gateway().clone(), factory::seed()));
+    // No client or seed may get a map with the node's previous address.
+    let mut view = identity.view.clone();
+    while view.addresses().get(&config.node).zip(address).is_some_and(|(saved, own)| saved != own) {
+        view.changed().await;
+    }
+    let seeker = Seeker { identity: identity.clone(), links, security: security.clone() };
+    seeds.into_iter().for_each(|seed| tasks.spawn(seeker.clone().run(seed)));
     let groups = registry.groups().len();
     let front = Front { registry, clients, gateway: gateway.clone(), gauge, bells, keeper, counters: counters.clone() };
     let server = ServerState::new(identity, limits, counters, clock, Box::new(front), tasks.clone());
@@ -396,25 +400,21 @@ fn patience(config: &NodeConfig) -> Duration {
     (duration(config.timers.leader_timeout) * 2 + Duration::from_millis(100)).min(LEAVE)
 }
 
-async fn asked_to_stop() {
-    let signals = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].map(signal);
-    let [Ok(mut terminate), Ok(mut interrupt), Ok(mut hang_up)] = signals else {
-        tracing::error!("cannot handle signals: this node can only be stopped with SIGKILL");
-        return std::future::pending().await;
-    };
-    tokio::select! {
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
-        _ = hang_up.recv() => {}
-    }
-}
-
 /// Ends the process after a panic on any thread. Otherwise, after a role panicked, the process would still answer
 /// heartbeats and do nothing else.
 pub fn abort_on_panic() {
     let tell = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        tell(info);
+        if logging::is_started() {
+            // The default hook would wait forever for a reader that has stopped.
+            let (thread, trace) = (std::thread::current(), Backtrace::capture());
+            let trace = if trace.status() == BacktraceStatus::Captured { trace.to_string() } else { String::new() };
+            let words = format!("thread '{}' {info}\n{trace}", thread.name().unwrap_or("<unnamed>"));
+            let _ = logging::Stderr.write_all(words.as_bytes());
+            logging::flush();
+        } else {
+            tell(info);
+        }
         std::process::abort();
     }));
 }

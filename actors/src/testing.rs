@@ -191,6 +191,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
         data: std::path::PathBuf::new(),
         listen: nodes.iter().find(|(node, _)| *node == id).unwrap().1.clone(),
         nodes: nodes.iter().map(|(node, address)| (NodeId(*node), address.clone())).collect(),
+        seeds: Vec::new(),
         genesis,
         timers: Timers {
             heartbeat: Span::from_millis(50),

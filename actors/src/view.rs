@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::client::{MapDone, NodeAddress};
-use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::cluster::{ClusterMap, NodeFact};
 use drachma_protocol::placement::map::ShardMap;
 use tokio::sync::watch;
 
-/// The current map, and the addresses in the node's own configuration, which take precedence.
+/// The current map, and the configured addresses, which count for nodes that have never published one.
 #[derive(Clone, Debug)]
 pub(crate) struct View {
     map: watch::Receiver<Arc<ClusterMap>>,
@@ -42,17 +42,20 @@ impl View {
 
     /// The address of every node that is not removed.
     pub(crate) fn addresses(&self) -> BTreeMap<NodeId, String> {
-        let map = self.map();
-        let nodes = map.present_nodes();
-        nodes.map(|fact| (fact.node, self.configured.get(&fact.node).unwrap_or(&fact.address).clone())).collect()
+        self.map().present_nodes().map(|fact| (fact.node, self.address(fact).clone())).collect()
+    }
+
+    fn address<'a>(&'a self, fact: &'a NodeFact) -> &'a String {
+        self.configured.get(&fact.node).filter(|_| fact.version == 0).unwrap_or(&fact.address)
     }
 
     /// The map for clients. `shards` is the founding shard map, or a later one.
     pub(crate) fn for_clients(&self, shards: &ShardMap, name: &str) -> MapDone {
-        let mut done = MapDone::of(&self.map(), shards.clone(), name.to_owned());
+        let map = self.map();
+        let mut done = MapDone::of(&map, shards.clone(), name.to_owned());
         for NodeAddress { node, address } in &mut done.nodes {
-            if let Some(configured) = self.configured.get(node) {
-                address.clone_from(configured);
+            if let Some(fact) = map.node(*node) {
+                address.clone_from(self.address(fact));
             }
         }
         done

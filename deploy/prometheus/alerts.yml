@@ -97,6 +97,18 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.instance }} is nearly full"
           runbook: docs/runbook.md#disk_low
+      - alert: DrachmaLogLinesLost
+        expr: drachma_problem{kind="log_lines_lost"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} loses log lines"
+          runbook: docs/runbook.md#log_lines_lost
+      - alert: DrachmaCertificateDue
+        expr: drachma_problem{kind="certificate_due"}
+        labels: { severity: warning }
+        annotations:
+          summary: "a certificate of {{ $labels.instance }} expires soon"
+          runbook: docs/runbook.md#certificate_due
       - alert: DrachmaCertificateExpired
         expr: drachma_problem{kind="certificate_expired"}
         labels: { severity: critical }

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::{UserName, UserRole};
 use drachma_tls::files::{self, Protection};
-use drachma_tls::{Certificate, DAY, Directory, FileError, Keys, NewUser, USER_DAYS, WARNING};
+use drachma_tls::{Certificate, Directory, FileError, Keys, NODE_DAYS, NewUser, USER_DAYS, expiry};
 
 use super::context::present;
 use super::{data_dir, settings};
@@ -32,7 +32,16 @@ enum CertCommand {
     Create,
     /// Add a user to access.toml and create NAME.pem; without --role, renew the certificate of an existing user
     User(UserArgs),
-    /// Show names, serial numbers and expiry dates; exit status 1 if a certificate expires within 60 days
+    /// Replace the files of nodes or users with new ones
+    Renew {
+        /// Nodes and users, such as `n1 n10 payments`
+        #[arg(required = true)]
+        names: Vec<UserName>,
+        /// Validity of the certificates [default: 3653 for nodes, 365 for users]
+        #[arg(long, value_parser = clap::value_parser!(u16).range(1..=7300))]
+        days: Option<u16>,
+    },
+    /// Show names, serial numbers and expiry dates; exit status 1 if a certificate in use is due for renewal
     Show {
         /// An identity file [default: all in the directory]
         file: Option<PathBuf>,
@@ -77,11 +86,12 @@ pub fn cert(args: CertArgs, globals: &Globals) -> Outcome {
         CertCommand::Show { file: None } => return show(&all_in(directory.path())?, globals.output),
         CertCommand::Create => create(&directory, &settings)?,
         CertCommand::User(args) => user(&directory, args)?,
+        CertCommand::Renew { names, days } => renew(&directory, &names, days)?,
         CertCommand::Join { node: NodeId(0) } => return Err(Failure::usage("nodes are numbered from n1")),
         CertCommand::Join { node } => {
             let settings = present(globals, &settings);
-            let others = settings.nodes().iter().filter(|other| other.id != node).map(|other| other.address.clone());
-            let seeds = if globals.endpoints.is_empty() { others.collect() } else { globals.endpoints.clone() };
+            let seeds =
+                if globals.endpoints.is_empty() { settings.seeds(Some(node)) } else { globals.endpoints.clone() };
             (vec![directory.join(node, &seeds)?], format!("This file contains the key of {node}: keep it secret"))
         }
     };
@@ -102,7 +112,7 @@ fn create(directory: &Directory, settings: &Settings) -> Result<Created, FileErr
     let nodes: Vec<NodeId> = settings.nodes().iter().map(|node| node.id).collect();
     let created = directory.complete(&nodes)?;
     let mut advice = match created.is_empty() {
-        true => "Nothing is missing. To renew a node's certificate, delete its file first".to_owned(),
+        true => "Nothing is missing. `drachma cert renew` replaces certificates".to_owned(),
         false => {
             "Copy access.toml and its own file to each node. Keep ca.key on a machine that runs no node".to_owned()
         }
@@ -134,6 +144,16 @@ fn user(directory: &Directory, args: UserArgs) -> Result<Created, FileError> {
     Ok((vec![directory.add_user(&NewUser { name, roles, ledgers, keys }, days)?], advice))
 }
 
+fn renew(directory: &Directory, names: &[UserName], days: Option<u16>) -> Result<Created, FileError> {
+    let renew = |name: &UserName| match name.as_str().parse() {
+        Ok(node) => directory.renew_node(node, days.unwrap_or(NODE_DAYS)),
+        Err(_) => directory.renew_user(name, days.unwrap_or(USER_DAYS)),
+    };
+    let advice = "Replace the file that each node or program uses; none needs a restart. The previous certificates stay valid \
+                  unless you revoke them in access.toml";
+    Ok((names.iter().map(renew).collect::<Result<_, _>>()?, advice.to_owned()))
+}
+
 fn all_in(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     let wrong = |what: String| FileError::new(directory, format!("{what}; `drachma cert create` creates certificates"));
     let entries = std::fs::read_dir(directory).map_err(|error| wrong(error.to_string()))?;
@@ -150,13 +170,22 @@ fn certificates(file: &Path) -> Result<Vec<Certificate>, FileError> {
 fn show(files: &[PathBuf], format: Format) -> Outcome {
     let (mut rows, mut seen, mut exit) = (Vec::new(), std::collections::BTreeSet::new(), Exit::Done);
     for file in files {
-        // Every file contains the CA.
-        let is_new = |it: &Certificate| !it.is_authority || seen.insert((it.title.clone(), it.serial.clone()));
-        for certificate in certificates(file)?.into_iter().filter(is_new) {
-            let Certificate { names, title, serial, begins, expires, .. } = certificate;
-            let now = drachma_tls::now();
-            let problem = if now < begins { Some("is not valid yet".to_owned()) } else { expiry(expires - now) };
-            if problem.is_some() {
+        let all = certificates(file)?;
+        // A file without an owner, such as ca.pem, uses all its certificates.
+        let path = all.first().filter(|own| !own.is_authority).map(|own| own.path(all[1..].iter()));
+        for certificate in &all {
+            let is_used = path.as_ref().is_none_or(|path| path.iter().any(|it| std::ptr::eq(*it, certificate)));
+            let Certificate { names, title, serial, begins, expires, is_authority, .. } = certificate.clone();
+            // Every file contains the CA.
+            if is_authority && !seen.insert((title.clone(), serial.clone(), is_used)) {
+                continue;
+            }
+            let problem = match drachma_tls::now() {
+                _ if !is_used => Some("only trusted; not an issuer of this file's certificate".to_owned()),
+                now if now < begins => Some("is not valid yet".to_owned()),
+                now => (certificate.due() <= now).then(|| expiry(u64::try_from(expires - now).unwrap_or(0))),
+            };
+            if is_used && problem.is_some() {
                 exit = Exit::Failed;
             }
             rows.push(vec![
@@ -170,14 +199,4 @@ fn show(files: &[PathBuf], format: Format) -> Outcome {
     }
     output::print(format, &["file", "names", "serial", "expires", "remark"], &rows)?;
     Ok(exit)
-}
-
-/// The warning for a certificate with this many seconds left, if it needs one.
-pub(super) fn expiry(left: i64) -> Option<String> {
-    match left {
-        ..=0 => Some("has expired".to_owned()),
-        1..=DAY => Some("expires within a day".to_owned()),
-        WARNING.. => None,
-        _ => Some(format!("expires in {} days", (left + DAY - 1) / DAY)),
-    }
 }

@@ -1,14 +1,17 @@
 //! `drachma config check` and `drachma config export`.
 
+use std::collections::BTreeSet;
+
 use clap::Subcommand;
 use drachma_protocol::placement::layout::Layout;
 
 use super::join::Survey;
-use super::{Context, data_dir, settings};
+use super::{Context, data_dir};
 use crate::cli::Globals;
 use crate::exit::{Exit, Outcome};
 use crate::local::data;
 use crate::output::{self, Cell};
+use crate::settings::Settings;
 
 /// `drachma config`.
 #[derive(Clone, Copy, Debug, Subcommand)]
@@ -36,9 +39,11 @@ pub async fn export(context: &Context) -> Outcome {
 /// # Errors
 /// Exit status 2, with the location, if it is invalid.
 pub fn check(globals: &Globals) -> Outcome {
-    let settings = settings(globals)?;
-    let settings = data::joined_by_all(&settings, &data_dir(globals, &settings))?;
-    for warning in settings.warnings() {
+    let written = Settings::load(globals.config.as_deref())?;
+    let settings = data::joined_by_all(&written, &data_dir(globals, &written))?;
+    let warnings = written.warnings().iter().chain(settings.warnings()).cloned();
+    let warnings: BTreeSet<String> = warnings.chain(settings.missing_read_only()).collect();
+    for warning in &warnings {
         output::remark(format!("warning: {}: {warning}", settings.origin()));
     }
     let map = settings.shard_map();
@@ -55,7 +60,7 @@ pub fn check(globals: &Globals) -> Outcome {
         ("shards", Cell::number(map.owners.len())),
         ("accounts", Cell::number(settings.accounts())),
         ("initial_balance", Cell::number(settings.initial_balance())),
-        ("warnings", Cell::number(settings.warnings().len())),
+        ("warnings", Cell::number(warnings.len())),
     ];
     let (names, cells): (Vec<&str>, Vec<Cell>) = facts.into_iter().unzip();
     match globals.output {

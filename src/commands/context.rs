@@ -56,7 +56,7 @@ impl Context {
             // If the nodes' directories are on this machine, they have the cluster's id.
             settings = present(globals, &settings);
         }
-        let endpoints = if globals.endpoints.is_empty() { settings.endpoints() } else { globals.endpoints.clone() };
+        let endpoints = if globals.endpoints.is_empty() { settings.seeds(None) } else { globals.endpoints.clone() };
         let timeout = timeout(globals, &settings);
         let identity = identity(globals, &settings);
         let connected = match verified {

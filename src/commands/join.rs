@@ -4,9 +4,10 @@
 //! from there, and keeps them in its data directory.
 
 use std::fmt::Display;
-use std::net::TcpListener;
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use drachma_actors::storage::{self, Joining, private};
 use drachma_client::{Client, ClientError, Identity, Options};
@@ -14,6 +15,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::members::ClusterCall;
 use drachma_protocol::message::operator::{Founding, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult};
+use drachma_protocol::time::Date;
 use drachma_tls::files::{self, Protection};
 use drachma_tls::{Credentials, FileError};
 
@@ -23,24 +25,27 @@ use crate::cli::Globals;
 use crate::exit::Failure;
 use crate::local::{data, tls};
 use crate::output;
-use crate::settings::{Settings, TlsMode};
+use crate::settings::{OwnAddresses, Settings, TlsMode, address};
 
 /// How long a node that is formatted looks for the others.
 const OTHERS: Duration = Duration::from_secs(1);
 /// How long a joining node waits for each response, unless a timeout is given.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a node waits for its own name to resolve, unless a timeout is given, and the pause between two attempts.
+const NAME_TIMEOUT: Duration = Duration::from_secs(120);
+const NAME_PAUSE: Duration = Duration::from_millis(250);
 const PLACE: &str = "the running cluster";
 
 /// A node that needs a data directory.
 pub(super) struct Applicant<'a> {
     pub(super) node: NodeId,
     /// The configuration on this machine, or the built-in sample.
-    pub(super) settings: Settings,
+    pub(super) settings: &'a Settings,
     /// The directory that contains its data directory.
     pub(super) root: &'a Path,
     /// The value of `--join`, which may be empty.
     pub(super) seeds: Option<&'a [String]>,
-    pub(super) address: Option<&'a str>,
+    pub(super) own: &'a OwnAddresses,
     pub(super) globals: &'a Globals,
 }
 
@@ -102,7 +107,8 @@ impl Applicant<'_> {
         if resumed.is_none() && !data::is_empty(&directory)? {
             return Ok(());
         }
-        let address = self.address.or(self.settings.listed_address(node).filter(|_| self.is_configured()));
+        let address =
+            self.own.address.as_deref().or(self.settings.listed_address(node).filter(|_| self.is_configured()));
         let address = address.ok_or_else(|| {
             Failure::usage(format!("{node} needs --address HOST:PORT, at which nodes and clients reach it"))
         })?;
@@ -111,7 +117,7 @@ impl Applicant<'_> {
         let survey = Survey::take(&client, timeout).await?;
         let settings = self.settings_in(&survey, &client)?;
         // A node that cannot start should not use up its id.
-        check_address(settings.clone().with_address(node, address.to_owned())?, node, address)?;
+        self.check_address(settings.clone(), address)?;
         if resumed.is_none() && survey.map.node(node).is_some() {
             return Err(self.id_taken(&survey.map));
         }
@@ -151,10 +157,15 @@ impl Applicant<'_> {
     /// a late one. If none responds, the cluster is new.
     pub(super) async fn format(&self) -> Result<(), Failure> {
         let node = self.node;
+        if !self.is_configured() && self.seeds.is_none() {
+            return Err(Failure::usage(format!("there is no configuration to format {node} with")).hint(
+                "name the cluster's with --config or DRACHMA_CONFIG; or add --join HOST:PORT to take that of a running cluster",
+            ));
+        }
         let client = match self.connect(self.globals.timeout.unwrap_or(OTHERS)).await? {
             Ok(client) => client,
             Err(ClientError::Unreachable(_)) if self.seeds.is_none() && self.settings.node_address(node).is_some() => {
-                data::format(&self.settings, self.root, node)?;
+                self.format_with(self.settings)?;
                 output::remark(format!(
                     "No other node responds, so {node} is formatted for a new cluster. If it has lost its disk instead, do not start it: \
                      delete its directory, and format it with --join and the address of a running node"
@@ -173,48 +184,71 @@ impl Applicant<'_> {
             Some(fact) if fact.is_removed => return Err(self.id_taken(&survey.map)),
             Some(_) => self.install_tls(&settings, &survey.founding)?,
         }
-        data::format(&settings, self.root, node)?;
+        self.format_with(&settings)?;
         if !self.is_configured() {
             files::write(&storage::settings_file(&self.directory()), &settings.to_toml())?;
         }
         Ok(())
     }
 
+    /// Formats the directory, and records the node's address if it was given one.
+    fn format_with(&self, settings: &Settings) -> Result<(), Failure> {
+        let mut map = data::newest_map(settings, self.root);
+        if let Some(address) = &self.own.address {
+            map.assert_address(self.node, address, Date(0));
+        }
+        Ok(data::format_with(settings, &map, self.root, self.node)?)
+    }
+
+    /// Checks that the node will be able to listen.
+    fn check_address(&self, settings: Settings, address: &str) -> Result<(), Failure> {
+        let map = ClusterMap::founding([(self.node, address.to_owned())], []);
+        let settings = settings.with_map(map).of_node(self.node, self.own)?;
+        let Some(config) = settings.node_config(self.node, PathBuf::new()) else { return Ok(()) };
+        wait_for_name(&config.listen, self.globals.timeout)?;
+        TcpListener::bind(&config.listen).map(drop).map_err(|error| cannot_listen(&config.listen, &error))
+    }
+
     fn directory(&self) -> PathBuf {
         data::directory(self.root, self.node)
     }
 
-    /// Whether the settings are meant for the cluster. The built-in sample is not, if other nodes are named.
+    /// Whether the settings are meant for the cluster. The built-in sample never is.
     fn is_configured(&self) -> bool {
-        !self.settings.is_sample() || self.seeds.is_none()
+        !self.settings.is_sample()
     }
 
     fn settings_in(&self, survey: &Survey, client: &Client) -> Result<Settings, Failure> {
         survey.settings(self.is_configured().then(|| self.settings.clone()), client)
     }
 
-    /// The node's identity file: the one in its place, else the one that `--identity` names.
+    /// The node's identity file: the one that `--identity` names, else the one in its place.
     fn identity_file(&self) -> Option<PathBuf> {
-        let own = tls::directory(&self.settings, self.root).identity(self.node);
+        let own = tls::directory(self.settings, self.root).identity(self.node);
         let may_use_tls = !self.is_configured() || self.settings.tls_mode() != TlsMode::Off;
-        Some(own).filter(|own| may_use_tls && own.exists()).or_else(|| self.globals.identity.clone())
+        self.globals.identity.clone().or(Some(own).filter(|own| may_use_tls && own.exists()))
     }
 
-    /// The addresses from the first source that has any: `--join`, `--endpoints`, the identity file, the configuration.
-    fn endpoints(&self) -> Result<Vec<String>, Failure> {
-        let text =
-            self.identity_file().map(|file| files::read(&file, Protection::Secret)).transpose()?.unwrap_or_default();
+    /// The addresses from the first source that has any: `--join`, `--endpoints`, the identity file.
+    pub(super) fn given_seeds(&self) -> Vec<String> {
+        // Connecting says what is wrong with the file.
+        let text = self.identity_file().and_then(|file| files::read(&file, Protection::None).ok()).unwrap_or_default();
         let in_file = text.lines().filter_map(|line| line.strip_prefix("Seeds:")).flat_map(|list| list.split(','));
         let in_file = in_file.map(str::trim).filter(|seed| !seed.is_empty()).map(str::to_owned).collect();
-        let others = self.settings.nodes().iter().filter(|other| other.id != self.node).map(|it| it.address.clone());
         let sources = [self.seeds.unwrap_or_default().to_vec(), self.globals.endpoints.clone(), in_file];
-        Ok(sources.into_iter().find(|seeds| !seeds.is_empty()).unwrap_or_else(|| others.collect()))
+        sources.into_iter().find(|seeds| !seeds.is_empty()).unwrap_or_default()
     }
 
     async fn connect(&self, timeout: Duration) -> Result<Result<Client, ClientError>, Failure> {
-        let (endpoints, identity) = (self.endpoints()?, self.identity_file().map_or(Identity::None, Identity::File));
+        let endpoints = Some(self.given_seeds()).filter(|seeds| !seeds.is_empty());
+        let endpoints = endpoints.unwrap_or_else(|| self.settings.seeds(Some(self.node)));
+        if let Some(file) = self.identity_file() {
+            files::close_to_group(&file);
+            files::read(&file, Protection::Secret)?;
+        }
+        let identity = self.identity_file().map_or(Identity::None, Identity::File);
         Ok(match self.is_configured() {
-            true => connect(&self.settings, endpoints, identity, Some(timeout)).await,
+            true => connect(self.settings, endpoints, identity, Some(timeout)).await,
             false => Client::connect(Options { endpoints, cluster: None, deadline: Some(timeout), identity }).await,
         })
     }
@@ -231,10 +265,17 @@ impl Applicant<'_> {
         let text = files::read(&file, Protection::Secret)?;
         let checked = Credentials::parse(&text).and_then(|parsed| parsed.of_node(node, directory.domain()));
         checked.map_err(|message| Failure::from(FileError::new(&file, message)).hint(&advice))?;
+        let used = settings.clone().with_node_identity(self.globals.identity.clone()).tls_config(node, self.root);
         for (path, text) in [(directory.identity(node), &text), (directory.access(), &founding.access)] {
-            if !path.exists() && !text.is_empty() {
-                private::make_directory(directory.path())?;
-                files::write(&path, text)?;
+            if path.exists() || text.is_empty() {
+                continue;
+            }
+            let made =
+                private::make_directory(directory.path()).map_err(|error| FileError::new(directory.path(), error));
+            let written = made.and_then(|()| files::write(&path, text));
+            // A copy is only needed for starts without --identity, and the directory may be read-only.
+            if used.as_ref().is_some_and(|used| [&used.identity, &used.access].contains(&&path)) {
+                written?;
             }
         }
         Ok(())
@@ -269,12 +310,33 @@ impl Applicant<'_> {
     }
 }
 
-/// Checks that the node will be able to listen.
-fn check_address(settings: Settings, node: NodeId, address: &str) -> Result<(), Failure> {
-    let map = ClusterMap::founding([(node, address.to_owned())], []);
-    let Some(config) = settings.with_map(map).node_config(node, PathBuf::new()) else { return Ok(()) };
-    let bound = TcpListener::bind(&config.listen).map(drop);
-    bound.map_err(|error| Failure::usage(format!("cannot listen on {}: {error}", config.listen)))
+/// Waits until the name in an address to listen on resolves to this machine. A container may start before its name exists, or
+/// while the name still stands for its predecessor.
+pub(super) fn wait_for_name(listen: &str, timeout: Option<Duration>) -> Result<(), Failure> {
+    if listen.parse::<SocketAddr>().is_ok() {
+        return Ok(());
+    }
+    let ((name, _), begun, mut has_warned) = (address::split(listen), Instant::now(), false);
+    while let Err(error) = UdpSocket::bind((name, 0)) {
+        if begun.elapsed() >= timeout.unwrap_or(NAME_TIMEOUT) {
+            return Err(cannot_listen(listen, &error));
+        }
+        if !std::mem::replace(&mut has_warned, true) {
+            output::remark(format!(
+                "warning: waiting until {name} resolves to this machine ({error}); --listen avoids this"
+            ));
+        }
+        std::thread::sleep(NAME_PAUSE);
+    }
+    Ok(())
+}
+
+/// The failure of a node that cannot bind `address`.
+pub(super) fn cannot_listen(address: &str, error: &io::Error) -> Failure {
+    Failure::usage(format!("cannot listen on {address}: {error}")).hint(match error.kind() {
+        ErrorKind::AddrInUse => "is the node already running? `drachma down` stops it; --address chooses another port",
+        _ => "if the node has moved, name its new address with --address; behind a port mapping, add --listen 0.0.0.0",
+    })
 }
 
 fn no_seed(error: ClientError) -> Failure {

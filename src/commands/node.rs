@@ -1,22 +1,30 @@
 //! `drachma node`: runs one node in the foreground.
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
-use std::path::Path;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
+use drachma_actors::config::NodeConfig;
+use drachma_actors::logging;
 use drachma_actors::node::{self, NodeError};
+use drachma_actors::signals::Stop;
 use drachma_actors::storage::{self, StorageError};
 use drachma_protocol::ids::NodeId;
+use drachma_tls::Certificate;
+use drachma_tls::files::{self, Protection};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use tracing_subscriber::EnvFilter;
 
-use super::join::{Applicant, missing};
-use super::{block_on, data_dir, settings};
+use super::join::{Applicant, cannot_listen, missing, wait_for_name};
+use super::{block_on, data_dir};
 use crate::cli::Globals;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::local::data;
 use crate::output;
-use crate::settings::{LogSettings, Settings, address};
+use crate::settings::address::{address, bindable, listen};
+use crate::settings::{LogSettings, OwnAddresses, Settings};
 
 /// `drachma node`.
 #[derive(Args, Clone, Debug)]
@@ -27,12 +35,18 @@ pub struct NodeArgs {
     /// Only format its data directory; do this once per node when you create a cluster. After replacing its disk, add --join
     #[arg(long)]
     pub format: bool,
-    /// Join the running cluster of these nodes, comma-separated, unless it has joined before [default: those in its identity file or configuration]
+    /// Join the running cluster of these nodes, comma-separated, unless it has joined before; later it looks for moved nodes there [default: those in its identity file or configuration]
     #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, value_delimiter = ',', value_parser = address)]
     pub join: Option<Vec<String>>,
-    /// The address at which nodes and clients reach it [default: that of the configuration, else the last one]
+    /// The address at which nodes and clients reach it; a new one moves the node [default: the last one, at first that of the configuration]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub address: Option<String>,
+    /// The address to listen on, such as 0.0.0.0 in a container [default: `listen` in the configuration, else its address]
+    #[arg(long, value_name = "IP[:PORT]", value_parser = listen)]
+    pub listen: Option<(IpAddr, Option<u16>)>,
+    /// The address for metrics and health checks [default: that of the configuration]
+    #[arg(long, value_name = "HOST:PORT", value_parser = bindable)]
+    pub metrics: Option<String>,
     /// Process id of the parent; the node ends with it
     #[arg(long, hide = true, value_name = "PROCESS")]
     pub die_with_parent: Option<u32>,
@@ -48,44 +62,64 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
             "this build contains planted bugs for tests and runs no nodes; build it without the feature `planted`",
         ));
     }
+    let stop = Stop::on_signals(if args.format { Exit::Interrupted } else { Exit::Done }.status().into())?;
+    logging::start()?;
     if let Some(parent) = args.die_with_parent {
         die_with(parent)?;
     }
-    let settings = settings(globals)?;
-    let root = data_dir(globals, &settings);
-    let (seeds, address) = (args.join.as_deref(), args.address.as_deref());
-    let applicant = Applicant { node: args.id, settings, root: &root, seeds, address, globals };
+    let (id, seeds) = (args.id, args.join.as_deref());
+    let own = OwnAddresses { address: args.address, listen: args.listen, metrics: args.metrics };
+    let globals = &Globals { identity: identity(globals), ..globals.clone() };
+    let written = Settings::load(globals.config.as_deref())?.with_node_identity(globals.identity.clone());
+    let root = data_dir(globals, &written);
+    let applicant = Applicant { node: id, settings: &written, root: &root, seeds, own: &own, globals };
     if args.format {
+        written.warnings().iter().for_each(|it| output::remark(format!("warning: {}: {it}", written.origin())));
         block_on(applicant.format())?;
         return Ok(Exit::Done);
     }
     if seeds.is_some() {
         block_on(applicant.join())?;
     }
-    let settings = settings_of(args.id, applicant.settings, &root, address)?;
-    let directory = data::directory(&root, args.id);
-    let Some(config) = settings.node_config(args.id, directory.clone()) else {
-        return Err(match settings.cluster_map().node(args.id) {
-            Some(_) => Failure::usage(NodeError::Removed(args.id)),
-            None => Failure::usage(StorageError::NotJoined { path: directory, node: args.id }),
+    let settings = settings_of(id, written.clone(), &root)?.with_node_identity(globals.identity.clone());
+    let (settings, directory) = (settings.of_node(id, &own)?, data::directory(&root, id));
+    let Some(config) = settings.node_config(id, directory.clone()) else {
+        return Err(match settings.cluster_map().node(id) {
+            Some(_) => Failure::usage(NodeError::Removed(id)),
+            None => Failure::usage(StorageError::NotJoined { path: directory, node: id }),
         });
     };
+    let config = NodeConfig { seeds: applicant.given_seeds(), ..config };
     start_logging(settings.log())?;
-    for warning in settings.warnings() {
+    for warning in written.warnings().iter().chain(settings.warnings()).collect::<BTreeSet<_>>() {
         tracing::warn!("{}: {warning}", settings.origin());
     }
-    let id = args.id;
+    wait_for_name(&config.listen, globals.timeout)?;
+    // On its own thread, because standard output may be as stuck as standard error.
     let ready = move |address| {
-        if let Err(error) = output::line(format!("ready {id} {address}")) {
-            tracing::warn!(%error, "standard output is closed: cannot report that this node is ready");
-        }
+        std::thread::spawn(move || {
+            logging::flush();
+            if let Err(error) = output::line(format!("ready {id} {address}")) {
+                tracing::warn!(%error, "standard output is closed: cannot report that this node is ready");
+            }
+        });
     };
-    node::run(&config, ready).map_err(|error| failure(&error))?;
+    node::run(&config, &stop, ready).map_err(|error| failure(&error))?;
     Ok(Exit::Done)
 }
 
+/// The identity file that the node was given. A user's file in `DRACHMA_IDENTITY` is meant for the other commands of that shell.
+fn identity(globals: &Globals) -> Option<PathBuf> {
+    let is_inherited = |file: &Path| std::env::var_os("DRACHMA_IDENTITY").is_some_and(|variable| variable == file);
+    let is_of_user = |file: &Path| {
+        let all = files::read(file, Protection::None).ok().and_then(|text| Certificate::all_in(&text).ok());
+        all.is_some_and(|all| !all[0].names.iter().any(|name| name.starts_with("node.")))
+    };
+    globals.identity.clone().filter(|file| !(is_inherited(file) && is_of_user(file)))
+}
+
 /// The settings of a node that has a data directory.
-fn settings_of(node: NodeId, mut settings: Settings, root: &Path, address: Option<&str>) -> Result<Settings, Failure> {
+fn settings_of(node: NodeId, mut settings: Settings, root: &Path) -> Result<Settings, Failure> {
     let directory = data::directory(root, node);
     let adopted = storage::settings_file(&directory);
     if settings.is_sample() && adopted.exists() {
@@ -93,29 +127,15 @@ fn settings_of(node: NodeId, mut settings: Settings, root: &Path, address: Optio
     } else if settings.node_address(node).is_none() && data::is_empty(&directory)? {
         return Err(missing(node, settings.origin()));
     }
-    let settings = data::joined(&settings, root, node)?;
-    // An address from the map is checked like one in the configuration.
-    let unlisted = settings.node_address(node).filter(|_| settings.listed_address(node).is_none());
-    match address.or(unlisted).map(str::to_owned) {
-        Some(address) => Ok(settings.with_address(node, address)?),
-        None => Ok(settings),
-    }
+    Ok(data::joined(&settings, root, node)?)
 }
 
 fn failure(error: &NodeError) -> Failure {
     match error {
-        NodeError::Listen { error: cause, .. } if cause.kind() == std::io::ErrorKind::AddrInUse => {
-            Failure::usage(format!(
-                "{error}: is the node already running? `drachma down` stops it; `base_port` and `address` in the \
-                 configuration choose other ports"
-            ))
-        }
-        NodeError::Metrics { error: cause, .. } if cause.kind() == std::io::ErrorKind::AddrInUse => {
-            Failure::usage(format!(
-                "{error}: another program uses that port; choose another with `[metrics] address` (n1 gets that port, \
-                 n2 the next one, and so on)"
-            ))
-        }
+        NodeError::Listen { address, error } => cannot_listen(address, error),
+        NodeError::Metrics { error: cause, .. } if cause.kind() == std::io::ErrorKind::AddrInUse => Failure::usage(
+            format!("{error}: another program uses that port; choose another with `[metrics] address` or --metrics"),
+        ),
         NodeError::Tls(error) => Failure::from(error.clone())
             .hint("a node needs its own identity file and access.toml; `drachma cert create` creates them"),
         _ => Failure::usage(error),
@@ -136,9 +156,8 @@ fn die_with(parent: u32) -> Result<(), Failure> {
 fn start_logging(log: &LogSettings) -> Result<(), Failure> {
     let filter = EnvFilter::try_new(&log.level).map_err(Failure::usage)?;
     let ansi = std::io::stderr().is_terminal();
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(ansi);
-    // A log that cannot be written, perhaps because the disk is full, is no reason to stop. By default the subscriber
-    // reports that on standard error, and panics if that fails, too.
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| logging::Stderr).with_ansi(ansi);
+    // The subscriber would write its own errors to standard error directly, and panic if that fails.
     let builder = builder.log_internal_errors(false);
     let started = if log.json { builder.json().try_init() } else { builder.try_init() };
     started.map_err(Failure::usage)

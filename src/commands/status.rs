@@ -8,7 +8,6 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderPhase, NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
 
 use super::Context;
-use super::cert::expiry;
 use super::health::{self, Reports};
 use super::member::goal::{self, Role, Standing};
 use super::member::replicas::{self, Group, Replica};
@@ -40,7 +39,7 @@ pub async fn status(context: &Context, actors: bool) -> Outcome {
     };
     if let Some(file) = context.client.identity()
         && let Ok(own) = drachma_tls::Credentials::load(file)
-        && let Some(expires) = expiry(own.expires() - drachma_tls::now())
+        && let Some(expires) = own.due().map(drachma_tls::expiry)
     {
         output::remark(format!("warning: {}: a certificate {expires}; see `drachma cert --help`", file.display()));
     }
@@ -153,15 +152,14 @@ async fn node_statuses(context: &Context) -> BTreeMap<NodeId, NodeStatus> {
     nodes.iter().zip(answers).filter_map(status).collect()
 }
 
-/// Warns if a node's certificate expires soon, and shows the hash of its `access.toml` if not all have
+/// Shows the hash of a node's `access.toml` if not all have
 /// the same.
 fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Vec<String> {
     let hashes: BTreeSet<u64> = nodes.values().filter_map(|status| counter(status, TlsConfig::ACCESS_HASH)).collect();
     let own = |name| counter(nodes.get(&node)?, name);
-    let expires = own(TlsConfig::EXPIRES).and_then(|left| expiry(left.try_into().ok()?));
     let hash = own(TlsConfig::ACCESS_HASH).filter(|_| hashes.len() > 1);
     let differs = hash.map(|hash| format!("access.toml differs between nodes: {hash:08x}"));
-    expires.map(|expires| format!("certificate {expires}")).into_iter().chain(differs).collect()
+    differs.into_iter().collect()
 }
 
 fn replica_row(

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use drachma_actors::signals::StopSignals;
 use drachma_client::{Client, ClientError};
 use drachma_protocol::ids::{GroupId, NodeId};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{block_on, data_dir, settings};
 use crate::cli::Globals;
@@ -55,6 +55,9 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
         LocalCluster::create(settings, data, LocalOptions::detached())?.with_identity(globals.identity.clone());
     ports_are_free(cluster.settings())?;
     let old = prepare(&mut cluster, &args)?;
+    if !matches!(old, OldData::Kept) {
+        cluster.settings().missing_read_only().for_each(|warning| output::remark(format!("warning: {warning}")));
+    }
     block_on(async {
         let mut stop = StopSignals::new()?;
         let began = Instant::now();
@@ -125,7 +128,7 @@ fn started_in(globals: &Globals) -> Result<PathBuf, Failure> {
         Ok(settings) => return Ok(settings.data_dir().to_owned()),
         Err(error) => error,
     };
-    let text = std::fs::read_to_string(&error.origin).unwrap_or_default();
+    let text = crate::text_file::read(Path::new(&error.origin)).unwrap_or_default();
     let named = text.parse::<toml::Table>().ok().and_then(|table| {
         let directory = table.get("cluster")?.get("data_dir")?.as_str()?;
         Some(PathBuf::from(directory))
@@ -267,31 +270,6 @@ fn announce(
     let how = if detached { "`drachma down` stops the nodes" } else { "Ctrl-C stops the nodes" };
     output::line(how)?;
     Ok(())
-}
-
-/// The signals that end a cluster in the foreground.
-struct StopSignals {
-    interrupt: Signal,
-    terminate: Signal,
-    hang_up: Signal,
-}
-
-impl StopSignals {
-    fn new() -> io::Result<StopSignals> {
-        Ok(StopSignals {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            hang_up: signal(SignalKind::hangup())?,
-        })
-    }
-
-    async fn wait(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-            _ = self.hang_up.recv() => {}
-        }
-    }
 }
 
 #[cfg(test)]

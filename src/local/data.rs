@@ -79,8 +79,8 @@ pub fn is_local(settings: &Settings, data: &Path, node: NodeId) -> bool {
 /// # Errors
 /// If it cannot be read.
 pub fn is_empty(directory: &Path) -> Result<bool, LocalError> {
-    match std::fs::read_dir(directory) {
-        Ok(mut entries) => Ok(entries.next().is_none()),
+    match storage::is_empty(directory) {
+        Ok(is_empty) => Ok(is_empty),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(true),
         Err(error) => Err(LocalError::io(format!("cannot read {}", directory.display()), error)),
     }
@@ -96,7 +96,7 @@ pub fn format(settings: &Settings, data: &Path, node: NodeId) -> Result<(), Loca
 }
 
 /// The map of the settings, merged with those of the cluster's intact directories.
-pub(super) fn newest_map(settings: &Settings, data: &Path) -> ClusterMap {
+pub fn newest_map(settings: &Settings, data: &Path) -> ClusterMap {
     let (mut map, cluster) = (settings.cluster_map().clone(), settings.cluster_id());
     for node in named(data, "") {
         if let Ok(other) = storage::cluster_map(&directory(data, node), cluster, node) {

@@ -297,7 +297,9 @@ impl LocalCluster {
         if self.settings.node_address(node).is_none() {
             return Err(LocalError::State(format!("there is no node {node} in {}", self.settings.origin())));
         }
-        self.start_with(node, &[])
+        // The configuration of a local cluster decides where its nodes run, even if it has changed.
+        let address = self.settings.listed_address(node).map(|address| ["--address", address].map(str::to_owned));
+        self.start_with(node, address.as_ref().map_or(&[], |words| words))
     }
 
     fn start_with(&mut self, node: NodeId, more: &[String]) -> Result<(), LocalError> {

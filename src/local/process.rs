@@ -1,6 +1,7 @@
 //! One node as a process: started here, or found by its state file.
 
-use std::io::{BufRead, BufReader};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
@@ -61,6 +62,8 @@ impl Process {
         if start.owned {
             command.arg("--die-with-parent").arg(std::process::id().to_string());
         }
+        // That identity is the caller's.
+        command.env_remove("DRACHMA_IDENTITY");
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
         // A Ctrl-C in the terminal is meant for the command, which shuts the nodes down gracefully.
         command.process_group(0);
@@ -192,10 +195,15 @@ fn watch_output(output: ChildStdout, is_ready: fn(&str) -> bool, sender: &watch:
 /// The end of a node's log since `from`, for an error message.
 pub(super) fn last_words(data: &Path, node: NodeId, from: u64) -> String {
     const LINES: usize = 5;
+    const BYTES: u64 = 64 * 1024;
     let path = log_file(data, node);
-    let bytes = std::fs::read(&path).unwrap_or_default();
-    let text =
-        String::from_utf8_lossy(bytes.get(usize::try_from(from).unwrap_or(0)..).unwrap_or_default()).into_owned();
+    let mut bytes = Vec::new();
+    // A log that cannot be read counts as empty.
+    let _ = File::open(&path).and_then(|mut file| {
+        file.seek(SeekFrom::Start(from.max(file.metadata()?.len().saturating_sub(BYTES))))?;
+        file.take(BYTES).read_to_end(&mut bytes)
+    });
+    let text = String::from_utf8_lossy(&bytes);
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
     if lines.is_empty() {
         return format!("it printed nothing; see {}", path.display());

@@ -10,15 +10,15 @@ use drachma_actors::config::{Fsync, StorageConfig, Timers};
 use drachma_protocol::ids::{GroupId, IdError, NodeId};
 use drachma_protocol::ledger::Limits;
 use drachma_protocol::message::command::Capacity;
-use drachma_protocol::placement::cluster::{ADDRESS_LIMIT, ClusterMap, GroupFact};
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::time::Span;
 use toml::Spanned;
 use tracing_subscriber::EnvFilter;
 
 use super::raw::{self, Number, Raw, Value};
 use super::{
-    GROUPS_PER_NODE_LIMIT, Group, LogSettings, NODES_LIMIT, Node, REPLICAS_LIMIT, Settings, SettingsError, placement,
-    tls, units,
+    GROUPS_PER_NODE_LIMIT, Group, LogSettings, NODES_LIMIT, Node, OwnAddresses, REPLICAS_LIMIT, Settings,
+    SettingsError, address, placement, tls, units,
 };
 use crate::text_file::position;
 
@@ -95,7 +95,10 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
     let clocks = clocks(source, &raw.chaos)?;
     let listen = listen_host(source, &raw.cluster)?;
     let nodes = nodes(source, &raw, listen.as_deref())?;
-    let facts = groups(source, &raw, &nodes, &mut warnings)?;
+    let (mut facts, mut read_only) = (groups(source, &raw, &nodes, &mut warnings)?, Vec::new());
+    for fact in &mut facts {
+        read_only.extend(fact.read_only.drain(..).map(|node| (fact.group, node)));
+    }
     let groups: Vec<Group> = facts.iter().map(|fact| Group { id: fact.group, nodes: fact.voters.clone() }).collect();
     let founded = ClusterMap::founding(nodes.iter().map(|node| (node.id, node.address.clone())), facts);
     let accounts = accounts(source, &raw.data_set)?;
@@ -107,7 +110,9 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         id: raw.cluster.id.as_ref().map(|id| source.id(id)).transpose()?,
         data_dir: raw.cluster.data_dir.as_ref().map_or("data", |dir| dir.get_ref()).into(),
         listen,
+        own: OwnAddresses::default(),
         listed: nodes.clone(),
+        read_only,
         present: founded.clone(),
         founded,
         nodes,
@@ -126,7 +131,7 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         clocks,
         warnings,
     };
-    let metrics = metrics(source, &raw.metrics, &settings.nodes)?;
+    let metrics = metrics(source, &raw.metrics, &settings)?;
     Ok(warn(Settings { metrics, ..settings }))
 }
 
@@ -196,19 +201,7 @@ fn nodes(source: &Source<'_>, raw: &Raw, listen: Option<&str>) -> Result<Vec<Nod
 }
 
 fn checked_address(source: &Source<'_>, address: &Spanned<String>) -> Result<String, SettingsError> {
-    self::address(address.get_ref()).map_err(|message| source.error(address.span(), message))
-}
-
-/// Checks the address of a node.
-///
-/// # Errors
-/// What was expected.
-pub fn address(text: &str) -> Result<String, String> {
-    match text.rsplit_once(':') {
-        _ if text.len() > ADDRESS_LIMIT => Err(format!("an address must have at most {ADDRESS_LIMIT} bytes")),
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0) => Ok(text.to_owned()),
-        _ => Err(format!("expected host:port with a port from 1 to 65535, got `{text}`")),
-    }
+    address::address(address.get_ref()).map_err(|message| source.error(address.span(), message))
 }
 
 fn default_address(
@@ -226,7 +219,8 @@ fn default_address(
     // A node can listen on a wildcard address, but others need an address to connect to.
     let host = listen.and_then(|host| host.parse().ok()).filter(|ip: &std::net::IpAddr| !ip.is_unspecified());
     let host = host.unwrap_or(std::net::Ipv4Addr::LOCALHOST.into());
-    Ok(std::net::SocketAddr::new(host, port as u16).to_string())
+    let address = std::net::SocketAddr::new(host, port as u16).to_string();
+    address::address(&address).map_err(|message| source.error(node.id.span(), message))
 }
 
 fn groups(
@@ -246,8 +240,9 @@ fn groups(
             let message = "groups are numbered from g1 to g65534; g0 is reserved for the placement service";
             return Err(source.error(group.id.span(), message));
         }
-        let members = members(source, id, group, nodes)?;
-        for (node, written) in members.iter().zip(group.nodes.get_ref().iter().chain(&group.witness)) {
+        let mut members = members(source, id, group, nodes)?;
+        let written = group.nodes.get_ref().iter().chain(&group.witness).chain(&group.read_only);
+        for (node, written) in members.iter().zip(written) {
             let count = hosted.entry(*node).or_default();
             *count += 1;
             if *count > GROUPS_PER_NODE_LIMIT {
@@ -255,12 +250,13 @@ fn groups(
                 return Err(source.error(written.span(), message));
             }
         }
+        let read_only = members.split_off(members.len() - group.read_only.len());
         if members.len() % 2 == 0 {
             let (have, less) = (members.len(), members.len() - 1);
             warnings.push(format!("{id} has {have} replicas: it survives no more failures than with {less}"));
         }
         let witnesses = members[group.nodes.get_ref().len()..].to_vec();
-        if groups.insert(id, GroupFact::founding(id, members, witnesses)).is_some() {
+        if groups.insert(id, GroupFact { read_only, ..GroupFact::founding(id, members, witnesses) }).is_some() {
             return Err(source.error(group.id.span(), format!("{id} is defined twice")));
         }
     }
@@ -269,7 +265,7 @@ fn groups(
     Ok(groups.into_values().collect())
 }
 
-/// The nodes of a group, and last its witness.
+/// The nodes of a group, then its witness, then its read-only members.
 fn members(source: &Source<'_>, id: GroupId, group: &raw::Group, nodes: &[Node]) -> Result<Vec<NodeId>, SettingsError> {
     let written = group.nodes.get_ref();
     if written.is_empty() || written.len() > REPLICAS_LIMIT {
@@ -280,8 +276,11 @@ fn members(source: &Source<'_>, id: GroupId, group: &raw::Group, nodes: &[Node])
         let message = format!("{id} has a witness, so it must have 2 to {} other nodes", REPLICAS_LIMIT - 1);
         return Err(source.error(witness.span(), message));
     }
+    if let Some(excess) = group.read_only.get(REPLICAS_LIMIT) {
+        return Err(source.error(excess.span(), format!("{id} can have at most {REPLICAS_LIMIT} read-only members")));
+    }
     let mut members: Vec<NodeId> = Vec::new();
-    for name in written.iter().chain(&group.witness) {
+    for name in written.iter().chain(&group.witness).chain(&group.read_only) {
         let node: NodeId = source.id(name)?;
         if !nodes.iter().any(|known| known.id == node) {
             let message = format!("{id} lists {node}, but there is no [[node]] with that id ({})", known(nodes));
@@ -401,20 +400,26 @@ fn log(source: &Source<'_>, raw: &raw::Log) -> Result<LogSettings, SettingsError
     Ok(LogSettings { level, json })
 }
 
-/// The address on which n1 serves its metrics. Every node needs its own port there, which no node may listen on.
-fn metrics(source: &Source<'_>, raw: &raw::Metrics, nodes: &[Node]) -> Result<Option<(String, u16)>, SettingsError> {
+/// The address for metrics. Nodes that share a host each need their own port, which no node may listen on.
+fn metrics(
+    source: &Source<'_>,
+    raw: &raw::Metrics,
+    settings: &Settings,
+) -> Result<Option<(String, u16)>, SettingsError> {
     let Some(address) = &raw.address else { return Ok(None) };
-    let text = checked_address(source, address)?;
+    let (text, nodes) = (address::bindable(address.get_ref()), &settings.nodes);
+    let text = text.map_err(|message| source.error(address.span(), message))?;
     let wrong = |message: String| Err(source.error(address.span(), message));
     let Some((host, Ok(port))) = text.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) else {
         return wrong(format!("expected host:port, got `{text}`"));
     };
     for node in nodes {
-        let own = u32::from(port) + u32::from(node.id.0.saturating_sub(1));
+        let own = u32::from(port) + u32::from(settings.metrics_offset(node.id));
         if own > u32::from(u16::MAX) {
             return wrong(format!("{} would serve its metrics at port {own} ({port}, counted from n1)", node.id));
         }
-        let taken = |other: &&Node| other.address == format!("{host}:{own}");
+        let place = format!("{host}:{own}");
+        let taken = |other: &&Node| other.address == place;
         if let Some(other) = nodes.iter().find(taken) {
             return wrong(format!("{} would serve its metrics where {} listens: {}", node.id, other.id, other.address));
         }

@@ -4,6 +4,7 @@
 //! decided when the cluster is founded. Each data directory has a copy of that, which then replaces the file's
 //! ([`Settings::joined`]). Nodes and groups change later, and the cluster map has them (`present`).
 
+pub mod address;
 mod check;
 pub(crate) mod placement;
 mod present;
@@ -38,7 +39,8 @@ const BY_RANGE: &str = include_str!("../../samples/cluster-3x3.toml");
 pub const NODES_LIMIT: usize = 1000;
 /// Maximum number of groups with a replica on the same node.
 pub const GROUPS_PER_NODE_LIMIT: usize = 64;
-pub use check::{Source, address};
+pub use address::OwnAddresses;
+pub use check::Source;
 pub use drachma_protocol::model::REPLICAS_LIMIT;
 pub use tls::TlsMode;
 
@@ -110,8 +112,12 @@ pub struct Settings {
     id: Option<ClusterId>,
     data_dir: PathBuf,
     listen: Option<String>,
-    // The nodes whose address is configured. It takes precedence over the one in the cluster map.
+    // From the command line, in the settings of a single node.
+    own: OwnAddresses,
+    // The nodes whose address is configured. `up` starts them there; once they run, the cluster map says where they are.
     listed: Vec<Node>,
+    // The read-only members that the configuration lists. A founding does not create them.
+    read_only: Vec<(GroupId, NodeId)>,
     // The cluster map at the founding, and the newest known one.
     founded: ClusterMap,
     present: ClusterMap,
@@ -126,7 +132,7 @@ pub struct Settings {
     accounts: u64,
     initial_balance: u128,
     log: LogSettings,
-    // That of n1; each further node uses the next port.
+    // See `metrics_offset` for nodes that share a host.
     metrics: Option<(String, u16)>,
     tls: tls::Tls,
     // Whether nodes accept requests for fault injection.
@@ -228,6 +234,14 @@ impl Settings {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
 
+    /// The addresses at which nodes other than `except` may be: the configured ones, and then those in the cluster map.
+    pub fn seeds(&self, except: Option<NodeId>) -> Vec<String> {
+        let moved =
+            self.present.present_nodes().filter(|it| it.version > 0 && self.node_address(it.node) != Some(&it.address));
+        let all = self.nodes.iter().map(|it| (it.id, &it.address)).chain(moved.map(|it| (it.node, &it.address)));
+        all.filter(|(node, _)| Some(*node) != except).map(|(_, address)| address.clone()).collect()
+    }
+
     /// The owner of each shard, at epoch 1.
     pub fn shard_map(&self) -> ShardMap {
         self.map.clone()
@@ -310,10 +324,11 @@ impl Settings {
             name: self.name.clone(),
             founding: self.founding(),
             settings: self.to_toml(),
-            tls: self.tls_config(&data),
+            tls: self.tls_config(node, data.parent().unwrap_or(&data)),
             data,
             listen: self.listen_address(own),
             nodes: self.listed.iter().chain([own]).map(|node| (node.id, node.address.clone())).collect(),
+            seeds: Vec::new(),
             genesis: self.genesis(GroupId::NONE),
             timers: self.timers,
             storage: self.storage,
@@ -322,19 +337,6 @@ impl Settings {
             faults: self.chaos,
             clock_ahead: self.clocks.iter().find(|(id, _)| *id == node).map_or(0, |(_, ahead)| *ahead),
         })
-    }
-
-    /// The address that a node binds to: the `listen` host if one is given, with the port of the node's address.
-    fn listen_address(&self, node: &Node) -> String {
-        let Some(host) = &self.listen else { return node.address.clone() };
-        let port = node.address.rsplit_once(':').map_or("", |(_, port)| port);
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-    }
-
-    /// The address on which a node serves its metrics: the port configured for n1, plus the difference of their ids.
-    pub fn metrics_address(&self, node: NodeId) -> Option<String> {
-        let (host, port) = self.metrics.as_ref()?;
-        Some(format!("{host}:{}", port.saturating_add(node.0.saturating_sub(1))))
     }
 
     /// The same cluster, with nodes that accept requests for fault injection.
@@ -358,6 +360,6 @@ impl Settings {
 
     /// A complete `cluster.toml` of the effective settings, with the groups as they were founded.
     pub fn to_toml(&self) -> String {
-        shape::to_toml(self)
+        shape::to_toml(self, &[])
     }
 }

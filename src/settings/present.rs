@@ -5,11 +5,12 @@ use std::net::IpAddr;
 use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 
-use super::{Group, Node, Settings, SettingsError, Source, check, shape, tls};
+use super::address::is_loopback;
+use super::{Group, Node, OwnAddresses, Settings, SettingsError, Source, check, shape, tls};
 
 impl Settings {
     /// The settings for a cluster that exists: what never changes as in its `founding`, the nodes and groups of its `map`,
-    /// both found at `place`, and the rest as configured. The only warning is about a difference.
+    /// both found at `place`, and the rest as configured. The only warnings are about differences.
     ///
     /// # Errors
     /// If this is the configuration of another cluster.
@@ -36,7 +37,16 @@ impl Settings {
         let Settings { founded, map: shards, limits, accounts, initial_balance, .. } = founded;
         let joined =
             Settings { id: Some(id), founded, map: shards, limits, accounts, initial_balance, ..self }.with_map(map);
-        Ok(Settings { warnings: joined.ignored(&written, place).into_iter().collect(), ..joined })
+        let warnings = joined.ignored(&written, place).into_iter().chain(joined.missing_read_only()).collect();
+        Ok(Settings { warnings, ..joined })
+    }
+
+    /// A warning for each read-only member in the configuration that its group does not have.
+    pub fn missing_read_only(&self) -> impl Iterator<Item = String> {
+        let is_member = |group, node| self.present.group(group).is_some_and(|fact| fact.read_only.contains(node));
+        self.read_only.iter().filter(move |(group, node)| !is_member(*group, node)).map(|(group, node)| {
+            format!("{node} is not a read-only member of {group}: run `drachma member add {group} {node} --read-only`")
+        })
     }
 
     /// The warning about a configuration with the shape `written`, unless it describes the cluster as it was or is.
@@ -88,18 +98,30 @@ impl Settings {
         self.listed.iter().find(|listed| listed.id == node).map(|listed| listed.address.as_str())
     }
 
-    /// The same settings, in which a node has this address whatever the cluster map says.
+    /// The settings of one node. Its address is that on its command line, else the one that it has published last, else the
+    /// configured one. Unchanged if it has none.
     ///
     /// # Errors
     /// If the node would accept plain connections from the network, and the configuration does not allow that.
-    pub fn with_address(mut self, id: NodeId, address: String) -> Result<Settings, SettingsError> {
-        let node = Node { id, address };
-        let origin = self.origin.clone();
-        let alone = Settings { nodes: vec![node.clone()], ..self.clone() };
-        self.warnings = tls::check_exposure(&Source { text: "", origin: &origin }, alone)?.warnings;
-        self.listed.retain(|listed| listed.id != id);
-        self.listed.push(node);
-        Ok(self.derived())
+    pub fn of_node(mut self, id: NodeId, own: &OwnAddresses) -> Result<Settings, SettingsError> {
+        let published = self.present.node(id).filter(|fact| fact.version > 0).map(|fact| fact.address.as_str());
+        let Some(address) = own.address.as_deref().or(published).or(self.node_address(id)) else { return Ok(self) };
+        let node = Node { id, address: address.to_owned() };
+        let address = &node.address;
+        if let Some(listed) = self.listed_address(id).filter(|listed| listed != address && own.address.is_none()) {
+            let warning =
+                format!("{id} stays at {address}, where it ran last; to move it, start it with --address {listed}");
+            self.warnings.push(warning);
+        }
+        if is_loopback(address) && self.present.present_nodes().any(|it| it.node != id && !is_loopback(&it.address)) {
+            self.warnings
+                .push(format!("nodes on other machines cannot reach {id} at {address}: start it with --address"));
+        }
+        // Addresses must differ, and this node may have taken that of another.
+        self.listed.retain(|listed| listed.id != id && listed.address != *address);
+        self.listed.push(node.clone());
+        let (origin, alone) = (self.origin.clone(), Settings { own: own.clone(), nodes: vec![node], ..self });
+        Ok(tls::check_exposure(&Source { text: "", origin: &origin }, alone)?.derived())
     }
 
     /// The same settings, in which all addresses come from the cluster map.
@@ -123,9 +145,11 @@ impl Settings {
         Ok(own.with_tls_dir(None).without_addresses())
     }
 
-    /// A complete `cluster.toml` with the nodes and groups that the cluster has now.
+    /// A complete `cluster.toml` with the nodes, addresses and members that the cluster has now.
     pub fn export(&self) -> String {
-        self.as_it_is().to_toml()
+        let groups = self.present.open_groups();
+        let read_only: Vec<_> = groups.flat_map(|it| it.read_only.iter().map(|node| (it.group, *node))).collect();
+        shape::to_toml(&self.clone().without_addresses().as_it_is(), &read_only)
     }
 
     /// The settings of a cluster that is founded with the present nodes, voters and owners.

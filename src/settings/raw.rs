@@ -72,6 +72,8 @@ pub(super) struct Group {
     pub(super) id: Spanned<String>,
     pub(super) nodes: Spanned<Vec<Spanned<String>>>,
     pub(super) witness: Value<String>,
+    #[serde(default)]
+    pub(super) read_only: Vec<Spanned<String>>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use drachma_actors::config::Fsync;
+use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::placement::layout::{HashLayout, Layout};
 use drachma_protocol::time::Span;
 
@@ -49,11 +50,11 @@ pub fn difference(was: &str, is: &str) -> String {
     gone.chain(come).collect()
 }
 
-/// A complete `cluster.toml` of the effective settings.
-pub(super) fn to_toml(settings: &Settings) -> String {
+/// A complete `cluster.toml` of the effective settings, with these read-only members.
+pub(super) fn to_toml(settings: &Settings, read_only: &[(GroupId, NodeId)]) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = write_founding(&mut text, settings, true).and_then(|()| write_local(&mut text, settings));
+    let _ = write_founding(&mut text, settings, true, read_only).and_then(|()| write_local(&mut text, settings));
     text
 }
 
@@ -62,7 +63,7 @@ pub(super) fn to_toml(settings: &Settings) -> String {
 pub(super) fn founding(settings: &Settings) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
-    let _ = write_founding(&mut text, settings, false);
+    let _ = write_founding(&mut text, settings, false, &[]);
     text
 }
 
@@ -71,7 +72,12 @@ fn quote(text: &str) -> String {
 }
 
 /// Writes what never changes. If `whole`, also the other keys of the same tables.
-fn write_founding(out: &mut String, settings: &Settings, whole: bool) -> std::fmt::Result {
+fn write_founding(
+    out: &mut String,
+    settings: &Settings,
+    whole: bool,
+    read_only: &[(GroupId, NodeId)],
+) -> std::fmt::Result {
     writeln!(out, "[cluster]\nname = {}", quote(&settings.name))?;
     if whole {
         if let Some(id) = settings.id {
@@ -89,6 +95,11 @@ fn write_founding(out: &mut String, settings: &Settings, whole: bool) -> std::fm
         writeln!(out, "\n[[group]]\nid = \"{}\"\nnodes = [{}]", fact.group, members.join(", "))?;
         if let Some(witness) = fact.witnesses.first() {
             writeln!(out, "witness = \"{witness}\"")?;
+        }
+        let readers = read_only.iter().filter(|(group, _)| *group == fact.group);
+        let readers: Vec<String> = readers.map(|(_, node)| format!("\"{node}\"")).collect();
+        if !readers.is_empty() {
+            writeln!(out, "read_only = [{}]", readers.join(", "))?;
         }
     }
     write_placement(out, settings)?;

@@ -24,6 +24,10 @@ fn small(more: &str) -> Result<Settings, super::SettingsError> {
     Settings::parse(&format!("{SMALL}{more}"), "test.toml")
 }
 
+fn at(address: &str) -> super::OwnAddresses {
+    super::OwnAddresses { address: Some(address.to_owned()), ..Default::default() }
+}
+
 #[test]
 fn the_sample_is_three_groups_of_three_with_the_documented_defaults() {
     let sample = Settings::sample();
@@ -105,6 +109,7 @@ fn every_bad_input_is_refused_with_file_line_and_column() {
         ("[limits]\nsession_lifetime = \"721h\"\n", at(2), 20, "must be 1s to 30d"),
         ("[log]\nformat = \"xml\"\n", at(2), 10, "must be `text` or `json`"),
         ("[log]\nlevel = \"a=b=c\"\n", at(2), 9, "error, warn, info"),
+        ("[[node]]\nid = \"n4\"\naddress = \"0.0.0.0:1\"\n", at(3), 11, "is a wildcard"),
         ("[metrics]\naddress = \"9100\"\n", at(2), 11, "host:port"),
         ("[metrics]\naddress = \"a:65535\"\n", at(2), 11, "n2 would serve its metrics at port 65536"),
         ("[metrics]\naddress = \"127.0.0.1:7100\"\n", at(2), 11, "n2 would serve its metrics where n1 listens"),
@@ -397,6 +402,44 @@ fn the_map_supplies_nodes_and_groups_and_an_export_describes_them() {
     assert_eq!((exported.nodes(), exported.shape()), (joined.nodes(), first.shape()));
     assert_eq!(exported.warnings(), [""; 0]);
     assert!(Settings::adopted(&exported.to_toml(), "a node").unwrap().listed_address(NodeId(1)).is_none());
-    let exposed = joined.with_address(NodeId(10), "10.0.0.1:7000".to_owned()).unwrap_err();
+    let exposed = joined.of_node(NodeId(10), &at("10.0.0.1:7000")).unwrap_err();
     assert!(exposed.message.contains("without TLS"), "{exposed}");
+}
+
+#[test]
+fn an_export_has_read_only_members_and_a_configuration_says_which_are_missing() {
+    let first = small("[[node]]\nid = \"n4\"\n").unwrap();
+    let mut map = first.cluster_map().clone();
+    map.groups[0].read_only.push(NodeId(4));
+    let join =
+        |settings: &Settings, map| settings.clone().joined(first.cluster_id(), &first.founding(), map, "d").unwrap();
+    let text = join(&first, map.clone()).export();
+    assert!(text.contains("read_only = [\"n4\"]"), "{text}");
+    let exported = Settings::parse(&text, "exported").unwrap();
+    assert_eq!((exported.warnings().len(), exported.cluster_map()), (0, first.cluster_map()));
+    assert_eq!(join(&exported, map).warnings(), [""; 0]);
+    assert!(join(&exported, first.cluster_map().clone()).warnings()[0].contains("member add g1 n4 --read-only"));
+    assert!(Settings::parse(&text.replace("[\"n4\"]", "[\"n1\"]"), "a").unwrap_err().message.contains("n1 twice"));
+}
+
+#[test]
+fn metrics_have_one_port_on_every_host_unless_nodes_share_one() {
+    let port_of_n5 = |n4: &str, n5: &str| {
+        let nodes = format!("[[node]]\nid = 'n4'\naddress = '{n4}'\n[[node]]\nid = 'n5'\naddress = '{n5}'\n");
+        small(&format!("{nodes}[tls]\n[metrics]\naddress = '0.0.0.0:9100'\n"))
+            .unwrap()
+            .metrics_address(NodeId(5))
+            .unwrap()
+    };
+    assert_eq!(port_of_n5("a:7101", "b:7101"), "0.0.0.0:9100");
+    assert_eq!(port_of_n5("a:7101", "a:7102"), "0.0.0.0:9104");
+    assert_eq!(port_of_n5("a:7101", "[::1]:7101"), "0.0.0.0:9104");
+}
+
+#[test]
+fn a_node_that_takes_the_address_of_another_still_has_valid_settings_for_joiners() {
+    let moved = small("").unwrap().of_node(NodeId(1), &at("127.0.0.1:7102")).unwrap();
+    let config = moved.node_config(NodeId(1), "d".into()).unwrap();
+    assert_eq!(config.listen, "127.0.0.1:7102");
+    assert!(Settings::adopted(&config.settings, "n1").is_ok() && Settings::parse(&config.founding, "n1").is_ok());
 }

@@ -3,7 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use drachma_actors::config::TlsConfig;
+use drachma_protocol::ids::NodeId;
+use drachma_tls::{Directory, Domain};
 
+use super::address::is_loopback;
 use super::{Settings, SettingsError, Source, raw};
 
 /// Which connections nodes accept.
@@ -35,10 +38,12 @@ pub(super) struct Tls {
     pub(super) mode: Option<TlsMode>,
     pub(super) dir: Option<PathBuf>,
     pub(super) domain: String,
+    /// From the command line, in the settings of a single node.
+    identity: Option<PathBuf>,
 }
 
 pub(super) fn check(source: &Source<'_>, raw: Option<&raw::Tls>) -> Result<Tls, SettingsError> {
-    let mut tls = Tls { mode: raw.map(|_| TlsMode::Required), dir: None, domain: "drachma".to_owned() };
+    let mut tls = Tls { mode: raw.map(|_| TlsMode::Required), dir: None, domain: "drachma".to_owned(), identity: None };
     let Some(raw) = raw else { return Ok(tls) };
     if let Some(written) = &raw.mode {
         let word = written.get_ref();
@@ -61,11 +66,6 @@ fn is_domain(text: &str) -> bool {
     let is_label = |label: &str| label.parse::<drachma_protocol::model::UserName>().is_ok();
     let is_address = text.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
     text.len() <= 180 && text.split('.').all(is_label) && !is_address
-}
-
-fn is_loopback(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// Allows plain connections beyond loopback only if the configuration says so.
@@ -116,11 +116,22 @@ impl Settings {
         self
     }
 
-    /// The settings of the node whose own data directory is `own`.
-    pub(super) fn tls_config(&self, own: &Path) -> Option<TlsConfig> {
+    /// The settings of a node that was started with this identity file, if any.
+    #[must_use]
+    pub fn with_node_identity(mut self, file: Option<PathBuf>) -> Settings {
+        self.tls.identity = file;
+        self
+    }
+
+    /// The TLS settings of a node, if `data` contains its data directory. Unless `[tls] dir` is set, an `access.toml` beside a
+    /// named identity file counts, so that one mounted secret can hold both.
+    pub fn tls_config(&self, node: NodeId, data: &Path) -> Option<TlsConfig> {
+        let directory = Directory::new(self.tls_dir(data), Domain::new(&self.tls.domain));
+        let beside = self.tls.identity.as_ref().map(|file| file.with_file_name("access.toml"));
         (self.tls_mode() != TlsMode::Off).then(|| TlsConfig {
             allows_plain: self.tls_mode() == TlsMode::Both,
-            dir: self.tls_dir(own.parent().unwrap_or(own)),
+            identity: self.tls.identity.clone().unwrap_or_else(|| directory.identity(node)),
+            access: beside.filter(|file| self.tls.dir.is_none() && file.exists()).unwrap_or_else(|| directory.access()),
             domain: self.tls.domain.clone(),
         })
     }

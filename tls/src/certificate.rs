@@ -8,12 +8,21 @@ use x509_parser::extensions::GeneralName;
 
 /// Seconds in a day.
 pub const DAY: i64 = 86_400;
-/// Warnings begin this many seconds before a certificate expires.
-pub const WARNING: i64 = 60 * DAY;
+/// Warnings begin at most this many seconds before a certificate expires.
+const WARNING: i64 = 60 * DAY;
 
 /// The time in seconds since 1970.
 pub fn now() -> i64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs().cast_signed())
+}
+
+/// The warning for a certificate that is due for renewal, and has this many seconds left.
+pub fn expiry(left: u64) -> String {
+    match left.div_ceil(DAY.unsigned_abs()) {
+        0 => "has expired".to_owned(),
+        1 => "expires within a day".to_owned(),
+        days => format!("expires in {days} days"),
+    }
 }
 
 /// A parsed certificate.
@@ -72,6 +81,26 @@ impl Certificate {
             public_key: parsed.public_key().raw.to_vec(),
             der: der.clone().into_owned(),
         })
+    }
+
+    /// When renewal becomes due, in seconds since 1970: in the last quarter of its lifetime, but at most 60 days ahead.
+    /// Automatic issuers renew when a third or half is left, so a warning means that they have failed.
+    pub fn due(&self) -> i64 {
+        self.expires - WARNING.min((self.expires - self.begins) / 4)
+    }
+
+    /// This certificate, its issuer among `others`, and so on up to the root. Of several certificates of one issuer, the one
+    /// that lasts longest counts.
+    pub fn path<'a>(&'a self, others: impl Iterator<Item = &'a Certificate> + Clone) -> Vec<&'a Certificate> {
+        let mut path = vec![self];
+        while let Some(last) = path.last().filter(|last| !last.is_root()) {
+            // CAs may have signed each other.
+            let is_new = |other: &&Certificate| path[1..].iter().all(|known| known.subject != other.subject);
+            let issuers = others.clone().filter(|other| other.subject == last.issuer).filter(is_new);
+            let Some(issuer) = issuers.max_by_key(|issuer| issuer.expires) else { break };
+            path.push(issuer);
+        }
+        path
     }
 
     pub(crate) fn is_root(&self) -> bool {

@@ -45,6 +45,8 @@ pub struct Proof {
     pub serial: String,
     /// When the certificate expires, in seconds since 1970.
     pub expires: i64,
+    /// When its renewal becomes [due](Certificate::due), in seconds since 1970.
+    pub due: i64,
     // The trusted CAs that may have signed its chain, so that it can be checked again without cryptography.
     authorities: Vec<u128>,
 }
@@ -110,9 +112,20 @@ impl Credentials {
         &self.chain[0]
     }
 
-    /// When the first certificate in the file expires, in seconds since 1970.
+    /// The certificates in use: the owner's, and the CAs above it. Other CAs in the file are only trusted.
+    fn in_use(&self) -> impl Iterator<Item = &Certificate> {
+        self.chain[0].path(self.chain[1..].iter().chain(&self.authorities)).into_iter()
+    }
+
+    /// When the first certificate in use expires, in seconds since 1970.
     pub fn expires(&self) -> i64 {
-        self.chain.iter().chain(&self.authorities).map(|certificate| certificate.expires).min().unwrap_or(0)
+        self.in_use().map(|certificate| certificate.expires).min().unwrap_or(0)
+    }
+
+    /// The seconds left of the most urgent certificate in use that is [due](Certificate::due), if any; 0 if it has expired.
+    pub fn due(&self) -> Option<u64> {
+        let now = now();
+        self.in_use().filter(|it| it.due() <= now).map(|it| u64::try_from(it.expires - now).unwrap_or(0)).min()
     }
 
     /// The configuration for connecting.
@@ -129,11 +142,12 @@ impl Credentials {
     pub fn proof(&self, connection: &CommonState) -> Option<Proof> {
         let chain = connection.peer_certificates().filter(|_| !connection.is_handshaking())?;
         let mut chain = chain.iter().map(Certificate::parse).collect::<Result<Vec<_>, _>>().ok()?.into_iter();
-        let Certificate { names, serial, expires, issuer, .. } = chain.next()?;
+        let own = chain.next()?;
+        let (due, Certificate { names, serial, expires, issuer, .. }) = (own.due(), own);
         let issuers: Vec<_> =
             chain.filter(|other| !other.is_root()).map(|other| other.issuer).chain([issuer]).collect();
         let signers = self.authorities.iter().filter(|authority| issuers.contains(&authority.subject));
-        Some(Proof { names, serial, expires, authorities: signers.map(Certificate::key_hash).collect() })
+        Some(Proof { names, serial, expires, due, authorities: signers.map(Certificate::key_hash).collect() })
     }
 
     /// Whether the CA behind a proof, which may be from an earlier version of the file, is still trusted.

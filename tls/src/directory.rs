@@ -84,7 +84,7 @@ impl Directory {
             created.push(save(self.identity("ca"), Ok(authority.certificates().to_owned()))?);
         }
         for node in missing {
-            created.push(self.issue_node(node, "")?);
+            created.push(self.issue_node(node, "", NODE_DAYS)?);
         }
         let owner = NewUser::owner();
         if !self.access().exists() {
@@ -134,12 +134,23 @@ impl Directory {
         if self.identity(node).exists() {
             return Err(FileError::new(&self.identity(node), "it already exists: delete it to get a new one"));
         }
-        self.issue_node(node, &format!("Seeds: {}\n", seeds.join(",")))
+        self.issue_node(node, &format!("Seeds: {}\n", seeds.join(",")), NODE_DAYS)
     }
 
-    fn issue_node(&self, node: NodeId, header: &str) -> Result<PathBuf, FileError> {
+    /// Replaces the identity file of a node, whether it has founded or joined the cluster, and keeps the file's seeds.
+    ///
+    /// # Errors
+    /// If the CA's key is elsewhere.
+    pub fn renew_node(&self, node: NodeId, days: u16) -> Result<PathBuf, FileError> {
+        let _lock = self.lock()?;
+        let old = files::read(&self.identity(node), Protection::Secret).unwrap_or_default();
+        let seeds: String = old.split_inclusive('\n').filter(|line| line.starts_with("Seeds:")).collect();
+        self.issue_node(node, &seeds, days)
+    }
+
+    fn issue_node(&self, node: NodeId, header: &str, days: u16) -> Result<PathBuf, FileError> {
         let file = self.identity(node);
-        let text = self.authority(&file)?.node(&self.domain, node, NODE_DAYS);
+        let text = self.authority(&file)?.node(&self.domain, node, days);
         save(file, text.map(|text| header.to_owned() + &text))
     }
 

@@ -1,8 +1,8 @@
 //! Reads and writes files that other users of the machine must not read or change.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use rustix::fs::OFlags;
@@ -51,8 +51,24 @@ pub(crate) fn check(protection: Protection, mode: u32, owner: u32, user: u32) ->
             Err(format!("it belongs to user {owner}, not to user {user} or root: change its owner with `chown`"))
         }
         _ if mode & 0o022 != 0 => Err("other users can change it: run `chmod 600` on it".to_owned()),
-        Protection::Secret if mode & readers != 0 => Err("other users can read it: run `chmod 600` on it".to_owned()),
+        Protection::Secret if mode & readers != 0 => {
+            Err("other users can read it: run `chmod 600` on it, or give its Kubernetes secret `defaultMode: 0400`"
+                .to_owned())
+        }
         Protection::Secret | Protection::Trusted => Ok(()),
+    }
+}
+
+/// Takes the group's rights away from a file of this user in a set-group-id directory. Kubernetes makes a volume like that
+/// whenever it mounts it with `fsGroup`, and opens every file in it to the group. [`read`] reports what remains wrong.
+pub fn close_to_group(path: &Path) {
+    const SET_GROUP_ID: u32 = 0o2000;
+    let (Ok(file), Ok(directory)) = (fs::symlink_metadata(path), fs::metadata(path.with_file_name("."))) else {
+        return;
+    };
+    let is_own = file.is_file() && file.uid() == rustix::process::geteuid().as_raw();
+    if is_own && directory.mode() & SET_GROUP_ID != 0 && file.mode() & 0o020 != 0 {
+        let _ = fs::set_permissions(path, Permissions::from_mode(file.mode() & 0o707));
     }
 }
 

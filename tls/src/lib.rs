@@ -24,7 +24,7 @@ mod tests;
 
 pub use access::{Access, Keys, NewUser, Principal};
 pub use authority::Authority;
-pub use certificate::{Certificate, DAY, WARNING, now};
+pub use certificate::{Certificate, DAY, expiry, now};
 pub use credentials::{Credentials, Proof};
 pub use directory::{Directory, NODE_DAYS, USER_DAYS};
 pub use error::{FileError, explain, is_plain};

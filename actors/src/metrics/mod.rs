@@ -209,8 +209,7 @@ impl Snapshot {
         let resident = resident().map(|bytes| (Labels::new(), bytes));
         writer.gauges(("resident_memory_bytes", "Resident memory of the process"), resident)?;
         let expires = self.vitals.certificate_expires.map(|left| (Labels::new(), left as f64));
-        writer
-            .gauges(("certificate_expires_seconds", "Time until a certificate in the node's file expires"), expires)?;
+        writer.gauges(("certificate_expires_seconds", "Time until a certificate in use expires"), expires)?;
         for (name, help, value) in &self.counters {
             let value = [(Labels::new(), *value as f64)];
             match name.ends_with("_open") {

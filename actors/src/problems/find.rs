@@ -29,6 +29,10 @@ pub(crate) struct Vitals {
     pub(crate) links: Vec<(NodeId, bool)>,
     /// Seconds until the node's certificate expires; `None` without TLS.
     pub(crate) certificate_expires: Option<u64>,
+    /// Seconds left of a certificate in use that is due for renewal.
+    pub(crate) certificate_due: Option<u64>,
+    /// Whether log lines were dropped recently.
+    pub(crate) has_lost_lines: bool,
     /// Whether the identity file or `access.toml` cannot be reloaded.
     pub(crate) reload_fails: bool,
     /// Whether a node or group has appeared twice under one id recently.
@@ -97,6 +101,10 @@ fn of_node(vitals: &Vitals, found: &mut Findings) {
     }
     let has_expired = vitals.certificate_expires == Some(0);
     found.add_if(has_expired, &kinds::CERTIFICATE_EXPIRED, "new connections fail: the certificate has expired");
+    if let Some(left) = vitals.certificate_due.filter(|_| !has_expired) {
+        found.add(&kinds::CERTIFICATE_DUE, format!("a certificate {}", drachma_tls::expiry(left)));
+    }
+    found.add_if(vitals.has_lost_lines, &kinds::LOG_LINES_LOST, "log lines are lost");
     found.add_if(vitals.reload_fails, &kinds::RELOAD_FAILED, "cannot reload access.toml or the certificate");
     found.add_if(vitals.has_duplicates, &kinds::DUPLICATE_ID, "two nodes or groups use the same id");
     found.add_if(vitals.has_oversized, &kinds::OVERSIZED_MESSAGE, "dropped a message that fits no frame");

@@ -31,6 +31,8 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|vitals, _, _| vitals.space = Some(Space { log: 1, free: 5, total: 9 })), "disk_low");
     assert_eq!(found(|vitals, _, _| vitals.links = vec![(NodeId(2), false), (NodeId(3), true)]), "link_down");
     assert_eq!(found(|vitals, _, _| vitals.certificate_expires = Some(0)), "certificate_expired");
+    assert_eq!(found(|vitals, _, _| vitals.certificate_due = Some(5)), "certificate_due");
+    assert_eq!(found(|vitals, _, _| vitals.has_lost_lines = true), "log_lines_lost");
     assert_eq!(found(|_, leader, _| leader.leader = None), "no_leader");
     assert_eq!(found(|_, leader, _| (leader.leader, leader.no_quorum) = (None, true)), "no_quorum");
     assert_eq!(found(|_, leader, _| leader.differ.push(NodeId(2))), "writing_stopped");

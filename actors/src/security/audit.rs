@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::model::{Grant, UserName};
-use drachma_tls::{DAY, Proof, WARNING};
+use drachma_tls::{DAY, Proof};
 
 use crate::performance::RequestKind;
 
@@ -29,10 +29,11 @@ impl Audit {
             return;
         }
         let (name, serial) = fields(proof);
-        match proof.map(|proof| proof.expires - drachma_tls::now()) {
+        let now = drachma_tls::now();
+        match proof {
             None => tracing::warn!(target: "audit", %from, "accepted a connection without TLS"),
-            Some(left) if left < WARNING => {
-                let days = left / DAY;
+            Some(proof) if proof.due <= now => {
+                let days = (proof.expires - now) / DAY;
                 tracing::warn!(target: "audit", %from, name, serial, days, "accepted a certificate that expires soon");
             }
             Some(_) => tracing::debug!(target: "audit", %from, name, serial, "accepted a connection"),

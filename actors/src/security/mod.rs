@@ -67,7 +67,7 @@ impl Security {
         self.trust.subscribe()
     }
 
-    /// Seconds until a certificate in the node's file expires; 0 if one has.
+    /// Seconds until a certificate that the node uses expires; 0 if one has.
     pub(crate) fn expires_in(&self) -> u64 {
         u64::try_from(self.credentials().expires() - drachma_tls::now()).unwrap_or(0)
     }
@@ -78,9 +78,7 @@ impl Security {
     }
 
     /// The values that `status` checks.
-    pub(crate) fn status(&self) -> [Counter; 2] {
-        let hash = self.trust.borrow().access.hash().into();
-        [(TlsConfig::EXPIRES, self.expires_in()), (TlsConfig::ACCESS_HASH, hash)]
-            .map(|(name, value)| Counter { name: name.to_owned(), value })
+    pub(crate) fn status(&self) -> [Counter; 1] {
+        [Counter { name: TlsConfig::ACCESS_HASH.to_owned(), value: self.trust.borrow().access.hash().into() }]
     }
 }

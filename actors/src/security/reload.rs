@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use drachma_protocol::ids::NodeId;
 use drachma_tls::files::{self, Protection};
-use drachma_tls::{Access, Credentials, DAY, Directory, Domain, FileError, WARNING};
+use drachma_tls::{Access, Credentials, Domain, FileError};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -22,8 +22,6 @@ use crate::counters::Counters;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A changed file must stay the same for this long. Half of an `access.toml` may be valid, and grant other rights.
 const SETTLE: Duration = Duration::from_millis(100);
-/// Number of intervals between two warnings about expiry: an hour.
-const WARN_EVERY: u64 = 3_600;
 
 type Parser<T> = Box<dyn Fn(&str, &Path) -> Result<T, FileError> + Send>;
 
@@ -40,6 +38,7 @@ struct Watched<T> {
 
 impl<T> Watched<T> {
     fn load(path: PathBuf, protection: Protection, parse: Parser<T>) -> Result<(Watched<T>, Arc<T>), FileError> {
+        files::close_to_group(&path);
         let text = files::read(&path, protection)?;
         let value = Arc::new(parse(&text, &path)?);
         Ok((Watched { path, protection, parse, text, error: None }, value))
@@ -86,16 +85,15 @@ impl Reloader {
     /// # Errors
     /// If one is missing, unprotected or invalid.
     pub(crate) fn load(config: &TlsConfig, node: NodeId) -> Result<Reloader, FileError> {
-        let directory = Directory::new(config.dir.clone(), Domain::new(&config.domain));
-        let domain = directory.domain().clone();
+        let domain = Domain::new(&config.domain);
         let parse: Parser<Credentials> = Box::new(move |text, path| {
             let credentials = Credentials::parse(text).and_then(|parsed| parsed.of_node(node, &domain));
             credentials.map_err(|message| FileError::new(path, message))
         });
-        let (identity, credentials) = Watched::load(directory.identity(node), Protection::Secret, parse)?;
-        let domain = directory.domain().clone();
+        let (identity, credentials) = Watched::load(config.identity.clone(), Protection::Secret, parse)?;
+        let domain = Domain::new(&config.domain);
         let parse: Parser<Access> = Box::new(move |text, path| Access::parse(text, path, &domain));
-        let (access, users) = Watched::load(directory.access(), Protection::Trusted, parse)?;
+        let (access, users) = Watched::load(config.access.clone(), Protection::Trusted, parse)?;
         let trust = watch::Sender::new(Trust { credentials, access: users, access_text: access.text.as_str().into() });
         let security = Arc::new(Security {
             allows_plain: config.allows_plain,
@@ -108,10 +106,9 @@ impl Reloader {
 
     /// Polls the files until it is dropped. Its reads block, so it must not share a thread with a role.
     pub(crate) async fn run(mut self, counters: Arc<Counters>) {
-        for round in 0u64.. {
-            if round.is_multiple_of(WARN_EVERY) {
-                self.warn_of_expiry();
-            }
+        let (identity, access) = (self.identity.path.display(), self.access.path.display());
+        tracing::info!(%identity, %access, "watching these files; replace them to renew the certificate or change users");
+        loop {
             sleep(INTERVAL).await;
             self.security.audit.tick();
             if let Some(access) = self.access.poll(&counters).await {
@@ -122,20 +119,10 @@ impl Reloader {
             }
             if let Some(credentials) = self.identity.poll(&counters).await {
                 self.security.trust.send_modify(|trust| trust.credentials = credentials);
-                self.warn_of_expiry();
                 counters.tls_reloads.bump();
             }
             let unusable = u64::from(self.access.error.is_some()) + u64::from(self.identity.error.is_some());
             self.security.unusable_files.store(unusable, Ordering::Relaxed);
-        }
-    }
-
-    fn warn_of_expiry(&self) {
-        let (left, file) = (self.security.expires_in().cast_signed(), self.identity.path.display());
-        if left == 0 {
-            tracing::error!(%file, "a certificate of this node has expired: replace the file");
-        } else if left < WARNING {
-            tracing::warn!(%file, days = left / DAY, "a certificate of this node expires soon: replace the file");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! How the storage threads end the process.
 
 use super::StorageError;
+use crate::logging;
 
 /// The exit status of a node whose disk has failed (EX_IOERR).
 pub const EXIT_DISK: i32 = 74;
@@ -8,14 +9,14 @@ pub const EXIT_DISK: i32 = 74;
 /// Ends the process because a storage thread cannot be started.
 pub(super) fn cannot_start(name: &str, error: &std::io::Error) -> ! {
     tracing::error!(%error, "the {name} thread cannot be started");
-    std::process::exit(EXIT_DISK)
+    logging::exit(EXIT_DISK)
 }
 
 /// Ends the process after a disk error. The disk is never used again, because after a failed sync the next one may
 /// report success without having written the data.
 pub(super) fn fail(error: &StorageError) -> ! {
     tracing::error!(%error, "disk failure: this node stops");
-    std::process::exit(EXIT_DISK)
+    logging::exit(EXIT_DISK)
 }
 
 /// Ends the process if its thread panics, even where panics unwind, because without the log nothing is ever confirmed.

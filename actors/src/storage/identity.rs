@@ -2,7 +2,8 @@
 
 use std::fs::{self, File};
 use std::io::Read;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 use drachma_protocol::ids::{ClusterId, DirectoryId, Incarnation, NodeId};
 use drachma_protocol::placement::cluster::{ClusterMap, Duty};
@@ -46,9 +47,12 @@ pub fn format(data: &Path, identity: &Identity, map: &ClusterMap) -> Result<Dire
     store::format(Files::new(layout.clone()), owner, &groups, FIRST_SEGMENT)?;
     let stored = Stored { owner, founding: identity.founding.clone() };
     files::replace_file(&layout.identity(), stored.encode().as_bytes())?;
-    // The directory itself is an entry of its parent.
-    let parent = data.canonicalize().map_err(StorageError::io(data))?;
-    files::sync_directory(parent.parent().unwrap_or(&parent))?;
+    // The directory itself is an entry of its parent, unless it is a mount point, whose parent may be read-only.
+    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).map_err(StorageError::io(path));
+    let parent = data.join("..");
+    if device(&parent)? == device(data)? {
+        files::sync_directory(&parent)?;
+    }
     Ok(directory)
 }
 
@@ -75,9 +79,18 @@ fn refuse_used(layout: &Layout) -> Result<(), StorageError> {
     }
 }
 
-/// Whether a directory is empty.
-pub(super) fn is_empty(path: &Path) -> std::io::Result<bool> {
-    Ok(fs::read_dir(path)?.next().is_none())
+/// Whether a directory is empty, except for `lost+found`.
+///
+/// # Errors
+/// If it cannot be read.
+pub fn is_empty(path: &Path) -> std::io::Result<bool> {
+    Ok(entries(path)?.is_empty())
+}
+
+/// The entries of a directory, without the `lost+found` that it has if it is the root of a file system.
+pub(super) fn entries(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let all = fs::read_dir(path)?.map(|entry| Ok(entry?.path()));
+    all.filter(|path| !path.as_ref().is_ok_and(|path| path.ends_with("lost+found"))).collect()
 }
 
 /// A random number, which no other directory or replica has.

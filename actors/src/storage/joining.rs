@@ -3,7 +3,7 @@
 //! It is formatted before the cluster is asked, so that its id can identify a repeated request (hazard G43). Its map names
 //! the node only after the cluster has agreed. Until then no node runs on it, and it may be deleted.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use drachma_protocol::ids::{DirectoryId, NodeId};
@@ -11,7 +11,7 @@ use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::wal::segment::Owner;
 
 use super::files::{self, Layout};
-use super::identity::Stored;
+use super::identity::{self, Stored};
 use super::{StorageError, map_file, open};
 
 /// A formatted directory whose node has not joined yet. It is locked while this exists.
@@ -85,8 +85,7 @@ fn is_unused(layout: &Layout, node: NodeId) -> Result<bool, StorageError> {
 }
 
 fn entries(layout: &Layout) -> Result<Vec<PathBuf>, StorageError> {
-    let entries = fs::read_dir(&layout.data).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
-    entries.map_err(StorageError::io(&layout.data))
+    identity::entries(&layout.data).map_err(StorageError::io(&layout.data))
 }
 
 /// Deletes the contents, in an order in which every state between is recognised as unused.

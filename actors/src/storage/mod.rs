@@ -55,7 +55,7 @@ use drachma_protocol::wal::record::Recovered;
 pub use error::StorageError;
 pub use fatal::EXIT_DISK;
 pub use handle::{Closed, Full, LogHandle, Progress, Space};
-pub use identity::{format, identity};
+pub use identity::{format, identity, is_empty};
 pub use joining::{Joining, settings_file};
 pub use map_file::cluster_map;
 pub use open::{LogFiles, open};

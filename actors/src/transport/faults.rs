@@ -66,6 +66,7 @@ impl Faults {
 /// Ends this process, or suspends it until it is resumed.
 pub(crate) fn spring(trap: Failpoint) {
     tracing::warn!(?trap, "reached a failpoint");
+    crate::logging::flush();
     if let Err(error) = kill_process(getpid(), if trap.pause { Signal::STOP } else { Signal::KILL }) {
         tracing::error!(%error, "the failpoint did not work");
     }

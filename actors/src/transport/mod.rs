@@ -24,6 +24,7 @@ pub(crate) mod lobby;
 pub(crate) mod owner;
 pub(crate) mod places;
 pub(crate) mod reader;
+pub(crate) mod seeds;
 pub(crate) mod twins;
 pub(crate) mod writer;
 

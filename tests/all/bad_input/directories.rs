@@ -178,9 +178,9 @@ fn a_directory_in_use_is_refused_with_the_process_that_uses_it() {
     let out = first.stdout.take().unwrap();
     std::io::BufRead::read_line(&mut std::io::BufReader::new(out), &mut ready).unwrap();
     assert!(ready.starts_with("ready n1 "), "{ready}");
-    scratch.file("other.toml", &text(free_port(), "one", 10));
+    let address = format!("127.0.0.1:{}", free_port());
     let holder = format!("in use by process {}", first.id());
-    scratch.refused(&["node", "--id", "n1", "--config", "other.toml"], 2, &["data/n1/lock", &holder]);
+    scratch.refused(&["node", "--id", "n1", "--address", &address], 2, &["data/n1/lock", &holder]);
     assert_eq!(first.try_wait().unwrap(), None, "the node that uses it continues");
     first.kill().unwrap();
     first.wait().unwrap();

@@ -35,8 +35,7 @@ fn put_back(world: &World, node: NodeId, copy: &Path) {
 
 /// Whether the log of a node has an event.
 fn has_told(world: &World, node: NodeId, event: &str) -> bool {
-    let log = world.local.data().join(format!("{node}.log"));
-    std::fs::read_to_string(log).unwrap().contains(&format!("event=\"{event}\""))
+    crate::rig::read_log(world.local.data(), node).contains(&format!("event=\"{event}\""))
 }
 
 fn replace_disk(world: &World, node: NodeId) {

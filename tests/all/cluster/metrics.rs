@@ -8,7 +8,6 @@ use std::path::Path;
 
 use drachma::local::{LocalCluster, LocalOptions};
 use drachma::settings::Settings;
-use rustix::process::{Pid, Signal, kill_process};
 use tokio::runtime::Builder;
 
 use crate::cluster::common::{PATIENCE, Scratch, drachma, text};
@@ -158,18 +157,6 @@ fn a_node_tells_what_is_documented_and_its_counts_move() {
     assert_eq!(ask(address, "POST /metrics HTTP/1.1\r\n\r\n").0, 405);
     assert_eq!(ask(address, &format!("GET /{} HTTP/1.1\r\n", "a".repeat(8192))).0, 431);
     private(local.data());
-    // A closed terminal, or `systemctl reload`.
-    let hang_up = |local: &mut LocalCluster| {
-        let pid = std::fs::read_to_string(local.data().join(format!("{node}/lock"))).unwrap().trim().parse().unwrap();
-        kill_process(Pid::from_raw(pid).unwrap(), Signal::HUP).unwrap();
-        loop {
-            match local.exit_status(node) {
-                Some(status) => return status,
-                None => std::thread::yield_now(),
-            }
-        }
-    };
-    assert_eq!(hang_up(&mut local).code(), Some(0), "{}", local.last_words(node));
 }
 
 /// Sixteen connections may be open at a time: the next one replaces the one that has been idle longest.

@@ -25,5 +25,6 @@ mod reads;
 mod restarts;
 mod shell;
 mod snapshots;
+mod supervised;
 mod tutorial;
 mod workloads;

@@ -133,7 +133,7 @@ fn a_node_that_was_down_while_the_others_cut_their_logs_comes_back_by_a_snapshot
     let begun = Instant::now();
     world.start_node(down);
     println!("{down} is back after {:?}", begun.elapsed());
-    let told = std::fs::read_to_string(world.local.data().join(format!("{down}.log"))).unwrap();
+    let told = crate::rig::read_log(world.local.data(), down);
     assert!(told.contains("snapshot_installed"), "it came back without a snapshot: {told}");
     load.wait_committed(200);
     batches.sent.extend(outcomes(&load.stop()));

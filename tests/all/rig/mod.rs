@@ -133,6 +133,18 @@ pub(crate) fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
+/// Everything that a node has logged so far. A running node's thread `stderr` sleeps only when it has nothing left to write.
+pub(crate) fn read_log(data: &Path, node: NodeId) -> String {
+    let read = |path: PathBuf| std::fs::read_to_string(path).unwrap_or_default();
+    let threads = format!("/proc/{}/task", read(data.join(format!("{node}/lock"))).trim());
+    let is_writing = |thread: std::fs::DirEntry| {
+        let state = read(thread.path().join("stat"));
+        state.contains("(stderr) R") || state.contains("(stderr) D")
+    };
+    tls::until("the log is written", || !std::fs::read_dir(&threads).into_iter().flatten().flatten().any(is_writing));
+    std::fs::read_to_string(data.join(format!("{node}.log"))).expect("a log")
+}
+
 /// The binary with arguments, in a directory, without any variables from the environment.
 pub(crate) fn command(directory: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(BINARY);

@@ -77,7 +77,7 @@ impl Rig {
 
     /// Everything that a node has logged.
     pub(crate) fn log(&self, node: NodeId) -> String {
-        std::fs::read_to_string(self.cluster.data().join(format!("{node}.log"))).unwrap()
+        super::read_log(self.cluster.data(), node)
     }
 
     /// The Hello of a caller that claims to be this node.

@@ -1,6 +1,7 @@
 //! Revocation, rotation and the change-over from plain connections, while transfers continue.
 
 use std::fs::read_to_string;
+use std::time::Duration;
 use std::time::Instant;
 
 use drachma::settings::TlsMode;
@@ -10,7 +11,7 @@ use drachma_protocol::message::hello::Refusal;
 use drachma_tls::{Authority, Credentials, Domain, files};
 
 use super::{N1, Payer, assert_refused};
-use crate::rig::company::unchecked;
+use crate::rig::company::{Company, unchecked};
 use crate::rig::tls::until;
 use crate::rig::{Heard, Line, PATIENCE, Rig, hello_frame, transfer};
 
@@ -89,10 +90,25 @@ fn the_ca_is_replaced_without_a_restart_or_a_failed_request() {
     payer.stop();
     rig.assert_unharmed();
 
-    assert!(rig.log(N1).contains("expires soon: replace the file"));
+    assert!(!rig.log(N1).contains("certificate_due"), "a new certificate for 30 days is not due");
+}
+
+#[test]
+fn a_certificate_that_is_due_is_reported_by_its_node_and_by_status() {
+    let (rig, company) = (Rig::start("due", &super::one_node()), Company::new());
+    let in_days = |days: i64| {
+        rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs((drachma_tls::now() + days * drachma_tls::DAY) as u64)
+    };
+    let old = read_to_string(rig.identity("ca")).unwrap();
+    rig.edit_identities(|name, _| {
+        let names: &[&str] = if name == "n1" { &["n1.node.drachma", "node.drachma"] } else { &["owner.user.drachma"] };
+        company.issue_with(names, |it| (it.not_before, it.not_after) = (in_days(-335), in_days(30))) + &old
+    });
+    until("the node warns", || rig.log(N1).contains("certificate_due"));
     let status = rig.cli(&["status", "--timeout", "30s"]);
-    assert!(String::from_utf8_lossy(&status.stdout).contains("certificate expires in 30 days"), "{status:?}");
-    assert!(String::from_utf8_lossy(&status.stderr).contains("owner.pem: a certificate expires in 30"), "{status:?}");
+    let said = format!("{status:?}");
+    assert!(said.contains("owner.pem: a certificate expires in 30"), "{said}");
+    assert!(said.matches("certificate expires in 30 days").count() > 1, "{said}");
 }
 
 #[test]

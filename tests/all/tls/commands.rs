@@ -101,8 +101,9 @@ fn cert_creates_users_and_join_files_only_where_the_key_is() {
     home.refused("cert join n1", "already exists");
     assert!(content(&home.tls("")) == before);
 
-    home.run("cert user payments --days 59");
-    home.scratch.refused(&["cert", "show", "data/tls/payments.pem"], 1, &[]);
+    home.run("cert renew payments n10 --days 59");
+    assert!(content(&home.tls("")) != before && home.run("cert show").contains("payments.user.drachma"));
+    assert!(fs::read_to_string(home.tls("n10.pem")).unwrap().starts_with("Seeds: 127.0.0.1:"));
     ["ca.key", "n1.pem"].iter().for_each(|file| fs::remove_file(home.tls(file)).unwrap());
     home.refused("cert create", "n1.pem: cannot create it without");
 }
