@@ -21,7 +21,7 @@ pub(crate) fn check(map: &MapDone) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// What two valid maps with the same layout know together. Nodes may know each other by different addresses, so an address is
+/// What two valid maps with the same layout know together. Either may have the older address of a node, so an address is
 /// only replaced if it `has_failed`.
 pub(crate) fn merged(known: &MapDone, other: MapDone, has_failed: impl Fn(NodeId) -> bool) -> MapDone {
     let mut map = known.map.clone();

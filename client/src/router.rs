@@ -394,7 +394,9 @@ impl Router {
         if other == *old || other.map.layout != old.map.layout {
             return;
         }
-        let merged = maps::merged(&old, other, |node| state.is_last(node));
+        let has_failed =
+            |node| state.is_last(node) || state.operator_links.get(&node).is_some_and(|link| link.has_failed());
+        let merged = maps::merged(&old, other, has_failed);
         if merged == *old || maps::check(&merged).is_err() {
             return;
         }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use drachma_client::{Client, Options};
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
+use drachma_protocol::message::client::NodeAddress;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
 use drachma_protocol::quorum::Quorum;
 
@@ -112,7 +113,10 @@ impl LocalCluster {
     }
 
     async fn client(&mut self) -> Option<Client> {
-        if self.client.is_none() {
+        // Its map may be from just before a node started at another address.
+        let is_stale =
+            |it: &NodeAddress| self.is_ready(it.node) && self.settings().node_address(it.node) != Some(&it.address);
+        if self.client.as_ref().is_none_or(|client| client.map().nodes.iter().any(is_stale)) {
             let running = self.running();
             let endpoints: Vec<String> =
                 running.iter().filter_map(|node| self.settings().node_address(*node)).map(str::to_owned).collect();
