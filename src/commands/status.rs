@@ -152,14 +152,11 @@ async fn node_statuses(context: &Context) -> BTreeMap<NodeId, NodeStatus> {
     nodes.iter().zip(answers).filter_map(status).collect()
 }
 
-/// Shows the hash of a node's `access.toml` if not all have
-/// the same.
-fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Vec<String> {
+/// Shows the hash of a node's `access.toml` if not all have the same.
+fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Option<String> {
     let hashes: BTreeSet<u64> = nodes.values().filter_map(|status| counter(status, TlsConfig::ACCESS_HASH)).collect();
-    let own = |name| counter(nodes.get(&node)?, name);
-    let hash = own(TlsConfig::ACCESS_HASH).filter(|_| hashes.len() > 1);
-    let differs = hash.map(|hash| format!("access.toml differs between nodes: {hash:08x}"));
-    differs.into_iter().collect()
+    let hash = counter(nodes.get(&node)?, TlsConfig::ACCESS_HASH).filter(|_| hashes.len() > 1)?;
+    Some(format!("access.toml differs between nodes: {hash:08x}"))
 }
 
 fn replica_row(
@@ -235,7 +232,7 @@ mod tests {
             (node, NodeStatus { node, process: 0, uptime: 0, actors: Vec::new(), counters })
         };
         let remarks = |other| tls_remarks(&[(NodeId(1), 0xab), (NodeId(2), other)].map(status).into(), NodeId(1));
-        assert_eq!(remarks(0xab), [""; 0]);
-        assert_eq!(remarks(0xcd), ["access.toml differs between nodes: 000000ab"]);
+        assert_eq!(remarks(0xab), None);
+        assert_eq!(remarks(0xcd).unwrap(), "access.toml differs between nodes: 000000ab");
     }
 }

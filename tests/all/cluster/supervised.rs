@@ -188,7 +188,8 @@ fn a_node_listens_elsewhere_than_it_is_reached_and_has_the_configured_metrics_po
     }
     let _n2 = site.node("n2 --join --address n2.invalid:7101 --listen @2");
     assert!(site.presents("@2", "data/tls/n2.pem"));
-    assert!(site.run("config export --timeout 3s").contains("n2.invalid:7101"));
+    let export = || text(&site.scratch.run(&["config", "export"]).stdout);
+    until("the address is published", || export().contains("n2.invalid:7101"));
     assert!(["@7", "@8"].iter().all(|metrics| TcpStream::connect(site.fill(metrics)).is_ok()));
 }
 
