@@ -6,13 +6,16 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 
 use drachma::local::ports::{self, Ports};
+use drachma_client::{Client, Identity, Options};
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::operator::{NoArguments, OperatorCall};
 use drachma_tls::{Authority, Credentials, Domain, files};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::common::text;
 use crate::rig::company::Company;
 use crate::rig::tls::{TLS, client_side, until};
-use crate::rig::{BINARY, Scratch, command, configuration};
+use crate::rig::{BINARY, PATIENCE, Scratch, command, configuration};
 
 /// A directory with a configuration, whose nodes are formatted and started by hand. `@3` in a command line is the address
 /// with which n3 is configured; there are nine such addresses.
@@ -148,8 +151,16 @@ fn a_founder_moves_with_address_and_stays_there() {
     let site = Site::new("moves", &[1, 2], "");
     let (_n1, n2) = (site.node("n1"), site.node("n2"));
     site.pay(1, "");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let options =
+        Options { endpoints: vec![site.fill("@1")], cluster: None, deadline: Some(PATIENCE), identity: Identity::None };
+    let operator = runtime.block_on(Client::connect(options)).unwrap();
     drop(n2);
     let n2 = site.node("n2 --address @5");
+    until("a client that only makes operator calls follows", || {
+        let call = OperatorCall::NodeStatus(NoArguments {});
+        runtime.block_on(operator.operator(NodeId(2), GroupId::NONE, call, PATIENCE)).is_ok()
+    });
     site.pay(2, "--endpoints @1");
     drop(n2);
     let _n2 = site.node("n2");
