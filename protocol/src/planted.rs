@@ -150,6 +150,7 @@ bugs! {
     NeverResolved = "never-resolved", Liveness: "A participant drops decisions.";
     NeverAsks = "never-asks", Liveness: "A participant never asks what became of what it holds.";
     MissingIgnored = "missing-ignored", Liveness: "A coordinator does not resend what a participant lacks.";
+    NeverRelayed = "never-relayed", Liveness: "Messages between two leaders only take the link between them.";
     AbortIsFinal = "abort-is-final", Safety: "The end of an attempt is answered as the end of its id (hazard S15).";
     UnknownBundleEnded = "unknown-bundle-ended", Safety:
         "A target acknowledges the end of a bundle that it does not know (row E4).";

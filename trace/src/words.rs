@@ -334,6 +334,11 @@ fn of_txn(message: &TxnMessage) -> Words {
         TxnMessage::BundleEnded(m) => Words::new(format!("{} has ended bundle {}", m.id.target, m.id)),
         TxnMessage::Move(m) => Words::new(moves::message(m)),
         TxnMessage::Owners(m) => Words::new(moves::owners(&m.shards)),
+        TxnMessage::Ping(m) => Words::new(if m.is_response { "the path works" } else { "does the path work?" }),
+        TxnMessage::Relay(m) => {
+            let (kind, words) = m.open().map_or_else(Default::default, |message| (message.kind(), of_txn(&message)));
+            Words { text: format!("{kind} from {} for {}: {}", m.from.node, m.to.node, words.text), ..words }
+        }
         TxnMessage::Redirect(m) => {
             let leader = m.leader.map_or("none known".to_owned(), |leader| leader.to_string());
             Words::new(format!("{} is led by {leader}", m.group))

@@ -20,6 +20,22 @@ fn decode_role(reader: &mut Reader<'_>) -> Result<RoleKind, DecodeError> {
     RoleKind::ALL.get(index).copied().ok_or(DecodeError::Tag(tag))
 }
 
+impl Encode for Address {
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_array_len(out, 3);
+        self.node.encode(out);
+        self.group.encode(out);
+        encode_role(self.role, out);
+    }
+}
+
+impl Decode for Address {
+    fn decode(reader: &mut Reader<'_>) -> Result<Address, DecodeError> {
+        reader.array_of(3)?;
+        Ok(Address { node: NodeId::decode(reader)?, group: GroupId::decode(reader)?, role: decode_role(reader)? })
+    }
+}
+
 struct PaxosBody<'a>(GroupId, RoleKind, RoleKind, &'a PaxosMessage);
 
 impl Encode for PaxosBody<'_> {

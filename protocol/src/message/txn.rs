@@ -2,14 +2,17 @@
 //!
 //! Coordinator to participant: `Prepare`, `Resolve`, `Probe`, `Bundle`, `BundleEnd`. Participant to coordinator: `Vote`,
 //! `Resolved`, `Inquire`, `ProbeReply`, `BundleVote`, `BundleEnded`. In both directions: `Redirect`, from a node that does
-//! not lead the target group.
+//! not lead the target group. Between any two roles: `Ping` and `Relay`, which get around a broken link.
+
+use bytes::Bytes;
 
 use crate::ids::{Attempt, BundleId, GroupId, NodeId, TxnId};
+use crate::message::address::Address;
 use crate::message::moves::MoveMessage;
 use crate::model::{OperationReply, Outcome, Reason};
 use crate::placement::map::Ownership;
 use crate::time::Date;
-use crate::wire::codec::{wire_enum, wire_struct};
+use crate::wire::codec::{from_slice, to_vec, wire_enum, wire_struct};
 
 use super::command::{Bundle, BundleEnd, Prepare, Resolve};
 
@@ -44,10 +47,15 @@ pub enum TxnMessage {
     Move(MoveMessage),
     /// Mover, to the coordinators on all nodes: the moves that its group has taken part in. Repeated every second.
     Owners(Owners),
+    /// Any role: tests the path to a node, or responds to that.
+    Ping(Ping),
+    /// Any role: another message on its way through a third node.
+    Relay(Relay),
 }
 wire_enum!(TxnMessage {
     1 => Prepare, 2 => Vote, 3 => Resolve, 4 => Resolved, 5 => Inquire, 6 => Redirect, 7 => Probe, 8 => ProbeReply,
-    9 => Bundle, 10 => BundleVote, 11 => BundleEnd, 12 => BundleEnded, 13 => Move, 14 => Owners,
+    9 => Bundle, 10 => BundleVote, 11 => BundleEnd, 12 => BundleEnded, 13 => Move, 14 => Owners, 15 => Ping,
+    16 => Relay,
 });
 
 impl TxnMessage {
@@ -68,7 +76,43 @@ impl TxnMessage {
             TxnMessage::BundleEnded(message) => message.id.target,
             TxnMessage::Move(message) => message.speaks_for(),
             TxnMessage::Owners(message) => message.group,
+            TxnMessage::Ping(message) => message.group,
+            TxnMessage::Relay(message) => message.from.group,
         }
+    }
+}
+
+/// Tests the path to a node. The response returns on the same path.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Ping {
+    /// The sending group.
+    pub group: GroupId,
+    /// Whether this is the response.
+    pub is_response: bool,
+}
+wire_struct!(Ping { group, is_response });
+
+/// A message that a third node passes on, because the link between its sender and its receiver is broken.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Relay {
+    /// The sender.
+    pub from: Address,
+    /// The receiver.
+    pub to: Address,
+    /// The encoded message. The third node does not decode it.
+    pub message: Bytes,
+}
+wire_struct!(Relay { from, to, message });
+
+impl Relay {
+    /// Wraps a message.
+    pub fn new(from: Address, to: Address, message: &TxnMessage) -> Relay {
+        Relay { from, to, message: to_vec(message).into() }
+    }
+
+    /// The message; `None` if it is malformed, or another `Relay`.
+    pub fn open(&self) -> Option<TxnMessage> {
+        from_slice(&self.message).ok().filter(|message| !matches!(message, TxnMessage::Relay(_)))
     }
 }
 

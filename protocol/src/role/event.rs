@@ -115,6 +115,7 @@ Event {
     Prefetch = "prefetch",
     PromiseMissing = "promise_missing",
     Recovery = "recovery",
+    Relay = "relay",
     Restore = "restore",
     Restored = "restored",
     SentAgain = "sent_again",

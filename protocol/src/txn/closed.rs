@@ -109,6 +109,8 @@ fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
         | TxnMessage::BundleEnded(_)
         | TxnMessage::Redirect(_)
         | TxnMessage::Owners(_)
+        | TxnMessage::Ping(_)
+        | TxnMessage::Relay(_)
         | TxnMessage::Move(_) => return None,
     })
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::paths::Paths;
 use crate::ids::{GroupId, NodeId};
 use crate::message::TxnMessage;
 use crate::message::address::Address;
@@ -19,6 +20,7 @@ pub(super) struct Leaders {
     closed: BTreeSet<GroupId>,
     contacts: BTreeMap<GroupId, Contact>,
     patience: Span,
+    pub(super) paths: Paths,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -48,9 +50,9 @@ const DOUBLINGS: u32 = 6;
 
 impl Leaders {
     /// A group that has not responded for `patience` is contacted at another node.
-    pub(super) fn new(routes: Routes, patience: Span) -> Leaders {
+    pub(super) fn new(routes: Routes, patience: Span, paths: Paths) -> Leaders {
         let hosts = routes.groups().map(|group| (group, routes.voters(group).collect())).collect();
-        Leaders { routes, hosts, closed: BTreeSet::new(), contacts: BTreeMap::new(), patience }
+        Leaders { routes, hosts, closed: BTreeSet::new(), contacts: BTreeMap::new(), patience, paths }
     }
 
     /// Takes in a group of the node's cluster map.
@@ -69,6 +71,7 @@ impl Leaders {
             }
             GroupStage::Open | GroupStage::Reserved => {}
         }
+        self.paths.keep(group, self.hosts.get(&group).map_or(&[], Vec::as_slice));
     }
 
     /// Whether a group is known to be closed.
@@ -106,8 +109,17 @@ impl Leaders {
     /// Whether a message is allowed from this sender: only roles of an open group, on nodes with its replicas, may speak for
     /// it.
     pub(super) fn may_say(&self, from: Address, message: &TxnMessage) -> bool {
-        message.speaks_for() == from.group
-            && self.hosts.get(&from.group).is_some_and(|nodes| nodes.contains(&from.node))
+        message.speaks_for() == from.group && self.hosts(from)
+    }
+
+    /// Whether a role's group is open, and has a replica on its node.
+    pub(super) fn hosts(&self, role: Address) -> bool {
+        self.hosts.get(&role.group).is_some_and(|nodes| nodes.contains(&role.node))
+    }
+
+    /// The voters of a group, including witnesses.
+    pub(super) fn voters(&self, group: GroupId) -> impl Iterator<Item = NodeId> + use<'_> {
+        self.routes.voters(group)
     }
 
     /// The node for the `turn`-th attempt: the probable leader, then each node of the group in turn, whatever the hints
@@ -180,7 +192,14 @@ impl Leaders {
 
     /// Records that a connection was made or lost.
     pub(super) fn link(&mut self, node: NodeId, up: bool) {
-        self.routes.link(node, up);
+        for node in self.paths.link(node, up).into_iter().chain([node]) {
+            self.review(node);
+        }
+    }
+
+    /// The path to a node has changed. It counts as reachable while it has a relay.
+    pub(super) fn review(&mut self, node: NodeId) {
+        self.routes.link(node, self.paths.reaches(node));
     }
 
     /// Whether the group seems unavailable.
@@ -195,7 +214,7 @@ mod tests {
 
     fn leaders() -> Leaders {
         let routes = Routes::new([(GroupId(2), vec![NodeId(4), NodeId(5), NodeId(6)])]);
-        Leaders::new(routes, Span::from_millis(100))
+        Leaders::new(routes, Span::from_millis(100), Paths::default())
     }
 
     fn at(millis: u64) -> Time {

@@ -63,6 +63,8 @@
 //! **Groups may close.** A group only closes when it holds nothing and all its decisions are acknowledged. From then on the
 //! others answer in its place (`closed.rs`, hazard G31).
 //!
+//! **Links may break.** Messages between two leaders that cannot reach each other go through a third node (`paths.rs`).
+//!
 //! **Presumed abort** (Mohan, Lindsay and Obermarck 1986). A group without a record of an attempt may answer that it
 //! was aborted. The original protocol does not force a log record for an abort, so its coordinator must know that no
 //! commit can follow. Here ballots guarantee this. A leader serves after its first entry, which contains its ballot, is
@@ -118,6 +120,7 @@ mod ends;
 mod leaders;
 pub mod mover;
 mod participant;
+mod paths;
 mod recovery;
 mod role;
 #[cfg(test)]
@@ -149,6 +152,9 @@ pub struct TxnConfig {
     pub probe_after: Span,
     /// How long a transaction may be in doubt before the participant asks the coordinator's group.
     pub inquire_after: Span,
+    /// How long a node of another group may leave messages unanswered before the path to it is tested, and a relay is sought.
+    /// With `None`, messages always take the direct link.
+    pub ping_after: Option<Span>,
     /// Coordinator: maximum number of client transfers in progress; further requests are refused as overloaded.
     /// Participant: maximum number of attempts in progress; further `Prepare`s are dropped, and the coordinator finds out
     /// when it probes.
@@ -162,8 +168,8 @@ pub struct TxnConfig {
 }
 
 impl TxnConfig {
-    /// The defaults: probe after 50 ms, inquire after 300 ms, 65,536 in progress, and with one group 8,192 transactions and
-    /// 4 bundles.
+    /// The defaults: probe after 50 ms, inquire after 300 ms, ping after 100 ms, 65,536 in progress, and with one group 8,192
+    /// transactions and 4 bundles.
     pub fn new(me: Address, routes: Routes, map: ShardMap, seed: u64) -> TxnConfig {
         TxnConfig {
             me,
@@ -172,6 +178,7 @@ impl TxnConfig {
             seed,
             probe_after: Span::from_millis(50),
             inquire_after: Span::from_millis(300),
+            ping_after: Some(Span::from_millis(100)),
             limit: 65_536,
             peer_limit: 8192,
             bundles: 4,

@@ -306,7 +306,9 @@ impl Service for Serving {
             | TxnMessage::BundleVote(_)
             | TxnMessage::BundleEnded(_)
             | TxnMessage::Move(_)
-            | TxnMessage::Owners(_) => unreachable!("these messages are for other roles"),
+            | TxnMessage::Owners(_)
+            | TxnMessage::Ping(_)
+            | TxnMessage::Relay(_) => unreachable!("these messages are for other roles"),
         }
     }
 

@@ -5,6 +5,7 @@
 use super::TxnConfig;
 use super::closed::StandIn;
 use super::leaders::Leaders;
+use super::paths::Paths;
 use crate::ids::{GroupId, NodeId, Origin};
 use crate::message::Message;
 use crate::message::address::{Address, RoleKind};
@@ -12,7 +13,7 @@ use crate::message::client::{Refused, Request, Why};
 use crate::message::local::{Follow, LocalMessage, Serve};
 use crate::message::moves::Pulled;
 use crate::message::output::TxnOutput;
-use crate::message::txn::{Redirect, TxnMessage};
+use crate::message::txn::{Redirect, Relay, TxnMessage};
 use crate::model::Grant;
 use crate::placement::map::{Ownership, ShardMap};
 use crate::rng::Rng;
@@ -74,7 +75,7 @@ impl Context<'_> {
             return self.shared.stand_in.answer(Address { group, role, ..self.shared.me }, message);
         }
         match node.or_else(|| self.shared.leaders.ask(group, self.now)) {
-            Some(node) => self.effects.send_txn(Address { node, group, role }, message),
+            Some(node) => self.send_to(Address { node, group, role }, message),
             None => self.effects.trace(Event::NoRoute, || format!("{group}")),
         }
     }
@@ -96,7 +97,7 @@ fn receiver(message: &TxnMessage) -> Option<RoleKind> {
         | TxnMessage::BundleEnded(_)
         | TxnMessage::Owners(_) => Some(RoleKind::Coordinator),
         TxnMessage::Move(_) => Some(RoleKind::Mover),
-        TxnMessage::Redirect(_) => None,
+        TxnMessage::Redirect(_) | TxnMessage::Ping(_) | TxnMessage::Relay(_) => None,
     }
 }
 
@@ -158,12 +159,13 @@ pub(super) fn ignore<S: Service>(why: &'static str, cx: &mut Context<'_>) {
 impl<S: Service> GroupRole<S> {
     /// A role whose node does not lead yet.
     pub fn new(config: TxnConfig) -> GroupRole<S> {
-        let TxnConfig { me, routes, map, seed, probe_after, inquire_after, limit, peer_limit, bundles } = config;
+        let TxnConfig { me, routes, map, seed, probe_after, inquire_after, ping_after, limit, peer_limit, bundles } =
+            config;
         let patience = Span(probe_after.0.saturating_mul(3));
         let shared = Shared {
             me: Address { role: S::ROLE, ..me },
             map,
-            leaders: Leaders::new(routes, patience),
+            leaders: Leaders::new(routes, patience, Paths::new(ping_after)),
             stand_in: StandIn::default(),
             rng: Rng::new(seed),
             number: 0,
@@ -204,7 +206,22 @@ impl<S: Service> GroupRole<S> {
         }
     }
 
-    fn on_txn(&mut self, from: Address, message: TxnMessage, now: Time, effects: &mut Effects) {
+    fn on_relay(&mut self, sender: Address, relay: Relay, now: Time, effects: &mut Effects) {
+        let (from, mut cx) = (relay.from, Context { now, shared: &mut self.shared, effects });
+        match cx.on_relay(sender, relay) {
+            Ok(Some(message)) => self.on_txn((from, Some(sender)), message, now, effects),
+            Ok(None) => {}
+            Err(why) => ignore::<S>(why, &mut cx),
+        }
+    }
+
+    fn on_txn(
+        &mut self,
+        (from, relay): (Address, Option<Address>),
+        message: TxnMessage,
+        now: Time,
+        effects: &mut Effects,
+    ) {
         if from.group == self.shared.me.group {
             return effects.trace(S::IGNORED, || format!("a message of {from:?}, of this group itself"));
         }
@@ -219,19 +236,30 @@ impl<S: Service> GroupRole<S> {
             let other = format!("{other:?}").to_lowercase();
             return effects.trace(S::IGNORED, || format!("a {other}'s message from {from:?}"));
         }
+        let mut cx = Context { now, shared: &mut self.shared, effects };
+        // An announcement is no response, so it says nothing about the way there.
+        if !matches!(message, TxnMessage::Ping(_) | TxnMessage::Owners(_)) {
+            cx.on_arrival(from, relay);
+        }
+        if let TxnMessage::Redirect(Redirect { leader: Some(node), .. }) = message {
+            cx.check_path(Address { node, ..from });
+        }
         match (&mut self.phase, message) {
+            (phase, TxnMessage::Ping(ping)) => {
+                if let (true, Phase::Serving(serving)) = (cx.on_ping(from, relay, ping), phase) {
+                    serving.on_link_lost(from.node, &mut cx);
+                }
+            }
             (_, TxnMessage::Owners(mut owners)) => {
                 // An owner that is not known yet is left out for now: it repeats its announcement every second.
-                owners.shards.retain(|it| self.shared.leaders.has(it.owner));
-                learn(owners.shards, &mut Context { now, shared: &mut self.shared, effects })
+                owners.shards.retain(|it| cx.shared.leaders.has(it.owner));
+                learn(owners.shards, &mut cx)
             }
-            (Phase::Serving(serving), message) => {
-                serving.on_message(from, message, &mut Context { now, shared: &mut self.shared, effects });
-            }
+            (Phase::Serving(serving), message) => serving.on_message(from, message, &mut cx),
             (Phase::Following(_), TxnMessage::Redirect(_)) => {}
             (Phase::Following(Follow { leader, no_quorum }), _) => {
-                let redirect = Redirect { group: self.shared.me.group, leader: *leader, no_quorum: *no_quorum };
-                effects.send_txn(from, TxnMessage::Redirect(redirect));
+                let redirect = Redirect { group: cx.shared.me.group, leader: *leader, no_quorum: *no_quorum };
+                cx.send_to(from, TxnMessage::Redirect(redirect));
             }
         }
     }
@@ -251,7 +279,10 @@ impl<S: Service> Role for GroupRole<S> {
     fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
         match input {
             Input::Message { message: Message::Local(message), .. } => self.on_local(message, now, effects),
-            Input::Message { from, message: Message::Txn(message) } => self.on_txn(from, message, now, effects),
+            Input::Message { from, message: Message::Txn(TxnMessage::Relay(relay)) } => {
+                self.on_relay(from, relay, now, effects)
+            }
+            Input::Message { from, message: Message::Txn(message) } => self.on_txn((from, None), message, now, effects),
             Input::Request { origin, request, by } => {
                 let mut cx = Context { now, shared: &mut self.shared, effects };
                 S::on_request(&mut self.phase, origin, request, by, &mut cx);

@@ -9,6 +9,7 @@
 mod bundles;
 mod model;
 mod parse;
+mod paths;
 mod show;
 mod users;
 
@@ -50,7 +51,13 @@ fn map() -> ShardMap {
 
 fn config(me: Address) -> TxnConfig {
     let groups = (1..=3).map(|g: u16| (GroupId(g), (3 * g - 2..=3 * g).map(NodeId).collect()));
-    TxnConfig { limit: 4, peer_limit: 3, bundles: 0, ..TxnConfig::new(me, Routes::new(groups), map(), 7) }
+    TxnConfig {
+        limit: 4,
+        peer_limit: 3,
+        bundles: 0,
+        ping_after: None,
+        ..TxnConfig::new(me, Routes::new(groups), map(), 7)
+    }
 }
 
 impl Bench {

@@ -179,7 +179,14 @@ impl Checker for Bounds {
 
     fn on_message(&mut self, sent: &Sent<'_>) -> Verdict {
         self.now = sent.at;
-        if let Message::Txn(TxnMessage::Move(message)) = sent.message {
+        // A relayed message counts once, where it begins.
+        let opened = match sent.message {
+            Message::Txn(TxnMessage::Relay(relay)) if relay.from != sent.from => return Ok(()),
+            Message::Txn(TxnMessage::Relay(relay)) => relay.open().map(Message::Txn),
+            _ => None,
+        };
+        let message = opened.as_ref().unwrap_or(sent.message);
+        if let Message::Txn(TxnMessage::Move(message)) = message {
             self.see_move(message)?;
         }
         if sent.from.node == sent.to.node {
@@ -188,7 +195,7 @@ impl Checker for Bounds {
         if sent.bytes > FRAME {
             return Err(format!("{} sends a message of {} bytes", sent.from.group, sent.bytes));
         }
-        match sent.message {
+        match message {
             Message::Paxos(PaxosMessage::Accept(accept)) => {
                 self.seen.messages += 1;
                 let under_way = accept.slot.0.saturating_sub(accept.chosen.0);
@@ -196,7 +203,7 @@ impl Checker for Bounds {
                     return Err(format!("{} has {under_way} entries under way", sent.from.group));
                 }
             }
-            Message::Txn(TxnMessage::Owners(_)) => self.seen.by_time += 1,
+            Message::Txn(TxnMessage::Owners(_) | TxnMessage::Ping(_)) => self.seen.by_time += 1,
             Message::Paxos(PaxosMessage::Accepted(_) | PaxosMessage::Commit(_)) | Message::Txn(_) => {
                 self.seen.messages += 1;
             }

@@ -704,7 +704,9 @@ impl Service for Serving {
             | TxnMessage::Bundle(_)
             | TxnMessage::BundleEnd(_)
             | TxnMessage::Move(_)
-            | TxnMessage::Owners(_) => unreachable!("these messages are handled elsewhere"),
+            | TxnMessage::Owners(_)
+            | TxnMessage::Ping(_)
+            | TxnMessage::Relay(_) => unreachable!("these messages are handled elsewhere"),
         }
     }
 

@@ -162,9 +162,9 @@ impl Serving {
         }
         self.announced = (cx.shared.map.epoch, Some(cx.now + ANNOUNCE_EVERY));
         let owners = Owners { group: cx.shared.me.group, shards: cx.shared.map.moved() };
-        for (group, node) in cx.shared.leaders.all().filter(|(group, _)| *group != owners.group) {
-            cx.effects
-                .send_txn(Address { node, group, role: RoleKind::Coordinator }, TxnMessage::Owners(owners.clone()));
+        let others: Vec<_> = cx.shared.leaders.all().filter(|(group, _)| *group != owners.group).collect();
+        for (group, node) in others {
+            cx.send_to(Address { node, group, role: RoleKind::Coordinator }, TxnMessage::Owners(owners.clone()));
         }
     }
 

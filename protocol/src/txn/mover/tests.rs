@@ -90,7 +90,7 @@ impl World {
                 initial_balance: 10,
                 limits: Limits::default(),
             };
-            let mover = Mover::new(TxnConfig::new(address(index), routes, map(), 7));
+            let mover = Mover::new(TxnConfig { ping_after: None, ..TxnConfig::new(address(index), routes, map(), 7) });
             Group { ledger: Ledger::with_parts(1, &genesis, 1), mover, exports: BTreeMap::new() }
         };
         let (inputs, network, lose, said) = (VecDeque::new(), VecDeque::new(), Vec::new(), Vec::new());

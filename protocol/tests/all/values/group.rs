@@ -2,13 +2,15 @@
 
 use drachma_protocol::durable::Durable;
 use drachma_protocol::ids::{Attempt, BundleId, TxnId};
+use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::{
     Begin, Bundle, BundleEnd, Cancel, ClientCommand, Command, CommandKind, Content, Decide, Entry, Forget, LeaderStart,
     Prepare, ReadCommand, Resolve, Verdict,
 };
 use drachma_protocol::message::paxos::{self, PaxosMessage};
 use drachma_protocol::message::txn::{
-    BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Redirect, Refusal, Resolved, TxnMessage, Vote, VoteKind,
+    BundleEnded, BundleVote, Inquire, Ping, Probe, ProbeReply, Redirect, Refusal, Relay, Resolved, TxnMessage, Vote,
+    VoteKind,
 };
 use drachma_protocol::model::{Grant, Member, Outcome};
 use drachma_protocol::placement::Participant;
@@ -147,8 +149,17 @@ pub(crate) fn txn_message() -> impl Strategy<Value = TxnMessage> {
             .prop_map(|(id, date, refused)| TxnMessage::BundleVote(BundleVote { id, date, refused })),
         bundle_end().prop_map(TxnMessage::BundleEnd),
         moves::message(),
+        (group_id(), any::<bool>()).prop_map(|(group, is_response)| TxnMessage::Ping(Ping { group, is_response })),
+        (address(), address(), moves::message())
+            .prop_map(|(from, to, it)| TxnMessage::Relay(Relay::new(from, to, &it))),
         bundle_id().prop_map(|id| TxnMessage::BundleEnded(BundleEnded { id })),
     ]
+}
+
+prop_compose! {
+    fn address()(node in node(), group in group_id(), role in 0..RoleKind::ALL.len()) -> Address {
+        Address { node, group, role: RoleKind::ALL[role] }
+    }
 }
 
 prop_compose! {

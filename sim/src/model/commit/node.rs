@@ -166,7 +166,8 @@ impl Node {
         );
         let me = Address { node: id, group, role: RoleKind::Coordinator };
         let config = TxnConfig::new(me, routes, setup.map(), u64::from(id.0));
-        let config = TxnConfig { bundles: if setup.bundles { config.bundles } else { 0 }, ..config };
+        // Relays only lose and reorder messages, which the model's network does anyway.
+        let config = TxnConfig { bundles: if setup.bundles { config.bundles } else { 0 }, ping_after: None, ..config };
         let participant = Participant::new(config.clone());
         let mover = setup.moves.then(|| Mover::new(config.clone()));
         Node { id, group, coordinator: Coordinator::new(config), participant, mover, setup, now: Time(0) }
