@@ -52,7 +52,7 @@ names! {
     }
     WIRES, wire of Wire: {
         Lost, Doubled, Straggled, Truncated, Corrupted, Swallowed, Reset, Misdirected, Mangled, Echoed,
-        Late, AskedAround,
+        Late, AskedAround, Broken, BrokenAfterHealing,
     }
 }
 
@@ -84,6 +84,10 @@ pub enum Wire {
     /// An inquiry about a transaction in doubt was sent to all nodes of the group at once, instead of one after the
     /// other.
     AskedAround,
+    /// A single link between two nodes broke.
+    Broken,
+    /// The cluster had to recover while it stayed broken.
+    BrokenAfterHealing,
 }
 
 /// What can happen to a disk, and the consequences.

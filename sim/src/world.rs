@@ -13,6 +13,7 @@ mod faults;
 mod growth;
 mod healing;
 mod late;
+mod links;
 mod maps;
 pub mod past;
 mod repair;
@@ -91,6 +92,7 @@ pub struct World<'a> {
     queue: Queue,
     nodes: Vec<Node>,
     network: Network,
+    broken: links::BrokenLink,
     // The buffer in which frames are encoded.
     scratch: Vec<u8>,
     // The number of frames sent.
@@ -182,6 +184,7 @@ impl<'a> World<'a> {
         let (mut for_nodes, mut for_clients) = (rng.fork(), rng.fork());
         let for_moves = rng.clone().fork();
         let mut for_growth = Rng::new(rng.clone().next_u64() ^ 0x6772_6f77_7468);
+        let broken = links::BrokenLink::new(Rng::new(rng.clone().next_u64() ^ 0x6272_6f6b_656e));
         let node = |id| Node::new(id, &swarm.shape, for_nodes.fork());
         let mut nodes: Vec<Node> = swarm.shape.nodes().into_iter().map(node).collect();
         for node in &mut nodes {
@@ -196,6 +199,7 @@ impl<'a> World<'a> {
             queue: Queue::default(),
             nodes,
             network: Network::new(swarm.network.clone(), rng.fork()),
+            broken,
             scratch: Vec::new(),
             frames: 0,
             clients,
@@ -291,6 +295,7 @@ impl<'a> World<'a> {
             self.at(self.now + SAMPLE_EVERY, Event::Repair);
         }
         self.at(self.now + self.swarm.safety, Event::Heal);
+        self.at(self.now + SAMPLE_EVERY, Event::BreakLink);
         self.schedule_fault();
         while self.violation.is_none() && self.trace.events() < self.patience {
             let Some((at, event)) = self.queue.pop() else { break };
@@ -403,6 +408,7 @@ impl<'a> World<'a> {
             }
             Event::Link { node, boot, peer, change } if self.is_current(node, boot) => self.on_link(node, peer, change),
             Event::Fault => self.on_fault(),
+            Event::BreakLink => self.break_link(),
             Event::Mend(links) => self.mend(&links),
             Event::Clear(links, weather) if !self.healed => self.network.end_weather(&links, weather),
             Event::Clog { node, until } => self.clog(node, until),

@@ -341,6 +341,9 @@ pub struct Swarm {
     pub wrong_majority: bool,
     /// Only a quorum of each group is healed at the end; other nodes may stay down or cut off.
     pub quorum_only: bool,
+    /// Mean time for which a single link stays broken before another one breaks, in microseconds, if any do. They only do in
+    /// runs with partitions or one-way partitions.
+    pub broken_links: Option<u64>,
     /// A client sends malformed requests.
     pub malformed_client: bool,
     /// Mean time between leadership transfers requested by an operator, in microseconds, if there are any.
@@ -370,6 +373,7 @@ impl Swarm {
         let (moves, repairs, wrong_majority) = (moves(rng), repairs(rng), wrong_majority(rng));
         let (rights, shard_moves) = (rights(rng), shard_moves(rng));
         let mut own = Rng::new(rng.clone().next_u64() ^ 0x006d_656d_6265_7273);
+        let broken_links = broken_links(rng);
         let groups = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 3]);
         let shape = Shape::draw(rng, groups);
         let mut mean_gaps = [300_000, 1_000_000, 3_000_000];
@@ -408,6 +412,7 @@ impl Swarm {
             drift: pick(rng, &[Drift::None, Drift::Usual, Drift::Usual, Drift::Extreme]),
             quorum_only: rng.chance(40),
             malformed_client: rng.chance(50),
+            broken_links,
             wrong_majority,
             moves,
             shard_moves: None,
@@ -523,6 +528,12 @@ fn moves(rng: &Rng) -> Option<u64> {
 fn shard_moves(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x7368_6172_6473);
     pick(&mut own, &[None, Some(5_000_000), Some(2_000_000), Some(1_000_000), Some(400_000)])
+}
+
+/// Drawn from a separate stream, like [`moves`].
+fn broken_links(rng: &Rng) -> Option<u64> {
+    let mut own = Rng::new(rng.clone().next_u64() ^ 0x006c_696e_6b73);
+    pick(&mut own, &[None, Some(2_000_000), Some(10_000_000)])
 }
 
 /// Drawn from a separate stream, like [`moves`].

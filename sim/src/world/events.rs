@@ -103,6 +103,8 @@ pub(super) enum Event {
         change: Change,
     },
     Fault,
+    /// Another single link breaks.
+    BreakLink,
     Mend(BTreeSet<Link>),
     /// The weather on these links ends.
     Clear(BTreeSet<Link>, Weather),

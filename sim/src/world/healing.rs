@@ -40,6 +40,7 @@ impl World<'_> {
         self.network.heal(self.now, &cut);
         // Frames damaged before the healing may still be waited for.
         self.grace = if self.network.is_in_mid_frame() { REST_OF_FRAME } else { 0 };
+        self.keep_link_broken();
         let healthy = self.healthy.clone();
         self.trace.event(self.now, b"heal", || TraceEvent::World("HEAL", format!("{healthy:?}")));
         for node in self.healthy_indexes() {

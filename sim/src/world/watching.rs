@@ -143,7 +143,7 @@ impl World<'_> {
 
     /// Whether everything has recovered, or has failed to in time. The checkers of the end have run then.
     pub(super) fn is_over(&mut self) -> bool {
-        let stuck = self.unrest();
+        let stuck = self.unrest_with_broken_link().or_else(|| self.unrest());
         if stuck.is_some() && self.is_within_bound() {
             return false;
         }
@@ -226,12 +226,16 @@ impl World<'_> {
         applied.iter().map(behind).sum()
     }
 
+    /// The first client that lacks an answer.
+    pub(super) fn waiting_client(&self) -> Option<String> {
+        let (number, client) = self.clients.iter().enumerate().find(|(_, client)| !client.is_done())?;
+        Some(format!("client {number} still waits for {}", client.describe_open()))
+    }
+
     /// The first thing among the healed nodes and the clients that has not recovered yet.
     pub(super) fn unrest(&self) -> Option<String> {
-        for (number, client) in self.clients.iter().enumerate() {
-            if !client.is_done() {
-                return Some(format!("client {number} still waits for {}", client.describe_open()));
-            }
+        if let Some(waiting) = self.waiting_client() {
+            return Some(waiting);
         }
         if let Some(down) = self.nodes.iter().find(|node| self.healthy.contains(&node.id) && !node.is_up()) {
             return Some(format!("{} has not come back", down.id));
@@ -247,30 +251,36 @@ impl World<'_> {
         }
         let mut lengths: BTreeMap<GroupId, Slot> = BTreeMap::new();
         for (node, ledger, group) in self.healthy_replicas() {
-            if ledger.is_busy() {
-                return Some(format!("{group} on {} is in the midst of an entry", node.id));
+            if let Some(unfinished) = unfinished(group, node.id, ledger) {
+                return Some(unfinished);
             }
-            let totals = ledger.view().totals();
-            if totals.in_doubt + totals.coordinated + totals.waiting > 0 {
-                return Some(format!("{group} on {} is not at rest: {totals:?}", node.id));
-            }
-            let (departures, arrivals) = (ledger.view().departures(), ledger.view().arrivals());
-            if !departures.is_empty() || !arrivals.is_empty() {
-                return Some(format!("{group} on {} still has moves: {departures:?} {arrivals:?}", node.id));
-            }
-            if ledger.view().next_expiry().is_some() || ledger.view().next_due().is_some() {
-                return Some(format!("{group} on {} holds what is to expire", node.id));
-            }
-            let length = *lengths.entry(group).or_insert(totals.applied);
-            if length != totals.applied {
-                return Some(format!(
-                    "{group} on {} has applied {}, another replica {length}",
-                    node.id, totals.applied
-                ));
+            let applied = ledger.applied();
+            let length = *lengths.entry(group).or_insert(applied);
+            if length != applied {
+                return Some(format!("{group} on {} has applied {applied}, another replica {length}", node.id));
             }
         }
         None
     }
+}
+
+/// What a replica's group still has to do.
+pub(super) fn unfinished(group: GroupId, node: NodeId, ledger: &Ledger) -> Option<String> {
+    if ledger.is_busy() {
+        return Some(format!("{group} on {node} is in the midst of an entry"));
+    }
+    let totals = ledger.view().totals();
+    if totals.in_doubt + totals.coordinated + totals.waiting > 0 {
+        return Some(format!("{group} on {node} is not at rest: {totals:?}"));
+    }
+    let (departures, arrivals) = (ledger.view().departures(), ledger.view().arrivals());
+    if !departures.is_empty() || !arrivals.is_empty() {
+        return Some(format!("{group} on {node} still has moves: {departures:?} {arrivals:?}"));
+    }
+    if ledger.view().next_expiry().is_some() || ledger.view().next_due().is_some() {
+        return Some(format!("{group} on {node} holds what is to expire"));
+    }
+    None
 }
 
 pub(super) fn all_accounts(ledger: &Ledger) -> Vec<Account> {
