@@ -105,6 +105,8 @@ pub struct NodeLimits {
     pub clients: usize,
     /// Maximum number of connections without a Hello. Another one replaces the oldest.
     pub before_hello: usize,
+    /// Maximum number of clients' tunnels to other nodes. An owner may have at most as many as are still free.
+    pub tunnels: usize,
     /// Minimum idle time after which a client may be replaced by another.
     pub idle: Span,
     /// Timeout for the Hello of a connection.
@@ -143,6 +145,7 @@ impl Default for NodeLimits {
         NodeLimits {
             clients: 12_000,
             before_hello: 1_024,
+            tunnels: 2_048,
             idle: Span::from_millis(1_000),
             hello: Span::from_millis(5_000),
             frame: Span::from_millis(60_000),
@@ -173,8 +176,9 @@ impl NodeLimits {
         const FILES: usize = 256;
         let room = files.saturating_sub(FILES + peers);
         let before_hello = self.before_hello.min(room / 8);
+        let tunnels = self.tunnels.min(room / 16);
         // Twice, because as many replaced connections may not be closed yet.
-        NodeLimits { clients: self.clients.min(room - 2 * before_hello), before_hello, ..self }
+        NodeLimits { clients: self.clients.min(room - 2 * before_hello - tunnels), before_hello, tunnels, ..self }
     }
 }
 
@@ -189,8 +193,8 @@ mod tests {
             (clients, before_hello)
         };
         assert_eq!(limits(usize::MAX, 24), (12_000, 1_024));
-        assert_eq!(limits(4_096, 0), (2_880, 480));
-        assert_eq!(limits(1_024, 24), (558, 93));
+        assert_eq!(limits(4_096, 0), (2_640, 480));
+        assert_eq!(limits(1_024, 24), (512, 93));
         assert_eq!(limits(100, 24), (0, 0));
     }
 }

@@ -71,6 +71,12 @@ counters! {
     clients_gave_way,
     /// Other connections closed to make room for a new one: before Hello, or an older one of the same node.
     others_gave_way,
+    /// Tunnels from clients through this node to another one.
+    tunnels_open,
+    /// Tunnels refused: the other node is unreachable, there are too many, or the caller has no certificate.
+    tunnels_refused,
+    /// Bytes passed through tunnels, in both directions.
+    tunnel_bytes,
     /// Connections that the operating system failed to accept.
     accept_errors,
     /// Connections closed because Hello did not arrive in time.

@@ -60,6 +60,12 @@ impl ConnectionError {
     }
 }
 
+/// The most informative of several errors: a refusal, or else the last one.
+pub(crate) fn worst(mut errors: Vec<ConnectionError>) -> Option<ConnectionError> {
+    let refusal = errors.iter().find(|it| matches!(it, ConnectionError::Protocol(_) | ConnectionError::Identity(_)));
+    refusal.cloned().or_else(|| errors.pop())
+}
+
 impl From<ReadError> for ConnectionError {
     /// A node that is stopping or overloaded is only temporarily unavailable. All other refusals are permanent.
     fn from(error: ReadError) -> ConnectionError {
@@ -69,9 +75,10 @@ impl From<ReadError> for ConnectionError {
             ReadError::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => ReadError::Closed.into(),
             ReadError::Goodbye(Goodbye { refusal: Refusal::Stranger, text }) => ConnectionError::Identity(text),
             ReadError::Io(_) | ReadError::Closed => ConnectionError::Unreachable(text),
-            ReadError::Goodbye(Goodbye { refusal: Refusal::Stopping | Refusal::Overloaded, .. }) => {
-                ConnectionError::Unreachable(text)
-            }
+            ReadError::Goodbye(Goodbye {
+                refusal: Refusal::Stopping | Refusal::Overloaded | Refusal::Unreachable,
+                ..
+            }) => ConnectionError::Unreachable(text),
             _ => ConnectionError::Protocol(text),
         }
     }

@@ -1,18 +1,26 @@
-//! Opens a connection to a node: TCP, then TLS if the client has an identity, then Hello.
+//! Opens a connection to a node: TCP or a tunnel through another node, then TLS if the client has an identity, then Hello.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use drachma_framing::{ReadError, greet};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::hello::Hello;
-use drachma_protocol::wire::frame::LIMIT_CLIENT;
+use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT};
 use drachma_tls::{Credentials, Purpose};
-use tokio::io::BufReader;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use futures_util::StreamExt;
+use tokio::io::{AsyncWriteExt, BufReader, Join, join};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::sync::Notify;
+use tokio::time::error::Elapsed;
+use tokio::time::{sleep, timeout};
 
-use crate::connection::{ConnectionError, Greeted, Reader, Writer};
+use crate::connection::{ConnectionError, Greeted, Reader, Writer, worst};
+use crate::entries::Entries;
+use crate::race::race_ok;
 
 /// Timeout for connecting. A node that takes longer is unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -20,42 +28,119 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same with TLS. Handshakes queue up after a failover, and a client that gives up wastes the node's work.
 const TLS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the response to a request for a tunnel. The node itself tries for a second.
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of bytes per read from the socket. `rustls` by itself reads 4 KiB.
 const READ: usize = 64 * 1024;
+/// How long an address or an entry may take before the next one is tried, too.
+const STAGGER: Duration = Duration::from_millis(100);
+/// Once an entry has said that it cannot reach a node, the others have this much time left.
+const SECOND_OPINION: Duration = Duration::from_millis(250);
 
-/// How a client introduces itself.
+/// How a client introduces itself, and where it can enter the cluster.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     pub(crate) hello: Hello,
     /// The identity file; `None` for plain connections.
     pub(crate) identity: Option<PathBuf>,
+    pub(crate) entries: Arc<Entries>,
 }
 
 impl Dialer {
-    /// Connects to `address`. With TLS, the other side must prove that it is `node`, or any node if that is `None`.
-    pub(crate) async fn open(&self, address: &str, node: Option<NodeId>) -> Result<Greeted, ConnectionError> {
-        self.connect(address, node).await.map_err(|error| error.at(address))
+    pub(crate) fn new(hello: Hello, identity: Option<PathBuf>, endpoints: &[String]) -> Dialer {
+        Dialer { hello, identity, entries: Arc::new(Entries::new(endpoints)) }
     }
 
-    async fn connect(&self, address: &str, node: Option<NodeId>) -> Result<Greeted, ConnectionError> {
-        let late = |_| ConnectionError::Unreachable("timed out connecting".to_owned());
-        let stream =
-            timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(late)?.map_err(ReadError::Io)?;
-        // Otherwise a small request would wait for the acknowledgement of the previous one.
-        stream.set_nodelay(true).map_err(ReadError::Io)?;
-        let greeted = match &self.identity {
-            Some(file) => timeout(TLS_TIMEOUT, Box::pin(self.greet_tls(stream, file, node))).await,
-            None => {
-                let (reader, writer) = stream.into_split();
-                timeout(HELLO_TIMEOUT, self.greet(Box::new(reader), Box::new(writer))).await
-            }
+    /// Connects to `address`, where `node` must respond, or any node if that is `None`. Sets `accepted` when the TCP
+    /// connection is made.
+    pub(crate) async fn open(
+        &self,
+        address: &str,
+        node: Option<NodeId>,
+        accepted: &AtomicBool,
+    ) -> Result<Greeted, ConnectionError> {
+        let opened = async {
+            let sockets = timeout(CONNECT_TIMEOUT, lookup_host(address)).await.map_err(late)?.map_err(ReadError::Io)?;
+            self.open_any(sockets.collect(), node, accepted).await
         };
-        greeted.map_err(|_| ConnectionError::Silent("no response to Hello".to_owned()))?
+        let opened = opened.await.map_err(|error| error.at(address));
+        self.entries.note(address, opened.is_ok());
+        opened
+    }
+
+    /// The addresses of a name may be different nodes, so the first to respond counts, not the first to accept.
+    async fn open_any(
+        &self,
+        sockets: Vec<SocketAddr>,
+        node: Option<NodeId>,
+        accepted: &AtomicBool,
+    ) -> Result<Greeted, ConnectionError> {
+        let open = |socket| async move {
+            let stream =
+                timeout(CONNECT_TIMEOUT, TcpStream::connect(socket)).await.map_err(late)?.map_err(ReadError::Io)?;
+            accepted.store(true, Ordering::Relaxed);
+            // Otherwise a small request would wait for the acknowledgement of the previous one.
+            stream.set_nodelay(true).map_err(ReadError::Io)?;
+            let (reader, writer) = stream.into_split();
+            self.introduce(Box::new(reader), Box::new(writer), node).await
+        };
+        let none = || ConnectionError::Unreachable("the name has no address".to_owned());
+        race_ok(sockets.into_iter().map(open).collect(), STAGGER)
+            .await
+            .map_err(|errors| worst(errors).unwrap_or_else(none))
+    }
+
+    /// Connects to `node` through another one, which is not at the address `except`. On failure returns the reason if all
+    /// entries refuse the client's identity.
+    pub(crate) async fn tunnel(&self, node: NodeId, except: Option<&str>) -> Result<Greeted, Option<ConnectionError>> {
+        let refused = &Notify::new();
+        let through = |entry: String| async move {
+            let outer = self.open(&entry, None, &AtomicBool::new(false)).await?;
+            if outer.welcome.node == node {
+                return Ok(outer);
+            }
+            let asked = timeout(TUNNEL_TIMEOUT, ask_for_tunnel(outer, node)).await.map_err(late)?;
+            let (reader, writer) = asked.inspect_err(|_| refused.notify_one())?;
+            self.introduce(reader, writer, Some(node)).await
+        };
+        let tries = self.entries.best(except).into_iter().map(through).collect();
+        let ended = tokio::select! {
+            biased;
+            ended = race_ok(tries, STAGGER) => ended,
+            () = async { refused.notified().await; sleep(SECOND_OPINION).await } => Err(Vec::new()),
+        };
+        ended.inspect(|_| self.entries.used()).map_err(|mut errors| {
+            tracing::debug!(%node, ?errors, "no tunnel");
+            let is_refused = errors.iter().all(|error| matches!(error, ConnectionError::Identity(_)));
+            errors.pop().filter(|_| is_refused)
+        })
+    }
+
+    /// The handshakes on a stream, with a check of who responds.
+    async fn introduce(
+        &self,
+        reader: Reader,
+        writer: Writer,
+        node: Option<NodeId>,
+    ) -> Result<Greeted, ConnectionError> {
+        let greeted = match &self.identity {
+            Some(file) => timeout(TLS_TIMEOUT, Box::pin(self.greet_tls(join(reader, writer), file, node))).await,
+            None => timeout(HELLO_TIMEOUT, self.greet(reader, writer)).await,
+        };
+        let greeted = greeted.map_err(|_| ConnectionError::Silent("no response to Hello".to_owned()))??;
+        let welcome = &greeted.welcome;
+        if self.hello.cluster.is_some_and(|cluster| cluster != welcome.cluster) {
+            return Err(ConnectionError::Protocol(format!("belongs to cluster {}", welcome.cluster)));
+        }
+        if node.is_some_and(|node| node != welcome.node) {
+            return Err(ConnectionError::Protocol(format!("is {}", welcome.node)));
+        }
+        Ok(greeted)
     }
 
     async fn greet_tls(
         &self,
-        stream: TcpStream,
+        stream: Join<Reader, Writer>,
         file: &Path,
         node: Option<NodeId>,
     ) -> Result<Greeted, ConnectionError> {
@@ -77,7 +162,60 @@ impl Dialer {
     }
 }
 
+/// Turns a new connection into a stream to `node`.
+async fn ask_for_tunnel(outer: Greeted, node: NodeId) -> Result<(Reader, Writer), ReadError> {
+    let (Greeted { welcome, mut frames, mut writer }, mut out) = (outer, Vec::new());
+    frame::encode(&mut out, welcome.version, Kind::Tunnel, 0, &node);
+    writer.write_all(&out).await?;
+    writer.flush().await?;
+    frames.next().await.ok_or(ReadError::Closed)??.expect(Kind::Tunnel)?;
+    // No bytes are lost with the buffer, because a node sends nothing before Hello.
+    Ok((frames.into_inner(), writer))
+}
+
+fn late(_: Elapsed) -> ConnectionError {
+    ConnectionError::Unreachable("timed out connecting".to_owned())
+}
+
 fn of_handshake(error: ReadError) -> ConnectionError {
     let ReadError::Io(cause) = &error else { return error.into() };
     drachma_tls::explain(cause).map_or_else(|| error.into(), ConnectionError::Identity)
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::ids::ClusterId;
+    use drachma_protocol::message::hello::Welcome;
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+
+    /// A node that welcomes every caller.
+    async fn node(node: u16) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, mut out) = (listener.local_addr().unwrap(), Vec::new());
+        let welcome = Welcome { version: 1, cluster: ClusterId(1), node: NodeId(node) };
+        frame::encode(&mut out, frame::NEWEST, Kind::Welcome, 0, &welcome);
+        tokio::spawn(async move {
+            let mut open = Vec::new();
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                stream.write_all(&out).await.unwrap();
+                open.push(stream);
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn each_address_of_a_name_is_tried_until_the_wanted_node_responds() {
+        let hanging = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let refusing = TcpSocket::new_v4().unwrap();
+        refusing.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let sockets = vec![hanging.local_addr().unwrap(), refusing.local_addr().unwrap(), node(1).await, node(2).await];
+        let (dialer, accepted) = (Dialer::new(crate::router::hello(), None, &[]), AtomicBool::new(false));
+        let open = async |node| dialer.open_any(sockets.clone(), node, &accepted).await.map(|it| it.welcome.node);
+        assert!(open(None).await.is_ok());
+        assert_eq!(open(Some(NodeId(2))).await, Ok(NodeId(2)));
+    }
 }

@@ -65,6 +65,11 @@
 //! The client follows new nodes, new members, and groups that are founded or closed. It refreshes its map whenever a response
 //! or a silence suggests a change, and every five seconds. So it keeps working after all its endpoints are gone.
 //!
+//! # Nodes out of reach
+//!
+//! One reachable node is enough, also behind a forwarded port or a load balancer. The client reaches the others through
+//! tunnels, inside which TLS and its identity hold from end to end. A tunnel stays in use until its connection ends.
+//!
 //! # Histories
 //!
 //! A [`Recorder`] writes the requests and responses of a [`Client::recorded`] handle to a file, for checkers.
@@ -88,6 +93,7 @@ mod chain;
 mod conflict;
 mod connection;
 mod dial;
+mod entries;
 mod find;
 mod hedge;
 mod history;
@@ -110,8 +116,8 @@ mod window;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use drachma_protocol::message::client::{Call, CancelCall, MapCall, ReadCall, Response};
@@ -176,8 +182,9 @@ const LAST_MAP: Duration = Duration::from_secs(2);
 /// ```
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Some nodes of the cluster, as `host:port`; the client gets the others from them. If these are not all nodes, a
-    /// [`Session`] prefers them for reads that any replica may serve.
+    /// Some nodes of the cluster, as `host:port`; the client gets the others from them. A name with several addresses
+    /// counts as several endpoints. If these are not all nodes, a [`Session`]
+    /// prefers them for reads that any replica may serve.
     pub endpoints: Vec<String>,
     /// The cluster that must respond; `None` accepts any.
     pub cluster: Option<ClusterId>,
@@ -363,8 +370,8 @@ impl Client {
     /// If none responds within the deadline (5 s by default), or all that respond refuse.
     pub async fn connect(options: impl Into<Options>) -> Result<Client, ClientError> {
         let options = options.into();
-        let dialer =
-            Dialer { hello: Hello { cluster: options.cluster, ..router::hello() }, identity: options.identity.file() };
+        let hello = Hello { cluster: options.cluster, ..router::hello() };
+        let dialer = Dialer::new(hello, options.identity.file(), &options.endpoints);
         if let Some(file) = &dialer.identity {
             drachma_tls::Credentials::load(file).map_err(|error| ClientError::Identity(error.to_string()))?;
         }
@@ -623,30 +630,15 @@ async fn search(options: &Options, dialer: &Dialer, last: &mut ClientError) -> O
     let links: Vec<Link> = options.endpoints.iter().map(link).collect();
     let (mut backoff, mut patience) = (Backoff::of_requests(), FIRST_MAP);
     while !links.is_empty() {
-        let troubles = Mutex::new(Vec::new());
-        let asked = links.iter().map(|link| {
-            let (troubles, patience) = (&troubles, patience);
-            async move {
-                let asked = timeout(patience, router::fetch_map(link, MapCall { epoch: Epoch(0) })).await;
-                let silent = || Err(ConnectionError::Silent(format!("{}: no response", link.address())));
-                let note = |trouble| troubles.lock().unwrap_or_else(PoisonError::into_inner).push(trouble);
-                asked.unwrap_or_else(|_| silent()).map_err(note).ok()
-            }
+        let asked = links.iter().map(|link| async move {
+            let asked = timeout(patience, router::fetch_map(link, MapCall { epoch: Epoch(0) })).await;
+            asked.unwrap_or_else(|_| Err(ConnectionError::Silent(format!("{}: no response", link.address()))))
         });
-        if let Some(found) = race::race(asked.collect(), Hedging::new().delay()).await {
-            return Some(found);
+        match race::race_ok(asked.collect(), Hedging::new().delay()).await {
+            Ok(found) => return Some(found),
+            Err(troubles) => *last = connection::worst(troubles)?.into(),
         }
-        let troubles = troubles.into_inner().unwrap_or_else(PoisonError::into_inner);
-        // A refusal is more informative than an unreachable endpoint.
-        let refusal = troubles
-            .iter()
-            .find(|trouble| matches!(trouble, ConnectionError::Protocol(_) | ConnectionError::Identity(_)))
-            .cloned();
-        let is_refused = refusal.is_some();
-        if let Some(trouble) = refusal.or(troubles.into_iter().next_back()) {
-            *last = trouble.into();
-        }
-        if is_refused {
+        if !matches!(last, ClientError::Unreachable(_)) {
             return None;
         }
         // A slow node continues to connect meanwhile, and the next round waits longer for its response.

@@ -1,17 +1,28 @@
 //! Connects to a node on demand, and reconnects after growing pauses.
+//!
+//! A node that cannot be reached directly is tried through a tunnel. Usually it is down, and each attempt costs other nodes a
+//! handshake, just when thousands of clients fail over. So there is none unless a request needs the node or tunnels have
+//! helped before, none right after a direct connection has ended, and a longer pause after one that has failed.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::hello::Welcome;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::backoff::Backoff;
 use crate::connection::{Connection, ConnectionError, Greeted, Running};
 use crate::dial::Dialer;
+
+/// How long a direct connection may take to be accepted before a tunnel is tried, too.
+const HEAD_START: Duration = Duration::from_millis(200);
+/// Time without tunnels after a direct connection has ended. A failover takes less.
+const FAILOVER: Duration = Duration::from_secs(1);
 
 /// Called when the node becomes reachable (true) or unreachable (false).
 pub(crate) type OnChange = Box<dyn Fn(bool) + Send + Sync>;
@@ -31,7 +42,17 @@ struct Shared {
     node: Option<NodeId>,
     state: watch::Sender<State>,
     backoff: Mutex<Backoff>,
+    // Whether a request has needed the node since the last attempt.
+    is_wanted: AtomicBool,
+    // The earliest time for a tunnel, and the pauses after those that fail.
+    tunnels: Mutex<(Instant, Backoff)>,
     on_change: OnChange,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Way {
+    Direct,
+    Tunnel,
 }
 
 enum State {
@@ -46,7 +67,9 @@ impl Link {
     pub(crate) fn new(address: String, dialer: Dialer, node: Option<NodeId>, on_change: OnChange) -> Link {
         let state = watch::Sender::new(State::Down(None, Instant::now()));
         let backoff = Mutex::new(Backoff::new(Duration::from_millis(10), Duration::from_millis(500)));
-        let shared = Shared { address, dialer, refusal: Mutex::default(), node, state, backoff, on_change };
+        let tunnels = Mutex::new((Instant::now(), Backoff::new(Duration::from_millis(250), Duration::from_secs(2))));
+        let (refusal, is_wanted) = Default::default();
+        let shared = Shared { address, dialer, refusal, node, state, backoff, is_wanted, tunnels, on_change };
         Link { shared: Arc::new(shared), task: Mutex::new(None) }
     }
 
@@ -77,8 +100,14 @@ impl Link {
     pub(crate) async fn pipe(&self, now: bool) -> Result<(Arc<Connection>, Welcome), ConnectionError> {
         match &*self.shared.state.borrow() {
             State::Up(pipe, welcome) => return Ok((Arc::clone(pipe), welcome.clone())),
-            State::Down(Some(trouble), until) if !now && Instant::now() < *until => return Err(trouble.clone()),
-            State::Down(..) | State::Connecting => {}
+            State::Down(Some(trouble), until) if !now && Instant::now() < *until => {
+                self.shared.is_wanted.store(true, Ordering::Relaxed);
+                return Err(trouble.clone());
+            }
+            State::Down(..) | State::Connecting => self.shared.is_wanted.store(true, Ordering::Relaxed),
+        }
+        if now && self.shared.dialer.entries.is_used() {
+            self.shared.tunnels().0 = Instant::now();
         }
         let mut changes = self.shared.state.subscribe();
         self.start(now);
@@ -112,38 +141,72 @@ impl Link {
 
 /// Connects once, and runs the connection until it ends.
 async fn run(shared: Arc<Shared>) {
-    let opened = shared.dialer.open(&shared.address, shared.node).await;
+    // Boxed, because handshakes are large and rare.
+    let opened = Box::pin(shared.connect()).await;
+    shared.is_wanted.store(false, Ordering::Relaxed);
     *shared.refusal.lock().unwrap_or_else(PoisonError::into_inner) = match &opened {
         Err(ConnectionError::Identity(why)) => Some(why.clone()),
         _ => None,
     };
-    let greeted = match opened.and_then(|greeted| shared.check(greeted)) {
-        Ok(greeted) => greeted,
-        Err(trouble) => {
-            shared.note(&trouble);
-            return shared.down(trouble, true);
-        }
+    let (greeted, way) = match opened {
+        Ok(opened) => opened,
+        Err(trouble) => return shared.down(trouble, true),
     };
-    tracing::debug!(address = %shared.address, node = %greeted.welcome.node, "connected");
+    tracing::debug!(address = %shared.address, node = %greeted.welcome.node, ?way, "connected");
     (shared.on_change)(true);
     let welcome = greeted.welcome.clone();
     let (pipe, running) = Running::new(greeted);
     shared.state.send_replace(State::Up(pipe, welcome));
     // Waiting requests immediately look for another node, so the state must change before they are informed.
     let (trouble, heard) = running.until_the_end(|trouble| shared.note(trouble)).await;
+    if way == Way::Direct {
+        shared.tunnels().0 = Instant::now() + FAILOVER;
+    }
     shared.down(trouble, !heard);
 }
 
 impl Shared {
-    fn check(&self, greeted: Greeted) -> Result<Greeted, ConnectionError> {
-        let welcome = &greeted.welcome;
-        if self.dialer.hello.cluster.is_some_and(|cluster| cluster != welcome.cluster) {
-            return Err(ConnectionError::Protocol(format!("{}: belongs to cluster {}", self.address, welcome.cluster)));
+    async fn connect(&self) -> Result<(Greeted, Way), ConnectionError> {
+        let accepted = AtomicBool::new(false);
+        let mut direct = pin!(self.dialer.open(&self.address, self.node, &accepted));
+        let opened = match timeout(HEAD_START, &mut direct).await {
+            Ok(opened) => opened,
+            Err(_) if accepted.load(Ordering::Relaxed) => direct.await,
+            Err(_) => tokio::select! {
+                biased;
+                opened = direct => opened,
+                Ok(greeted) = self.tunnel(Some(&self.address)) => return Ok((greeted, Way::Tunnel)),
+            },
+        };
+        let trouble = match opened {
+            Ok(greeted) => return Ok((greeted, Way::Direct)),
+            Err(trouble) => trouble,
+        };
+        // Requests look for another node meanwhile.
+        self.note(&trouble);
+        // A forwarded port may have the address of one node, and lead to another.
+        let has_responded = matches!(trouble, ConnectionError::Protocol(_) | ConnectionError::Identity(_));
+        match self.tunnel((!has_responded).then_some(&self.address)).await {
+            Ok(greeted) => Ok((greeted, Way::Tunnel)),
+            Err(refusal) => Err(refusal.filter(|_| !has_responded).unwrap_or(trouble)),
         }
-        if self.node.is_some_and(|node| node != welcome.node) {
-            return Err(ConnectionError::Protocol(format!("{}: is {}", self.address, welcome.node)));
+    }
+
+    fn tunnels(&self) -> MutexGuard<'_, (Instant, Backoff)> {
+        self.tunnels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// As [`Dialer::tunnel`], if an attempt is worth its cost.
+    async fn tunnel(&self, except: Option<&str>) -> Result<Greeted, Option<ConnectionError>> {
+        let is_wanted = self.is_wanted.load(Ordering::Relaxed) || self.dialer.entries.is_used();
+        let node = self.node.filter(|_| is_wanted && self.tunnels().0 <= Instant::now()).ok_or(None)?;
+        let opened = self.dialer.tunnel(node, except).await;
+        let (next, backoff) = &mut *self.tunnels();
+        match opened {
+            Ok(_) => backoff.reset(),
+            Err(_) => *next = Instant::now() + backoff.pause(),
         }
-        Ok(greeted)
+        opened
     }
 
     /// Records a failure. A node that is merely slow counts as reachable.

@@ -2,6 +2,7 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
+use std::sync::{Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -35,6 +36,18 @@ pub(crate) async fn race<T, F: Future<Output = Option<T>>>(futures: Vec<F>, dela
             return ended;
         }
     }
+}
+
+/// As [`race`], for futures that may fail. If all do, returns their errors in the order in which they ended.
+pub(crate) async fn race_ok<T, E, F: Future<Output = Result<T, E>>>(
+    futures: Vec<F>,
+    delay: Duration,
+) -> Result<T, Vec<E>> {
+    let errors = Mutex::new(Vec::new());
+    let note = |error| errors.lock().unwrap_or_else(PoisonError::into_inner).push(error);
+    let noted = futures.into_iter().map(|future| async move { future.await.map_err(note).ok() }).collect();
+    let found = race(noted, delay).await;
+    found.ok_or_else(|| errors.into_inner().unwrap_or_else(PoisonError::into_inner))
 }
 
 /// Returns the output of the first future that ends, and removes that future.

@@ -489,7 +489,7 @@ mod tests {
     #[tokio::test]
     async fn g42_maps_with_the_same_epoch_are_merged_and_an_older_one_changes_nothing() {
         let first = maps::tests::map();
-        let router = Router::new(first.clone(), Dialer { hello: hello(), identity: None }, NodeId(1), &[]);
+        let router = Router::new(first.clone(), Dialer::new(hello(), None, &[]), NodeId(1), &[]);
         let after = |shard, owner| {
             let mut map = first.clone();
             map.map.learn([Ownership { shard: ShardId(shard), term: Term(2), owner: GroupId(owner) }]);

@@ -44,6 +44,7 @@ impl FrameSink for Sink {
             Kind::Goodbye => is_a::<Goodbye>(frame.body)?,
             Kind::Request => is_a::<Request>(frame.body)?,
             Kind::Response => is_a::<Response>(frame.body)?,
+            Kind::Tunnel => is_a::<drachma_protocol::ids::NodeId>(frame.body)?,
             Kind::Paxos => is_a::<PaxosMessage>(frame.body)?,
             Kind::Txn => is_a::<TxnMessage>(frame.body)?,
             Kind::Cluster => is_a::<drachma_protocol::placement::cluster::ClusterMap>(frame.body)?,

@@ -29,7 +29,7 @@ use super::hello::{Admitted, goodbye};
 use super::owner::Usage;
 use super::places::Place;
 use super::reader::{Assembler, FrameSink, READ};
-use super::{ServerState, admission};
+use super::{ServerState, admission, tunnel};
 
 /// How often a connection that is not being read searches for abandoned requests.
 const SWEEP: Span = Span::from_millis(1_000);
@@ -49,6 +49,8 @@ enum End {
     Word(Goodbye),
     /// Without one.
     Silent,
+    /// It continues as a tunnel to this node.
+    Tunnel(NodeId),
 }
 
 impl From<FrameError> for End {
@@ -106,7 +108,7 @@ pub(crate) async fn serve(
     let mut connection = Connection::new(server, place.clone());
     let end = tokio::select! {
         biased;
-        end = connection.run(&mut socket) => end,
+        end = connection.run_or_tunnel(&mut socket) => end,
         () = stopping.cancelled() => connection.stopped(),
     };
     tracing::debug!(%node, %from, ?end, "connection closed");
@@ -120,6 +122,17 @@ impl Connection {
         let talk =
             ClientSession { server, place, side: Side::Unknown, messages: Vec::new(), requests: Vec::new(), frames: 0 };
         Connection { talk, assembler: Assembler::default(), charged: 0, since, partial: None, stuck: None, _open }
+    }
+
+    async fn run_or_tunnel(&mut self, socket: &mut OwnedReadHalf) -> End {
+        match self.run(socket).await {
+            End::Tunnel(node) => {
+                // Boxed, so that other connections do not pay for its state.
+                let tunnel = Box::pin(tunnel::serve(&self.talk.server, &self.talk.place, socket, node));
+                tunnel.await.map_or_else(End::Word, |()| End::Gone)
+            }
+            end => end,
+        }
     }
 
     async fn run(&mut self, socket: &mut OwnedReadHalf) -> End {
@@ -173,6 +186,7 @@ impl Connection {
     // Tells clients that the node stops, so that they use another one. Peers only see that the connection ends.
     fn stopped(&self) -> End {
         match self.talk.side {
+            Side::Client(_) if self.talk.place.is_tunnel.get() => End::Silent,
             Side::Client(_) => End::Word(goodbye(Refusal::Stopping, "this node is shutting down")),
             Side::Unknown | Side::Peer(_) => End::Silent,
         }
@@ -288,7 +302,7 @@ impl Connection {
     // Sends the final message, and gives it time to arrive: closing a connection with unread input resets it.
     async fn close(mut self, socket: &mut OwnedReadHalf, end: End) {
         let word = match end {
-            End::Gone | End::Silent => return,
+            End::Gone | End::Silent | End::Tunnel(_) => return,
             End::Word(word) => word,
             End::Frame(error) => self.talk.refuse(error),
         };
@@ -351,6 +365,10 @@ impl FrameSink for ClientSession {
             (Side::Client(client), Kind::Request) => {
                 let client = client.clone();
                 self.on_request(&client, frame)
+            }
+            // Only right after Hello, so that no response is outstanding.
+            (Side::Client(_), Kind::Tunnel) if self.frames == 2 => {
+                Err(End::Tunnel(from_slice(frame.body).map_err(FrameError::Body)?))
             }
             (Side::Peer(_), Kind::Cluster) => self.on_map(frame),
             (Side::Client(_), Kind::Cluster) if admission::may_introduce(&self.server, &self.place) => {

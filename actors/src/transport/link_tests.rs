@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, Slot};
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::hello::Welcome;
+use drachma_protocol::message::hello::{Refusal, Welcome};
 use drachma_protocol::message::paxos::{Accept, FetchChosen};
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::role::Input;
@@ -17,7 +17,7 @@ use drachma_protocol::wire::frame::{self, Kind};
 
 use crate::config::NodeLimits;
 use crate::factory::RoleFactory;
-use crate::testing::{Builds, CLUSTER, TestNode, acts, at, config, count, sized};
+use crate::testing::{Builds, CLUSTER, Heard, TestNode, acts, at, config, count, sized};
 
 #[derive(Debug, Eq, PartialEq)]
 enum Seen {
@@ -152,4 +152,34 @@ fn a_link_to_the_wrong_node_stays_down() {
     // The link reconnects.
     let _again = peer.accept().unwrap();
     assert_eq!(node.count("links_made"), 0);
+}
+
+#[test]
+fn tunnels_are_bounded_in_number_and_memory() {
+    // It accepts connections, and never reads.
+    let peer = TcpListener::bind("127.0.0.1:0").unwrap();
+    let nodes = [(1, "127.0.0.1:0".to_owned()), (2, peer.local_addr().unwrap().to_string())];
+    let node = TestNode::start(config(1, &nodes), NodeLimits { tunnels: 4, ..NodeLimits::default() }, generous());
+    let ask = || {
+        let mut line = node.client();
+        line.say(Kind::Tunnel, 0, &NodeId(2));
+        line
+    };
+    let mut open = Vec::new();
+    for _ in 0..2 {
+        let mut line = ask();
+        assert!(matches!(line.hear(), Heard::Other));
+        open.push(line);
+    }
+    assert_eq!(ask().refusal(), Refusal::Overloaded, "one owner gets half of them");
+    drop(open.pop());
+    while node.count("tunnels_open") > 1 {
+        std::thread::yield_now();
+    }
+    assert!(matches!(ask().hear(), Heard::Other), "a closed tunnel frees its place");
+
+    let stream = &mut open[0].stream;
+    stream.set_write_timeout(Some(Duration::from_millis(200))).unwrap();
+    let taken = (0..128).take_while(|_| stream.write_all(&vec![0; 1 << 20]).is_ok()).count();
+    assert!(taken < 128, "the node only reads what the other one takes");
 }

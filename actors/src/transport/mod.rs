@@ -10,6 +10,8 @@
 //! With TLS, a connection first passes the [`handshake`] thread, and [`admission`] compares its Hello with its
 //! certificate. Places and budgets are shared by [`owner`]. [`twins`] keeps out two processes that run as one node.
 //!
+//! A client's connection may become a [`tunnel`] to another node.
+//!
 //! For tests of whole clusters, [`faults`] can be injected if the configuration allows it.
 
 pub(crate) mod admission;
@@ -25,6 +27,7 @@ pub(crate) mod owner;
 pub(crate) mod places;
 pub(crate) mod reader;
 pub(crate) mod seeds;
+pub(crate) mod tunnel;
 pub(crate) mod twins;
 pub(crate) mod writer;
 
@@ -151,6 +154,8 @@ pub(crate) struct ServerState {
     pub(crate) peers: Rc<Budget>,
     /// Size of clients' unread responses in bytes.
     pub(crate) answers: Rc<Budget>,
+    /// The number of tunnels.
+    pub(crate) tunnels: Budget,
     /// The node's tasks, including the connections.
     pub(crate) tasks: Tasks,
     /// Decides which connections stay.
@@ -186,6 +191,7 @@ impl ServerState {
             partial: Rc::new(Budget::new(limits.partial_bytes)),
             peers: Rc::new(Budget::new(limits.peer_bytes)),
             answers: Rc::new(Budget::new(limits.answer_bytes)),
+            tunnels: Budget::new(limits.tunnels),
             processes: RefCell::default(),
             last: Cell::new(0),
             counters,

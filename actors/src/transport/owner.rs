@@ -40,6 +40,8 @@ pub(crate) struct Usage {
     pub(crate) partial_bytes: Cell<usize>,
     /// The size of unread responses in bytes.
     pub(crate) answer_bytes: Cell<usize>,
+    /// The number of tunnels.
+    pub(crate) tunnels: Cell<usize>,
     /// Signals that the owner is no longer full.
     pub(crate) room: Notify,
 }

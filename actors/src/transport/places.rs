@@ -45,6 +45,8 @@ pub(crate) struct Place {
     pub(crate) proof: Option<Proof>,
     /// The caller's current rights, from its Hello on. Their user never changes after that.
     pub(crate) grant: RefCell<Grant>,
+    /// Whether the connection carries another node's bytes, between which no frame of this one may come.
+    pub(crate) is_tunnel: Cell<bool>,
     task: OnceCell<AbortHandle>,
     // The type of the connection; `None` before its Hello.
     side: Cell<Option<Admitted>>,
@@ -64,6 +66,7 @@ impl Place {
             address,
             proof: None,
             grant: RefCell::new(Grant::UNRESTRICTED),
+            is_tunnel: Cell::new(false),
             task: OnceCell::new(),
             side: Cell::new(None),
             active: Cell::new(now),
@@ -109,8 +112,10 @@ impl Place {
 
     /// Sends a final message, and reads nothing more from the connection.
     pub(crate) fn dismiss(&self, word: &Goodbye) {
-        self.outbox.append(LIMIT_HELLO, |out| frame::encode(out, frame::NEWEST, Kind::Goodbye, 0, word));
-        self.outbox.flush();
+        if !self.is_tunnel.get() {
+            self.outbox.append(LIMIT_HELLO, |out| frame::encode(out, frame::NEWEST, Kind::Goodbye, 0, word));
+            self.outbox.flush();
+        }
         if let Some(task) = self.task.get() {
             task.abort();
         }

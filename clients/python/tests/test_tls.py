@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import socket
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +14,7 @@ import pytest
 
 import drachma
 from conftest import PATIENCE, RealCluster, started
+from drachma import _connection
 from drachma._connection import Connection
 
 
@@ -100,3 +102,19 @@ async def test_a_denied_transfer_leaves_its_id_unused(secure: RealCluster) -> No
                 await attempt
     async with await drachma.connect(secure.endpoints, timeout=PATIENCE, identity=file(secure, "owner.pem")) as client:
         assert not (await client.transfer(11, 12, 5, ledger=1, id=77)).replayed
+
+
+async def test_one_address_of_a_name_is_enough(secure: RealCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The nodes' own addresses lead nowhere; a name has one silent address, and one of a follower."""
+    follower = next(node for node in (1, 2, 3) if f"n{node}" != secure.leader("g1"))
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+
+        async def resolve(address: str) -> list[tuple[int, tuple[str, int]]]:
+            ports = [silent.getsockname()[1], secure.base + follower - 1] if address == "ledger:1" else [1]
+            return [(socket.AF_INET, ("127.0.0.1", port)) for port in ports]
+
+        monkeypatch.setattr(_connection, "_resolve", resolve)
+        async with await drachma.connect(["ledger:1"], timeout=PATIENCE, identity=file(secure, "owner.pem")) as client:
+            assert (await client.transfer(21, 22, 5, ledger=1)).committed
+            assert await client.balance(22) == 1005
+            assert _connection._pumps, "the leader is behind a tunnel"

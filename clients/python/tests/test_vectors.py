@@ -41,6 +41,7 @@ BODIES = {
     Kind.GOODBYE: messages.Goodbye,
     Kind.REQUEST: messages.Request,
     Kind.RESPONSE: messages.Response,
+    Kind.TUNNEL: model.NodeId,
 }
 
 

@@ -70,10 +70,12 @@ pub enum Refusal {
     Stopping,
     /// The calling node was removed from the cluster. Only nodes get this.
     Removed,
+    /// The node cannot reach the one to which the client wants a tunnel.
+    Unreachable,
 }
 wire_tags!(Refusal {
     1 => Version, 2 => Cluster, 3 => Stranger, 4 => TooLarge, 5 => Malformed, 6 => Overloaded, 7 => Stopping,
-    8 => Removed,
+    8 => Removed, 9 => Unreachable,
 });
 
 /// A typed error, after which the connection is closed.

@@ -52,6 +52,8 @@ pub enum Kind {
     Request = 16,
     /// The response to a request.
     Response = 17,
+    /// A client asks for a tunnel to the node in the body, or has got it. The rest of the connection belongs to that node.
+    Tunnel = 18,
     /// A message between the replicas of a group.
     Paxos = 32,
     /// A message of two-phase commit, between groups.
@@ -62,12 +64,13 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Kind; 8] = [
+    pub const ALL: [Kind; 9] = [
         Kind::Hello,
         Kind::Welcome,
         Kind::Goodbye,
         Kind::Request,
         Kind::Response,
+        Kind::Tunnel,
         Kind::Paxos,
         Kind::Txn,
         Kind::Cluster,

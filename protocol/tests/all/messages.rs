@@ -277,7 +277,7 @@ fn every_kind_of_frame_stands_in_the_table_with_its_limit() {
     let rows = rows(&page, "| 20.. | body |\n");
     let limit = |kind| match kind {
         Kind::Hello | Kind::Welcome | Kind::Goodbye => "4 KiB",
-        Kind::Request | Kind::Response => "4 MiB",
+        Kind::Request | Kind::Response | Kind::Tunnel => "4 MiB",
         Kind::Paxos | Kind::Txn | Kind::Cluster => "4 MiB + 64 KiB",
     };
     let expected: Vec<(String, u64, &str)> =

@@ -543,6 +543,7 @@ fn frames() -> Vec<Value> {
         whole("a client that knows the cluster", Kind::Hello, 0, &client),
         whole("welcome", Kind::Welcome, 0, &Welcome { version: 1, cluster, node: NodeId(1) }),
         whole("goodbye", Kind::Goodbye, 0, &goodbye),
+        whole("a tunnel to n2", Kind::Tunnel, 0, &NodeId(2)),
     ];
     vectors.extend(requests());
     vectors.extend(responses());

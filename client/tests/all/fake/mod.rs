@@ -262,6 +262,9 @@ async fn serve(node: u16, connection: u64, stream: TcpStream, map: Arc<Mutex<Map
         let mut out = Vec::new();
         if !greeted {
             greeted = greet(node, &frame.expect(Kind::Hello).unwrap().value().unwrap(), &mut out);
+        } else if frame.kind == Kind::Tunnel {
+            let goodbye = Goodbye { refusal: Refusal::Unreachable, text: "fake nodes have no tunnels".to_owned() };
+            frame::encode(&mut out, frame::NEWEST, Kind::Goodbye, 0, &goodbye);
         } else {
             let Received { correlation, .. } = frame;
             let request: Request = frame.expect(Kind::Request).unwrap().value().unwrap();

@@ -219,6 +219,7 @@ class Cluster:
         self.identity: Path | None = None
         self._routes: Routes | None = None
         self._links: dict[int, Link] = {}
+        self._entries = list(self._endpoints)
         self._hints: dict[int, int] = {}
         self._hedging = Hedging()
         # Nodes that have left a request unanswered and sent nothing since: they are tried last.
@@ -282,6 +283,7 @@ class Cluster:
         if not isinstance(done, MapDone):
             raise ConnectionLost(f"{address} returned no shard map: {done}")
         self._take_map(done)
+        self._entries.sort(key=lambda entry: entry != address)
         return connection.welcome
 
     def _take_map(self, done: MapDone) -> bool:
@@ -297,7 +299,7 @@ class Cluster:
         # The links of removed nodes stay, because requests may still wait on them.
         for node, address in routes.addresses.items():
             if node not in self._links:
-                self._links[node] = Link(address, node, self.identity)
+                self._links[node] = Link(address, node, self.identity, self._entries)
             self._links[node].address = address
         return True
 

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import itertools
 import random
+import socket
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +18,7 @@ from ._errors import ConnectionLost, IdentityError, InvalidRequest, SaidGoodbye,
 from ._frames import HEADER, LARGEST_GREETING, VERSION, Header, Kind, check_body, decode_header, encode_frame
 from ._identity import Credentials, explain
 from ._messages import Caller, Goodbye, Hello, Refusal, Request, Response, Welcome
+from ._model import NodeId
 
 # A connection is given up if a request has waited and nothing has arrived for this time.
 SILENCE = 2.0
@@ -22,6 +26,19 @@ SILENCE = 2.0
 TLS_TIMEOUT = 5.0
 FIRST_PAUSE = 0.01
 LONGEST_PAUSE = 0.5
+# How long an address or an entry may take before the next one is tried, too.
+STAGGER = 0.1
+# How long a direct connection may take to be accepted before a tunnel is tried, too.
+HEAD_START = 0.2
+# Time without tunnels after one has failed, or a direct connection has ended: the node is probably down.
+TUNNEL_PAUSE = 1.0
+# Maximum number of entries that one attempt tries.
+ENTRIES = 3
+# Maximum number of bytes that a tunnel copies at once.
+CHUNK = 64 * 1024
+
+# The tasks that copy the bytes of tunnels; the event loop only refers to them weakly.
+_pumps: set[asyncio.Task[None]] = set()
 
 
 async def read_frame(reader: asyncio.StreamReader, greeting: bool = False) -> tuple[Header, bytes]:
@@ -61,33 +78,71 @@ class Connection:
         timeout: float = SILENCE,
         identity: Path | None = None,
         node: int | None = None,
+        accepted: asyncio.Event | None = None,
     ) -> Connection:
-        """Connects and sends `Hello`. If a `cluster` is given, the node must belong to it.
+        """Connects to `node`, or any node, and sends `Hello`. If a `cluster` is given, the node must belong to it.
 
-        With an `identity`, the other side must prove that it is `node`, or any node.
+        With an `identity`, the other side must prove who it is. All addresses of a name are tried. `accepted` is set
+        when a TCP connection is made.
         """
         credentials = None if identity is None else Credentials(identity)
-        try:
+        loop = asyncio.get_running_loop()
+
+        async def open_at(family: int, place: Any) -> Connection:
+            sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+            try:
+                sock.setblocking(False)
+                await loop.sock_connect(sock, place)
+            except BaseException:
+                sock.close()
+                raise
+            if accepted is not None:
+                accepted.set()
+            return await cls._greet(sock, address, cluster, credentials, node)
+
+        with _explained(address, timeout):
             async with _timeout(timeout):
-                return await cls._open(address, cluster, credentials, node)
-        except asyncio.TimeoutError as error:
-            raise TooSlow(f"{address} did not respond within {timeout:.3g} s") from error
-        except SaidGoodbye as goodbye:
-            if goodbye.refusal is Refusal.STRANGER:
-                raise IdentityError(f"{address}: {goodbye.text}") from goodbye
+                places = await _resolve(address)
+                return await _first([functools.partial(open_at, family, place) for family, place in places], STAGGER)
+
+    async def tunnel(self, node: int, timeout: float, identity: Path | None) -> Connection:
+        """Turns a new connection into one to `node`, with its own TLS inside."""
+        if self.welcome.node == node:
+            return self
+        address = f"n{node} through n{self.welcome.node}"
+        try:
+            with _explained(address, timeout):
+                async with _timeout(timeout):
+                    credentials = None if identity is None else Credentials(identity)
+                    return await self._greet(await self._pipe(node), address, self.welcome.cluster, credentials, node)
+        except BaseException:
+            self.close()
             raise
-        except (OSError, EOFError, MalformedError, ValueError) as error:
-            if why := explain(error):
-                raise IdentityError(f"{address}: {why}") from error
-            raise ConnectionLost(f"{address}: {error}") from error
+
+    async def _pipe(self, node: int) -> socket.socket:
+        """Asks for a tunnel, and returns a socket at its end: before Python 3.11, TLS needs one."""
+        self._listener.cancel()
+        await self.closed()
+        self._writer.write(encode_frame(Kind.TUNNEL, 0, encode(NodeId, node)))
+        header, body = await read_frame(self._reader, greeting=True)
+        if header.kind is Kind.GOODBYE:
+            raise _goodbye(body)
+        if header.kind is not Kind.TUNNEL:
+            raise MalformedError(f"expected a tunnel, got a {header.kind.name.lower()}")
+        inner, outer = socket.socketpair()
+        reader, writer = await asyncio.open_connection(sock=outer)
+        for pump in (_pump(reader, self._writer), _pump(self._reader, writer)):
+            task = self._loop.create_task(pump)
+            _pumps.add(task)
+            task.add_done_callback(_pumps.discard)
+        return inner
 
     @classmethod
-    async def _open(
-        cls, address: str, cluster: int | None, credentials: Credentials | None, node: int | None
+    async def _greet(
+        cls, sock: socket.socket, address: str, cluster: int | None, credentials: Credentials | None, node: int | None
     ) -> Connection:
-        host, _, port = address.rpartition(":")
         context, name = (credentials.context, credentials.name(node)) if credentials else (None, None)
-        reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=context, server_hostname=name)
+        reader, writer = await asyncio.open_connection(sock=sock, ssl=context, server_hostname=name)
         try:
             certificate = writer.get_extra_info("peercert") or {}
             hello = Hello(VERSION, VERSION, cluster, Caller.CLIENT)
@@ -103,6 +158,8 @@ class Connection:
             if credentials:
                 credentials.check(address, certificate, node)
                 credentials.check(address, certificate, welcome.node)
+            if node not in (None, welcome.node):
+                raise MalformedError(f"expected n{node}, reached n{welcome.node}")
             return cls(reader, writer, welcome)
         except BaseException:
             writer.close()
@@ -194,6 +251,77 @@ class Connection:
             self.close(ConnectionLost(str(error)))
 
 
+async def _resolve(address: str) -> list[tuple[int, Any]]:
+    """The families and socket addresses of `host:port`. Only a name needs the resolver's thread."""
+    host, _, port = address.rpartition(":")
+    host, kind = host.strip("[]"), socket.SOCK_STREAM
+    try:
+        found = socket.getaddrinfo(host, int(port), type=kind, flags=socket.AI_NUMERICHOST)
+    except socket.gaierror:
+        found = await asyncio.get_running_loop().getaddrinfo(host, int(port), type=kind)
+    return [(family, place) for family, _, _, _, place in found]
+
+
+async def _first(ways: Iterable[Callable[[], Awaitable[Connection]]], delay: float) -> Connection:
+    """The first connection that is made. Each way starts `delay` seconds after the last, or when one has failed.
+
+    If all fail, raises the first refusal, or else the first error.
+    """
+    running: set[asyncio.Future[Connection]] = set()
+    waiting = list(ways)
+    errors: list[BaseException] = []
+    try:
+        while waiting or running:
+            if waiting:
+                running.add(asyncio.ensure_future(waiting.pop(0)()))
+            done, _ = await asyncio.wait(running, timeout=delay if waiting else None, return_when="FIRST_COMPLETED")
+            for one in done:
+                running.remove(one)
+                if (error := one.exception()) is None:
+                    return one.result()
+                errors.append(error)
+        refusals = (error for error in errors if isinstance(error, Exception) and _is_refusal(error))
+        raise next(refusals, errors[0] if errors else ConnectionLost("no address to try"))
+    finally:
+        for one in running:
+            if not one.cancel() and not one.cancelled() and one.exception() is None:
+                one.result().close()
+
+
+def _is_refusal(error: Exception) -> bool:
+    return (
+        isinstance(error, IdentityError) or (isinstance(error, SaidGoodbye) and error.forever) or bool(explain(error))
+    )
+
+
+async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Copies one direction of a tunnel. Closing its end also ends the other direction."""
+    try:
+        with contextlib.suppress(OSError):
+            while data := await reader.read(CHUNK):
+                writer.write(data)
+                await writer.drain()
+    finally:
+        writer.close()
+
+
+@contextlib.contextmanager
+def _explained(address: str, timeout: float) -> Iterator[None]:
+    """Turns the errors of opening a connection into this library's."""
+    try:
+        yield
+    except asyncio.TimeoutError as error:
+        raise TooSlow(f"{address} did not respond within {timeout:.3g} s") from error
+    except SaidGoodbye as goodbye:
+        if goodbye.refusal is Refusal.STRANGER:
+            raise IdentityError(f"{address}: {goodbye.text}") from goodbye
+        raise
+    except (OSError, EOFError, MalformedError, ValueError) as error:
+        if why := explain(error):
+            raise IdentityError(f"{address}: {why}") from error
+        raise ConnectionLost(f"{address}: {error}") from error
+
+
 def _goodbye(body: bytes) -> SaidGoodbye:
     goodbye: Goodbye = decode(Goodbye, body)
     return SaidGoodbye(goodbye.refusal, goodbye.text)
@@ -227,8 +355,8 @@ async def _timeout(seconds: float) -> Any:
 class Link:
     """The address of one node and the connection to it, which is restored when it is lost."""
 
-    def __init__(self, address: str, node: int, identity: Path | None) -> None:
-        """Starts without a connection."""
+    def __init__(self, address: str, node: int, identity: Path | None, entries: list[str]) -> None:
+        """Starts without a connection. All links share `entries`: where tunnels may begin, the most promising first."""
         self.address = address
         self.failed = False
         # Why the last attempt failed, if it was because of an identity.
@@ -238,6 +366,9 @@ class Link:
         self._opening: asyncio.Task[Connection] | None = None
         self._pause = 0.0
         self._not_before = 0.0
+        self._entries = entries
+        self._is_direct = False
+        self._next_tunnel = 0.0
 
     @property
     def connection(self) -> Connection | None:
@@ -266,9 +397,47 @@ class Link:
         return await asyncio.shield(self._opening)
 
     async def connect(self, cluster: int | None) -> Connection:
-        """A new connection, which is not shared."""
+        """A new connection, which is not shared: a direct one, or else through another node."""
         timeout = SILENCE if self._identity is None else TLS_TIMEOUT
-        return await Connection.open(self.address, cluster, timeout, self._identity, self._node)
+        loop, accepted, failed = asyncio.get_running_loop(), asyncio.Event(), asyncio.Event()
+
+        async def open_at(address: str, node: int | None, accepted: asyncio.Event | None) -> Connection:
+            try:
+                connection = await Connection.open(address, cluster, timeout, self._identity, node, accepted)
+            except ConnectionLost:
+                self._entries.sort(key=lambda entry: entry == address)
+                raise
+            self._entries[:] = [address, *(entry for entry in self._entries if entry != address)]
+            return connection
+
+        async def direct() -> Connection:
+            try:
+                connection = await open_at(self.address, self._node, accepted)
+            except ConnectionLost:
+                # Requests look for another node meanwhile.
+                self.failed = True
+                failed.set()
+                raise
+            self._is_direct = True
+            return connection
+
+        async def through(entry: str) -> Connection:
+            return await (await open_at(entry, None, None)).tunnel(self._node, timeout, self._identity)
+
+        async def tunnel() -> Connection:
+            if accepted.is_set():
+                await failed.wait()
+            # A forwarded port may have the address of one node, and lead to another.
+            entries = [entry for entry in self._entries if entry != self.address or accepted.is_set()]
+            try:
+                connection = await _first([functools.partial(through, entry) for entry in entries[:ENTRIES]], STAGGER)
+            except ConnectionLost:
+                self._next_tunnel = loop.time() + TUNNEL_PAUSE
+                raise
+            self._is_direct = False
+            return connection
+
+        return await _first([direct, tunnel] if loop.time() >= self._next_tunnel else [direct], HEAD_START)
 
     async def _open(self, cluster: int | None) -> Connection:
         self._connection = await self.connect(cluster)
@@ -287,6 +456,8 @@ class Link:
             self._later()
 
     def _lost(self, error: ConnectionLost | None) -> None:
+        if self._is_direct:
+            self._next_tunnel = asyncio.get_running_loop().time() + TUNNEL_PAUSE
         # A lost connection is restored at once, unless the node has asked for a pause.
         if isinstance(error, SaidGoodbye):
             self.failed = True

@@ -28,6 +28,7 @@ class Kind(IntEnum):
     GOODBYE = 3
     REQUEST = 16
     RESPONSE = 17
+    TUNNEL = 18
 
 
 class TooLargeError(MalformedError):
@@ -40,6 +41,7 @@ LIMITS = {
     Kind.GOODBYE: LARGEST_GREETING,
     Kind.REQUEST: LARGEST,
     Kind.RESPONSE: LARGEST,
+    Kind.TUNNEL: LARGEST,
 }
 
 

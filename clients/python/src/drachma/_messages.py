@@ -48,6 +48,7 @@ class Refusal(Name):
     MALFORMED = 5
     OVERLOADED = 6
     STOPPING = 7
+    UNREACHABLE = 9
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,145 @@
+//! Tunnels: a client that cannot reach a node itself asks this one to pass bytes between them.
+//!
+//! Inside, the client opens an ordinary connection. So TLS and the user's identity hold from end to end, and this node can
+//! neither read nor forge a request. A tunnel only leads to a node of the cluster map. It stays a client's connection here: it
+//! has a place, and is closed when its user loses access. Each direction reads only after its last chunk is written, which
+//! bounds the memory.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::message::hello::{Goodbye, Refusal};
+use drachma_protocol::wire::frame::{self, Kind, LIMIT_HELLO};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::ServerState;
+use super::hello::goodbye;
+use super::owner::Usage;
+use super::places::Place;
+use crate::clock::duration;
+
+/// Maximum number of bytes per read, in each direction.
+const CHUNK: usize = 16 * 1024;
+/// Timeout for connecting to the other node.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A tunnel from a client's connection. It counts against the limits until it is dropped.
+struct Tunnel<'a> {
+    server: &'a ServerState,
+    place: &'a Place,
+    usage: Rc<Usage>,
+}
+
+/// Connects a client to `node`, and passes bytes until either side closes or stops reading.
+///
+/// # Errors
+/// The Goodbye, if the tunnel is refused.
+pub(super) async fn serve(
+    server: &ServerState,
+    place: &Place,
+    client: impl AsyncRead + Unpin,
+    node: NodeId,
+) -> Result<(), Goodbye> {
+    let open = async {
+        let tunnel = Tunnel::admit(server, place)?;
+        Ok((tunnel, connect(server, node).await?))
+    };
+    let (tunnel, mut target) = open.await.inspect_err(|_| server.counters.tunnels_refused.bump())?;
+    place.outbox.append(LIMIT_HELLO, |out| frame::encode(out, place.outbox.version(), Kind::Tunnel, 0, &node));
+    place.is_tunnel.set(true);
+    let (from_target, to_target) = target.split();
+    tokio::select! {
+        _ = tunnel.outward(client, to_target) => {}
+        _ = tunnel.homeward(from_target) => {}
+    }
+    Ok(())
+}
+
+async fn connect(server: &ServerState, node: NodeId) -> Result<TcpStream, Goodbye> {
+    let own = server.identity.node;
+    let unreachable = |why: &str| goodbye(Refusal::Unreachable, format!("{own} cannot reach {node}: {why}"));
+    let address = server.identity.view.addresses().remove(&node).filter(|_| node != own);
+    let address = address.ok_or_else(|| unreachable("it is not another node of this cluster"))?;
+    if server.faults.as_ref().is_some_and(|faults| faults.cut(node)) {
+        return Err(unreachable("disconnected by fault injection"));
+    }
+    let connected =
+        timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.map_err(|_| unreachable("timed out"))?;
+    connected.and_then(|stream| super::prepare(&stream).map(|()| stream)).map_err(|it| unreachable(&it.to_string()))
+}
+
+impl<'a> Tunnel<'a> {
+    fn admit(server: &'a ServerState, place: &'a Place) -> Result<Tunnel<'a>, Goodbye> {
+        if server.security.is_some() && place.proof.is_none() {
+            return Err(goodbye(Refusal::Stranger, "a tunnel needs a certificate: name your identity file"));
+        }
+        // An owner may have at most as many as are still free, so that it leaves room for the others.
+        let usage = server.places.usage(place);
+        if server.tunnels.is_over_with(usage.tunnels.get() + 1) {
+            return Err(goodbye(Refusal::Overloaded, "too many tunnels through this node"));
+        }
+        server.tunnels.take(1);
+        usage.tunnels.update(|count| count + 1);
+        server.counters.tunnels_open.bump();
+        Ok(Tunnel { server, place, usage })
+    }
+
+    /// From the client to the other node.
+    async fn outward(&self, mut client: impl AsyncRead + Unpin, mut target: impl AsyncWrite + Unpin) -> Option<()> {
+        let (mut received, mut plain) = (vec![0; CHUNK], Vec::new());
+        loop {
+            let count = client.read(&mut received).await.ok().filter(|count| *count > 0)?;
+            let (bytes, is_closed) = match self.place.outbox.records() {
+                Some(mut records) => {
+                    plain.clear();
+                    records.open(&received[..count], &mut plain).ok()?;
+                    (&plain[..], records.is_closed())
+                }
+                None => (&received[..count], false),
+            };
+            timeout(duration(self.server.limits.unread), target.write_all(bytes)).await.ok()?.ok()?;
+            if is_closed {
+                return None;
+            }
+            self.passed(count).await;
+        }
+    }
+
+    /// From the other node to the client.
+    async fn homeward(&self, mut target: impl AsyncRead + Unpin) -> Option<()> {
+        let (mut received, outbox) = (vec![0; CHUNK], &self.place.outbox);
+        loop {
+            outbox.flush();
+            while outbox.is_stuck() && !outbox.has_failed() {
+                timeout(duration(self.server.limits.unread), outbox.writable()).await.ok()?;
+                outbox.flush();
+            }
+            if outbox.has_failed() {
+                return None;
+            }
+            let count = target.read(&mut received).await.ok().filter(|count| *count > 0)?;
+            outbox.append(CHUNK, |out| out.extend_from_slice(&received[..count]));
+            self.passed(count).await;
+        }
+    }
+
+    async fn passed(&self, bytes: usize) {
+        self.server.counters.tunnel_bytes.add(bytes as u64);
+        self.place.note(self.server.clock.now(), false);
+        // There is more to read; first give other tasks a turn, because this may be a leader's thread.
+        if bytes == CHUNK {
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+impl Drop for Tunnel<'_> {
+    fn drop(&mut self) {
+        self.server.tunnels.give(1);
+        self.usage.tunnels.update(|count| count - 1);
+        self.server.counters.tunnels_open.lower();
+    }
+}
