@@ -124,7 +124,7 @@ pub async fn health(context: &Context, args: &HealthArgs) -> Outcome {
     let (groups, reports) = tokio::join!(replicas::of_all_groups(context), Reports::fetch(context));
     let (mut findings, verdict): (Vec<Finding>, _) = if args.may_stop.is_empty() {
         let findings =
-            groups.iter().filter_map(|group| redundancy(group, &reports)).chain(of_nodes(&topology, &reports));
+            groups.iter().filter_map(|group| redundancy(group, &reports)).chain(of_nodes(&topology, &groups, &reports));
         let (nodes, groups) = (topology.nodes.len(), groups.len());
         (findings.collect(), format!("healthy: all voters are in sync (nodes: {nodes}, groups: {groups})"))
     } else {
@@ -155,13 +155,19 @@ fn redundancy(group: &Group, reports: &Reports) -> Option<Finding> {
     })
 }
 
-fn of_nodes(topology: &target::Topology, reports: &Reports) -> Vec<Finding> {
-    let silent = topology.nodes.iter().filter(|node| !reports.0.contains_key(&node.id)).map(|node| Finding {
-        kind: "node_down".to_owned(),
-        node: Some(node.id),
-        group: None,
-        detail: format!("no response from {}", node.address),
-        advice: format!("start {}; if it is lost for good, replace it, and remove it from the cluster", node.id),
+fn of_nodes(topology: &target::Topology, groups: &[Group], reports: &Reports) -> Vec<Finding> {
+    let silent = topology.nodes.iter().filter(|node| !reports.0.contains_key(&node.id)).map(|node| {
+        let (kind, advice) = match replicas::absence(groups, node.id) {
+            replicas::DOWN => (
+                "node_down",
+                format!("start {}; if it is lost for good, replace it, and remove it from the cluster", node.id),
+            ),
+            state => {
+                ("node_unreachable", format!("{} is {state}, but other nodes hear it: check the network", node.id))
+            }
+        };
+        let detail = format!("no response from {}", node.address);
+        Finding { kind: kind.to_owned(), node: Some(node.id), group: None, detail, advice }
     });
     let reported = reports.all().map(|(node, problem)| {
         let Problem { kind, group, text, advice, .. } = problem.clone();

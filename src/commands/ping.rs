@@ -6,6 +6,7 @@ use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 
 use super::Context;
+use super::member::replicas;
 use crate::exit::{Exit, Outcome};
 use crate::output::{self, Cell};
 
@@ -20,6 +21,7 @@ pub async fn ping(context: &Context) -> Outcome {
     let nodes = &context.topology().nodes;
     let call = || OperatorCall::NodeStatus(NoArguments {});
     let awake = context.ask_all(nodes.iter().map(|node| (node.id, GroupId::NONE, call())).collect()).await;
+    let groups = if awake.iter().any(Result::is_err) { replicas::of_all_groups(context).await } else { Vec::new() };
     for (node, mut answer) in nodes.iter().zip(awake) {
         // Timed one by one, over the existing connection.
         let asked = Instant::now();
@@ -37,7 +39,7 @@ pub async fn ping(context: &Context) -> Outcome {
             ]),
             _ => {
                 exit = Exit::Unavailable;
-                row.extend([Cell::text("down"), Cell::None, Cell::None, Cell::None]);
+                row.extend([Cell::text(replicas::absence(&groups, node.id)), Cell::None, Cell::None, Cell::None]);
             }
         }
         rows.push(row);

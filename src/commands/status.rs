@@ -57,7 +57,7 @@ async fn show_replicas(context: &Context) -> Outcome {
             remarks.extend(member_remarks(group, replica));
             remarks.extend(tls_remarks(&nodes, replica.node));
             remarks.extend(moves.get(&(replica.node, group.id)).into_iter().flatten().cloned());
-            rows.push(replica_row(group.id, replica, remarks));
+            rows.push(replica_row(group.id, replica, replicas::absence(&groups, replica.node), remarks));
         }
     }
     output::print(context.format, &REPLICAS, &rows)?;
@@ -114,7 +114,11 @@ fn hints(groups: &[Group], up: &BTreeMap<NodeId, NodeStatus>) -> Vec<String> {
         format!("hint: {node} is down. If it is lost for good, {how}")
     };
     let is_replaceable = |node: &NodeId| groups.iter().all(|group| !has(group, *node) || group.leader().is_some());
-    dead.into_iter().filter(is_replaceable).map(hint).collect()
+    dead.into_iter()
+        .filter(|node| replicas::absence(groups, *node) == replicas::DOWN)
+        .filter(is_replaceable)
+        .map(hint)
+        .collect()
 }
 
 /// A replica's part in a change of members, its lag if it does not vote, and what a witness has to keep.
@@ -162,10 +166,11 @@ fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Option<Str
 fn replica_row(
     group: GroupId,
     Replica { node, standing, status, leader }: &Replica,
+    absence: &str,
     remarks: Vec<String>,
 ) -> Vec<Cell> {
     let Some(replica) = status else {
-        let mut row = vec![Cell::text(group), Cell::text(node), Cell::text("down")];
+        let mut row = vec![Cell::text(group), Cell::text(node), Cell::text(absence)];
         row.resize(REPLICAS.len() - 1, Cell::None);
         let role = (*standing != Standing::Member(Role::Voter)).then(|| standing.role());
         let remarks: Vec<String> = role.into_iter().chain(remarks).collect();

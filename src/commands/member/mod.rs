@@ -134,7 +134,7 @@ async fn list(context: &Context) -> Outcome {
             let state = match replica.status {
                 Some(_) if is_leader => "leader",
                 Some(_) => "up",
-                None => "down",
+                None => replicas::absence(&groups, replica.node),
             };
             vec![
                 Cell::text(group.id),

@@ -70,12 +70,13 @@ fn present(map: &ClusterMap) -> BTreeSet<NodeId> {
 
 async fn list(context: &Context, map: &ClusterMap) -> Outcome {
     let up = checks::responding(context, &present(map)).await;
+    let groups = if up.len() < present(map).len() { replicas::of_all_groups(context).await } else { Vec::new() };
     let mut rows = Vec::new();
     for fact in &map.nodes {
         let state = match fact.is_removed {
             true => "removed",
             false if up.contains(&fact.node) => "up",
-            false => "down",
+            false => replicas::absence(&groups, fact.node),
         };
         let groups = Cell::list(checks::hosted(map, fact.node));
         rows.push(vec![Cell::text(fact.node), Cell::text(&fact.address), Cell::text(state), groups]);

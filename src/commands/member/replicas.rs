@@ -14,6 +14,11 @@ use super::goal::{Role, Standing};
 use crate::commands::Context;
 use crate::exit::Failure;
 
+/// The state of a node that does not respond, and that no other node hears either.
+pub(in crate::commands) const DOWN: &str = "down";
+/// The state of a node that does not respond, but works for the others.
+const UNREACHABLE: &str = "unreachable from here";
+
 /// A group with all its replicas.
 pub(in crate::commands) struct Group {
     pub(in crate::commands) id: GroupId,
@@ -66,12 +71,27 @@ impl Group {
         lag(&self.leader()?.1.followers, node)
     }
 
+    /// Whether the other replicas follow a node, or their leader hears it.
+    fn is_in_touch_with(&self, node: NodeId) -> bool {
+        let mut statuses = self.replicas.iter().filter_map(|replica| replica.leader.as_ref());
+        match self.leader() {
+            Some((leader, _)) => leader != node && self.lag(node).is_some(),
+            None => statuses.any(|status| status.leader == Some(node)),
+        }
+    }
+
     /// The nodes that have this role now.
     pub(in crate::commands) fn nodes(&self, role: Role) -> impl Iterator<Item = NodeId> + use<'_> {
         let has =
             move |replica: &&Replica| [Standing::Member(role), Standing::Leaving(role)].contains(&replica.standing);
         self.replicas.iter().filter(has).map(|replica| replica.node)
     }
+}
+
+/// What to call a node that does not respond.
+pub(in crate::commands) fn absence(groups: &[Group], node: NodeId) -> &'static str {
+    let responds = groups.iter().flat_map(|group| &group.replicas).any(|it| it.node == node && it.status.is_some());
+    if !responds && groups.iter().any(|group| group.is_in_touch_with(node)) { UNREACHABLE } else { DOWN }
 }
 
 fn lag(followers: &[FollowerStatus], node: NodeId) -> Option<u64> {

@@ -45,7 +45,7 @@ impl Leader {
         let status = LeaderStatus {
             phase: LeaderPhase::Following,
             ballot: common.ballots.highest,
-            leader: common.leader.map(|(_, node)| node),
+            leader: common.leader.map(|(_, node)| node).filter(|node| !common.failure_detector.is_down(*node)),
             no_quorum: common.no_quorum,
             waiting: 0,
             in_flight: 0,
