@@ -8,6 +8,7 @@ mod cluster;
 mod command_line;
 mod flood;
 mod imports;
+mod links;
 mod retired_words;
 mod rig;
 mod run;

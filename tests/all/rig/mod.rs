@@ -413,6 +413,7 @@ pub(crate) fn seal(frame: &mut [u8]) {
 #[derive(Debug)]
 pub(crate) enum Heard {
     Welcome,
+    Tunnel,
     Answer(u64, Response),
     Goodbye(Goodbye),
     Closed,
@@ -487,6 +488,7 @@ impl Line {
         };
         match frame.kind {
             Kind::Welcome => Heard::Welcome,
+            Kind::Tunnel => Heard::Tunnel,
             Kind::Response => Heard::Answer(frame.correlation, frame.value().expect("a response")),
             Kind::Goodbye => Heard::Goodbye(frame.value().expect("a goodbye")),
             kind => panic!("a node does not say {kind:?} to a client"),
