@@ -188,3 +188,25 @@ fn an_operator_behind_a_load_balancer_reaches_every_node() {
         until(line, || outside.cli(line).0);
     }
 }
+
+#[test]
+fn a_node_that_only_the_others_reach_is_not_called_down() {
+    let Some(outside) = Outside::here() else {
+        let rig = Rig::start("unreachable", &(configuration(4, &[&[1, 2, 3], &[1, 2, 3]]) + TLS + CHAOS));
+        // Only n1 and n2 can tell, by following n3.
+        for group in ["g1", "g2"] {
+            until("the leader moves", || rig.cli(&["leader", "move", group, "n3"]).status.success());
+        }
+        inject(&rig, NodeId(4), [LinkFaults { to: N3, cut: true, ..LinkFaults::default() }]);
+        Outside::run(&rig, "a_node_that_only_the_others_reach_is_not_called_down", "owner", &[NodeId(4)]);
+        return;
+    };
+    let check = |line: &str| {
+        until(line, || {
+            let (_, said) = outside.cli(line);
+            let rows = || said.lines().filter(|row| row.contains("n3"));
+            rows().any(|row| row.contains("unreachable from here")) && !rows().any(|row| row.contains("down"))
+        });
+    };
+    ["status", "member list", "ping", "node list", "health"].into_iter().for_each(check);
+}
