@@ -348,6 +348,10 @@ impl GatewayActor {
             return self.answer(origin, &response);
         };
         let group = request.group;
+        if matches!(&request.call, Call::Operator(OperatorCall::ChangeMembers(it)) if !it.fits(group, &self.about.view.map()))
+        {
+            return self.answer(origin, &Response::refused(Why::Malformed));
+        }
         let input = Input::Request { origin, request, by: by.clone() };
         match self.routed.iter_mut().find(|(g, r, _)| (*g, *r) == (group, role)) {
             Some((.., inputs)) => inputs.push(input),

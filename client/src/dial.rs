@@ -9,7 +9,7 @@ use std::time::Duration;
 use drachma_framing::{ReadError, greet};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::hello::Hello;
-use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT};
+use drachma_protocol::wire::frame::{self, Kind, LIMIT_PEER};
 use drachma_tls::{Credentials, Purpose};
 use futures_util::StreamExt;
 use tokio::io::{AsyncWriteExt, BufReader, Join, join};
@@ -158,7 +158,8 @@ impl Dialer {
     }
 
     async fn greet(&self, reader: Reader, writer: Writer) -> Result<Greeted, ConnectionError> {
-        greet((reader, writer), &self.hello, LIMIT_CLIENT).await.map_err(of_handshake)
+        // A page of the log may be as large as a frame between nodes.
+        greet((reader, writer), &self.hello, LIMIT_PEER).await.map_err(of_handshake)
     }
 }
 

@@ -36,9 +36,9 @@ const SAMPLE_ORIGIN: &str = "the built-in sample";
 const BY_RANGE: &str = include_str!("../../samples/cluster-3x3.toml");
 
 /// Maximum number of nodes in a cluster.
-pub const NODES_LIMIT: usize = 1000;
+pub const NODES_LIMIT: usize = drachma_protocol::placement::cluster::PRESENT_NODES_LIMIT;
 /// Maximum number of groups with a replica on the same node.
-pub const GROUPS_PER_NODE_LIMIT: usize = 64;
+pub const GROUPS_PER_NODE_LIMIT: usize = drachma_protocol::placement::cluster::GROUPS_PER_NODE_LIMIT;
 pub use address::OwnAddresses;
 pub use check::Source;
 pub use drachma_protocol::model::REPLICAS_LIMIT;

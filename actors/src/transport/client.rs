@@ -10,12 +10,12 @@ use drachma_protocol::message::client::{Call, QueryCall, Request, Response, Why}
 use drachma_protocol::message::faults::FailpointStep;
 use drachma_protocol::message::hello::{Goodbye, Refusal};
 use drachma_protocol::message::level::{ReplicaReadCall, WriteCall};
-use drachma_protocol::message::operator::{InDoubtRow, OperatorCall};
+use drachma_protocol::message::operator::{InDoubtRow, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{
     Account, BATCH_LIMIT, Grant, LIST_LIMIT, Operation, Outcome, Posted, REPLIES_LIMIT, VALUE_LIMIT,
 };
 use drachma_protocol::time::{Span, Time};
-use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT};
+use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT, LIMIT_PEER};
 
 use super::Budget;
 use super::faults::{Faults, spring};
@@ -319,8 +319,11 @@ impl Client {
         }
         let version = self.place.outbox.version();
         let encode = |out: &mut Vec<u8>| frame::encode(out, version, Kind::Response, correlation, response);
-        let mut added = self.place.outbox.append(LIMIT_CLIENT, encode);
-        if added > LIMIT_CLIENT {
+        // An entry of the log may be a little larger than the request in it.
+        let limit =
+            if matches!(response, Response::Operator(OperatorAnswer::Log(_))) { LIMIT_PEER } else { LIMIT_CLIENT };
+        let mut added = self.place.outbox.append(limit, encode);
+        if added > limit {
             self.shared.counters.responses_oversized.bump();
             tracing::error!(connection = self.connection(), bytes = added, "response larger than a frame");
             let refused = Response::refused(Why::Malformed);
@@ -458,6 +461,18 @@ mod tests {
         assert_eq!(room(vec![list(10)]), 10 * size_of::<Posted>());
         assert_eq!(room(vec![list(u32::MAX)]), LIST_LIMIT as usize * size_of::<Posted>());
         assert_eq!(room(vec![list(u32::MAX); 100]), REPLIES_LIMIT);
+    }
+
+    #[test]
+    fn a_page_of_the_log_may_have_the_largest_entry() {
+        use drachma_protocol::ids::Slot;
+        use drachma_protocol::message::{command::COMMAND_LIMIT, operator::LogPage};
+        let shared = shared(NodeLimits::default());
+        let client = client(&shared);
+        let page = LogPage { from: Slot(0), entries: vec![vec![0; COMMAND_LIMIT + 64].into()], chosen: Slot(1) };
+        ask(&client, 1, 1, 0);
+        client.answer(1, &Response::Operator(OperatorAnswer::Log(page)));
+        assert!(shared.answers.used() > COMMAND_LIMIT && shared.counters.responses_oversized.get() == 0);
     }
 
     #[test]

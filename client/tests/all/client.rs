@@ -18,7 +18,7 @@ use drachma_protocol::model::{
 };
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::from_slice;
-use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT};
+use drachma_protocol::wire::frame::{self, Kind, LIMIT_PEER};
 
 #[tokio::test]
 async fn hello_passes_and_the_map_is_learnt_from_any_endpoint() {
@@ -218,7 +218,7 @@ async fn a_frame_over_the_limit_closes_the_connection_before_memory_is_taken() {
         asked.push(question);
         match asked.len() {
             // Announces a frame that never arrives. A client that trusted the length would wait forever.
-            1 => Reply::Raw(u32::try_from(LIMIT_CLIENT + 1 - 8).unwrap().to_be_bytes().to_vec()),
+            1 => Reply::Raw(u32::try_from(LIMIT_PEER + 1 - 8).unwrap().to_be_bytes().to_vec()),
             2 => Reply::Raw(vec![0xff; 64]),
             _ => committed(),
         }

@@ -8,7 +8,7 @@
 //! order (hazard A5): expired operations are removed, and the operations that this unblocks run; each command runs,
 //! followed by the queued operations that it unblocks, in queue order, until none can proceed. This terminates, because
 //! an operation that runs leaves the queue. An entry may contain thousands of operations, so [`Ledger::apply`] takes a
-//! budget and resumes where it stopped.
+//! budget and resumes where it stopped. The work of a whole entry is limited, too ([`admission::budget`]).
 //!
 //! **Balances.** Each account has its posted totals, the range that its balance can reach through in-doubt transactions
 //! ([`admission`]), and a queue of waiting operations ([`admission::queue`]). A reservation that was granted can always
@@ -83,6 +83,8 @@ pub struct Ledger {
     entry: Option<Box<EntryCursor>>,
     buffers: Buffers,
     last_work: usize,
+    /// The highest cost of the last entries, halved with each further one.
+    recent_cost: usize,
 }
 
 impl Deref for Ledger {
@@ -96,7 +98,7 @@ impl Deref for Ledger {
 /// A ledger between two entries.
 impl From<LedgerState> for Ledger {
     fn from(state: LedgerState) -> Ledger {
-        Ledger { state, entry: None, buffers: Buffers::default(), last_work: 0 }
+        Ledger { state, entry: None, buffers: Buffers::default(), last_work: 0, recent_cost: 0 }
     }
 }
 
@@ -147,6 +149,7 @@ impl Ledger {
             self.last_work = done + READ_WORK * reads().wrapping_sub(before);
             if ended {
                 self.buffers = entry.into_buffers();
+                self.recent_cost = self.state.admission.budget.total().max(self.recent_cost / 2);
                 self.state.end_entry();
                 return true;
             }
@@ -159,6 +162,12 @@ impl Ledger {
     /// several.
     pub fn last_work(&self) -> usize {
         self.last_work
+    }
+
+    /// The steps that costly operations have taken per entry lately: an estimate for the next entries. Plain transfers and small
+    /// transactions do not count.
+    pub(crate) fn recent_cost(&self) -> usize {
+        self.recent_cost.max(self.state.admission.budget.total())
     }
 
     /// Whether the group has ended (hazard G31).

@@ -19,6 +19,15 @@ use super::level::{
 };
 use super::operator::{OperatorAnswer, OperatorCall};
 
+/// The longest time for which a node keeps a request waiting. A longer deadline counts as this one; the client then retries.
+pub const DEADLINE_LIMIT: Span = Span::from_millis(60_000);
+
+/// The same for a transaction across groups, which holds its locks while it waits for another group.
+pub const LOCKING_DEADLINE_LIMIT: Span = Span::from_millis(10_000);
+
+/// Maximum number of lists in a query, because each may be compared with all transactions in doubt.
+pub const LISTS_LIMIT: usize = 16;
+
 /// A request to one group, or to the node itself.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Request {
@@ -119,7 +128,8 @@ pub(crate) fn only_reads(operations: &[Operation]) -> bool {
         Operation::Scan(Scan { from, to, .. }) => to.as_ref().is_none_or(|to| from.part() == to.part()),
         operation => !operation.writes(),
     };
-    operations.len() <= OPERATIONS_LIMIT && operations.iter().all(sound)
+    let lists = operations.iter().filter(|operation| matches!(operation, Operation::List(_)));
+    operations.len() <= OPERATIONS_LIMIT && operations.iter().all(sound) && lists.count() <= LISTS_LIMIT
 }
 
 /// Reads one account, linearizably.
@@ -470,7 +480,7 @@ impl Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Key;
+    use crate::model::{Key, List, ListOf};
 
     #[test]
     fn a_query_only_reads_and_scans_only_what_lies_together() {
@@ -481,6 +491,9 @@ mod tests {
         };
         let scan = |to: Option<&str>| Operation::Scan(Scan { from: key("a/1"), to: to.map(key), limit: 1 });
         assert!(sound(Operation::Get(key("a"))) && sound(scan(None)) && sound(scan(Some("a/2"))));
+        let list = List { of: ListOf::Code(1), newest: true, since: None, until: None, from: None, limit: 1 };
+        let lists = |count| only_reads(&vec![Operation::List(list); count]);
+        assert!(lists(LISTS_LIMIT) && !lists(LISTS_LIMIT + 1));
         assert!(!sound(scan(Some("b/2"))) && !sound(Operation::Delete(key("a"))));
     }
 }

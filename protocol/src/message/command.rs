@@ -9,6 +9,7 @@ use crate::placement::Participants;
 use crate::time::{Date, LogTime, Span};
 use crate::wal::entry;
 use crate::wire::codec::{Decode, DecodeError, Reader, wire_enum, wire_struct, wire_tags};
+use crate::wire::frame::LIMIT_PEER;
 use crate::wire::tolerant::strict_field;
 
 pub use crate::wal::entry::FORMAT;
@@ -140,8 +141,8 @@ wire_enum!(Command {
     10 => BundleEnd, 11 => Move,
 });
 
-/// Approximate size of a command without its content: an id, an attempt, an age and the head.
-const COMMAND_BYTES: usize = 160;
+/// Maximum encoded size of a command in bytes. The rest of a peer's frame is for the entry and the message around it.
+pub const COMMAND_LIMIT: usize = LIMIT_PEER - 4096;
 
 impl Command {
     /// A client's command from this user.
@@ -172,23 +173,6 @@ impl Command {
             Command::Bundle(bundle) => bundle.by.of(index).user(),
             _ => self.grants().first()?.user(),
         }
-    }
-
-    /// Approximate encoded size in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        let content = match self {
-            Command::Client(client) => client.command.body.len(),
-            Command::Begin(begin) => begin.action.bytes(),
-            Command::Prepare(prepare) => prepare.action.bytes(),
-            Command::Decide(decide) => decide.replies.iter().map(Reply::bytes).sum(),
-            Command::Resolve(resolve) => resolve.values.iter().map(|value| value.reply.bytes()).sum(),
-            Command::Forget(forget) => (forget.ended.len() + forget.bundles.len()) * 64,
-            Command::Bundle(bundle) => bundle.body.len(),
-            Command::BundleEnd(end) => end.refused.len() * 8 + end.body.len(),
-            Command::Move(MoveCommand::Import(piece)) => piece.rows.len(),
-            Command::Read(_) | Command::Cancel(_) | Command::Move(_) => 0,
-        };
-        COMMAND_BYTES + content + self.grants().iter().map(Grant::bytes).sum::<usize>()
     }
 }
 

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{NodeId, ReplicaId};
-use crate::model::Members;
+use crate::ids::{GroupId, NodeId, ReplicaId};
+use crate::model::{Members, REPLICAS_LIMIT};
 use crate::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult};
 use crate::wire::codec::wire_tags;
 use crate::wire::tolerant::{strict, strict_field, tolerant};
@@ -29,6 +29,15 @@ pub struct MembersCall {
     pub even: bool,
     /// Whether to give up the change in progress instead. All lists are then empty.
     pub cancel: bool,
+}
+
+impl MembersCall {
+    /// Whether every node that it adds to a group has room for the replica. Only a node's map can tell, not the group's leader.
+    pub fn fits(&self, group: GroupId, map: &ClusterMap) -> bool {
+        // The leader refuses an order that names more.
+        let added = self.add.iter().chain(&self.add_witnesses).chain(&self.add_read_only);
+        added.take(4 * REPLICAS_LIMIT).all(|node| map.has_room(*node, group))
+    }
 }
 
 /// The result of a [`MembersCall`]. Only `Ordered` changes anything.

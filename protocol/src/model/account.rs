@@ -6,6 +6,10 @@ use crate::ids::{AccountId, TransferId};
 use crate::time::Date;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct, wire_tags};
 
+/// The maximum number of ledgers in which a group ever has accounts. Its totals, and the seal of a shard that moves, have a
+/// row for each, and must fit a frame.
+pub const LEDGERS_LIMIT: usize = 16_384;
+
 /// The rules of an account, as a set of bits.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Flags(u8);
@@ -48,6 +52,10 @@ impl Flags {
 impl Encode for Flags {
     fn encode(&self, out: &mut Vec<u8>) {
         self.0.encode(out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.0.encoded_len()
     }
 }
 

@@ -35,12 +35,9 @@ impl Action {
         }
     }
 
-    /// The number of its conditions and operations.
-    pub(crate) fn len(&self) -> usize {
-        match self {
-            Action::Transfer(_) | Action::Expire(_) => 1,
-            Action::Transaction(transaction) => transaction.conditions.len() + transaction.operations.len(),
-        }
+    /// See [`Transaction::steps`].
+    pub(crate) fn steps(&self) -> usize {
+        self.transaction().map_or(0, Transaction::steps)
     }
 
     /// The client's transaction, if this is one.
@@ -87,11 +84,6 @@ impl EncodedAction {
     /// The same as [`Action::digest`], because each value has only one valid encoding.
     pub(crate) fn digest(&self) -> ContentDigest {
         ContentDigest::of_encoded(&self.body)
-    }
-
-    /// The size in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        self.body.len()
     }
 }
 

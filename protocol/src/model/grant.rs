@@ -50,6 +50,10 @@ impl Encode for UserName {
     fn encode(&self, out: &mut Vec<u8>) {
         self.as_str().encode(out);
     }
+
+    fn encoded_len(&self) -> usize {
+        self.as_str().encoded_len()
+    }
 }
 
 impl Decode for UserName {
@@ -142,6 +146,10 @@ impl Encode for Rights {
         self.ledgers.encode(out);
         self.keys.encode(out);
     }
+
+    fn encoded_len(&self) -> usize {
+        1 + self.user.encoded_len() + self.roles.encoded_len() + self.ledgers.encoded_len() + self.keys.encoded_len()
+    }
 }
 
 impl Decode for Rights {
@@ -229,12 +237,6 @@ impl Grant {
     /// The user's parts of keys; `None` for all.
     pub fn keys(&self) -> Option<&[String]> {
         self.0.as_ref()?.keys.as_deref()
-    }
-
-    /// Approximate encoded size in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        let keys: usize = self.keys().unwrap_or_default().iter().map(|part| part.len() + 2).sum();
-        self.user().map_or(0, |user| user.0.len() + 8) + self.ledgers().map_or(0, size_of_val) + keys
     }
 
     /// Whether the user has this role for a key.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_bin};
 
@@ -11,6 +11,9 @@ pub const KEY_LIMIT: usize = 1024;
 
 /// The maximum length of a value in bytes.
 pub const VALUE_LIMIT: usize = 256 * 1024;
+
+/// The maximum length of a counter's value in bytes.
+pub(crate) const NUMBER_LIMIT: usize = 20;
 
 /// Ends the part of a key that determines its shard.
 const SEPARATOR: u8 = b'/';
@@ -62,6 +65,10 @@ impl Encode for Key {
     fn encode(&self, out: &mut Vec<u8>) {
         encode_bin(out, &self.0);
     }
+
+    fn encoded_len(&self) -> usize {
+        self.0.encoded_len()
+    }
 }
 
 impl Decode for Key {
@@ -91,9 +98,17 @@ impl Value {
         Value(Bytes::copy_from_slice(&self.0))
     }
 
+    /// The value with `more` at its end; `None` if that is too long. Copies the value only if it is shared.
+    pub(crate) fn extended(self, more: &Value) -> Option<Value> {
+        let mut bytes = BytesMut::from(self.0);
+        bytes.extend_from_slice(&more.0);
+        Value::new(bytes)
+    }
+
     /// The value as a decimal number, for `add`; `None` if it is not a number.
     pub fn number(&self) -> Option<i64> {
-        let number: i64 = std::str::from_utf8(&self.0).ok()?.parse().ok()?;
+        let digits = Some(&self.0).filter(|digits| digits.len() <= NUMBER_LIMIT)?;
+        let number: i64 = std::str::from_utf8(digits).ok()?.parse().ok()?;
         // Accept only one form of each number, so that equal counters have equal bytes.
         (number.to_string().as_bytes() == &self.0[..]).then_some(number)
     }
@@ -117,6 +132,10 @@ impl fmt::Debug for Value {
 impl Encode for Value {
     fn encode(&self, out: &mut Vec<u8>) {
         encode_bin(out, &self.0);
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.0.encoded_len()
     }
 }
 

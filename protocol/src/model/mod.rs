@@ -19,11 +19,12 @@ mod transfer;
 #[cfg(test)]
 mod tests;
 
-pub use account::{Account, Balance, BalancesAt, CreateResult, Flags, NewAccount};
+pub use account::{Account, Balance, BalancesAt, CreateResult, Flags, LEDGERS_LIMIT, NewAccount};
 pub use action::{Action, EncodedAction};
 pub use digest::ContentDigest;
 pub(crate) use grant::is_within_share;
 pub use grant::{BOUNDS_LIMIT, Grant, NAME_LIMIT, UserName, UserRole};
+pub(crate) use key::NUMBER_LIMIT;
 pub use key::{KEY_LIMIT, Key, VALUE_LIMIT, Value};
 pub use list::{Cursor, Filter, LIST_LIMIT, List, ListOf, Listed, ListedRows, Recorded};
 pub(crate) use members::are_distinct;
@@ -32,7 +33,7 @@ pub use operation::{Add, BalanceIs, Condition, KeyIs, Operation, Put, SCAN_LIMIT
 pub use outcome::{Outcome, Reason};
 pub(crate) use pending::PendingRef;
 pub use pending::{Expire, Pend, PendingState, PendingTransfer, PostPending, VoidPending};
-pub(crate) use reply::ROW_BYTES;
 pub use reply::{OperationReply, REPLIES_LIMIT, Reply, Rows, Swapped};
+pub(crate) use reply::{REQUESTERS_LIMIT, ROW_BYTES};
 pub use transaction::{OPERATIONS_LIMIT, Transaction};
 pub use transfer::{BATCH_LIMIT, ItemResult, Posted, Sides, Transfer, TransferResult};

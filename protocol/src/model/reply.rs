@@ -1,6 +1,6 @@
 //! Replies to operations.
 
-use crate::wire::codec::{Nothing, wire_enum, wire_struct};
+use crate::wire::codec::{Encode, Nothing, wire_enum, wire_struct};
 
 use super::account::Account;
 use super::key::{Key, Value};
@@ -8,6 +8,9 @@ use super::list::Listed;
 
 /// The maximum size of all replies of a transaction in bytes. They are sent in votes and in the decision.
 pub const REPLIES_LIMIT: usize = 2 * 1024 * 1024;
+
+/// Maximum number of requests that wait for the same transaction, because each gets a copy of its replies.
+pub(crate) const REQUESTERS_LIMIT: usize = 16;
 
 /// Bytes counted for each row of a scan in addition to its key and value, because rows cost time, too.
 pub(crate) const ROW_BYTES: usize = 256;
@@ -37,20 +40,13 @@ wire_enum!(Reply {
 });
 
 impl Reply {
-    /// The approximate size in bytes.
+    /// The bytes that count towards [`REPLIES_LIMIT`]: never fewer than its encoding has.
     pub(crate) fn bytes(&self) -> usize {
-        let of = |value: &Option<Value>| value.as_ref().map_or(0, |value| value.as_bytes().len());
-        let content = match self {
-            Reply::Value(value) => of(value),
-            Reply::Rows(rows) => {
-                rows.rows.iter().map(|(key, value)| ROW_BYTES + key.as_bytes().len() + value.as_bytes().len()).sum()
-            }
-            Reply::Swapped(swapped) => of(&swapped.left) + of(&swapped.right),
-            Reply::Account(_) => 64,
-            Reply::Listed(listed) => ROW_BYTES * listed.rows.len(),
-            Reply::Done(_) | Reply::Number(_) | Reply::Length(_) => 0,
-        };
-        content + 8
+        match self {
+            Reply::Rows(rows) => self.encoded_len() + ROW_BYTES * rows.rows.len(),
+            Reply::Listed(listed) => self.encoded_len().max(ROW_BYTES * listed.rows.len()),
+            _ => self.encoded_len(),
+        }
     }
 }
 

@@ -13,13 +13,19 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Reader, to_vec};
 use super::account::NewAccount;
 use super::digest::ContentDigest;
 use super::grant::{Grant, UserRole};
-use super::key::{Key, Value};
+use super::key::Key;
 use super::operation::{Add, Condition, Operation, Put, Scan, Subject, Swap};
 use super::reply::Reply;
 use super::transfer::Transfer;
 
 /// The maximum number of conditions and operations together.
 pub const OPERATIONS_LIMIT: usize = 1024;
+
+/// Conditions and operations that count as one step of applying an entry.
+const OPERATIONS_PER_STEP: usize = 4;
+
+/// The memory of a decoded condition or operation with its lock, in bytes, apart from its keys and values.
+const OPERATION_MEMORY: usize = 256;
 
 /// Conditions and operations on accounts and keys in any shards. It takes effect atomically.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -35,6 +41,10 @@ pub struct Transaction {
 impl Encode for Transaction {
     fn encode(&self, out: &mut Vec<u8>) {
         (self.id, &self.conditions, &self.operations).encode(out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        (self.id, &self.conditions, &self.operations).encoded_len()
     }
 }
 
@@ -92,6 +102,14 @@ impl Transaction {
         })
     }
 
+    /// The accounts that it creates.
+    pub(crate) fn creations(&self) -> impl Iterator<Item = &NewAccount> {
+        self.operations.iter().filter_map(|operation| match operation {
+            Operation::Create(new) => Some(new),
+            _ => None,
+        })
+    }
+
     /// Whether it changes any data.
     pub fn writes(&self) -> bool {
         self.operations.iter().any(Operation::writes)
@@ -123,24 +141,22 @@ impl Transaction {
         ContentDigest::of(self)
     }
 
-    /// The approximate size in bytes.
-    pub(crate) fn bytes(&self) -> usize {
-        let of = |value: &Option<Value>| value.as_ref().map_or(0, |value| value.as_bytes().len());
-        let conditions = self.conditions.iter().map(|condition| match condition {
-            Condition::Is(is) | Condition::IsNot(is) => is.key.as_bytes().len() + of(&is.value),
-            Condition::AtLeast(_) | Condition::AtMost(_) => 40,
-        });
-        let operations = self.operations.iter().map(|operation| match operation {
-            Operation::Transfer(_) | Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) => 128,
-            Operation::Create(_) => 64,
-            Operation::Put(put) | Operation::Append(put) => put.key.as_bytes().len() + put.value.as_bytes().len(),
-            Operation::Delete(key) | Operation::Get(key) => key.as_bytes().len(),
-            Operation::Add(add) => add.key.as_bytes().len(),
-            Operation::Swap(swap) => swap.left.as_bytes().len() + swap.right.as_bytes().len(),
-            Operation::Scan(scan) => scan.from.as_bytes().len() + scan.to.as_ref().map_or(0, |to| to.as_bytes().len()),
-            Operation::Read(_) | Operation::Close(_) | Operation::Open(_) | Operation::List(_) => 20,
-        });
-        conditions.chain(operations).map(|bytes| bytes + 16).sum()
+    /// The work of its conditions and operations, in the steps of applying an entry; 0 for a small transaction.
+    pub(crate) fn steps(&self) -> usize {
+        (self.conditions.len() + self.operations.len()) / OPERATIONS_PER_STEP
+    }
+
+    /// Whether it may cost much more than a transfer: it is long, or copies stored values.
+    pub(crate) fn is_costly(&self) -> bool {
+        let copies = |operation: &Operation| {
+            matches!(operation, Operation::Append(_) | Operation::Swap(_) | Operation::Get(_) | Operation::Scan(_))
+        };
+        self.steps() > 0 || self.operations.iter().any(copies)
+    }
+
+    /// The memory that it takes once it is decoded, in bytes. It decides what may wait, so it is the same on every platform.
+    pub(crate) fn memory(&self) -> usize {
+        self.encoded_len() + OPERATION_MEMORY * (self.conditions.len() + self.operations.len())
     }
 
     /// Why the transaction is invalid in any state; `None` if it is not.

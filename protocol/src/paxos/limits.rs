@@ -42,7 +42,7 @@ fn questions_how_far_a_group_is_are_bounded() {
 
 #[test]
 fn commands_that_wait_for_a_place_in_the_log_are_bounded() {
-    // Each request counts 64 bytes in addition to its body, so 16 of these are 16 MiB.
+    // With their envelopes, 16 of these are just below 16 MiB.
     let body = Bytes::from(vec![0xc1; 1024 * 1024 - 64]);
     let (kind, deadline) = (CommandKind::Transfers, Span::from_millis(1_000));
     holds(

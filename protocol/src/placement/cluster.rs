@@ -18,6 +18,10 @@ use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
 pub const NODES_LIMIT: usize = 4096;
 /// The maximum number of groups that a cluster ever has, including closed ones.
 pub const GROUPS_LIMIT: usize = 4096;
+/// The maximum number of nodes that a cluster has at a time.
+pub const PRESENT_NODES_LIMIT: usize = 1000;
+/// The maximum number of groups with a replica on one node.
+pub const GROUPS_PER_NODE_LIMIT: usize = 64;
 /// The maximum length of a node's address in bytes.
 pub const ADDRESS_LIMIT: usize = 260;
 
@@ -241,6 +245,12 @@ impl ClusterMap {
         self.groups.iter().filter(|fact| fact.stage == GroupStage::Open)
     }
 
+    /// Whether a node may have a replica of this group, given those of the other groups.
+    pub fn has_room(&self, node: NodeId, group: GroupId) -> bool {
+        let hosted = self.open_groups().filter(|fact| fact.group != group && fact.nodes().any(|other| other == node));
+        hosted.count() < GROUPS_PER_NODE_LIMIT
+    }
+
     /// Takes in the newer facts of a [valid](Self::check) map.
     pub fn merge(&mut self, other: &ClusterMap) -> Merged {
         let mut merged = Merged::default();
@@ -342,6 +352,9 @@ impl ClusterMap {
         if node == NodeId(0) || address.is_empty() || address.len() > ADDRESS_LIMIT || self.nodes.len() >= NODES_LIMIT {
             return Err(ClusterResult::Invalid(Nothing {}));
         }
+        if self.present_nodes().count() >= PRESENT_NODES_LIMIT {
+            return Err(ClusterResult::Invalid(Nothing {}));
+        }
         let fact = NodeFact { node, is_removed: false, version: 1, address, joined_with: Some(directory) };
         self.merge_node(&fact, &mut Merged::default());
         Ok(())
@@ -358,7 +371,8 @@ impl ClusterMap {
 
     fn found(&mut self, fact: GroupFact, stage: GroupStage) -> Result<(), ClusterResult> {
         let is_order = fact == GroupFact::founding(fact.group, fact.founders.clone(), fact.witnesses.clone());
-        let has_room = self.groups.len() < GROUPS_LIMIT || self.group(fact.group).is_some();
+        let has_room = (self.groups.len() < GROUPS_LIMIT || self.group(fact.group).is_some())
+            && fact.founders.iter().take(REPLICAS_LIMIT).all(|node| self.has_room(*node, fact.group));
         let is_sound = fact.is_sound() && Members::may_have(fact.voters.len(), fact.witnesses.len());
         if !is_order || !is_sound || !has_room || fact.group == GroupId(0) {
             return Err(ClusterResult::Invalid(Nothing {}));
@@ -518,6 +532,19 @@ mod tests {
             [TAKEN, DONE]
         );
         assert_eq!((one.merge(&reckless).conflicts.len(), &one), (1, &two));
+    }
+
+    #[test]
+    fn orders_obey_the_limits_of_a_configuration() {
+        const INVALID: ClusterResult = ClusterResult::Invalid(Nothing {});
+        let mut map = founded();
+        let found = |group| ClusterOrder::FoundGroup(order(group, &[1]));
+        assert_eq!((2..100).take_while(|group| map.order(found(*group)) == DONE).count(), GROUPS_PER_NODE_LIMIT - 1);
+        assert_eq!(map.order(ClusterOrder::ReserveGroup(order(200, &[4, 1, 5]))), INVALID);
+        assert_eq!(map.order(found(2)), DONE, "an order may be repeated");
+        assert!(map.has_room(NodeId(1), G1) && map.has_room(NodeId(2), GroupId(200)));
+        let joined = (6..2000).take_while(|node| map.order(join(*node, &format!("host:{node}"), 1)) == DONE).count();
+        assert_eq!(joined + 5, PRESENT_NODES_LIMIT);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::ids::{AccountId, GroupId, ShardId, TxnId};
 use crate::model::{Action, Subject, Transaction};
-use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, array_head_len, encode_array_len};
 
 use super::map::ShardMap;
 
@@ -39,6 +39,10 @@ impl Encode for Participants {
             group.encode(out);
             shards.encode(out);
         }
+    }
+
+    fn encoded_len(&self) -> usize {
+        array_head_len(self.groups.len()) + self.iter().map(|listed| listed.encoded_len()).sum::<usize>()
     }
 }
 

@@ -50,6 +50,13 @@ pub enum DecodeError {
 pub trait Encode {
     /// Appends the value to `out`.
     fn encode(&self, out: &mut Vec<u8>);
+
+    /// The number of bytes that [`encode`](Encode::encode) appends. Every limit on a size uses this, never an estimate.
+    ///
+    /// By default it encodes the value. Numbers, containers and the types that the macros of this module define only count.
+    fn encoded_len(&self) -> usize {
+        to_vec(self).len()
+    }
 }
 
 /// A value that can be decoded.
@@ -336,6 +343,35 @@ pub fn encode_bin(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+/// The encoded size of an array's head.
+pub(crate) const fn array_head_len(len: usize) -> usize {
+    match len {
+        ..16 => 1,
+        16..=0xffff => 3,
+        _ => 5,
+    }
+}
+
+/// The encoded size of a byte string.
+const fn bin_len(len: usize) -> usize {
+    len + match len {
+        ..=0xff => 2,
+        0x100..=0xffff => 3,
+        _ => 5,
+    }
+}
+
+/// The encoded size of a number.
+const fn uint_len(value: u64) -> usize {
+    match value {
+        ..=0x7f => 1,
+        0x80..=0xff => 2,
+        0x100..=0xffff => 3,
+        0x1_0000..=0xffff_ffff => 5,
+        _ => 9,
+    }
+}
+
 /// Appends a number in its shortest form with a single write, because frames and digests consist mostly of numbers.
 #[inline]
 fn encode_uint(value: u64, out: &mut Vec<u8>) {
@@ -366,6 +402,9 @@ macro_rules! unsigned {
             #[inline]
             fn encode(&self, out: &mut Vec<u8>) {
                 encode_uint(u64::from(*self), out);
+            }
+            fn encoded_len(&self) -> usize {
+                uint_len(u64::from(*self))
             }
         }
         impl Decode for $name {
@@ -402,6 +441,10 @@ impl Encode for u128 {
             }
         }
     }
+
+    fn encoded_len(&self) -> usize {
+        u64::try_from(*self).map_or(bin_len(16), uint_len)
+    }
 }
 
 impl Decode for u128 {
@@ -413,6 +456,10 @@ impl Decode for u128 {
 impl Encode for bool {
     fn encode(&self, out: &mut Vec<u8>) {
         out.push(if *self { Marker::True } else { Marker::False }.to_u8());
+    }
+
+    fn encoded_len(&self) -> usize {
+        1
     }
 }
 
@@ -430,6 +477,10 @@ impl Encode for Bytes {
     fn encode(&self, out: &mut Vec<u8>) {
         encode_bin(out, self);
     }
+
+    fn encoded_len(&self) -> usize {
+        bin_len(self.len())
+    }
 }
 
 impl Decode for Bytes {
@@ -443,11 +494,19 @@ impl Encode for String {
     fn encode(&self, out: &mut Vec<u8>) {
         self.as_str().encode(out);
     }
+
+    fn encoded_len(&self) -> usize {
+        self.as_str().encoded_len()
+    }
 }
 
 impl Encode for str {
     fn encode(&self, out: &mut Vec<u8>) {
         rmp::encode::write_str(out, self).expect(INFALLIBLE);
+    }
+
+    fn encoded_len(&self) -> usize {
+        if self.len() < 32 { 1 + self.len() } else { bin_len(self.len()) }
     }
 }
 
@@ -465,6 +524,10 @@ impl<T: Encode> Encode for Option<T> {
             Some(value) => value.encode(out),
         }
     }
+
+    fn encoded_len(&self) -> usize {
+        self.as_ref().map_or(1, T::encoded_len)
+    }
 }
 
 impl<T: Decode> Decode for Option<T> {
@@ -476,6 +539,9 @@ impl<T: Decode> Decode for Option<T> {
 /// Maximum number of elements for which memory is allocated in advance.
 const PREALLOCATE: usize = 256;
 
+/// Maximum memory of a decoded array in bytes. An element of three bytes may take fifty times as much once it is decoded.
+const ARRAY_MEMORY: usize = 16 * 1024 * 1024;
+
 impl<T: Encode> Encode for [T] {
     fn encode(&self, out: &mut Vec<u8>) {
         encode_array_len(out, self.len());
@@ -483,11 +549,19 @@ impl<T: Encode> Encode for [T] {
             item.encode(out);
         }
     }
+
+    fn encoded_len(&self) -> usize {
+        array_head_len(self.len()) + self.iter().map(T::encoded_len).sum::<usize>()
+    }
 }
 
 impl<T: Encode> Encode for Vec<T> {
     fn encode(&self, out: &mut Vec<u8>) {
         self.as_slice().encode(out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.as_slice().encoded_len()
     }
 }
 
@@ -495,10 +569,11 @@ impl<T: Decode> Decode for Vec<T> {
     fn decode(reader: &mut Reader<'_>) -> Result<Vec<T>, DecodeError> {
         let len = reader.array_len()? as usize;
         let mut items = Vec::with_capacity(len.min(PREALLOCATE).min(reader.remaining()));
-        for _ in 0..len {
+        let most = ARRAY_MEMORY / size_of::<T>().max(1);
+        for _ in 0..len.min(most) {
             items.push(T::decode(reader)?);
         }
-        Ok(items)
+        if len > most { Err(DecodeError::TooMany(most)) } else { Ok(items) }
     }
 }
 
@@ -517,6 +592,10 @@ impl<A: Encode, B: Encode> Encode for (A, B) {
         self.0.encode(out);
         self.1.encode(out);
     }
+
+    fn encoded_len(&self) -> usize {
+        1 + self.0.encoded_len() + self.1.encoded_len()
+    }
 }
 
 impl<A: Encode, B: Encode, C: Encode> Encode for (A, B, C) {
@@ -526,11 +605,19 @@ impl<A: Encode, B: Encode, C: Encode> Encode for (A, B, C) {
         self.1.encode(out);
         self.2.encode(out);
     }
+
+    fn encoded_len(&self) -> usize {
+        1 + self.0.encoded_len() + self.1.encoded_len() + self.2.encoded_len()
+    }
 }
 
 impl<T: Encode + ?Sized> Encode for Arc<T> {
     fn encode(&self, out: &mut Vec<u8>) {
         (**self).encode(out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        (**self).encoded_len()
     }
 }
 
@@ -544,6 +631,10 @@ impl<T: Encode> Encode for Box<T> {
     fn encode(&self, out: &mut Vec<u8>) {
         (**self).encode(out);
     }
+
+    fn encoded_len(&self) -> usize {
+        (**self).encoded_len()
+    }
 }
 
 impl<T: Decode> Decode for Box<T> {
@@ -555,6 +646,10 @@ impl<T: Decode> Decode for Box<T> {
 impl<T: Encode + ?Sized> Encode for &T {
     fn encode(&self, out: &mut Vec<u8>) {
         (**self).encode(out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        (**self).encoded_len()
     }
 }
 
@@ -579,6 +674,9 @@ macro_rules! wire_newtype {
             fn encode(&self, out: &mut Vec<u8>) {
                 $crate::wire::codec::Encode::encode(&self.0, out);
             }
+            fn encoded_len(&self) -> usize {
+                $crate::wire::codec::Encode::encoded_len(&self.0)
+            }
         }
         impl $crate::wire::codec::Decode for $name {
             fn decode(
@@ -600,6 +698,10 @@ macro_rules! wire_struct {
                 const LEN: usize = $name::FIELDS.len();
                 $crate::wire::codec::encode_array_len(out, LEN);
                 $($crate::wire::codec::Encode::encode(&self.$field, out);)*
+            }
+            fn encoded_len(&self) -> usize {
+                $crate::wire::codec::array_head_len($name::FIELDS.len())
+                    $(+ $crate::wire::codec::Encode::encoded_len(&self.$field))*
             }
         }
         impl $crate::wire::codec::Decode for $name {
@@ -628,6 +730,10 @@ macro_rules! wire_tags {
             fn encode(&self, out: &mut Vec<u8>) {
                 let tag: u64 = match self { $($name::$variant => $tag),+ };
                 $crate::wire::codec::Encode::encode(&tag, out);
+            }
+            fn encoded_len(&self) -> usize {
+                let tag: u64 = match self { $($name::$variant => $tag),+ };
+                $crate::wire::codec::Encode::encoded_len(&tag)
             }
         }
         impl $crate::wire::codec::Decode for $name {
@@ -661,6 +767,11 @@ macro_rules! wire_enum {
                         $crate::wire::codec::Encode::encode(&($tag as u64), out);
                         $crate::wire::codec::Encode::encode(value, out);
                     })+
+                }
+            }
+            fn encoded_len(&self) -> usize {
+                match self {
+                    $($name::$variant(value) => $crate::wire::codec::Encode::encoded_len(&($tag as u64, value)),)+
                 }
             }
         }

@@ -44,6 +44,7 @@ outside! {
 fn reads_soundly<T: Outside>(bytes: &[u8]) -> Result<bool, TestCaseError> {
     let Ok(value) = from_slice::<T>(bytes) else { return Ok(false) };
     let form = to_vec(&value);
+    prop_assert_eq!(value.encoded_len(), form.len(), "the counted size");
     if value.is_tolerant() {
         prop_assert_eq!(from_slice::<T>(&form).map(|again| to_vec(&again)), Ok(form), "what is written can be read");
     } else {
@@ -144,6 +145,7 @@ fn changed(mut bytes: Vec<u8>, changes: &[Change]) -> Vec<u8> {
 /// those bytes.
 fn comes_back<T: Outside + PartialEq + std::fmt::Debug>(value: &T, changes: &[Change]) -> Result<(), TestCaseError> {
     let bytes = to_vec(value);
+    prop_assert_eq!(value.encoded_len(), bytes.len(), "the counted size");
     let read = from_slice::<T>(&bytes);
     prop_assert_eq!(read.as_ref(), Ok(value));
     let mut longer = bytes.clone();
@@ -306,4 +308,23 @@ fn request(body: Vec<u8>) -> Request {
         body: body.into(),
     };
     Request { group: drachma_protocol::ids::GroupId(u16::MAX), call: Call::Command(command) }
+}
+
+#[test]
+fn sizes_are_counted_exactly_where_the_encoding_changes_its_form() {
+    for len in [0, 15, 16, 31, 32, 255, 256, 65_535, 65_536] {
+        let values: [&dyn Encode; 3] = [&vec![true; len], &"x".repeat(len), &bytes::Bytes::from(vec![0; len])];
+        values.iter().for_each(|value| assert_eq!(value.encoded_len(), to_vec(value).len(), "{len}"));
+    }
+    for number in (0..128).flat_map(|bit| [(1u128 << bit) - 1, 1 << bit]) {
+        assert_eq!(number.encoded_len(), to_vec(&number).len(), "{number}");
+    }
+}
+
+#[test]
+fn an_array_of_tiny_elements_is_refused_before_it_takes_many_times_its_size() {
+    use drachma_protocol::model::Operation;
+    let count = 1_000_000u32;
+    let bytes = [&[0xdd][..], &count.to_be_bytes(), &[0x92, 9, 1].repeat(count as usize)].concat();
+    assert!(matches!(from_slice::<Vec<Operation>>(&bytes), Err(DecodeError::TooMany(_))));
 }

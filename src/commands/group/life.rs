@@ -67,7 +67,8 @@ pub(super) async fn found(context: &Context, map: &ClusterMap, order: &GroupFact
                 return Err(failure.hint("repeat that command, or choose another id"));
             }
             if results.iter().any(|result| matches!(result, ClusterResult::Invalid(_))) {
-                return Err(Failure::failed(format!("cannot create {group}: the cluster has had too many groups")));
+                let why = "the cluster has had too many groups, or one of the nodes has too many replicas";
+                return Err(Failure::failed(format!("cannot create {group}: {why}")));
             }
             // A node that does not know one of the founders yet soon will.
             if Instant::now() >= end {

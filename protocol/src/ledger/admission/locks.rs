@@ -93,6 +93,8 @@ struct Index<O> {
     pendings: BTreeMap<TxnId, BTreeSet<O>>,
     accounts: BTreeMap<AccountId, BTreeSet<O>>,
     len: usize,
+    /// The number of locks on ranges.
+    scans: usize,
 }
 
 /// Removes one owner from the set of `of`, and the set if it becomes empty.
@@ -108,7 +110,7 @@ fn let_go<K: Ord, O: Ord>(owned: &mut BTreeMap<K, BTreeSet<O>>, of: &K, owner: &
 impl<O> Default for Index<O> {
     fn default() -> Index<O> {
         let (ranges, pendings, accounts) = Default::default();
-        Index { keys: SmallMap::default(), ranges, pendings, accounts, len: 0 }
+        Index { keys: SmallMap::default(), ranges, pendings, accounts, len: 0, scans: 0 }
     }
 }
 
@@ -120,7 +122,10 @@ impl<O: Copy + Ord> Index<O> {
                 let exclusive = matches!(lock, Lock::Exclusive(_));
                 *self.keys.or_insert(key.clone(), SmallMap::default()).or_insert(owner, exclusive) |= exclusive;
             }
-            Lock::Range(scan) => self.ranges.entry(owner).or_default().push(scan.clone()),
+            Lock::Range(scan) => {
+                self.scans += 1;
+                self.ranges.entry(owner).or_default().push(scan.clone());
+            }
             Lock::Pending(txn) => {
                 self.pendings.entry(*txn).or_default().insert(owner);
             }
@@ -142,10 +147,20 @@ impl<O: Copy + Ord> Index<O> {
                 }
             }
             Lock::Range(_) => {
+                self.scans -= 1;
                 self.ranges.remove(&owner);
             }
             Lock::Pending(txn) => let_go(&mut self.pendings, txn, &owner),
             Lock::Account(account) => let_go(&mut self.accounts, account, &owner),
+        }
+    }
+
+    /// The most comparisons of a key with a range that [`Index::in_way_of`] makes.
+    fn comparisons(&self, lock: &Lock) -> usize {
+        match lock {
+            Lock::Exclusive(_) => self.scans,
+            Lock::Range(_) => self.len - self.scans,
+            Lock::Shared(_) | Lock::Pending(_) | Lock::Account(_) => 0,
         }
     }
 
@@ -214,6 +229,12 @@ impl Locks {
 
     fn part(&self, lock: &Lock) -> Option<&Part> {
         if self.parts.is_empty() { None } else { self.parts.get(&lock.part()) }
+    }
+
+    /// The most comparisons of a key with a range that are needed to find the conflicts of a lock.
+    pub(crate) fn comparisons(&self, lock: &Lock) -> usize {
+        let Some(part) = self.part(lock) else { return 0 };
+        part.held.comparisons(lock) + part.waiting.as_ref().map_or(0, |waiting| waiting.claims.comparisons(lock))
     }
 
     /// Whether an operation can get its locks now.

@@ -3,6 +3,7 @@
 //! An operation proceeds when its accounts have room for it whatever happens to the transactions in doubt, its locks
 //! are free, and it overtakes no operation with precedence. Otherwise it waits for whatever blocks it, or is rejected.
 
+pub(crate) mod budget;
 pub(crate) mod in_doubt;
 pub(crate) mod lock_set;
 pub(crate) mod locks;
@@ -16,14 +17,19 @@ use crate::ids::Slot;
 use crate::ledger::section::Fault;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::{AccountRef, Shards};
+use crate::ledger::users::UserNumber;
 use crate::model::Reason;
 use crate::time::LogTime;
+use budget::{Budget, STEPS_PER_USER};
 use in_doubt::{AccountInDoubt, InDoubtEffects};
 use lock_set::{AccountEffect, AccountEffects, LockSet, WaitPoint};
 use locks::{Lock, Locks};
 use order::{Ahead, PriorityClass, QueuePosition, TxnAge};
 use queue::{Queue, QueuedKind, QueuedOperation, Requester};
 use wake::WakeList;
+
+/// Comparisons of a key with a range that count as one step.
+const COMPARISONS_PER_STEP: usize = 64;
 
 /// Whether an operation can proceed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -43,6 +49,7 @@ pub(crate) struct Admission {
     locks: Locks,
     queue: Queue,
     woken: WakeList,
+    pub(crate) budget: Budget,
 }
 
 /// Whether an operation may proceed.
@@ -54,6 +61,7 @@ impl Admission {
             locks: Locks::new(seed),
             queue: Queue::new(seed, limit),
             woken: WakeList::default(),
+            budget: Budget::default(),
         }
     }
 
@@ -68,6 +76,23 @@ impl Admission {
     /// As [`Admission::judge`], for an operation without locks.
     pub(crate) fn judge_effects(&self, shards: &Shards, effects: &AccountEffects, ahead: Ahead) -> Fit {
         self.in_doubt.judge(shards, effects, ahead)
+    }
+
+    /// Whether a user can afford to have these locks compared with those that are held or awaited. Charges that if so.
+    pub(crate) fn affords(&mut self, user: UserNumber, needs: &LockSet) -> bool {
+        let steps = needs.locks().iter().map(|lock| self.locks.comparisons(lock)).sum::<usize>() / COMPARISONS_PER_STEP;
+        let is_affordable = steps == 0 || (steps <= STEPS_PER_USER && self.budget.is_open_to(user));
+        if is_affordable {
+            self.budget.charge(user, steps);
+        }
+        is_affordable
+    }
+
+    /// As [`Admission::is_locked`], for the locks of one query. `compared` counts their comparisons; once these are too many,
+    /// everything counts as locked.
+    pub(crate) fn seems_locked(&self, lock: &Lock, compared: &mut usize) -> bool {
+        *compared += self.locks.comparisons(lock);
+        *compared > STEPS_PER_USER * COMPARISONS_PER_STEP || self.is_locked(lock)
     }
 
     /// Whether one more operation may wait for these needs.
@@ -274,7 +299,7 @@ impl Admission {
     /// If any of them still has to be reconsidered, which never happens between two entries.
     pub(crate) fn snapshot(&self) -> Vec<(QueuePosition, Arc<QueuedOperation>)> {
         // In-doubt effects and locks are derived from the prepared and waiting operations.
-        let Admission { in_doubt: _, locks: _, queue, woken } = self;
+        let Admission { in_doubt: _, locks: _, queue, woken, budget: _ } = self;
         assert!(woken.is_empty(), "no operation has to be reconsidered between two entries");
         queue.snapshot()
     }

@@ -17,9 +17,12 @@ use crate::ledger::digest::DigestSum;
 use crate::ledger::section::{Fault, Row};
 use crate::ledger::shards::AccountRef;
 use crate::ledger::users::UserNumber;
-use crate::model::{ContentDigest, Transaction, Transfer};
+use crate::model::{ContentDigest, REQUESTERS_LIMIT, Transaction, Transfer, is_within_share};
 use crate::time::LogTime;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
+
+/// Maximum memory of the waiting transactions of a group, in bytes. Their coordinators limit that of prepares.
+const BYTES_LIMIT: usize = 32 * 1024 * 1024;
 
 /// The recipient of a result.
 #[derive(Clone, Copy, Debug)]
@@ -146,6 +149,9 @@ pub(crate) struct Queue {
     expiry: BTreeSet<(LogTime, QueuePosition)>,
     arrivals: u64,
     attached: usize,
+    /// The memory of the waiting transactions in bytes, in total and by user.
+    bytes: usize,
+    bytes_of: BTreeMap<UserNumber, usize>,
 }
 
 impl Queue {
@@ -159,11 +165,19 @@ impl Queue {
             expiry: BTreeSet::new(),
             arrivals: 0,
             attached: 0,
+            bytes: 0,
+            bytes_of: BTreeMap::new(),
         }
     }
 
     pub(crate) fn is_full(&self) -> bool {
         self.waiters.len() + self.attached >= self.limit
+    }
+
+    /// Whether there is memory for a transaction, of which its user leaves half to the others.
+    pub(crate) fn has_room_for(&self, it: &QueuedTransaction) -> bool {
+        let (own, free) = (self.bytes_of.get(&it.by).copied().unwrap_or(0), BYTES_LIMIT.saturating_sub(self.bytes));
+        it.transaction.memory() <= free && is_within_share(it.by != UserNumber::NONE, own, free)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -180,6 +194,7 @@ impl Queue {
         assert_eq!(self.expiry.len(), self.waiters.len(), "every waiting operation expires");
         assert!(self.waiters.len() + self.attached <= self.limit, "the queue is within its limit");
         assert!(self.named.len() + self.reads.len() <= self.waiters.len(), "only waiting operations have names");
+        assert!(self.bytes == 0 || !self.waiters.is_empty(), "only waiting transactions take memory");
     }
 
     /// The position of the next operation with this priority.
@@ -193,7 +208,12 @@ impl Queue {
         assert!(!self.is_full(), "the queue is not full");
         let before = match &waiter.what {
             QueuedKind::Transfer(waiting) => self.named.insert(TxnId::from(&waiting.transfer), turn),
-            QueuedKind::Transaction(waiting) => self.named.insert(waiting.txn, turn),
+            QueuedKind::Transaction(waiting) => {
+                let bytes = waiting.transaction.memory();
+                self.bytes += bytes;
+                *self.bytes_of.entry(waiting.by).or_default() += bytes;
+                self.named.insert(waiting.txn, turn)
+            }
             QueuedKind::Read(account, _) => self.reads.insert(*account, turn),
             QueuedKind::Prepare(_) => None,
         };
@@ -213,6 +233,9 @@ impl Queue {
                 self.attached -= waiter.requesters.len() - 1;
             }
             QueuedKind::Transaction(waiting) => {
+                let bytes = waiting.transaction.memory();
+                self.bytes -= bytes;
+                *self.bytes_of.get_mut(&waiting.by).expect("every waiting transaction was counted") -= bytes;
                 self.named.remove(&waiting.txn);
                 self.attached -= waiter.requesters.len() - 1;
             }
@@ -250,7 +273,10 @@ impl Queue {
 
     /// Adds a requester who gets the result of a waiting operation (hazard S16). Returns false if there is no room.
     pub(crate) fn attach(&mut self, turn: QueuePosition, requester: Requester) -> bool {
-        if self.is_full() {
+        let is_crowded = |waiter: &QueuedOperation| {
+            matches!(waiter.what, QueuedKind::Transaction(_)) && waiter.requesters.len() >= REQUESTERS_LIMIT
+        };
+        if self.is_full() || self.get(turn).is_some_and(is_crowded) {
             return false;
         }
         self.attached += 1;
@@ -286,7 +312,8 @@ impl Queue {
     /// All operations, in queue order, sharing their content with the queue.
     pub(crate) fn snapshot(&self) -> Vec<(QueuePosition, Arc<QueuedOperation>)> {
         // The other fields are derived from the operations, or in the head of the snapshot.
-        let Queue { limit: _, waiters, named: _, reads: _, expiry: _, arrivals: _, attached: _ } = self;
+        let Queue { limit: _, waiters, named: _, reads: _, expiry: _, arrivals: _, attached: _, bytes: _, bytes_of: _ } =
+            self;
         waiters.iter().map(|(turn, waiter)| (*turn, Arc::clone(waiter))).collect()
     }
 

@@ -170,10 +170,13 @@ impl Importing {
             None => CopyState::Partial,
             Some(seal) if differs(seal) => CopyState::Differs,
             // The shard and this group may both have grown since the offer.
-            Some(_) if !has_room(state, copy.size()) => CopyState::NoRoom,
+            Some(_) if !has_room(state, copy.size()) || !state.shards.has_room_for(copy.ledgers()) => CopyState::NoRoom,
             Some(seal) if seal.date > state.clock.date + DATES_WITHIN => CopyState::DatesDiffer,
             Some(_) => CopyState::Complete,
         };
+        if progress.state == CopyState::Complete {
+            copy.ledgers().for_each(|ledger| state.shards.add_ledger(ledger)); // The yes cannot be taken back.
+        }
         (progress.pieces, progress.history) = (progress.pieces + 1, *history);
         let progress = *progress;
         state.moves.arrivals.insert(shard, arrival);

@@ -8,8 +8,9 @@ use super::prefetch;
 use super::transfer::{AHEAD, Submitted};
 use crate::ids::{CommandRef, Session};
 use crate::ledger::access::Access;
+use crate::ledger::admission::budget::STEPS_PER_USER;
 use crate::ledger::admission::queue::Requester;
-use crate::ledger::apply::entry::{OPERATIONS_PER_STEP, client};
+use crate::ledger::apply::entry::client;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::moves::Closing;
 use crate::ledger::state::LedgerState;
@@ -99,8 +100,8 @@ pub(crate) struct TransactionBatch {
     next: usize,
     /// The number of transactions whose pages of the history were prefetched.
     foreseen: usize,
-    /// Steps still to be charged for the last transaction.
-    rest: usize,
+    /// The steps of the operations that are decoded.
+    steps: usize,
     items: Vec<TransactionItem>,
     /// The size of all replies so far.
     bytes: usize,
@@ -123,7 +124,7 @@ impl TransactionBatch {
             body: Body::open(command, Vec::new())?,
             next: 0,
             foreseen: 0,
-            rest: 0,
+            steps: 0,
             items: Vec::new(),
             bytes: 0,
         }))
@@ -296,17 +297,16 @@ impl LedgerState {
         mut batch: Box<TransactionBatch>,
         outputs: &mut Vec<Output>,
     ) -> Option<Box<TransactionBatch>> {
-        if batch.body.is_open() {
-            return match batch.body.step(transaction_item) {
-                Err(_) => {
-                    outputs.push(client(batch.command, CommandResult::Refused(Why::Malformed)));
-                    None
-                }
-                Ok(_) => Some(batch),
-            };
-        }
-        if batch.rest > 0 {
-            batch.rest -= 1;
+        // What could not run in this entry anyway is not even decoded.
+        if batch.body.is_open() && (batch.steps < STEPS_PER_USER || batch.body.left == 0) {
+            let decoded = batch.body.items.len();
+            if batch.body.step(transaction_item).is_err() {
+                outputs.push(client(batch.command, CommandResult::Refused(Why::Malformed)));
+                return None;
+            }
+            let steps = batch.body.items[decoded..].iter().map(|(transaction, _)| transaction.steps()).sum();
+            batch.steps += steps;
+            self.admission.budget.owe(steps);
             return Some(batch);
         }
         if batch.next == batch.foreseen {
@@ -324,14 +324,15 @@ impl LedgerState {
         if let Some((transaction, digest)) = batch.body.items.get(batch.next).cloned() {
             let requester =
                 Requester { command: batch.command, index: batch.next as u32, alone: false, session: batch.session };
-            batch.rest = transaction.operations.len() / OPERATIONS_PER_STEP;
             let result = match batch.bytes {
                 0..=YIELDS => self.transact(transaction, digest, requester, &batch.by, batch.deadline),
                 _ => Some(TransferResult::Retry.into()),
             };
             batch.ended(result.unwrap_or(TransferResult::Waiting.into()));
+        } else if batch.body.left > 0 {
+            batch.ended(TransferResult::Retry.into());
         }
-        if batch.next < batch.body.items.len() || batch.rest > 0 {
+        if batch.next < batch.body.items.len() + batch.body.left {
             return Some(batch);
         }
         if let Some(session) = batch.session {
@@ -387,7 +388,9 @@ impl LedgerState {
         }
         match self.shards.lookup(new.id) {
             Lookup::Remote | Lookup::Unowned => CreateResult::Moved,
-            Lookup::NotFound if !self.has_room_for_accounts(1) => CreateResult::Limit,
+            Lookup::NotFound if !self.has_room_for_accounts(1) || !self.shards.has_room_for([new.ledger]) => {
+                CreateResult::Limit
+            }
             Lookup::NotFound => {
                 self.shards.create(new.into(), self.clock.applied);
                 CreateResult::Created

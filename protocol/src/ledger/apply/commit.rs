@@ -9,13 +9,15 @@ use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
 use crate::ledger::admission::queue::QueuedKind;
 use crate::ledger::apply::needs::LockSetBuilder;
-use crate::ledger::apply::transfer::{OperationError, alone};
+use crate::ledger::apply::transfer::{OperationError, alone, stop_waiting};
 use crate::ledger::commit::table::{self, BeginRow, CancelRow, DecideRow, HeldAttempt, PrepareRow, Record, ResolveRow};
 use crate::ledger::commit::{CoordinatorRecord, Participation};
 use crate::ledger::history::outcomes::Known;
 use crate::ledger::shards::Shards;
 use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::evaluate::{evaluate_new, evaluate_prepared, has_values_for, replies_to, swapped_of};
+use crate::ledger::shards::evaluate::{
+    Evaluation, evaluate_new, evaluate_prepared, has_values_for, replies_to, swapped_of,
+};
 use crate::ledger::shards::moves::{self, Closing};
 use crate::ledger::shards::reserve::check_action;
 use crate::ledger::state::LedgerState;
@@ -24,7 +26,10 @@ use crate::message::client::Why;
 use crate::message::command::{Begin, Cancel, Decide, Prepare, Resolve, Verdict};
 use crate::message::output::{CommandResult, Coordinated, Output, TxnOutput};
 use crate::message::txn::VoteKind;
-use crate::model::{Action, ContentDigest, Grant, OperationReply, Outcome, Reason, Reply, TransferResult, UserRole};
+use crate::model::{
+    Action, ContentDigest, Grant, NewAccount, OperationReply, Outcome, Reason, Reply, Transaction, TransferResult,
+    UserRole,
+};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, LogTime};
 
@@ -218,7 +223,8 @@ impl LedgerState {
             return Some(VoteKind::Expired); // It must not wait, or shards that move towards each other never drain (hazard G8).
         }
         let needs = match LockSetBuilder::of_action(self, &held.action, Some(listed)) {
-            Ok(needs) => needs,
+            Ok(needs) if self.admission.affords(held.by, &needs) => needs,
+            Ok(_) => return Some(VoteKind::Expired),
             Err(error) => return Some(refusal(&error)),
         };
         held.needs = needs;
@@ -241,17 +247,24 @@ impl LedgerState {
 
     /// Votes on an attempt that can proceed. With a yes vote, holds what it needs.
     fn vote_now(&mut self, held: Participation) -> VoteKind {
-        let scope = held.scope(&self.shards);
-        let examined = held
-            .action
-            .transaction()
-            .map_or(Ok(()), |transaction| evaluate_new(scope, transaction, self.capacity.key_bytes).map(drop));
-        if let Err(reason) = check_action(scope, &held.action, self.clock.date).and(examined) {
+        let (scope, transaction) = (held.scope(&self.shards), held.action.transaction());
+        if transaction.is_some_and(|transaction| !self.admission.budget.admits(held.by, transaction)) {
+            return VoteKind::Expired;
+        }
+        let mut examined = Evaluation::default();
+        let checked = transaction.map_or(Ok(()), |it| evaluate_new(scope, it, self.capacity.key_bytes, &mut examined));
+        self.admission.budget.charge_bytes(held.by, examined.bytes);
+        if let Err(reason) = check_action(scope, &held.action, self.clock.date).and(checked) {
             return VoteKind::No(reason);
         }
         if self.commits.is_full_for(held.attempt.home, self.limits.in_doubt_per_group) {
             return VoteKind::Expired;
         }
+        // Count its ledgers now: a yes cannot be taken back when the group has no room for them later.
+        let here = |new: &&NewAccount| scope.lookup(new.id) == Lookup::NotFound;
+        let created = transaction.into_iter().flat_map(Transaction::creations).filter(here);
+        let ledgers: Vec<u32> = created.map(|new| new.ledger).collect();
+        ledgers.into_iter().for_each(|ledger| self.shards.add_ledger(ledger));
         planted!(Bug::WrittenAtPrepare => super::planted::write_prepared(self, &held), else {});
         self.admission.hold(&mut self.shards, &held.needs, held.txn_age, self.clock.applied);
         self.commits.hold(held, &self.shards);
@@ -279,7 +292,7 @@ impl LedgerState {
     /// Reconsiders a waiting prepare after a change.
     pub(crate) fn reconsider_prepare(&mut self, txn: TxnId, turn: QueuePosition, outputs: &mut Vec<Output>) {
         let held = self.commits.held(txn).expect("a waiting prepare is held");
-        let (txn_age, attempt) = (held.txn_age, held.attempt);
+        let (txn_age, attempt, by) = (held.txn_age, held.attempt, held.by);
         // The ids of its transfers may have been used meanwhile.
         let needs = match LockSetBuilder::of_action(self, &held.action, Some(held.listed(&self.shards))) {
             Ok(needs) => needs,
@@ -288,6 +301,9 @@ impl LedgerState {
                 return self.end_prepare(txn, refusal(&error), outputs);
             }
         };
+        if !self.admission.affords(by, &needs) {
+            return stop_waiting(self, turn, outputs);
+        }
         let refused = match self.admission.judge(&self.shards, &needs, Ahead::Before(turn)) {
             Fit::Later if self.admission.may_go_on_waiting(&self.shards, &needs, txn_age) => {
                 return self.admission.keep_waiting(&mut self.shards, turn, &needs);
@@ -382,6 +398,8 @@ impl LedgerState {
             }
             Action::Transaction(transaction) => {
                 let examined = evaluate_prepared(held.scope(&self.shards), transaction);
+                self.admission.budget.charge(held.by, transaction.steps());
+                self.admission.budget.charge_bytes(held.by, examined.bytes);
                 let (writes, swapped) = planted!(
                     Bug::SwapValuesIgnored => {
                         let is_own = held.attempt.home == self.shards.group();

@@ -8,10 +8,12 @@ use bytes::Bytes;
 use super::arrival::{self, Importing};
 use super::batch::{AccountBatch, Buffers, TransactionBatch, TransferBatch};
 use super::bundle::{Ending, Preparing};
+use super::transfer::stop_waiting;
 use super::{close, departure, prefetch};
 use crate::ids::{Attempt, CommandRef, Session, SessionId, Slot, TxnId};
+use crate::ledger::admission::budget::Budget;
 use crate::ledger::admission::order::QueuePosition;
-use crate::ledger::admission::queue::Requester;
+use crate::ledger::admission::queue::{QueuedKind, Requester};
 use crate::ledger::sessions::Sequence;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Author, UserNumber};
@@ -69,15 +71,10 @@ pub(super) enum Job {
     /// The operations that waited when a shard began to drain.
     Drain(std::vec::IntoIter<QueuePosition>),
     Importing(Box<Importing>),
-    /// The number of steps still to be charged for a large transaction, which runs in one.
-    Rest(usize),
 }
 
 /// Commands of an entry whose pages of the history are prefetched together.
 const COMMANDS_AHEAD: usize = 64;
-
-/// Operations of a transaction that count as one step.
-pub(crate) const OPERATIONS_PER_STEP: usize = 4;
 
 /// A transaction within this group.
 #[derive(Clone)]
@@ -172,10 +169,14 @@ pub(crate) fn client(command: CommandRef, result: CommandResult) -> Output {
 impl LedgerState {
     /// Applies one operation of the entry; returns whether the entry is finished.
     pub(crate) fn advance(&mut self, work: &mut EntryCursor, outputs: &mut Vec<Output>) -> bool {
+        if self.admission.budget.pay() {
+            return false; // A large transaction runs at once, and uses up the following steps.
+        }
         if work.expiring {
             work.expiring = self.expire_one(outputs);
         } else if let Some((turn, wait_point)) = self.admission.next_woken() {
             self.reconsider(turn, outputs);
+            limit_waiting(self, turn, outputs);
             self.admission.wake(&self.shards, wait_point, Some(turn));
         } else if let Some(start) = work.start.take() {
             self.lead(start);
@@ -217,6 +218,7 @@ impl LedgerState {
     /// Completes an entry.
     pub(crate) fn end_entry(&mut self) {
         self.admission.check();
+        self.admission.budget = Budget::default();
         self.clock.applied = self.clock.applied.next();
         self.history.forget_pages();
         if cfg!(debug_assertions) {
@@ -237,6 +239,7 @@ impl LedgerState {
 
     fn carry_out(&mut self, next: NextCommand, buffers: &mut Buffers, outputs: &mut Vec<Output>) -> Option<Job> {
         let NextCommand { place, command, action } = next;
+        self.admission.budget.owe(action.as_ref().map_or(0, Action::steps));
         match command {
             Command::Client(Submission { command, by }) => {
                 let by = self.users.author(by);
@@ -247,27 +250,11 @@ impl LedgerState {
                     Err(why) => outputs.push(client(place, CommandResult::Refused(why))),
                 }
             }
-            Command::Begin(begin) => {
-                let work = action.as_ref().map_or(0, Action::len);
-                self.begin_transaction(begin, action, outputs);
-                return rest_of(work);
-            }
-            Command::Prepare(prepare) => {
-                let action = action?; // Only a faulty coordinator sends a malformed one. It gets no vote.
-                let work = action.len();
-                self.prepare_transaction(prepare, action, outputs);
-                return rest_of(work);
-            }
-            Command::Decide(decide) => {
-                let work = decide.replies.len();
-                self.decide_transaction(decide, outputs);
-                return rest_of(work);
-            }
-            Command::Resolve(resolve) => {
-                let work = self.commits.held_operations(resolve.txn);
-                self.resolve_transaction(resolve, outputs);
-                return rest_of(work);
-            }
+            Command::Begin(begin) => self.begin_transaction(begin, action, outputs),
+            // Only a faulty coordinator sends a malformed one. It gets no vote.
+            Command::Prepare(prepare) => self.prepare_transaction(prepare, action?, outputs),
+            Command::Decide(decide) => self.decide_transaction(decide, outputs),
+            Command::Resolve(resolve) => self.resolve_transaction(resolve, outputs),
             Command::Forget(forget) => {
                 forget.bundles.into_iter().for_each(|id| self.commits.bundles.forget(id));
                 return Some(Job::Forget(forget.ended.into_iter()));
@@ -286,15 +273,14 @@ impl LedgerState {
 
     fn carry_out_alone(&mut self, lone: LoneTransaction, outputs: &mut Vec<Output>) -> Option<Job> {
         let LoneTransaction { by, requester, sequence, deadline, transaction, digest } = lone;
-        let (work, result) =
-            (transaction.operations.len(), self.transact(transaction, digest, requester, &by, deadline));
+        let result = self.transact(transaction, digest, requester, &by, deadline);
         if let Some(session) = requester.session {
             self.sessions.touch(session, sequence, self.clock.time);
         }
         if let Some(result) = result {
             outputs.push(client(requester.command, CommandResult::Transaction(result)));
         }
-        rest_of(work)
+        None
     }
 
     /// Checks the envelope of a client's command, and opens its body.
@@ -378,7 +364,6 @@ impl LedgerState {
             Job::Preparing(job) => job.go_on(self, outputs).map(Job::Preparing),
             Job::Ending(job) => job.go_on(self, outputs).map(Job::Ending),
             Job::Transaction(lone) => self.carry_out_alone(*lone, outputs),
-            Job::Rest(steps) => rest_of(steps.saturating_sub(1) * OPERATIONS_PER_STEP),
         }
     }
 }
@@ -402,9 +387,18 @@ fn carry_out_move(state: &mut LedgerState, command: MoveCommand, outputs: &mut V
     None
 }
 
-fn rest_of(operations: usize) -> Option<Job> {
-    let steps = operations / OPERATIONS_PER_STEP;
-    (steps > 0).then_some(Job::Rest(steps))
+/// Counts an operation that was reconsidered in vain, and sends it away if the entry has had too many. Otherwise a batch of
+/// credits to an account would look at all operations that wait there once for each credit.
+fn limit_waiting(state: &mut LedgerState, turn: QueuePosition, outputs: &mut Vec<Output>) {
+    let steps = match state.admission.queue().get(turn).map(|waiter| &waiter.what) {
+        None | Some(QueuedKind::Read(..)) => return, // An account has at most one read.
+        Some(QueuedKind::Transfer(_)) => 0,
+        Some(QueuedKind::Transaction(waiting)) => waiting.transaction.steps(),
+        Some(QueuedKind::Prepare(txn)) => state.commits.held(*txn).map_or(0, |held| held.action.steps()),
+    };
+    if !state.admission.budget.tolerates(steps) {
+        stop_waiting(state, turn, outputs);
+    }
 }
 
 /// The result of opening a client's command.

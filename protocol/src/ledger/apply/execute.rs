@@ -40,11 +40,14 @@ impl LedgerState {
             writes.insert(left.clone(), swapped.right.clone());
             writes.insert(right.clone(), swapped.left.clone());
         }
+        let before = self.shards.key_sums().bytes;
         for (key, value) in writes.into_entries() {
             if self.shards.scope(listed).owns(&key) {
                 self.shards.set_key(&key, value, self.clock.applied);
             }
         }
+        // The values that are replaced are hashed once more.
+        self.admission.budget.charge_bytes(stamp.by, before.saturating_sub(self.shards.key_sums().bytes) as usize);
         let (posts, legs) = postings(self.shards.scope(listed), txn, transaction);
         for operation in &transaction.operations {
             self.carry_out_on_pending(operation, listed, stamp);

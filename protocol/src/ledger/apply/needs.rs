@@ -104,11 +104,7 @@ impl<'a> LockSetBuilder<'a> {
         listed: Option<&'a [ShardId]>,
     ) -> Result<LockSet, OperationError> {
         let mut needs = LockSetBuilder::new(state, state.shards.scope(listed));
-        for operation in &transaction.operations {
-            if let Operation::Create(new) = operation {
-                needs.creation(new)?;
-            }
-        }
+        transaction.creations().try_for_each(|new| needs.creation(new))?;
         for condition in &transaction.conditions {
             match condition.subject() {
                 Subject::Account(account) => needs.read(account)?,
@@ -120,7 +116,10 @@ impl<'a> LockSetBuilder<'a> {
             needs.check_id(operation, transaction)?;
         }
         needs.check_created()?;
-        if !needs.created.is_empty() && !state.has_room_for_accounts(needs.created.len()) {
+        let ledgers = needs.created.values().map(|(new, _)| new.ledger);
+        let fits =
+            ledgers.len() == 0 || (state.has_room_for_accounts(ledgers.len()) && state.shards.has_room_for(ledgers));
+        if !fits {
             return Err(OperationError::Never(Reason::AccountsLimit));
         }
         if listed.is_none() && needs.elsewhere {

@@ -10,14 +10,14 @@ use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAg
 use crate::ledger::admission::queue::{QueuedKind, QueuedTransaction, Requester};
 use crate::ledger::apply::needs::LockSetBuilder;
 use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::evaluate::{evaluate_new, replies_of};
+use crate::ledger::shards::evaluate::{Evaluation, evaluate_new, replies_of};
 use crate::ledger::shards::moves::Closing;
 use crate::ledger::shards::reserve::check_pending_transfers;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Author;
 use crate::message::client::TransactionDone;
 use crate::message::output::Output;
-use crate::model::{ContentDigest, Outcome, Reason, Transaction, TransferResult};
+use crate::model::{ContentDigest, Outcome, Reason, Reply, Transaction, TransferResult};
 use crate::time::LogTime;
 
 impl LedgerState {
@@ -37,10 +37,14 @@ impl LedgerState {
         if self.shards.lookup(txn.first) == Lookup::Remote {
             return Some(TransferResult::Moved.into());
         }
+        if !self.admission.budget.admits(author.number, &transaction) {
+            return Some(TransferResult::Retry.into());
+        }
         if let Err(barred) = Access::whole(self, &author.grant).transaction(txn, &transaction) {
             return Some(TransferResult::from(barred).into());
         }
         if let Some(known) = self.known_result(txn, digest) {
+            self.admission.budget.charge_bytes(author.number, known.replies.iter().flatten().map(Reply::bytes).sum());
             return Some(known);
         }
         match self.attach(txn, || digest, requester) {
@@ -54,14 +58,15 @@ impl LedgerState {
         }
         let it = QueuedTransaction { txn, transaction, digest, by: author.number };
         let needs = match LockSetBuilder::of_transaction(self, &it.transaction, None) {
-            Ok(needs) => needs,
+            Ok(needs) if self.admission.affords(it.by, &needs) => needs,
+            Ok(_) => return Some(TransferResult::Retry.into()),
             Err(error) => return Some(self.in_trouble(&it, &error)),
         };
         match self.admission.judge(&self.shards, &needs, Ahead::All) {
             Fit::Never(reason) => Some(self.in_trouble(&it, &OperationError::Never(reason))),
             Fit::Now => Some(self.carry_out_now(&it)),
             Fit::Later => {
-                if !self.admission.may_queue(&needs) || closing.is_some() {
+                if !self.admission.may_queue(&needs) || !self.admission.queue().has_room_for(&it) || closing.is_some() {
                     return Some(TransferResult::Retry.into());
                 }
                 self.clock.ages = self.clock.ages.saturating_add(1);
@@ -90,10 +95,12 @@ impl LedgerState {
         // The ids of its transfers may have been used meanwhile.
         let result = match LockSetBuilder::of_transaction(self, &it.transaction, None) {
             Err(error) => self.in_trouble(&it, &error),
+            Ok(needs) if !self.admission.affords(it.by, &needs) => TransferResult::Retry.into(),
             Ok(needs) => match self.admission.judge(&self.shards, &needs, Ahead::Before(turn)) {
                 Fit::Later => return self.admission.keep_waiting(&mut self.shards, turn, &needs),
                 Fit::Never(reason) => self.in_trouble(&it, &OperationError::Never(reason)),
-                Fit::Now => self.carry_out_now(&it),
+                Fit::Now if self.admission.budget.admits(it.by, &it.transaction) => self.carry_out_now(&it),
+                Fit::Now => TransferResult::Retry.into(),
             },
         };
         let waiter = self.admission.dequeue(&mut self.shards, turn);
@@ -120,12 +127,13 @@ impl LedgerState {
     fn carry_out_now(&mut self, it: &QueuedTransaction) -> TransactionDone {
         let QueuedTransaction { txn, ref transaction, digest, by } = *it;
         let here = self.shards.scope(None);
-        let examined = match check_pending_transfers(here, transaction, self.clock.date)
-            .and_then(|()| evaluate_new(here, transaction, self.capacity.key_bytes))
-        {
-            Ok(examined) => examined,
-            Err(reason) => return self.in_trouble(it, &OperationError::Never(reason)),
-        };
+        let mut examined = Evaluation::default();
+        let checked = check_pending_transfers(here, transaction, self.clock.date)
+            .and_then(|()| evaluate_new(here, transaction, self.capacity.key_bytes, &mut examined));
+        self.admission.budget.charge_bytes(by, examined.bytes);
+        if let Err(reason) = checked {
+            return self.in_trouble(it, &OperationError::Never(reason));
+        }
         self.execute(txn, transaction, None, examined.writes, &examined.answers, self.clock.stamp(by));
         let replies = replies_of(transaction, examined.answers);
         if transaction.writes() {

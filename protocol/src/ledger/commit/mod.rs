@@ -28,7 +28,7 @@ use crate::ledger::users::UserNumber;
 use crate::message::command::Verdict;
 use crate::message::output::{Coordinated, InDoubt};
 use crate::message::txn::VoteKind;
-use crate::model::{Action, ContentDigest, Operation, OperationReply};
+use crate::model::{Action, ContentDigest, Operation, OperationReply, REQUESTERS_LIMIT};
 use crate::placement::Participants;
 use crate::time::Date;
 use crate::wire::codec::{Encode, wire_struct};
@@ -185,11 +185,6 @@ impl CommitRecords {
         held.chain(live).chain(bundles)
     }
 
-    /// The number of operations in the attempt held under an id.
-    pub(crate) fn held_operations(&self, txn: TxnId) -> usize {
-        self.participations.get(&txn).map_or(0, |held| held.action.len())
-    }
-
     /// The number of attempts that have voted yes and are not resolved.
     pub(crate) fn prepared_len(&self) -> usize {
         self.prepared.values().sum()
@@ -256,7 +251,9 @@ impl CommitRecords {
     pub(crate) fn attach(&mut self, txn: TxnId, digest: ContentDigest, requester: Requester, limit: usize) -> bool {
         let Some(coordination) = self.coordinated.get_mut(&txn) else { return false };
         let live = coordination.record.verdict.is_none();
-        if !live || coordination.digest != digest || self.attached >= limit {
+        let is_crowded =
+            coordination.record.action.transaction().is_some() && coordination.requesters.len() >= REQUESTERS_LIMIT;
+        if !live || coordination.digest != digest || self.attached >= limit || is_crowded {
             return false;
         }
         self.attached += 1;

@@ -64,7 +64,8 @@ impl View<'_> {
     /// the result; for lists, only if it was in doubt by then. The user's rights must be checked before.
     pub(crate) fn look(self, operations: &[Operation], by: &Grant, asked: Option<Date>) -> QueryState {
         let settled = asked.is_some();
-        let is_locked = |lock: Lock| settled && is_locked(self.state, &lock);
+        let mut compared = 0;
+        let mut is_locked = |lock: Lock| settled && is_locked(self.state, &lock, &mut compared);
         let mut found = Vec::with_capacity(operations.len());
         let (mut bytes, mut looks) = (0, LOOKS);
         for operation in operations {
@@ -209,6 +210,6 @@ fn lacks_history(state: &LedgerState, list: &List, place: AccountRef) -> bool {
     matches!(list.of, ListOf::Balances(_)) && !state.shards.row(place).flags.has(Flags::HISTORY)
 }
 
-fn is_locked(state: &LedgerState, lock: &Lock) -> bool {
-    planted!(Bug::QueryInDoubt => false, else state.admission.is_locked(lock))
+fn is_locked(state: &LedgerState, lock: &Lock, compared: &mut usize) -> bool {
+    planted!(Bug::QueryInDoubt => false, else state.admission.seems_locked(lock, compared))
 }

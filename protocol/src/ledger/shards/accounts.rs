@@ -175,6 +175,7 @@ impl Shards {
     /// Creates an account whose id is [`NotFound`](Lookup::NotFound), in the entry at `slot`.
     pub(crate) fn create(&mut self, account: Account, slot: Slot) {
         let shard = self.map.shard_of(account.id).expect("an id that was not found belongs to a shard of this group");
+        self.add_ledger(account.ledger);
         self.insert(shard, account, slot.next());
     }
 

@@ -279,6 +279,11 @@ impl ShardCopy {
         Capacity { accounts: self.shard.opened(), key_bytes: self.shard.key_sums.bytes }
     }
 
+    /// The ledgers of its accounts.
+    pub(crate) fn ledgers(&self) -> impl Iterator<Item = u32> {
+        self.sums.differences.keys().copied()
+    }
+
     /// What it contains.
     pub(crate) fn summary(&self) -> ShardSummary {
         self.sums.summary(self.shard.accounts.len(), self.shard.key_sums, self.shard.pending.len())

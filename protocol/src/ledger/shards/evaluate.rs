@@ -6,10 +6,10 @@ use super::scope::Scope;
 use crate::collections::small_map::SmallMap;
 use crate::ids::TxnId;
 use crate::model::{
-    Action, Condition, ContentDigest, Key, Operation, OperationReply, REPLIES_LIMIT, Reason, Reply, Swap, Swapped,
-    Transaction, VALUE_LIMIT, Value,
+    Action, Condition, ContentDigest, Key, NUMBER_LIMIT, Operation, OperationReply, REPLIES_LIMIT, Reason, Reply, Swap,
+    Swapped, Transaction, VALUE_LIMIT, Value,
 };
-use crate::wire::codec::Nothing;
+use crate::wire::codec::{Encode, Nothing};
 
 /// The result of evaluating a transaction on the keys of this group.
 #[derive(Default)]
@@ -18,42 +18,50 @@ pub(crate) struct Evaluation {
     pub(crate) answers: Vec<OperationReply>,
     /// The new values of keys; `None` for a deletion. Does not include swaps, which may write values of other groups.
     pub(crate) writes: SmallMap<Key, Option<Value>>,
+    /// The size of the replies, and of the stored values that appends copy.
+    pub(crate) bytes: usize,
 }
 
 /// Computes the replies and writes of a prepared transaction, whose conditions hold while its locks are held.
 pub(crate) fn evaluate_prepared(scope: Scope<'_>, transaction: &Transaction) -> Evaluation {
     debug_assert!(conditions_hold(scope, transaction), "what a prepared transaction depends on is locked");
-    evaluate_operations(scope, transaction).expect("a prepared transaction can be applied, because its locks are held")
+    let mut examined = Evaluation::default();
+    evaluate_operations(scope, transaction, &mut examined)
+        .expect("a prepared transaction can be applied, because its locks are held");
+    examined
 }
 
 fn conditions_hold(scope: Scope<'_>, transaction: &Transaction) -> bool {
     transaction.conditions.iter().all(|condition| holds(scope, condition))
 }
 
-fn evaluate_operations(scope: Scope<'_>, transaction: &Transaction) -> Result<Evaluation, Reason> {
-    let mut examined = Evaluation::default();
-    let mut bytes = 0;
+fn evaluate_operations(scope: Scope<'_>, transaction: &Transaction, examined: &mut Evaluation) -> Result<(), Reason> {
     for (index, operation) in transaction.operations.iter().enumerate() {
-        let Some(reply) = evaluate_operation(scope, operation, &mut examined.writes)? else { continue };
-        bytes += reply.bytes();
-        if bytes > REPLIES_LIMIT {
+        let Some(reply) = evaluate_operation(scope, operation, examined)? else { continue };
+        examined.bytes += reply.bytes();
+        if examined.bytes > REPLIES_LIMIT {
             return Err(Reason::TooLarge);
         }
         examined.answers.push(OperationReply { operation: index as u32, reply });
     }
-    Ok(examined)
+    Ok(())
 }
 
 /// Evaluates a transaction whose locks are free: checks its conditions, and computes its replies and writes. Also checks
 /// that the group's keys do not exceed `key_bytes`, the capacity. Transactions in doubt are not counted, so together they
-/// may exceed it.
-pub(crate) fn evaluate_new(scope: Scope<'_>, transaction: &Transaction, key_bytes: u64) -> Result<Evaluation, Reason> {
+/// may exceed it. After an error, `examined` has the work that was done until then.
+pub(crate) fn evaluate_new(
+    scope: Scope<'_>,
+    transaction: &Transaction,
+    key_bytes: u64,
+    examined: &mut Evaluation,
+) -> Result<(), Reason> {
     if !conditions_hold(scope, transaction) {
         return Err(Reason::Condition);
     }
-    let examined = evaluate_operations(scope, transaction)?;
+    evaluate_operations(scope, transaction, examined)?;
     if scope.shards.keys.bytes + most_bytes(transaction) <= key_bytes {
-        return Ok(examined); // The common case, without reading the keys again.
+        return Ok(()); // The common case, without reading the keys again.
     }
     let bytes =
         |key: &Key, value: Option<&Value>| value.map_or(0, |value| key.as_bytes().len() + value.as_bytes().len());
@@ -75,7 +83,7 @@ pub(crate) fn evaluate_new(scope: Scope<'_>, transaction: &Transaction, key_byte
     if grows > 0 && scope.shards.keys.bytes + grows > key_bytes {
         return Err(Reason::KeyBytesLimit);
     }
-    Ok(examined)
+    Ok(())
 }
 
 /// Whether a condition holds, as far as this group can tell.
@@ -96,7 +104,7 @@ fn holds(scope: Scope<'_>, condition: &Condition) -> bool {
 fn evaluate_operation(
     scope: Scope<'_>,
     operation: &Operation,
-    writes: &mut SmallMap<Key, Option<Value>>,
+    Evaluation { writes, bytes, .. }: &mut Evaluation,
 ) -> Result<Option<Reply>, Reason> {
     let held = |writes: &SmallMap<Key, Option<Value>>, key: &Key| {
         writes.get(key).cloned().unwrap_or_else(|| scope.value(key).cloned())
@@ -111,8 +119,13 @@ fn evaluate_operation(
             return Ok(None);
         }
         Operation::Append(put) if scope.owns(&put.key) => {
-            let before = held(writes, &put.key).unwrap_or_default();
-            let value = Value::new([before.as_bytes(), put.value.as_bytes()].concat()).ok_or(Reason::TooLarge)?;
+            // Take the value out, so that only the first append to a key copies it.
+            let before = writes.remove(&put.key).unwrap_or_else(|| {
+                let stored = scope.value(&put.key);
+                *bytes += stored.map_or(0, |value| value.as_bytes().len());
+                stored.cloned()
+            });
+            let value = before.unwrap_or_default().extended(&put.value).ok_or(Reason::TooLarge)?;
             let length = value.as_bytes().len() as u64;
             writes.insert(put.key.clone(), Some(value));
             Reply::Length(length)
@@ -183,9 +196,8 @@ pub(crate) fn nested_ids(scope: Scope<'_>, txn: TxnId, action: &Action) -> Vec<T
 
 /// An upper limit for the bytes that a transaction can add to the keys and values of a group.
 fn most_bytes(transaction: &Transaction) -> u64 {
-    const NUMBER: usize = 20; // The maximum number of characters.
     let swaps = transaction.operations.iter().filter(|operation| matches!(operation, Operation::Swap(_))).count();
-    (transaction.bytes() + NUMBER * transaction.operations.len() + 2 * VALUE_LIMIT * swaps) as u64
+    (transaction.encoded_len() + NUMBER_LIMIT * transaction.operations.len() + 2 * VALUE_LIMIT * swaps) as u64
 }
 
 /// The previous values of a swap's keys.

@@ -1,9 +1,12 @@
 //! Sums of the money that crosses the group's border.
 
+use std::collections::BTreeSet;
+
 use super::Shards;
 use crate::ledger::digest::DigestSum;
 use crate::ledger::section::{Fault, Row};
 use crate::message::operator::LedgerTotals;
+use crate::model::LEDGERS_LIMIT;
 use crate::wire::codec::wire_struct;
 
 /// The amounts sent and received in one ledger, and the resulting difference in the accounts; all modulo 2^128.
@@ -33,6 +36,17 @@ impl Row for (u32, Flow) {
 }
 
 impl Shards {
+    /// Whether the group may have accounts in these ledgers, too.
+    pub(crate) fn has_room_for(&self, ledgers: impl IntoIterator<Item = u32>) -> bool {
+        let new: BTreeSet<u32> = ledgers.into_iter().filter(|ledger| !self.flows.contains_key(ledger)).collect();
+        new.is_empty() || self.flows.len() + new.len() <= LEDGERS_LIMIT
+    }
+
+    /// Counts a ledger towards [`LEDGERS_LIMIT`], for good.
+    pub(crate) fn add_ledger(&mut self, ledger: u32) {
+        self.flows.entry(ledger).or_default();
+    }
+
     /// The amounts sent and received in each ledger, as totals without the accounts.
     pub(crate) fn flows(&self) -> impl Iterator<Item = LedgerTotals> {
         let totals = |(ledger, flow): (&u32, &Flow)| LedgerTotals {

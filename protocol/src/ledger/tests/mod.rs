@@ -5,6 +5,7 @@ mod bounds;
 mod bundles;
 mod capacity;
 mod closing;
+mod costs;
 mod creations;
 mod handover;
 mod hazards;

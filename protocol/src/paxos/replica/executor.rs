@@ -25,6 +25,8 @@ const SLICE: usize = 512;
 /// Number of chosen but unapplied entries from which a serving replica counts as lagging: about a third of a second's
 /// work if they are full.
 const LAG_SLOTS: usize = 16;
+/// The same in steps, for entries with costly operations: two entries in which a user spends its whole budget.
+const LAG_STEPS: usize = 8192;
 
 /// The state machine, and the entries to apply.
 #[derive(Clone, Debug)]
@@ -127,6 +129,7 @@ impl Executor {
         if Some(promise.replica) != cx.common.me {
             return;
         }
+        let backlog = chosen.distance_from(self.ledger.applied());
         let applied = AppliedTo {
             applied: self.ledger.applied(),
             chosen,
@@ -134,7 +137,7 @@ impl Executor {
             time: self.ledger.time(),
             expiry: self.ledger.view().next_expiry(),
             due: self.ledger.view().next_due(),
-            lags: chosen.distance_from(self.ledger.applied()) > LAG_SLOTS,
+            lags: backlog > LAG_SLOTS || backlog.saturating_mul(self.ledger.recent_cost()) > LAG_STEPS,
             awaits: self.ledger.is_reading().then_some(self.settled),
         };
         // A former leader that stands for election again may still serve its old ballot, and waits for applied entries,
@@ -241,6 +244,8 @@ impl Replica {
     /// Applies a slice of the chosen entries.
     fn apply(&mut self, effects: &mut Effects) {
         let mut budget = if self.executor.ledger.flush_lags() { 0 } else { SLICE };
+        // Reads are served between two entries. So the slice ends with a long entry, or a backlog of those would starve them.
+        let is_resumed = self.executor.ledger.is_busy();
         while budget > 0 {
             if !self.executor.ledger.is_busy() && !self.begin_next(effects) {
                 break;
@@ -248,7 +253,7 @@ impl Replica {
             let ledger = &mut self.executor.ledger;
             let done = ledger.apply(budget, &mut self.executor.outputs);
             // Each entry costs at least one operation, so that many small ones end the slice, too.
-            budget = if done { budget.saturating_sub(ledger.last_work().max(1)) } else { 0 };
+            budget = if done && !is_resumed { budget.saturating_sub(ledger.last_work().max(1)) } else { 0 };
             if done {
                 self.on_state(effects);
                 self.scans.begin(&mut self.executor.ledger);

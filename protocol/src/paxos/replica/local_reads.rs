@@ -24,7 +24,7 @@ use crate::role::{Effect, Timer};
 use crate::time::{Span, Time};
 
 use super::common::{Common, Context};
-use super::reads::{SLICE, cost};
+use super::reads::{SLICE, cost, respond};
 
 /// Maximum number of waiting reads.
 const LIMIT: usize = 4096;
@@ -43,7 +43,7 @@ const ANSWERS: usize = 16;
 /// Waiting reads, and the age of the state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LocalReads {
-    // Reads that were not examined yet. Users take turns.
+    // Reads that were not examined at this position yet. Users take turns.
     arrived: Turns<Option<UserName>, VecDeque<Waiting>>,
     waiting: Vec<Waiting>,
     // The earliest deadline of the waiting reads, or an earlier time.
@@ -141,25 +141,22 @@ impl LocalReads {
             return;
         }
         let state = State { ledger, is_restoring, fresh: self.age.fresh(ledger.applied()) };
+        let position = (ledger.applied(), state.fresh);
+        if self.looked != position || self.first_end.is_some_and(|end| end <= cx.common.now) {
+            // Looking at a read again costs as much as the first time, so it takes its turn again.
+            (self.looked, self.first_end) = (position, None);
+            for waiting in self.waiting.drain(..) {
+                self.arrived.push(waiting.by.user().cloned(), |queue| queue.push_back(waiting));
+            }
+        }
         let mut budget = SLICE;
         while budget > 0
             && let Some(waiting) = self.arrived.pop(VecDeque::pop_front)
         {
-            budget = budget.saturating_sub(cost(&waiting.operations));
-            self.serve_or_keep(waiting, &state, cx);
+            budget = budget.saturating_sub(cost(&waiting.operations) + self.serve_or_keep(waiting, &state, cx));
         }
         if self.arrived.len() > 0 {
             cx.effects.push(Effect::Continue);
-        }
-        let position = (ledger.applied(), state.fresh);
-        let is_due = self.first_end.is_some_and(|end| end <= cx.common.now);
-        if self.looked == position && !is_due {
-            return;
-        }
-        self.looked = position;
-        self.first_end = None;
-        for waiting in std::mem::take(&mut self.waiting) {
-            self.serve_or_keep(waiting, &state, cx);
         }
     }
 
@@ -185,7 +182,8 @@ impl LocalReads {
         assert!(self.waiting.len() + self.arrived.len() <= LIMIT, "the number of waiting reads is limited");
     }
 
-    fn serve_or_keep(&mut self, waiting: Waiting, state: &State<'_>, cx: &mut Context<'_>) {
+    /// Returns the cost of the response.
+    fn serve_or_keep(&mut self, waiting: Waiting, state: &State<'_>, cx: &mut Context<'_>) -> usize {
         let (ledger, now) = (state.ledger, cx.common.now);
         let over = now >= waiting.until;
         let age = state.fresh.map(|fresh| now.since(fresh));
@@ -200,22 +198,26 @@ impl LocalReads {
             (false, false) if !over && age.is_none_or(|age| age >= YOUNG) => None,
             (false, false) => Some(ledger.peek(&waiting.operations, &waiting.by)),
         };
-        let found = match result {
-            Some(QueryState::Ready(found)) => Some(found),
-            Some(QueryState::Moved) => return cx.effects.reply(waiting.origin, Response::refused(Why::Moved)),
-            Some(QueryState::Denied) => return cx.effects.reply(waiting.origin, Response::refused(Why::Denied)),
-            Some(QueryState::BadCursor) => return cx.effects.reply(waiting.origin, Response::refused(Why::Malformed)),
+        let done = |found| Response::ReplicaRead(ReplicaReadDone { slot: ledger.applied(), age, found });
+        let response = match result {
+            Some(QueryState::Ready(found)) => done(Some(found)),
+            Some(QueryState::Moved) => Response::refused(Why::Moved),
+            Some(QueryState::Denied) => Response::refused(Why::Denied),
+            Some(QueryState::BadCursor) => Response::refused(Why::Malformed),
             // Nothing is in doubt, so the result exceeds the size limit.
-            Some(QueryState::InDoubt) => None,
-            None if over => return refuse(waiting.origin, cx),
+            Some(QueryState::InDoubt) => done(None),
+            None if over => {
+                refuse(waiting.origin, cx);
+                return 0;
+            }
             None => {
                 let first = self.first_end.map_or(waiting.until, |first| first.min(waiting.until));
                 self.first_end = Some(first);
-                return self.waiting.push(waiting);
+                self.waiting.push(waiting);
+                return 0;
             }
         };
-        let done = ReplicaReadDone { slot: ledger.applied(), age, found };
-        cx.effects.reply(waiting.origin, Response::ReplicaRead(done));
+        respond(waiting.origin, response, cx.effects)
     }
 }
 

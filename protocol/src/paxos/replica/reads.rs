@@ -19,6 +19,7 @@ use crate::model::{Account, Grant, Operation, UserName, UserRole, is_within_shar
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Timer};
 use crate::time::{Date, Span, Time};
+use crate::wire::codec::Encode;
 
 use super::common::Context;
 #[cfg(any(feature = "planted", debug_assertions))]
@@ -26,6 +27,9 @@ use super::planted::CapturedReads;
 
 /// Maximum cost of the reads served per turn, because many may wait for the same slot.
 pub(super) const SLICE: usize = 256;
+
+/// Bytes of a response that cost as much as the read of an account.
+const BYTES_PER_COST: usize = 2048;
 
 /// Maximum number of confirmed reads that wait for their slot. The leader has the same limit for reads that wait for
 /// their round.
@@ -123,7 +127,7 @@ impl Reads {
                 Read::Query(ticket) => {
                     budget = budget.saturating_sub(cost(&ticket.operations));
                     let (date, end) = (ledger.date(), cx.common.now + ticket.deadline);
-                    self.serve_query(ticket, date, end, ledger, cx);
+                    budget = budget.saturating_sub(self.serve_query(ticket, date, end, ledger, cx));
                 }
             }
         }
@@ -193,21 +197,29 @@ impl Reads {
     }
 
     /// Serves a read of several keys and accounts at this position. If something is in doubt, the client reads again in
-    /// a transaction, which waits. Transactions cannot read lists, so these wait here.
-    fn serve_query(&mut self, ticket: QueryTicket, asked: Date, end: Time, ledger: &Ledger, cx: &mut Context<'_>) {
+    /// a transaction, which waits. Transactions cannot read lists, so these wait here. Returns the cost of the response.
+    fn serve_query(
+        &mut self,
+        ticket: QueryTicket,
+        asked: Date,
+        end: Time,
+        ledger: &Ledger,
+        cx: &mut Context<'_>,
+    ) -> usize {
         if cx.common.now < end && self.lists.len() < LISTS && ledger.view().lacks(&ticket.operations, &ticket.by, asked)
         {
-            return self.lists.push((ticket, asked, end));
+            self.lists.push((ticket, asked, end));
+            return 0;
         }
-        let found = match ledger.query_as_of(&ticket.operations, &ticket.by, asked) {
-            QueryState::Ready(found) => Some(found),
-            QueryState::InDoubt => None,
-            QueryState::Denied => return cx.effects.reply(ticket.origin, Response::refused(Why::Denied)),
-            QueryState::Moved => return cx.effects.reply(ticket.origin, Response::refused(Why::Moved)),
-            QueryState::BadCursor => return cx.effects.reply(ticket.origin, Response::refused(Why::Malformed)),
+        let done = |found| Response::Queried(QueryDone { slot: ledger.applied(), found });
+        let response = match ledger.query_as_of(&ticket.operations, &ticket.by, asked) {
+            QueryState::Ready(found) => done(Some(found)),
+            QueryState::InDoubt => done(None),
+            QueryState::Denied => Response::refused(Why::Denied),
+            QueryState::Moved => Response::refused(Why::Moved),
+            QueryState::BadCursor => Response::refused(Why::Malformed),
         };
-        let done = QueryDone { slot: ledger.applied(), found };
-        cx.effects.reply(ticket.origin, Response::Queried(done));
+        respond(ticket.origin, response, cx.effects)
     }
 
     /// Reads the applied state between two entries, without confirmation.
@@ -300,6 +312,13 @@ fn shown_to(by: &Grant, response: Response) -> Response {
 
 fn overloaded() -> Response {
     Response::Refused(Refused { why: Why::Overloaded, leader: None, after: DRAIN_EVERY })
+}
+
+/// Sends the response to a query; returns the cost of encoding it, which depends on the stored values.
+pub(super) fn respond(origin: Origin, response: Response, effects: &mut Effects) -> usize {
+    let cost = response.encoded_len() / BYTES_PER_COST;
+    effects.reply(origin, response);
+    cost
 }
 
 /// The cost of a query; that of one account is 1. A page of rows uses up a whole slice.

@@ -1,50 +1,99 @@
-//! Limits the total size of large transactions in progress. For small ones, the limits on their number suffice.
+//! Limits the memory of large transactions in progress, and of large replies in their votes. For small ones, the limits on
+//! their number suffice.
 //!
 //! The node's budget for requests is not enough: a transaction outlives its request if that has a short deadline, or if a
-//! participant does not acknowledge the decision.
+//! participant does not acknowledge the decision. And a request of a few bytes may read megabytes.
+
+use std::collections::{BTreeMap, VecDeque};
 
 use super::requests::RequestItem;
-use crate::ids::TxnId;
-use crate::model::{Grant, UserName, is_within_share};
+use super::serving::Serving;
+use crate::ids::{GroupId, TxnId};
+use crate::model::{Grant, OperationReply, UserName, is_within_share};
 
-/// The size in bytes from which a transaction counts.
-const LARGE: usize = 16 * 1024;
+/// The size in bytes from which a transaction or a vote counts.
+const LARGE: usize = 4096;
 /// Maximum total size in bytes.
 const LIMIT: usize = 32 * 1024 * 1024;
+/// The most entries that are examined for one new entry, to find those that are no longer in progress.
+const EXAMINED: usize = 128;
 
-/// The large transactions that may still be in progress.
+/// The large transactions and votes that may still be in progress.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LargeTransactions(Vec<Large>);
+pub(super) struct LargeTransactions {
+    entries: VecDeque<Large>,
+    bytes: usize,
+    bytes_of: BTreeMap<Option<UserName>, usize>,
+}
 
 #[derive(Clone, Debug)]
 struct Large {
-    request: RequestItem,
+    /// `None` for a vote.
+    request: Option<RequestItem>,
     txn: TxnId,
     user: Option<UserName>,
     bytes: usize,
 }
 
 impl LargeTransactions {
-    /// Whether a user may add a transaction of this size. Forgets those that are no longer in progress.
-    pub(super) fn has_room(
-        &mut self,
-        by: &Grant,
-        bytes: usize,
-        is_in_progress: impl Fn(RequestItem, TxnId) -> bool,
-    ) -> bool {
+    /// Whether a user may add this many bytes. Forgets entries that are no longer in progress.
+    fn has_room(&mut self, by: &Grant, bytes: usize, is_in_progress: impl Fn(&Large) -> bool) -> bool {
+        let user = by.user().cloned();
+        let fits = |all: &LargeTransactions| {
+            let (own, free) = (all.bytes_of.get(&user).copied().unwrap_or(0), LIMIT - all.bytes);
+            bytes <= free && is_within_share(user.is_some(), own, free)
+        };
+        for examined in 0..self.entries.len().min(EXAMINED) {
+            // Always examine more than are added, so that ended ones do not pile up.
+            if examined >= 2 && fits(self) {
+                break;
+            }
+            match self.entries.pop_front() {
+                Some(it) if is_in_progress(&it) => self.entries.push_back(it),
+                Some(it) => {
+                    self.bytes -= it.bytes;
+                    *self.bytes_of.get_mut(&it.user).expect("every entry was counted") -= it.bytes;
+                }
+                None => {}
+            }
+        }
+        fits(self)
+    }
+
+    /// Adds a transaction or a vote for which there is room.
+    pub(super) fn add(&mut self, request: Option<RequestItem>, txn: TxnId, by: &Grant, bytes: usize) {
+        if bytes >= LARGE {
+            self.bytes += bytes;
+            *self.bytes_of.entry(by.user().cloned()).or_default() += bytes;
+            self.entries.push_back(Large { request, txn, user: by.user().cloned(), bytes });
+        }
+    }
+}
+
+impl Serving {
+    /// Whether a user may add a transaction or a vote of this size.
+    pub(super) fn has_memory(&mut self, by: &Grant, bytes: usize) -> bool {
+        let is_in_progress = |it: &Large| {
+            it.request.is_some_and(|request| self.requests.is_open(request))
+                || self.txns.contains_key(&it.txn)
+                || self.decisions.has(it.txn)
+        };
+        bytes < LARGE || self.queues.large.has_room(by, bytes, is_in_progress)
+    }
+
+    /// Whether there is memory for the replies in a group's vote. Counts them if so.
+    pub(super) fn keeps_replies(&mut self, id: TxnId, group: GroupId, values: &[OperationReply]) -> bool {
+        let bytes = values.iter().map(|value| value.reply.bytes()).sum();
         if bytes < LARGE {
             return true;
         }
-        self.0.retain(|it| is_in_progress(it.request, it.txn));
-        let free = LIMIT - self.0.iter().map(|it| it.bytes).sum::<usize>();
-        let own = self.0.iter().filter(|it| it.user.as_ref() == by.user()).map(|it| it.bytes).sum();
-        bytes <= free && is_within_share(by.user().is_some(), own, free)
-    }
-
-    /// Adds a transaction for which there is room.
-    pub(super) fn add(&mut self, request: RequestItem, txn: TxnId, by: &Grant, bytes: usize) {
-        if bytes >= LARGE {
-            self.0.push(Large { request, txn, user: by.user().cloned(), bytes });
+        let Some(by) = self.txns.get(&id).filter(|txn| txn.awaits(group).is_some()).map(|txn| txn.by.clone()) else {
+            return true; // A copy, or too late: it changes nothing.
+        };
+        let has_memory = self.has_memory(&by, bytes);
+        if has_memory {
+            self.queues.large.add(None, id, &by, bytes);
         }
+        has_memory
     }
 }

@@ -12,14 +12,16 @@ use super::requests::{RequestItem, Requests};
 use crate::ids::{Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, ShardId, Term, TransferId, TxnId};
 use crate::ledger::{replies_of, swapped_of};
 use crate::message::address::{Address, RoleKind};
-use crate::message::client::{Call, Refused, Request, Response, TransactionDone, Why};
+use crate::message::client::{
+    Call, DEADLINE_LIMIT, LOCKING_DEADLINE_LIMIT, Refused, Request, Response, TransactionDone, Why,
+};
 use crate::message::command::{Begin, ClientCommand, Command, CommandKind, Decide, Prepare, Resolve, Verdict};
 use crate::message::local::{Follow, LocalMessage, Serve};
 use crate::message::output::{Coordinated, TxnOutput};
 use crate::message::txn::{BundleEnded, Inquire, Resolved, TxnMessage, Vote, VoteKind};
 use crate::model::{
-    Action, BATCH_LIMIT, EncodedAction, Grant, Operation, OperationReply, Outcome, REPLIES_LIMIT, Reason, Reply,
-    Transaction, Transfer, TransferResult, is_within_share,
+    Action, BATCH_LIMIT, EncodedAction, Grant, Operation, OperationReply, Outcome, REPLIES_LIMIT, REQUESTERS_LIMIT,
+    Reason, Reply, Transaction, Transfer, TransferResult, is_within_share,
 };
 use crate::placement::Participants;
 use crate::placement::map::ShardMap;
@@ -69,7 +71,7 @@ pub(super) struct Txn {
     // As it is logged and sent.
     encoded: EncodedAction,
     // The grant of all its requests.
-    by: Grant,
+    pub(super) by: Grant,
     // Kept in all attempts (hazard L6).
     pub(super) age: Age,
     pub(super) participants: Participants,
@@ -215,18 +217,21 @@ impl Serving {
             return cx.effects.reply(origin, Response::refused(Why::Malformed));
         };
         let free = cx.shared.limit.saturating_sub(self.requests.waiting().max(self.txns.len()));
-        let is_in_progress =
-            |request, txn| self.requests.is_open(request) || self.txns.contains_key(&txn) || self.decisions.has(txn);
+        let memory = match &asked {
+            Asked::Transaction(transaction) => transaction.memory(),
+            Asked::Transfers(_) => 0,
+        };
         let has_room = asked.len() <= free
             && is_within_share(by.user().is_some(), self.requests.of_user(&by), free)
-            && (matches!(asked, Asked::Transfers(_))
-                || self.queues.large.has_room(&by, command.body.len(), is_in_progress));
+            && self.has_memory(&by, memory);
         if !has_room {
             let refused = Refused { why: Why::Overloaded, leader: Some(cx.shared.me.node), after: OVERLOADED_FOR };
             return cx.effects.reply(origin, Response::Refused(refused));
         }
         // Reserve a quarter of the deadline for the abort and the response.
-        let give_up = cx.now + Span(command.deadline.0 - command.deadline.0 / 4);
+        let limit = if command.kind == CommandKind::TransactOver { LOCKING_DEADLINE_LIMIT } else { DEADLINE_LIMIT };
+        let deadline = command.deadline.min(limit);
+        let give_up = cx.now + Span(deadline.0 - deadline.0 / 4);
         let transfers = match asked {
             // Otherwise all its groups would log it before they deny it.
             Asked::Transaction(transaction) if !transaction.is_within(&by) => {
@@ -237,7 +242,7 @@ impl Serving {
                     transaction.id = TransferId(cx.shared.rng.next_u128());
                 }
                 let request = self.requests.open_alone(origin, by.clone(), give_up);
-                self.queues.large.add(request, transaction.txn(&cx.shared.map), &by, command.body.len());
+                self.queues.large.add(Some(request), transaction.txn(&cx.shared.map), &by, memory);
                 return self.backlog.push_back((request, transaction.into()));
             }
             Asked::Transfers(transfers) => transfers,
@@ -312,7 +317,8 @@ impl Serving {
         if let Some(txn) = self.txns.get_mut(&id) {
             // The same content in progress: this request gets the same result (hazard S16). Different content: the
             // ledger compares it with the record, once there is one.
-            if txn.action == *action && txn.by == *by {
+            let is_crowded = action.transaction().is_some() && txn.waiters.len() >= REQUESTERS_LIMIT;
+            if txn.action == *action && txn.by == *by && !is_crowded {
                 txn.waiters.push(waiter);
                 return Attached::Waiting;
             }
@@ -385,6 +391,8 @@ impl Serving {
         values: Vec<OperationReply>,
         cx: &mut Context<'_>,
     ) {
+        // An attempt may be aborted at any time before its decision, whatever the votes are.
+        let vote = if self.keeps_replies(id, group, &values) { vote } else { VoteKind::Expired };
         let Some(txn) = self.txns.get_mut(&id) else { return };
         let Some(current) = &mut txn.current else { return };
         let Some(place) = txn.participants.groups().position(|other| other == group) else { return };

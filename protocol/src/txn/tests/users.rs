@@ -1,7 +1,11 @@
 //! Tests what one user can make a coordinator hold and log.
 
 use super::*;
-use crate::model::{Put, UserRole};
+use crate::message::command::{Begin, Command, Verdict};
+use crate::message::output::TxnOutput;
+use crate::message::txn::VoteKind;
+use crate::model::{OperationReply, Put, Reply, UserRole};
+use crate::time::Date;
 
 fn serving() -> (Coordinator, Effects) {
     let me = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Coordinator };
@@ -46,4 +50,55 @@ fn large_transactions_count_after_their_requests_have_timed_out() {
     let [greedy, modest] = ["greedy", "modest"].map(|name| user(name, UserRole::Poster, "orders"));
     assert_eq!((1..200).take_while(|id| begins(&mut coordinator, *id, &greedy)).count(), 64);
     assert!(begins(&mut coordinator, 200, &modest));
+}
+
+/// Sends a read across groups without a deadline; returns its `Begin`.
+fn endless_read((role, effects): &mut (Coordinator, Effects), id: u64, by: &Grant) -> Begin {
+    let get = Operation::Get(Key::new("orders/1").unwrap());
+    let operations = vec![Operation::Read(AccountId(1)), Operation::Read(AccountId(101)), get];
+    let body = to_vec(&Transaction { id: TransferId(id.into()), conditions: Vec::new(), operations }).into();
+    let (kind, deadline) = (CommandKind::TransactOver, Span(u64::MAX));
+    let command = ClientCommand { session: None, sequence: 0, deadline, epoch: Epoch(1), kind, count: 1, body };
+    let request = Request { group: GroupId(1), call: Call::Command(command) };
+    role.step(
+        Time(0),
+        Input::Request { origin: Origin { connection: id, correlation: 1 }, request, by: by.clone() },
+        effects,
+    );
+    match proposed(role, effects).pop() {
+        Some(Command::Begin(begin)) => begin,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn proposed(role: &mut Coordinator, effects: &mut Effects) -> Vec<Command> {
+    role.step(Time(0), Input::Turn, effects);
+    let commands = std::iter::from_fn(|| effects.pop()).filter_map(|effect| match effect {
+        Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => Some(commands),
+        _ => None,
+    });
+    commands.flatten().collect()
+}
+
+#[test]
+fn a_transaction_without_a_deadline_holds_its_locks_for_seconds_only() {
+    let begin = endless_read(&mut serving(), 1, &user("reader", UserRole::Reader, "orders"));
+    assert_eq!(begin.deadline, Span::from_millis(7_500));
+}
+
+#[test]
+fn replies_in_votes_count_towards_the_memory_of_their_user() {
+    let mut coordinator = serving();
+    let mut is_aborted = |id, name| {
+        let Begin { txn, attempt, .. } = endless_read(&mut coordinator, id, &user(name, UserRole::Reader, "orders"));
+        let values = vec![OperationReply { operation: 2, reply: Reply::Value(Value::new(vec![0; VALUE_LIMIT])) }];
+        let voted = TxnOutput::Voted { txn, attempt, vote: VoteKind::Yes, counter: 0, date: Date(0), values };
+        let message = Message::Local(LocalMessage::Events(vec![TxnOutput::Begun { txn, attempt }, voted]));
+        let (role, effects) = &mut coordinator;
+        let from = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica };
+        role.step(Time(0), Input::Message { from, message }, effects);
+        matches!(&proposed(role, effects)[..], [Command::Decide(decide)] if decide.verdict == Verdict::Abort)
+    };
+    assert_eq!((1..200).take_while(|id| !is_aborted(*id, "greedy")).count(), 64);
+    assert!(!is_aborted(200, "modest"));
 }

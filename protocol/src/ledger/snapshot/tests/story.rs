@@ -214,7 +214,7 @@ impl Story {
         {
             return command;
         }
-        let number = command.bytes() % 5;
+        let number = to_vec(&command).len() % 5;
         sent_by(&Grant::new(format!("u{number}").parse().unwrap(), &UserRole::ALL, None, None).unwrap(), command)
     }
 

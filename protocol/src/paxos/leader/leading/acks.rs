@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{Origin, Slot};
+use crate::message::client::DEADLINE_LIMIT;
 use crate::message::client::Response;
 use crate::message::level::{Level, PositionDone, WriteDone, WriteResult};
 use crate::role::{Effects, Timer};
@@ -20,9 +21,9 @@ pub(super) enum AckLevel {
 }
 
 /// Three quarters of the way to a deadline. The leader then reports that a level is not met while the client still
-/// waits. At most ten minutes, so that a request does not long outlive its connection.
+/// waits. At most [`DEADLINE_LIMIT`], so that a request does not long outlive its connection.
 pub(super) fn give_up(now: Time, deadline: Span) -> Time {
-    now + Span(deadline.0 - deadline.0 / 4).min(Span::from_millis(600_000))
+    now + Span(deadline.0 - deadline.0 / 4).min(DEADLINE_LIMIT)
 }
 
 /// Responses sent when every replica has accepted the log up to a slot, or at their deadline.

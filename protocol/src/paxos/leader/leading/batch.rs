@@ -9,14 +9,17 @@ use std::collections::VecDeque;
 
 use crate::collections::turns::{Queue, Turns};
 use crate::ids::{Origin, TxnId};
-use crate::message::command::{Cancel, ClientCommand, Command};
+use crate::message::command::{COMMAND_LIMIT, Cancel, ClientCommand, Command};
 use crate::model::{Grant, UserName, is_within_share};
 use crate::time::{Span, Time};
+use crate::wire::codec::Encode;
 
 use super::acks::AckLevel;
 
-/// Approximate size of a command's envelope in bytes.
-const ENVELOPE_BYTES: usize = 64;
+/// A command takes at least this much room, in bytes, because small ones cost time, too.
+const SMALLEST: usize = 96;
+/// The size in bytes from which a command of this node's roles lets bundles go ahead of the next one.
+const LARGE: usize = 16 * 1024;
 /// Maximum size of waiting clients' commands in bytes: about a second's work, whether they are large or small.
 const WAITING_BYTES: usize = 16 * 1024 * 1024;
 /// If a connection's next command has waited this long, no more of its commands are accepted, so that clients still
@@ -41,14 +44,19 @@ pub(super) enum ClientWork {
     Cancel(TxnId),
 }
 
+/// The room that a command takes in an entry, in bytes: never less than its encoding.
+fn room_for(command: &Command) -> usize {
+    command.encoded_len().max(SMALLEST)
+}
+
 impl Pending {
-    /// Approximate size in bytes.
+    /// The [room](room_for) that its command takes.
     pub(super) fn bytes(&self) -> usize {
-        let body = match &self.command {
-            ClientWork::Command(command) => command.body.len(),
-            ClientWork::Cancel(_) => 0,
+        let bytes = match &self.command {
+            ClientWork::Command(command) => (0u8, (command, &self.by)).encoded_len(),
+            ClientWork::Cancel(txn) => (0u8, (txn, &self.by)).encoded_len(),
         };
-        ENVELOPE_BYTES + self.by.bytes() + body
+        bytes.max(SMALLEST)
     }
 
     /// The command for the log, after it has waited this long.
@@ -77,7 +85,8 @@ impl Queue for OfUser {
 /// Commands that wait to be proposed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Batch {
-    internal: VecDeque<Command>,
+    // Each with its size.
+    internal: VecDeque<(Command, usize)>,
     users: Turns<Option<UserName>, OfUser>,
     bytes: usize,
 }
@@ -91,8 +100,13 @@ impl Batch {
         self.users.len() > 0
     }
 
-    pub(super) fn push_internal(&mut self, commands: Vec<Command>) {
-        self.internal.extend(commands);
+    /// Adds a command of this node's roles; returns false if it fits no frame.
+    pub(super) fn push_internal(&mut self, command: Command) -> bool {
+        let bytes = room_for(&command);
+        if bytes <= COMMAND_LIMIT {
+            self.internal.push_back((command, bytes));
+        }
+        bytes <= COMMAND_LIMIT
     }
 
     /// Adds a client's command; returns false if too many commands wait already, or have waited too long.
@@ -101,7 +115,10 @@ impl Batch {
         let (own, free) = (self.users.get(&user), WAITING_BYTES - self.bytes);
         let first = own.and_then(|own| own.connections.get(&connection)?.front());
         let is_old = first.is_some_and(|first| pending.arrived.since(first.arrived) >= OLDEST);
-        if bytes > free || is_old || !is_within_share(user.is_some(), own.map_or(0, |own| own.bytes), free) {
+        if bytes > free.min(COMMAND_LIMIT)
+            || is_old
+            || !is_within_share(user.is_some(), own.map_or(0, |own| own.bytes), free)
+        {
             return false;
         }
         self.bytes += bytes;
@@ -112,9 +129,15 @@ impl Batch {
         true
     }
 
-    /// The next command of this node's roles, if it fits `room`.
-    pub(super) fn pop_internal(&mut self, room: usize) -> Option<Command> {
-        self.internal.pop_front_if(|command| command.bytes() <= room)
+    /// The next command of this node's roles and its size, if it fits `room`.
+    pub(super) fn pop_internal(&mut self, room: usize) -> Option<(Command, usize)> {
+        let (command, bytes) = self.internal.pop_front_if(|(_, bytes)| *bytes <= room)?;
+        let is_bundle = |command: &Command| matches!(command, Command::Bundle(_) | Command::BundleEnd(_));
+        if bytes >= LARGE && !is_bundle(&command) {
+            // Plain transfers between groups do not wait for a whole backlog of large transactions. The sort is stable.
+            self.internal.make_contiguous().sort_by_key(|(command, _)| !is_bundle(command));
+        }
+        Some((command, bytes))
     }
 
     /// The next client's command, if it fits `room`.

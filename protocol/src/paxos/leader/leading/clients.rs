@@ -1,14 +1,14 @@
 //! Converts clients' requests for a leader.
 
 use crate::ids::Origin;
-use crate::message::client::{Call, CancelCall, ReadCall, Why};
+use crate::message::client::{Call, CancelCall, DEADLINE_LIMIT, ReadCall, Why};
 use crate::message::command::CommandKind;
 use crate::message::level::{PositionCall, WriteCall};
 use crate::message::local::{QueryTicket, Read, ReadTicket};
 use crate::message::members::MembersCall;
 use crate::message::operator::{LeaderTransferCall, OperatorCall, ReplaceDiskCall};
 use crate::model::Grant;
-use crate::time::Time;
+use crate::time::{Span, Time};
 
 use super::acks::{AckLevel, give_up};
 use super::batch::{ClientWork, Pending};
@@ -27,7 +27,8 @@ pub(in crate::paxos::leader) enum ClientCall {
 impl ClientCall {
     /// Converts a request received at `now`; returns an error if no leader accepts it.
     pub(in crate::paxos::leader) fn new(origin: Origin, call: Call, by: Grant, now: Time) -> Result<ClientCall, Why> {
-        let pending = |deadline, wanted, command| {
+        let pending = |deadline: Span, wanted, command| {
+            let deadline = deadline.min(DEADLINE_LIMIT);
             ClientCall::Command(Pending { origin, wanted, arrived: now, deadline, command, by: by.clone() })
         };
         Ok(match call {
@@ -50,11 +51,14 @@ impl ClientCall {
                 _ => return Err(Why::Malformed),
             },
             Call::Position(call) => ClientCall::Position(call),
-            Call::Read(ReadCall { account, deadline, .. }) => {
-                ClientCall::Read(Read::Account(ReadTicket { origin, account, deadline, by }))
-            }
+            Call::Read(ReadCall { account, deadline, .. }) => ClientCall::Read(Read::Account(ReadTicket {
+                origin,
+                account,
+                deadline: deadline.min(DEADLINE_LIMIT),
+                by,
+            })),
             Call::Query(query) if query.is_sound() => {
-                let (operations, deadline) = (query.operations.into(), query.deadline);
+                let (operations, deadline) = (query.operations.into(), query.deadline.min(DEADLINE_LIMIT));
                 ClientCall::Read(Read::Query(QueryTicket { origin, operations, deadline, by }))
             }
             _ => return Err(Why::Malformed),

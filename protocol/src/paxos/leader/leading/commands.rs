@@ -13,7 +13,7 @@ use crate::message::output::{ClientOutput, CommandResult};
 use crate::model::ItemResult;
 use crate::paxos::leader::common::Context;
 use crate::planted::{Bug, planted};
-use crate::role::{Effect, Effects};
+use crate::role::{Effect, Effects, Event};
 use crate::time::{Span, Time};
 use crate::wire::codec::Nothing;
 
@@ -126,9 +126,15 @@ impl Commands {
         self.batch.len()
     }
 
-    /// Adds commands of this node's roles, which are never refused (hazard L8).
-    pub(super) fn push_internal(&mut self, commands: Vec<Command>) {
-        self.batch.push_internal(commands);
+    /// Adds commands of this node's roles, which are never refused for lack of room (hazard L8). One that fits no frame can
+    /// only come from a faulty peer. It is dropped like a lost message, because no follower could accept it.
+    pub(super) fn push_internal(&mut self, commands: Vec<Command>, effects: &mut Effects) {
+        for command in commands {
+            let kind = command.kind();
+            if !self.batch.push_internal(command) {
+                effects.note(Event::IgnoreMalformed, format!("a {kind} command is too large for a log entry"));
+            }
+        }
     }
 
     /// Adds a client's command, or refuses it if too many are waiting.
@@ -155,8 +161,8 @@ impl Commands {
             _ => ENTRY_BYTES.saturating_sub(bytes),
         };
         let add_internal = |batch: &mut Batch, commands: &mut Vec<Command>, bytes: &mut usize| {
-            while let Some(command) = batch.pop_internal(room(commands, *bytes)) {
-                *bytes += command.bytes();
+            while let Some((command, size)) = batch.pop_internal(room(commands, *bytes)) {
+                *bytes += size;
                 commands.push(command);
             }
         };
@@ -179,7 +185,7 @@ impl Commands {
             let place = CommandRef { slot, index: commands.len() as u32 };
             let at_once = matches!(&pending.command, ClientWork::Command(it) if it.kind.is_answered_at_once());
             if let (AckLevel::At(Level::Any, until), ClientWork::Command(command)) = (pending.wanted, &pending.command)
-                && !self.open.take(command)
+                && !self.open.take(command, commands.is_empty())
             {
                 pending.wanted = AckLevel::At(Level::Session, until); // The client gets the real results.
             }
@@ -243,23 +249,28 @@ impl Commands {
 mod tests {
     use super::*;
     use crate::ids::{AccountId, Ballot, BundleId, GroupId, NodeId, TransferId, TxnId};
+    use crate::ids::{Attempt, MoveId};
     use crate::ids::{Epoch, ShardId};
     use crate::message::address::{Address, RoleKind};
+    use crate::message::client::{Call, CancelCall, DEADLINE_LIMIT};
     use crate::message::command::{Bundle, BundleGrants};
     use crate::message::command::{ClientCommand, CommandKind};
-    use crate::model::Grant;
-    use crate::model::Transfer;
+    use crate::message::command::{Decide, Verdict};
+    use crate::message::moves::{Handover, MoveCommand, ShardSummary};
+    use crate::model::{Grant, KEY_LIMIT, Key, Reply, Rows, Transfer};
+    use crate::paxos::leader::leading::ClientCall;
     use crate::placement::layout::{AccountRange, Layout};
     use crate::placement::map::ShardMap;
+    use crate::time::Date;
     use crate::wire::codec::to_vec;
 
     #[test]
     fn large_commands_across_groups_leave_every_second_entry_to_clients() {
         let mut commands = Commands::default();
-        let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Leader });
+        let mut effects = effects();
         let id = BundleId { home: GroupId(1), target: GroupId(2), ballot: Ballot::default(), number: 1 };
         let large = Bundle { id, count: 1, body: vec![0; ENTRY_BYTES].into(), by: BundleGrants::default() };
-        commands.push_internal(vec![Command::Bundle(large); 4]);
+        commands.push_internal(vec![Command::Bundle(large); 4], &mut effects);
         let has_client = [0, 1, 2, 3].map(|slot| {
             let command = ClientWork::Cancel(TxnId { id: TransferId(1), first: AccountId(1) });
             let (origin, by) = (Origin { connection: 1, correlation: slot }, Grant::UNRESTRICTED);
@@ -271,12 +282,59 @@ mod tests {
         assert_eq!(has_client, [false, true, false, true]);
     }
 
+    fn effects() -> Effects {
+        Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Leader })
+    }
+
+    /// A decision whose replies are `scans` keys of the maximum length.
+    fn decision(scans: usize) -> Command {
+        let replies = vec![Reply::Rows(Rows { rows: Vec::new(), next: Key::new(vec![b'k'; KEY_LIMIT]) }); scans];
+        let (txn, attempt) = (TxnId::default(), Attempt::default());
+        Command::Decide(Decide { txn, attempt, verdict: Verdict::Commit, date: Date(0), replies })
+    }
+
+    /// The entries for these commands of the node's roles.
+    fn entries(internal: Vec<Command>) -> Vec<Vec<Command>> {
+        let (mut commands, mut effects) = (Commands::default(), effects());
+        commands.push_internal(internal, &mut effects);
+        std::iter::from_fn(|| commands.next_entry(Slot(0), Time(0), &mut effects)).collect()
+    }
+
+    #[test]
+    fn entries_are_filled_by_the_encoded_size_of_their_commands() {
+        let summary = ShardSummary { differences: vec![(u32::MAX, u128::MAX); 8000], ..ShardSummary::default() };
+        let commit = Command::Move(MoveCommand::Commit((Handover { id: MoveId::default(), number: 1 }, summary)));
+        for command in [decision(200), commit] {
+            let sizes = Vec::from_iter(entries(vec![command; 30]).iter().map(|entry| to_vec(entry).len()));
+            assert!(sizes.len() == 15 && sizes.iter().all(|size| *size <= ENTRY_BYTES), "{sizes:?}");
+        }
+    }
+
+    #[test]
+    fn a_command_that_fits_no_frame_is_never_proposed() {
+        assert_eq!(entries(vec![decision(4200), decision(1)]), [[decision(1)]]);
+    }
+
+    #[test]
+    fn a_bundle_waits_for_one_large_transaction_only() {
+        let bundle = Command::Bundle(Bundle::default());
+        let kinds = entries([vec![decision(1000); 3], vec![bundle]].concat()).concat();
+        assert_eq!(Vec::from_iter(kinds.iter().map(Command::kind)), ["Decide", "Bundle", "Decide", "Decide"]);
+    }
+
+    #[test]
+    fn a_deadline_beyond_the_limit_counts_as_the_limit() {
+        let call = Call::Cancel(CancelCall { txn: TxnId::default(), deadline: Span(u64::MAX) });
+        let call = ClientCall::new(Origin::default(), call, Grant::UNRESTRICTED, Time(0));
+        assert!(matches!(call, Ok(ClientCall::Command(Pending { deadline: DEADLINE_LIMIT, .. }))), "{call:?}");
+    }
+
     #[test]
     fn g29_a_write_that_may_meet_a_closed_shard_is_not_acknowledged_early() {
         let range = |id| AccountRange { first: AccountId(id), last: AccountId(id) };
         let map = ShardMap::new(Layout::Range(vec![range(1), range(2)]), vec![GroupId(1); 2]);
         let mut commands = Commands { open: OpenShards::new(&map, GroupId(1)), ..Commands::default() };
-        let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Leader });
+        let mut effects = effects();
         let body = to_vec(&vec![Transfer { debit: AccountId(1), credit: AccountId(2), ..Transfer::default() }]).into();
         let (kind, deadline) = (CommandKind::Transfers, Span(1));
         let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };

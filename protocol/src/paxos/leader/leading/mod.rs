@@ -147,7 +147,7 @@ impl Leading {
             }
             LocalMessage::Serve(serve) => self.on_serve(&serve, cx),
             LocalMessage::OpenShards(shards) => self.commands.open.set(shards),
-            LocalMessage::Propose(commands) => self.commands.push_internal(commands),
+            LocalMessage::Propose(commands) => self.commands.push_internal(commands, cx.effects),
             LocalMessage::Answers(outputs) => {
                 let chosen = self.replication.log().chosen();
                 for output in outputs {

@@ -24,12 +24,14 @@ impl OpenShards {
         }
     }
 
-    /// Whether a command uses only open shards.
-    pub(super) fn take(&self, command: &ClientCommand) -> bool {
+    /// Whether a command uses only open shards. A costly transaction must also be the first of its entry, because others may
+    /// use up its user's budget there.
+    pub(super) fn take(&self, command: &ClientCommand, is_first: bool) -> bool {
         let Some((map, open)) = &self.0 else { return false };
         let is_open = |shard: ShardId| open.binary_search(&shard).is_ok();
         if command.kind == CommandKind::Transaction {
-            return from_slice::<Transaction>(&command.body).is_ok_and(|it| it.shards(map).all(is_open));
+            let takes = |it: Transaction| (is_first || !it.is_costly()) && it.shards(map).all(is_open);
+            return from_slice(&command.body).is_ok_and(takes);
         }
         let mut reader = Reader::new(&command.body);
         let Some(count) = reader.array_len().ok().filter(|count| *count as usize <= BATCH_LIMIT) else { return false };

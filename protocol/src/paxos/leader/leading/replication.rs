@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::ids::{Ballot, NodeId, Slot};
 use crate::message::PaxosMessage;
-use crate::message::command::{Content, Entry, FORMAT};
+use crate::message::command::{COMMAND_LIMIT, Content, Entry, FORMAT};
 use crate::message::paxos::{
     Accept, Accepted, Acknowledged, ChosenEntries, Commit, Heartbeat, Missing, Prepare, Synchronise,
 };
@@ -19,6 +19,8 @@ use crate::wire::codec::to_vec;
 use super::followers::{Follower, Followers};
 use super::log_clock::LogClock;
 
+/// Maximum size of an entry in bytes: its largest command, and its head.
+const ENTRY_LIMIT: usize = COMMAND_LIMIT + 64;
 /// Maximum number of entries that are proposed but not chosen.
 const WINDOW_SLOTS: usize = 8;
 /// Maximum size in bytes of entries that are proposed but not chosen. A single entry is always allowed.
@@ -102,6 +104,7 @@ impl Replication {
         let (time, date) = (self.clock.log_time(now), self.clock.date(now));
         let entry = Bytes::from(to_vec(&Entry { format: FORMAT, time, date, content }));
         let (slot, chosen, bytes) = (self.log.length(), self.log.chosen(), entry.len());
+        assert!(bytes <= ENTRY_LIMIT, "an entry fits a frame, or no follower could accept it");
         self.log.append(entry.clone());
         (self.committed, self.commit_at) = (chosen, None); // The entry carries the chosen length.
         let accept = Accept { ballot: self.ballot, slot, chosen, entry };

@@ -1,0 +1,83 @@
+//! Limits the work of an entry, because all replicas do it, and every later entry waits for it.
+//!
+//! A few bytes of a request can cause much work: a scan, an append to a long value, a credit to an account at which
+//! thousands of operations wait. So work is counted, whether the operation commits, is rejected, or only reads. The unit is a
+//! *step*, about a microsecond. The counts depend on the log alone, so all replicas refuse the same operations. They begin at
+//! zero in each entry, so a user's first transaction there always runs, and snapshots need not contain them.
+
+use crate::collections::small_map::SmallMap;
+use crate::ledger::users::UserNumber;
+use crate::model::Transaction;
+
+/// The steps of one user in one entry, after which its costly transactions have to be retried.
+pub(crate) const STEPS_PER_USER: usize = 4096;
+/// The steps in one entry for reconsidering operations that go on waiting, after which such operations have to be retried.
+const STEPS_IN_VAIN: usize = 16_384;
+/// Bytes that are read, copied or hashed in a step.
+const BYTES_PER_STEP: usize = 512;
+
+/// The work of the current entry.
+#[derive(Clone, Default)]
+pub(crate) struct Budget {
+    users: SmallMap<UserNumber, usize>,
+    in_vain: usize,
+    total: usize,
+    /// Steps that are done, and not yet counted against a slice of the entry.
+    debt: usize,
+}
+
+impl Budget {
+    /// Whether a user has steps left.
+    pub(crate) fn is_open_to(&self, user: UserNumber) -> bool {
+        self.total < STEPS_PER_USER || self.users.get(&user).is_none_or(|steps| *steps < STEPS_PER_USER)
+    }
+
+    /// Whether a transaction may run now. Charges its operations if so.
+    pub(crate) fn admits(&mut self, user: UserNumber, transaction: &Transaction) -> bool {
+        let is_admitted = self.is_open_to(user) || !transaction.is_costly();
+        if is_admitted {
+            self.charge(user, transaction.steps());
+        }
+        is_admitted
+    }
+
+    /// Counts a user's work.
+    pub(crate) fn charge(&mut self, user: UserNumber, steps: usize) {
+        if steps > 0 {
+            *self.users.or_insert(user, 0) += steps;
+            self.total += steps;
+            self.debt += steps;
+        }
+    }
+
+    /// Counts bytes that were read, copied or hashed for a user.
+    pub(crate) fn charge_bytes(&mut self, user: UserNumber, bytes: usize) {
+        self.charge(user, bytes / BYTES_PER_STEP);
+    }
+
+    /// Counts an operation that was reconsidered and still cannot proceed, with its `steps` beyond the first. Returns whether
+    /// it may go on waiting.
+    pub(crate) fn tolerates(&mut self, steps: usize) -> bool {
+        self.in_vain += 1 + steps;
+        self.total += 1 + steps;
+        self.debt += steps;
+        self.in_vain <= STEPS_IN_VAIN
+    }
+
+    /// Counts steps against the slices only: work that is proportional to the size of the entry, or cannot be refused.
+    pub(crate) fn owe(&mut self, steps: usize) {
+        self.debt += steps;
+    }
+
+    /// Pays one step of the debt; returns false if there is none.
+    pub(crate) fn pay(&mut self) -> bool {
+        let owes = self.debt > 0;
+        self.debt -= usize::from(owes);
+        owes
+    }
+
+    /// The steps of all users, and those in vain.
+    pub(crate) fn total(&self) -> usize {
+        self.total
+    }
+}

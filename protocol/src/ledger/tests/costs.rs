@@ -1,0 +1,189 @@
+//! Tests that no request makes a response too large, an entry too long, or the state too big.
+
+use super::keys::{Over, all_done, at_once, command, done, key_of, of, put, voted};
+use super::*;
+use crate::message::client::{Response, TransactionsDone};
+use crate::model::{Add, CreateResult, Key, Operation, Put, Scan, Transaction, UserRole, VALUE_LIMIT, Value};
+use crate::wire::frame::LIMIT_CLIENT;
+
+const RETRY: TransferResult = TransferResult::Retry;
+
+fn user(name: &str) -> Grant {
+    Grant::new(name.parse().unwrap(), &[UserRole::Manager], None, None).unwrap()
+}
+
+/// The key with this suffix in a part of g1.
+fn key(suffix: impl std::fmt::Display) -> Key {
+    Key::new([key_of(G1, 0).as_bytes(), format!("/{suffix}").as_bytes()].concat()).unwrap()
+}
+
+fn sized(key: Key, bytes: usize) -> Put {
+    Put { key, value: Value::new(vec![b'v'; bytes]).unwrap() }
+}
+
+fn scan(limit: u32) -> Operation {
+    Operation::Scan(Scan { from: key(""), to: None, limit })
+}
+
+/// A world in which these keys have values of the maximum size.
+fn with_long_values(keys: std::ops::Range<u32>) -> World {
+    let mut world = World::new(G1);
+    world.committed(&of(1, &Vec::from_iter(keys.map(|n| Operation::Put(sized(key(n), VALUE_LIMIT))))));
+    world
+}
+
+/// Applies an entry; returns its outputs, and the number of its steps.
+fn measured(world: &mut World, commands: Vec<Command>) -> (Vec<Output>, usize) {
+    let content = Content::Commands(commands);
+    let entry = to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content });
+    world.ledger.begin(world.ledger.applied(), entry);
+    let mut outputs = Vec::new();
+    assert!(world.ledger.apply(usize::MAX, &mut outputs));
+    (outputs, world.ledger.last_work())
+}
+
+fn result(output: &Output) -> TransferResult {
+    done(std::slice::from_ref(output)).expect("the result of a transaction").result
+}
+
+#[test]
+fn the_keys_at_which_scans_continue_count_towards_the_size_of_a_response() {
+    let mut world = World::new(G1);
+    world.committed(&of(1, &[put(&key("x".repeat(1000)), "")]));
+    let batch = Vec::from_iter((2..10).map(|id| of(id, &vec![scan(0); 1024])));
+    let items = all_done(&world.one(at_once(&batch))).to_vec();
+    assert_eq!((items[0].done.result, items[7].done.result), (COMMITTED, RETRY));
+    assert!(to_vec(&Response::Transactions(TransactionsDone { items })).len() < LIMIT_CLIENT);
+}
+
+#[test]
+fn rejected_and_read_only_transactions_use_up_the_budget_of_their_user_alone() {
+    let append = Operation::Append(sized(key(0), 0));
+    let rejected_late = [append, Operation::Add(Add { key: key(0), delta: 1 })];
+    for operations in [&rejected_late[..], &vec![scan(1024); 3], &[Operation::Get(key(0))]] {
+        let mut world = with_long_values(0..4);
+        let from = |name, id, operations: &[Operation]| sent_by(&user(name), command(&of(id, operations)));
+        let mut commands = Vec::from_iter((10..40).map(|id| from("greedy", id, operations)));
+        commands.extend([from("modest", 40, operations), from("greedy", 41, &[put(&key("small"), "")])]);
+        let (outputs, steps) = measured(&mut world, commands);
+        let results = Vec::from_iter(outputs.iter().map(result));
+        assert!(results[0].is_outcome() && results[8..30].iter().all(|it| *it == RETRY), "{results:?}");
+        assert_eq!((results[30], results[31]), (results[0], COMMITTED), "others, and what is cheap, still run");
+        assert!((4096..12_000).contains(&steps), "the work counts against the slices: {steps}");
+        assert_eq!(result(&world.one(from("greedy", 39, operations))[0]), results[0], "the next entry has room");
+    }
+}
+
+#[test]
+fn replayed_replies_use_up_the_budget() {
+    let mut world = with_long_values(0..1);
+    let transaction = of(2, &[put(&key("small"), ""), Operation::Get(key(0))]);
+    let outputs = world.run(vec![command(&transaction); 20]);
+    assert_eq!((result(&outputs[1]), result(&outputs[19])), (COMMITTED, RETRY));
+}
+
+#[test]
+fn prepares_use_up_the_budget() {
+    let mut world = with_long_values(0..1);
+    let over = |id| Over::new(of(id, &[Operation::Get(key(0)), Operation::Get(key_of(G2, 0))]), id as u64);
+    let votes = votes(&world.run(Vec::from_iter((10..30).map(|id| over(id).begin()))));
+    assert_eq!((votes[0], votes[19]), (VoteKind::Yes, VoteKind::Expired));
+}
+
+#[test]
+fn a_batch_of_long_transactions_runs_in_part() {
+    let mut world = World::new(G1);
+    let batch = Vec::from_iter((1..=100).map(|id| of(id, &vec![Operation::Delete(key(0)); 1024])));
+    let (outputs, steps) = measured(&mut world, vec![at_once(&batch)]);
+    let retried = Vec::from_iter(all_done(&outputs).iter().map(|item| (item.index, item.done.result)));
+    assert_eq!(retried, Vec::from_iter((16..100).map(|index| (index, RETRY))));
+    assert!(steps < 10_000, "{steps}");
+}
+
+#[test]
+fn each_value_that_is_appended_to_counts_once_towards_the_size_of_a_transaction() {
+    let mut world = with_long_values(0..8);
+    let append = |number| Operation::Append(sized(key(number), 0));
+    world.committed(&of(2, &Vec::from_iter((0..1024).map(|n| append(n % 7)))));
+    let too_many = of(3, &Vec::from_iter((0..8).map(append)));
+    assert_eq!(world.transact(&too_many).unwrap().result, rejected(Reason::TooLarge));
+}
+
+#[test]
+fn credits_to_an_account_do_not_each_reconsider_all_that_wait_there() {
+    let mut world = World::new(G1);
+    let new = |id| NewAccount { id: AccountId(id), ledger: 1, code: 1, ..NewAccount::default() };
+    world.create(&[new(101)]);
+    assert_eq!(world.transfer(move_money(1, 101, 1, 1_000_000)), Some(COMMITTED));
+    world.begin(move_money(2, 1, 11, 1_000_000), 1, 1);
+    world.one(transfers(&Vec::from_iter((1000..2000).map(|id| move_money(id, 1, 2, 500_000)))));
+    let credits = Vec::from_iter((2000..2200).map(|id| move_money(id, 101, 1, 1)));
+    let (outputs, steps) = measured(&mut world, vec![transfers(&credits)]);
+    assert!(steps < 20_000, "{steps}");
+    assert_eq!(late(&outputs).iter().filter(|(.., result)| *result == RETRY).count(), 1000);
+    assert_eq!(world.balance(1), 1_000_210, "every credit is posted");
+}
+
+#[test]
+fn many_keys_are_not_compared_with_many_locked_ranges() {
+    let mut world = World::new(G1);
+    let far = |n| Operation::Scan(Scan { from: key(format!("z{n}")), to: None, limit: 1 });
+    let operations = Vec::from_iter((0..1000).map(far).chain([Operation::Get(key_of(G2, 0))]));
+    assert_eq!(voted(&world.one(Over::new(of(1, &operations), 1).begin())).0, VoteKind::Yes);
+    let puts = |id, count| of(id, &Vec::from_iter((0..count).map(|n| put(&key(n), ""))));
+    assert_eq!([puts(2, 1000), puts(3, 100)].map(|it| world.transact(&it).unwrap().result), [RETRY, COMMITTED]);
+}
+
+/// A world in which a transaction in doubt has locked `key(0)`.
+fn locked() -> World {
+    let mut world = World::new(G1);
+    world.one(Over::new(of(1, &[put(&key(0), ""), put(&key_of(G2, 0), "")]), 1).begin());
+    world
+}
+
+#[test]
+fn waiting_transactions_are_limited_in_bytes_and_a_user_gets_half() {
+    let mut world = locked();
+    let large = |id| Transaction { id: TransferId(id), ..of(2, &[Operation::Put(sized(key(0), VALUE_LIMIT))]) };
+    let mut waits = |name, id| world.one(sent_by(&user(name), command(&large(id)))).is_empty();
+    assert_eq!((100..200).take_while(|id| waits("greedy", *id)).count(), 64);
+    assert!(waits("modest", 200));
+    world.time = LONG.0;
+    assert_eq!(world.run([]).len(), 65, "they expire");
+    assert_eq!(world.transact(&large(201)), None, "there is room again");
+}
+
+#[test]
+fn few_requests_wait_for_the_same_transaction() {
+    let mut world = locked();
+    let transaction = of(2, &[Operation::Get(key(0))]);
+    assert_eq!((0..100).take_while(|_| world.transact(&transaction).is_none()).count(), 16);
+    let coordinated = of(1, &[put(&key(0), ""), put(&key_of(G2, 0), "")]);
+    assert_eq!((0..100).take_while(|_| world.transact(&coordinated).is_none()).count(), 16);
+}
+
+#[test]
+fn a_group_has_no_more_ledgers_than_its_totals_have_room_for() {
+    let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
+    let map = ShardMap::new(Layout::Range(vec![range(1, 10), range(11, 20), range(101, 100_000)]), vec![G1, G2, G1]);
+    let ledger = Ledger::new(7, &Genesis { map, ..genesis(G1, Limits::default()) });
+    let mut world = World { ledger, time: 0, log: Vec::new() };
+    world.lead(1);
+    let new = |id: u32, ledger| NewAccount { id: AccountId(id.into()), ledger, code: 1, ..NewAccount::default() };
+    let all = Vec::from_iter((1..16_384).map(|ledger| new(1000 + ledger, ledger)));
+    all.chunks(8000).for_each(|accounts| world.create(accounts));
+    let last = of(1, &[Operation::Create(new(101, 20_000)), put(&key_of(G2, 0), "")]);
+    assert_eq!(voted(&world.one(Over::new(last, 1).begin())).0, VoteKind::Yes, "in doubt, it counts already");
+    let beyond = of(2, &[Operation::Create(new(102, 20_001))]);
+    assert_eq!(world.transact(&beyond).unwrap().result, rejected(Reason::AccountsLimit));
+    let session = world.register(5);
+    let outputs = world.one(create(session, 1, &[new(103, 20_001), new(104, 7)]));
+    let [Output::Client(output)] = &outputs[..] else { panic!("{outputs:?}") };
+    assert_eq!(output.result, CommandResult::Created(vec![CreateResult::Limit, CreateResult::Created]));
+    let mut totals = world.ledger.view().totals();
+    for row in &mut totals.ledgers {
+        (row.debits, row.credits, row.sent, row.received) = (u128::MAX, u128::MAX, u128::MAX, u128::MAX);
+        (row.debits_pending, row.credits_pending) = (u128::MAX, u128::MAX);
+    }
+    assert!(to_vec(&totals).len() < LIMIT_CLIENT / 2);
+}
