@@ -13,7 +13,8 @@ use drachma::settings::{Settings, TlsMode};
 use drachma_client::{Client, ClientError, Identity, Options as Reach};
 use drachma_protocol::ids::{AccountId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, Totals};
-use drachma_protocol::model::{CreateResult, Flags, NewAccount};
+use drachma_protocol::model::{CreateResult, Flags, NewAccount, UserRole};
+use drachma_tls::{Keys, NewUser, USER_DAYS};
 
 use crate::options::Options;
 use crate::result::Stored;
@@ -114,6 +115,17 @@ impl Cluster {
 
     fn local(&mut self) -> Result<&mut LocalCluster, Failure> {
         self.local.as_mut().ok_or_else(|| Failure::usage("only a benchmark's own cluster can be changed"))
+    }
+
+    /// Adds a user who may post everywhere; returns the options of its clients. Nodes learn of it within seconds.
+    ///
+    /// # Errors
+    /// If the cluster has no TLS.
+    pub(crate) fn add_poster(&mut self, name: &str) -> Result<Reach, Failure> {
+        let (name, local) = (name.parse().map_err(Failure::usage)?, self.local()?);
+        let user = NewUser { name, roles: vec![UserRole::Poster], ledgers: None, keys: Keys::All };
+        let file = local.tls().add_user(&user, USER_DAYS).map_err(Failure::failed)?;
+        Ok(local.client_options(Some(DEADLINE)).with_identity(file))
     }
 
     /// Starts further nodes, which join without any group.

@@ -4,7 +4,7 @@
 //! run a workload and record a [`stats`]; [`cost`] has the resources used by the processes. Together they are a
 //! [`result`], which [`page`] shows as diagrams. [`run`] makes one measurement, or one for each value of a sweep;
 //! [`figures`] makes all measurements that are published. [`moves`] measures the move of a shard under load,
-//! and [`growth`] changes of nodes and groups; both use the clients of [`transfers`].
+//! [`growth`] changes of nodes and groups, and [`costly`] the effect of one user on another; they use the clients of [`transfers`].
 //!
 //! The nodes of a new cluster run this same binary, so they are of the same build: `drachma-bench node` is `drachma
 //! node`, and so are the commands that change them.
@@ -15,6 +15,7 @@ mod cluster;
 #[cfg(feature = "compare")]
 mod compare;
 mod cost;
+mod costly;
 mod figures;
 mod growth;
 mod moves;
@@ -47,6 +48,7 @@ fn main() -> ExitCode {
     let outcome = match drachma::cli::parse::<Cli>(std::env::args_os()).unwrap_or_else(|error| error.exit()).command {
         Command::Run(options) => run::main(&options),
         Command::Move(options) => on_one_thread(moves::measure(&options)),
+        Command::Costly(options) => on_one_thread(costly::measure(&options)),
         Command::Replace(options) => on_one_thread(growth::replace(&options)),
         Command::Grow(options) => on_one_thread(growth::grow(&options)),
         Command::Page(options) => page::main(&options),

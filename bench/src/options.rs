@@ -28,6 +28,8 @@ pub(crate) enum Command {
     Figures(crate::figures::FiguresOptions),
     /// Move a large shard under load, and measure what its clients and those of other shards notice
     Move(crate::moves::MoveOptions),
+    /// Send the costliest requests that the limits allow as one user, and time the transfers of another
+    Costly(crate::costly::CostlyOptions),
     /// Replace nodes under load, and measure what clients notice
     Replace(crate::growth::GrowthOptions),
     /// Grow from one group to six under load, and compare the capacity with what `drachma group add` predicts

@@ -80,6 +80,11 @@ impl Load {
         self.latencies[period][set].len()
     }
 
+    /// The longest latency of all periods and sets.
+    pub(crate) fn longest(&self) -> Duration {
+        Duration::from_micros(self.latencies.iter().flatten().map(Histogram::max).max().unwrap_or(0))
+    }
+
     /// Their rate and latencies, in the columns of [`HEADER`].
     pub(crate) fn row(&self, period: usize, set: usize, length: Duration) -> String {
         let [p50, p99, max] =

@@ -40,15 +40,7 @@ impl Client {
         call: OperatorCall,
         timeout: Duration,
     ) -> Result<OperatorAnswer, ClientError> {
-        let unknown = || ClientError::Protocol(format!("the cluster has no node {node}"));
-        let router = &self.inner.router;
-        if router.link(node).is_none() {
-            // It may have joined a moment ago.
-            self.refresh_map(timeout).await;
-        }
-        let link = router.operator_link(node).ok_or_else(unknown)?;
-        let request = Request { group, call: Call::Operator(call) };
-        match self::timeout(timeout, ask(&link, node, &request)).await.map_err(|_| silent(node))?? {
+        match self.request(node, &Request { group, call: Call::Operator(call) }, timeout).await? {
             Response::Operator(answer) => Ok(answer),
             Response::Refused(refused) if refused.why == Why::Denied => {
                 Err(ClientError::Protocol(format!("{node}: denied: this needs the role operator")))
@@ -56,6 +48,22 @@ impl Client {
             Response::Refused(refused) => Err(ClientError::Protocol(format!("{node}: refused: {:?}", refused.why))),
             _ => Err(ClientError::Protocol(format!("{node}: unexpected response"))),
         }
+    }
+
+    /// Sends any request to one node, once, over the same separate connection, and returns its first response. For tools that
+    /// choose nodes and build requests themselves.
+    ///
+    /// # Errors
+    /// If the node does not respond within `timeout`, or is not in the cluster.
+    pub async fn request(&self, node: NodeId, request: &Request, timeout: Duration) -> Result<Response, ClientError> {
+        let unknown = || ClientError::Protocol(format!("the cluster has no node {node}"));
+        let router = &self.inner.router;
+        if router.link(node).is_none() {
+            // It may have joined a moment ago.
+            self.refresh_map(timeout).await;
+        }
+        let link = router.operator_link(node).ok_or_else(unknown)?;
+        self::timeout(timeout, ask(&link, node, request)).await.map_err(|_| silent(node))?
     }
 
     /// The cluster maps of all nodes that respond, merged. Afterwards this client can reach every node in it.
