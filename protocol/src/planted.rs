@@ -192,6 +192,10 @@ bugs! {
     WrittenAtPrepare = "written-at-prepare", Safety: "Keys are written when they are prepared.";
     SnapshotForgetsSessions = "snapshot-forgets-sessions", Safety: "A snapshot has no sessions (hazard A14).";
     SnapshotForgetsDoubt = "snapshot-forgets-doubt", Safety: "A snapshot has nothing that is in doubt (hazard A14).";
+    // Limits.
+    ScanEndUncounted = "scan-end-uncounted", Safety:
+        "The key at which a scan continues does not count towards the size of its reply.";
+    BudgetWithoutEnd = "budget-without-end", Liveness: "A user's budget in an entry never runs out.";
     // Levels.
     SessionBelowToken = "session-below-token", Safety:
         "A replica reads for a session before it has applied what the session knows (hazard S18).";

@@ -106,6 +106,12 @@ const KNOBS: &[Knob] = &[
     knob("new-groups", 100, |s| s.new_groups as u64, |s, n| s.new_groups = n as usize),
     knob("repairs", 3_600_000_000, |s| s.repairs.unwrap_or(0), |s, n| s.repairs = (n > 0).then_some(n)),
     knob("rights", 3_600_000_000, |s| s.rights.unwrap_or(0), |s, n| s.rights = (n > 0).then_some(n)),
+    knob(
+        "greedy",
+        1,
+        |s| s.is_greedy().into(),
+        |s, n| (s.malformed_client, s.greedy) = (n > 0 || s.malformed_client, n > 0),
+    ),
     knob("vary", u64::MAX, |_| 0, |_, _| {}),
 ];
 
@@ -137,6 +143,7 @@ members=N (microseconds between two orders to change members or groups; 0 for no
 witnesses=N (in each group at first; 0 for none at any time) new-groups=N (at most; 0 to found and close none) \
 repairs=N (microseconds between two looks at the disks, lost ones of which are replaced; 0 for none) \
 rights=N (microseconds between two changes of the users' rights; 0 for no users) \
+greedy=1 (a client that aims at every limit; 0 for none) \
 vary=N (other draws within the same run)";
 
     /// Whether nothing is replaced.

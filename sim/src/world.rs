@@ -48,6 +48,7 @@ use crate::coverage::Coverage;
 use crate::disk::Crash;
 use crate::draw::permille;
 use crate::faults::{Fall, Injector, Point, Swarm};
+use crate::greedy_client::GreedyClient;
 use crate::history::History;
 use crate::leader_mover::LeaderMover;
 use crate::malformed_client::MalformedClient;
@@ -99,6 +100,7 @@ pub struct World<'a> {
     frames: u32,
     clients: Vec<Client>,
     malformed_client: MalformedClient,
+    greedy_client: GreedyClient,
     leader_mover: LeaderMover,
     newest: shards::Newest,
     // Determines the users' rights at all times.
@@ -203,6 +205,7 @@ impl<'a> World<'a> {
             scratch: Vec::new(),
             frames: 0,
             clients,
+            greedy_client: GreedyClient::new(rng.clone().fork()),
             malformed_client: MalformedClient::new(rng.fork()),
             rights_seed: for_moves.clone().next_u64(),
             newest: shards::Newest::new(swarm, for_moves.clone().fork()),
@@ -460,10 +463,25 @@ impl<'a> World<'a> {
         if self.healed {
             return;
         }
+        if self.swarm.greedy {
+            return self.on_greedy();
+        }
         let (node, correlation, request) = self.malformed_client.ask(self.now, &self.present, &mut self.history);
         self.ask(self.swarm.client_count, node, correlation, &request);
         let pause = self.malformed_client.pause();
         self.at(self.now + pause, Event::Strange);
+    }
+
+    fn on_greedy(&mut self) {
+        let (group, requests) = self.greedy_client.ask(&self.newest.map);
+        if let Some(node) = self.leaders.get(&group).copied() {
+            for (correlation, request) in requests {
+                self.ask(self.swarm.client_count, node, correlation, &request);
+            }
+        }
+        if let Some(pause) = self.greedy_client.pause() {
+            self.at(self.now + pause, Event::Strange);
+        }
     }
 
     fn on_move(&mut self) {
@@ -579,7 +597,7 @@ impl<'a> World<'a> {
             self.trace.state(now, place.address, place.role.shown());
         }
         if let (true, Some(ledger)) = (applies, place.role.ledger()) {
-            work.operations = ledger.last_work() as u64;
+            (work.operations, work.of_entry) = (ledger.last_work() as u64, ledger.recent_cost() as u64);
         }
         self.look(node, role_slot);
         while let Some(effect) = effects.pop() {
@@ -590,7 +608,7 @@ impl<'a> World<'a> {
             }
         }
         self.nodes[node].role_slots[role_slot].effects = effects;
-        if work.cost() > work::MOST {
+        if work.is_too_much(self.swarm.is_greedy()) {
             let who = name(self.nodes[node].role_slots[role_slot].address);
             self.fail("work", Class::Liveness, format!("{who} did too much in one step: {work:?}"));
         }

@@ -166,7 +166,7 @@ impl Ledger {
 
     /// The steps that costly operations have taken per entry lately: an estimate for the next entries. Plain transfers and small
     /// transactions do not count.
-    pub(crate) fn recent_cost(&self) -> usize {
+    pub fn recent_cost(&self) -> usize {
         self.recent_cost.max(self.state.admission.budget.total())
     }
 

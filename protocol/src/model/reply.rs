@@ -1,5 +1,6 @@
 //! Replies to operations.
 
+use crate::planted::{Bug, planted};
 use crate::wire::codec::{Encode, Nothing, wire_enum, wire_struct};
 
 use super::account::Account;
@@ -43,7 +44,9 @@ impl Reply {
     /// The bytes that count towards [`REPLIES_LIMIT`]: never fewer than its encoding has.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Reply::Rows(rows) => self.encoded_len() + ROW_BYTES * rows.rows.len(),
+            Reply::Rows(Rows { rows, .. }) => {
+                ROW_BYTES * rows.len() + planted!(Bug::ScanEndUncounted => rows.encoded_len(), else self.encoded_len())
+            }
             Reply::Listed(listed) => self.encoded_len().max(ROW_BYTES * listed.rows.len()),
             _ => self.encoded_len(),
         }

@@ -13,6 +13,7 @@ use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::moves::MoveMessage;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage};
+use drachma_protocol::model::REPLIES_LIMIT;
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::wal::record::Record;
 
@@ -47,6 +48,8 @@ const MOVE_AGAIN: u64 = 1_000;
 #[derive(Default)]
 pub struct Bounds {
     calm: bool,
+    // The number of the client that aims at every limit.
+    greedy: Option<u32>,
     heartbeat: u64,
     // The mean interval between leadership transfers.
     moves: Option<u64>,
@@ -139,6 +142,7 @@ impl Checker for Bounds {
             && swarm.network.loss == 0
             && swarm.network.straggler == 0
             && !swarm.clients.changing;
+        self.greedy = swarm.is_greedy().then_some(swarm.client_count);
         self.heartbeat = shape.heartbeat.0;
         self.moves = swarm.moves;
         self.replicas = shape.groups.iter().map(|(_, nodes)| nodes.len() as u64).max().unwrap_or(0);
@@ -168,7 +172,12 @@ impl Checker for Bounds {
         Ok(())
     }
 
-    fn on_copy(&mut self, _client: u32, _correlation: u64, request: &Request) -> Verdict {
+    fn on_copy(&mut self, client: u32, _correlation: u64, request: &Request) -> Verdict {
+        if let (Call::Command(command), true) = (&request.call, self.greedy == Some(client)) {
+            // The decision on a transaction across groups contains its replies.
+            let replies = if command.kind.is_coordinated() { REPLIES_LIMIT } else { 0 };
+            self.seen.add_request(1, true, (command.body.len() + replies) as u64);
+        }
         if let Call::Operator(OperatorCall::Move(_) | OperatorCall::ChangeMembers(_) | OperatorCall::Close(_)) =
             request.call
         {

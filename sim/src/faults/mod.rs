@@ -346,6 +346,8 @@ pub struct Swarm {
     pub broken_links: Option<u64>,
     /// A client sends malformed requests.
     pub malformed_client: bool,
+    /// That client aims at every limit instead.
+    pub greedy: bool,
     /// Mean time between leadership transfers requested by an operator, in microseconds, if there are any.
     pub moves: Option<u64>,
     /// Mean time between two turns of an operator who moves shards, in microseconds, if there is one.
@@ -413,6 +415,7 @@ impl Swarm {
             quorum_only: rng.chance(40),
             malformed_client: rng.chance(50),
             broken_links,
+            greedy: greedy(rng),
             wrong_majority,
             moves,
             shard_moves: None,
@@ -444,6 +447,11 @@ impl Swarm {
         let nodes = self.shape.nodes();
         let spares = if mean.is_some() { 6_usize.saturating_sub(nodes.len()).max(1) } else { 0 };
         self.shape.spares.extend((nodes.last().map_or(1, |last| last.0 + 1)..).map(NodeId).take(spares));
+    }
+
+    /// Whether a client aims at every limit.
+    pub fn is_greedy(&self) -> bool {
+        self.malformed_client && self.greedy
     }
 
     /// Whether faults of this kind are carried out.
@@ -546,6 +554,11 @@ fn repairs(rng: &Rng) -> Option<u64> {
 fn rights(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x7269_6768_7473);
     pick(&mut own, &[None, Some(2_000), Some(50_000), Some(500_000)])
+}
+
+/// Drawn from a separate stream, like [`moves`]. Rare, because such a run takes several times as long.
+fn greedy(rng: &Rng) -> bool {
+    Rng::new(rng.clone().next_u64() ^ 0x6772_6565_6479).chance(15)
 }
 
 /// Drawn from a separate stream, like [`moves`].

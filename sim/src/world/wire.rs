@@ -161,6 +161,10 @@ impl World<'_> {
     }
 
     fn transmit(&mut self, link: Link, frame: Bytes, passing: Passing<'_>) {
+        let is_for_client = matches!(link.1, Endpoint::Client(_)) && !is_log_page(&passing);
+        if frame.len() > if is_for_client { LIMIT_CLIENT } else { limit(link) } {
+            return self.fail("wire", Class::Safety, format!("{link:?}: {} bytes fit no frame", frame.len()));
+        }
         self.frames = self.frames.wrapping_add(1);
         let passing = Passing { number: self.frames, ..passing };
         let fate = self.network.send(self.now, link.0, link.1);
@@ -359,6 +363,11 @@ impl World<'_> {
 /// A message in transit, for the trace.
 fn told(number: u32, from: Address, to: Address, message: &Message) -> Passing<'_> {
     Passing { from: from.into(), to: to.into(), number, content: Content::Message(message) }
+}
+
+/// Whether it is the one response that may be as large as a frame between nodes.
+fn is_log_page(passing: &Passing<'_>) -> bool {
+    matches!(passing.content, Content::Response(_, Response::Operator(OperatorAnswer::Log(_))))
 }
 
 /// The maximum frame size of a connection.

@@ -5,10 +5,14 @@
 //! They are meant to detect work that grows with the state or with a backlog, not to measure.
 
 use drachma_protocol::message::{LocalMessage, Message, PaxosMessage};
+use drachma_protocol::model::REPLICAS_LIMIT;
 use drachma_protocol::role::Effect;
+use drachma_protocol::wire::frame::LIMIT_PEER;
 
 /// The most that a step may cost, in nanoseconds.
-pub(super) const MOST: u64 = 1_000_000;
+const MOST: u64 = 1_000_000;
+/// The most steps of costly operations in one entry: a few budgets of users, each exceeded by the largest transaction.
+const MOST_OF_ENTRY: u64 = 65_536;
 
 /// The cost of a ledger operation, in nanoseconds.
 const OPERATION: u64 = 1_000;
@@ -30,6 +34,8 @@ pub(super) struct Work {
     pub(super) items: u64,
     /// Bytes of entries.
     pub(super) bytes: u64,
+    /// The steps of costly operations in a whole entry, for which later entries wait.
+    pub(super) of_entry: u64,
 }
 
 impl Work {
@@ -66,8 +72,16 @@ impl Work {
         self.bytes += entries.iter().map(|entry| entry.len() as u64).sum::<u64>();
     }
 
+    /// Whether it exceeds a limit. An entry cannot be split, so if there are `large_entries`, a step may copy two of the
+    /// largest size to each follower besides.
+    pub(super) fn is_too_much(&self, large_entries: bool) -> bool {
+        let allowed = if large_entries { 2 * REPLICAS_LIMIT * LIMIT_PEER } else { 0 };
+        Work { bytes: self.bytes.saturating_sub(allowed as u64), ..*self }.cost() > MOST
+            || self.of_entry > MOST_OF_ENTRY
+    }
+
     /// The total cost in nanoseconds.
-    pub(super) fn cost(&self) -> u64 {
+    fn cost(&self) -> u64 {
         self.operations * OPERATION + self.messages * MESSAGE + self.items * ITEM + self.bytes / BYTES
     }
 }

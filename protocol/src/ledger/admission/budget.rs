@@ -8,6 +8,7 @@
 use crate::collections::small_map::SmallMap;
 use crate::ledger::users::UserNumber;
 use crate::model::Transaction;
+use crate::planted::{Bug, planted};
 
 /// The steps of one user in one entry, after which its costly transactions have to be retried.
 pub(crate) const STEPS_PER_USER: usize = 4096;
@@ -29,6 +30,7 @@ pub(crate) struct Budget {
 impl Budget {
     /// Whether a user has steps left.
     pub(crate) fn is_open_to(&self, user: UserNumber) -> bool {
+        planted!(Bug::BudgetWithoutEnd => return true, else {});
         self.total < STEPS_PER_USER || self.users.get(&user).is_none_or(|steps| *steps < STEPS_PER_USER)
     }
 
