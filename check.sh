@@ -135,6 +135,7 @@ step_fuzzers() { fuzz/run.sh 120; }
 step_many-seeds() {
   build_release
   "$target/release/drachma" sim --seeds 2000 --from "$from"
+  "$target/release/drachma" sim --seeds 100 --from "$from" --with greedy=1
 }
 
 step_large-models() {

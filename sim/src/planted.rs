@@ -13,7 +13,9 @@ use drachma_protocol::planted::{Bug, Harm, plant};
 
 use crate::checkers::{Class, Violation};
 use crate::model::{self, Name, Options};
+use crate::plan::{Overrides, Plan};
 use crate::run::Simulation;
+use crate::trace::Keep;
 
 /// The seeds to try.
 #[derive(Clone, Copy, Debug)]
@@ -103,7 +105,7 @@ pub fn hunt(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Finding {
     let found = loop {
         let left = Seeds { from, count: end - from, ..seeds };
         let Some((seed, violation)) = look(simulation, bug, left) else { break None };
-        if control(simulation, Seeds { from: seed, count: 1, threads: 1 }).is_none() {
+        if without_bug(simulation, &overrides(bug), Seeds { from: seed, count: 1, threads: 1 }).is_none() {
             break Some((seed, violation));
         }
         from = seed + 1;
@@ -116,7 +118,7 @@ pub fn hunt(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Finding {
 /// Returns the first seed that shows the bug, with the violation.
 pub fn look(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Option<(u64, Violation)> {
     let _planting = Planting::new(Some(bug));
-    first(simulation, seeds, |violation| shows(bug, violation))
+    first(simulation, &overrides(bug), seeds, |violation| shows(bug, violation))
 }
 
 /// Plants a bug and looks for it in a model, which holds without it.
@@ -130,8 +132,20 @@ fn by_model(bug: Bug, name: Name, bounds: &Options) -> Option<Violation> {
 
 /// Runs seeds without any planted bug; returns the first one that fails.
 pub fn control(simulation: &Simulation<'_>, seeds: Seeds) -> Option<(u64, Violation)> {
+    without_bug(simulation, &Overrides::default(), seeds)
+}
+
+fn without_bug(simulation: &Simulation<'_>, with: &Overrides, seeds: Seeds) -> Option<(u64, Violation)> {
     let _planting = Planting::new(None);
-    first(simulation, seeds, |_| true)
+    first(simulation, with, seeds, |_| true)
+}
+
+/// What the runs need to show a bug, beyond what seeds draw.
+fn overrides(bug: Bug) -> Overrides {
+    match bug {
+        Bug::ScanEndUncounted | Bug::BudgetWithoutEnd => "greedy=1".parse().expect("it is a valid list"),
+        _ => Overrides::default(),
+    }
 }
 
 /// Whether a violation has the class expected of this bug: a bug that only blocks requests must show as a liveness
@@ -143,6 +157,7 @@ fn shows(bug: Bug, violation: &Violation) -> bool {
 /// The first seed with such a violation. Seeds are started in order, and every smaller one is run to its end.
 fn first(
     simulation: &Simulation<'_>,
+    with: &Overrides,
     seeds: Seeds,
     wanted: impl Fn(&Violation) -> bool + Sync,
 ) -> Option<(u64, Violation)> {
@@ -155,7 +170,8 @@ fn first(
             if seed >= end || lock().as_ref().is_some_and(|(found, _)| *found < seed) {
                 return;
             }
-            let Some(violation) = simulation.run(seed, 0).violation.filter(&wanted) else { continue };
+            let outcome = simulation.run_plan(&Plan { seed, with: with.clone() }, Keep::lines(0), u64::MAX);
+            let Some(violation) = outcome.violation.filter(&wanted) else { continue };
             let mut best = lock();
             if best.as_ref().is_none_or(|(found, _)| seed < *found) {
                 *best = Some((seed, violation));

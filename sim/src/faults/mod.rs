@@ -346,7 +346,7 @@ pub struct Swarm {
     pub broken_links: Option<u64>,
     /// A client sends malformed requests.
     pub malformed_client: bool,
-    /// That client aims at every limit instead.
+    /// That client aims at every limit instead. Only on request, because it puts megabytes into every log.
     pub greedy: bool,
     /// Mean time between leadership transfers requested by an operator, in microseconds, if there are any.
     pub moves: Option<u64>,
@@ -415,7 +415,7 @@ impl Swarm {
             quorum_only: rng.chance(40),
             malformed_client: rng.chance(50),
             broken_links,
-            greedy: greedy(rng),
+            greedy: false,
             wrong_majority,
             moves,
             shard_moves: None,
@@ -554,11 +554,6 @@ fn repairs(rng: &Rng) -> Option<u64> {
 fn rights(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x7269_6768_7473);
     pick(&mut own, &[None, Some(2_000), Some(50_000), Some(500_000)])
-}
-
-/// Drawn from a separate stream, like [`moves`]. Rare, because such a run takes several times as long.
-fn greedy(rng: &Rng) -> bool {
-    Rng::new(rng.clone().next_u64() ^ 0x6772_6565_6479).chance(15)
 }
 
 /// Drawn from a separate stream, like [`moves`].
