@@ -70,30 +70,28 @@ impl LargeTransactions {
     }
 }
 
-impl Serving {
-    /// Whether a user may add a transaction or a vote of this size.
-    pub(super) fn has_memory(&mut self, by: &Grant, bytes: usize) -> bool {
-        let is_in_progress = |it: &Large| {
-            it.request.is_some_and(|request| self.requests.is_open(request))
-                || self.txns.contains_key(&it.txn)
-                || self.decisions.has(it.txn)
-        };
-        bytes < LARGE || self.queues.large.has_room(by, bytes, is_in_progress)
-    }
+/// Whether a user may add a transaction or a vote of this size.
+pub(super) fn has_memory(serving: &mut Serving, by: &Grant, bytes: usize) -> bool {
+    let is_in_progress = |it: &Large| {
+        it.request.is_some_and(|request| serving.requests.is_open(request))
+            || serving.txns.contains_key(&it.txn)
+            || serving.decisions.has(it.txn)
+    };
+    bytes < LARGE || serving.queues.large.has_room(by, bytes, is_in_progress)
+}
 
-    /// Whether there is memory for the replies in a group's vote. Counts them if so.
-    pub(super) fn keeps_replies(&mut self, id: TxnId, group: GroupId, values: &[OperationReply]) -> bool {
-        let bytes = values.iter().map(|value| value.reply.bytes()).sum();
-        if bytes < LARGE {
-            return true;
-        }
-        let Some(by) = self.txns.get(&id).filter(|txn| txn.awaits(group).is_some()).map(|txn| txn.by.clone()) else {
-            return true; // A copy, or too late: it changes nothing.
-        };
-        let has_memory = self.has_memory(&by, bytes);
-        if has_memory {
-            self.queues.large.add(None, id, &by, bytes);
-        }
-        has_memory
+/// Whether there is memory for the replies in a group's vote. Counts them if so.
+pub(super) fn keeps_replies(serving: &mut Serving, id: TxnId, group: GroupId, values: &[OperationReply]) -> bool {
+    let bytes = values.iter().map(|value| value.reply.bytes()).sum();
+    if bytes < LARGE {
+        return true;
     }
+    let Some(by) = serving.txns.get(&id).filter(|txn| txn.awaits(group).is_some()).map(|txn| txn.by.clone()) else {
+        return true; // A copy, or too late: it changes nothing.
+    };
+    let fits = has_memory(serving, &by, bytes);
+    if fits {
+        serving.queues.large.add(None, id, &by, bytes);
+    }
+    fits
 }

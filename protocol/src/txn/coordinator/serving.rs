@@ -6,6 +6,7 @@ use super::attempt::{AttemptState, Cause};
 use super::bundles::Bundles;
 use super::decisions::{Decided, Decisions, Key};
 use super::expiry::{PATIENCE, TRIES};
+use super::large::{has_memory, keeps_replies};
 use super::peers::Peers;
 use super::places::Queues;
 use super::requests::{RequestItem, Requests};
@@ -223,7 +224,7 @@ impl Serving {
         };
         let has_room = asked.len() <= free
             && is_within_share(by.user().is_some(), self.requests.of_user(&by), free)
-            && self.has_memory(&by, memory);
+            && has_memory(self, &by, memory);
         if !has_room {
             let refused = Refused { why: Why::Overloaded, leader: Some(cx.shared.me.node), after: OVERLOADED_FOR };
             return cx.effects.reply(origin, Response::Refused(refused));
@@ -392,7 +393,7 @@ impl Serving {
         cx: &mut Context<'_>,
     ) {
         // An attempt may be aborted at any time before its decision, whatever the votes are.
-        let vote = if self.keeps_replies(id, group, &values) { vote } else { VoteKind::Expired };
+        let vote = if keeps_replies(self, id, group, &values) { vote } else { VoteKind::Expired };
         let Some(txn) = self.txns.get_mut(&id) else { return };
         let Some(current) = &mut txn.current else { return };
         let Some(place) = txn.participants.groups().position(|other| other == group) else { return };
