@@ -171,6 +171,18 @@ async fn connect(reach: &Reach) -> Result<Client, Failure> {
     }
 }
 
+/// The leader of the loaded group, once it has one.
+async fn leader(operator: &Client) -> Result<NodeId, Failure> {
+    let end = Instant::now() + ANSWER;
+    while Instant::now() < end {
+        match operator.leader(GROUP, ANSWER).await {
+            Some((node, _)) => return Ok(node),
+            None => tokio::time::sleep(20 * PAUSE).await,
+        }
+    }
+    Err(Failure::failed(format!("{GROUP} has no leader")))
+}
+
 /// Sends one kind of request over many connections, from a thread that times nothing.
 fn flood(
     reach: &Reach,
@@ -210,7 +222,7 @@ pub(crate) async fn measure(options: &CostlyOptions) -> Outcome {
     tokio::time::sleep(options.duration).await;
     let mut periods = vec![("none", 0, options.duration)];
     for (name, costly) in kinds {
-        let leader = operator.leader(GROUP, ANSWER).await.ok_or_else(|| Failure::failed("g1 has no leader"))?.0;
+        let leader = leader(&operator).await?;
         let (reach, options, period) = (reach.clone(), options.clone(), periods.len());
         let begun = load.borrow_mut().begin_period();
         let taken = spawn_blocking(move || flood(&reach, leader, &costly, period, &options)).await;

@@ -492,7 +492,7 @@ mod tests {
         let scan = |to: Option<&str>| Operation::Scan(Scan { from: key("a/1"), to: to.map(key), limit: 1 });
         assert!(sound(Operation::Get(key("a"))) && sound(scan(None)) && sound(scan(Some("a/2"))));
         let list = List { of: ListOf::Code(1), newest: true, since: None, until: None, from: None, limit: 1 };
-        let lists = |count| only_reads(&vec![Operation::List(list); count]);
+        let lists = |count| only_reads(&vec![Operation::List(list.clone()); count]);
         assert!(lists(LISTS_LIMIT) && !lists(LISTS_LIMIT + 1));
         assert!(!sound(scan(Some("b/2"))) && !sound(Operation::Delete(key("a"))));
     }
