@@ -63,6 +63,7 @@ impl RoleFactory for RealRoles {
             incarnation: recovered.incarnation,
             heartbeat: config.timers.heartbeat,
             leader_timeout: config.timers.leader_timeout,
+            restart_wait: LeaderConfig::restart_wait(config.timers.leader_timeout),
             promise: recovered.promise,
             capacity: config.capacity,
             seed: seed(),

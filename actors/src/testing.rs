@@ -458,6 +458,8 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         elections: 0,
         clocks: None,
         differ: Vec::new(),
+        forked: Vec::new(),
+        old_copies: Vec::new(),
         followers: Vec::new(),
         members: None,
     };

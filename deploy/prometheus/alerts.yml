@@ -22,6 +22,12 @@ groups:
         annotations:
           summary: "{{ $labels.group }} has stopped writing"
           runbook: docs/runbook.md#writing_stopped
+      - alert: DrachmaLogForked
+        expr: drachma_problem{kind="log_forked"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.group }} has lost acknowledged writes, and has stopped"
+          runbook: docs/runbook.md#log_forked
       - alert: DrachmaNotAdmitted
         expr: drachma_problem{kind="not_admitted"}
         labels: { severity: warning }

@@ -195,6 +195,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 question: u64::from(draw.below(4)),
                 life: draw.below(3).into(),
                 recovered: ballot_near(world, draw, node),
+                evidence: Box::default(),
             },
         ),
         (true, 3) => durable(7, &Accepted { ballot, length: slot, life: draw.below(3).into() }),
@@ -264,7 +265,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 kept: start,
             })
         }
-        (false, 5) => PaxosMessage::FetchChosen(FetchChosen { from: slot }),
+        (false, 5) => PaxosMessage::FetchChosen(FetchChosen { from: slot, mark: None }),
         (false, 6) => PaxosMessage::FetchSnapshot(FetchSnapshot { slot, offset: draw.number() }),
         (false, 7) => {
             // A snapshot offer, or arbitrary bytes.

@@ -205,6 +205,7 @@ fn roles(
         incarnation: incarnation(id),
         heartbeat: Span::from_millis(20),
         leader_timeout: Span::from_millis(100),
+        restart_wait: Span(0),
         promise: recovered.promise,
         capacity: drachma_protocol::message::command::Capacity::default(),
         seed,

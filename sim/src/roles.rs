@@ -121,6 +121,7 @@ impl Assembly for RealRoles {
             incarnation,
             heartbeat: self.shape.heartbeat,
             leader_timeout: self.shape.leader_timeout,
+            restart_wait: LeaderConfig::restart_wait(self.shape.leader_timeout),
             promise: recovered.promise,
             capacity: drachma_protocol::message::command::Capacity::default(),
             seed,

@@ -368,6 +368,7 @@ fn of_local(message: &LocalMessage) -> Words {
         LocalMessage::Members(_)
         | LocalMessage::Read(_)
         | LocalMessage::Remembered(_)
+        | LocalMessage::Lineage(_)
         | LocalMessage::OpenShards(_) => {}
     }
     words.titled(String::new())

@@ -96,6 +96,8 @@ mod tests {
             elections: 0,
             clocks: None,
             differ: Vec::new(),
+            forked: Vec::new(),
+            old_copies: Vec::new(),
             followers: vec![FollowerStatus { node: NodeId(10), is_heard: true, votes: false, lag: 70 }],
             members: Some(Box::new(members)),
         };

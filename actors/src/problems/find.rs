@@ -126,7 +126,12 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
         let follows = leader.phase == LeaderPhase::Following && leader.leader.is_some();
         found.add_if(!follows && leader.phase != LeaderPhase::Serving, &kinds::NO_LEADER, "no leader");
     }
-    if !leader.differ.is_empty() {
+    if !leader.forked.is_empty() {
+        let cause = if leader.old_copies.is_empty() { "a node".to_owned() } else { list(&leader.old_copies) };
+        let text =
+            format!("{cause} started from an old copy, and acknowledged writes are only on {}", list(&leader.forked));
+        found.add(&kinds::LOG_FORKED, format!("writing stopped: {text}"));
+    } else if !leader.differ.is_empty() {
         found.add(&kinds::WRITING_STOPPED, format!("writing stopped: the state of {} differs", list(&leader.differ)));
     }
     leader.clocks.iter().filter_map(wrong_clocks).for_each(|text| found.add(&kinds::WRONG_CLOCK, text));

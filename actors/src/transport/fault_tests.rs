@@ -45,7 +45,7 @@ fn pair(allowed: bool) -> Pair {
     let asks = Builds(|_| {
         let ask = acts(|_, input, effects, _| {
             let Input::Request { origin, .. } = input else { return };
-            let fetch = PaxosMessage::FetchChosen(FetchChosen { from: Slot(origin.correlation) });
+            let fetch = PaxosMessage::FetchChosen(FetchChosen { from: Slot(origin.correlation), mark: None });
             effects.send_paxos(NodeId(2), RoleKind::Replica, fetch);
             effects.reply(origin, sized(1));
         });

@@ -34,7 +34,7 @@ fn greeter(tell: Sender<Seen>) -> Arc<dyn RoleFactory> {
             Input::Link { node, up } => {
                 let _ = tell.send(Seen::Link(node.0, up));
                 if up {
-                    let greeting = PaxosMessage::FetchChosen(FetchChosen { from: Slot(42) });
+                    let greeting = PaxosMessage::FetchChosen(FetchChosen { from: Slot(42), mark: None });
                     effects.send_paxos(node, RoleKind::Replica, greeting);
                 }
             }

@@ -288,6 +288,8 @@ async fn a_node_that_hangs_does_not_hold_up_the_command_line() {
                 elections: 1,
                 clocks: None,
                 differ: Vec::new(),
+                forked: Vec::new(),
+                old_copies: Vec::new(),
                 followers: Vec::new(),
                 members: None,
             };

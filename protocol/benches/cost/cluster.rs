@@ -73,6 +73,7 @@ impl Cluster {
                     incarnation: Incarnation(seed.into()),
                     heartbeat: Span::from_millis(50),
                     leader_timeout: Span::from_millis(300),
+                    restart_wait: Span(0),
                     promise: Ballot::default(),
                     capacity: Capacity::default(),
                     seed,

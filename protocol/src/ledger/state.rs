@@ -14,6 +14,7 @@ use crate::ledger::users::{Stamp, UserNumber, Users};
 use crate::message::command::Capacity;
 use crate::model::Members;
 use crate::time::{Date, LogTime};
+use crate::wal::lineage::Lineage;
 
 /// The group's clocks, current leader and members, according to its log.
 #[derive(Clone, Debug, Default)]
@@ -26,6 +27,8 @@ pub(super) struct Clock {
     pub(super) date: Date,
     /// The ballot of the last applied `LeaderStart`.
     pub(super) leader: Ballot,
+    /// The last applied `LeaderStart`s.
+    pub(super) lineage: Lineage,
     /// `None` before the first entry.
     pub(super) members: Option<Members>,
     /// A Lamport clock that assigns ages to transactions (hazard L6).
@@ -35,8 +38,8 @@ pub(super) struct Clock {
 impl Clock {
     /// Adds the clocks to a digest, with the other numbers that are in no table.
     pub(super) fn digest(&self, arrivals: u64, capacity: Capacity, epoch: Epoch, sum: &mut DigestSum) {
-        let Clock { applied, time, date, leader, members, ages } = self;
-        sum.row(b'g', &[applied, time, date, ages, &arrivals, leader, members, &capacity, &epoch]);
+        let Clock { applied, time, date, leader, lineage, members, ages } = self;
+        sum.row(b'g', &[applied, time, date, ages, &arrivals, leader, lineage, members, &capacity, &epoch]);
     }
 
     /// The stamp of a change that takes effect now.

@@ -10,6 +10,7 @@ use crate::message::output::{ClientOutput, Coordinated, InDoubt, PreparedBundle,
 use crate::model::{Grant, Members, Operation};
 use crate::placement::map::{Ownership, ShardMap};
 use crate::time::{Date, LogTime, Span};
+use crate::wal::lineage::Lineage;
 use crate::wal::record::Remembered;
 
 /// A message between the roles of one group on one node.
@@ -39,6 +40,8 @@ pub enum LocalMessage {
     Events(Vec<TxnOutput>),
     /// Replica to leader: the other replicas' acknowledged lengths.
     Remembered(Vec<Remembered>),
+    /// Replica to leader: the last leaders among the applied entries, before any other report of these entries.
+    Lineage(Lineage),
     /// Replica to coordinator and mover: the owners of shards that have moved, according to the applied entries.
     Owners(Vec<Ownership>),
     /// Mover to leader: the shards that take every write from now on, sorted.
@@ -76,6 +79,7 @@ kinds!(
     Applied,
     Events,
     Remembered,
+    Lineage,
     Owners,
     OpenShards,
     Pull,

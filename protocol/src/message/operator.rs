@@ -230,6 +230,13 @@ pub struct LeaderStatus {
     /// On the leader: all replicas of the group, including its own.
     #[serde(default)]
     pub followers: Vec<FollowerStatus>,
+    /// Nodes whose logs have chosen entries that this node's log lacks, and cannot get: acknowledged writes may be lost.
+    /// A leader serves no reads and no writes while there are any.
+    #[serde(default)]
+    pub forked: Vec<NodeId>,
+    /// On the leader: nodes that had acknowledged these entries, and have lost them.
+    #[serde(default)]
+    pub old_copies: Vec<NodeId>,
 }
 
 /// The date of a group, and the wall clocks of its members.

@@ -5,6 +5,8 @@ use bytes::Bytes;
 use crate::durable::Durable;
 use crate::ids::{Ballot, Incarnation, ReplicaId, Slot};
 use crate::time::{Date, Time};
+use crate::wal::lineage::{Lineage, LogMark};
+use crate::wal::record::Remembered;
 use crate::wire::codec::{wire_enum, wire_newtype, wire_struct};
 
 wire_newtype!(Time);
@@ -177,6 +179,8 @@ pub struct Promise {
     pub life: u64,
     /// The promise on its disk when its process started.
     pub recovered: Ballot,
+    /// What reveals old copies of disks.
+    pub evidence: Box<Evidence>,
 }
 wire_struct!(Promise {
     ballot,
@@ -192,8 +196,23 @@ wire_struct!(Promise {
     reached,
     question,
     life,
-    recovered
+    recovered,
+    evidence
 });
+
+/// What a replica knows about its group's past. See `paxos/memory.rs` and `paxos/leader/past.rs`.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Evidence {
+    /// Whether no leader has checked its disk since its process started.
+    pub is_unchecked: bool,
+    /// The other replicas' acknowledged lengths.
+    pub remembered: Vec<Remembered>,
+    /// Its chosen entries; `None` if it has none, or does not know their last leader.
+    pub mark: Option<LogMark>,
+    /// The last leaders among its applied entries.
+    pub lineage: Lineage,
+}
+wire_struct!(Evidence { is_unchecked, remembered, mark, lineage });
 
 /// Replaces the replica's log from its chosen length on. Sent in parts, but takes effect atomically.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -348,8 +367,10 @@ wire_struct!(Missing { ballot, synchronised, from, life });
 pub struct FetchChosen {
     /// The requester's chosen length.
     pub from: Slot,
+    /// The requester's chosen entries. A replica whose log contradicts them does not respond.
+    pub mark: Option<LogMark>,
 }
-wire_struct!(FetchChosen { from });
+wire_struct!(FetchChosen { from, mark });
 
 /// Chosen entries, as many as fit a frame.
 #[derive(Clone, Debug, Eq, PartialEq)]

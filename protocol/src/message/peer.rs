@@ -127,7 +127,7 @@ mod tests {
         for (to, message) in [
             (
                 address(3, 2, RoleKind::Replica),
-                Message::Paxos(PaxosMessage::FetchChosen(FetchChosen { from: Slot(7) })),
+                Message::Paxos(PaxosMessage::FetchChosen(FetchChosen { from: Slot(7), mark: None })),
             ),
             (
                 address(3, 4, RoleKind::Participant),

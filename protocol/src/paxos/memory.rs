@@ -16,6 +16,10 @@
 //! write them to disk, at most once per second. So acknowledgements of the last moments are unknown if every replica
 //! that received them goes down.
 //!
+//! **Who asks.** Each promise contains what its replica remembers. A candidate does not count a replica that any promise
+//! contradicts, not even its own. If its majority includes a replica that has just started, it first waits a moment for the
+//! other voters, which may know better. If none of these is running, old copies can win: see `leader/past.rs`.
+//!
 //! **A report only counts as far as the own log goes.** A replica never suspects another one that has at least as much
 //! as itself. So the replica with the best log can always be elected, whatever the others were told.
 

@@ -102,6 +102,9 @@
 //! and leaves the group until an operator admits it again. Otherwise the leader synchronises it; until then it accepts
 //! no entries, even if its log has the leader's ballot.
 //!
+//! If no replica that knows better is running, old copies can elect a leader, and the claim above fails. `leader/past.rs`
+//! stops the group when such a replica returns.
+//!
 //! # Snapshots
 //!
 //! To bound its log, a replica periodically writes its state to disk in the background. Once the snapshot is durable,

@@ -554,6 +554,7 @@ fn boot(node: NodeId, all: &[NodeId], disk: &mut Disk, snapshot_every: u64) -> (
         incarnation,
         heartbeat: Span::from_millis(50),
         leader_timeout: Span::from_millis(250),
+        restart_wait: LeaderConfig::restart_wait(Span::from_millis(250)),
         promise,
         capacity: Capacity::default(),
         seed,

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::ids::{Ballot, Slot};
 use crate::message::command::Entry;
+use crate::wal::lineage::{Leadership, LogMark};
 
 /// The entries of a log from `start` on. Earlier ones are only on disk.
 ///
@@ -19,6 +20,8 @@ pub(super) struct Window {
     chosen: Slot,
     // The ballot of the last leader whose first entry is known to be chosen, as far as those entries were seen here.
     leader: Ballot,
+    // That leadership, unless entries were skipped since.
+    leadership: Option<Leadership>,
 }
 
 impl Window {
@@ -26,7 +29,17 @@ impl Window {
     /// first entry is among the chosen ones.
     pub(super) fn new(chosen: Slot, leader: Ballot, tail: Vec<Bytes>) -> Window {
         let bytes = tail.iter().map(Bytes::len).sum();
-        Window { start: chosen, entries: tail.into(), bytes, chosen, leader }
+        Window { start: chosen, entries: tail.into(), bytes, chosen, leader, leadership: None }
+    }
+
+    /// The same, if the leadership of the last chosen entry is known.
+    pub(super) fn led_by(self, leadership: Option<Leadership>) -> Window {
+        Window { leadership, ..self }
+    }
+
+    /// Identifies the chosen entries, if their last leader's first entry was seen here.
+    pub(super) fn mark(&self) -> Option<LogMark> {
+        self.leadership.map(|leadership| LogMark { leadership, length: self.chosen })
     }
 
     /// The ballot of the last leader whose first entry is before `slot`, which must not be below the chosen length.
@@ -98,12 +111,17 @@ impl Window {
     /// If the log is shorter.
     pub(super) fn choose(&mut self, chosen: Slot) {
         assert!(chosen <= self.length(), "the chosen length is at most the length of the log");
-        self.leader = self.last_leader(self.chosen, chosen);
+        let news =
+            self.entries.iter().skip(self.chosen.distance_from(self.start)).take(chosen.distance_from(self.chosen));
+        for leadership in Leadership::among(self.chosen, news) {
+            (self.leader, self.leadership) = (self.leader.max(leadership.ballot), Some(leadership));
+        }
         self.chosen = self.chosen.max(chosen);
     }
 
     /// Moves the start to `slot`, because everything before it is chosen and in a snapshot. Later entries stay.
     pub(super) fn skip_to(&mut self, slot: Slot) {
+        self.leadership = self.leadership.filter(|_| slot <= self.chosen);
         while self.start < slot {
             match self.entries.pop_front() {
                 Some(entry) => {

@@ -87,6 +87,7 @@ Event {
     Expiry = "expiry",
     Flush = "flush",
     Follow = "follow",
+    Fork = "fork",
     GivenUp = "given_up",
     HistoryDiskStalled = "history_disk_stalled",
     IgnoreAccepted = "ignore_accepted",

@@ -26,10 +26,16 @@ pub(crate) fn head(reader: &mut Reader<'_>) -> Result<(LogTime, Date, u64), Deco
 
 /// The ballot in a leader's first entry; `None` for any other entry.
 pub(crate) fn leader(bytes: &[u8]) -> Option<Ballot> {
+    leader_start(bytes).map(|(ballot, _)| ballot)
+}
+
+/// As [`leader`], with the entry's date.
+pub(super) fn leader_start(bytes: &[u8]) -> Option<(Ballot, Date)> {
     let mut reader = Reader::new(bytes);
-    if head(&mut reader).ok()?.2 != LEADER_START {
+    let (_, date, tag) = head(&mut reader).ok()?;
+    if tag != LEADER_START {
         return None;
     }
     reader.array_len().ok()?; // The ballot comes first.
-    Ballot::decode(&mut reader).ok()
+    Some((Ballot::decode(&mut reader).ok()?, date))
 }

@@ -52,6 +52,7 @@
 pub mod device;
 pub mod entry;
 pub mod index;
+pub mod lineage;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 pub mod promise;

@@ -45,6 +45,7 @@ impl Model {
             tail: self.log[self.chosen..].to_vec(),
             maybe_truncated: self.maybe_truncated,
             leader: Ballot::default(),
+            leadership: None,
             reached: Slot(self.reached as u64),
             remembered: self.remembered.clone(),
             incarnation: self.incarnation,

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::lineage::Leadership;
 use crate::ids::{Ballot, Incarnation, ReplicaId, Slot};
 use crate::wire::codec::{Nothing, wire_enum, wire_struct};
 
@@ -117,6 +118,8 @@ pub struct BaseRecord {
     pub maybe_truncated: bool,
     /// The ballot of the last leader whose first entry is known to be chosen.
     pub leader: Ballot,
+    /// The leadership of the last chosen entry; `None` if its first entry may have been skipped for a snapshot.
+    pub leadership: Option<Leadership>,
     /// The greatest length at which the log was accepted under its ballot. Entries that were only learned do not count.
     pub reached: Slot,
     /// The other replicas' acknowledged lengths.
@@ -131,6 +134,7 @@ wire_struct!(BaseRecord {
     tail,
     maybe_truncated,
     leader,
+    leadership,
     reached,
     remembered
 });
@@ -154,6 +158,8 @@ pub struct Recovered {
     pub maybe_truncated: bool,
     /// The ballot of the last leader whose first entry is known to be chosen, except for those in snapshots.
     pub leader: Ballot,
+    /// The leadership of the last chosen entry; `None` if its first entry may have been skipped for a snapshot.
+    pub leadership: Option<Leadership>,
     /// The greatest length at which the log was accepted under its ballot. Entries that were only learned do not count.
     pub reached: Slot,
     /// The other replicas' acknowledged lengths.

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::entry;
 use super::index::{Index, Position};
+use super::lineage::Leadership;
 use super::record::{BaseRecord, LearnRecord, Record, Recovered, Remembered, SynchroniseRecord};
 use crate::ids::{Ballot, Incarnation, Slot};
 use crate::planted::{Bug, planted};
@@ -30,6 +30,8 @@ pub struct GroupLog {
     maybe_truncated: bool,
     // The ballot of the last leader whose first entry is below the chosen length.
     leader: Ballot,
+    // That leadership, unless entries were skipped since.
+    leadership: Option<Leadership>,
     // The greatest length at which the log was accepted under its ballot. Entries that were only learned do not count.
     reached: Slot,
     remembered: Vec<Remembered>,
@@ -114,6 +116,8 @@ impl GroupLog {
         check(slot >= self.start, "a snapshot is older than the one before")?;
         let known = slot.distance_from(self.chosen).min(self.tail.len());
         self.drop_chosen(known);
+        // The snapshot may be another replica's, with other entries than these.
+        self.leadership = self.leadership.filter(|_| slot <= self.chosen);
         self.chosen = self.chosen.max(slot);
         self.start = slot;
         self.index.release(slot);
@@ -139,8 +143,9 @@ impl GroupLog {
 
     /// Marks the next `count` entries as chosen, and drops them from memory.
     fn drop_chosen(&mut self, count: usize) {
-        let leaders = self.tail.drain(..count).filter_map(|entry| entry::leader(&entry));
-        self.leader = leaders.fold(self.leader, Ballot::max);
+        for leadership in Leadership::among(self.chosen, self.tail.drain(..count)) {
+            (self.leader, self.leadership) = (self.leader.max(leadership.ballot), Some(leadership));
+        }
     }
 
     /// Marks the log as possibly truncated until the next synchronisation.
@@ -206,6 +211,7 @@ impl GroupLog {
             tail: base.tail.iter().cloned().collect(),
             maybe_truncated: base.maybe_truncated,
             leader: base.leader,
+            leadership: base.leadership,
             reached: base.reached,
             remembered: base.remembered.clone(),
             index,
@@ -223,6 +229,7 @@ impl GroupLog {
             tail: self.tail.iter().cloned().collect(),
             maybe_truncated: self.maybe_truncated,
             leader: self.leader,
+            leadership: self.leadership,
             reached: self.reached,
             remembered: self.remembered.clone(),
         }
@@ -239,6 +246,7 @@ impl GroupLog {
             tail: self.tail.iter().cloned().collect(),
             maybe_truncated: self.maybe_truncated,
             leader: self.leader,
+            leadership: self.leadership,
             reached: self.reached,
             remembered: self.remembered.clone(),
         }

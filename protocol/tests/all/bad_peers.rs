@@ -163,6 +163,7 @@ fn leader(promise: Ballot) -> Leader {
         incarnation: Incarnation(1),
         heartbeat: Span::from_millis(50),
         leader_timeout: Span::from_millis(300),
+        restart_wait: Span(0),
         promise,
         capacity: Capacity::default(),
         seed: 7,

@@ -72,6 +72,8 @@ fn leader_status() -> LeaderStatus {
         elections: 1,
         clocks: None,
         differ: Vec::new(),
+        forked: Vec::new(),
+        old_copies: Vec::new(),
         followers: Vec::new(),
         members: None,
     }

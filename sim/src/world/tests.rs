@@ -118,7 +118,7 @@ fn run(swarm: &Swarm, fakes: &Fakes, seed: u64) -> (Outcome, Vec<String>) {
 }
 
 fn ping(to: NodeId, count: u64, effects: &mut Effects) {
-    let message = PaxosMessage::FetchChosen(FetchChosen { from: Slot(count) });
+    let message = PaxosMessage::FetchChosen(FetchChosen { from: Slot(count), mark: None });
     effects.send_paxos(to, RoleKind::Replica, message);
 }
 

@@ -25,6 +25,7 @@ use crate::model::{Action, ContentDigest, Members, Transaction};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, LogTime};
 use crate::wal::entry;
+use crate::wal::lineage::Leadership;
 use crate::wire::codec::{Decode, DecodeError, Reader, from_slice};
 
 const MADE_BY_A_LEADER: &str = "an entry is made by a leader and kept under checksums";
@@ -179,7 +180,7 @@ impl LedgerState {
             limit_waiting(self, turn, outputs);
             self.admission.wake(&self.shards, wait_point, Some(turn));
         } else if let Some(start) = work.start.take() {
-            self.lead(start);
+            self.lead(start, work.date);
         } else if let Some(members) = work.members.take() {
             self.clock.members = Some(members);
         } else if let Some(job) = work.job.take() {
@@ -226,9 +227,10 @@ impl LedgerState {
         }
     }
 
-    fn lead(&mut self, start: LeaderStart) {
+    fn lead(&mut self, start: LeaderStart, date: Date) {
         assert!(start.ballot >= self.clock.leader, "a leader's first entry follows those of lower ballots");
         self.clock.leader = start.ballot;
+        self.clock.lineage.push(Leadership { ballot: start.ballot, slot: self.clock.applied, date });
         self.capacity = start.capacity;
         departure::reopen_all(self);
         planted!(Bug::HoldsLostAtFailover => super::planted::lose_holds(self, Date(u64::MAX)), else {});

@@ -20,6 +20,7 @@ use crate::message::moves::{CopyProgress, Departure};
 use crate::model::Members;
 use crate::placement::map::ShardMap;
 use crate::time::{Date, LogTime};
+use crate::wal::lineage::Lineage;
 
 impl<'a> View<'a> {
     /// How often this replica has taken each transition of two-phase commit. Not part of the replicated state.
@@ -76,6 +77,11 @@ impl<'a> View<'a> {
     /// The ballot of the last applied `LeaderStart`.
     pub fn leader(self) -> Ballot {
         self.state.clock.leader
+    }
+
+    /// The last leaders whose first entries are applied.
+    pub fn lineage(self) -> &'a Lineage {
+        &self.state.clock.lineage
     }
 
     /// The Lamport clock that assigns ages to transactions (hazard L6).

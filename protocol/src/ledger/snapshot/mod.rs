@@ -116,15 +116,15 @@ struct Head {
 }
 
 /// The number of fields of [`Head`]. Those of the clock are encoded inline.
-const HEAD_LEN: usize = 14;
+const HEAD_LEN: usize = 15;
 
 impl Encode for Head {
     fn encode(&self, out: &mut Vec<u8>) {
         let Head { format, group, limits, capacity, clock, arrivals, map, shards, counts } = self;
-        let Clock { applied, time, date, leader, members, ages } = clock;
+        let Clock { applied, time, date, leader, lineage, members, ages } = clock;
         encode_array_len(out, HEAD_LEN);
         let first: [&dyn Encode; 4] = [format, group, limits, capacity];
-        let clock: [&dyn Encode; 6] = [applied, time, date, leader, members, ages];
+        let clock: [&dyn Encode; 7] = [applied, time, date, leader, lineage, members, ages];
         let rest: [&dyn Encode; 4] = [arrivals, map, shards, counts];
         first.iter().chain(&clock).chain(&rest).for_each(|field| field.encode(out));
     }
@@ -143,6 +143,7 @@ impl Decode for Head {
                 time: Decode::decode(reader)?,
                 date: Decode::decode(reader)?,
                 leader: Decode::decode(reader)?,
+                lineage: Decode::decode(reader)?,
                 members: Decode::decode(reader)?,
                 ages: Decode::decode(reader)?,
             },

@@ -11,7 +11,7 @@ use crate::message::paxos::{Prepare, Promise, Refused};
 use crate::model::Member;
 use crate::paxos::are_in_order;
 use crate::paxos::membership::Membership;
-use crate::paxos::memory::Reached;
+use crate::paxos::memory::{Memory, Reached};
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Timer};
 use crate::time::{Span, Time};
@@ -200,7 +200,11 @@ impl Candidate {
         }
         if now >= self.again {
             cx.effects.timer(Timer::LeaderPrepareRetry);
-            self.again = now + ASK_AGAIN;
+            let patient_until = Some(self.since + cx.common.config.restart_wait).filter(|until| now < *until);
+            self.again = patient_until.map_or(now + ASK_AGAIN, |until| until.min(now + ASK_AGAIN));
+            if let next @ Next::Lead(_) = self.judge(cx) {
+                return next;
+            }
             let is_open = |node: &NodeId| !self.promises.get(node).is_some_and(|partial| partial.whole);
             self.asked.iter().copied().filter(is_open).for_each(|node| self.send_prepare(node, cx));
         }
@@ -231,6 +235,10 @@ impl Candidate {
             return Next::Stay;
         }
         self.clocks.read(voter, clock, self.since, now);
+        if self.is_contradicted_by(node, own, cx.common) {
+            cx.effects
+                .note(Event::OldDisk, format!("{node} knows that this replica has less than it had acknowledged"));
+        }
         if node == own {
             self.ask_voters(cx);
         }
@@ -240,7 +248,7 @@ impl Candidate {
     /// Handles a refusal: the replica has promised a higher ballot, or not this one.
     pub(super) fn on_refused(&mut self, node: NodeId, refused: &Refused, cx: &mut Context<'_>) -> Next {
         let own = self.reached(cx.common.config.node);
-        let contradicts = |(replica, shown)| cx.common.memory.contradicts(replica, refused.promised, shown, own);
+        let contradicts = |(replica, shown)| cx.common.past.memory.contradicts(replica, refused.promised, shown, own);
         if cx.common.shown_by(node, refused).is_some_and(contradicts) {
             return Next::Stay; // Its later promises cannot elect a leader either.
         }
@@ -276,6 +284,10 @@ impl Candidate {
         if !self.whole().any(|(node, _)| *node == cx.common.config.node) {
             return Next::Stay;
         }
+        let (own, applied) = (cx.common.config.node, self.applied);
+        self.promises.retain(|node, partial| {
+            *node == own || cx.common.past.compare(*node, &partial.promise.evidence, applied, cx.effects)
+        });
         let target = self.whole().map(|(_, promise)| promise.chosen).max().unwrap_or_default();
         if planted!(Bug::ProposedBelowChosen => false, else self.chosen < target) {
             return Next::Stay; // The own replica is fetching the missing entries.
@@ -311,7 +323,15 @@ impl Candidate {
         // copies of disks: a group that was restored as a whole has no others.
         let all = common.membership.is_everybody(|replica| heard.contains(&replica));
         let enough = common.membership.is_quorum(|replica| certain.contains(&replica));
-        if !(all || enough || self.appointed) {
+        let checked = self.whole().filter(|(_, promise)| !promise.evidence.is_unchecked).filter_map(replica);
+        let checked: BTreeSet<ReplicaId> = checked.filter(|replica| certain.contains(replica)).collect();
+        let is_patient = common.now < self.since + common.config.restart_wait;
+        let waits = is_patient && !all && !common.membership.is_quorum(|replica| checked.contains(&replica));
+        // Only this node can have led with its ballot before, so it has forgotten that.
+        let is_reused = self.whole().any(|(_, promise)| promise.accepted >= self.ballot);
+        let is_reused = planted!(Bug::BallotContinued => false, Bug::OldCopyVotes => false, else is_reused);
+        let is_old = is_reused || enough && old_copies.contains(&common.config.node);
+        if !((all || enough) && !waits && !is_old || self.appointed) {
             return Next::Stay;
         }
         let old_copies = if enough { old_copies } else { BTreeSet::new() };
@@ -341,16 +361,20 @@ impl Candidate {
         Some(winner.entries.iter().skip(start.distance_from(winner.start)).cloned().collect())
     }
 
+    /// Whether the promise of `node` shows less than it had acknowledged, as the replica on `other` remembers it.
+    fn is_contradicted_by(&self, other: NodeId, node: NodeId, common: &Common) -> bool {
+        let promise = |node| self.promises.get(&node).filter(|partial| partial.whole).map(|partial| &partial.promise);
+        let (Some(other), Some(promise)) = (promise(other), promise(node)) else { return false };
+        let (shown, has) = ((promise.accepted, promise.reached), (other.accepted, other.reached));
+        let memory = Memory::from(other.evidence.remembered.clone());
+        let replica = common.membership.counted(node, promise.incarnation).filter(|_| !promise.maybe_truncated);
+        replica.is_some_and(|replica| memory.contradicts(replica, self.ballot, shown, has))
+    }
+
     /// The nodes whose promises show less than they had acknowledged.
     fn old_copies(&self, common: &Common) -> BTreeSet<NodeId> {
-        let own = self.reached(common.config.node);
-        let is_old = |(node, promise): &(&NodeId, &Promise)| {
-            let replica = common.membership.counted(**node, promise.incarnation);
-            let shown = (promise.accepted, promise.reached);
-            let contradicts = |replica| common.memory.contradicts(replica, self.ballot, shown, own);
-            **node != common.config.node && !promise.maybe_truncated && replica.is_some_and(contradicts)
-        };
-        self.whole().filter(is_old).map(|(node, _)| *node).collect()
+        let is_old = |node: &NodeId| self.promised_by().any(|other| self.is_contradicted_by(other, *node, common));
+        self.promised_by().filter(is_old).collect()
     }
 
     /// Adopts the winning log. Old copies of disks do not become followers.

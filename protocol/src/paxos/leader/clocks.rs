@@ -262,6 +262,7 @@ mod tests {
             incarnation: Incarnation(1),
             heartbeat: Span(0),
             leader_timeout: Span::from_millis(250),
+            restart_wait: Span(0),
             promise: Ballot::default(),
             capacity: Capacity::default(),
             seed: 1,

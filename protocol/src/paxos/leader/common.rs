@@ -8,7 +8,7 @@ use crate::message::paxos::Refused;
 use crate::message::{LocalMessage, PaxosMessage};
 use crate::paxos::horizon::Horizon;
 use crate::paxos::membership::Membership;
-use crate::paxos::memory::{Memory, Reached};
+use crate::paxos::memory::Reached;
 use crate::quorum::Quorum;
 use crate::rng::Rng;
 use crate::role::{Effects, Event, ReplyQueue};
@@ -17,14 +17,14 @@ use crate::time::{Span, Time};
 use super::LeaderConfig;
 use super::candidate::ElectionResult;
 use super::failure_detector::FailureDetector;
+use super::past::Past;
 
 /// State that a leader role has in every phase.
 #[derive(Clone, Debug)]
 pub(super) struct Common {
     pub(super) config: LeaderConfig,
     pub(super) membership: Membership,
-    // The other replicas' acknowledged lengths.
-    pub(super) memory: Memory,
+    pub(super) past: Past,
     pub(super) rng: Rng,
     pub(super) now: Time,
     pub(super) ballots: Ballots,

@@ -211,6 +211,7 @@ mod tests {
             incarnation: Incarnation(1),
             heartbeat: Span::from_millis(50),
             leader_timeout: Span::from_millis(300),
+            restart_wait: Span(0),
             promise,
             capacity: Capacity::default(),
             seed: 1,

@@ -1,7 +1,7 @@
 //! The leader role: stands for election, and, while it leads, collects commands into entries and gets these chosen.
 //!
 //! It is always in one [`LeaderState`]. [`failure_detector`] suspects failed leaders, [`election`] decides when to
-//! stand for election, [`candidate`] runs phase 1, [`leading`] leads, and [`clocks`] determines the date. Each handler
+//! stand for election, [`candidate`] runs phase 1, [`leading`] leads, and [`clocks`] determines the date. [`past`] detects forks. Each handler
 //! returns the [`Next`] state, and only [`Leader::enter`] changes it.
 
 mod candidate;
@@ -10,6 +10,7 @@ mod common;
 mod election;
 mod failure_detector;
 mod leading;
+mod past;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 mod summary;
@@ -25,7 +26,6 @@ use crate::message::{LocalMessage, Message, PaxosMessage};
 use crate::model::Grant;
 use crate::paxos::horizon::Horizon;
 use crate::paxos::membership::Membership;
-use crate::paxos::memory::Memory;
 use crate::rng::Rng;
 use crate::role::{Effects, Event, Input, ReplyQueue, Role, Timer};
 use crate::time::{Date, Span, Time};
@@ -51,12 +51,22 @@ pub struct LeaderConfig {
     pub heartbeat: Span,
     /// Silence after which a leader is suspected. Increases with measured delays.
     pub leader_timeout: Span,
+    /// How long a candidate waits for all voters if its majority includes a replica that has just started, and so may run on
+    /// an old copy of its disk. Should be less than `leader_timeout`, after which another replica may stand.
+    pub restart_wait: Span,
     /// The recovered promise of this node's replica.
     pub promise: Ballot,
     /// Memory limits of the group while this node leads it.
     pub capacity: Capacity,
     /// Seed for the random spread of election timeouts.
     pub seed: u64,
+}
+
+impl LeaderConfig {
+    /// The usual value of [`restart_wait`](field@Self::restart_wait).
+    pub fn restart_wait(leader_timeout: Span) -> Span {
+        Span(leader_timeout.0 - leader_timeout.0 / 8)
+    }
 }
 
 /// The leader role of a group on one node. Usually it follows another leader.
@@ -88,7 +98,7 @@ impl Leader {
         let until = Time(0) + config.heartbeat + Span(patience);
         let common = Common {
             membership: Membership::new(config.node, config.founders.clone()),
-            memory: Memory::default(),
+            past: past::Past::default(),
             rng,
             now: Time(0),
             ballots: Ballots { highest: config.promise, promised: config.promise },
@@ -238,8 +248,7 @@ impl Leader {
                 candidate.on_promise(node, promise, &mut cx)
             }
             LeaderState::Leading(leading) if leading.ballot() == promise.ballot => {
-                leading.on_late_promise(node, &promise, &mut cx);
-                Next::Stay
+                leading.on_late_promise(node, &promise, &mut cx)
             }
             _ => Next::Stay,
         }
@@ -263,7 +272,8 @@ impl Leader {
             LocalMessage::HeartbeatSeen(heard) => return self.on_heard(heard, effects),
             LocalMessage::Promised(ballot) => return self.on_promised(ballot, effects),
             LocalMessage::Members(members) => return self.on_members(members, effects),
-            LocalMessage::Remembered(rows) => self.common.memory = rows.into(),
+            LocalMessage::Remembered(rows) => self.common.past.memory = rows.into(),
+            LocalMessage::Lineage(lineage) => self.common.past.lineage = lineage,
             LocalMessage::Applied(_)
             | LocalMessage::Serve(_)
             | LocalMessage::Propose(_)
@@ -304,6 +314,7 @@ impl Leader {
         common.failure_detector.on_heartbeat(common.now, heard.succession);
         common.no_quorum = false;
         common.leader = leader;
+        common.past.keep(|_| false); // That leader compares the logs now.
         let patience = common.patience();
         let follows = matches!(self.state, LeaderState::Following { .. });
         let until = if follows { patience } else { common.back_off() };
@@ -338,6 +349,8 @@ impl Leader {
         let (state, mut cx) = self.parts(effects);
         cx.common.ballots.highest = cx.common.ballots.highest.max(leader);
         cx.common.membership.apply(members);
+        let nodes = cx.common.membership.nodes();
+        cx.common.past.keep(|node| nodes.contains(&node));
         match state {
             LeaderState::Following { .. } | LeaderState::PreVote(_) => Next::Stay,
             LeaderState::Candidate(candidate) => candidate.on_members(applied, leader, &mut cx),

@@ -52,6 +52,8 @@ impl Leader {
             elections: common.elections,
             clocks: None,
             differ: Vec::new(),
+            forked: common.past.forked().collect(),
+            old_copies: Vec::new(),
             members: common.membership.known().cloned().map(Box::new),
             followers: Vec::new(),
         };

@@ -7,10 +7,9 @@ use bytes::Bytes;
 use crate::ids::{Ballot, NodeId, Slot};
 use crate::message::PaxosMessage;
 use crate::message::command::Entry;
-use crate::message::paxos::{Accept, Accepted, Commit, Missing, Prepare, Promise, Refused, Synchronise};
+use crate::message::paxos::{Accept, Accepted, Commit, Evidence, Missing, Prepare, Promise, Refused, Synchronise};
 use crate::message::{LocalMessage, address::RoleKind};
 use crate::paxos::horizon::Horizon;
-use crate::paxos::memory::Reached;
 use crate::paxos::window::Window;
 use crate::paxos::{are_in_order, parts};
 use crate::planted::{Bug, planted};
@@ -77,7 +76,7 @@ impl Acceptor {
     /// Continues from the recovered state.
     pub(super) fn new(recovered: Recovered) -> Acceptor {
         assert!(recovered.accepted <= recovered.promise, "logs are only accepted under promised ballots");
-        let log = Window::new(recovered.chosen, recovered.leader, recovered.tail);
+        let log = Window::new(recovered.chosen, recovered.leader, recovered.tail).led_by(recovered.leadership);
         Acceptor {
             promise: recovered.promise,
             horizon: Horizon::default(),
@@ -137,9 +136,9 @@ impl Acceptor {
         self.horizon.reaches(ballot, self.highest_known(led))
     }
 
-    /// The last accepted ballot, and the length accepted under it.
-    pub(super) fn reached(&self) -> Reached {
-        (self.accepted, self.reached)
+    /// Whether no leader has compared the disk with what earlier processes had acknowledged.
+    pub(super) fn is_unchecked(&self) -> bool {
+        !self.synchronised && self.accepted <= self.recovered
     }
 
     /// Promises a ballot; returns false if it was promised before.
@@ -156,7 +155,7 @@ impl Acceptor {
     }
 
     /// Responds to a candidate whose ballot is promised, once the promise is on disk.
-    pub(super) fn send_promise(&mut self, node: NodeId, prepare: &Prepare, cx: &mut Context<'_>) {
+    pub(super) fn send_promise(&mut self, node: NodeId, prepare: &Prepare, evidence: &Evidence, cx: &mut Context<'_>) {
         assert_eq!(prepare.ballot, self.promise, "a promise is recorded before it is sent");
         let is_it =
             |message: &PaxosMessage| matches!(message, PaxosMessage::Promise(it) if it.get().ballot == prepare.ballot);
@@ -187,6 +186,7 @@ impl Acceptor {
                 question: prepare.question,
                 life: cx.common.config.seed,
                 recovered: self.recovered,
+                evidence: Box::new(evidence.clone()),
             };
             self.disk.gate.hold(node, promise, PaxosMessage::Promise);
             at = next;

@@ -5,12 +5,13 @@ use crate::message::PaxosMessage;
 use crate::message::address::RoleKind;
 use crate::message::client::{Refused, Response, Why};
 use crate::message::local::Follow;
-use crate::message::paxos::Prepare;
+use crate::message::paxos::{FetchChosen, Prepare};
 use crate::model::Members;
 use crate::paxos::membership::Membership;
 use crate::planted::{Bug, planted};
 use crate::role::{Effects, ReplyQueue};
 use crate::time::{Date, Span, Time};
+use crate::wal::lineage::LogMark;
 
 use super::ReplicaConfig;
 
@@ -28,6 +29,8 @@ pub(super) struct Common {
     pub(super) leader: Option<(NodeId, Ballot)>,
     // The chosen length in that heartbeat.
     pub(super) announced: Option<Slot>,
+    // The own chosen entries, as of the beginning of this step.
+    pub(super) mark: Option<LogMark>,
     // What this node's leader role knows about other leaders.
     pub(super) hint: Follow,
     // Responses to reads that it can no longer serve.
@@ -50,6 +53,7 @@ impl Common {
             clock: (Date(0), Time(0)),
             leader: None,
             announced: None,
+            mark: None,
             hint: Follow { leader: None, no_quorum: false },
             answers: ReplyQueue::default(),
             config,
@@ -99,6 +103,11 @@ impl Common {
         let mut nodes = self.membership.nodes();
         nodes.extend(self.leader_node());
         nodes.into_iter().filter(|node| *node != self.config.node)
+    }
+
+    /// Requests the chosen entries from `from` on.
+    pub(super) fn fetch(&self, from: Slot) -> PaxosMessage {
+        PaxosMessage::FetchChosen(FetchChosen { from, mark: self.mark })
     }
 
     /// The response to requests that require the leader.

@@ -19,6 +19,7 @@ use crate::message::output::{ClientOutput, Output, TxnOutput};
 use crate::message::txn::BundleVote;
 use crate::role::{Effect, Effects, Event};
 use crate::time::LogTime;
+use crate::wal::lineage::Leadership;
 
 /// Operations per slice: well under a millisecond.
 const SLICE: usize = 512;
@@ -42,6 +43,8 @@ pub(super) struct Executor {
     told: Option<AppliedTo>,
     // The epoch of the last map that the other roles were told.
     epoch: Epoch,
+    // The last leadership that the leader role was told.
+    leadership: Option<Leadership>,
     // Empty between two slices, to be used again.
     outputs: Vec<Output>,
 }
@@ -55,6 +58,7 @@ impl Executor {
             serving: None,
             told: None,
             epoch: Epoch(1),
+            leadership: None,
             outputs: Vec::new(),
         }
     }
@@ -285,6 +289,10 @@ impl Replica {
     /// Checks whether the applied state makes this node the serving leader, or another one.
     pub(super) fn on_state(&mut self, effects: &mut Effects) {
         let ledger = &self.executor.ledger;
+        let lineage = ledger.view().lineage();
+        if std::mem::replace(&mut self.executor.leadership, lineage.last()) != lineage.last() {
+            effects.send_local(RoleKind::Leader, LocalMessage::Lineage(lineage.clone()));
+        }
         if !self.is_restoring()
             && ledger.view().members() != self.common.membership.known()
             && let Some(members) = ledger.view().members().cloned()

@@ -9,12 +9,13 @@ use crate::message::PaxosMessage;
 use crate::message::client::{Response, Why};
 use crate::message::command::Entry;
 use crate::message::operator::{LogPage, OperatorAnswer, PageCall};
-use crate::message::paxos::{ChosenEntries, FetchChosen};
+use crate::message::paxos::{ChosenEntries, FetchChosen, LogStart};
 use crate::paxos::PART_BYTES;
 use crate::paxos::window::Window;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Effects, Event, Timer};
 use crate::time::{Span, Time};
+use crate::wal::lineage::LogMark;
 
 use super::Replica;
 use super::acceptor::{are_well_formed, follow};
@@ -67,7 +68,7 @@ impl Learner {
         assert!(lacks < target, "only missing entries are fetched");
         cx.effects.trace(Event::CatchUp, || format!("from {from} to {target}"));
         self.catch_up = Some(CatchUp { from, target, retry: cx.common.now });
-        self.request(PaxosMessage::FetchChosen(FetchChosen { from: lacks }), cx);
+        self.request(cx.common.fetch(lacks), cx);
     }
 
     /// Sends a request to the replica from which this one catches up.
@@ -146,7 +147,7 @@ impl Learner {
 pub(super) fn ask_around(chosen: Slot, cx: &mut Context<'_>) {
     if planted!(Bug::AdmissionNotSought => false, else cx.common.me.is_none() && !cx.common.is_witness()) {
         let others: Vec<NodeId> = cx.common.others().collect();
-        others.into_iter().for_each(|node| cx.send(node, PaxosMessage::FetchChosen(FetchChosen { from: chosen })));
+        others.into_iter().for_each(|node| cx.send(node, cx.common.fetch(chosen)));
     }
 }
 
@@ -160,6 +161,43 @@ fn show_page(origin: Origin, from: Slot, entries: Vec<Bytes>, log: &Window, effe
 }
 
 impl Replica {
+    /// Identifies the chosen entries, if their last leader is known.
+    pub(super) fn mark(&self) -> Option<LogMark> {
+        let log = self.acceptor.log();
+        // A leader that the log has skipped is in the snapshot.
+        let has_state = !self.common.is_witness() && !self.is_restoring();
+        log.mark().or_else(|| self.executor.ledger.view().lineage().mark(log.chosen()).filter(|_| has_state))
+    }
+
+    /// Whether the own chosen entries continue those of `mark`, as far as this replica can tell. While it reads its log
+    /// back after a start, it may not know yet.
+    fn continues(&self, mark: LogMark) -> bool {
+        let (own, ledger) = (self.common.mark, &self.executor.ledger);
+        let will_apply = !self.common.is_witness() && !self.is_restoring();
+        let is_older = own.is_some_and(|own| mark.length < own.leadership.slot);
+        let is_early = will_apply && is_older && ledger.applied() < mark.length;
+        let forks =
+            own.is_some_and(|own| own.contradicts(mark)) || ledger.view().lineage().contradicts(ledger.applied(), mark);
+        planted!(Bug::OldCopyVotes => true, else !is_early && !forks)
+    }
+
+    /// Handles another replica's request for chosen entries.
+    pub(super) fn on_fetch_chosen(&mut self, node: NodeId, fetch: &FetchChosen, effects: &mut Effects) {
+        if fetch.mark.is_some_and(|mark| !self.continues(mark)) {
+            return; // They would replace what only the requester has. Its promises tell the leader.
+        }
+        let (start, has_no_state) = (self.snapshots.start(), self.is_restoring() || self.common.is_witness());
+        let (ledger, cx) = (&self.executor.ledger, &mut self.common.with(effects));
+        if self.learner.serve(node, fetch.from, start, self.acceptor.log(), cx) || has_no_state {
+            return;
+        }
+        if cx.common.membership.known().is_some_and(|members| members.is_witness(node)) {
+            let (applied, leader) = (ledger.applied(), ledger.view().leader());
+            return cx.send(node, PaxosMessage::LogStart(LogStart { start, applied, leader }));
+        }
+        self.snapshots.offer(node, cx);
+    }
+
     /// Handles entries read back from the disk.
     pub(super) fn on_fetched(&mut self, start: Slot, entries: Vec<Bytes>, effects: &mut Effects) {
         let applied = self.executor.ledger.applied();
@@ -240,7 +278,7 @@ impl Replica {
             self.learner.start(node, chosen, lacks, cx);
         } else if is_restoring {
             // Update the log without waiting for the state, because the leader may need this replica.
-            cx.send(node, PaxosMessage::FetchChosen(FetchChosen { from: known }));
+            cx.send(node, cx.common.fetch(known));
         }
     }
 
@@ -250,7 +288,7 @@ impl Replica {
         let lacks = self.lacks_from();
         let cx = &mut self.common.with(effects);
         if lacks < target {
-            return self.learner.request(PaxosMessage::FetchChosen(FetchChosen { from: lacks }), cx);
+            return self.learner.request(cx.common.fetch(lacks), cx);
         }
         self.learner.catch_up = None;
         cx.effects.trace(Event::CaughtUp, || format!("to {}", self.acceptor.log().chosen()));
@@ -277,6 +315,6 @@ impl Replica {
         // The entries applied so far may be from a time when this node was the only member.
         let next = others.get(index % others.len().max(1)).copied().unwrap_or(from);
         self.learner.catch_up.iter_mut().for_each(|catch_up| catch_up.from = next);
-        self.learner.request(PaxosMessage::FetchChosen(FetchChosen { from: lacks }), cx);
+        self.learner.request(cx.common.fetch(lacks), cx);
     }
 }

@@ -32,7 +32,7 @@ use crate::ledger::{Genesis, Ledger};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, CancelCall, OutcomeDone, Request, Response, Why};
 use crate::message::local::HeartbeatSeen;
-use crate::message::paxos::{ChosenEntries, Heartbeat, HeartbeatAck, LogStart, Prepare};
+use crate::message::paxos::{ChosenEntries, Evidence, Heartbeat, HeartbeatAck, Prepare};
 use crate::message::{LocalMessage, Message, PaxosMessage};
 use crate::model::Grant;
 use crate::planted::{Bug, planted};
@@ -167,7 +167,7 @@ impl Replica {
         if !self.believes(from.node, &message, effects) {
             return;
         }
-        let (node, led, is_restoring) = (from.node, self.executor.ledger.view().leader(), self.is_restoring());
+        let (node, led) = (from.node, self.executor.ledger.view().leader());
         let is_witness = self.common.is_witness();
         let mut cx = self.common.with(effects);
         match message {
@@ -178,17 +178,7 @@ impl Replica {
             PaxosMessage::ReadIndexReply(aged) => self.local_reads.on_aged(&aged, &self.common),
             PaxosMessage::Prepare(prepare) => self.on_prepare(node, prepare, effects),
             PaxosMessage::Heartbeat(heartbeat) => self.on_heartbeat(node, heartbeat, effects),
-            PaxosMessage::FetchChosen(fetch) => {
-                let (start, log) = (self.snapshots.start(), self.acceptor.log());
-                if self.learner.serve(node, fetch.from, start, log, &mut cx) || is_restoring || is_witness {
-                    return;
-                }
-                if cx.common.membership.known().is_some_and(|members| members.is_witness(node)) {
-                    let applied = self.executor.ledger.applied();
-                    return cx.send(node, PaxosMessage::LogStart(LogStart { start, applied, leader: led }));
-                }
-                self.snapshots.offer(node, &mut cx);
-            }
+            PaxosMessage::FetchChosen(fetch) => self.on_fetch_chosen(node, &fetch, effects),
             PaxosMessage::ChosenEntries(chosen) => self.on_chosen_entries(node, chosen, effects),
             PaxosMessage::SnapshotPiece(piece) if !is_witness => self.on_snapshot_piece(node, &piece, effects),
             PaxosMessage::LogStart(other) if is_witness && self.learner.source() == Some(node) => {
@@ -233,10 +223,6 @@ impl Replica {
         if node == self.common.config.node && self.is_restoring() {
             return; // The candidate could not lead, and the others would wait for it.
         }
-        if self.memory.is_old_copy(&prepare, self.acceptor.reached(), &self.common) {
-            // No response: another replica will be elected, and will change the members.
-            return effects.note(Event::OldDisk, format!("{node} stands with less than it has acknowledged"));
-        }
         let led = self.executor.ledger.view().leader();
         // A majority has promised the ballot of every leader whose first entry is applied. That binds new members, too.
         if prepare.ballot < self.acceptor.highest_known(led) {
@@ -245,8 +231,14 @@ impl Replica {
         if self.acceptor.promise_to(prepare.ballot, effects) {
             self.executor.forget_told(); // The new candidate has not received any report.
         }
+        let evidence = Evidence {
+            is_unchecked: self.acceptor.is_unchecked(),
+            remembered: self.memory.rows(),
+            mark: self.common.mark,
+            lineage: self.executor.ledger.view().lineage().clone(),
+        };
         let mut cx = self.common.with(effects);
-        self.acceptor.send_promise(node, &prepare, &mut cx);
+        self.acceptor.send_promise(node, &prepare, &evidence, &mut cx);
         if chosen > prepare.chosen {
             cx.send(node, hint); // The candidate lacks chosen entries. Its replica fetches them from here.
         }
@@ -280,8 +272,8 @@ impl Replica {
         cx.send_leader(node, PaxosMessage::HeartbeatAck(ack));
         let synchronised = acceptor.is_synchronised(ballot);
         if synchronised {
-            self.memory.on_acknowledged(ballot, &acknowledged, acceptor, cx);
             acceptor.choose(chosen);
+            self.memory.on_acknowledged(ballot, &acknowledged, acceptor, cx);
             if cx.common.is_witness() {
                 witness::on_kept(kept, acceptor, &mut self.snapshots, cx.effects);
             } else {
@@ -359,7 +351,7 @@ impl Replica {
 impl Role for Replica {
     fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
         assert!(now >= self.common.now, "time does not go back");
-        self.common.now = now;
+        (self.common.now, self.common.mark) = (now, self.mark());
         match input {
             Input::Message { from, message: Message::Paxos(message) } => self.on_paxos(from, message, effects),
             Input::Message { message: Message::Local(message), .. } => self.on_local(message, effects),

@@ -3,15 +3,15 @@
 use crate::ids::Ballot;
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
-use crate::message::paxos::{Acknowledged, Prepare};
+use crate::message::paxos::Acknowledged;
 use crate::model::Members;
-use crate::paxos::memory::{Memory, Reached};
+use crate::paxos::memory::Memory;
 use crate::role::Effects;
 use crate::time::{Span, Time};
 use crate::wal::record::{Record, Remembered};
 
 use super::acceptor::Acceptor;
-use super::common::{Common, Context};
+use super::common::Context;
 
 /// Minimum interval between writes to the log.
 const WRITE_AGAIN: Span = Span::from_millis(1_000);
@@ -32,16 +32,14 @@ impl PeerMemory {
         PeerMemory { memory: rows.into(), told: false, written: None }
     }
 
-    /// Whether a candidate has less than it acknowledged before it promised this ballot to itself. `own` is what this
-    /// replica has.
-    pub(super) fn is_old_copy(&self, prepare: &Prepare, own: Reached, common: &Common) -> bool {
-        let Some(reached) = prepare.reached else { return false }; // Its log may be truncated, which it reports itself.
-        let (candidate, shown) = (prepare.ballot.replica, (prepare.accepted, reached));
-        Some(candidate) != common.me && self.memory.contradicts(candidate, prepare.ballot, shown, own)
+    /// The lengths, for a promise.
+    pub(super) fn rows(&self) -> Vec<Remembered> {
+        self.memory.rows()
     }
 
     /// Handles the acknowledged lengths in a heartbeat of the leader of `ballot`, and occasionally writes them to the
-    /// log.
+    /// log, with the chosen length. Otherwise only the next entry records that, and after a restart the last acknowledged
+    /// write of a quiet group would look like one that any leader may replace.
     pub(super) fn on_acknowledged(
         &mut self,
         ballot: Ballot,
@@ -60,10 +58,12 @@ impl PeerMemory {
         }
         self.memory.limit(|replica| rows.iter().any(|row| row.replica == replica));
         self.told &= self.memory == before;
-        let is_due = |(written, at): &(Memory, Time)| *written != self.memory && common.now >= *at + WRITE_AGAIN;
+        let chosen = acceptor.log().chosen();
+        let is_news = |written: &Memory| *written != self.memory || acceptor.written_chosen() < chosen;
+        let is_due = |(written, at): &(Memory, Time)| is_news(written) && common.now >= *at + WRITE_AGAIN;
         if self.memory != Memory::default() && self.written.as_ref().is_none_or(is_due) {
             self.written = Some((self.memory.clone(), common.now));
-            acceptor.persist(vec![Record::Remember(self.memory.rows())], cx.effects);
+            acceptor.persist(vec![Record::Chosen(chosen), Record::Remember(self.memory.rows())], cx.effects);
         }
     }
 

@@ -9,6 +9,7 @@ use crate::ids::{ClusterId, Slot};
 use crate::ledger::Ledger;
 use crate::ledger::snapshot::{Snapshot, file};
 use crate::lsm::StorageTask;
+use crate::wal::lineage::Leadership;
 use crate::wal::record::{Record, Recovered};
 use crate::wire::codec::Nothing;
 
@@ -90,6 +91,8 @@ impl Disk {
             }
         }
         found.chosen = found.chosen.min(Slot(log.len() as u64));
+        // As for a replica that has fetched its snapshot: earlier entries are not known.
+        found.leadership = Leadership::among(found.start, &log[found.start.0 as usize..found.chosen.0 as usize]).last();
         found.tail = log[found.chosen.0 as usize..].to_vec();
         (found, log)
     }

@@ -9,6 +9,7 @@
 //! | `members NODE WORD NODE..` | an operator orders a change at the first node: `add`, `witness`, `read-only`, `remove`, each with nodes; `even`, `cancel` |
 //! | `map NODE VERSION` | the node tells its replica which members its cluster map has; until then the map limits nothing |
 //! | `voters NODE` | shows the members that the node has applied |
+//! | `forks` | shows the nodes that report a fork |
 //! | `time MS` | time advances in steps of 5 ms; timers fire, but no messages are delivered |
 //! | `run MS` | as `time`, but delivers all messages at every step |
 //! | `deliver [FROM] [TO] [KIND]` | delivers all queued messages, or those that match (`*` for any), once |
@@ -147,10 +148,8 @@ impl Group {
                 };
                 self.step(words.node(1), RoleKind::Replica, Input::Groups(vec![fact]));
             }
-            "voters" => {
-                let line = format!("  {}", self.members(words.node(1)));
-                self.say(&line);
-            }
+            "voters" => self.say(&format!("  {}", self.members(words.node(1)))),
+            "forks" => self.forks(),
             "damage" => self.damage = true,
             "quiet" => self.quiet = true,
             "loud" => self.quiet = false,
@@ -162,6 +161,13 @@ impl Group {
 }
 
 impl Group {
+    fn forks(&mut self) {
+        let all: Vec<_> = self.nodes.iter().map(|(id, node)| (*id, node.leader.status())).collect();
+        for (node, status) in all.into_iter().filter(|(_, status)| !status.forked.is_empty()) {
+            self.say(&format!("  {node}: other entries on {:?}, lost by {:?}", status.forked, status.old_copies));
+        }
+    }
+
     fn members(&self, node: NodeId) -> Members {
         *self.nodes[&node].leader.status().members.unwrap_or_default()
     }
@@ -265,7 +271,9 @@ fn play(name: &str) {
         } else {
             group.command(line);
         }
-        group.check_agreement();
+        if !name.starts_with("a_fork_") {
+            group.check_agreement();
+        }
         std::mem::take(&mut group.trace)
     });
 }

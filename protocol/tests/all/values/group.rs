@@ -15,6 +15,8 @@ use drachma_protocol::message::txn::{
 use drachma_protocol::model::{Grant, Member, Outcome};
 use drachma_protocol::placement::Participant;
 use drachma_protocol::time::Time;
+use drachma_protocol::wal::lineage::{Leadership, Lineage, LogMark};
+use drachma_protocol::wal::record::Remembered;
 use drachma_protocol::wire::codec::{Encode, from_slice, to_vec};
 use proptest::collection::vec;
 use proptest::option;
@@ -258,12 +260,36 @@ prop_compose! {
     fn promise()(
         (ballot, accepted) in (ballot(), ballot()), (length, chosen, start) in (slot(), slot(), slot()),
         entries in entries(), last in any::<bool>(), maybe_truncated in any::<bool>(), incarnation in incarnation(), clock in date(),
-        (reached, question, life, recovered) in (slot(), u64s(), u64s(), ballot()),
+        (reached, question, life, recovered) in (slot(), u64s(), u64s(), ballot()), evidence in evidence(),
     ) -> paxos::Promise {
         paxos::Promise {
             ballot, accepted, length, chosen, start, entries, last, maybe_truncated, incarnation, clock, reached, question,
-            life, recovered,
+            life, recovered, evidence: Box::new(evidence),
         }
+    }
+}
+
+prop_compose! {
+    fn mark()(ballot in ballot(), slot in slot(), date in date(), length in slot()) -> LogMark {
+        LogMark { leadership: Leadership { ballot, slot, date }, length }
+    }
+}
+
+fn lineage() -> impl Strategy<Value = Lineage> {
+    vec(mark(), 0..4).prop_map(|marks| {
+        let mut lineage = Lineage::default();
+        marks.iter().for_each(|mark| lineage.push(mark.leadership));
+        lineage
+    })
+}
+
+prop_compose! {
+    fn evidence()(
+        is_unchecked in any::<bool>(), rows in vec((replica(), ballot(), slot()), 0..4), mark in option::of(mark()),
+        lineage in lineage(),
+    ) -> paxos::Evidence {
+        let remembered = rows.into_iter().map(|(replica, ballot, length)| Remembered { replica, ballot, length }).collect();
+        paxos::Evidence { is_unchecked, remembered, mark, lineage }
     }
 }
 
@@ -328,7 +354,7 @@ fn catching_up() -> impl Strategy<Value = PaxosMessage> {
         (ballot(), any::<bool>(), slot(), u64s()).prop_map(|(ballot, synchronised, from, life)| {
             PaxosMessage::Missing(Missing { ballot, synchronised, from, life })
         }),
-        slot().prop_map(|from| PaxosMessage::FetchChosen(FetchChosen { from })),
+        (slot(), option::of(mark())).prop_map(|(from, mark)| PaxosMessage::FetchChosen(FetchChosen { from, mark })),
         (slot(), entries(), slot()).prop_map(|(start, entries, chosen)| {
             PaxosMessage::ChosenEntries(ChosenEntries { start, entries, chosen })
         }),

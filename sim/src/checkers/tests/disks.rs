@@ -170,6 +170,7 @@ fn what_is_told_before_it_is_on_disk_is_found() {
         let (ballot, accepted, slot) = (ballot(3, 2), Ballot::default(), Slot(0));
         let (entries, incarnation) = (Vec::new(), Incarnation(1));
         let promise = Promise {
+            evidence: Box::default(),
             ballot,
             accepted,
             length: slot,
@@ -470,6 +471,7 @@ fn elected_after(change: Option<bool>, promises: &[(u16, u128, bool)], to: u16) 
     };
     for (node, incarnation, maybe_truncated) in promises {
         let promise = Promise {
+            evidence: Box::default(),
             ballot: ballot(2, 1),
             accepted: Ballot::default(),
             length: slot,

@@ -118,6 +118,7 @@ impl Node {
             incarnation,
             heartbeat: Span::from_millis(50),
             leader_timeout: Span::from_millis(250),
+            restart_wait: Span(0), // Waiting only leaves out some orders of messages.
             promise: recovered.promise,
             capacity: drachma_protocol::message::command::Capacity::default(),
             seed,

@@ -371,6 +371,7 @@ mod tests {
             question,
             life,
             recovered: Ballot::default(),
+            evidence: Box::default(),
         }
     }
 

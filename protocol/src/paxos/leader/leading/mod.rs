@@ -26,7 +26,7 @@ mod replication;
 
 pub(super) use clients::ClientCall;
 
-use crate::ids::{Ballot, NodeId, Origin, ReplicaId};
+use crate::ids::{Ballot, NodeId, Origin, ReplicaId, Slot};
 use crate::message::client::{Response, Why};
 use crate::message::command::{Content, LeaderStart};
 use crate::message::local::Serve;
@@ -38,6 +38,7 @@ use crate::paxos::window::Window;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Event, Summary, Timer};
 use crate::time::{Date, Time};
+use crate::wal::lineage::{Leadership, Lineage, LogMark};
 use open_shards::OpenShards;
 
 use super::candidate::{ElectionResult, Promised};
@@ -68,6 +69,10 @@ pub(super) struct Leading {
     transfers: LeaderTransfers,
     members: MemberChanges,
     digests: Digests,
+    // The last leaders in its log, up to itself.
+    lineage: Lineage,
+    // Whether a replica has chosen entries that this log lacks.
+    is_forked: bool,
 }
 
 impl Leading {
@@ -86,7 +91,9 @@ impl Leading {
         let start = LeaderStart { ballot: result.ballot, members: result.members, capacity: common.config.capacity };
         replication.append(Content::LeaderStart(start), cx);
         let log = replication.log();
-        cx.common.membership.expect(&log.from(log.start(), log.length(), usize::MAX));
+        let (open, mut lineage) = (log.from(log.start(), log.length(), usize::MAX), cx.common.past.lineage.clone());
+        Leadership::among(log.start(), &open).for_each(|leadership| lineage.push(leadership));
+        cx.common.membership.expect(&open);
         replication.followers.follow(&cx.common.membership, now);
         for promised in result.followers {
             replication.followers.count(&promised, cx.common);
@@ -101,6 +108,8 @@ impl Leading {
             transfers: LeaderTransfers::default(),
             members: MemberChanges::default(),
             digests: Digests::default(),
+            lineage,
+            is_forked: cx.common.past.is_forked(),
         };
         result.old_copies.into_iter().for_each(|node| leading.distrust(node, cx));
         leading.rounds.beat(&mut leading.replication, cx);
@@ -183,6 +192,9 @@ impl Leading {
                 self.members.on_order(origin, &call, &self.replication, cx);
                 self.go_on_changing_members(cx);
             }
+            ClientCall::Command(_) | ClientCall::Position(_) | ClientCall::Read(_) if self.is_forked => {
+                cx.effects.reply(origin, Response::refused(Why::NoQuorum));
+            }
             ClientCall::Command(_) if !self.differ().is_empty() => {
                 cx.effects.reply(origin, Response::refused(Why::NoQuorum));
             }
@@ -232,7 +244,7 @@ impl Leading {
         // The successor must have all entries, and nothing may follow a member change. If the states of the replicas
         // differ, it is unknown which one is right.
         let is_stopped = self.transfers.is_open() || self.members.is_exclusive() || !self.differ().is_empty();
-        !is_stopped && !self.health.lags() && self.replication.has_room()
+        !is_stopped && !self.is_forked && !self.health.lags() && self.replication.has_room()
     }
 
     /// Fills the pipeline. A batch is closed when there is room for it, so an idle group adds no delay, and a busy one
@@ -326,13 +338,54 @@ impl Leading {
     }
 
     /// Handles a promise that arrives after the election.
-    pub(super) fn on_late_promise(&mut self, node: NodeId, promise: &Promise, cx: &mut Context<'_>) {
+    pub(super) fn on_late_promise(&mut self, node: NodeId, promise: &Promise, cx: &mut Context<'_>) -> Next {
+        assert_eq!(promise.ballot, self.ballot(), "a promise only counts for its own ballot");
+        let is_news = self.replication.followers.get(node).is_some_and(|follower| follower.is_news(promise));
+        if !is_news || !promise.last || self.members.is_old_copy(node) {
+            return Next::Stay;
+        }
+        let chosen = self.replication.log().chosen();
+        let is_led = cx.common.past.lineage.last() == self.lineage.last();
+        let fits = cx.common.past.compare(node, &promise.evidence, if is_led { chosen } else { Slot(0) }, cx.effects);
+        self.follow_forks(cx);
+        if !fits {
+            self.replication.followers.forget(node, cx.common.now);
+        } else if !is_led && promise.evidence.mark.is_some_and(|mark| self.is_outdated_by(mark)) {
+            // Nothing may be chosen yet in place of these entries. The next election includes this replica.
+            cx.effects.note(Event::StepDown, format!("{node} has chosen entries that the election has missed"));
+            return Next::Follow { until: cx.common.back_off(), tell: false };
+        } else {
+            self.add_follower(node, promise, cx);
+        }
+        Next::Stay
+    }
+
+    /// Whether the adopted log lacks chosen entries of an earlier leader.
+    fn is_outdated_by(&self, mark: LogMark) -> bool {
+        let lacks = mark.leadership.ballot <= self.ballot() && self.lineage.contradicts(Slot(0), mark);
+        planted!(Bug::OldCopyVotes => false, Bug::LatePromiseChooses => false, else lacks)
+    }
+
+    /// Stops or resumes serving, after a fork was found or has gone.
+    fn follow_forks(&mut self, cx: &mut Context<'_>) {
+        match (std::mem::replace(&mut self.is_forked, cx.common.past.is_forked()), self.is_forked) {
+            (false, true) => self.commands.refuse(cx),
+            (true, false) => {
+                cx.effects
+                    .note(Event::Agreed, "no replica has another log any more: the group serves again".to_owned());
+                self.propose(cx);
+            }
+            _ => {}
+        }
+    }
+
+    /// Synchronises a replica that has promised, unless it runs on an old copy of its disk.
+    fn add_follower(&mut self, node: NodeId, promise: &Promise, cx: &mut Context<'_>) {
         let own = (self.ballot(), self.replication.log().length());
-        assert_eq!(promise.ballot, own.0, "a promise only counts for its own ballot");
-        let follower = self.replication.followers.get(node).filter(|follower| follower.is_news(promise));
-        let Some(follower) = follower.filter(|_| promise.last && !self.members.is_old_copy(node)) else { return };
+        let Some(follower) = self.replication.followers.get(node) else { return };
         let voter = cx.common.membership.counted(node, promise.incarnation);
-        let contradicts = |voter| cx.common.memory.contradicts(voter, own.0, (promise.accepted, promise.reached), own);
+        let contradicts =
+            |voter| cx.common.past.memory.contradicts(voter, own.0, (promise.accepted, promise.reached), own);
         if follower.has_lost(own.0, promise) || !promise.maybe_truncated && voter.is_some_and(contradicts) {
             // A learner has not helped to choose anything, so it only starts over.
             return if voter.is_some() {
@@ -359,7 +412,7 @@ impl Leading {
             // It acknowledged entries under this ballot before it promised a higher one.
             promised > own.0
                 && self.replication.followers.has_acknowledged_more(own.0, node, refused.incarnation, shown)
-                || cx.common.memory.contradicts(replica, promised, shown, own)
+                || cx.common.past.memory.contradicts(replica, promised, shown, own)
         };
         if cx.common.shown_by(node, refused).is_some_and(is_of_old_copy) {
             self.distrust(node, cx); // Its later promises cannot elect a leader either.
@@ -427,6 +480,7 @@ impl Leading {
             self.digests.forget(node, cx.common.majority());
         }
         self.members.on_applied(cx);
+        self.follow_forks(cx);
         // Some may have waited for a voter that is gone.
         self.acknowledge(cx);
         self.propose(cx);
@@ -463,7 +517,9 @@ impl Leading {
 
     /// Adds the leader's data to `status`.
     pub(super) fn status(&self, common: &Common, status: LeaderStatus) -> LeaderStatus {
+        let voters = self.replication.followers.iter().filter_map(|(node, follower)| Some((node, follower.voter?)));
         LeaderStatus {
+            old_copies: voters.filter(|(_, voter)| common.past.had_more(*voter)).map(|(node, _)| node).collect(),
             phase: if self.is_serving() { LeaderPhase::Serving } else { LeaderPhase::Leading },
             waiting: self.commands.len() as u64,
             in_flight: self.replication.in_flight() as u64,
