@@ -21,7 +21,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::placement::cluster::ClusterMap;
-use drachma_protocol::role::{CLOCK_EVERY, Effect, Effects, Event, Input, Role, Trace};
+use drachma_protocol::role::{CLOCK_EVERY, Effect, Effects, Event, FreeSpace, Input, Role, Trace};
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wire::frame::LIMIT_PEER;
@@ -83,6 +83,10 @@ pub(crate) trait Log: Send + Sync {
     fn progress(&self) -> Progress {
         Progress::default()
     }
+    /// The free space as last measured; see [`LogHandle::free_space`].
+    fn free_space(&self) -> FreeSpace {
+        FreeSpace::UNLIMITED
+    }
     /// Writes everything queued, then stops.
     fn close(&self);
 }
@@ -119,6 +123,10 @@ impl Log for LogHandle {
 
     fn progress(&self) -> Progress {
         LogHandle::progress(self)
+    }
+
+    fn free_space(&self) -> FreeSpace {
+        LogHandle::free_space(self)
     }
 
     fn append(&self, group: GroupId, token: PersistToken, records: Vec<Record>) -> Result<(), Full> {
@@ -291,6 +299,7 @@ impl Shell {
         if now >= self.clock_at && self.me.role == RoleKind::Replica {
             self.clock_at = now + CLOCK_EVERY;
             self.role.step(now, Input::Clock(self.wiring.clock.date()), &mut self.effects);
+            self.role.step(now, Input::Space(self.wiring.log.free_space()), &mut self.effects);
         }
         self.role.step(now, input, &mut self.effects);
         while let Some(effect) = self.effects.pop() {

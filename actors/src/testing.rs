@@ -478,6 +478,7 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         read_only: false,
         start: Slot(0),
         witness: false,
+        lacks_space: 0,
     };
     (leader, replica)
 }

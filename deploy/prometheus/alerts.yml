@@ -115,6 +115,12 @@ groups:
         annotations:
           summary: "a certificate of {{ $labels.instance }} expires soon"
           runbook: docs/runbook.md#certificate_due
+      - alert: DrachmaNoRoomForCopy
+        expr: drachma_problem{kind="no_room_for_copy"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has too little disk space for its replica of {{ $labels.group }}"
+          runbook: docs/runbook.md#no_room_for_copy
       - alert: DrachmaCertificateExpired
         expr: drachma_problem{kind="certificate_expired"}
         labels: { severity: critical }

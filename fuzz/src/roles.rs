@@ -210,6 +210,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
                 clock,
                 digest,
                 members: accepted.replica,
+                room: u64::MAX,
             })
         }
         (true, 5) => PaxosMessage::StartElection(StartElection { ballot }),
@@ -271,7 +272,7 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
             // A snapshot offer, or arbitrary bytes.
             let piece = entries.into_iter().next().filter(|_| draw.once_in(2)).unwrap_or_default();
             let offset = if draw.once_in(2) { 64 } else { draw.number() };
-            PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece })
+            PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece, size: 0 })
         }
         (false, _) => PaxosMessage::ChosenEntries(ChosenEntries { start: slot, entries, chosen }),
     }

@@ -45,7 +45,7 @@ names! {
         Ordered, Outdated, Busy, AlreadyMember, NotMember, Invalid, TooMany, Even, NoState, NoQuorum,
     }
     CLOSES, close of CloseResult: { Closed, HasShards, Busy }
-    COPIES, copy of CopyState: { Partial, Complete, DatesDiffer, Differs, NoRoom }
+    COPIES, copy of CopyState: { Partial, Complete, DatesDiffer, Differs, NoRoom, DiskFull }
     COMMANDS, command of CommandKind: {
         Register, Transfers, Transact, CreateAccounts, Transaction, TransactOver, TransfersAtOnce, TransactionsAtOnce,
         TransactAtOnce,
@@ -307,7 +307,6 @@ pub const EXCUSED: &[(Kind, &str, &str)] = &[
     (Kind::Event, "ignore_short_sync", "every leader's log begins with what is chosen"),
     (Kind::Copy, "Differs", "a copy equals its shard, which the checker `moves` demands"),
     (Kind::Copy, "NoRoom", "no run comes near the capacity of a group"),
-    (Kind::MoveCommand, "GiveUp", "it follows from a copy that differs or has no room"),
     (Kind::Event, "no_ballot_left", "rounds begin at 0, and each candidacy takes the next one: there are 2^64"),
     (Kind::Event, "ignore_snapshot", "a piece is checked where it is read and on the wire, and a slot has one state"),
     (Kind::Event, "fork", "an old copy is only put back if every other voter knows better"),

@@ -162,6 +162,8 @@ pub struct Node {
     pub copy: Option<Disk>,
     /// It runs on such a copy: the groups that must notice, with its replica id in the copy.
     pub outdated: BTreeMap<GroupId, ReplicaId>,
+    /// Its disk is down to its reserve until the faults end, if the run has faults.
+    pub is_tight: bool,
     /// A sync is in progress.
     pub syncing: bool,
     /// What the current sync makes durable: role slot and token.
@@ -215,6 +217,7 @@ impl Node {
             old_disk: false,
             copy: None,
             outdated: BTreeMap::new(),
+            is_tight: rng.clone().fork().below(24) == 0,
             syncing: false,
             in_sync: Vec::new(),
             unsynced: Vec::new(),

@@ -19,6 +19,7 @@ pub mod past;
 mod repair;
 mod scripted;
 mod shards;
+mod space;
 mod strike;
 #[cfg(test)]
 mod tests;
@@ -579,7 +580,7 @@ impl<'a> World<'a> {
     }
 
     fn step(&mut self, node: usize, role_slot: usize, input: Input) {
-        let now = self.now;
+        let (now, space) = (self.now, self.free_space(node));
         let host = &mut self.nodes[node];
         let (clock, boot) = (host.clock(now), host.boot);
         assert!(clock >= host.told, "the clock that roles see never goes back");
@@ -591,6 +592,7 @@ impl<'a> World<'a> {
         if place.address.role == RoleKind::Replica && clock >= place.clock_at {
             place.clock_at = clock + CLOCK_EVERY;
             place.role.step(clock, Input::Clock(Date(host.clocks.wall(now))), &mut effects);
+            place.role.step(clock, Input::Space(space), &mut effects);
         }
         place.role.step(clock, input, &mut effects);
         if self.trace.has_states() {

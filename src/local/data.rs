@@ -1,5 +1,6 @@
 //! The data directories of local nodes: inspecting, formatting and deleting them.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use drachma_actors::storage::{self, Identity, private};
@@ -122,18 +123,39 @@ pub fn format_with(settings: &Settings, map: &ClusterMap, data: &Path, node: Nod
     formatted.map(drop).map_err(|error| LocalError::Data(error.to_string()))
 }
 
-/// Deletes the directory of one node with everything in it.
+/// Deletes the directory of one node with everything in it. If a disk is mounted there, only its files are deleted.
 ///
 /// # Errors
 /// If a file operation fails.
 pub fn wipe(data: &Path, node: NodeId) -> Result<(), LocalError> {
     let directory = directory(data, node);
-    match std::fs::remove_dir_all(&directory) {
+    let removed = match is_mount_point(&directory) {
+        true => contents(&directory).and_then(|paths| paths.iter().try_for_each(|path| remove(path))),
+        false => std::fs::remove_dir_all(&directory),
+    };
+    match removed {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(LocalError::io(format!("cannot remove {}", directory.display()), error))
         }
         _ => Ok(()),
     }
+}
+
+/// Whether a disk is mounted at a directory, or linked there. It can then be neither deleted nor renamed.
+fn is_mount_point(directory: &Path) -> bool {
+    let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
+    device(directory).zip(directory.parent().and_then(device)).is_some_and(|(own, parent)| own != parent)
+}
+
+/// The entries of a directory, without the file system's own.
+fn contents(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let paths: Vec<PathBuf> =
+        std::fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<_>>()?;
+    Ok(paths.into_iter().filter(|path| !path.ends_with("lost+found")).collect())
+}
+
+fn remove(path: &Path) -> std::io::Result<()> {
+    if path.symlink_metadata()?.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }
 }
 
 /// Renames the directory of one node, so that the node can start from an empty one; returns the new path, if there was
@@ -145,6 +167,13 @@ pub fn set_aside(data: &Path, node: NodeId) -> Result<Option<PathBuf>, LocalErro
     let directory = directory(data, node);
     if is_empty(&directory)? {
         return Ok(None);
+    }
+    if is_mount_point(&directory) {
+        let advice = "copy its files elsewhere and delete them, or mount an empty disk there; then repeat the command";
+        return Err(LocalError::Data(format!(
+            "{} is a mounted disk, and cannot be renamed: {advice}",
+            directory.display()
+        )));
     }
     let places = (1..).map(|number| data.join(format!("{node}.discarded-{number}")));
     let place = places.into_iter().find(|place| !place.exists()).expect("there are more numbers than directories");

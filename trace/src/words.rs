@@ -369,6 +369,7 @@ fn of_local(message: &LocalMessage) -> Words {
         | LocalMessage::Read(_)
         | LocalMessage::Remembered(_)
         | LocalMessage::Lineage(_)
+        | LocalMessage::Room(_)
         | LocalMessage::OpenShards(_) => {}
     }
     words.titled(String::new())

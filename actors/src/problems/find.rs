@@ -134,6 +134,13 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
     } else if !leader.differ.is_empty() {
         found.add(&kinds::WRITING_STOPPED, format!("writing stopped: the state of {} differs", list(&leader.differ)));
     }
+    if replica.lacks_space > 0 {
+        let lacks = replica.lacks_space.div_ceil(1 << 20);
+        found.add(
+            &kinds::NO_ROOM_FOR_COPY,
+            format!("not copying the group: needs at least {lacks} MiB more disk space"),
+        );
+    }
     leader.clocks.iter().filter_map(wrong_clocks).for_each(|text| found.add(&kinds::WRONG_CLOCK, text));
     near_limits(replica).into_iter().for_each(|text| found.add(&kinds::NEAR_LIMIT, text));
     if leader.phase == LeaderPhase::Serving {

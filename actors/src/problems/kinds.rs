@@ -52,6 +52,7 @@ kinds! {
     DISK_STALLED: "disk_stalled", Replica, logged_after(0), "check the disk of NODE; if it does not recover, run `drachma member replace NODE NEW`";
     DISK_LOW: "disk_low", Warning, logged_after(0), "add disk space: NODE stops when its disk is full";
     CERTIFICATE_DUE: "certificate_due", Warning, logged_after(0), "replace the identity file of NODE, from `drachma cert renew NODE` or your CA; it needs no restart";
+    NO_ROOM_FOR_COPY: "no_room_for_copy", Replica, logged_after(0), "add disk space to NODE, or give its place in GROUP to another node";
     CERTIFICATE_EXPIRED: "certificate_expired", Replica, logged_after(0), "replace the identity file of NODE; it needs no restart";
     RELOAD_FAILED: "reload_failed", Warning, logged_after(0), "correct the file that the log of NODE names";
     LOG_LINES_LOST: "log_lines_lost", Warning, logged_after(0), "check the program or file that takes the standard error of NODE";

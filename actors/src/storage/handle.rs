@@ -12,6 +12,7 @@ use drachma_protocol::ids::{GroupId, Incarnation, Slot};
 use drachma_protocol::ledger::snapshot::Snapshot;
 use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::role::FreeSpace;
 use drachma_protocol::wal::record::{Record, Recovered};
 use drachma_protocol::wal::segment::Owner;
 
@@ -67,6 +68,8 @@ pub(super) struct Directory {
     pub(super) owner: Owner,
     /// Weak, so that a remaining handle does not keep a closed directory locked.
     pub(super) lock: Weak<File>,
+    /// The bytes by which the log may grow before segments are deleted.
+    pub(super) log_reserve: u64,
 }
 
 impl LogHandle {
@@ -109,10 +112,19 @@ impl LogHandle {
     /// Measures the disk space, which may block; `None` if that fails.
     pub fn space(&self) -> Option<Space> {
         let log = self.directory.layout.log();
-        let system = rustix::fs::statvfs(&log).ok()?;
+        let (free, total) = self.shared.measure(&log)?;
         let sizes = fs::read_dir(&log).ok()?.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len()));
-        let bytes = |blocks: u64| blocks.saturating_mul(system.f_frsize);
-        Some(Space { log: sizes.sum(), free: bytes(system.f_bavail), total: bytes(system.f_blocks) })
+        Some(Space { log: sizes.sum(), free, total })
+    }
+
+    /// The free space as of the last [`space`](Self::space), or of the last writes. The reserve covers the log until the next
+    /// snapshot, and for each group a snapshot twice as large as its last one.
+    pub fn free_space(&self) -> FreeSpace {
+        let snapshots: u64 = self.snapshots().iter().map(|(_, snapshot)| snapshot.bytes).sum();
+        FreeSpace {
+            free: self.shared.free.load(Ordering::Relaxed),
+            reserve: self.directory.log_reserve + 2 * snapshots,
+        }
     }
 
     /// Blocks until the disk has completed a small write. Changes no data.

@@ -1,5 +1,6 @@
 //! State shared by the log thread and its handles: requests, credit and counters.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crossbeam_channel::Sender;
@@ -50,6 +51,8 @@ pub(super) struct Shared {
     pub(super) batches: AtomicU64,
     pub(super) counters: Counters,
     pub(super) syncs: Times,
+    /// The free bytes of the disk, as last measured.
+    pub(super) free: AtomicU64,
 }
 
 /// The upper bounds of the buckets of [`Times`], in microseconds.
@@ -116,6 +119,15 @@ pub(super) fn count(counter: &AtomicU64, by: u64) {
 }
 
 impl Shared {
+    /// Measures the disk of a directory, which may block. Returns its free and its total bytes.
+    pub(super) fn measure(&self, directory: &Path) -> Option<(u64, u64)> {
+        let system = rustix::fs::statvfs(directory).ok().filter(|system| system.f_blocks > 0);
+        let bytes = system.map(|it| (it.f_bavail.saturating_mul(it.f_frsize), it.f_blocks.saturating_mul(it.f_frsize)));
+        // A file system that does not tell must not prevent all copies.
+        self.free.store(bytes.map_or(u64::MAX, |(free, _)| free), Ordering::Relaxed);
+        bytes
+    }
+
     /// Takes credit. A request of any size is accepted if no other is in progress.
     pub(super) fn take(&self, cost: usize) -> bool {
         let take = |taken: usize| (taken == 0 || taken + cost <= CREDIT).then_some(taken + cost);

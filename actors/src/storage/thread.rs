@@ -38,8 +38,11 @@ impl LogFiles {
         let snapshots = snapshots.unwrap_or_else(|error| cannot_start("snapshot", &error));
         let history = history::start(&HistoryFiles::new(self.layout.clone()), &self.lock, &sink);
         let history = history.unwrap_or_else(|error| cannot_start("history", &error));
-        let directory =
-            Arc::new(Directory { layout: self.layout.clone(), owner: self.owner, lock: Arc::downgrade(&self.lock) });
+        shared.measure(&self.layout.log());
+        // Snapshots may be configured to be so rare that no disk has room for the log between two.
+        let log_reserve = 2 * u64::from(self.store.segment_bytes()) + self.snapshot_every.min(1 << 28);
+        let (layout, lock) = (self.layout.clone(), Arc::downgrade(&self.lock));
+        let directory = Arc::new(Directory { layout, owner: self.owner, lock, log_reserve });
         let thread = {
             let (shared, sizes) = (shared.clone(), snapshots.sizes());
             std::thread::Builder::new().name("log".into()).spawn(move || {
@@ -77,6 +80,8 @@ struct LogThread {
     /// When the oldest unsynced data was written.
     dirty: Option<Instant>,
     ending: Option<Ending>,
+    /// Bytes written since the free space was last measured.
+    unmeasured: usize,
 }
 
 impl LogThread {
@@ -98,6 +103,7 @@ impl LogThread {
             turn: GroupId(u16::MAX),
             dirty: None,
             ending: None,
+            unmeasured: 0,
         })
     }
 
@@ -208,6 +214,11 @@ impl LogThread {
         self.shared.give(cost);
         for (group, token) in tokens {
             (self.sink)(LogEvent::Persisted(group, token));
+        }
+        self.unmeasured += cost;
+        if self.unmeasured >= BATCH {
+            self.unmeasured = 0;
+            self.shared.measure(&self.files.layout.log());
         }
         if let Some(group) = self.files.store.overdue(self.files.snapshot_every, |group| self.sizes.of(group)) {
             (self.sink)(LogEvent::SnapshotDue(group));

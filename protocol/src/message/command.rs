@@ -102,6 +102,13 @@ pub struct Capacity {
     pub key_bytes: u64,
 }
 wire_struct!(Capacity { accounts, key_bytes });
+
+impl Capacity {
+    /// An estimate of the bytes that this many accounts and keys take in a snapshot or in the log.
+    pub fn disk_bytes(self) -> u64 {
+        self.accounts.saturating_mul(64).saturating_add(self.key_bytes)
+    }
+}
 strict_field!(Capacity);
 impl Default for Capacity {
     /// About 1.5 GB for accounts, and 1 GiB for keys.

@@ -46,6 +46,8 @@ pub enum LocalMessage {
     Owners(Vec<Ownership>),
     /// Mover to leader: the shards that take every write from now on, sorted.
     OpenShards(Vec<ShardId>),
+    /// Replica and leader to mover: the bytes that copies of shards may take on the fullest disk of the group.
+    Room(u64),
     /// Mover to replica: make the next piece of a stream.
     Pull(Pull),
     /// Replica to mover: the piece.
@@ -82,6 +84,7 @@ kinds!(
     Lineage,
     Owners,
     OpenShards,
+    Room,
     Pull,
     Pulled,
     Release

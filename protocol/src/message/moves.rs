@@ -174,8 +174,10 @@ pub enum CancelReason {
     CopyDiffers,
     /// The target was closed before the copy began.
     TargetClosed,
+    /// A disk of the target has too little free space for the shard.
+    TargetDiskFull,
 }
-wire_tags!(CancelReason { 1 => Ordered, 2 => TargetFull, 3 => CopyDiffers, 4 => TargetClosed });
+wire_tags!(CancelReason { 1 => Ordered, 2 => TargetFull, 3 => CopyDiffers, 4 => TargetClosed, 5 => TargetDiskFull });
 
 /// The pieces that one leader of the source sends for a move. A stream with a greater id replaces the others.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -285,8 +287,10 @@ pub enum CopyState {
     Differs,
     /// The target has no room for the shard.
     NoRoom,
+    /// A disk of the target has too little free space. Disks are not replicated, so its leader says this without the log.
+    DiskFull,
 }
-wire_tags!(CopyState { 1 => Partial, 2 => Complete, 3 => DatesDiffer, 4 => Differs, 5 => NoRoom });
+wire_tags!(CopyState { 1 => Partial, 2 => Complete, 3 => DatesDiffer, 4 => Differs, 5 => NoRoom, 6 => DiskFull });
 
 /// The decision on a move, from the source's applied state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -292,6 +292,9 @@ pub struct ReplicaStatus {
     /// Whether it is a read-only member.
     #[serde(default)]
     pub read_only: bool,
+    /// The bytes of disk space that it lacks to continue copying its group; 0 if it has enough, or needs no copy.
+    #[serde(default)]
+    pub lacks_space: u64,
 }
 
 /// The status of a node.

@@ -318,8 +318,10 @@ pub struct HeartbeatAck {
     pub clock: Date,
     /// The last computed digest of its state.
     pub digest: Option<StateDigest>,
+    /// The bytes that copies of shards may take on its disk.
+    pub room: u64,
 }
-wire_struct!(HeartbeatAck { ballot, round, chosen, members, life, clock, digest });
+wire_struct!(HeartbeatAck { ballot, round, chosen, members, life, clock, digest, room });
 
 /// A digest of a replica's whole state. Equal on all replicas at the same slot.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -413,8 +415,10 @@ pub struct SnapshotPiece {
     pub offset: u64,
     /// The piece with its head. Empty to announce that this snapshot exists.
     pub piece: Bytes,
+    /// In an announcement: the estimated size of the state and its history on a disk, in bytes.
+    pub size: u64,
 }
-wire_struct!(SnapshotPiece { slot, offset, piece });
+wire_struct!(SnapshotPiece { slot, offset, piece, size });
 
 /// Tells a witness where the sender's log begins, and how to recognise chosen entries in its own.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

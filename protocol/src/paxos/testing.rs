@@ -248,6 +248,10 @@ impl Group {
 
     fn local(&mut self, me: Address, to: Address, message: Message) {
         match (&message, to.role) {
+            (Message::Local(LocalMessage::Room(u64::MAX)), _) => {}
+            (Message::Local(LocalMessage::Room(room)), _) => {
+                self.say(&format!("  {} takes copies of {room} bytes", me.node))
+            }
             (Message::Local(LocalMessage::Serve(_) | LocalMessage::Follow(_) | LocalMessage::Events(_)), role)
                 if role != RoleKind::Leader && role != RoleKind::Replica => {}
             _ => {

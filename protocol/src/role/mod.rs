@@ -26,6 +26,25 @@ use crate::time::{Date, Span, Time};
 /// How often replicas get the wall-clock time of their node.
 pub const CLOCK_EVERY: Span = Span::from_millis(100);
 
+/// The free space on a node's disk, in bytes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct FreeSpace {
+    /// All of it.
+    pub free: u64,
+    /// What the node's replicas need for their next segments and snapshots.
+    pub reserve: u64,
+}
+
+impl FreeSpace {
+    /// What a replica assumes until it is told.
+    pub const UNLIMITED: FreeSpace = FreeSpace { free: u64::MAX, reserve: 0 };
+
+    /// What copies of shards and new replicas may take.
+    pub fn room(self) -> u64 {
+        self.free.saturating_sub(self.reserve)
+    }
+}
+
 /// An input of a role.
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -89,6 +108,8 @@ pub enum Input {
     /// The current wall-clock time of the node. Replicas get it when they start, and then every [`CLOCK_EVERY`] while
     /// they are active, because the clock may be changed.
     Clock(Date),
+    /// The free space on the node's disk. Replicas get it together with the clock.
+    Space(FreeSpace),
     /// No more inputs are waiting: propose or apply entries now.
     Turn,
 }

@@ -115,6 +115,8 @@ pub trait Service: Sized {
     fn on_event(&mut self, event: TxnOutput, cx: &mut Context<'_>);
     /// Handles a piece of a shard that it has asked the replica for.
     fn on_pulled(&mut self, _: Pulled, _: &mut Context<'_>) {}
+    /// Handles the bytes that copies of shards may take on the disks of this group.
+    fn on_room(&mut self, _: u64) {}
 
     /// Handles a message. Its sender is allowed to speak for its group.
     fn on_message(&mut self, from: Address, message: TxnMessage, cx: &mut Context<'_>);
@@ -200,7 +202,8 @@ impl<S: Service> GroupRole<S> {
                 events.into_iter().for_each(|event| serving.on_event(event, &mut cx));
             }
             (LocalMessage::Pulled(pulled), Phase::Serving(serving)) => serving.on_pulled(pulled, &mut cx),
-            (LocalMessage::Events(_) | LocalMessage::Pulled(_), Phase::Following(_)) => {}
+            (LocalMessage::Room(room), Phase::Serving(serving)) => serving.on_room(room),
+            (LocalMessage::Events(_) | LocalMessage::Pulled(_) | LocalMessage::Room(_), Phase::Following(_)) => {}
             (LocalMessage::Owners(owners), _) => learn(owners, &mut cx),
             (other, _) => cx.effects.trace(S::IGNORED, || format!("{other:?}")),
         }
@@ -321,6 +324,7 @@ impl<S: Service> Role for GroupRole<S> {
             | Input::Snapshotted { .. }
             | Input::TaskDone
             | Input::Clock(_)
+            | Input::Space(_)
             | Input::SnapshotDue
             | Input::SnapshotRead { .. } => {
                 ignore::<S>("an input of another role", &mut Context { now, shared: &mut self.shared, effects });

@@ -340,6 +340,11 @@ impl<D: Device> Store<D> {
         self.appender.position()
     }
 
+    /// The minimum size of a new segment in bytes.
+    pub fn segment_bytes(&self) -> u32 {
+        self.segment_bytes
+    }
+
     /// The number of segments in use: the current one, and earlier ones that are still needed.
     pub fn segments(&self) -> u32 {
         self.appender.position().segment + 1 - self.first

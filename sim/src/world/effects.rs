@@ -103,6 +103,7 @@ impl World<'_> {
                     self.show_message(from, to, &message, 0);
                 }
                 if let Message::Local(LocalMessage::Propose(commands)) = &message {
+                    self.judge_room(node, commands);
                     self.echo((node, boot), (from, to), commands);
                 }
                 if matches!((&message, to.role), (Message::Local(LocalMessage::Serve(_)), RoleKind::Coordinator)) {
@@ -111,7 +112,10 @@ impl World<'_> {
                 let message = self.hold_up((node, boot), (from, to), message);
                 self.nodes[node].put(to, Input::Message { from, message });
             }
-            Effect::Send { to, message } => self.send(from, to, &message),
+            Effect::Send { to, message } => {
+                self.count_refused_copy(&message);
+                self.send(from, to, &message);
+            }
             Effect::Persist { token, records } => {
                 self.trace.event(self.now, b"persist", || TraceEvent::Persists(from, token, &records));
                 let chosen = self.chosen.get(&from.group).map_or(&[][..], Vec::as_slice);

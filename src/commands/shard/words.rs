@@ -57,6 +57,9 @@ pub(super) fn detail(status: &MoveStatus) -> Option<String> {
         (MovePhase::Cancelled, _, Some(CancelReason::TargetFull)) => {
             format!("{target} has no room for it; see [limits] in the configuration")
         }
+        (MovePhase::Cancelled, _, Some(CancelReason::TargetDiskFull)) => {
+            format!("a node of {target} has too little free disk space for it")
+        }
         (MovePhase::Cancelled, _, Some(CancelReason::CopyDiffers)) => {
             "the copy differed from the shard; run `drachma audit`".to_owned()
         }

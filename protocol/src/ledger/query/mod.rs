@@ -43,6 +43,12 @@ impl<'a> View<'a> {
         Capacity { accounts: self.state.shards.opened(), key_bytes: self.state.shards.key_sums().bytes }
     }
 
+    /// An estimate of the bytes that the history takes on a disk.
+    pub fn history_bytes(self) -> u64 {
+        let rows = self.state.history.end();
+        (rows.posted + rows.outcomes + rows.balances) * 120
+    }
+
     /// The shard map according to the log: exact for the shards of this group. Its epoch changes whenever the group gets
     /// or loses a shard.
     pub fn map(self) -> &'a ShardMap {

@@ -449,6 +449,7 @@ impl Role for Leader {
             | Input::SnapshotRead { .. }
             | Input::TaskDone
             | Input::Clock(_)
+            | Input::Space(_)
             | Input::Groups(_)
             | Input::SnapshotDue => {
                 effects.trace(Event::IgnoreMisdirected, || "disk".to_owned());

@@ -9,7 +9,7 @@ use crate::message::paxos::{FetchChosen, Prepare};
 use crate::model::Members;
 use crate::paxos::membership::Membership;
 use crate::planted::{Bug, planted};
-use crate::role::{Effects, ReplyQueue};
+use crate::role::{Effects, FreeSpace, ReplyQueue};
 use crate::time::{Date, Span, Time};
 use crate::wal::lineage::LogMark;
 
@@ -31,10 +31,19 @@ pub(super) struct Common {
     pub(super) announced: Option<Slot>,
     // The own chosen entries, as of the beginning of this step.
     pub(super) mark: Option<LogMark>,
+    pub(super) space: Space,
     // What this node's leader role knows about other leaders.
     pub(super) hint: Follow,
     // Responses to reads that it can no longer serve.
     pub(super) answers: ReplyQueue,
+}
+
+/// The free space of the disk, and what this replica needs of it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Space {
+    pub(super) disk: FreeSpace,
+    // The bytes that the last offered snapshot needs, if it was refused.
+    pub(super) wanted: u64,
 }
 
 /// Everything that a handler may use besides the fields of its part.
@@ -54,6 +63,7 @@ impl Common {
             leader: None,
             announced: None,
             mark: None,
+            space: Space { disk: FreeSpace::UNLIMITED, wanted: 0 },
             hint: Follow { leader: None, no_quorum: false },
             answers: ReplyQueue::default(),
             config,

@@ -15,6 +15,7 @@ use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
 use crate::message::command::BundleEnd;
 use crate::message::local::{AppliedTo, MembersApplied, Serve};
+use crate::message::moves::MoveOutput;
 use crate::message::output::{ClientOutput, Output, TxnOutput};
 use crate::message::txn::BundleVote;
 use crate::role::{Effect, Effects, Event};
@@ -88,6 +89,13 @@ impl Executor {
         }
         let ready = ledger.is_busy() || !self.backlog.is_empty();
         ready || (ledger.applied() < log.chosen() && log.get(ledger.applied()).is_some())
+    }
+
+    /// Whether the last slice has ended a move to this group without the shard.
+    fn has_dropped_copy(&self, group: GroupId) -> bool {
+        let is_elsewhere = |shard| self.ledger.view().map().ownership(shard).is_some_and(|it| it.owner != group);
+        let is_dropped = |output: &Output| matches!(output, Output::Txn(TxnOutput::Move(MoveOutput::Ended(id))) if is_elsewhere(id.shard));
+        self.outputs.iter().any(is_dropped)
     }
 
     /// Tells the roles of this node to serve, because the first entry of its ballot is applied.
@@ -222,6 +230,9 @@ impl Replica {
         self.memory.tell_leader(effects);
         self.apply(effects);
         self.report.go_on(&self.executor.ledger, &mut self.acceptor, &mut self.common.with(effects));
+        if self.executor.has_dropped_copy(self.common.config.group) {
+            self.snapshots.on_copy_dropped(&self.common);
+        }
         // Before the outputs, so that a client that gets `Moved` finds the new owner in this node's map.
         self.executor.tell_owners(effects);
         // Respond to reads that went through the log first, before others see a later value.
@@ -314,6 +325,8 @@ impl Replica {
             self.executor.serving = Some(leader);
             self.executor.forget_told(); // The new leader has not received any report.
             self.executor.send_serve((leader, self.common.config.group), effects);
+            // The leader role adds the other disks when it has heard of them.
+            effects.send_local(RoleKind::Mover, LocalMessage::Room(self.common.space.disk.room()));
         } else if self.executor.serving.take().is_some() {
             self.reads.refuse(&mut self.common.with(effects));
             self.exports.release_all(effects);

@@ -195,7 +195,7 @@ impl Replica {
             let (applied, leader) = (ledger.applied(), ledger.view().leader());
             return cx.send(node, PaxosMessage::LogStart(LogStart { start, applied, leader }));
         }
-        self.snapshots.offer(node, cx);
+        self.snapshots.offer(node, ledger, cx);
     }
 
     /// Handles entries read back from the disk.
@@ -307,6 +307,10 @@ impl Replica {
         let Some(from) = self.learner.catch_up.as_ref().filter(|it| now >= it.retry).map(|it| it.from) else { return };
         planted!(Bug::CatchUpOnce => return self.learner.put_off(now), else {});
         cx.effects.timer(Timer::ReplicaCatchUp);
+        if cx.common.is_out_of_room() {
+            self.transfer.drop_fetched();
+            return self.learner.put_off(now);
+        }
         if self.transfer.retry(&mut self.learner, cx) {
             return;
         }

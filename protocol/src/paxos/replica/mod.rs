@@ -5,7 +5,7 @@
 //! [`snapshot_transfer`] writes and fetches snapshots. [`reads`] serves reads that the leader has confirmed,
 //! [`local_reads`] those at other consistency levels, and [`operator`] the command line. [`scans`] computes totals.
 //! [`restore`] rebuilds a lost state, [`exports`] reads shards that move away, and [`report`] tells others of the
-//! members. A [`witness`] only has the parts that concern the log.
+//! members. [`space`] keeps copies from filling the disk. A [`witness`] only has the parts that concern the log.
 
 mod acceptor;
 mod common;
@@ -24,6 +24,7 @@ mod restore;
 mod scans;
 mod snapshot_transfer;
 mod snapshots;
+mod space;
 mod summary;
 mod witness;
 
@@ -164,7 +165,7 @@ impl Replica {
             effects.trace(Event::IgnoreNonMember, || format!("{} from {from:?}", message.kind()));
             return;
         }
-        if !self.believes(from.node, &message, effects) {
+        if !self.believes(from.node, &message, effects) || self.common.has_no_room_for(&message) {
             return;
         }
         let (node, led) = (from.node, self.executor.ledger.view().leader());
@@ -268,6 +269,7 @@ impl Replica {
             life,
             clock,
             digest,
+            room: cx.common.space.disk.room(),
         };
         cx.send_leader(node, PaxosMessage::HeartbeatAck(ack));
         let synchronised = acceptor.is_synchronised(ballot);
@@ -288,7 +290,10 @@ impl Replica {
                 acceptor.acknowledge(node, cx);
             }
         }
-        if !synchronised || length > acceptor.log().length() {
+        if synchronised && chosen <= acceptor.log().length() {
+            cx.common.space.wanted = 0;
+        }
+        if (!synchronised || length > acceptor.log().length()) && !cx.common.is_out_of_room() {
             acceptor.ask(node, ballot, cx);
         }
     }
@@ -377,6 +382,7 @@ impl Role for Replica {
             }
             Input::Groups(groups) => self.report.on_groups(&groups, self.common.config.group),
             Input::Clock(date) => self.common.set_clock(date),
+            Input::Space(disk) => self.common.space.disk = disk,
             Input::Timer => {
                 self.retry_catch_up(effects);
                 self.reads.on_timer(&mut self.common.with(effects));

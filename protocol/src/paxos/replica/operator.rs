@@ -37,7 +37,7 @@ impl Replica {
         effects.reply(origin, Response::Operator(answer));
     }
 
-    fn status(&self) -> ReplicaStatus {
+    pub(in crate::paxos) fn status(&self) -> ReplicaStatus {
         let (acceptor, ledger) = (&self.acceptor, &self.executor.ledger);
         let witness = self.common.is_witness();
         ReplicaStatus {
@@ -57,6 +57,7 @@ impl Replica {
             capacity: ledger.view().capacity(),
             used: ledger.view().used(),
             announced: self.common.announced,
+            lacks_space: self.common.lacks_space(),
         }
     }
 }

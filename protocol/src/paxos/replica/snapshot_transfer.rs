@@ -92,6 +92,12 @@ impl InTransit {
         }
     }
 
+    /// Abandons the snapshot that is being fetched with all its rows, which frees their files.
+    pub(super) fn drop_fetched(&mut self) {
+        self.give_up_fetching();
+        self.known = None;
+    }
+
     /// Accepts another replica's offer of a snapshot, unless another transfer is in progress. `own` is the state that it
     /// will replace.
     fn accept(&mut self, node: NodeId, slot: Slot, own: &Ledger, cx: &mut Context<'_>) {
@@ -258,7 +264,13 @@ impl Replica {
             return;
         }
         let cx = &mut self.common.with(effects);
-        if message.piece.is_empty() {
+        // It reuses the own history, and needs some room for each piece.
+        let missing = message.size.saturating_sub(self.executor.ledger.view().history_bytes());
+        let wanted = missing.max(message.piece.len() as u64);
+        cx.common.space.wanted = if cx.common.lacks(wanted) > 0 { wanted } else { 0 };
+        if cx.common.space.wanted > 0 {
+            self.transfer.drop_fetched();
+        } else if message.piece.is_empty() {
             self.transfer.accept(node, message.slot, &self.executor.ledger, cx);
             self.transfer.request_piece(&mut self.learner, cx);
         } else if let Some(ledger) = self.transfer.take_piece(node, message, &mut self.learner, cx) {

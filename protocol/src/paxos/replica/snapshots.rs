@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::ids::{NodeId, Slot};
+use crate::ledger::Ledger;
 use crate::message::PaxosMessage;
 use crate::message::paxos::{FetchSnapshot, SnapshotPiece};
 use crate::model::Members;
@@ -31,6 +32,9 @@ use super::common::{Common, Context};
 const HOLD: Span = Span::from_millis(1_000);
 /// Maximum number of requests for pieces that wait for the disk.
 const READ_LIMIT: usize = 16;
+
+/// Minimum bytes of log and snapshot for which a dropped copy causes a snapshot.
+const WORTH_FREEING: u64 = 1 << 20;
 
 /// The snapshot at which the log begins, and whether the next one is due.
 #[derive(Clone, Debug, Default)]
@@ -89,6 +93,11 @@ impl OwnSnapshots {
         effects.trace(Event::SnapshotDue, || format!("{} bytes after the last", self.applied));
     }
 
+    /// The copy of a shard was dropped. The log and the last snapshot keep its disk space until the next snapshot.
+    pub(super) fn on_copy_dropped(&mut self, common: &Common) {
+        self.due |= self.applied.saturating_add(self.size) >= WORTH_FREEING.min(common.config.snapshot_every);
+    }
+
     /// Whether the node's log has asked for that since the last call.
     pub(super) fn take_due(&mut self) -> bool {
         std::mem::take(&mut self.due)
@@ -123,9 +132,10 @@ impl OwnSnapshots {
     }
 
     /// Offers the snapshot to a replica that requests entries from before it.
-    pub(super) fn offer(&mut self, node: NodeId, cx: &mut Context<'_>) {
+    pub(super) fn offer(&mut self, node: NodeId, ledger: &Ledger, cx: &mut Context<'_>) {
         self.asked = Some(cx.common.now);
-        let offer = SnapshotPiece { slot: self.start, offset: 0, piece: Bytes::new() };
+        let size = ledger.view().used().disk_bytes().max(self.size) + ledger.view().history_bytes();
+        let offer = SnapshotPiece { slot: self.start, offset: 0, piece: Bytes::new(), size };
         cx.send(node, PaxosMessage::SnapshotPiece(offer));
     }
 
@@ -148,7 +158,7 @@ impl OwnSnapshots {
     pub(super) fn on_read(&mut self, slot: Slot, offset: u64, piece: Option<Bytes>, cx: &mut Context<'_>) {
         let node = self.readers.pop_front().expect("the shell only returns requested pieces");
         if let Some(piece) = piece {
-            return cx.send(node, PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece }));
+            return cx.send(node, PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece, size: 0 }));
         }
         cx.effects.note(Event::SnapshotGone, format!("{slot} at {offset} cannot be read, for {node}"));
         self.damaged |= slot == self.start;

@@ -10,6 +10,7 @@
 //! | `map NODE VERSION` | the node tells its replica which members its cluster map has; until then the map limits nothing |
 //! | `voters NODE` | shows the members that the node has applied |
 //! | `forks` | shows the nodes that report a fork |
+//! | `space NODE FREE RESERVE`, `lacks NODE` | sets the free bytes of its disk; shows how many its replica lacks |
 //! | `time MS` | time advances in steps of 5 ms; timers fire, but no messages are delivered |
 //! | `run MS` | as `time`, but delivers all messages at every step |
 //! | `deliver [FROM] [TO] [KIND]` | delivers all queued messages, or those that match (`*` for any), once |
@@ -58,7 +59,7 @@ use crate::message::members::MembersCall;
 use crate::message::operator::{LeaderTransferCall, OperatorCall, ReplaceDiskCall};
 use crate::model::{Action, Grant, Members, Operation, Transfer};
 use crate::placement::cluster::GroupFact;
-use crate::role::Input;
+use crate::role::{FreeSpace, Input};
 use crate::time::{Date, Span};
 use crate::wire::codec::to_vec;
 
@@ -149,6 +150,8 @@ impl Group {
                 self.step(words.node(1), RoleKind::Replica, Input::Groups(vec![fact]));
             }
             "voters" => self.say(&format!("  {}", self.members(words.node(1)))),
+            "space" => self.set_space(words.node(1), FreeSpace { free: words.get(2), reserve: words.get(3) }),
+            "lacks" => self.say(&format!("  {} bytes", self.nodes[&words.node(1)].replica.status().lacks_space)),
             "forks" => self.forks(),
             "damage" => self.damage = true,
             "quiet" => self.quiet = true,
@@ -161,6 +164,10 @@ impl Group {
 }
 
 impl Group {
+    fn set_space(&mut self, node: NodeId, space: FreeSpace) {
+        self.step(node, RoleKind::Replica, Input::Space(space));
+    }
+
     fn forks(&mut self) {
         let all: Vec<_> = self.nodes.iter().map(|(id, node)| (*id, node.leader.status())).collect();
         for (node, status) in all.into_iter().filter(|(_, status)| !status.forked.is_empty()) {

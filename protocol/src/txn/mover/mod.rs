@@ -23,6 +23,10 @@
 //! the shard refuses is retried by its sender, and nothing waits for a move, so there is no deadlock. If either step takes too
 //! long, the shard is opened again, and the next attempt gets twice the time (hazard G22).
 //!
+//! **Disk space.** The target's leader knows the free space of its voters from their responses to heartbeats. It refuses an offer
+//! that the fullest disk cannot hold, and a piece once that disk is down to its reserve, because the size of a shard's history is
+//! not known in advance. The source then cancels the move.
+//!
 //! **Closing.** A group that has given everything away ends with the command `Close`, which the mover proposes, too. See
 //! `txn/closed.rs` for its conditions, and for what the other groups do afterwards.
 //!
@@ -65,12 +69,16 @@ use crate::message::client::{Call, Request, Response, Why};
 use crate::message::command::Command;
 use crate::message::local::{Follow, Serve};
 use crate::message::members::CloseDone;
-use crate::message::moves::{MoveAction, MoveCommand, MoveMessage, MoveOrder, MoveOutput, OrderResult, Pulled};
+use crate::message::moves::{
+    CopyProgress, CopyState, HistoryCursor, MoveAction, MoveCommand, MoveMessage, MoveOrder, MoveOutput, OrderResult,
+    Pulled, StreamId,
+};
 use crate::message::operator::{MoveDone, MoveStatus, MovesPage, OperatorAnswer, OperatorCall};
 use crate::message::output::TxnOutput;
 use crate::message::txn::Owners;
 use crate::message::{LocalMessage, TxnMessage};
 use crate::model::Grant;
+use crate::planted::{Bug, planted};
 use crate::role::{Event, Summary};
 use crate::time::{Span, Time};
 use source::Source;
@@ -80,6 +88,9 @@ const ANNOUNCE_EVERY: Span = Span::from_millis(1_000);
 
 /// Maximum number of orders that wait for the log.
 const ORDERS_LIMIT: usize = 1024;
+
+/// Rows may be on a disk this many times: in the log, in a snapshot, and in the one that replaces it.
+const COPIES_ON_DISK: u64 = 3;
 
 /// The mover of a group, on one node. Active only while its node leads the group.
 pub type Mover = GroupRole<Serving>;
@@ -99,13 +110,27 @@ pub struct Serving {
     /// The epoch that other nodes were last told, and when they are told again.
     announced: (Epoch, Option<Time>),
     proposals: Vec<MoveCommand>,
+    /// The bytes that copies may still take on the fullest disk of this group.
+    room: u64,
 }
 
 fn answer(origin: Origin, result: OrderResult, cx: &mut Context<'_>) {
     cx.effects.reply(origin, Response::Operator(OperatorAnswer::Move(MoveDone { result })));
 }
 
+/// Tells the source of a stream that a disk has no room for it.
+fn refuse(stream: StreamId, cx: &mut Context<'_>) {
+    let (target, history) = (cx.shared.me.group, HistoryCursor::default());
+    let progress = CopyProgress { stream, target, pieces: 0, history, state: CopyState::DiskFull };
+    cx.send(stream.id.source, None, TxnMessage::Move(MoveMessage::Progress(progress)));
+}
+
 impl Serving {
+    /// Whether every disk of this group can take this many bytes of rows.
+    fn has_room(&self, bytes: u64) -> bool {
+        planted!(Bug::FullDiskTakesCopy => true, else bytes.saturating_mul(COPIES_ON_DISK) < self.room)
+    }
+
     fn on_order(&mut self, origin: Origin, order: MoveOrder, cx: &mut Context<'_>) {
         if matches!(order.action, MoveAction::Start(to) if !cx.shared.leaders.has(to.target)) {
             return answer(origin, OrderResult::NoSuchGroup, cx);
@@ -132,8 +157,14 @@ impl Serving {
     fn on_move(&mut self, from: Address, message: MoveMessage, cx: &mut Context<'_>) {
         let is_new_leader = cx.shared.leaders.heard(from.group, from.node, cx.now);
         match message {
+            MoveMessage::Offer(offer) if !self.has_room(offer.size.disk_bytes()) => refuse(offer.stream, cx),
+            MoveMessage::Piece(piece) if !self.has_room(piece.rows.len() as u64) => refuse(piece.stream, cx),
             MoveMessage::Offer(offer) => self.proposals.push(MoveCommand::Expect(offer)),
-            MoveMessage::Piece(piece) => self.proposals.push(MoveCommand::Import(piece)),
+            MoveMessage::Piece(piece) => {
+                // The next measurement may come after many more pieces.
+                self.room = self.room.saturating_sub(COPIES_ON_DISK * piece.rows.len() as u64);
+                self.proposals.push(MoveCommand::Import(piece));
+            }
             MoveMessage::End(end) => self.proposals.push(MoveCommand::End(end)),
             MoveMessage::Progress(progress) => {
                 let source = self.sources.get_mut(&progress.stream.id).filter(|source| source.target() == from.group);
@@ -194,6 +225,7 @@ impl Service for Serving {
             open: serve.map.shards_of(cx.shared.me.group),
             announced: (Epoch(1), None),
             proposals: Vec::new(),
+            room: u64::MAX,
         }
     }
 
@@ -237,6 +269,10 @@ impl Service for Serving {
         if let Some(source) = self.sources.get_mut(&pulled.piece.stream.id) {
             source.on_pulled(pulled, cx);
         }
+    }
+
+    fn on_room(&mut self, room: u64) {
+        self.room = room;
     }
 
     fn on_message(&mut self, from: Address, message: TxnMessage, cx: &mut Context<'_>) {

@@ -169,6 +169,7 @@ impl Source {
         };
         let reason = match progress.state {
             CopyState::NoRoom => CancelReason::TargetFull,
+            CopyState::DiskFull => CancelReason::TargetDiskFull,
             CopyState::Differs => CancelReason::CopyDiffers,
             CopyState::Partial => return stream.on_progress(progress, need, cx),
             CopyState::Complete | CopyState::DatesDiffer => {

@@ -335,6 +335,10 @@ impl World {
                 let other = 2 - usize::from(open.group.0);
                 self.inputs.push_back((other, Input::Groups(vec![GroupFact { stage: GroupStage::Closed, ..open }])));
             }
+            "room" => {
+                let message = Message::Local(LocalMessage::Room(words[1].parse().unwrap()));
+                self.inputs.push_back((1, Input::Message { from: address(1), message }));
+            }
             "wait" => self.wait(Span::from_millis(words[1].parse().unwrap())),
             "lose" => self.lose.push(words[1].to_owned()),
             "brief" => self.is_brief = true,
@@ -361,6 +365,8 @@ macro_rules! scripts {
 }
 
 scripts!(
+    a_copy_is_given_up_when_the_disk_of_the_target_runs_out,
+    a_shard_that_the_disk_of_the_target_cannot_hold_is_refused,
     a_shard_is_copied_frozen_and_handed_over,
     lost_pieces_are_sent_again_when_the_target_lacks_them,
     the_pace_is_kept_and_a_pause_stops_the_copy,

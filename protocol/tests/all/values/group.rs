@@ -332,6 +332,7 @@ fn replication() -> impl Strategy<Value = PaxosMessage> {
                     clock,
                     digest,
                     members: Default::default(),
+                    room: round,
                 })
             }
         ),
@@ -360,7 +361,7 @@ fn catching_up() -> impl Strategy<Value = PaxosMessage> {
         }),
         (slot(), u64s()).prop_map(|(slot, offset)| PaxosMessage::FetchSnapshot(FetchSnapshot { slot, offset })),
         (slot(), u64s(), any::<Vec<u8>>()).prop_map(|(slot, offset, piece)| {
-            PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece: piece.into() })
+            PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece: piece.into(), size: offset })
         }),
     ]
 }

@@ -219,6 +219,7 @@ fn a_candidate_whose_ballot_is_not_durable_and_a_follower_of_two_are_found() {
         let mut disks = Disks::new();
         disks.writes(2, Record::Promise(ballot(3, 1)));
         let ack = HeartbeatAck {
+            room: u64::MAX,
             ballot: ballot(round, 1),
             round: 0,
             chosen: Slot(0),

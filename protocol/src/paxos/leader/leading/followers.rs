@@ -40,6 +40,8 @@ pub(super) struct Follower {
     // The chosen length and the version of the members on its disk.
     chosen: Slot,
     pub(super) members: ReplicaId,
+    // The bytes that copies of shards may take on its disk.
+    room: Option<u64>,
     // When the connection to it last broke.
     connection_lost: Option<Time>,
     // The missing entries last sent to it, and when.
@@ -73,6 +75,7 @@ impl Follower {
             synchronised: false,
             accepted: Slot(0),
             heard: now,
+            room: None,
             connection_lost: None,
             resent: None,
             life: None,
@@ -185,6 +188,15 @@ impl Followers {
         voters.map(row).filter(|row| row.length > Slot(0)).collect()
     }
 
+    /// The bytes that copies of shards may take on the disks of all responding voters; `None` until the own one is known.
+    pub(super) fn room(&self, common: &Common) -> Option<u64> {
+        let own = self.get(self.own)?.room?;
+        let voters = self.all.values().filter(|follower| follower.voter.is_some() && follower.responds(common));
+        // A copy only passes through the log of a witness.
+        let rooms = voters.filter_map(|follower| follower.room.filter(|room| *room == 0 || !follower.is_witness()));
+        Some(rooms.fold(own, u64::min))
+    }
+
     /// The order in which members should stand for election if this leader fails: the longest log first.
     pub(super) fn succession(&self) -> Vec<ReplicaId> {
         let mut order: Vec<(NodeId, &Follower)> =
@@ -281,6 +293,7 @@ impl Followers {
     pub(super) fn on_heartbeat_ack(&mut self, node: NodeId, ack: &HeartbeatAck, now: Time) -> Option<ReplicaId> {
         let follower = self.heard_from(node, ack.life, now)?;
         (follower.chosen, follower.members) = (follower.chosen.max(ack.chosen), follower.members.max(ack.members));
+        follower.room = Some(ack.room);
         follower.voter
     }
 

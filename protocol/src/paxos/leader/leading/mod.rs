@@ -27,6 +27,7 @@ mod replication;
 pub(super) use clients::ClientCall;
 
 use crate::ids::{Ballot, NodeId, Origin, ReplicaId, Slot};
+use crate::message::address::RoleKind;
 use crate::message::client::{Response, Why};
 use crate::message::command::{Content, LeaderStart};
 use crate::message::local::Serve;
@@ -73,6 +74,8 @@ pub(super) struct Leading {
     lineage: Lineage,
     // Whether a replica has chosen entries that this log lacks.
     is_forked: bool,
+    // The free disk space that the mover was last told.
+    room: Option<u64>,
 }
 
 impl Leading {
@@ -109,6 +112,7 @@ impl Leading {
             members: MemberChanges::default(),
             digests: Digests::default(),
             lineage,
+            room: None,
             is_forked: cx.common.past.is_forked(),
         };
         result.old_copies.into_iter().for_each(|node| leading.distrust(node, cx));
@@ -304,6 +308,11 @@ impl Leading {
         let voter = self.replication.followers.on_heartbeat_ack(node, ack, now);
         self.go_on_changing_members(cx);
         let Some(voter) = voter else { return };
+        if let Some(room) = self.replication.followers.room(cx.common).filter(|_| self.is_serving())
+            && self.room.replace(room) != Some(room)
+        {
+            cx.effects.send_local(RoleKind::Mover, LocalMessage::Room(room));
+        }
         if let Some(digest) = ack.digest
             && self.digests.on_digest(node, digest, cx)
         {

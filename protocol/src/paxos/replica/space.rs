@@ -1,0 +1,42 @@
+//! Keeps a replica that copies its group from filling the node's disk, which would stop the node's other groups, too.
+//!
+//! No replica fetches a snapshot that the disk cannot hold. One that does not vote also leaves the node's reserve alone: it takes
+//! no entries until there is room again. A voter takes entries until the disk is full, because its group may need it.
+
+use crate::message::PaxosMessage;
+
+use super::common::Common;
+
+impl Common {
+    /// Whether the group can do without this replica. A retired voter must still learn that it is released.
+    fn is_spare(&self) -> bool {
+        let is_retired = self.membership.known().is_some_and(|members| members.retired.contains(&self.config.node));
+        self.me.is_none() && !self.is_witness() && !is_retired
+    }
+
+    /// The bytes of the disk that this replica leaves free.
+    fn kept_free(&self) -> u64 {
+        if self.is_spare() { self.space.disk.reserve } else { 0 }
+    }
+
+    /// The bytes that the disk lacks for writing `bytes` more.
+    pub(super) fn lacks(&self, bytes: u64) -> u64 {
+        bytes.saturating_add(self.kept_free()).saturating_sub(self.space.disk.free)
+    }
+
+    /// Whether this replica has stopped copying its group.
+    pub(super) fn is_out_of_room(&self) -> bool {
+        self.is_spare() && self.space.disk.room() == 0
+    }
+
+    /// Whether a message has entries for which this replica has no room.
+    pub(super) fn has_no_room_for(&self, message: &PaxosMessage) -> bool {
+        use PaxosMessage::{Accept, ChosenEntries, Synchronise};
+        matches!(message, Accept(_) | Synchronise(_) | ChosenEntries(_)) && self.is_out_of_room()
+    }
+
+    /// The bytes that this replica lacks to continue copying; 0 if it has room.
+    pub(super) fn lacks_space(&self) -> u64 {
+        self.lacks(self.space.wanted.max(self.is_out_of_room().into()))
+    }
+}
