@@ -277,6 +277,7 @@ mod tests {
             "group add g4 n10,n11,n12 --empty",
             "group remove g2 --longest-pause 1s",
             "group relocate g2 n7 n8 n9",
+            "group accept-loss g2 --yes",
             "node list",
             "node drain n3 n4 --to n10,n11",
             "node remove n3",

@@ -271,6 +271,7 @@ impl Responder {
                     Responder::Role(RoleKind::Mover)
                 }
                 OperatorCall::ReplicaStatus(_)
+                | OperatorCall::AcceptLoss(_)
                 | OperatorCall::Shards(_)
                 | OperatorCall::Accounts(_)
                 | OperatorCall::Keys(_)

@@ -479,6 +479,7 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         start: Slot(0),
         witness: false,
         lacks_space: 0,
+        went_back: Vec::new(),
     };
     (leader, replica)
 }

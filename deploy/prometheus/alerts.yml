@@ -28,6 +28,12 @@ groups:
         annotations:
           summary: "{{ $labels.group }} has lost acknowledged writes, and has stopped"
           runbook: docs/runbook.md#log_forked
+      - alert: DrachmaGroupWentBack
+        expr: drachma_problem{kind="group_went_back"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.group }} does not trade with a group that has lost acknowledged writes"
+          runbook: docs/runbook.md#group_went_back
       - alert: DrachmaNotAdmitted
         expr: drachma_problem{kind="not_admitted"}
         labels: { severity: warning }

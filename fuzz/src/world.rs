@@ -104,7 +104,8 @@ impl Disk {
                 // Entries that were never here.
                 self.entries.resize(old.max(slot.0 as usize), Bytes::new());
             }
-            Record::Promise(_) | Record::Chosen(_) | Record::Doubt(_) | Record::Remember(_) => {}
+            Record::Promise(_) | Record::Chosen(_) | Record::Doubt(_) | Record::Remember(_) | Record::Neighbours(_) => {
+            }
             Record::Base(_) => unreachable!("only the log itself writes bases"),
         }
         assert_eq!(self.entries.len() as u64, self.log.len().0, "the entries are those of the log");
@@ -352,7 +353,11 @@ impl World {
             TxnMessage::Redirect(_) | TxnMessage::Probe(_) | TxnMessage::ProbeReply(_) => return,
             TxnMessage::Bundle(_) | TxnMessage::BundleVote(_) => return,
             TxnMessage::BundleEnd(_) | TxnMessage::BundleEnded(_) => return,
-            TxnMessage::Move(_) | TxnMessage::Owners(_) | TxnMessage::Ping(_) | TxnMessage::Relay(_) => return,
+            TxnMessage::Move(_)
+            | TxnMessage::Owners(_)
+            | TxnMessage::LogPosition(_)
+            | TxnMessage::Ping(_)
+            | TxnMessage::Relay(_) => return,
         };
         if !self.known.contains(&attempt) && self.known.len() < 64 {
             self.known.push(attempt);

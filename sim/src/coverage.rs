@@ -309,6 +309,7 @@ pub const EXCUSED: &[(Kind, &str, &str)] = &[
     (Kind::Copy, "NoRoom", "no run comes near the capacity of a group"),
     (Kind::Event, "no_ballot_left", "rounds begin at 0, and each candidacy takes the next one: there are 2^64"),
     (Kind::Event, "ignore_snapshot", "a piece is checked where it is read and on the wire, and a slot has one state"),
+    (Kind::Local, "WentBack", "no run restores all replicas of a group from old copies"),
     (Kind::Event, "fork", "an old copy is only put back if every other voter knows better"),
     (Kind::Event, "no_route", "every group has nodes"),
 ];

@@ -95,6 +95,7 @@ impl Words {
                 Record::Doubt(_) => ("the log may be truncated".to_owned(), &[][..]),
                 Record::Base(base) => (format!("base at slot {}", base.start), &base.tail[..]),
                 Record::Snapshot(slot) => (format!("snapshot at {slot}"), &[][..]),
+                Record::Neighbours(_) => ("progress of other groups".to_owned(), &[][..]),
                 Record::Remember(_) => ("progress of the others".to_owned(), &[][..]),
             };
             let about = Words::of_entries(entries);
@@ -333,6 +334,7 @@ fn of_txn(message: &TxnMessage) -> Words {
         TxnMessage::BundleEnd(m) => Words::new(bundle_end(m)),
         TxnMessage::BundleEnded(m) => Words::new(format!("{} has ended bundle {}", m.id.target, m.id)),
         TxnMessage::Move(m) => Words::new(moves::message(m)),
+        TxnMessage::LogPosition(m) => Words::new(format!("{} entries applied", m.applied)),
         TxnMessage::Owners(m) => Words::new(moves::owners(&m.shards)),
         TxnMessage::Ping(m) => Words::new(if m.is_response { "the path works" } else { "does the path work?" }),
         TxnMessage::Relay(m) => {
@@ -370,6 +372,7 @@ fn of_local(message: &LocalMessage) -> Words {
         | LocalMessage::Remembered(_)
         | LocalMessage::Lineage(_)
         | LocalMessage::Room(_)
+        | LocalMessage::WentBack(_)
         | LocalMessage::OpenShards(_) => {}
     }
     words.titled(String::new())

@@ -134,6 +134,12 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
     } else if !leader.differ.is_empty() {
         found.add(&kinds::WRITING_STOPPED, format!("writing stopped: the state of {} differs", list(&leader.differ)));
     }
+    if !replica.went_back.is_empty() {
+        found.add(
+            &kinds::GROUP_WENT_BACK,
+            format!("not trading with {}, which went back in time", list(&replica.went_back)),
+        );
+    }
     if replica.lacks_space > 0 {
         let lacks = replica.lacks_space.div_ceil(1 << 20);
         found.add(

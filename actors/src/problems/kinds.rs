@@ -39,6 +39,7 @@ kinds! {
     NO_QUORUM: "no_quorum", Replica, logged_after(3), "start the nodes of GROUP that are down, and check the network between them";
     WRITING_STOPPED: "writing_stopped", Group, logged_after(0), "delete and replace nothing yet; follow `writing_stopped` in docs/runbook.md";
     LOG_FORKED: "log_forked", Group, logged_after(0), "delete and replace nothing yet; follow `log_forked` in docs/runbook.md";
+    GROUP_WENT_BACK: "group_went_back", Warning, logged_after(0), "stop that group, and follow `group_went_back` in docs/runbook.md";
     NOT_ADMITTED: "not_admitted", Replica, logged_after(2), "if its disk was replaced or restored, run `drachma member replace-disk NODE`";
     LOG_TAIL_LOST: "log_tail_lost", Replica, logged_after(5), "start all nodes of GROUP, so that NODE can catch up; then check its disk";
     GROUP_HANGS: "group_hangs", Replica, shown_after(5), "check the CPU, memory and disk of NODE; restart it if this lasts";

@@ -37,6 +37,7 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|_, leader, _| (leader.leader, leader.no_quorum) = (None, true)), "no_quorum");
     assert_eq!(found(|_, leader, _| leader.differ.push(NodeId(2))), "writing_stopped");
     assert_eq!(found(|_, leader, _| leader.forked.push(NodeId(2))), "log_forked");
+    assert_eq!(found(|_, _, replica| replica.went_back.push(GroupId(2))), "group_went_back");
     assert_eq!(found(|_, _, replica| replica.lacks_space = 1), "no_room_for_copy");
     assert_eq!(found(|_, _, replica| replica.foreign = true), "not_admitted");
     assert_eq!(found(|_, _, replica| replica.maybe_truncated = true), "log_tail_lost");

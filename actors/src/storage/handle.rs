@@ -78,7 +78,7 @@ impl LogHandle {
     /// # Errors
     /// If the log is closed.
     pub fn save_map(&self, map: &ClusterMap) -> Result<(), Closed> {
-        let Directory { layout, owner, lock } = &*self.directory;
+        let Directory { layout, owner, lock, .. } = &*self.directory;
         let _lock = lock.upgrade().ok_or(Closed)?;
         map_file::write(layout, *owner, map).map_err(|error| fail(&error))
     }
@@ -238,7 +238,12 @@ fn cost(records: &[Record]) -> usize {
         Record::Synchronise(synchronise) => ENTRY + entries(&synchronise.entries),
         Record::Learn(learn) => ENTRY + entries(&learn.entries),
         Record::Base(base) => ENTRY + entries(&base.tail),
-        Record::Promise(_) | Record::Chosen(_) | Record::Doubt(_) | Record::Snapshot(_) | Record::Remember(_) => ENTRY,
+        Record::Promise(_)
+        | Record::Chosen(_)
+        | Record::Doubt(_)
+        | Record::Snapshot(_)
+        | Record::Remember(_)
+        | Record::Neighbours(_) => ENTRY,
     };
     REQUEST + records.iter().map(record).sum::<usize>()
 }

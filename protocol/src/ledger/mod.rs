@@ -57,6 +57,7 @@ use crate::message::output::Output;
 use crate::model::{Grant, Operation, Outcome, UserRole};
 use crate::planted::{Bug, planted};
 use crate::time::Date;
+use crate::wal::lineage::Lineage;
 use access::Access;
 use apply::batch::Buffers;
 use apply::entry::EntryCursor;
@@ -275,6 +276,17 @@ impl Ledger {
     /// Flips a bit of the first account's balance, like faulty memory: for tests of the checks that must detect it.
     pub fn damage(&mut self) {
         self.state.damage();
+    }
+
+    /// The last leaders whose first entries are applied.
+    pub fn lineage(&self) -> &Lineage {
+        &self.state.clock.lineage
+    }
+
+    /// An estimate of the bytes that the history takes on a disk.
+    pub fn history_bytes(&self) -> u64 {
+        let rows = self.state.history.end();
+        (rows.posted + rows.outcomes + rows.balances) * 120
     }
 }
 

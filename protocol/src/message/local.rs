@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::command::{BundleEnd, Command};
-use crate::ids::{AccountId, Ballot, MoveId, NodeId, Origin, ReplicaId, ShardId, Slot};
+use crate::ids::{AccountId, Ballot, GroupId, MoveId, NodeId, Origin, ReplicaId, ShardId, Slot};
 use crate::message::moves::{Departure, Pull, Pulled};
 use crate::message::output::{ClientOutput, Coordinated, InDoubt, PreparedBundle, TxnOutput};
 use crate::model::{Grant, Members, Operation};
@@ -44,6 +44,8 @@ pub enum LocalMessage {
     Lineage(Lineage),
     /// Replica to coordinator and mover: the owners of shards that have moved, according to the applied entries.
     Owners(Vec<Ownership>),
+    /// Replica to coordinator, participant and mover: all groups that have gone back in time.
+    WentBack(Vec<GroupId>),
     /// Mover to leader: the shards that take every write from now on, sorted.
     OpenShards(Vec<ShardId>),
     /// Replica and leader to mover: the bytes that copies of shards may take on the fullest disk of the group.
@@ -83,6 +85,7 @@ kinds!(
     Remembered,
     Lineage,
     Owners,
+    WentBack,
     OpenShards,
     Room,
     Pull,

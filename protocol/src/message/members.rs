@@ -9,7 +9,14 @@ use crate::wire::codec::wire_tags;
 use crate::wire::tolerant::{strict, strict_field, tolerant};
 
 strict_field!(MembersResult, CloseResult, Members);
-tolerant!(MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone);
+tolerant!(AcceptLossCall, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone);
+
+/// Accepts that a group has gone back in time.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct AcceptLossCall {
+    /// The group that has lost entries.
+    pub group: GroupId,
+}
 
 /// Orders a change of a group's members. The response comes when the order is in the log; from then on every leader
 /// continues it, until [`Members::is_settled`].

@@ -8,7 +8,7 @@ use crate::message::command::Capacity;
 use crate::message::faults::{FaultsCall, FaultsDone};
 use crate::message::health::ProblemsPage;
 use crate::message::members::{
-    CloseDone, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
+    AcceptLossCall, CloseDone, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
 };
 use crate::message::moves::{CancelReason, MoveOrder, OrderResult};
 use crate::model::{Account, Key, Members, Outcome, Posted, UserName, Value};
@@ -69,12 +69,14 @@ pub enum OperatorCall {
     Close(NoArguments),
     /// Everything on the node that needs an operator. To [`GroupId::NONE`].
     Problems(NoArguments),
+    /// Makes this replica forget how far another group had come, so that it trades with that group again.
+    AcceptLoss(AcceptLossCall),
 }
 wire_enum!(OperatorCall {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
-    22 => ChangeCluster, 23 => Close, 24 => Problems,
+    22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss,
 });
 
 /// The response to an operator's request.
@@ -128,12 +130,14 @@ pub enum OperatorAnswer {
     Close(CloseDone),
     /// To [`OperatorCall::Problems`].
     Problems(ProblemsPage),
+    /// To [`OperatorCall::AcceptLoss`].
+    AcceptLoss(NoArguments),
 }
 wire_enum!(OperatorAnswer {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
-    22 => ChangeCluster, 23 => Close, 24 => Problems,
+    22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss,
 });
 
 strict_field!(LeaderPhase, LeaderTransferEnd, ReplaceDiskEnd, MoveOrder, OrderResult, MovePhase, CancelReason);
@@ -295,6 +299,9 @@ pub struct ReplicaStatus {
     /// The bytes of disk space that it lacks to continue copying its group; 0 if it has enough, or needs no copy.
     #[serde(default)]
     pub lacks_space: u64,
+    /// Other groups that have lost entries, and with which it does not trade.
+    #[serde(default)]
+    pub went_back: Vec<GroupId>,
 }
 
 /// The status of a node.

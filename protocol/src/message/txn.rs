@@ -6,12 +6,13 @@
 
 use bytes::Bytes;
 
-use crate::ids::{Attempt, BundleId, GroupId, NodeId, TxnId};
+use crate::ids::{Attempt, BundleId, GroupId, NodeId, Slot, TxnId};
 use crate::message::address::Address;
 use crate::message::moves::MoveMessage;
 use crate::model::{OperationReply, Outcome, Reason};
 use crate::placement::map::Ownership;
 use crate::time::Date;
+use crate::wal::lineage::Lineage;
 use crate::wire::codec::{from_slice, to_vec, wire_enum, wire_struct};
 
 use super::command::{Bundle, BundleEnd, Prepare, Resolve};
@@ -51,11 +52,13 @@ pub enum TxnMessage {
     Ping(Ping),
     /// Any role: another message on its way through a third node.
     Relay(Relay),
+    /// The leader's replica, to the replicas of all other groups: how far its log has come. Repeated every second.
+    LogPosition(LogPosition),
 }
 wire_enum!(TxnMessage {
     1 => Prepare, 2 => Vote, 3 => Resolve, 4 => Resolved, 5 => Inquire, 6 => Redirect, 7 => Probe, 8 => ProbeReply,
     9 => Bundle, 10 => BundleVote, 11 => BundleEnd, 12 => BundleEnded, 13 => Move, 14 => Owners, 15 => Ping,
-    16 => Relay,
+    16 => Relay, 17 => LogPosition,
 });
 
 impl TxnMessage {
@@ -78,6 +81,7 @@ impl TxnMessage {
             TxnMessage::Owners(message) => message.group,
             TxnMessage::Ping(message) => message.group,
             TxnMessage::Relay(message) => message.from.group,
+            TxnMessage::LogPosition(message) => message.group,
         }
     }
 }
@@ -115,6 +119,20 @@ impl Relay {
         from_slice(&self.message).ok().filter(|message| !matches!(message, TxnMessage::Relay(_)))
     }
 }
+
+/// The applied entries of a group, by which others notice if it has gone back in time.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct LogPosition {
+    /// The group.
+    pub group: GroupId,
+    /// The last leaders among these entries.
+    pub lineage: Lineage,
+    /// Their number.
+    pub applied: Slot,
+    /// The group's date after them.
+    pub date: Date,
+}
+wire_struct!(LogPosition { group, lineage, applied, date });
 
 /// The owners of shards that have moved.
 #[derive(Clone, Debug, Eq, PartialEq)]

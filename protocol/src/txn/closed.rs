@@ -109,6 +109,7 @@ fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
         | TxnMessage::BundleEnded(_)
         | TxnMessage::Redirect(_)
         | TxnMessage::Owners(_)
+        | TxnMessage::LogPosition(_)
         | TxnMessage::Ping(_)
         | TxnMessage::Relay(_)
         | TxnMessage::Move(_) => return None,

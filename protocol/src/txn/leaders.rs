@@ -18,6 +18,8 @@ pub(super) struct Leaders {
     // The nodes of each open group that have a replica, voters or not. A map may lag: any of them may lead by now, or still.
     hosts: BTreeMap<GroupId, Vec<NodeId>>,
     closed: BTreeSet<GroupId>,
+    // Groups that have lost entries: nothing is sent to them or taken from them.
+    pub(super) went_back: Vec<GroupId>,
     contacts: BTreeMap<GroupId, Contact>,
     patience: Span,
     pub(super) paths: Paths,
@@ -52,7 +54,15 @@ impl Leaders {
     /// A group that has not responded for `patience` is contacted at another node.
     pub(super) fn new(routes: Routes, patience: Span, paths: Paths) -> Leaders {
         let hosts = routes.groups().map(|group| (group, routes.voters(group).collect())).collect();
-        Leaders { routes, hosts, closed: BTreeSet::new(), contacts: BTreeMap::new(), patience, paths }
+        Leaders {
+            routes,
+            hosts,
+            closed: BTreeSet::new(),
+            went_back: Vec::new(),
+            contacts: BTreeMap::new(),
+            patience,
+            paths,
+        }
     }
 
     /// Takes in a group of the node's cluster map.

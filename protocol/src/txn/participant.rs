@@ -307,6 +307,7 @@ impl Service for Serving {
             | TxnMessage::BundleEnded(_)
             | TxnMessage::Move(_)
             | TxnMessage::Owners(_)
+            | TxnMessage::LogPosition(_)
             | TxnMessage::Ping(_)
             | TxnMessage::Relay(_) => unreachable!("these messages are for other roles"),
         }

@@ -74,6 +74,9 @@ impl Context<'_> {
             self.effects.trace(Event::StandIn, || format!("{group} {}", message.kind()));
             return self.shared.stand_in.answer(Address { group, role, ..self.shared.me }, message);
         }
+        if self.shared.leaders.went_back.contains(&group) {
+            return;
+        }
         match node.or_else(|| self.shared.leaders.ask(group, self.now)) {
             Some(node) => self.send_to(Address { node, group, role }, message),
             None => self.effects.trace(Event::NoRoute, || format!("{group}")),
@@ -97,6 +100,7 @@ fn receiver(message: &TxnMessage) -> Option<RoleKind> {
         | TxnMessage::BundleEnded(_)
         | TxnMessage::Owners(_) => Some(RoleKind::Coordinator),
         TxnMessage::Move(_) => Some(RoleKind::Mover),
+        TxnMessage::LogPosition(_) => Some(RoleKind::Replica),
         TxnMessage::Redirect(_) | TxnMessage::Ping(_) | TxnMessage::Relay(_) => None,
     }
 }
@@ -205,6 +209,7 @@ impl<S: Service> GroupRole<S> {
             (LocalMessage::Room(room), Phase::Serving(serving)) => serving.on_room(room),
             (LocalMessage::Events(_) | LocalMessage::Pulled(_) | LocalMessage::Room(_), Phase::Following(_)) => {}
             (LocalMessage::Owners(owners), _) => learn(owners, &mut cx),
+            (LocalMessage::WentBack(groups), _) => cx.shared.leaders.went_back = groups,
             (other, _) => cx.effects.trace(S::IGNORED, || format!("{other:?}")),
         }
     }
@@ -231,6 +236,9 @@ impl<S: Service> GroupRole<S> {
         if self.shared.leaders.is_closed(from.group) {
             return effects
                 .trace(Event::StandIn, || format!("{} is closed: dropped its {}", from.group, message.kind()));
+        }
+        if self.shared.leaders.went_back.contains(&from.group) {
+            return effects.trace(S::IGNORED, || format!("{} has gone back in time", from.group));
         }
         if !self.shared.leaders.may_say(from, &message) {
             return effects.trace(S::IGNORED, || format!("a message of {from:?}, in the name of another group"));

@@ -13,6 +13,8 @@ use super::state;
 use super::writer::{Appender, NoRoom};
 use crate::ids::{Ballot, ClusterId, DirectoryId, GroupId, Incarnation, NodeId, ReplicaId, Slot};
 use crate::rng::{Rng, rounds};
+use crate::time::Date;
+use crate::wal::record::Neighbour;
 use crate::wire::codec;
 use crate::wire::codec::Nothing;
 
@@ -33,6 +35,7 @@ struct Model {
     /// The greatest length at which the log was accepted since the last synchronisation.
     reached: usize,
     remembered: Vec<Remembered>,
+    neighbours: Vec<Neighbour>,
 }
 
 impl Model {
@@ -48,6 +51,7 @@ impl Model {
             leadership: None,
             reached: Slot(self.reached as u64),
             remembered: self.remembered.clone(),
+            neighbours: self.neighbours.clone(),
             incarnation: self.incarnation,
         }
     }
@@ -95,6 +99,7 @@ impl Model {
                 self.log.resize(self.log.len().max(self.start), Bytes::new());
             }
             Record::Remember(rows) => self.remembered = rows,
+            Record::Neighbours(rows) => self.neighbours = rows,
             Record::Base(_) => unreachable!("only the log itself writes bases"),
         }
     }
@@ -105,6 +110,11 @@ impl Model {
         let between = |rng: &mut Rng, low: usize, high: usize| low + rng.below((high - low + 1) as u64) as usize;
         let entries = |rng: &mut Rng, count: usize| (0..count).map(|_| entry(rng)).collect::<Vec<_>>();
         match rng.below(14) {
+            13 if ballot.round < 3 => Record::Neighbours(vec![Neighbour {
+                group: GroupId(1),
+                mark: Default::default(),
+                date: Date(rng.below(9)),
+            }]),
             13 => Record::Remember(vec![Remembered { replica: ballot.replica, ballot, length: Slot(rng.below(9)) }]),
             // Mostly a snapshot of chosen entries; sometimes one from another replica, beyond the end of the log.
             12 if rng.chance(20) => Record::Snapshot(Slot(between(rng, self.start, self.log.len() + 3) as u64)),

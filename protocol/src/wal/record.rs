@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
-use super::lineage::Leadership;
-use crate::ids::{Ballot, Incarnation, ReplicaId, Slot};
+use super::lineage::{Leadership, LogMark};
+use crate::ids::{Ballot, GroupId, Incarnation, ReplicaId, Slot};
+use crate::time::Date;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct};
 
 /// A record of one group.
@@ -29,10 +30,12 @@ pub enum Record {
     Snapshot(Slot),
     /// The other replicas' acknowledged lengths, as far as this one knows. Replaces the previous such record.
     Remember(Vec<Remembered>),
+    /// How far the other groups have come, as far as this replica knows. Replaces the previous such record.
+    Neighbours(Vec<Neighbour>),
 }
 wire_enum!(Record {
     1 => Promise, 2 => Accept, 3 => Synchronise, 4 => Learn, 5 => Chosen, 6 => Doubt, 7 => Base, 8 => Snapshot,
-    9 => Remember,
+    9 => Remember, 10 => Neighbours,
 });
 
 impl Record {
@@ -45,7 +48,7 @@ impl Record {
             | Record::Chosen(chosen)
             | Record::Snapshot(chosen) => *chosen,
             Record::Learn(learn) => learn.start.plus(learn.entries.len()),
-            Record::Promise(_) | Record::Doubt(_) | Record::Remember(_) => Slot(0),
+            Record::Promise(_) | Record::Doubt(_) | Record::Remember(_) | Record::Neighbours(_) => Slot(0),
         }
     }
 }
@@ -61,6 +64,18 @@ pub struct Remembered {
     pub length: Slot,
 }
 wire_struct!(Remembered { replica, ballot, length });
+
+/// See [`Record::Neighbours`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Neighbour {
+    /// The other group.
+    pub group: GroupId,
+    /// The entries that its leader has applied.
+    pub mark: LogMark,
+    /// Its date after them.
+    pub date: Date,
+}
+wire_struct!(Neighbour { group, mark, date });
 
 /// See [`Record::Accept`].
 #[derive(Clone, Debug, PartialEq)]
@@ -124,6 +139,8 @@ pub struct BaseRecord {
     pub reached: Slot,
     /// The other replicas' acknowledged lengths.
     pub remembered: Vec<Remembered>,
+    /// How far the other groups have come.
+    pub neighbours: Vec<Neighbour>,
 }
 wire_struct!(BaseRecord {
     incarnation,
@@ -136,7 +153,8 @@ wire_struct!(BaseRecord {
     leader,
     leadership,
     reached,
-    remembered
+    remembered,
+    neighbours
 });
 
 /// The recovered state of a group.
@@ -164,4 +182,6 @@ pub struct Recovered {
     pub reached: Slot,
     /// The other replicas' acknowledged lengths.
     pub remembered: Vec<Remembered>,
+    /// How far the other groups have come.
+    pub neighbours: Vec<Neighbour>,
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::index::{Index, Position};
 use super::lineage::Leadership;
-use super::record::{BaseRecord, LearnRecord, Record, Recovered, Remembered, SynchroniseRecord};
+use super::record::{BaseRecord, LearnRecord, Neighbour, Record, Recovered, Remembered, SynchroniseRecord};
 use crate::ids::{Ballot, Incarnation, Slot};
 use crate::planted::{Bug, planted};
 
@@ -35,6 +35,7 @@ pub struct GroupLog {
     // The greatest length at which the log was accepted under its ballot. Entries that were only learned do not count.
     reached: Slot,
     remembered: Vec<Remembered>,
+    neighbours: Vec<Neighbour>,
     index: Index,
 }
 
@@ -64,6 +65,7 @@ impl GroupLog {
             Record::Base(base) => self.rebase(base, position)?,
             Record::Snapshot(slot) => self.snapshot(*slot)?,
             Record::Remember(rows) => self.remembered.clone_from(rows),
+            Record::Neighbours(rows) => self.neighbours.clone_from(rows),
         }
         assert_eq!(self.index.len(), self.len(), "the index covers the log");
         Ok(())
@@ -214,6 +216,7 @@ impl GroupLog {
             leadership: base.leadership,
             reached: base.reached,
             remembered: base.remembered.clone(),
+            neighbours: base.neighbours.clone(),
             index,
         }
     }
@@ -232,6 +235,7 @@ impl GroupLog {
             leadership: self.leadership,
             reached: self.reached,
             remembered: self.remembered.clone(),
+            neighbours: self.neighbours.clone(),
         }
     }
 
@@ -249,6 +253,7 @@ impl GroupLog {
             leadership: self.leadership,
             reached: self.reached,
             remembered: self.remembered.clone(),
+            neighbours: self.neighbours.clone(),
         }
     }
 }
@@ -265,7 +270,12 @@ pub fn entries(record: Record) -> Option<(Slot, Vec<Bytes>)> {
         Record::Learn(learn) => Some((learn.start, learn.entries)),
         // Contains only the entries that were not chosen yet.
         Record::Base(base) => Some((base.chosen, base.tail)),
-        Record::Promise(_) | Record::Chosen(_) | Record::Doubt(_) | Record::Snapshot(_) | Record::Remember(_) => None,
+        Record::Promise(_)
+        | Record::Chosen(_)
+        | Record::Doubt(_)
+        | Record::Snapshot(_)
+        | Record::Remember(_)
+        | Record::Neighbours(_) => None,
     }
 }
 

@@ -16,8 +16,8 @@ use drachma_protocol::message::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
 };
 use drachma_protocol::message::members::{
-    CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
-    MembersResult,
+    AcceptLossCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall,
+    MembersDone, MembersResult,
 };
 use drachma_protocol::message::moves::{CancelReason, Destination, MoveAction, MoveOrder, OrderResult};
 use drachma_protocol::message::operator::{
@@ -185,7 +185,7 @@ fn every_definition_is_the_codes() {
         KeysPage, LeaderTransferCall, LeaderTransferDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody, GroupSlot,
         FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus, Founding, ShardsPage, ShardStatus, MoveCall, MoveDone,
         MovesPage, MoveStatus, FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
-        ProblemsPage, Problem,
+        ProblemsPage, Problem, AcceptLossCall,
     );
     choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult);
     choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, CloseResult, Impact);

@@ -154,8 +154,13 @@ fn unknown_fields_need_no_stack_and_announced_ones_no_memory() {
 
 /// Appends a field to the record that begins at `start` and ends with `bytes`.
 fn grown(mut bytes: Vec<u8>, start: usize, field: &[u8]) -> Vec<u8> {
-    assert!((0x90..0x9f).contains(&bytes[start]), "a record of less than 15 fields");
-    bytes[start] += 1;
+    match bytes[start] {
+        0x90..0x9f => bytes[start] += 1,
+        // From 16 fields on, the length takes two bytes of its own.
+        0x9f => drop(bytes.splice(start..=start, [0xdc, 0, 16])),
+        0xdc => bytes[start + 2] += 1,
+        other => panic!("{other:#x} begins no record"),
+    }
     [bytes, field.to_vec()].concat()
 }
 

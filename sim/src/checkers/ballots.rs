@@ -65,7 +65,8 @@ impl Pair {
             | Record::Doubt(_)
             | Record::Base(_)
             | Record::Snapshot(_)
-            | Record::Remember(_) => {}
+            | Record::Remember(_)
+            | Record::Neighbours(_) => {}
         }
         Ok(())
     }

@@ -212,7 +212,9 @@ impl Checker for Bounds {
                     return Err(format!("{} has {under_way} entries under way", sent.from.group));
                 }
             }
-            Message::Txn(TxnMessage::Owners(_) | TxnMessage::Ping(_)) => self.seen.by_time += 1,
+            Message::Txn(TxnMessage::Owners(_) | TxnMessage::LogPosition(_) | TxnMessage::Ping(_)) => {
+                self.seen.by_time += 1
+            }
             Message::Paxos(PaxosMessage::Accepted(_) | PaxosMessage::Commit(_)) | Message::Txn(_) => {
                 self.seen.messages += 1;
             }
@@ -234,7 +236,8 @@ impl Checker for Bounds {
                 | Record::Doubt(_)
                 | Record::Base(_)
                 | Record::Snapshot(_)
-                | Record::Remember(_) => 0,
+                | Record::Remember(_)
+                | Record::Neighbours(_) => 0,
             };
         }
         Ok(())

@@ -123,7 +123,11 @@ impl Logs {
                 Record::Learn(record) => self.learn(node, record)?,
                 Record::Chosen(chosen) => self.claim(node, *chosen)?,
                 Record::Snapshot(slot) => self.snapshot(node, *slot)?,
-                Record::Promise(_) | Record::Doubt(_) | Record::Base(_) | Record::Remember(_) => {}
+                Record::Promise(_)
+                | Record::Doubt(_)
+                | Record::Base(_)
+                | Record::Remember(_)
+                | Record::Neighbours(_) => {}
             }
         }
         let log = self.logs.entry(node).or_default();

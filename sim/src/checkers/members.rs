@@ -48,7 +48,9 @@ impl Log {
             Record::Synchronise(it) => (it.from.plus(it.entries.len()), it.chosen),
             Record::Learn(it) => (self.length, it.start.plus(it.entries.len())),
             Record::Chosen(slot) | Record::Snapshot(slot) => (self.length, *slot),
-            Record::Promise(_) | Record::Doubt(_) | Record::Base(_) | Record::Remember(_) => return,
+            Record::Promise(_) | Record::Doubt(_) | Record::Base(_) | Record::Remember(_) | Record::Neighbours(_) => {
+                return;
+            }
         };
         (self.length, self.chosen) = (length.max(chosen), self.chosen.max(chosen));
     }

@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
+use drachma_protocol::message::members::AcceptLossCall;
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupStage};
 
@@ -63,6 +65,14 @@ pub enum GroupCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
+    /// Trade again with a group that was restored from a backup alone, although it has lost writes
+    AcceptLoss {
+        /// The group that went back in time
+        group: GroupId,
+        /// Confirm that the lost writes are given up
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 /// A group with the voters that it shall have.
@@ -111,7 +121,32 @@ pub async fn group(context: &Context, command: &GroupCommand) -> Outcome {
         }
         GroupCommand::Remove { group, pace, dry_run } => remove(context, &map, *group, moving(pace, dry_run)).await,
         GroupCommand::Relocate { place, options } => relocate(context, &map, place, *options).await,
+        GroupCommand::AcceptLoss { group, yes } => accept_loss(context, &map, *group, *yes).await,
     }
+}
+
+/// Tells every replica of the other groups to forget how far `lost` had come.
+async fn accept_loss(context: &Context, map: &ClusterMap, lost: GroupId, is_confirmed: bool) -> Outcome {
+    if !map.open_groups().any(|fact| fact.group == lost) {
+        return Err(Failure::usage(format!("there is no group {lost}")));
+    }
+    if !is_confirmed {
+        let deed = format!("transfers that {lost} has forgotten will exist in the other groups only, for good");
+        return Err(Failure::usage(deed).hint("see `group_went_back` in docs/runbook.md; add --yes to confirm"));
+    }
+    let others = map.open_groups().filter(|fact| fact.group != lost);
+    let call = OperatorCall::AcceptLoss(AcceptLossCall { group: lost });
+    let calls: Vec<_> = others.flat_map(|fact| fact.nodes().map(|node| (node, fact.group, call.clone()))).collect();
+    let answers = context.ask_all(calls.clone()).await;
+    let silent = calls.iter().zip(answers).filter(|(_, answer)| !matches!(answer, Ok(OperatorAnswer::AcceptLoss(_))));
+    let silent: BTreeSet<String> = silent.map(|((node, ..), _)| node.to_string()).collect();
+    if !silent.is_empty() {
+        let text = format!("no response from {}", Vec::from_iter(silent).join(", "));
+        return Err(Failure::unavailable(text)
+            .hint("the other nodes have accepted the loss; repeat the command when all are up"));
+    }
+    output::remark(format!("the other groups trade with {lost} again; run `drachma audit`"));
+    Ok(Exit::Done)
 }
 
 /// Exit status 3 if a group has no leader.

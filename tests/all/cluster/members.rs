@@ -27,7 +27,7 @@ fn keep_copy(world: &mut World, node: NodeId) -> PathBuf {
 }
 
 /// Replaces the data directory of a node that is down by the copy.
-fn put_back(world: &World, node: NodeId, copy: &Path) {
+pub(super) fn put_back(world: &World, node: NodeId, copy: &Path) {
     let directory = data::directory(world.local.data(), node);
     std::fs::remove_dir_all(&directory).unwrap();
     std::fs::rename(copy, &directory).unwrap();

@@ -132,9 +132,12 @@ fn entries(record: &mut Record) -> Vec<&mut bytes::Bytes> {
         Record::Synchronise(synchronise) => synchronise.entries.iter_mut().collect(),
         Record::Learn(learn) => learn.entries.iter_mut().collect(),
         Record::Base(base) => base.tail.iter_mut().collect(),
-        Record::Promise(_) | Record::Chosen(_) | Record::Doubt(_) | Record::Snapshot(_) | Record::Remember(_) => {
-            Vec::new()
-        }
+        Record::Promise(_)
+        | Record::Chosen(_)
+        | Record::Doubt(_)
+        | Record::Snapshot(_)
+        | Record::Remember(_)
+        | Record::Neighbours(_) => Vec::new(),
     }
 }
 

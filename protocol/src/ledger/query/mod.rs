@@ -20,7 +20,6 @@ use crate::message::moves::{CopyProgress, Departure};
 use crate::model::Members;
 use crate::placement::map::ShardMap;
 use crate::time::{Date, LogTime};
-use crate::wal::lineage::Lineage;
 
 impl<'a> View<'a> {
     /// How often this replica has taken each transition of two-phase commit. Not part of the replicated state.
@@ -41,12 +40,6 @@ impl<'a> View<'a> {
     /// The used part of the group's capacity.
     pub fn used(self) -> Capacity {
         Capacity { accounts: self.state.shards.opened(), key_bytes: self.state.shards.key_sums().bytes }
-    }
-
-    /// An estimate of the bytes that the history takes on a disk.
-    pub fn history_bytes(self) -> u64 {
-        let rows = self.state.history.end();
-        (rows.posted + rows.outcomes + rows.balances) * 120
     }
 
     /// The shard map according to the log: exact for the shards of this group. Its epoch changes whenever the group gets
@@ -83,11 +76,6 @@ impl<'a> View<'a> {
     /// The ballot of the last applied `LeaderStart`.
     pub fn leader(self) -> Ballot {
         self.state.clock.leader
-    }
-
-    /// The last leaders whose first entries are applied.
-    pub fn lineage(self) -> &'a Lineage {
-        &self.state.clock.lineage
     }
 
     /// The Lamport clock that assigns ages to transactions (hazard L6).

@@ -230,6 +230,9 @@ impl Replica {
         self.memory.tell_leader(effects);
         self.apply(effects);
         self.report.go_on(&self.executor.ledger, &mut self.acceptor, &mut self.common.with(effects));
+        if self.executor.serving.is_some() && self.common.leader_node() == Some(self.common.config.node) {
+            self.memory.neighbours.report(&self.executor.ledger, &mut self.common.with(effects));
+        }
         if self.executor.has_dropped_copy(self.common.config.group) {
             self.snapshots.on_copy_dropped(&self.common);
         }
@@ -300,7 +303,7 @@ impl Replica {
     /// Checks whether the applied state makes this node the serving leader, or another one.
     pub(super) fn on_state(&mut self, effects: &mut Effects) {
         let ledger = &self.executor.ledger;
-        let lineage = ledger.view().lineage();
+        let lineage = ledger.lineage();
         if std::mem::replace(&mut self.executor.leadership, lineage.last()) != lineage.last() {
             effects.send_local(RoleKind::Leader, LocalMessage::Lineage(lineage.clone()));
         }
@@ -323,6 +326,7 @@ impl Replica {
             // Outputs from before this ballot's first entry: no client of this node waits for them.
             self.executor.outputs.clear();
             self.executor.serving = Some(leader);
+            self.memory.neighbours.hurry();
             self.executor.forget_told(); // The new leader has not received any report.
             self.executor.send_serve((leader, self.common.config.group), effects);
             // The leader role adds the other disks when it has heard of them.

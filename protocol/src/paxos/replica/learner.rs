@@ -166,7 +166,7 @@ impl Replica {
         let log = self.acceptor.log();
         // A leader that the log has skipped is in the snapshot.
         let has_state = !self.common.is_witness() && !self.is_restoring();
-        log.mark().or_else(|| self.executor.ledger.view().lineage().mark(log.chosen()).filter(|_| has_state))
+        log.mark().or_else(|| self.executor.ledger.lineage().mark(log.chosen()).filter(|_| has_state))
     }
 
     /// Whether the own chosen entries continue those of `mark`, as far as this replica can tell. While it reads its log
@@ -177,7 +177,7 @@ impl Replica {
         let is_older = own.is_some_and(|own| mark.length < own.leadership.slot);
         let is_early = will_apply && is_older && ledger.applied() < mark.length;
         let forks =
-            own.is_some_and(|own| own.contradicts(mark)) || ledger.view().lineage().contradicts(ledger.applied(), mark);
+            own.is_some_and(|own| own.contradicts(mark)) || ledger.lineage().contradicts(ledger.applied(), mark);
         planted!(Bug::OldCopyVotes => true, else !is_early && !forks)
     }
 

@@ -5,7 +5,8 @@
 //! [`snapshot_transfer`] writes and fetches snapshots. [`reads`] serves reads that the leader has confirmed,
 //! [`local_reads`] those at other consistency levels, and [`operator`] the command line. [`scans`] computes totals.
 //! [`restore`] rebuilds a lost state, [`exports`] reads shards that move away, and [`report`] tells others of the
-//! members. [`space`] keeps copies from filling the disk. A [`witness`] only has the parts that concern the log.
+//! members. [`space`] keeps copies from filling the disk, and [`neighbours`] watches
+//! the other groups. A [`witness`] only has the parts that concern the log.
 
 mod acceptor;
 mod common;
@@ -14,6 +15,7 @@ mod exports;
 mod learner;
 mod local_reads;
 mod log_disk;
+mod neighbours;
 mod operator;
 mod peer_memory;
 #[cfg(any(feature = "planted", debug_assertions))]
@@ -34,7 +36,7 @@ use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, CancelCall, OutcomeDone, Request, Response, Why};
 use crate::message::local::HeartbeatSeen;
 use crate::message::paxos::{ChosenEntries, Evidence, Heartbeat, HeartbeatAck, Prepare};
-use crate::message::{LocalMessage, Message, PaxosMessage};
+use crate::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
 use crate::model::Grant;
 use crate::planted::{Bug, planted};
 use crate::role::{Effects, Event, Input, Role};
@@ -110,7 +112,7 @@ impl Replica {
         assert!(ledger.applied() <= recovered.start, "the log continues where the state ends");
         Replica {
             common: Common::new(config),
-            memory: PeerMemory::new(std::mem::take(&mut recovered.remembered)),
+            memory: PeerMemory::new(&mut recovered),
             learner: Learner::default(),
             executor: Executor::new(ledger),
             scans: Surveys::default(),
@@ -236,7 +238,7 @@ impl Replica {
             is_unchecked: self.acceptor.is_unchecked(),
             remembered: self.memory.rows(),
             mark: self.common.mark,
-            lineage: self.executor.ledger.view().lineage().clone(),
+            lineage: self.executor.ledger.lineage().clone(),
         };
         let mut cx = self.common.with(effects);
         self.acceptor.send_promise(node, &prepare, &evidence, &mut cx);
@@ -360,6 +362,9 @@ impl Role for Replica {
         match input {
             Input::Message { from, message: Message::Paxos(message) } => self.on_paxos(from, message, effects),
             Input::Message { message: Message::Local(message), .. } => self.on_local(message, effects),
+            Input::Message { from, message: Message::Txn(TxnMessage::LogPosition(position)) } => {
+                self.memory.neighbours.on_position(from, &position, &mut self.acceptor, &mut self.common.with(effects));
+            }
             Input::Message { message: Message::Txn(_), .. } => {
                 effects.trace(Event::IgnoreMisdirected, || "transaction message".to_owned());
             }
@@ -376,11 +381,16 @@ impl Role for Replica {
                 self.snapshots.on_read(slot, offset, piece, &mut self.common.with(effects));
             }
             Input::Link { node, up } => {
-                if !up && self.learner.on_link_lost(node, now) {
+                if up {
+                    self.memory.neighbours.hurry();
+                } else if self.learner.on_link_lost(node, now) {
                     self.retry_catch_up(effects);
                 }
             }
-            Input::Groups(groups) => self.report.on_groups(&groups, self.common.config.group),
+            Input::Groups(groups) => {
+                self.report.on_groups(&groups, self.common.config.group);
+                self.memory.neighbours.on_groups(&groups, &mut self.common.with(effects));
+            }
             Input::Clock(date) => self.common.set_clock(date),
             Input::Space(disk) => self.common.space.disk = disk,
             Input::Timer => {

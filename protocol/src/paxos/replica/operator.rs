@@ -2,7 +2,7 @@
 
 use crate::ids::Origin;
 use crate::message::client::{Response, Why};
-use crate::message::operator::{OperatorAnswer, OperatorCall, ReplicaStatus};
+use crate::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
 use crate::model::BATCH_LIMIT;
 use crate::role::Effects;
 
@@ -15,6 +15,10 @@ impl Replica {
             OperatorCall::ReplicaStatus(_) => OperatorAnswer::ReplicaStatus(self.status()),
             OperatorCall::Log(call) => {
                 return self.learner.show(origin, call, self.snapshots.start(), self.acceptor.log(), effects);
+            }
+            OperatorCall::AcceptLoss(call) => {
+                self.memory.neighbours.accept_loss(call.group, &mut self.acceptor, &mut self.common.with(effects));
+                OperatorAnswer::AcceptLoss(NoArguments {})
             }
             _ if self.is_restoring() || self.common.is_witness() => {
                 return effects.reply(origin, Response::refused(Why::Lagging));
@@ -57,6 +61,7 @@ impl Replica {
             capacity: ledger.view().capacity(),
             used: ledger.view().used(),
             announced: self.common.announced,
+            went_back: self.memory.neighbours.went_back(),
             lacks_space: self.common.lacks_space(),
         }
     }

@@ -1,4 +1,4 @@
-//! Stores the other replicas' acknowledged lengths: see [`crate::paxos::memory`].
+//! Stores the other replicas' acknowledged lengths (see [`crate::paxos::memory`]), and the positions of other groups.
 
 use crate::ids::Ballot;
 use crate::message::LocalMessage;
@@ -8,10 +8,11 @@ use crate::model::Members;
 use crate::paxos::memory::Memory;
 use crate::role::Effects;
 use crate::time::{Span, Time};
-use crate::wal::record::{Record, Remembered};
+use crate::wal::record::{Record, Recovered, Remembered};
 
 use super::acceptor::Acceptor;
 use super::common::Context;
+use super::neighbours::Neighbours;
 
 /// Minimum interval between writes to the log.
 const WRITE_AGAIN: Span = Span::from_millis(1_000);
@@ -24,12 +25,14 @@ pub(super) struct PeerMemory {
     told: bool,
     // The lengths last written to the log, and when.
     written: Option<(Memory, Time)>,
+    pub(super) neighbours: Neighbours,
 }
 
 impl PeerMemory {
     /// From the recovered records.
-    pub(super) fn new(rows: Vec<Remembered>) -> PeerMemory {
-        PeerMemory { memory: rows.into(), told: false, written: None }
+    pub(super) fn new(recovered: &mut Recovered) -> PeerMemory {
+        let neighbours = Neighbours::new(std::mem::take(&mut recovered.neighbours));
+        PeerMemory { memory: std::mem::take(&mut recovered.remembered).into(), told: false, written: None, neighbours }
     }
 
     /// The lengths, for a promise.

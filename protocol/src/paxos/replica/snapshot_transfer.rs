@@ -265,7 +265,7 @@ impl Replica {
         }
         let cx = &mut self.common.with(effects);
         // It reuses the own history, and needs some room for each piece.
-        let missing = message.size.saturating_sub(self.executor.ledger.view().history_bytes());
+        let missing = message.size.saturating_sub(self.executor.ledger.history_bytes());
         let wanted = missing.max(message.piece.len() as u64);
         cx.common.space.wanted = if cx.common.lacks(wanted) > 0 { wanted } else { 0 };
         if cx.common.space.wanted > 0 {

@@ -134,7 +134,7 @@ impl OwnSnapshots {
     /// Offers the snapshot to a replica that requests entries from before it.
     pub(super) fn offer(&mut self, node: NodeId, ledger: &Ledger, cx: &mut Context<'_>) {
         self.asked = Some(cx.common.now);
-        let size = ledger.view().used().disk_bytes().max(self.size) + ledger.view().history_bytes();
+        let size = ledger.view().used().disk_bytes().max(self.size) + ledger.history_bytes();
         let offer = SnapshotPiece { slot: self.start, offset: 0, piece: Bytes::new(), size };
         cx.send(node, PaxosMessage::SnapshotPiece(offer));
     }

@@ -52,6 +52,7 @@ impl Disk {
             match record {
                 Record::Promise(ballot) => found.promise = found.promise.max(*ballot),
                 Record::Remember(rows) => found.remembered.clone_from(rows),
+                Record::Neighbours(rows) => found.neighbours.clone_from(rows),
                 Record::Accept(accept) => {
                     assert_eq!(accept.slot, Slot(log.len() as u64), "accepts are contiguous");
                     log.push(accept.entry.clone());

@@ -714,6 +714,7 @@ impl Service for Serving {
             | TxnMessage::BundleEnd(_)
             | TxnMessage::Move(_)
             | TxnMessage::Owners(_)
+            | TxnMessage::LogPosition(_)
             | TxnMessage::Ping(_)
             | TxnMessage::Relay(_) => unreachable!("these messages are handled elsewhere"),
         }

@@ -308,7 +308,7 @@ prop_compose! {
         maybe_truncated in any::<bool>(), foreign in any::<bool>(), capacity in capacity(), used in capacity(),
         (announced, read_only, start, witness) in (option::of(slot()), any::<bool>(), slot(), any::<bool>()),
     ) -> ReplicaStatus {
-        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity, used, announced, read_only, start, witness, lacks_space: start.0 }
+        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity, used, announced, read_only, start, witness, lacks_space: start.0, went_back: vec![GroupId(2)] }
     }
 }
 

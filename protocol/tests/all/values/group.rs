@@ -275,7 +275,7 @@ prop_compose! {
     }
 }
 
-fn lineage() -> impl Strategy<Value = Lineage> {
+pub(super) fn lineage() -> impl Strategy<Value = Lineage> {
     vec(mark(), 0..4).prop_map(|marks| {
         let mut lineage = Lineage::default();
         marks.iter().for_each(|mark| lineage.push(mark.leadership));

@@ -3,8 +3,8 @@
 use drachma_protocol::ids::{NodeId, Term};
 use drachma_protocol::message::health::{Impact, Problem, ProblemsPage};
 use drachma_protocol::message::members::{
-    CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
-    MembersResult,
+    AcceptLossCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall,
+    MembersDone, MembersResult,
 };
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{Member, MemberChange, Members};
@@ -106,6 +106,7 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         Just(OperatorCall::Cluster(NoArguments {})),
         Just(OperatorCall::Close(NoArguments {})),
         Just(OperatorCall::Problems(NoArguments {})),
+        group_id().prop_map(|group| OperatorCall::AcceptLoss(AcceptLossCall { group })),
     ]
     .boxed()
 }
@@ -125,6 +126,7 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
         |(text, impact, group, peer)| Problem { kind: text.clone(), impact, group, peer, advice: text.clone(), text },
     );
     prop_oneof![
+        Just(OperatorAnswer::AcceptLoss(NoArguments {})),
         vec(problem, 0..3).prop_map(|problems| OperatorAnswer::Problems(ProblemsPage { problems })),
         done.prop_map(OperatorAnswer::ChangeMembers),
         map().prop_map(|map| OperatorAnswer::Cluster(ClusterPage { map })),
