@@ -126,7 +126,10 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
         let follows = leader.phase == LeaderPhase::Following && leader.leader.is_some();
         found.add_if(!follows && leader.phase != LeaderPhase::Serving, &kinds::NO_LEADER, "no leader");
     }
-    if !leader.forked.is_empty() {
+    if !leader.forked.is_empty() && leader.phase != LeaderPhase::Serving {
+        // Without a majority on either side, it is open which log the group will continue.
+        found.add(&kinds::LOG_FORKED, format!("writing stopped: the log contradicts that of {}", list(&leader.forked)));
+    } else if !leader.forked.is_empty() {
         let cause = if leader.old_copies.is_empty() { "a node".to_owned() } else { list(&leader.old_copies) };
         let text =
             format!("{cause} started from an old copy, and acknowledged writes are only on {}", list(&leader.forked));

@@ -3,13 +3,14 @@
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use drachma::local::data;
 use drachma::settings::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 
-use crate::cluster::common::{World, text};
+use crate::cluster::common::{PATIENCE, World, text};
 use crate::cluster::members::{copy_all, put_back};
 
 const G1: GroupId = GroupId(1);
@@ -36,6 +37,15 @@ fn back_up(world: &World, node: NodeId) -> PathBuf {
     copy
 }
 
+/// As [`World::until`], for conditions that ask nodes.
+fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+    let end = Instant::now() + PATIENCE;
+    while !is_so() {
+        assert!(Instant::now() < end, "{what}: not in {PATIENCE:?}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
 /// Whether `status` shows this text, whatever its exit status.
 fn shows(world: &World, part: &str) -> bool {
     text(&world.drachma(&["status"]).stdout).contains(part)
@@ -55,9 +65,9 @@ fn a_group_that_has_lost_acknowledged_transfers_stops_and_names_who_has_them() {
     [N1, N3].into_iter().for_each(|node| world.local.start(node).unwrap());
     world.leader(G1, None);
     world.local.start(N2).unwrap();
-    world.until("the group stops", || shows(&world, "acknowledged writes are only on n2"));
+    until("the group stops", || shows(&world, "acknowledged writes are only on n2"));
     world.says(3, "balance 2");
-    world.until("n2 has kept the transfer", || match world.ask(N2, G1, OperatorCall::Totals(NoArguments {})) {
+    until("n2 has kept the transfer", || match world.ask(N2, G1, OperatorCall::Totals(NoArguments {})) {
         Some(OperatorAnswer::Totals(totals)) => totals.posted > 0,
         _ => false,
     });
@@ -66,7 +76,7 @@ fn a_group_that_has_lost_acknowledged_transfers_stops_and_names_who_has_them() {
     data::wipe(world.local.data(), N2).unwrap();
     data::format(world.local.settings(), world.local.data(), N2).unwrap();
     world.local.start(N2).unwrap();
-    world.until("the group serves again", || world.drachma(&["balance", "2"]).status.success());
+    until("the group serves again", || world.drachma(&["balance", "2"]).status.success());
     world.expect(0, "transfer 3 4 1", "committed");
 }
 
@@ -86,12 +96,12 @@ fn the_others_stop_trading_with_a_group_that_was_restored_alone() {
     for _ in 0..2 {
         let before = std::iter::repeat_with(|| records(&world)).take(30).flatten().next();
         world.expect(0, "transfer 51 52 1", "committed");
-        world.until("n1 has heard of it", || records(&world) > before);
+        until("n1 has heard of it", || records(&world) > before);
     }
     world.local.stop_all().unwrap();
     put_back(&world, N2, &copy);
     world.start_all();
-    world.until("g1 notices", || shows(&world, "not trading with g2"));
+    until("g1 notices", || shows(&world, "not trading with g2"));
     world.says(3, "transfer 51 1 1");
     world.says(3, "transfer 2 52 1");
     world.expect(0, "transfer 3 4 1", "committed");
@@ -128,7 +138,7 @@ fn a_small_disk_takes_no_shard_and_no_replica_until_it_is_enlarged() {
     world.start_all();
     world.expect(1, "shard move s0 g2", "too little free disk space");
     world.says(0, "member add g1 n2 --even --detach");
-    world.until("the learner says what it lacks", || shows(&world, "more disk space"));
+    until("the learner says what it lacks", || shows(&world, "more disk space"));
     world.expect(0, "transfer 1 51 1", "committed");
 
     assert!(mount("remount,size=2g", &directory));

@@ -235,9 +235,10 @@ impl Candidate {
             return Next::Stay;
         }
         self.clocks.read(voter, clock, self.since, now);
-        if self.is_contradicted_by(node, own, cx.common) {
-            cx.effects
-                .note(Event::OldDisk, format!("{node} knows that this replica has less than it had acknowledged"));
+        for (other, old) in [(node, own), (own, node)] {
+            if self.is_contradicted_by(other, old, cx.common) {
+                cx.effects.note(Event::OldDisk, format!("{old} has less than it had acknowledged, as {other} knows"));
+            }
         }
         if node == own {
             self.ask_voters(cx);

@@ -47,8 +47,8 @@ impl Past {
         let losers = evidence.remembered.iter().filter(has_lost).map(|row| row.replica).collect();
         if self.forks.insert(node, losers).is_none() {
             let detail = format!(
-                "the logs of {node} and of this node have diverged: acknowledged writes may be missing here, because a node \
-                 started from an old copy of its disk. Keep the data directory of {node}; `drachma status` says more"
+                "the logs of {node} and of this node have diverged, because a node started from an old copy of its disk: keep \
+                 all data directories of the group"
             );
             effects.note(Event::Fork, detail);
         }
