@@ -113,7 +113,7 @@ pub(crate) struct Acts<F> {
 
 impl<F: FnMut(Time, Input, &mut Effects, &mut Option<Time>)> Role for Acts<F> {
     fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
-        if !matches!(input, Input::Clock(_)) {
+        if !matches!(input, Input::Clock(_) | Input::Space(_)) {
             (self.act)(now, input, effects, &mut self.deadline);
         }
     }
