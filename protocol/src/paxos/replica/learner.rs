@@ -160,30 +160,29 @@ fn show_page(origin: Origin, from: Slot, entries: Vec<Bytes>, log: &Window, effe
     effects.reply(origin, Response::Operator(OperatorAnswer::Log(page)));
 }
 
+/// Identifies the chosen entries, if their last leader is known.
+pub(super) fn own_mark(replica: &Replica) -> Option<LogMark> {
+    let log = replica.acceptor.log();
+    // A leader that the log has skipped is in the snapshot.
+    let has_state = !replica.common.is_witness() && !replica.is_restoring();
+    log.mark().or_else(|| replica.executor.ledger.lineage().mark(log.chosen()).filter(|_| has_state))
+}
+
+/// Whether the own chosen entries continue those of `mark`, as far as this replica can tell. While it reads its log
+/// back after a start, it may not know yet.
+fn continues(replica: &Replica, mark: LogMark) -> bool {
+    let (own, ledger) = (replica.common.mark, &replica.executor.ledger);
+    let will_apply = !replica.common.is_witness() && !replica.is_restoring();
+    let is_older = own.is_some_and(|own| mark.length < own.leadership.slot);
+    let is_early = will_apply && is_older && ledger.applied() < mark.length;
+    let forks = own.is_some_and(|own| own.contradicts(mark)) || ledger.lineage().contradicts(ledger.applied(), mark);
+    planted!(Bug::OldCopyVotes => true, else !is_early && !forks)
+}
+
 impl Replica {
-    /// Identifies the chosen entries, if their last leader is known.
-    pub(super) fn mark(&self) -> Option<LogMark> {
-        let log = self.acceptor.log();
-        // A leader that the log has skipped is in the snapshot.
-        let has_state = !self.common.is_witness() && !self.is_restoring();
-        log.mark().or_else(|| self.executor.ledger.lineage().mark(log.chosen()).filter(|_| has_state))
-    }
-
-    /// Whether the own chosen entries continue those of `mark`, as far as this replica can tell. While it reads its log
-    /// back after a start, it may not know yet.
-    fn continues(&self, mark: LogMark) -> bool {
-        let (own, ledger) = (self.common.mark, &self.executor.ledger);
-        let will_apply = !self.common.is_witness() && !self.is_restoring();
-        let is_older = own.is_some_and(|own| mark.length < own.leadership.slot);
-        let is_early = will_apply && is_older && ledger.applied() < mark.length;
-        let forks =
-            own.is_some_and(|own| own.contradicts(mark)) || ledger.lineage().contradicts(ledger.applied(), mark);
-        planted!(Bug::OldCopyVotes => true, else !is_early && !forks)
-    }
-
     /// Handles another replica's request for chosen entries.
     pub(super) fn on_fetch_chosen(&mut self, node: NodeId, fetch: &FetchChosen, effects: &mut Effects) {
-        if fetch.mark.is_some_and(|mark| !self.continues(mark)) {
+        if fetch.mark.is_some_and(|mark| !continues(self, mark)) {
             return; // They would replace what only the requester has. Its promises tell the leader.
         }
         let (start, has_no_state) = (self.snapshots.start(), self.is_restoring() || self.common.is_witness());

@@ -358,7 +358,7 @@ impl Replica {
 impl Role for Replica {
     fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
         assert!(now >= self.common.now, "time does not go back");
-        (self.common.now, self.common.mark) = (now, self.mark());
+        (self.common.now, self.common.mark) = (now, learner::own_mark(self));
         match input {
             Input::Message { from, message: Message::Paxos(message) } => self.on_paxos(from, message, effects),
             Input::Message { message: Message::Local(message), .. } => self.on_local(message, effects),
