@@ -16,6 +16,7 @@ pub(crate) use line::{Parsed, grammar, parse_line};
 
 use crate::commands::cert::CertArgs;
 use crate::commands::config::ConfigCommand;
+use crate::commands::log::LogArgs;
 use crate::commands::member::{MemberCommand, NodeCommand};
 use crate::commands::node::NodeArgs;
 use crate::commands::nodes::TargetArgs;
@@ -219,6 +220,9 @@ pub fn main() -> ExitCode {
             Err(Failure::usage("options that run a node cannot be used with `list`, `drain` or `remove`"))
         }
         Command::Shell(args) => crate::shell::shell(&args, globals),
+        Command::Ask(Ask::Log(ref args @ LogArgs { offline: Some(ref directory), .. })) => {
+            commands::log::offline::log(directory, args, globals.output)
+        }
         Command::Ask(asked) => ask(globals, async |context| asked.carry_out(context, globals).await),
         Command::Cert(args) => commands::cert::cert(args, globals),
         Command::Config(ConfigCommand::Check) => commands::config::check(globals),
@@ -278,6 +282,9 @@ mod tests {
             "group remove g2 --longest-pause 1s",
             "group relocate g2 n7 n8 n9",
             "group accept-loss g2 --yes",
+            "group resume g1",
+            "node sync n3 --from n5",
+            "log g1 --offline data/n1 --from 7 --limit 1",
             "node list",
             "node drain n3 n4 --to n10,n11",
             "node remove n3",

@@ -105,6 +105,8 @@ counters! {
     peer_messages,
     /// Messages from other nodes for a group without a replica on this node.
     peer_messages_misrouted,
+    /// Paxos messages dropped because their sender is not a member of the group.
+    peer_messages_not_member,
     /// Messages from other nodes dropped because the role's mailbox is full.
     peer_messages_dropped,
     /// Messages for a replica dropped because the log's queue is full.
@@ -131,8 +133,10 @@ counters! {
     twins_refused,
     /// Replicas created because the cluster map names this node.
     replicas_created,
-    /// Replicas deleted because the cluster map no longer names this node.
+    /// Replicas deleted because their group's log has confirmed that they are no longer needed.
     replicas_deleted,
+    /// Replicas stopped without that confirmation, whose files are kept in `aside` in the data directory.
+    replicas_kept_aside,
     /// Requests accepted from clients.
     requests,
     /// Requests refused because the unanswered ones take too many bytes.

@@ -13,16 +13,17 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler};
 use drachma_protocol::ids::{GroupId, NodeId, Origin};
+use drachma_protocol::message::Message;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, PingCall, PingDone, Request, Response, Why};
 use drachma_protocol::message::faults::FaultsDone;
 use drachma_protocol::message::health::ProblemsPage;
-use drachma_protocol::message::members::ClusterPage;
+use drachma_protocol::message::members::{ClusterDone, ClusterPage};
 use drachma_protocol::message::operator::{
     Counter, Founding, LeaderTransferCall, NoArguments, NodeStatus, OperatorAnswer, OperatorCall,
 };
 use drachma_protocol::model::Grant;
-use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::role::Input;
 use tokio::sync::oneshot;
@@ -38,8 +39,8 @@ use crate::outcomes::Outcomes;
 use crate::performance::Recorder;
 use crate::problems::{CHECK_EVERY, Problems, Recent, Vitals};
 use crate::security::{Audit, Security};
-use crate::shell::Log;
-use crate::transport::{Bells, Client, Faults, InboundHandler, Links};
+use crate::shell::{Log, blocking};
+use crate::transport::{Bells, Client, Faults, InboundHandler, Links, admission};
 use crate::view::View;
 
 /// The clients, by the number of their connection, which is never reused.
@@ -146,11 +147,19 @@ impl InboundHandler for Front {
         self.bells.ring(node);
     }
 
-    fn on_map(&self, map: &ClusterMap) {
-        self.keeper.merge(map);
+    fn on_map(&self, from: Option<NodeId>, map: &ClusterMap) {
+        self.keeper.merge(from, map);
     }
 
-    fn on_messages(&self, to: Address, inputs: Vec<Input>, bytes: usize) {
+    fn on_reports(&self, from: NodeId, reports: &[GroupFact]) {
+        self.keeper.merge_reports(from, reports);
+    }
+
+    fn on_messages(&self, to: Address, mut inputs: Vec<Input>, bytes: usize) {
+        if self.registry.has(to.group) {
+            let is_hearsay = |input: &mut Input| matches!(input, Input::Message { from, message: Message::Paxos(_) } if !self.keeper.is_member(to.group, from.node));
+            self.counters.peer_messages_not_member.add(inputs.extract_if(.., is_hearsay).count() as u64);
+        }
         let count = inputs.len() as u64;
         self.registry.with(to.group, to.role, |mailbox| match mailbox {
             None => self.counters.peer_messages_misrouted.add(count),
@@ -229,6 +238,7 @@ pub(crate) struct GatewayActor {
     duplicates: Recent,
     oversized: Recent,
     lost_lines: Recent,
+    kept: Recent,
     outcomes: Outcomes,
     log: Arc<dyn Log>,
 }
@@ -262,7 +272,8 @@ impl Responder {
                 | OperatorCall::Faults(_)
                 | OperatorCall::Founding(_)
                 | OperatorCall::Cluster(_)
-                | OperatorCall::ChangeCluster(_) => Responder::Gateway,
+                | OperatorCall::ChangeCluster(_)
+                | OperatorCall::Resume(_) => Responder::Gateway,
                 OperatorCall::LeaderStatus(_)
                 | OperatorCall::LeaderTransfer(_)
                 | OperatorCall::ReplaceDisk(_)
@@ -318,6 +329,7 @@ impl GatewayActor {
             duplicates: Recent::default(),
             oversized: Recent::default(),
             lost_lines: Recent::default(),
+            kept: Recent::default(),
             outcomes: Outcomes::default(),
             log,
         }
@@ -339,13 +351,12 @@ impl GatewayActor {
 
     fn route(&mut self, origin: Origin, request: Request, by: &Grant) {
         let Responder::Role(role) = Responder::of(&request.call) else {
-            if let Call::Operator(OperatorCall::ChangeCluster(call)) = request.call {
-                return self.about.keeper.order(origin, call.order);
-            }
-            if let Call::Operator(OperatorCall::Problems(_)) = request.call {
-                return self.operators.push(origin);
-            }
-            let response = self.own_answer(origin, &request.call, by);
+            let response = match request.call {
+                Call::Operator(OperatorCall::ChangeCluster(call)) => return self.order(origin, call.order),
+                Call::Operator(OperatorCall::Resume(_)) => return self.resume(origin, request.group),
+                Call::Operator(OperatorCall::Problems(_)) => return self.operators.push(origin),
+                call => self.own_answer(origin, &call, by),
+            };
             return self.answer(origin, &response);
         };
         let group = request.group;
@@ -362,6 +373,40 @@ impl GatewayActor {
                 self.answer(origin, &Response::refused(Why::WrongNode));
             }
         }
+    }
+
+    fn order(&mut self, origin: Origin, order: ClusterOrder) {
+        match order {
+            // The cluster map only has the owners of shards that have moved.
+            ClusterOrder::AbandonGroup(group) if self.about.shards.owners.contains(&group) => {
+                let done = ClusterDone { result: ClusterResult::InUse(group) };
+                self.answer(origin, &Response::Operator(OperatorAnswer::ChangeCluster(done)));
+            }
+            order => self.about.keeper.order(origin, order),
+        }
+    }
+
+    /// Ends the quarantine of a replica, on disk first.
+    fn resume(&mut self, origin: Origin, group: GroupId) {
+        if !self.registry.has(group) {
+            return self.answer(origin, &Response::refused(Why::WrongNode));
+        }
+        let (log, registry) = (self.log.clone(), self.registry.clone());
+        actix_rt::spawn(async move {
+            if blocking(&log, move |log| log.end_quarantine(group)).await.is_ok() {
+                registry.quarantine(group, None);
+                registry.gateway().deliver(vec![(origin, Response::Operator(OperatorAnswer::Resume(NoArguments {})))]);
+            }
+        });
+    }
+
+    /// Whether the caller is a node that may not make this call. No user has the name of a node.
+    fn is_closed_to_node(&self, origin: Origin, call: &Call, by: &Grant) -> bool {
+        let Call::Operator(call) = call else { return false };
+        let Some(node) = by.user().and_then(|user| user.as_str().parse().ok()) else { return false };
+        // Its connection may be older than the end of its time to join.
+        let is_late = |client: Rc<Client>| admission::has_missed_joining(&self.about.view, &client.place, node);
+        !call.is_open_to(node) || self.clients.get(origin.connection).is_none_or(is_late)
     }
 
     fn own_answer(&mut self, origin: Origin, call: &Call, by: &Grant) -> Response {
@@ -521,6 +566,8 @@ impl GatewayActor {
             reload_fails: security.as_ref().is_some_and(|security| security.reload_fails()),
             has_duplicates: self.duplicates.has_grown(duplicates, now),
             has_oversized: self.oversized.has_grown(oversized, now),
+            unverified: self.about.keeper.unverified(),
+            has_kept_replica: self.kept.has_grown(counters.replicas_kept_aside.get(), now),
         }
     }
 
@@ -622,7 +669,9 @@ impl Handler<Requests> for GatewayActor {
     fn handle(&mut self, Requests(requests, by): Requests, ctx: &mut Context<Self>) {
         self.begin_turn();
         for (origin, request) in requests {
-            if request.call.role().is_some_and(|role| !by.has(role)) {
+            if request.call.role().is_some_and(|role| !by.has(role))
+                || self.is_closed_to_node(origin, &request.call, &by)
+            {
                 self.answer(origin, &Response::refused(Why::Denied));
             } else {
                 Audit::admitted(&by, &request);
@@ -711,10 +760,11 @@ impl Handler<EndOfTurn> for GatewayActor {
 }
 
 impl Handler<Halt> for GatewayActor {
-    type Result = ();
+    type Result = bool;
 
-    fn handle(&mut self, _: Halt, ctx: &mut Context<Self>) {
+    fn handle(&mut self, _: Halt, ctx: &mut Context<Self>) -> bool {
         ctx.stop();
+        false
     }
 }
 

@@ -1,20 +1,22 @@
 //! Starts and stops the node's groups, and creates and deletes their replicas, as its cluster map says.
 //!
 //! The map is on disk before anything here acts on it, and the first thing after a start is to compare it with the log. So a
-//! crash at any step only repeats the step.
+//! crash at any step only repeats the step. A replica is moved aside before it is taken out of the log. Its files are only deleted
+//! if its group's log has confirmed that it is no longer needed, and, if the group has closed, its own state has no shard.
 //!
 //! The only group of a node runs on the main thread, and shares its links. Any further group has its own thread.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use actix::{Addr, Recipient};
 use actix_rt::Arbiter;
-use drachma_protocol::ids::{GroupId, Incarnation, NodeId};
+use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::address::RoleKind;
-use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupFact};
+use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupFact, GroupStage};
 use drachma_protocol::role::Input;
 use drachma_protocol::wal::record::Recovered;
 use tokio::sync::oneshot;
@@ -28,14 +30,16 @@ use crate::shell::blocking;
 use crate::storage::Closed;
 use crate::transport::{LinkObserver, Links};
 
+/// Time for which the files of a replica stay aside after its confirmed removal. Short, because the space may be needed.
+const ASIDE: Duration = Duration::from_secs(5);
+
 /// The groups of a node.
 pub(crate) struct Host {
     environment: Environment,
     gateway: Addr<GatewayActor>,
     links: Rc<Links>,
     observer: Rc<MainObserver>,
-    /// The replicas in the log.
-    stored: BTreeMap<GroupId, Incarnation>,
+    keeper: Rc<MapKeeper>,
     running: BTreeMap<GroupId, Running>,
     /// The groups as the roles last got them.
     announced: Vec<GroupFact>,
@@ -65,8 +69,8 @@ impl LinkObserver for MainObserver {
         }
     }
 
-    fn on_removed(&self) {
-        self.keeper.learn_removal();
+    fn on_removed(&self, peer: NodeId) {
+        self.keeper.learn_removal(peer);
     }
 
     fn introduces(&self) -> bool {
@@ -88,9 +92,13 @@ impl Host {
         links: Rc<Links>,
         keeper: Rc<MapKeeper>,
     ) -> Host {
-        let observer = Rc::new(MainObserver { keeper, registry: environment.registry.clone(), group: Cell::new(None) });
+        let observer = Rc::new(MainObserver {
+            keeper: keeper.clone(),
+            registry: environment.registry.clone(),
+            group: Cell::new(None),
+        });
         let announced = environment.identity.view.map().groups.clone();
-        Host { environment, gateway, links, observer, stored: BTreeMap::new(), running: BTreeMap::new(), announced }
+        Host { environment, gateway, links, observer, keeper, running: BTreeMap::new(), announced }
     }
 
     /// Starts the recovered groups that the map still names, and the main thread's links. Then does what is left to do.
@@ -101,7 +109,8 @@ impl Host {
     ) {
         let Environment { identity, tasks, .. } = self.environment.clone();
         let map = identity.view.map();
-        self.stored = replicas.iter().map(|(group, recovered)| (*group, recovered.incarnation)).collect();
+        *self.keeper.hosted.borrow_mut() =
+            replicas.iter().map(|(group, recovered)| (*group, recovered.incarnation)).collect();
         for group in leaving(&map, identity.node, &replicas) {
             replicas.remove(&group);
         }
@@ -130,24 +139,49 @@ impl Host {
             self.announced.clone_from(&map.groups);
             self.running.keys().for_each(|group| self.announce(*group));
         }
-        for duty in map.duties(node, self.stored.clone()) {
+        let duties = map.duties(node, self.keeper.hosted.borrow().clone());
+        for duty in duties {
             match duty {
                 Duty::Enter { group, is_witness } => {
                     let recovered = blocking(&self.environment.log, move |log| log.enter(group, is_witness)).await?;
                     tracing::info!(%node, %group, witness = is_witness, incarnation = %recovered.incarnation, "created a replica");
                     self.environment.counters.replicas_created.bump();
-                    self.stored.insert(group, recovered.incarnation);
+                    self.keeper.hosted.borrow_mut().insert(group, recovered.incarnation);
                     self.start(vec![RoleInit { group, map: map.clone(), recovered, ledger: None }]).await;
                 }
                 Duty::Leave(group) => {
-                    self.stop(group).await;
-                    blocking(&self.environment.log, move |log| log.leave(group)).await?;
-                    tracing::info!(%node, %group, "deleted a replica that the cluster map no longer names");
-                    self.environment.counters.replicas_deleted.bump();
-                    self.stored.remove(&group);
+                    self.leave(group, map.group(group).is_some_and(|fact| fact.stage == GroupStage::Closed)).await?;
                 }
             }
         }
+        Ok(())
+    }
+
+    async fn leave(&mut self, group: GroupId, is_closed: bool) -> Result<(), Closed> {
+        let Environment { identity, log, counters, tasks, .. } = self.environment.clone();
+        let (node, owns_shards) = (identity.node, self.stop(group).await);
+        let is_confirmed = self.keeper.take_confirmation(group) && !(is_closed && owns_shards);
+        let kept = blocking(&log, move |log| log.move_aside(group, is_confirmed)).await?;
+        blocking(&log, move |log| log.leave(group)).await?;
+        self.keeper.hosted.borrow_mut().remove(&group);
+        if let Some(path) = kept {
+            counters.replicas_kept_aside.bump();
+            tracing::warn!(
+                %node,
+                %group,
+                path = %path.display(),
+                "stopped a replica that is no longer needed, but kept its files, because its log does not confirm that. Delete \
+                 them once `drachma audit` passes"
+            );
+            return Ok(());
+        }
+        counters.replicas_deleted.bump();
+        tracing::info!(%node, %group, "deleted a replica that its group no longer needs");
+        tasks.spawn(async move {
+            tokio::time::sleep(ASIDE).await;
+            // If the node stops first, its next start does this.
+            let _ = blocking(&log, |log| log.delete_confirmed()).await;
+        });
         Ok(())
     }
 
@@ -161,13 +195,15 @@ impl Host {
     // All groups get their mailboxes before any begins, so that no message between them is lost.
     async fn start(&mut self, groups: Vec<RoleInit>) {
         let alone = self.running.is_empty() && groups.len() == 1;
-        let mut started = Vec::new();
+        let (mut started, mut quarantines) = (Vec::new(), Vec::new());
         for init in groups {
             let group = init.group;
             let (parts, thread) = match alone {
                 true => (group::start(&self.environment, init, Some(self.links.clone())), None),
                 false => start_apart(self.environment.clone(), init).await,
             };
+            let quarantine = blocking(&self.environment.log, move |log| Ok(log.quarantined(group))).await;
+            quarantines.extend(quarantine.ok().flatten().map(|slot| (group, slot)));
             started.push((group, parts, thread));
         }
         let mut begins = Vec::new();
@@ -175,6 +211,9 @@ impl Host {
             self.environment.registry.insert(group, mailboxes);
             self.running.insert(group, Running { halts, thread });
             begins.push((group, begin));
+        }
+        for (group, slot) in quarantines {
+            self.environment.registry.quarantine(group, Some(slot));
         }
         for (group, begin) in begins {
             self.announce(group);
@@ -188,10 +227,11 @@ impl Host {
         }
     }
 
-    async fn stop(&mut self, group: GroupId) {
-        let Some(Running { halts, thread }) = self.running.remove(&group) else { return };
+    /// Returns whether the replica may own a shard.
+    async fn stop(&mut self, group: GroupId) -> bool {
+        let Some(Running { halts, thread }) = self.running.remove(&group) else { return true };
         self.environment.registry.remove(group);
-        halt(halts).await;
+        let owns_shards = halt(halts).await;
         // This arrives after the roles' last responses. It fails if the node stops.
         let _ = self.gateway.send(GroupGone(group)).await;
         match thread {
@@ -202,14 +242,18 @@ impl Host {
             }
             None => self.observer.group.set(None),
         }
+        owns_shards
     }
 }
 
-async fn halt(roles: Vec<Recipient<Halt>>) {
+/// Returns whether one of the roles may own a shard.
+async fn halt(roles: Vec<Recipient<Halt>>) -> bool {
+    let mut owns_shards = false;
     for role in roles {
         // An error means that the actor has already stopped.
-        let _ = role.send(Halt).await;
+        owns_shards |= role.send(Halt).await.unwrap_or(true);
     }
+    owns_shards
 }
 
 async fn start_apart(environment: Environment, init: RoleInit) -> (StartedGroup, Option<Arbiter>) {

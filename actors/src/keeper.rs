@@ -4,7 +4,8 @@
 //! takes back what they have seen. Everything here runs on the main thread, except for the writing.
 //!
 //! The node sends its map to a peer when their link goes up, and to a random peer once a second. A change that begins here
-//! goes to all peers at once. One that came from a peer goes to a few, because its source has told the others.
+//! goes to all peers at once. One that came from a peer goes to a few, because its source has told the others; unless it
+//! concerns a group, about which the others may not believe the source. [`Trust`] decides what is believed.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -12,14 +13,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use drachma_protocol::ids::{NodeId, Origin};
+use drachma_protocol::ids::{GroupId, NodeId, Origin};
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::members::ClusterDone;
 use drachma_protocol::message::operator::OperatorAnswer;
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, Merged, NodeFact};
 use drachma_protocol::placement::map::Ownership;
+use drachma_protocol::placement::trust::{Hosted, Trust};
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Date;
+use drachma_protocol::wire::frame::Kind;
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 
@@ -39,6 +42,9 @@ const CONFLICTS: usize = 256;
 pub(crate) struct MapKeeper {
     node: NodeId,
     draft: RefCell<Draft>,
+    trust: RefCell<Trust>,
+    /// The replicas in the log, which the host keeps up to date.
+    pub(crate) hosted: RefCell<Hosted>,
     wake: Notify,
     saved: watch::Sender<Arc<ClusterMap>>,
     links: Rc<Links>,
@@ -72,18 +78,60 @@ impl MapKeeper {
         counters: Arc<Counters>,
     ) -> MapKeeper {
         let draft = RefCell::new(Draft { map: ClusterMap::clone(&saved.borrow()), ..Draft::default() });
-        MapKeeper { node, draft, wake: Notify::new(), saved, links, counters, conflicts: RefCell::default() }
+        let (trust, hosted) = (RefCell::new(Trust::new(node)), RefCell::default());
+        MapKeeper {
+            node,
+            draft,
+            trust,
+            hosted,
+            wake: Notify::new(),
+            saved,
+            links,
+            counters,
+            conflicts: RefCell::default(),
+        }
     }
 
-    /// Merges the valid map of a peer.
-    pub(crate) fn merge(&self, map: &ClusterMap) {
+    /// Merges what is believed of a peer's valid map, and sends the peer the reports that it lacks.
+    pub(crate) fn merge(&self, from: Option<NodeId>, map: &ClusterMap) {
         self.counters.maps_received.bump();
-        self.change(Source::Peer, |draft| draft.merge(map));
+        let Some(from) = from else {
+            // Without TLS, any caller could let these nodes join.
+            let nodes = ClusterMap { nodes: map.present_nodes().cloned().collect(), ..ClusterMap::default() };
+            return self.change(Source::Peer, |draft| draft.merge(&nodes));
+        };
+        self.change(Source::Peer, |draft| self.trust.borrow_mut().on_map(draft, &self.hosted.borrow(), from, map));
+        let groups = self.trust.borrow().reports_for(&self.saved.borrow(), map);
+        if !groups.is_empty() {
+            self.links.send_map(Kind::Report, &[from], &ClusterMap { groups, ..ClusterMap::default() });
+        }
+    }
+
+    /// Merges the reports of a peer's replicas.
+    pub(crate) fn merge_reports(&self, from: NodeId, reports: &[GroupFact]) {
+        self.change(Source::Peer, |draft| {
+            self.trust.borrow_mut().on_reports(draft, &self.hosted.borrow(), from, reports)
+        });
+    }
+
+    /// See [`ClusterMap::is_member`]. By the draft, so that a slow disk does not keep out a new member.
+    pub(crate) fn is_member(&self, group: GroupId, node: NodeId) -> bool {
+        self.draft.borrow().map.is_member(group, node)
+    }
+
+    /// See [`Trust::unverified`].
+    pub(crate) fn unverified(&self) -> Vec<(GroupId, NodeId)> {
+        self.trust.borrow().unverified().collect()
+    }
+
+    /// See [`Trust::take_confirmation`].
+    pub(crate) fn take_confirmation(&self, group: GroupId) -> bool {
+        self.trust.borrow_mut().take_confirmation(group)
     }
 
     /// Merges a fact from a replica of this node.
     pub(crate) fn learn_group(&self, fact: &GroupFact) {
-        self.change(Source::Here, |draft| draft.learn_group(fact));
+        self.change(Source::Here, |draft| self.trust.borrow_mut().on_own_report(draft, &self.hosted.borrow(), fact));
     }
 
     /// Merges owners from a role of this node.
@@ -96,12 +144,9 @@ impl MapKeeper {
         self.change(Source::Here, |draft| merged(draft.assert_address(self.node, address, now)));
     }
 
-    /// Records that this node was removed, as a peer has said in place of sending its map.
-    pub(crate) fn learn_removal(&self) {
-        self.change(Source::Peer, |draft| {
-            let own = draft.nodes.iter_mut().find(|fact| fact.node == self.node);
-            merged(own.is_some_and(|fact| !std::mem::replace(&mut fact.is_removed, true)))
-        });
+    /// Handles a peer that says that this node was removed, in place of sending its map.
+    pub(crate) fn learn_removal(&self, from: NodeId) {
+        self.change(Source::Peer, |draft| self.trust.borrow().on_removal(draft, from));
     }
 
     /// Carries out an operator's order. It is answered when the map is on disk, also if it only repeats an earlier one.
@@ -118,7 +163,7 @@ impl MapKeeper {
 
     /// Sends the map to a peer whose link has come up.
     pub(crate) fn greet(&self, peer: NodeId) {
-        self.links.send_map(&[peer], &self.saved.borrow());
+        self.links.send_map(Kind::Cluster, &[peer], &self.saved.borrow());
     }
 
     fn change(&self, source: Source, change: impl FnOnce(&mut ClusterMap) -> Merged) {
@@ -146,6 +191,8 @@ impl MapKeeper {
             tokio::select! {
                 () = self.wake.notified() => {}
                 _ = gossip.tick() => {
+                    let peers = Vec::from_iter(self.trust.borrow_mut().next_round(&self.draft.borrow().map));
+                    self.links.send_map(Kind::Cluster, &peers, &self.saved.borrow());
                     self.spread(1, &mut rng);
                     continue;
                 }
@@ -163,8 +210,12 @@ impl MapKeeper {
                     return;
                 }
                 self.counters.maps_written.bump();
-                self.tell(&self.saved.send_replace(map.clone()), &map);
-                self.spread(if source == Source::Here { usize::MAX } else { FORWARDS }, &mut rng);
+                let old = self.saved.send_replace(map.clone());
+                self.tell(&old, &map);
+                self.spread(
+                    if source == Source::Here || old.groups != map.groups { usize::MAX } else { FORWARDS },
+                    &mut rng,
+                );
             }
             if !orders.is_empty() {
                 let answer = |result| Response::Operator(OperatorAnswer::ChangeCluster(ClusterDone { result }));
@@ -180,7 +231,7 @@ impl MapKeeper {
         while peers.len() > count {
             peers.swap_remove(rng.below(peers.len() as u64) as usize);
         }
-        self.links.send_map(&peers, &self.saved.borrow());
+        self.links.send_map(Kind::Cluster, &peers, &self.saved.borrow());
     }
 
     /// Logs what has changed about nodes and groups.

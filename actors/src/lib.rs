@@ -32,6 +32,7 @@ mod mailbox;
 mod metrics;
 pub mod node;
 mod outcomes;
+mod panics;
 mod performance;
 mod problems;
 mod role_actor;

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use actix::{Actor, Addr, Context, Handler, Message, Recipient};
-use drachma_protocol::ids::{GroupId, Origin};
+use drachma_protocol::ids::{GroupId, Origin, Slot};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::operator::ActorStatus;
@@ -43,11 +43,11 @@ impl Message for EndOfTurn {
     type Result = ();
 }
 
-/// Stops an actor. The response arrives when it will do nothing more.
+/// Stops an actor. The response arrives when it will do nothing more, and says whether its state owns a shard.
 pub(crate) struct Halt;
 
 impl Message for Halt {
-    type Result = ();
+    type Result = bool;
 }
 
 /// The responses of one handler run, for the gateway.
@@ -210,6 +210,14 @@ impl MailboxRegistry {
     /// Delivers a batch to every role of a group, if this node has it.
     pub(crate) fn deliver_to_all(&self, group: GroupId, inputs: &[Input]) {
         self.read().get(&group).into_iter().flatten().for_each(|mailbox| mailbox.deliver(inputs.to_vec(), 0));
+    }
+
+    /// Begins or ends the quarantine of a group's replica; see [`Input::Quarantine`].
+    pub(crate) fn quarantine(&self, group: GroupId, slot: Option<Slot>) {
+        for role in [RoleKind::Replica, RoleKind::Leader] {
+            // The group may have stopped.
+            let _ = self.deliver(group, role, vec![Input::Quarantine(slot)]);
+        }
     }
 
     /// Whether this node has a group.

@@ -6,7 +6,8 @@
 //!
 //! To start, a node recovers its log, loads the snapshots at which the groups' logs begin, starts the log thread, starts
 //! the groups that its cluster map gives it, and listens. It stops in reverse order. A panic on any thread ends the
-//! process, because a partly working node is worse than none, and the next start recovers.
+//! process, because a partly working node is worse than none, and the next start recovers. An entry that panics again then is
+//! quarantined; see `panics.rs`.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::BTreeMap;
@@ -44,6 +45,7 @@ use crate::keeper::MapKeeper;
 use crate::logging;
 use crate::mailbox::{GatewayMailbox, Gauge, Halt, MailboxRegistry};
 use crate::metrics::http;
+use crate::panics;
 use crate::security::Security;
 use crate::security::reload::Reloader;
 use crate::shell::Log;
@@ -415,7 +417,9 @@ pub fn abort_on_panic() {
         } else {
             tell(info);
         }
-        std::process::abort();
+        if !panics::is_caught() {
+            std::process::abort();
+        }
     }));
 }
 

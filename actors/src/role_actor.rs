@@ -155,11 +155,12 @@ impl<R: ActorRole> Handler<EndOfTurn> for RoleActor<R> {
 }
 
 impl<R: ActorRole> Handler<Halt> for RoleActor<R> {
-    type Result = ();
+    type Result = bool;
 
-    fn handle(&mut self, _: Halt, ctx: &mut Context<Self>) {
+    fn handle(&mut self, _: Halt, ctx: &mut Context<Self>) -> bool {
         // Nothing is persisted here: a stop only differs from a crash in that recovery is faster.
         ctx.stop();
+        self.shell.owns_shards()
     }
 }
 

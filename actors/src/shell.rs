@@ -10,6 +10,7 @@
 //! offered again in order, so no record is lost or overtaken.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -29,7 +30,8 @@ use drachma_protocol::wire::frame::LIMIT_PEER;
 use crate::clock::Clock;
 use crate::counters::Counters;
 use crate::mailbox::{Learned, MailboxRegistry, name};
-use crate::storage::{Closed, Full, LogHandle, Progress, SnapshotState, Space};
+use crate::panics;
+use crate::storage::{Closed, Full, LogHandle, Progress, SnapshotState, Space, StorageError};
 use crate::transport::Links;
 
 /// The part of the log's credit that entries from other nodes must leave free.
@@ -73,6 +75,26 @@ pub(crate) trait Log: Send + Sync {
     fn enter(&self, group: GroupId, is_witness: bool) -> Result<Recovered, Closed>;
     /// Deletes a replica. Blocks; see [`LogHandle::leave`].
     fn leave(&self, group: GroupId) -> Result<(), Closed>;
+    /// Moves a replica aside. Blocks; see [`LogHandle::move_aside`].
+    fn move_aside(&self, _group: GroupId, is_confirmed: bool) -> Result<Option<PathBuf>, Closed> {
+        Ok((!is_confirmed).then(PathBuf::new))
+    }
+    /// Blocks; see [`LogHandle::delete_confirmed`].
+    fn delete_confirmed(&self) -> Result<(), Closed> {
+        Ok(())
+    }
+    /// Blocks; see [`LogHandle::note_panic`].
+    fn note_panic(&self, _group: GroupId, _slot: Slot) -> Result<bool, StorageError> {
+        Ok(false)
+    }
+    /// Blocks; see [`LogHandle::quarantined`].
+    fn quarantined(&self, _group: GroupId) -> Option<Slot> {
+        None
+    }
+    /// Blocks; see [`LogHandle::end_quarantine`].
+    fn end_quarantine(&self, _group: GroupId) -> Result<(), Closed> {
+        Ok(())
+    }
     /// Measures the disk space. Blocks.
     fn space(&self) -> Option<Space> {
         None
@@ -111,6 +133,26 @@ impl Log for LogHandle {
 
     fn leave(&self, group: GroupId) -> Result<(), Closed> {
         LogHandle::leave(self, group)
+    }
+
+    fn move_aside(&self, group: GroupId, is_confirmed: bool) -> Result<Option<PathBuf>, Closed> {
+        LogHandle::move_aside(self, group, is_confirmed)
+    }
+
+    fn delete_confirmed(&self) -> Result<(), Closed> {
+        LogHandle::delete_confirmed(self)
+    }
+
+    fn note_panic(&self, group: GroupId, slot: Slot) -> Result<bool, StorageError> {
+        LogHandle::note_panic(self, group, slot)
+    }
+
+    fn quarantined(&self, group: GroupId) -> Option<Slot> {
+        LogHandle::quarantined(self, group)
+    }
+
+    fn end_quarantine(&self, group: GroupId) -> Result<(), Closed> {
+        LogHandle::end_quarantine(self, group)
     }
 
     fn space(&self) -> Option<Space> {
@@ -230,6 +272,11 @@ impl Shell {
         self.wiring.clock.now()
     }
 
+    /// Whether the role's state owns a shard.
+    pub(crate) fn owns_shards(&self) -> bool {
+        self.role.last_state().owns_shards
+    }
+
     /// Passes a batch of inputs to the role.
     pub(crate) fn take(&mut self, inputs: Vec<Input>) {
         let now = self.now();
@@ -301,7 +348,12 @@ impl Shell {
             self.role.step(now, Input::Clock(self.wiring.clock.date()), &mut self.effects);
             self.role.step(now, Input::Space(self.wiring.log.free_space()), &mut self.effects);
         }
-        self.role.step(now, input, &mut self.effects);
+        if !panics::survives(|| self.role.step(now, input, &mut self.effects)) {
+            panics::end(
+                self.me,
+                self.role.last_state().applying.map(|slot| (slot, self.wiring.log.note_panic(self.me.group, slot))),
+            );
+        }
         while let Some(effect) = self.effects.pop() {
             self.carry_out(effect);
         }

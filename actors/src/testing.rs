@@ -480,6 +480,7 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         witness: false,
         lacks_space: 0,
         went_back: Vec::new(),
+        quarantined: None,
     };
     (leader, replica)
 }

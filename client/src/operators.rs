@@ -66,7 +66,7 @@ impl Client {
         self::timeout(timeout, ask(&link, node, request)).await.map_err(|_| silent(node))?
     }
 
-    /// The cluster maps of all nodes that respond, merged. Afterwards this client can reach every node in it.
+    /// The cluster maps of all nodes that respond, [gathered](ClusterMap::gather). Afterwards this client can reach every node in it.
     ///
     /// # Errors
     /// If no node responds within `timeout`.
@@ -74,14 +74,13 @@ impl Client {
         let nodes: Vec<NodeId> = self.map().nodes.iter().map(|known| known.node).collect();
         let call = |node: &NodeId| (*node, GroupId::NONE, OperatorCall::Cluster(NoArguments {}));
         let answers = self.operators(nodes.iter().map(call).collect(), timeout).await;
-        let mut merged = ClusterMap::default();
-        for (node, answer) in nodes.into_iter().zip(answers) {
-            if let Ok(OperatorAnswer::Cluster(page)) = answer
-                && page.map.check().is_ok()
-                && merged.merge(&page.map).is_new
-            {
-                self.inner.router.learn_from(node).await;
-            }
+        let valid = |(node, answer)| match answer {
+            Ok(OperatorAnswer::Cluster(page)) if page.map.check().is_ok() => Some((node, page.map)),
+            _ => None,
+        };
+        let (merged, sources) = ClusterMap::gather(&Vec::from_iter(nodes.into_iter().zip(answers).filter_map(valid)));
+        for node in sources {
+            self.inner.router.learn_from(node).await;
         }
         match merged.nodes.is_empty() {
             true => Err(ClientError::Unreachable("cannot get the cluster map".to_owned())),

@@ -46,6 +46,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not vote in {{ $labels.group }}: the end of its log may be lost"
           runbook: docs/runbook.md#log_tail_lost
+      - alert: DrachmaQuarantined
+        expr: drachma_problem{kind="quarantined"}
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.group }} is quarantined on {{ $labels.instance }}: an entry panics"
+          runbook: docs/runbook.md#quarantined
+      - alert: DrachmaMapUnverified
+        expr: drachma_problem{kind="map_unverified"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot verify a change of a group"
+          runbook: docs/runbook.md#map_unverified
+      - alert: DrachmaReplicaKept
+        expr: drachma_problem{kind="replica_kept"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has stopped a replica and kept its files"
+          runbook: docs/runbook.md#replica_kept
       - alert: DrachmaGroupHangs
         expr: drachma_problem{kind="group_hangs"}
         labels: { severity: critical }

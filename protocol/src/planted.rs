@@ -97,6 +97,10 @@ bugs! {
         "A removed replica is deleted before the new members have reported the change (hazard G36).";
     ReportedBeforeDisk = "reported-before-disk", Safety:
         "A replica reports a change of the members that is applied, but not on its disk (hazard G36).";
+    HearsayBelieved = "hearsay-believed", Safety: "A node believes every fact in the cluster map of any peer.";
+    DeletedUnconfirmed = "deleted-unconfirmed", Safety:
+        "A member's cluster map suffices to delete a replica, although no log confirms it.";
+    StrangerHeard = "stranger-heard", Safety: "A replica takes chosen entries from a node that is not a member.";
     VersionNotRaised = "version-not-raised", Safety: "A removal does not raise the version of the members (hazard G38).";
     WitnessForgets = "witness-forgets", Safety: "A witness deletes chosen entries that a full replica lacks.";
     TruncatedLogVotes = "truncated-log-votes", Safety: "A log that may have lost its end counts like any other (hazard S28).";

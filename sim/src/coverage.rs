@@ -129,6 +129,11 @@ const GROWTH: &[&str] = &[
     "replica deleted",
     "group founded",
     "group closed",
+    "node joined",
+    "node removed",
+    "map forged",
+    "entry forged",
+    "map adopted",
 ];
 
 /// A group of counts.

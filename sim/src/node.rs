@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ReplicaId, Slot};
 use drachma_protocol::ledger::{Genesis, Ledger};
+use drachma_protocol::message::Message;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Request;
 use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupFact};
+use drachma_protocol::placement::trust::Trust;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{Effects, Input, Role, Summary};
 use drachma_protocol::time::{Date, Time};
@@ -138,6 +140,8 @@ pub struct Node {
     up: bool,
     /// Its cluster map in memory. It acts only on the one on its disk.
     pub cluster: ClusterMap,
+    /// What it has heard and does not believe.
+    pub trust: Trust,
     /// The map is being saved.
     pub is_saving: bool,
     /// The duty that the current sync completes.
@@ -205,6 +209,7 @@ impl Node {
             role_slots: Vec::new(),
             up: false,
             cluster: ClusterMap::default(),
+            trust: Trust::new(id),
             is_saving: false,
             duty: None,
             paused: false,
@@ -327,6 +332,7 @@ impl Node {
     /// Stops the process; everything in memory is lost.
     pub fn stop(&mut self) {
         self.role_slots.clear();
+        self.trust = Trust::new(self.id);
         (self.up, self.is_saving, self.duty) = (false, false, None);
         self.in_sync.clear();
         self.unsynced.clear();
@@ -346,6 +352,15 @@ impl Node {
             self.role_slots[role_slot].mailbox.push_back(input);
         }
         role_slot.is_some()
+    }
+
+    /// Puts another node's message into a mailbox, unless it is a Paxos message from a node that is not a member.
+    pub fn receive(&mut self, address: Address, input: Input) {
+        match &input {
+            Input::Message { from, message: Message::Paxos(_) }
+                if !self.cluster.is_member(address.group, from.node) => {}
+            _ => drop(self.put(address, input)),
+        }
     }
 
     /// Reorders the inputs from different senders. They have arrived on different sockets while the process was paused,

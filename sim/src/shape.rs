@@ -22,7 +22,7 @@ pub struct Shape {
     pub groups: Vec<(GroupId, Vec<NodeId>)>,
     /// 1 if the last node of each group of three or more is a witness, otherwise 0.
     pub witnesses: usize,
-    /// Nodes that begin without a replica.
+    /// Nodes that begin without a replica. The last one must join first.
     pub spares: Vec<NodeId>,
     /// The owner of each account and key.
     pub map: ShardMap,
@@ -111,7 +111,10 @@ impl Shape {
             GroupFact::founding(*group, nodes.clone(), nodes[full..].to_vec())
         };
         ClusterMap::founding(
-            self.nodes().into_iter().map(|node| (node, node.to_string())),
+            self.nodes()
+                .into_iter()
+                .filter(|node| Some(node) != self.spares.last())
+                .map(|node| (node, node.to_string())),
             self.groups.iter().map(founding),
         )
     }

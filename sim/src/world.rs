@@ -12,6 +12,8 @@ mod events;
 mod faults;
 mod growth;
 mod healing;
+mod hearsay;
+mod joins;
 mod late;
 mod links;
 mod maps;
@@ -122,6 +124,7 @@ pub struct World<'a> {
     present: Shape,
     maps: maps::Maps,
     operator: growth::Operator,
+    outsiders: joins::Outsiders,
     // Every entry applied on any replica, by group.
     chosen: BTreeMap<GroupId, Vec<Bytes>>,
     healed: bool,
@@ -222,6 +225,7 @@ impl<'a> World<'a> {
             present: swarm.shape.clone(),
             maps: maps::Maps::new(swarm.shape.cluster(), for_growth.fork()),
             operator: growth::Operator::new(swarm, for_growth),
+            outsiders: joins::Outsiders::new(&swarm.shape),
             chosen: BTreeMap::new(),
             healed: false,
             healthy: BTreeSet::new(),
@@ -432,7 +436,8 @@ impl<'a> World<'a> {
             Event::MemberTurn => self.on_member_turn(),
             Event::FollowUp => self.follow_up(),
             Event::MapSaved { node, boot } if self.is_current(node, boot) => self.on_map_saved(node),
-            Event::Map { node, map } => self.on_map(node, &map),
+            Event::Map { node, from, map } => self.on_map(node, from, &map),
+            Event::Reports { node, from, facts } => self.on_reports(node, from, &facts),
             Event::ExchangeMaps => self.exchange_maps(),
             Event::Repair => self.on_repair(),
             Event::PutBack { node } => self.put_back(node),

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::{UserName, UserRole};
 use drachma_tls::files::{self, Protection};
-use drachma_tls::{Certificate, Directory, FileError, Keys, NODE_DAYS, NewUser, USER_DAYS, expiry};
+use drachma_tls::{Certificate, Directory, FileError, JOIN_DAYS, Keys, NODE_DAYS, NewUser, USER_DAYS, expiry};
 
 use super::context::present;
 use super::{data_dir, settings};
@@ -92,7 +92,9 @@ pub fn cert(args: CertArgs, globals: &Globals) -> Outcome {
             let settings = present(globals, &settings);
             let seeds =
                 if globals.endpoints.is_empty() { settings.seeds(Some(node)) } else { globals.endpoints.clone() };
-            (vec![directory.join(node, &seeds)?], format!("This file contains the key of {node}: keep it secret"))
+            let advice =
+                format!("This file contains the key of {node}: keep it secret. Use it within {JOIN_DAYS} days");
+            (vec![directory.join(node, &seeds)?], advice)
         }
     };
     let rows: Vec<Vec<Cell>> = created.iter().map(|file| vec![Cell::text(file.display())]).collect();

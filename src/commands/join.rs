@@ -64,16 +64,14 @@ impl Survey {
         let mut nodes: Vec<NodeId> = client.map().nodes.iter().map(|it| it.node).collect();
         nodes.sort_unstable();
         let asked = nodes.iter().map(|node| (*node, GroupId::NONE, OperatorCall::Cluster(NoArguments {}))).collect();
-        let (mut map, mut first, mut last) = (ClusterMap::default(), None, String::new());
+        let (mut maps, mut last) = (Vec::new(), String::new());
         for (node, answer) in nodes.iter().zip(client.operators(asked, timeout).await) {
             match answer.map_err(Failure::unavailable).and_then(valid_map) {
-                Ok(theirs) => {
-                    map.merge(&theirs);
-                    first.get_or_insert(*node);
-                }
+                Ok(theirs) => maps.push((*node, theirs)),
                 Err(failure) => last = failure.message,
             }
         }
+        let ((map, _), first) = (ClusterMap::gather(&maps), maps.first().map(|(node, _)| *node));
         let first = first.ok_or_else(|| Failure::unavailable(format!("no node has sent its cluster map: {last}")))?;
         match ask(client, first, OperatorCall::Founding(NoArguments {}), timeout).await? {
             OperatorAnswer::Founding(founding) => Ok(Survey { map, founding, first }),

@@ -21,7 +21,8 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, CommonState, RootCertStore, ServerConfig};
 
-use crate::certificate::{Certificate, now};
+use crate::certificate::{Certificate, DAY, now};
+use crate::directory::JOIN_DAYS;
 use crate::error::FileError;
 use crate::files::{self, Protection};
 use crate::names::Domain;
@@ -43,12 +44,21 @@ pub struct Proof {
     pub names: Vec<String>,
     /// The certificate's serial number.
     pub serial: String,
+    /// The start of the certificate's validity, in seconds since 1970.
+    pub begins: i64,
     /// When the certificate expires, in seconds since 1970.
     pub expires: i64,
     /// When its renewal becomes [due](Certificate::due), in seconds since 1970.
     pub due: i64,
     // The trusted CAs that may have signed its chain, so that it can be checked again without cryptography.
     authorities: Vec<u128>,
+}
+
+impl Proof {
+    /// Whether the certificate is new enough for its node to join a cluster. It begins a day before it is created.
+    pub fn may_join(&self) -> bool {
+        now() - self.begins <= (i64::from(JOIN_DAYS) + 1) * DAY
+    }
 }
 
 impl Credentials {
@@ -143,11 +153,11 @@ impl Credentials {
         let chain = connection.peer_certificates().filter(|_| !connection.is_handshaking())?;
         let mut chain = chain.iter().map(Certificate::parse).collect::<Result<Vec<_>, _>>().ok()?.into_iter();
         let own = chain.next()?;
-        let (due, Certificate { names, serial, expires, issuer, .. }) = (own.due(), own);
+        let (due, Certificate { names, serial, begins, expires, issuer, .. }) = (own.due(), own);
         let issuers: Vec<_> =
             chain.filter(|other| !other.is_root()).map(|other| other.issuer).chain([issuer]).collect();
         let signers = self.authorities.iter().filter(|authority| issuers.contains(&authority.subject));
-        Some(Proof { names, serial, expires, due, authorities: signers.map(Certificate::key_hash).collect() })
+        Some(Proof { names, serial, begins, expires, due, authorities: signers.map(Certificate::key_hash).collect() })
     }
 
     /// Whether the CA behind a proof, which may be from an earlier version of the file, is still trusted.

@@ -16,6 +16,8 @@ use crate::names::Domain;
 
 /// Validity of a node's certificate in days: 10 years, so that a forgotten renewal does not stop a cluster.
 pub const NODE_DAYS: u16 = 3653;
+/// The number of days within which a new node must join after its certificate was created.
+pub const JOIN_DAYS: u16 = 3;
 /// Default validity of a user's certificate in days.
 pub const USER_DAYS: u16 = 365;
 

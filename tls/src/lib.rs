@@ -26,7 +26,7 @@ pub use access::{Access, Keys, NewUser, Principal};
 pub use authority::Authority;
 pub use certificate::{Certificate, DAY, expiry, now};
 pub use credentials::{Credentials, Proof};
-pub use directory::{Directory, NODE_DAYS, USER_DAYS};
+pub use directory::{Directory, JOIN_DAYS, NODE_DAYS, USER_DAYS};
 pub use error::{FileError, explain, is_plain};
 pub use names::Domain;
 pub use records::Records;

@@ -79,7 +79,7 @@ fn groups_stop_and_start_with_the_map_and_waiting_requests_are_answered() {
             client.read(1, 0);
             client.read(2, 3);
             assert_eq!(client.response(), (2, sized(3)));
-            peer.say(Kind::Cluster, 0, &voters(1, 10 * round, &[2]));
+            peer.say(Kind::Report, 0, &voters(1, 10 * round, &[2]));
             assert_eq!(client.response(), (1, Response::refused(Why::WrongNode)));
             client.request(3, 1, read(3));
             assert_eq!(client.response(), (3, Response::refused(Why::WrongNode)));

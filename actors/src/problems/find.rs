@@ -39,6 +39,10 @@ pub(crate) struct Vitals {
     pub(crate) has_duplicates: bool,
     /// Whether a message was too large to be sent recently.
     pub(crate) has_oversized: bool,
+    /// The groups about which a peer keeps claiming what the node cannot verify, each with that peer.
+    pub(crate) unverified: Vec<(GroupId, NodeId)>,
+    /// Whether a replica was stopped recently, and its files kept.
+    pub(crate) has_kept_replica: bool,
 }
 
 /// A problem that exists at this moment.
@@ -108,6 +112,11 @@ fn of_node(vitals: &Vitals, found: &mut Findings) {
     found.add_if(vitals.reload_fails, &kinds::RELOAD_FAILED, "cannot reload access.toml or the certificate");
     found.add_if(vitals.has_duplicates, &kinds::DUPLICATE_ID, "two nodes or groups use the same id");
     found.add_if(vitals.has_oversized, &kinds::OVERSIZED_MESSAGE, "dropped a message that fits no frame");
+    found.add_if(vitals.has_kept_replica, &kinds::REPLICA_KEPT, "stopped a replica, and kept its files");
+    if let Some((group, peer)) = vitals.unverified.first() {
+        let text = format!("{peer} says that {group} has changed, but no member known to this node confirms it");
+        found.add_for(*peer, &kinds::MAP_UNVERIFIED, text);
+    }
 }
 
 fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findings) {
@@ -116,7 +125,9 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
     };
     // Learners and retired voters are not expected to vote, or to hear a leader.
     let is_voter = fact.voters.contains(&node);
-    if is_voter && replica.foreign {
+    if let Some(slot) = replica.quarantined {
+        found.add(&kinds::QUARANTINED, format!("quarantined: the entry at slot {slot} panics, so it is not applied"));
+    } else if is_voter && replica.foreign {
         found.add(&kinds::NOT_ADMITTED, "data directory not admitted (new, or an old copy), not voting");
     } else if is_voter && replica.maybe_truncated {
         found.add(&kinds::LOG_TAIL_LOST, "log tail may be lost, not voting");

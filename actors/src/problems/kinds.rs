@@ -42,6 +42,7 @@ kinds! {
     GROUP_WENT_BACK: "group_went_back", Warning, logged_after(0), "stop that group, and follow `group_went_back` in docs/runbook.md";
     NOT_ADMITTED: "not_admitted", Replica, logged_after(2), "if its disk was replaced or restored, run `drachma member replace-disk NODE`";
     LOG_TAIL_LOST: "log_tail_lost", Replica, logged_after(5), "start all nodes of GROUP, so that NODE can catch up; then check its disk";
+    QUARANTINED: "quarantined", Replica, logged_after(0), "install a corrected build, then run `drachma group resume GROUP`; `drachma log GROUP --offline DIR` shows the entry";
     GROUP_HANGS: "group_hangs", Replica, shown_after(5), "check the CPU, memory and disk of NODE; restart it if this lasts";
     MEMBER_DOWN: "member_down", Warning, shown_after(3), "start PEER; if it is lost for good, run `drachma member replace PEER NEW`";
     MEMBER_LAGS: "member_lags", Warning, shown_after(10), "check the disk and network of PEER, and stop no other node of GROUP meanwhile";
@@ -58,5 +59,7 @@ kinds! {
     RELOAD_FAILED: "reload_failed", Warning, logged_after(0), "correct the file that the log of NODE names";
     LOG_LINES_LOST: "log_lines_lost", Warning, logged_after(0), "check the program or file that takes the standard error of NODE";
     DUPLICATE_ID: "duplicate_id", Warning, logged_after(0), "the log of NODE names the id; follow `duplicate_id` in docs/runbook.md";
+    MAP_UNVERIFIED: "map_unverified", Warning, logged_after(0), "if `drachma member list` agrees with PEER, run `drachma node sync NODE --from PEER`; otherwise revoke the certificate of PEER";
+    REPLICA_KEPT: "replica_kept", Warning, logged_after(0), "delete the directory that the log of NODE names once `drachma audit` passes";
     OVERSIZED_MESSAGE: "oversized_message", Warning, logged_after(0), "report this bug, with the log of NODE";
 }

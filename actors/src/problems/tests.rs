@@ -39,6 +39,12 @@ fn each_fault_is_one_problem() {
     assert_eq!(found(|_, leader, _| leader.forked.push(NodeId(2))), "log_forked");
     assert_eq!(found(|_, _, replica| replica.went_back.push(GroupId(2))), "group_went_back");
     assert_eq!(found(|_, _, replica| replica.lacks_space = 1), "no_room_for_copy");
+    assert_eq!(found(|vitals, _, _| vitals.unverified = vec![(GroupId(2), NodeId(9))]), "map_unverified");
+    assert_eq!(found(|vitals, _, _| vitals.has_kept_replica = true), "replica_kept");
+    assert_eq!(
+        found(|_, leader, replica| (leader.leader, replica.quarantined) = (None, Some(replica.applied))),
+        "quarantined"
+    );
     assert_eq!(found(|_, _, replica| replica.foreign = true), "not_admitted");
     assert_eq!(found(|_, _, replica| replica.maybe_truncated = true), "log_tail_lost");
     assert_eq!(found(|_, _, replica| (replica.used.accounts, replica.capacity.accounts) = (8, 10)), "near_limit");

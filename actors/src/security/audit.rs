@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 
 use drachma_protocol::message::client::{Call, Request};
-use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::model::{Grant, UserName};
 use drachma_tls::{DAY, Proof};
 
@@ -58,11 +57,8 @@ impl Audit {
 
     /// Logs an admitted request if it changes the cluster. These lines are never omitted, so none can be hidden in a flood.
     pub(crate) fn admitted(by: &Grant, Request { group, call }: &Request) {
-        use OperatorCall::{ChangeCluster, ChangeMembers, Close, Faults, LeaderTransfer, Move, ReplaceDisk};
-        if let Call::Operator(
-            call @ (LeaderTransfer(_) | ReplaceDisk(_) | Faults(_) | Move(_) | ChangeMembers(_) | ChangeCluster(_)
-            | Close(_)),
-        ) = call
+        if let Call::Operator(call) = call
+            && call.is_change()
         {
             let user = by.user().map(UserName::as_str);
             tracing::info!(target: "audit", user, %group, ?call, "admitted a call that changes the cluster");

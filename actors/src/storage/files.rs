@@ -79,6 +79,20 @@ impl Layout {
         self.data.join("history")
     }
 
+    /// The directory with the replicas that were moved aside.
+    pub(super) fn aside(&self) -> PathBuf {
+        self.data.join("aside")
+    }
+
+    /// In the directory of such a replica: where its records end.
+    pub(super) fn end(&self) -> PathBuf {
+        self.data.join("end")
+    }
+
+    pub(super) fn quarantine(&self) -> PathBuf {
+        self.data.join("quarantine")
+    }
+
     /// Renames a damaged file of the history that snapshots link, so that it is never opened again.
     pub(super) fn refuse_linked(&self, number: u64) -> Result<(), StorageError> {
         for (group, slot, _) in self.whole_snapshots()? {

@@ -1,6 +1,7 @@
 //! The roles' interface to the log thread.
 
 use std::fs::{self, File};
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread::JoinHandle;
@@ -21,7 +22,7 @@ use super::files::Layout;
 use super::history::HistoryHandle;
 use super::shared::{Append, CREDIT, Fetch, Shared, Work, count};
 use super::snapshot_thread::SnapshotHandle;
-use super::{SnapshotState, identity, map_file};
+use super::{SnapshotState, StorageError, aside, identity, map_file, quarantine};
 
 /// Sends requests to the threads of a data directory. Cheap to clone. Only the methods that say so block.
 #[derive(Clone)]
@@ -94,6 +95,52 @@ impl LogHandle {
         self.queue.send(Work::Enter(group, incarnation, done)).map_err(|_| Closed)?;
         self.snapshots.enter(group);
         entered.recv().map_err(|_| Closed)
+    }
+
+    /// Links the files of a stopped replica into `aside`, and blocks until that is durable. Returns their directory if it is to be
+    /// kept: the replica has entries, and its removal is not confirmed.
+    ///
+    /// # Errors
+    /// If the log is closed.
+    pub fn move_aside(&self, group: GroupId, is_confirmed: bool) -> Result<Option<PathBuf>, Closed> {
+        let (done, moved) = bounded(1);
+        self.queue.send(Work::MoveAside(group, is_confirmed, done)).map_err(|_| Closed)?;
+        moved.recv().map_err(|_| Closed)
+    }
+
+    /// Deletes the files in `aside` that are not to be kept. Blocks.
+    ///
+    /// # Errors
+    /// If the log is closed.
+    pub fn delete_confirmed(&self) -> Result<(), Closed> {
+        let _lock = self.directory.lock.upgrade().ok_or(Closed)?;
+        if let Err(error) = aside::delete_confirmed(&self.directory.layout) {
+            tracing::warn!(%error, "cannot delete the files of a replica that has left; the next start tries again");
+        }
+        Ok(())
+    }
+
+    /// Records that applying an entry has panicked, and blocks until that is durable. Returns whether the replica is
+    /// quarantined from its next start on.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn note_panic(&self, group: GroupId, slot: Slot) -> Result<bool, StorageError> {
+        quarantine::note_panic(&self.directory.layout, group, slot)
+    }
+
+    /// The slot from which a replica must apply nothing, if it is quarantined. Blocks.
+    pub fn quarantined(&self, group: GroupId) -> Option<Slot> {
+        quarantine::slot(&self.directory.layout, group)
+    }
+
+    /// Gives a quarantined replica one more attempt, and blocks until that is durable. A disk error ends the process.
+    ///
+    /// # Errors
+    /// If the log is closed.
+    pub fn end_quarantine(&self, group: GroupId) -> Result<(), Closed> {
+        let _lock = self.directory.lock.upgrade().ok_or(Closed)?;
+        quarantine::end(&self.directory.layout, group).map_err(|error| fail(&error))
     }
 
     /// Deletes a stopped replica with its snapshots, and blocks until that is durable. Afterwards the only events of the

@@ -12,11 +12,14 @@
 //! | `snapshots/g1-42.snapshot`, ... | a group's state after 42 entries, see [`drachma_protocol::ledger::snapshot::file`] |
 //! | `snapshots/g1.unfinished`, `log/unfinished` | an incomplete snapshot and segment; useless after a crash |
 //! | `history/*.rows` | the part of the history that a running node does not keep in memory, see [`drachma_protocol::lsm`] |
+//! | `aside/g1-ID`, ... | the files of a replica that has left the node |
+//! | `quarantine/g1`, ... | the slot of an entry that has panicked, and how often |
 //!
 //! [`format()`] creates a directory, [`open()`] checks and recovers it, and [`LogFiles::start`] starts the only thread
 //! that writes the log, and others for snapshots and history. [`drachma_protocol::wal::store`] decides what is written
 //! and synced when; this module has the files, threads and queues.
 
+mod aside;
 mod device;
 mod error;
 mod fatal;
@@ -29,6 +32,8 @@ mod map_file;
 mod open;
 mod prepare;
 pub mod private;
+mod quarantine;
+mod reader;
 mod shared;
 mod snapshot_files;
 mod snapshot_thread;
@@ -59,6 +64,7 @@ pub use identity::{format, identity, is_empty};
 pub use joining::{Joining, settings_file};
 pub use map_file::cluster_map;
 pub use open::{LogFiles, open};
+pub use reader::LogReader;
 pub use snapshot_files::load;
 
 /// The owner of a directory.

@@ -16,7 +16,7 @@ use super::device::Files;
 use super::files::{self, Layout};
 use super::history::HistoryFiles;
 use super::identity::{self, Stored};
-use super::{Opened, SnapshotState, StorageError, map_file, private};
+use super::{Opened, SnapshotState, StorageError, aside, map_file, private};
 use crate::config::{Fsync, StorageConfig};
 
 /// The open log.
@@ -56,6 +56,7 @@ pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
     private::make_directory(&layout.snapshots()).map_err(StorageError::io(&layout.snapshots()))?;
     files::remove_file(&layout.unfinished())?;
     HistoryFiles::new(layout.clone()).clear()?;
+    aside::delete_confirmed(&layout)?;
     let segment_bytes = u32::try_from(config.segment_bytes).unwrap_or(MAX_SEGMENT).clamp(LEAST_SEGMENT, MAX_SEGMENT);
     let opened = Store::open(Files::new(layout.clone()), stored.owner, segment_bytes);
     let (store, found) = opened.map_err(|error| refusal(&layout, error))?;

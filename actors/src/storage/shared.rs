@@ -1,6 +1,6 @@
 //! State shared by the log thread and its handles: requests, credit and counters.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crossbeam_channel::Sender;
@@ -17,6 +17,8 @@ pub(super) enum Work {
     Fetch(Fetch),
     /// Create an empty replica; the channel gets its state when that is durable.
     Enter(GroupId, Incarnation, Sender<Recovered>),
+    /// Link the files of a replica, whose removal is confirmed or not; the channel gets their directory if it is to be kept.
+    MoveAside(GroupId, bool, Sender<Option<PathBuf>>),
     /// Delete a replica; the channel gets a value when that is durable.
     Leave(GroupId, Sender<()>),
     Close,

@@ -1,6 +1,7 @@
 //! The log thread: collects, writes and syncs records, and reports when they are durable.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -16,7 +17,7 @@ use super::open::{self, LogFiles};
 use super::shared::{Append, Fetch, Shared, Work, count};
 use super::snapshot_files::SnapshotFiles;
 use super::snapshot_thread::{self, Sizes};
-use super::{LogEvent, StorageError};
+use super::{LogEvent, StorageError, aside, quarantine};
 use crate::config::Fsync;
 
 /// Approximate number of bytes per sync, unless a single request is larger. Limited, so that a client with large
@@ -164,6 +165,9 @@ impl LogThread {
                 // The caller is gone if the node stops.
                 let _ = done.send(self.files.store.groups()[&group].recovered());
             }
+            Work::MoveAside(group, is_confirmed, done) => {
+                let _ = done.send(self.move_aside(group, is_confirmed)?);
+            }
             Work::Leave(group, done) => {
                 self.leave(group)?;
                 let _ = done.send(());
@@ -175,11 +179,27 @@ impl LogThread {
         Ok(())
     }
 
+    /// Links the files of a replica. Returns their directory if it is to be kept.
+    fn move_aside(&mut self, group: GroupId, is_confirmed: bool) -> Result<Option<PathBuf>, StorageError> {
+        self.sync()?;
+        let (log, end) = (&self.files.store.groups()[&group], self.files.store.position());
+        let is_kept = !is_confirmed && !log.is_empty();
+        match aside::link(&self.files.layout, (group, log), end, !is_kept) {
+            // A full disk must not keep a replica whose space is needed.
+            Err(error) if !is_kept => {
+                tracing::warn!(%group, %error, "cannot move a replica aside; deleting it at once");
+                Ok(None)
+            }
+            linked => linked.map(|path| is_kept.then_some(path)),
+        }
+    }
+
     /// Deletes a replica with its waiting requests, so that a later replica of the group gets none of their results.
     fn leave(&mut self, group: GroupId) -> Result<(), StorageError> {
         let queued = self.queued.remove(&group).unwrap_or_default();
         self.shared.give(queued.iter().map(|append| append.cost).sum());
         self.fetches.retain(|fetch| fetch.group != group);
+        quarantine::forget(&self.files.layout, group)?;
         self.files.store.leave(group)?;
         self.dirty = None;
         self.shared.counters.segments_used.store(self.files.store.segments().into(), Ordering::Relaxed);

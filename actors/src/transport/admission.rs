@@ -7,13 +7,14 @@ use std::sync::Arc;
 use drachma_protocol::ids::{NodeId, ProcessId};
 use drachma_protocol::message::hello::{Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::model::{Grant, UserRole};
-use drachma_tls::Principal;
+use drachma_tls::{JOIN_DAYS, Principal};
 
 use super::ServerState;
 use super::hello::{Admitted, goodbye, removed};
 use super::places::Place;
 use super::twins::Verdict;
 use crate::security::Security;
+use crate::view::View;
 
 /// Checks a Hello, and sets the connection's grant.
 ///
@@ -24,7 +25,7 @@ pub(crate) fn judge(server: &ServerState, place: &Place, hello: &Hello) -> Resul
     // The certificate comes first, because other refusals tell something about the cluster.
     let judged = identify(security, place).and_then(|principal| {
         let (admitted, welcome) = server.identity.judge(hello)?;
-        place.grant.replace(grant(server, principal, admitted)?);
+        place.grant.replace(grant(server, place, principal, admitted)?);
         Ok((admitted, welcome))
     });
     match &judged {
@@ -100,16 +101,22 @@ pub(crate) async fn dismiss_removed(server: Rc<ServerState>) {
 /// Whether a caller that is not admitted as a peer may send its cluster map, so that this node gets to know it (hazard G33).
 /// It could as well join.
 pub(crate) fn may_introduce(server: &ServerState, place: &Place) -> bool {
-    place.proof.is_none() || certified_node(server, place).is_some()
+    let is_valid = |node| !has_missed_joining(&server.identity.view, place, node);
+    place.proof.is_none() || certified_node(server, place).is_some_and(is_valid)
+}
+
+/// Whether the certificate of `node` is a join file that was not used in time.
+pub(crate) fn has_missed_joining(view: &View, place: &Place, node: NodeId) -> bool {
+    view.map().node(node).is_none() && place.proof.as_ref().is_some_and(|proof| !proof.may_join())
 }
 
 /// The node whose certificate the caller has.
-fn certified_node(server: &ServerState, place: &Place) -> Option<NodeId> {
+pub(crate) fn certified_node(server: &ServerState, place: &Place) -> Option<NodeId> {
     server.security.as_ref()?.node_of(place.proof.as_ref()?)
 }
 
 fn renew(server: &ServerState, security: &Security, place: &Place, side: Admitted) -> Result<(), Goodbye> {
-    let grant = grant(server, identify(security, place)?, side)?;
+    let grant = grant(server, place, identify(security, place)?, side)?;
     if grant.user() != place.grant.borrow().user() {
         return Err(stranger("the certificate now belongs to another user: reconnect".to_owned()));
     }
@@ -126,7 +133,7 @@ fn identify(security: &Security, place: &Place) -> Result<Option<Principal>, Goo
     }
 }
 
-fn grant(server: &ServerState, principal: Option<Principal>, claim: Admitted) -> Result<Grant, Goodbye> {
+fn grant(server: &ServerState, place: &Place, principal: Option<Principal>, claim: Admitted) -> Result<Grant, Goodbye> {
     match (principal, claim) {
         (None, _) => Ok(Grant::UNRESTRICTED),
         (Some(Principal::User(grant)), Admitted::Client) => Ok(grant),
@@ -137,11 +144,18 @@ fn grant(server: &ServerState, principal: Option<Principal>, claim: Admitted) ->
             Err(stranger(format!("the caller claims to be {claimed}, but has the certificate of {node}")))
         }
         (Some(Principal::Node(node)), _) if server.identity.view.is_removed(node) => Err(stranger(removed(node).text)),
+        (Some(Principal::Node(node)), _) if has_missed_joining(&server.identity.view, place, node) => {
+            Err(stranger(format!(
+                "the join file of {node} has expired, because it was not used within {JOIN_DAYS} days: delete it, and create \
+                 a new one with `drachma cert join {node}`"
+            )))
+        }
         (Some(Principal::Node(node)), _) => Ok(of_node(node)),
     }
 }
 
-/// A node's own requests are an operator's: it joins the cluster, or asks for the map after losing its disk.
+/// A node's own requests are an operator's: it joins the cluster, or asks for the map after losing its disk. The gateway denies
+/// it changes that concern others.
 fn of_node(node: NodeId) -> Grant {
     let grant = node.to_string().parse().and_then(|name| Grant::new(name, &[UserRole::Operator], None, None));
     grant.expect("a node's id is a valid name")

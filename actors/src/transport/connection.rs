@@ -370,9 +370,13 @@ impl FrameSink for ClientSession {
             (Side::Client(_), Kind::Tunnel) if self.frames == 2 => {
                 Err(End::Tunnel(from_slice(frame.body).map_err(FrameError::Body)?))
             }
-            (Side::Peer(_), Kind::Cluster) => self.on_map(frame),
+            (Side::Peer(node), Kind::Cluster) => map_in(frame).map(|map| self.server.handler.on_map(Some(*node), &map)),
+            (Side::Peer(node), Kind::Report) => {
+                map_in(frame).map(|map| self.server.handler.on_reports(*node, &map.groups))
+            }
             (Side::Client(_), Kind::Cluster) if admission::may_introduce(&self.server, &self.place) => {
-                self.on_map(frame)
+                let from = admission::certified_node(&self.server, &self.place);
+                map_in(frame).map(|map| self.server.handler.on_map(from, &map))
             }
             (_, Kind::Goodbye) => Err(End::Gone),
             (_, kind) => Err(FrameError::Kind(kind as u16).into()),
@@ -434,13 +438,6 @@ impl ClientSession {
             }
             None => self.messages.push((to, vec![input], size)),
         }
-        Ok(())
-    }
-
-    fn on_map(&self, frame: Frame<'_>) -> Result<(), End> {
-        let map: ClusterMap = from_slice(frame.body).map_err(FrameError::Body)?;
-        map.check().map_err(|_| FrameError::Body(DecodeError::Expected("a valid cluster map")))?;
-        self.server.handler.on_map(&map);
         Ok(())
     }
 
@@ -508,6 +505,12 @@ impl ClientSession {
         count.bump();
         goodbye(refusal, error.to_string())
     }
+}
+
+fn map_in(frame: Frame<'_>) -> Result<ClusterMap, End> {
+    let map: ClusterMap = from_slice(frame.body).map_err(FrameError::Body)?;
+    map.check().map_err(|_| FrameError::Body(DecodeError::Expected("a valid cluster map")))?;
+    Ok(map)
 }
 
 enum Woken {

@@ -77,7 +77,7 @@ pub(crate) trait LinkObserver {
     /// A link has gone up or down.
     fn on_link(&self, node: NodeId, up: bool);
     /// A peer has said that this node was removed from the cluster.
-    fn on_removed(&self) {}
+    fn on_removed(&self, _peer: NodeId) {}
     /// Whether these links introduce the node to peers that do not know it. Those of one thread are enough.
     fn introduces(&self) -> bool {
         false
@@ -171,15 +171,15 @@ impl Links {
         }
     }
 
-    /// Sends a cluster map to these nodes at once, unless their links are down or full.
-    pub(crate) fn send_map(&self, nodes: &[NodeId], map: &ClusterMap) {
+    /// Sends a cluster map to these nodes at once, in a frame of this kind, unless their links are down or full.
+    pub(crate) fn send_map(&self, kind: Kind, nodes: &[NodeId], map: &ClusterMap) {
         let peers = self.peers.borrow();
         for (node, Peer { outbox, .. }) in nodes.iter().filter_map(|node| peers.get_key_value(node)) {
             if !outbox.is_attached() || outbox.waiting() >= self.budget {
                 continue;
             }
             let version = outbox.version();
-            let encode = |out: &mut Vec<u8>| frame::encode(out, version, Kind::Cluster, 0, map);
+            let encode = |out: &mut Vec<u8>| frame::encode(out, version, kind, 0, map);
             if !self.injector.as_ref().is_some_and(|injector| injector.takes(*node, outbox, encode)) {
                 if outbox.append(LIMIT_PEER, encode) > LIMIT_PEER {
                     self.counters.link_oversized_dropped.bump();
@@ -306,7 +306,11 @@ impl LinkError {
     fn refusal(&self) -> Option<String> {
         match self {
             LinkError::Io(error) | LinkError::Read(ReadError::Io(error)) => drachma_tls::explain(error),
-            LinkError::Read(ReadError::Goodbye(word)) if word.refusal == Refusal::Stranger => Some(word.text.clone()),
+            LinkError::Read(ReadError::Goodbye(word))
+                if matches!(word.refusal, Refusal::Stranger | Refusal::Removed) =>
+            {
+                Some(word.text.clone())
+            }
             LinkError::Certificate(why) => Some(why.clone()),
             _ => None,
         }
@@ -346,7 +350,7 @@ impl Link {
         let map = self.identity.view.map();
         let has_joined = map.node(self.identity.node).is_some_and(|own| own.joined_with.is_some());
         match word.refusal {
-            Refusal::Removed => self.observer.on_removed(),
+            Refusal::Removed => self.observer.on_removed(self.node),
             Refusal::Stranger if has_joined && self.observer.introduces() => {
                 let result = tokio::time::timeout(PATIENCE, Box::pin(self.introduce(&map))).await;
                 tracing::debug!(node = %self.identity.node, peer = %self.node, ?result, "introduction");

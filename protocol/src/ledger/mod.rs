@@ -171,6 +171,11 @@ impl Ledger {
         self.recent_cost.max(self.state.admission.budget.total())
     }
 
+    /// Whether the group has a shard, or one is arriving.
+    pub fn has_shards(&self) -> bool {
+        self.state.moves.has_shards(&self.state.shards)
+    }
+
     /// Whether the group has ended (hazard G31).
     pub fn is_closed(&self) -> bool {
         self.state.moves.is_closed

@@ -12,6 +12,7 @@ use crate::message::members::{
 };
 use crate::message::moves::{CancelReason, MoveOrder, OrderResult};
 use crate::model::{Account, Key, Members, Outcome, Posted, UserName, Value};
+use crate::placement::cluster::ClusterOrder;
 use crate::placement::map::ShardMap;
 use crate::time::Date;
 use crate::wire::codec::{wire_enum, wire_tags};
@@ -71,13 +72,44 @@ pub enum OperatorCall {
     Problems(NoArguments),
     /// Makes this replica forget how far another group had come, so that it trades with that group again.
     AcceptLoss(AcceptLossCall),
+    /// End the quarantine of this node's replica.
+    Resume(NoArguments),
 }
 wire_enum!(OperatorCall {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
-    22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss,
+    22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
 });
+
+impl OperatorCall {
+    /// Whether it changes the cluster, instead of reading.
+    pub fn is_change(&self) -> bool {
+        use OperatorCall::{ChangeCluster, ChangeMembers, Close, Faults, LeaderTransfer, Move, ReplaceDisk, Resume};
+        matches!(
+            self,
+            LeaderTransfer(_)
+                | ReplaceDisk(_)
+                | Faults(_)
+                | Move(_)
+                | ChangeMembers(_)
+                | ChangeCluster(_)
+                | Close(_)
+                | OperatorCall::AcceptLoss(_)
+                | Resume(_)
+        )
+    }
+
+    /// Whether a caller with the certificate of this node may make it. A node only changes what concerns itself: otherwise any
+    /// join file could make its holder a member of every group.
+    pub fn is_open_to(&self, node: NodeId) -> bool {
+        match self {
+            OperatorCall::ChangeCluster(ClusterCall { order: ClusterOrder::Join((joining, ..)) }) => *joining == node,
+            OperatorCall::ReplaceDisk(call) => call.node == node,
+            call => !call.is_change(),
+        }
+    }
+}
 
 /// The response to an operator's request.
 #[derive(Clone, Debug, PartialEq)]
@@ -132,12 +164,14 @@ pub enum OperatorAnswer {
     Problems(ProblemsPage),
     /// To [`OperatorCall::AcceptLoss`].
     AcceptLoss(NoArguments),
+    /// To [`OperatorCall::Resume`].
+    Resume(NoArguments),
 }
 wire_enum!(OperatorAnswer {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
-    22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss,
+    22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
 });
 
 strict_field!(LeaderPhase, LeaderTransferEnd, ReplaceDiskEnd, MoveOrder, OrderResult, MovePhase, CancelReason);
@@ -302,6 +336,9 @@ pub struct ReplicaStatus {
     /// Other groups that have lost entries, and with which it does not trade.
     #[serde(default)]
     pub went_back: Vec<GroupId>,
+    /// The slot of an entry that panics, if the replica is quarantined: it accepts entries, but applies none from there on.
+    #[serde(default)]
+    pub quarantined: Option<Slot>,
 }
 
 /// The status of a node.

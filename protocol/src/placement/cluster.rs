@@ -6,6 +6,7 @@
 //!
 //! A node creates and deletes replicas only because its map says so ([`ClusterMap::duties`]), after the map is on its disk.
 //! So a map never falls behind what its node has done, and a crash at any step only repeats the step.
+//! [`trust`](super::trust) decides which facts of its peers get into that map.
 
 use super::layout::SHARDS_LIMIT;
 use super::map::Ownership;
@@ -110,6 +111,19 @@ impl GroupFact {
         [&self.voters, &self.joining, &self.read_only, &self.retired].into_iter().flatten().copied()
     }
 
+    /// Whether a node has a replica or shall get one.
+    pub fn has(&self, node: NodeId) -> bool {
+        self.nodes().any(|other| other == node)
+    }
+
+    /// Whether the group needs the replica that a node has.
+    pub(super) fn needs(&self, node: NodeId, replica: Incarnation) -> bool {
+        // The node was away while it was removed, and then added as the other kind.
+        let is_wrong_kind = self.joining.contains(&node) && self.witnesses.contains(&node) != replica.is_witness()
+            || self.read_only.contains(&node) && replica.is_witness();
+        self.stage != GroupStage::Closed && (self.may_found() || self.has(node) && !is_wrong_kind)
+    }
+
     fn is_sound(&self) -> bool {
         let lists = [&self.founders, &self.voters, &self.joining, &self.read_only];
         self.group != GroupId::NONE
@@ -154,7 +168,7 @@ pub enum Duty {
         /// Whether it is a witness.
         is_witness: bool,
     },
-    /// Stop the replica of this group, and delete it.
+    /// Stop the replica of this group, move it aside, and take it out of the log.
     Leave(GroupId),
 }
 
@@ -170,8 +184,14 @@ pub enum ClusterOrder {
     ReserveGroup(GroupFact),
     /// Found a group whose id a majority of the nodes has reserved.
     FoundGroup(GroupFact),
+    /// Merge the map of another node, for which the operator vouches.
+    AdoptMap(ClusterMap),
+    /// Close a group that has not begun, and so cannot close itself.
+    AbandonGroup(GroupId),
 }
-wire_enum!(ClusterOrder { 1 => Join, 2 => RemoveNode, 3 => ReserveGroup, 4 => FoundGroup });
+wire_enum!(ClusterOrder {
+    1 => Join, 2 => RemoveNode, 3 => ReserveGroup, 4 => FoundGroup, 5 => AdoptMap, 6 => AbandonGroup,
+});
 
 /// The result of a [`ClusterOrder`]. Only `Done` changes anything.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -184,7 +204,7 @@ pub enum ClusterResult {
     AddressTaken(NodeId),
     /// This node is unknown, or removed.
     NoSuchNode(NodeId),
-    /// This group still names the node.
+    /// This group still names the node; or, to be abandoned, it has begun or owns a shard.
     InUse(GroupId),
     /// The order makes no sense, or the cluster would exceed a limit.
     Invalid(Nothing),
@@ -281,7 +301,7 @@ impl ClusterMap {
         is_new
     }
 
-    fn merge_node(&mut self, fact: &NodeFact, merged: &mut Merged) {
+    pub(super) fn merge_node(&mut self, fact: &NodeFact, merged: &mut Merged) {
         match self.nodes.binary_search_by_key(&fact.node, |known| known.node) {
             Err(_) if self.nodes.len() >= NODES_LIMIT => return,
             Err(at) => self.nodes.insert(at, fact.clone()),
@@ -301,7 +321,7 @@ impl ClusterMap {
         merged.is_new = true;
     }
 
-    fn merge_group(&mut self, fact: &GroupFact, merged: &mut Merged) {
+    pub(super) fn merge_group(&mut self, fact: &GroupFact, merged: &mut Merged) {
         match self.groups.binary_search_by_key(&fact.group, |known| known.group) {
             Err(_) if self.groups.len() >= GROUPS_LIMIT => return,
             Err(at) => self.groups.insert(at, fact.clone()),
@@ -337,6 +357,10 @@ impl ClusterMap {
             ClusterOrder::RemoveNode(node) => self.remove(node),
             ClusterOrder::ReserveGroup(fact) => self.found(fact, GroupStage::Reserved),
             ClusterOrder::FoundGroup(fact) => self.found(fact, GroupStage::Open),
+            ClusterOrder::AdoptMap(map) => {
+                map.check().map(|()| drop(self.merge(&map))).map_err(|_| ClusterResult::Invalid(Nothing {}))
+            }
+            ClusterOrder::AbandonGroup(group) => self.abandon(group),
         };
         judged.err().unwrap_or(ClusterResult::Done(Nothing {}))
     }
@@ -361,11 +385,20 @@ impl ClusterMap {
     }
 
     fn remove(&mut self, node: NodeId) -> Result<(), ClusterResult> {
-        if let Some(user) = self.open_groups().find(|fact| fact.nodes().any(|other| other == node)) {
+        if let Some(user) = self.open_groups().find(|fact| fact.has(node)) {
             return Err(ClusterResult::InUse(user.group));
         }
         let fact = self.nodes.iter_mut().find(|fact| fact.node == node).ok_or(ClusterResult::NoSuchNode(node))?;
         fact.is_removed = true;
+        Ok(())
+    }
+
+    fn abandon(&mut self, group: GroupId) -> Result<(), ClusterResult> {
+        let fact = self.groups.iter_mut().find(|fact| fact.group == group).ok_or(ClusterResult::Invalid(Nothing {}))?;
+        if !fact.may_found() && fact.stage != GroupStage::Closed {
+            return Err(ClusterResult::InUse(group));
+        }
+        fact.stage = GroupStage::Closed;
         Ok(())
     }
 
@@ -395,19 +428,13 @@ impl ClusterMap {
 
     /// What a node with the replicas `hosted` has to do, in order.
     pub fn duties(&self, node: NodeId, hosted: impl IntoIterator<Item = (GroupId, Incarnation)>) -> Vec<Duty> {
-        let is_needed = |(group, incarnation): &(GroupId, Incarnation)| {
-            // Only knowledge deletes a replica, never the lack of it.
-            let Some(fact) = self.group(*group) else { return true };
-            // The node was away while it was removed, and then added as the other kind.
-            let is_wrong_kind = fact.joining.contains(&node)
-                && fact.witnesses.contains(&node) != incarnation.is_witness()
-                || fact.read_only.contains(&node) && incarnation.is_witness();
-            let is_named = fact.may_found() || fact.nodes().any(|other| other == node) && !is_wrong_kind;
-            fact.stage != GroupStage::Closed && is_named
+        // Only knowledge deletes a replica, never the lack of it.
+        let is_needed = |(group, replica): &(GroupId, Incarnation)| {
+            self.group(*group).is_none_or(|fact| fact.needs(node, *replica))
         };
         let (kept, gone): (Vec<_>, Vec<_>) = hosted.into_iter().partition(is_needed);
         let is_missing = |fact: &&GroupFact| {
-            let is_wanted = fact.nodes().any(|other| other == node) && !fact.retired.contains(&node);
+            let is_wanted = fact.has(node) && !fact.retired.contains(&node);
             is_wanted && !kept.iter().any(|(group, _)| *group == fact.group)
         };
         let enter = |fact: &GroupFact| Duty::Enter { group: fact.group, is_witness: fact.witnesses.contains(&node) };
@@ -545,6 +572,16 @@ mod tests {
         assert!(map.has_room(NodeId(1), G1) && map.has_room(NodeId(2), GroupId(200)));
         let joined = (6..2000).take_while(|node| map.order(join(*node, &format!("host:{node}"), 1)) == DONE).count();
         assert_eq!(joined + 5, PRESENT_NODES_LIMIT);
+    }
+
+    #[test]
+    fn only_a_group_that_has_not_begun_is_abandoned() {
+        let (mut map, abandon) = (founded(), ClusterOrder::AbandonGroup(G1));
+        let mut begun = ClusterMap { groups: vec![at(3, &[1, 2, 3])], ..founded() };
+        assert_eq!((begun.order(abandon.clone()), begun.open_groups().count()), (ClusterResult::InUse(G1), 1));
+        assert_eq!([map.order(abandon.clone()), map.order(abandon)], [DONE, DONE]);
+        assert_eq!(map.order(ClusterOrder::FoundGroup(order(1, &[1, 2, 3]))), TAKEN);
+        assert_eq!(map.order(ClusterOrder::RemoveNode(NodeId(3))), DONE);
     }
 
     #[test]

@@ -5,5 +5,6 @@ pub mod layout;
 pub mod map;
 mod participants;
 pub mod routes;
+pub mod trust;
 
 pub use participants::{Participant, Participants};

@@ -103,6 +103,9 @@ pub enum Input {
     },
     /// All groups in the node's cluster map. All roles but the leader get them when they start, and after each change.
     Groups(Vec<GroupFact>),
+    /// Applying the entry at this slot panics: the replica applies nothing from there on, and the leader role stands for no
+    /// election. `None` ends that. Both get it before any other input.
+    Quarantine(Option<Slot>),
     /// The time of [`Role::deadline`] has come.
     Timer,
     /// The current wall-clock time of the node. Replicas get it when they start, and then every [`CLOCK_EVERY`] while
@@ -123,4 +126,18 @@ pub trait Role {
 
     /// The latest time at which this role needs [`Input::Timer`].
     fn deadline(&self) -> Option<Time>;
+
+    /// What the shell needs to know when it stops this role.
+    fn last_state(&self) -> LastState {
+        LastState::default()
+    }
+}
+
+/// The state of a role that stops.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LastState {
+    /// Whether it owns a shard. Such a replica is not deleted when its group closes.
+    pub owns_shards: bool,
+    /// If a step has panicked: the slot of the entry that it was applying, if any.
+    pub applying: Option<Slot>,
 }

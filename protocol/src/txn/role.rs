@@ -334,6 +334,7 @@ impl<S: Service> Role for GroupRole<S> {
             | Input::Clock(_)
             | Input::Space(_)
             | Input::SnapshotDue
+            | Input::Quarantine(_)
             | Input::SnapshotRead { .. } => {
                 ignore::<S>("an input of another role", &mut Context { now, shared: &mut self.shared, effects });
             }

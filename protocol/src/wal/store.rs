@@ -115,7 +115,7 @@ impl<D: Device> Store<D> {
     /// # Panics
     /// If `segment_bytes` is too small for a header and a record's head, or exceeds the maximum size of a segment.
     pub fn open(mut device: D, owner: Owner, segment_bytes: u32) -> Result<(Store<D>, Found), StoreError<D::Error>> {
-        let mut recovery = recover(&mut device, owner)?;
+        let mut recovery = recover(&mut device, owner, None)?;
         planted!(Bug::RecoveredNotSynced => Ok(()), else harden(&mut device, &recovery)).map_err(StoreError::Device)?;
         let promises = recover_promises(&mut device, &mut recovery)?;
         let torn = promises.iter().filter(|(_, (_, whole))| !whole).map(|(group, _)| *group).collect();
@@ -413,11 +413,46 @@ impl<D: Device> Store<D> {
     }
 }
 
-fn recover<D: Device>(device: &mut D, owner: Owner) -> Result<Recovery, StoreError<D::Error>> {
+/// A log that is only read. Nothing is repaired, so it may be that of a running node.
+#[derive(Debug)]
+pub struct ReadOnly<D> {
+    device: D,
+    appender: Appender,
+    reader: Reader,
+}
+
+impl<D: Device> ReadOnly<D> {
+    /// Reads the log of `owner`; if `end` is given, as it was when that was the position of the next record.
+    ///
+    /// # Errors
+    /// If the log is damaged or has another owner, or the device fails.
+    pub fn open(mut device: D, owner: Owner, end: Option<Position>) -> Result<ReadOnly<D>, StoreError<D::Error>> {
+        let appender = recover(&mut device, owner, end)?.appender;
+        Ok(ReadOnly { device, appender, reader: Reader::new() })
+    }
+
+    /// The state of each group.
+    pub fn groups(&self) -> &BTreeMap<GroupId, GroupLog> {
+        self.appender.groups()
+    }
+
+    /// See [`Store::entries`].
+    ///
+    /// # Errors
+    /// If the device fails or returns other data than before.
+    pub fn entries(&mut self, group: GroupId, range: (Slot, Slot)) -> Result<Vec<Bytes>, StoreError<D::Error>> {
+        self.reader.entries(&mut self.device, &self.appender, group, range, STEP)
+    }
+}
+
+fn recover<D: Device>(device: &mut D, owner: Owner, end: Option<Position>) -> Result<Recovery, StoreError<D::Error>> {
     let mut recoverer = Recoverer::new(owner);
     let mut bytes = Vec::new();
     for number in device.segments().map_err(StoreError::Device)? {
         device.read_segment(number, &mut bytes).map_err(StoreError::Device)?;
+        if let Some(end) = end.filter(|end| end.segment == number) {
+            bytes.iter_mut().skip(end.offset as usize).for_each(|byte| *byte = 0);
+        }
         recoverer.segment(number, &bytes)?;
     }
     Ok(recoverer.finish()?)

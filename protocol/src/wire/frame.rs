@@ -60,11 +60,13 @@ pub enum Kind {
     Txn = 33,
     /// A node's cluster map.
     Cluster = 34,
+    /// What the sender's own replicas have applied: a cluster map with only groups.
+    Report = 40,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Kind; 9] = [
+    pub const ALL: [Kind; 10] = [
         Kind::Hello,
         Kind::Welcome,
         Kind::Goodbye,
@@ -74,6 +76,7 @@ impl Kind {
         Kind::Paxos,
         Kind::Txn,
         Kind::Cluster,
+        Kind::Report,
     ];
 
     /// The version of such a frame on a connection for which `agreed` was agreed on.

@@ -278,7 +278,7 @@ fn every_kind_of_frame_stands_in_the_table_with_its_limit() {
     let limit = |kind| match kind {
         Kind::Hello | Kind::Welcome | Kind::Goodbye => "4 KiB",
         Kind::Request | Kind::Response | Kind::Tunnel => "4 MiB",
-        Kind::Paxos | Kind::Txn | Kind::Cluster => "4 MiB + 64 KiB",
+        Kind::Paxos | Kind::Txn | Kind::Cluster | Kind::Report => "4 MiB + 64 KiB",
     };
     let expected: Vec<(String, u64, &str)> =
         Kind::ALL.into_iter().map(|kind| (format!("{kind:?}"), kind as u64, limit(kind))).collect();

@@ -443,9 +443,9 @@ impl Swarm {
     pub fn change_members(&mut self, mean: Option<u64>) {
         (self.members, self.clients.changing) = (mean, mean.is_some());
         self.shape.spares.clear();
-        // Enough to relocate a group of three.
+        // Enough to relocate a group of three after one node is removed.
         let nodes = self.shape.nodes();
-        let spares = if mean.is_some() { 6_usize.saturating_sub(nodes.len()).max(1) } else { 0 };
+        let spares = if mean.is_some() { 6_usize.saturating_sub(nodes.len()).max(1) + 1 } else { 0 };
         self.shape.spares.extend((nodes.last().map_or(1, |last| last.0 + 1)..).map(NodeId).take(spares));
     }
 

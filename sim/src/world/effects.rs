@@ -184,7 +184,7 @@ impl World<'_> {
                 {
                     group.report(replica, fact.version);
                 }
-                self.change_map(node, |map| map.learn_group(&fact));
+                self.hear(node, |trust, map, hosted| trust.on_own_report(map, hosted, &fact));
             }
             Effect::Continue => {
                 let at = self.now + between(&mut self.rng, 1, LONGEST_AGAIN);

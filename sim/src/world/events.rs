@@ -10,7 +10,7 @@ use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::moves::MoveOrder;
-use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::role::Input;
 
 use crate::client::Alarm;
@@ -153,7 +153,14 @@ pub(super) enum Event {
     /// The cluster map of another node arrives.
     Map {
         node: usize,
+        from: NodeId,
         map: Rc<ClusterMap>,
+    },
+    /// The reports of another node's replicas arrive.
+    Reports {
+        node: usize,
+        from: NodeId,
+        facts: Vec<GroupFact>,
     },
     /// Each node exchanges its map with another one.
     ExchangeMaps,

@@ -49,6 +49,11 @@ impl Operator {
         let changer = MemberChanger::new(swarm.witnesses, rng.fork());
         Operator { changer, rng, asked: 0, repeated: BTreeMap::new(), reservations: Vec::new(), closing: None }
     }
+
+    /// Whether it is reserving the id of a group.
+    pub(super) fn is_founding(&self) -> bool {
+        !self.reservations.is_empty()
+    }
 }
 
 impl World<'_> {
@@ -71,7 +76,7 @@ impl World<'_> {
 
     fn change_members(&mut self, group: GroupId) {
         let Some(Group { members: Some(members), founding, .. }) = self.census.get(group) else { return };
-        let nodes: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
+        let nodes: Vec<NodeId> = self.nodes.iter().map(|node| node.id).filter(|node| self.is_inside(*node)).collect();
         let troubled: Vec<NodeId> = self.nodes.iter().filter(|it| it.damaged || !it.is_up()).map(|it| it.id).collect();
         let view = View {
             members,
@@ -123,7 +128,8 @@ impl World<'_> {
         if self.healed {
             return call.cancel && self.altered.is_none();
         }
-        let is_bearable = !changed.order(request, call) || self.is_within_budgets(&changed);
+        let is_bearable =
+            !self.adds_outsider(call) && (!changed.order(request, call) || self.is_within_budgets(&changed));
         if let Some(known) = self.census.get_mut(group).filter(|_| is_bearable) {
             *known = changed;
         }
@@ -203,7 +209,8 @@ impl World<'_> {
 
     /// Begins to found a group, sometimes against another operator who wants the same id (hazard G43).
     fn draw_group(&mut self) {
-        let nodes: Vec<NodeId> = self.nodes.iter().filter(|node| !node.damaged).map(|node| node.id).collect();
+        let nodes: Vec<NodeId> =
+            self.nodes.iter().filter(|node| !node.damaged && self.is_inside(node.id)).map(|node| node.id).collect();
         let reserved = self.nodes.iter().flat_map(|node| &node.cluster.groups).map(|fact| fact.group);
         let group = GroupId(reserved.chain(self.census.all().map(Group::id)).max().map_or(1, |last| last.0 + 1));
         for _ in 0..if self.operator.rng.chance(20) { 2 } else { 1 } {
@@ -232,6 +239,10 @@ impl World<'_> {
             return;
         }
         self.reserve();
+        if self.swarm.members.is_some() && !self.healed {
+            self.change_nodes();
+            self.lie();
+        }
         let is_open = |group: &GroupId, call: &mut MembersCall| {
             !self.healed && self.census.members(*group).is_some_and(|members| members.last == call.after)
         };
@@ -301,7 +312,7 @@ impl World<'_> {
     }
 
     /// Gives an order to a node's map; returns whether the node has carried it out.
-    fn order_cluster(&mut self, node: usize, order: ClusterOrder) -> bool {
+    pub(super) fn order_cluster(&mut self, node: usize, order: ClusterOrder) -> bool {
         let mut is_done = false;
         if self.nodes[node].is_up() && !self.nodes[node].paused {
             self.change_map(node, |map| {
@@ -379,7 +390,7 @@ impl World<'_> {
         if let Some(group) = self.operator.closing {
             return Some(format!("{group} does not close"));
         }
-        let healthy = || self.nodes.iter().filter(|node| self.healthy.contains(&node.id));
+        let healthy = || self.nodes.iter().filter(|node| self.healthy.contains(&node.id) && self.is_inside(node.id));
         for group in self.census.all() {
             let (id, fact) = (group.id(), group.fact());
             if !group.is_closed && !group.members.as_ref().is_some_and(|members| self.is_complete(id, members)) {
@@ -390,6 +401,9 @@ impl World<'_> {
             if let Some(node) = healthy().find(|node| !node.disk.map.group(id).is_some_and(is_right)) {
                 return Some(format!("the map of {} has {:?} for {id}", node.id, node.disk.map.group(id)));
             }
+        }
+        if let Some(unknown) = self.unknown_node() {
+            return Some(unknown);
         }
         let busy = healthy().find(|node| node.duty.is_some() || !node.duties().is_empty())?;
         Some(format!("{} has not followed its map: {:?}", busy.id, busy.duties()))

@@ -7,7 +7,8 @@ use std::rc::Rc;
 
 use drachma_protocol::ids::{GroupId, Incarnation, NodeId};
 use drachma_protocol::message::client::{MapDone, Response};
-use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupStage, Merged};
+use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupFact, GroupStage, Merged};
+use drachma_protocol::placement::trust::{Hosted, Trust};
 use drachma_protocol::rng::Rng;
 
 use super::World;
@@ -27,7 +28,7 @@ pub(super) const EXCHANGE_EVERY: u64 = 1_000_000;
 pub(super) struct Maps {
     /// Every fact that some node has saved.
     known: ClusterMap,
-    rng: Rng,
+    pub(super) rng: Rng,
 }
 
 impl Maps {
@@ -39,8 +40,13 @@ impl Maps {
 impl World<'_> {
     /// Changes the map in a node's memory, and saves it if that has added anything.
     pub(super) fn change_map(&mut self, node: usize, change: impl FnOnce(&mut ClusterMap) -> Merged) {
+        self.hear(node, |_, map, _| change(map));
+    }
+
+    /// The same for what the node may or may not believe.
+    pub(super) fn hear(&mut self, node: usize, change: impl FnOnce(&mut Trust, &mut ClusterMap, &Hosted) -> Merged) {
         let host = &mut self.nodes[node];
-        let Merged { is_new, conflicts } = change(&mut host.cluster);
+        let Merged { is_new, conflicts } = change(&mut host.trust, &mut host.cluster, host.disk.hosted());
         let id = host.id;
         if let Some(conflict) = conflicts.first() {
             return self.fail("members", Class::Safety, format!("{id}: {conflict}"));
@@ -55,6 +61,7 @@ impl World<'_> {
         if self.is_trapped_at(node, Point::Before(FaultPoint::SaveMap)) && self.spring() {
             return;
         }
+        self.judge_nodes(node);
         let host = &mut self.nodes[node];
         let has_new_groups = host.disk.map.groups != host.cluster.groups;
         (host.disk.map, host.is_saving) = (host.cluster.clone(), false);
@@ -67,7 +74,7 @@ impl World<'_> {
             host.tell_groups(0);
             self.trace.event(self.now, b"map", || TraceEvent::Node(host.id, "saves its map", shown(&host.cluster)));
         }
-        if self.is_trapped_at(node, Point::After(FaultPoint::SaveMap)) && self.spring() {
+        if self.is_trapped_at(node, Point::After(FaultPoint::SaveMap)) && self.spring() || self.stop_if_removed(node) {
             return;
         }
         let boot = self.nodes[node].boot;
@@ -81,8 +88,18 @@ impl World<'_> {
     /// Sends a node's map to another one. One that says nothing new is left out, since it could never have an effect.
     pub(super) fn send_map(&mut self, from: usize, to: usize) {
         let (sender, receiver) = (&self.nodes[from], &self.nodes[to]);
+        let is_linked =
+            [sender.id, receiver.id].iter().all(|it| sender.disk.map.node(*it).is_some_and(|it| !it.is_removed));
+        if is_linked && sender.disk.map != receiver.disk.map {
+            let event = Event::Map { node: to, from: sender.id, map: Rc::new(sender.disk.map.clone()) };
+            self.send_facts(from, to, event);
+        }
+    }
+
+    fn send_facts(&mut self, from: usize, to: usize, event: Event) {
+        let (sender, receiver) = (&self.nodes[from], &self.nodes[to]);
         let is_cut = self.network.is_cut((Endpoint::Node(sender.id), Endpoint::Node(receiver.id)));
-        if is_cut || sender.paused || !receiver.is_up() || sender.disk.map == receiver.disk.map {
+        if is_cut || sender.paused || !sender.is_up() || !receiver.is_up() {
             return;
         }
         let (rng, options) = (&mut self.maps.rng, &self.swarm.network);
@@ -92,17 +109,35 @@ impl World<'_> {
         let straggles = !self.healed && permille(rng, options.straggler);
         let delay =
             if straggles { rng.below(options.straggler_delay + 1) } else { exponential(rng, options.mean_delay) };
-        let map = Rc::new(sender.disk.map.clone());
-        self.at(self.now + 1 + delay, Event::Map { node: to, map });
+        self.at(self.now + 1 + delay, event);
     }
 
-    pub(super) fn on_map(&mut self, node: usize, map: &ClusterMap) {
-        if self.nodes[node].is_up() && !self.nodes[node].paused {
-            self.change_map(node, |own| own.merge(map));
+    pub(super) fn on_map(&mut self, node: usize, from: NodeId, map: &ClusterMap) {
+        let (host, peer) = (&self.nodes[node], self.index_of(from));
+        if !host.is_up() || host.paused {
+            return;
+        }
+        let id = host.id;
+        if host.disk.map.node(from).is_some_and(|fact| fact.is_removed) {
+            if let Some(peer) = peer.filter(|peer| self.nodes[*peer].is_up()) {
+                self.hear(peer, |trust, own, _| trust.on_removal(own, id));
+            }
+            return;
+        }
+        self.hear(node, |trust, own, hosted| trust.on_map(own, hosted, from, map));
+        let facts = self.nodes[node].trust.reports_for(&self.nodes[node].disk.map, map);
+        if let Some(peer) = peer.filter(|_| !facts.is_empty()) {
+            self.send_facts(node, peer, Event::Reports { node: peer, from: id, facts });
         }
     }
 
-    /// Every node exchanges its map with one that it can reach.
+    pub(super) fn on_reports(&mut self, node: usize, from: NodeId, facts: &[GroupFact]) {
+        if self.nodes[node].is_up() && !self.nodes[node].paused {
+            self.hear(node, |trust, own, hosted| trust.on_reports(own, hosted, from, facts));
+        }
+    }
+
+    /// Every node exchanges its map with one that it can reach, and sends it to those that are behind or can verify a claim.
     pub(super) fn exchange_maps(&mut self) {
         self.at(self.now + EXCHANGE_EVERY, Event::ExchangeMaps);
         for node in 0..self.nodes.len() {
@@ -112,7 +147,12 @@ impl World<'_> {
                 let peer = pick(&mut self.maps.rng, &peers);
                 self.send_map(node, peer);
                 self.send_map(peer, node);
+                let host = &mut self.nodes[node];
+                for peer in host.trust.next_round(&host.cluster) {
+                    self.index_of(peer).into_iter().for_each(|peer| self.send_map(node, peer));
+                }
             }
+            self.vouch(node);
         }
     }
 
@@ -175,6 +215,9 @@ impl World<'_> {
 
     /// Adds to an old map what its node must know. If all founders of a group forget that it has begun, they found it again.
     pub(super) fn prevent_founding(&self, node: NodeId, map: &mut ClusterMap) {
+        // No node runs on a map that lacks it.
+        let own = self.maps.known.node(node).filter(|_| map.node(node).is_none());
+        map.merge(&ClusterMap { nodes: own.into_iter().cloned().collect(), ..ClusterMap::default() });
         for fact in self.maps.known.groups.iter().filter(|fact| fact.founders.contains(&node)) {
             let mut others = self.nodes.iter().filter(|other| other.id != node && fact.founders.contains(&other.id));
             if !others.any(|other| other.disk.map.group(fact.group).is_some_and(|known| !known.may_found())) {

@@ -313,7 +313,7 @@ impl World<'_> {
                     self.trace.event(self.now, bytes, || TraceEvent::Arrived(told(number, *from, to, message)));
                 }
                 let Some(node) = self.index_of(node) else { return };
-                self.nodes[node].put(to, input);
+                self.nodes[node].receive(to, input);
                 self.run_node(node);
             }
             (Came::Request(correlation, request), (Endpoint::Client(client), Endpoint::Node(node))) => {

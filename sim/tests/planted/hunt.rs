@@ -24,6 +24,14 @@ fn a_bug_of_replication_and_one_of_commits_are_found() {
     }
 }
 
+#[test]
+#[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
+fn a_lie_that_is_believed_is_found() {
+    for bug in [Bug::HearsayBelieved, Bug::DeletedUnconfirmed, Bug::StrangerHeard] {
+        assert!(look(&REAL, bug, seeds(0, FEW)).is_some(), "{} is not found", bug.name());
+    }
+}
+
 // The hunt runs each failing seed again without the bug, and counts it only if that passes.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]

@@ -132,8 +132,44 @@ pub(super) async fn close(context: &Context, group: GroupId) -> Outcome {
     .await
 }
 
+/// Removes a group that has never had a leader, and so has no shard, and no log in which it could close.
+///
+/// Its first entry needs the promises of all founders, and a majority of them to be chosen. So it cannot begin while one is
+/// missing, and should that one return just now, the nodes that have seen the beginning refuse.
+pub(super) async fn abandon(context: &Context, map: &ClusterMap, fact: &GroupFact, is_dry_run: bool) -> Outcome {
+    let group = fact.group;
+    let calls = fact.nodes().map(|node| (node, group, OperatorCall::ReplicaStatus(NoArguments {}))).collect();
+    let has_entries = |answer: &_| matches!(answer, Ok(OperatorAnswer::ReplicaStatus(it)) if it.length.0 > 0);
+    let has_begun = || {
+        Failure::unavailable(format!("{group} has begun to elect a leader")).hint("repeat the command once it has one")
+    };
+    if context.ask_all(calls).await.iter().any(has_entries) {
+        return Err(has_begun());
+    }
+    if is_dry_run {
+        output::remark(format!("Dry run: {group} has never had a leader, and would be removed"));
+        return Ok(Exit::Done);
+    }
+    // The founders first, because they would know of a beginning.
+    let (founders, others) = map.present_nodes().map(|it| it.node).partition(|node| fact.has(*node));
+    let mut is_done = false;
+    for nodes in [founders, others] {
+        let results = order_all(context, &nodes, &ClusterOrder::AbandonGroup(group)).await;
+        if results.iter().any(|result| matches!(result, ClusterResult::InUse(_))) {
+            return Err(has_begun());
+        }
+        is_done |= results.iter().any(|result| matches!(result, ClusterResult::Done(_)));
+    }
+    if !is_done {
+        let failure = Failure::unavailable(format!("no node has confirmed the removal of {group}"));
+        return Err(failure.hint("it may still take effect; repeating the command is safe"));
+    }
+    output::remark(format!("{group} was removed; it has never had a leader"));
+    Ok(Exit::Done)
+}
+
 /// Repeats a step for as long as it says what it waits for, or until the user interrupts it.
-async fn until_done(step: impl AsyncFn() -> Result<Option<String>, Failure>) -> Outcome {
+pub(super) async fn until_done(step: impl AsyncFn() -> Result<Option<String>, Failure>) -> Outcome {
     let (mut progress, begun) = (Progress::without_end(), Instant::now());
     let repeat = async {
         while let Some(waiting) = step().await? {

@@ -6,6 +6,7 @@
 mod capacity;
 mod forecast;
 mod life;
+mod resume;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,6 +56,11 @@ pub enum GroupCommand {
         /// Only show what would move, and the capacity to expect
         #[arg(long)]
         dry_run: bool,
+    },
+    /// End the quarantine of a group's replicas, after you have installed a build that can apply their entry
+    Resume {
+        /// The group
+        group: GroupId,
     },
     /// Move a group to other nodes; its shards and read-only members stay
     Relocate {
@@ -120,6 +126,7 @@ pub async fn group(context: &Context, command: &GroupCommand) -> Outcome {
             add(context, &map, place, *empty, moving(pace, dry_run)).await
         }
         GroupCommand::Remove { group, pace, dry_run } => remove(context, &map, *group, moving(pace, dry_run)).await,
+        GroupCommand::Resume { group } => resume::resume(context, checks::group(&map, *group)?).await,
         GroupCommand::Relocate { place, options } => relocate(context, &map, place, *options).await,
         GroupCommand::AcceptLoss { group, yes } => accept_loss(context, &map, *group, *yes).await,
     }
@@ -214,7 +221,8 @@ async fn add(context: &Context, map: &ClusterMap, place: &Place, is_empty: bool,
         output::remark(format!("Dry run: {group} {} on {nodes}", if exists { "exists" } else { "would be created" }));
         return Ok(Exit::Done);
     }
-    if !exists {
+    // The order may have reached only nodes that the others do not believe.
+    if !exists || map.group(group) == Some(&order) {
         life::found(context, map, &order).await?;
     }
     if life::await_leader(context, group).await == Exit::Interrupted {
@@ -232,8 +240,12 @@ async fn remove(context: &Context, map: &ClusterMap, group: GroupId, options: Mo
         output::remark(format!("Nothing to do: {group} was already removed"));
         return Ok(Exit::Done);
     }
-    let nodes: Vec<NodeId> = checks::group(map, group)?.nodes().collect();
+    let fact = checks::group(map, group)?;
+    let nodes: Vec<NodeId> = fact.nodes().collect();
     let mut survey = Survey::take(context).await;
+    if working(map, &survey).all(|it| it != group) && survey.leader(group).is_err() {
+        return life::abandon(context, map, fact, options.dry_run).await;
+    }
     let mut groups: BTreeSet<GroupId> = working(map, &survey).chain([group]).collect();
     survey.await_leaders(context, groups.clone()).await?;
     groups.remove(&group);

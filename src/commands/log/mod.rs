@@ -1,5 +1,6 @@
 //! `drachma log`: the replicated log as transaction records.
 
+pub(crate) mod offline;
 mod page;
 
 use std::collections::BTreeMap;
@@ -39,6 +40,9 @@ pub struct LogArgs {
     /// Write the transaction's path through the logs of its groups to this file, as a web page
     #[arg(long, value_name = "FILE", requires = "txn", conflicts_with_all = ["from", "limit", "follow"])]
     pub html: Option<PathBuf>,
+    /// Read the entries of a group, or `all`, from a node's data directory instead; needs no running node, and applies nothing
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["follow", "txn"])]
+    pub offline: Option<PathBuf>,
 }
 
 const HEADERS: [&str; 13] =
@@ -88,6 +92,9 @@ impl Reader {
 /// Exit status 2 if the target does not exist, or the configuration is not that of the cluster. The exit status is 3 if
 /// a node does not respond.
 pub async fn log(context: &Context, args: &LogArgs) -> Outcome {
+    if let Some(directory) = &args.offline {
+        return offline::log(directory, args, context.format);
+    }
     if !context.verified {
         let message =
             "`drachma log` replays the log from the opening balances: pass the cluster's configuration with --config";

@@ -1,12 +1,12 @@
-//! `drachma node list`, `drain` and `remove`.
+//! `drachma node list`, `drain`, `remove` and `sync`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Subcommand;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::members::ClusterCall;
-use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
+use drachma_protocol::message::members::{ClusterCall, ClusterDone};
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult};
 use tokio::time::{Instant, sleep};
 
@@ -14,6 +14,7 @@ use super::execute::{self, Change};
 use super::goal::{Goal, Standing};
 use super::{ChangeOptions, checks, replicas};
 use crate::cli::Globals;
+use crate::commands::context::unexpected;
 use crate::commands::rights::require_operator;
 use crate::commands::{Context, ask};
 use crate::exit::{Exit, Failure, Outcome};
@@ -46,6 +47,14 @@ pub enum NodeCommand {
         #[arg(required = true, value_delimiter = ',')]
         nodes: Vec<NodeId>,
     },
+    /// Give a node the cluster map of another one, if it has missed so many changes that it cannot verify them
+    Sync {
+        /// The node whose map is outdated
+        node: NodeId,
+        /// A node that you trust: everything in its map is believed
+        #[arg(long, value_name = "NODE")]
+        from: NodeId,
+    },
 }
 
 /// Runs a command.
@@ -60,6 +69,7 @@ pub fn node(command: &NodeCommand, globals: &Globals) -> Outcome {
             NodeCommand::List => list(context, &map).await,
             NodeCommand::Drain { nodes, to, options } => drain(context, &map, nodes, to, *options).await,
             NodeCommand::Remove { nodes } => remove(context, &map, nodes).await,
+            NodeCommand::Sync { node, from } => sync(context, *node, *from).await,
         }
     })
 }
@@ -156,6 +166,23 @@ async fn remove(context: &Context, map: &ClusterMap, nodes: &[NodeId]) -> Outcom
     }
     let rows: Vec<Vec<Cell>> = nodes.iter().map(|node| vec![Cell::text(node), Cell::text("removed")]).collect();
     output::print(context.format, &["node", "state"], &rows)?;
+    Ok(Exit::Done)
+}
+
+async fn sync(context: &Context, node: NodeId, from: NodeId) -> Outcome {
+    let ask = async |node, call| {
+        let answer = context.ask(node, GroupId::NONE, call).await;
+        answer.map_err(|error| Failure::unavailable(format!("{node} does not respond: {error}")))
+    };
+    let order = match ask(from, OperatorCall::Cluster(NoArguments {})).await? {
+        OperatorAnswer::Cluster(page) => ClusterOrder::AdoptMap(page.map),
+        other => return Err(unexpected(&other)),
+    };
+    match ask(node, OperatorCall::ChangeCluster(ClusterCall { order })).await? {
+        OperatorAnswer::ChangeCluster(ClusterDone { result: ClusterResult::Done(_) }) => {}
+        _ => return Err(Failure::failed(format!("{node} refuses the cluster map of {from} as invalid"))),
+    }
+    output::remark(format!("{node} has taken the cluster map of {from}"));
     Ok(Exit::Done)
 }
 

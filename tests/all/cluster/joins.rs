@@ -9,7 +9,7 @@ use drachma_actors::storage::{self, Joining};
 use drachma_protocol::ids::{GroupId, Incarnation, NodeId, Slot};
 use drachma_protocol::message::members::ClusterCall;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
-use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder};
+use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, GroupFact, GroupStage};
 
 use crate::cluster::common::text;
 use crate::rig::tls::{TLS, until};
@@ -215,6 +215,41 @@ fn g39_an_old_disk_deletes_its_replicas_or_learns_that_its_node_was_removed() {
     }
     let map = storage::cluster_map(&directory, rig.client.cluster(), N3).unwrap();
     assert!(map.node(N3).unwrap().is_removed);
+    rig.assert_serves(1);
+}
+
+#[test]
+fn a_node_that_has_missed_all_new_members_says_so_and_takes_the_map_of_another() {
+    let (mut rig, n2) = (Rig::start("sync", &configuration(3, &[&[1], &[3]])), NodeId(2));
+    until("n3 has the members", || map_of(&rig, N3).groups.iter().all(|fact| !fact.may_found()));
+    rig.cluster.kill(N3).unwrap();
+    run(&rig, "group relocate g1 n2");
+    let aside = data::directory(rig.cluster.data(), N1).join("aside");
+    until("n1 has deleted its replica", || rig.count(N1, "replicas_deleted") == 1);
+    assert!(aside.exists());
+    until("its space is free", || std::fs::read_dir(&aside).unwrap().count() == 0);
+    rig.cluster.kill(N1).unwrap();
+    rig.restart(N3);
+    until("n3 asks for help", || rig.log(N3).contains("drachma node sync n3 --from"));
+    assert_eq!(map_of(&rig, N3).groups[0].voters, [N1]);
+    run(&rig, "node sync n3 --from n2");
+    assert_eq!(map_of(&rig, N3).groups[0].voters, [n2]);
+    rig.assert_serves(1);
+}
+
+#[test]
+fn a_group_that_has_never_had_a_leader_is_removed() {
+    let mut rig = Rig::start("abandon", &configuration(3, &[&[1], &[1]]));
+    rig.cluster.kill(N3).unwrap();
+    let order = |rig: &Rig, order| rig.ask(N1, GroupId::NONE.0, OperatorCall::ChangeCluster(ClusterCall { order }));
+    order(&rig, ClusterOrder::FoundGroup(GroupFact::founding(GroupId(3), vec![N1, NodeId(2), N3], Vec::new())));
+    until("n2 has its replica", || rig.count(NodeId(2), "replicas_created") == 1);
+    run(&rig, "group remove g3");
+    until("n2 has deleted it", || rig.count(NodeId(2), "replicas_deleted") == 1);
+    rig.restart(N3);
+    until("n3 knows", || map_of(&rig, N3).group(GroupId(3)).is_some_and(|fact| fact.stage == GroupStage::Closed));
+    run(&rig, "node remove n3");
+    order(&rig, ClusterOrder::AbandonGroup(GroupId(1)));
     rig.assert_serves(1);
 }
 

@@ -22,6 +22,7 @@ mod mixtures;
 mod moves;
 mod paused;
 mod planted;
+mod quarantine;
 mod reads;
 mod restarts;
 mod shell;

@@ -67,7 +67,13 @@ fn only_a_valid_certificate_with_the_exact_name_is_accepted() {
     ] {
         assert!(matches!(greet(&identity), Heard::Goodbye(word) if word.refusal == Refusal::Stranger));
     }
-    assert!(matches!(greet(&company.issue(&["n7.node.drachma"])), Heard::Welcome), "a new node may ask to join");
+    let of_node = |name, days: i64| {
+        let since = Duration::from_secs((drachma_tls::now() - days * drachma_tls::DAY).cast_unsigned());
+        greet(&company.issue_with(&[name], |it| it.not_before = date_time_ymd(1970, 1, 1) + since))
+    };
+    assert!(matches!(of_node("n7.node.drachma", 3), Heard::Welcome), "a new node may ask to join");
+    assert!(matches!(of_node("n7.node.drachma", 5), Heard::Goodbye(word) if word.text.contains("n7 has expired")));
+    assert!(matches!(of_node("n1.node.drachma", 5), Heard::Welcome), "it has joined");
     let unknown = drachma_tls::Authority::generate().unwrap().user(&Default::default(), "owner.user.drachma", 1);
     for (identity, why) in [
         (expired, "has expired"),

@@ -4,6 +4,7 @@ mod changes;
 mod commands;
 mod crowds;
 mod handshakes;
+mod hearsay;
 mod rights;
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -74,6 +74,8 @@ impl LeaderConfig {
 pub struct Leader {
     common: Common,
     state: LeaderState,
+    // Its replica applies nothing, so it could win an election but never serve.
+    is_quarantined: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -110,7 +112,7 @@ impl Leader {
             answers: ReplyQueue::default(),
             config,
         };
-        Leader { common, state: LeaderState::Following { until } }
+        Leader { common, state: LeaderState::Following { until }, is_quarantined: false }
     }
 
     /// Whether it leads and serves, for checkers.
@@ -151,6 +153,7 @@ impl Leader {
 
     /// Changes the state, and performs its first action.
     fn enter(&mut self, mut next: Next, effects: &mut Effects) {
+        let is_quarantined = self.is_quarantined;
         loop {
             let (state, mut cx) = self.parts(effects);
             let leads = matches!(state, LeaderState::Leading(_));
@@ -170,6 +173,7 @@ impl Leader {
                     }
                     Next::Stay
                 }
+                Next::PreVote | Next::Stand { .. } if is_quarantined => cx.stand_by(),
                 Next::PreVote if !cx.common.may_stand() => cx.stand_by(),
                 Next::PreVote => {
                     let pre_vote = PreVote::start(&mut cx);
@@ -438,6 +442,10 @@ impl Role for Leader {
                 Next::Stay
             }
             Input::Link { node, up } => self.on_link(node, up, effects),
+            Input::Quarantine(slot) => {
+                self.is_quarantined = slot.is_some();
+                Next::Stay
+            }
             Input::Timer => self.on_timer(effects),
             Input::Turn => {
                 self.on_turn(effects);

@@ -48,6 +48,11 @@ pub(super) struct Executor {
     leadership: Option<Leadership>,
     // Empty between two slices, to be used again.
     outputs: Vec<Output>,
+    // The slot from which nothing is applied, because its entry panics. It is never skipped: its first commands may be
+    // acknowledged, and a skipped `Resolve` would lose one side of a transfer.
+    pub(super) quarantine: Option<Slot>,
+    // The slot of the entry that is being applied. `None` between two steps, unless one has panicked.
+    pub(super) applying: Option<Slot>,
 }
 
 impl Executor {
@@ -61,6 +66,8 @@ impl Executor {
             epoch: Epoch(1),
             leadership: None,
             outputs: Vec::new(),
+            quarantine: None,
+            applying: None,
         }
     }
 
@@ -81,6 +88,10 @@ impl Executor {
         self.told = None;
     }
 
+    fn is_quarantined(&self) -> bool {
+        self.quarantine.is_some_and(|slot| self.ledger.applied() >= slot)
+    }
+
     /// Whether more can be applied now. Not while the entry waits for the disk, or the next one is not in memory.
     fn has_more(&self, acceptor: &Acceptor) -> bool {
         let (ledger, log) = (&self.ledger, acceptor.log());
@@ -88,7 +99,7 @@ impl Executor {
             return false; // It continues once history was flushed or read.
         }
         let ready = ledger.is_busy() || !self.backlog.is_empty();
-        ready || (ledger.applied() < log.chosen() && log.get(ledger.applied()).is_some())
+        !self.is_quarantined() && (ready || ledger.applied() < log.chosen() && log.get(ledger.applied()).is_some())
     }
 
     /// Whether the last slice has ended a move to this group without the shard.
@@ -264,7 +275,8 @@ impl Replica {
         let mut budget = if self.executor.ledger.flush_lags() { 0 } else { SLICE };
         // Reads are served between two entries. So the slice ends with a long entry, or a backlog of those would starve them.
         let is_resumed = self.executor.ledger.is_busy();
-        while budget > 0 {
+        while budget > 0 && !self.executor.is_quarantined() {
+            self.executor.applying = Some(self.executor.ledger.applied());
             if !self.executor.ledger.is_busy() && !self.begin_next(effects) {
                 break;
             }
@@ -278,6 +290,7 @@ impl Replica {
                 self.exports.begin_rounds(&mut self.executor.ledger);
             }
         }
+        self.executor.applying = None;
     }
 
     /// Begins the next chosen entry if it is in memory; otherwise requests it from the disk.

@@ -39,7 +39,7 @@ use crate::message::paxos::{ChosenEntries, Evidence, Heartbeat, HeartbeatAck, Pr
 use crate::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
 use crate::model::Grant;
 use crate::planted::{Bug, planted};
-use crate::role::{Effects, Event, Input, Role};
+use crate::role::{Effects, Event, Input, LastState, Role};
 use crate::time::Time;
 use crate::wal::record::Recovered;
 use exports::Exports;
@@ -391,6 +391,7 @@ impl Role for Replica {
                 self.report.on_groups(&groups, self.common.config.group);
                 self.memory.neighbours.on_groups(&groups, &mut self.common.with(effects));
             }
+            Input::Quarantine(slot) => self.executor.quarantine = slot,
             Input::Clock(date) => self.common.set_clock(date),
             Input::Space(disk) => self.common.space.disk = disk,
             Input::Timer => {
@@ -408,5 +409,10 @@ impl Role for Replica {
         let halfway = ledger.is_busy() && !ledger.view().awaits_disk();
         let local_reads = if halfway { None } else { self.local_reads.deadline() };
         self.learner.deadline().into_iter().chain(self.reads.deadline()).chain(local_reads).min()
+    }
+
+    fn last_state(&self) -> LastState {
+        let owns_shards = !self.common.is_witness() && self.executor.ledger.has_shards();
+        LastState { owns_shards, applying: self.executor.applying }
     }
 }

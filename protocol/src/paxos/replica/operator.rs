@@ -63,6 +63,7 @@ impl Replica {
             announced: self.common.announced,
             went_back: self.memory.neighbours.went_back(),
             lacks_space: self.common.lacks_space(),
+            quarantined: self.executor.quarantine,
         }
     }
 }

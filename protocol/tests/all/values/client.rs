@@ -306,9 +306,10 @@ prop_compose! {
     fn replica_status()(
         promise in ballot(), accepted in ballot(), length in slot(), chosen in slot(), applied in slot(),
         maybe_truncated in any::<bool>(), foreign in any::<bool>(), capacity in capacity(), used in capacity(),
+        quarantined in option::of(slot()),
         (announced, read_only, start, witness) in (option::of(slot()), any::<bool>(), slot(), any::<bool>()),
     ) -> ReplicaStatus {
-        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity, used, announced, read_only, start, witness, lacks_space: start.0, went_back: vec![GroupId(2)] }
+        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity, used, announced, read_only, start, witness, quarantined, lacks_space: start.0, went_back: vec![GroupId(2)] }
     }
 }
 

@@ -88,6 +88,8 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         node().prop_map(ClusterOrder::RemoveNode),
         group().prop_map(ClusterOrder::ReserveGroup),
         group().prop_map(ClusterOrder::FoundGroup),
+        map().prop_map(ClusterOrder::AdoptMap),
+        group_id().prop_map(ClusterOrder::AbandonGroup),
     ];
     let members = (replica(), nodes(), nodes(), nodes(), nodes(), any::<bool>(), any::<bool>()).prop_map(
         |(after, add, add_witnesses, add_read_only, remove, even, cancel)| MembersCall {
@@ -107,6 +109,7 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         Just(OperatorCall::Close(NoArguments {})),
         Just(OperatorCall::Problems(NoArguments {})),
         group_id().prop_map(|group| OperatorCall::AcceptLoss(AcceptLossCall { group })),
+        Just(OperatorCall::Resume(NoArguments {})),
     ]
     .boxed()
 }
@@ -132,6 +135,7 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
         map().prop_map(|map| OperatorAnswer::Cluster(ClusterPage { map })),
         result.prop_map(|result| OperatorAnswer::ChangeCluster(ClusterDone { result })),
         one_of(CloseResult::ALL).prop_map(|result| OperatorAnswer::Close(CloseDone { result })),
+        Just(OperatorAnswer::Resume(NoArguments {})),
     ]
     .boxed()
 }

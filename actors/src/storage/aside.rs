@@ -1,0 +1,72 @@
+//! Moves a replica aside before it is taken out of the log.
+//!
+//! `aside/g1-ID` gets hard links to everything that the replica has on disk, laid out like a data directory, so that
+//! [`LogReader`](super::LogReader) reads it. That takes no time and no space, but the space is only freed with the directory.
+//! The node deletes one named `g1-ID.confirmed` after a few seconds; any other stays until an operator deletes it.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::wal::index::Position;
+use drachma_protocol::wal::state::GroupLog;
+
+use super::files::{self, Layout};
+use super::{StorageError, private};
+
+const CONFIRMED: &str = "confirmed";
+
+/// Links the files of a replica whose records end before `end`. Returns their directory, which is durable.
+pub(super) fn link(
+    layout: &Layout,
+    (group, log): (GroupId, &GroupLog),
+    end: Position,
+    is_confirmed: bool,
+) -> Result<PathBuf, StorageError> {
+    let name = layout.aside().join(format!("{group}-{:032x}", log.incarnation().0));
+    let aside = Layout::new(&if is_confirmed { name.with_extension(CONFIRMED) } else { name });
+    // A crash may have interrupted an earlier attempt.
+    files::remove_directory(&aside.data)?;
+    let linked = layout.linked(group, log.start());
+    let folders = [aside.log(), aside.promises(), aside.linked(group, log.start()), aside.snapshots()];
+    folders.iter().try_for_each(|path| private::make_directory(path).map_err(StorageError::io(path)))?;
+    let mut paths = vec![layout.identity(), layout.promise(group), layout.snapshot(group, log.start())];
+    paths.extend(layout.segments()?.into_iter().filter(|it| *it <= end.segment).map(|it| layout.segment(it)));
+    paths.extend(entries(&linked)?);
+    for path in paths {
+        let to = aside.data.join(path.strip_prefix(&layout.data).unwrap_or(&path));
+        match fs::hard_link(&path, &to) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(StorageError::io(&to)(error)),
+            _ => {}
+        }
+    }
+    // The node goes on writing to the last segment, first of all that the replica is gone.
+    files::replace_file(&aside.end(), format!("{} {}\n", end.segment, end.offset).as_bytes())?;
+    folders.iter().chain([&layout.aside(), &layout.data]).try_for_each(|path| files::sync_directory(path))?;
+    Ok(aside.data)
+}
+
+/// Where the records of a replica that was moved aside end; `None` for a data directory.
+pub(super) fn end(layout: &Layout) -> Option<Position> {
+    let text = fs::read_to_string(layout.end()).ok()?;
+    let (segment, offset) = text.trim().split_once(' ')?;
+    Some(Position { segment: segment.parse().ok()?, offset: offset.parse().ok()? })
+}
+
+/// Deletes the replicas whose removal is confirmed.
+pub(super) fn delete_confirmed(layout: &Layout) -> Result<(), StorageError> {
+    let mut all = entries(&layout.aside())?.into_iter();
+    all.try_for_each(|path| match path.extension().is_some_and(|it| it == CONFIRMED) {
+        true => files::remove_directory(&path),
+        false => Ok(()),
+    })
+}
+
+/// The contents of a directory, if it exists.
+fn entries(path: &Path) -> Result<Vec<PathBuf>, StorageError> {
+    match fs::read_dir(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        all => all.and_then(|all| all.map(|entry| Ok(entry?.path())).collect()).map_err(StorageError::io(path)),
+    }
+}

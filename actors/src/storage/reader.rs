@@ -1,0 +1,46 @@
+//! Reads the log in a data directory, or of a replica that was moved aside, without a node and without changing anything.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::Bytes;
+use drachma_protocol::ids::{GroupId, Slot};
+use drachma_protocol::wal::state::GroupLog;
+use drachma_protocol::wal::store::ReadOnly;
+
+use super::device::Files;
+use super::files::Layout;
+use super::identity::Stored;
+use super::{StorageError, aside, open};
+
+/// A log that is only read.
+pub struct LogReader {
+    layout: Layout,
+    log: ReadOnly<Files>,
+}
+
+impl LogReader {
+    /// Reads and checks the whole log. It takes no lock; if a node writes meanwhile, its log may look damaged.
+    ///
+    /// # Errors
+    /// If the directory is not a node's, or its log is damaged.
+    pub fn open(data: &Path) -> Result<LogReader, StorageError> {
+        let layout = Layout::new(data);
+        let stored = Stored::read(&layout)?.ok_or_else(|| StorageError::Stranger { path: data.to_owned() })?;
+        let log = ReadOnly::open(Files::new(layout.clone()), stored.owner, aside::end(&layout));
+        Ok(LogReader { log: log.map_err(|error| open::refusal(&layout, error))?, layout })
+    }
+
+    /// The state of each group's log.
+    pub fn groups(&self) -> &BTreeMap<GroupId, GroupLog> {
+        self.log.groups()
+    }
+
+    /// About a megabyte of a group's entries in `[from, until)`; none if the log has none at `from`.
+    ///
+    /// # Errors
+    /// If a file cannot be read, or has changed.
+    pub fn entries(&mut self, group: GroupId, range: (Slot, Slot)) -> Result<Vec<Bytes>, StorageError> {
+        self.log.entries(group, range).map_err(|error| open::refusal(&self.layout, error))
+    }
+}

@@ -1,0 +1,381 @@
+//! Decides which facts of a peer's cluster map a node believes.
+//!
+//! A certificate proves who a node is, not what it knows. So a peer is judged by the map that the receiver already has:
+//!
+//! | fact | is believed from |
+//! |---|---|
+//! | the members of a group, or its end | a member of that group |
+//! | a new group, a shard's owner, a node's address | a member of any group; an address also from its node |
+//! | the removal of a node | a member of every group that still has the node |
+//! | a fact that takes a replica from the receiver | no map: only that replica's log, or the *report* of a member |
+//!
+//! A report is a fact that the sender's own replica has applied and has on disk. It is never passed on, so no chain of honest
+//! nodes turns one false map into a report. Until it has one, the receiver's map stays as it is and its replica runs.
+//!
+//! A node that missed the replacement of all members of a group that it knew cannot verify the new ones. It says so
+//! ([`Trust::unverified`]), and an operator gives it another node's map ([`ClusterOrder::AdoptMap`]).
+//!
+//! [`ClusterOrder::AdoptMap`]: super::cluster::ClusterOrder::AdoptMap
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::cluster::{ClusterMap, GROUPS_LIMIT, GroupFact, GroupStage, Merged};
+use crate::ids::{GroupId, Incarnation, NodeId};
+use crate::planted::{Bug, planted};
+
+/// The number of rounds after which a claim that is not repeated is forgotten.
+const FORGET_ROUNDS: u32 = 5;
+/// The number of rounds after which a claim that is still repeated needs an operator.
+const UNVERIFIED_ROUNDS: u32 = 10;
+
+/// The replicas of a node.
+pub type Hosted = BTreeMap<GroupId, Incarnation>;
+
+/// What a node has heard about groups and does not believe yet, and what it can report itself.
+#[derive(Clone, Debug, Default)]
+pub struct Trust {
+    node: NodeId,
+    // The last report of each replica of this process, including deleted ones.
+    reports: BTreeMap<GroupId, GroupFact>,
+    claims: BTreeMap<GroupId, Claim>,
+    // The nodes that have a group according to a member's map that takes it from this node. Their reports count, too.
+    successors: BTreeMap<GroupId, Vec<NodeId>>,
+    // The groups whose logs have confirmed that this node's replica is no longer needed.
+    confirmed: BTreeSet<GroupId>,
+    // The peers whose last maps lacked a fact about a group.
+    behind: BTreeSet<NodeId>,
+}
+
+/// A newer fact about a group that was not believed.
+#[derive(Clone, Debug)]
+struct Claim {
+    from: NodeId,
+    fact: GroupFact,
+    // Rounds since the first claim, and since the last.
+    age: u32,
+    silence: u32,
+}
+
+impl ClusterMap {
+    /// Whether a node has a replica of a group, or shall get one. Paxos messages of other nodes are dropped.
+    pub fn is_member(&self, group: GroupId, node: NodeId) -> bool {
+        planted!(Bug::StrangerHeard => true, else self.group(group).is_some_and(|fact| fact.has(node)))
+    }
+
+    /// Merges what a node without replicas would believe of the [valid](Self::check) maps of several nodes, beginning with the
+    /// first one. Also returns the nodes that have contributed.
+    pub fn gather(maps: &[(NodeId, ClusterMap)]) -> (ClusterMap, BTreeSet<NodeId>) {
+        let Some((first, map)) = maps.first() else { return Default::default() };
+        let (mut map, mut sources) = (map.clone(), BTreeSet::from([*first]));
+        // One map may name the members that are believed about the next change.
+        loop {
+            let mut is_new = false;
+            for (node, other) in maps {
+                if Trust::default().on_map(&mut map, &Hosted::new(), *node, other).is_new {
+                    is_new = true;
+                    sources.insert(*node);
+                }
+            }
+            if !is_new {
+                return (map, sources);
+            }
+        }
+    }
+
+    fn is_in_any_group(&self, node: NodeId) -> bool {
+        self.open_groups().any(|fact| fact.has(node))
+    }
+
+    /// Whether the fact is newer than what this map has.
+    pub fn lacks(&self, fact: &GroupFact) -> bool {
+        self.group(fact.group).is_none_or(|known| (known.stage, known.version) < (fact.stage, fact.version))
+    }
+
+    /// Whether a peer is believed about a group.
+    pub fn believes(&self, from: NodeId, fact: &GroupFact) -> bool {
+        match self.group(fact.group) {
+            Some(known) if known.has(from) => true,
+            // Operators reserve, found and abandon groups. No log knows of that, so any group's member may pass it on.
+            Some(known) if known.stage > GroupStage::Reserved && !(known.may_found() && fact.may_found()) => false,
+            _ => self.is_in_any_group(from),
+        }
+    }
+}
+
+impl Trust {
+    /// The state of a node that has just started.
+    pub fn new(node: NodeId) -> Trust {
+        Trust { node, ..Trust::default() }
+    }
+
+    /// Merges what is believed of a peer's [valid](ClusterMap::check) map into `map`.
+    pub fn on_map(&mut self, map: &mut ClusterMap, hosted: &Hosted, from: NodeId, other: &ClusterMap) -> Merged {
+        planted!(Bug::HearsayBelieved => return map.merge(other), else {});
+        let was_member = map.is_in_any_group(from);
+        let (believed, doubted): (Vec<_>, Vec<_>) = other.groups.iter().partition(|fact| map.believes(from, fact));
+        doubted.into_iter().for_each(|fact| self.doubt(map, from, fact));
+        let mut merged = Merged::default();
+        for fact in believed {
+            if planted!(Bug::DeletedUnconfirmed => false, else self.is_dismissed_by(map, hosted, fact)) {
+                self.successors.insert(fact.group, fact.nodes().collect());
+                self.doubt(map, from, fact);
+            } else {
+                map.merge_group(fact, &mut merged);
+            }
+        }
+        let is_member = was_member || map.is_in_any_group(from);
+        for fact in &other.nodes {
+            let is_believed = match fact.is_removed {
+                true => is_member && map.open_groups().all(|group| !group.has(fact.node) || group.has(from)),
+                false => is_member || fact.node == from,
+            };
+            if is_believed {
+                map.merge_node(fact, &mut merged);
+            }
+        }
+        merged.is_new |= is_member && map.learn_owners(other.owners.iter().copied());
+        if map.node(from).is_some() && map.groups.iter().any(|fact| other.lacks(fact)) {
+            self.behind.insert(from);
+        }
+        merged
+    }
+
+    /// The reports for a peer that has sent `other`: what this node knows first hand, and the peer does not.
+    pub fn reports_for(&self, map: &ClusterMap, other: &ClusterMap) -> Vec<GroupFact> {
+        // A member's map only has the end of a group once that is confirmed, and it outlasts the replica and the process.
+        let ended = map.groups.iter().filter(|fact| fact.stage == GroupStage::Closed && fact.has(self.node));
+        let mut reports = self.reports.clone();
+        reports.extend(ended.map(|fact| (fact.group, fact.clone())));
+        reports.into_values().filter(|fact| other.lacks(fact)).collect()
+    }
+
+    /// Merges the report of a replica of this node.
+    pub fn on_own_report(&mut self, map: &mut ClusterMap, hosted: &Hosted, fact: &GroupFact) -> Merged {
+        self.reports.insert(fact.group, fact.clone());
+        let mut merged = Merged::default();
+        self.confirm(map, hosted, fact, &mut merged);
+        merged
+    }
+
+    /// Merges a peer's reports about the groups of which it is a member.
+    pub fn on_reports(&mut self, map: &mut ClusterMap, hosted: &Hosted, from: NodeId, facts: &[GroupFact]) -> Merged {
+        let mut merged = Merged::default();
+        for fact in facts {
+            let is_successor = self.successors.get(&fact.group).is_some_and(|nodes| nodes.contains(&from));
+            if is_successor || map.group(fact.group).is_some_and(|known| known.has(from)) {
+                self.confirm(map, hosted, fact, &mut merged);
+            }
+        }
+        merged
+    }
+
+    /// Handles a peer that refuses this node as removed, and so sends no map. It must share a group with this node, if that
+    /// has any.
+    pub fn on_removal(&self, map: &mut ClusterMap, from: NodeId) -> Merged {
+        let has_groups = map.is_in_any_group(self.node);
+        let is_believed = map.open_groups().any(|fact| fact.has(from) && (!has_groups || fact.has(self.node)));
+        let own = map.nodes.iter_mut().find(|fact| fact.node == self.node).filter(|_| is_believed);
+        Merged { is_new: own.is_some_and(|fact| !std::mem::replace(&mut fact.is_removed, true)), conflicts: Vec::new() }
+    }
+
+    /// Begins a round, about once a second. Returns the peers that should get this node's map: those that are behind, and
+    /// those that can verify a claim, which then see that this node is behind.
+    pub fn next_round(&mut self, map: &ClusterMap) -> BTreeSet<NodeId> {
+        self.claims.retain(|_, claim| {
+            (claim.age, claim.silence) = (claim.age.saturating_add(1), claim.silence + 1);
+            claim.silence <= FORGET_ROUNDS && map.lacks(&claim.fact)
+        });
+        self.successors.retain(|group, _| self.claims.contains_key(group));
+        let mut peers = std::mem::take(&mut self.behind);
+        for claim in self.claims.values() {
+            peers.extend(map.open_groups().flat_map(GroupFact::nodes).filter(|node| map.believes(*node, &claim.fact)));
+        }
+        peers.extend(self.successors.values().flatten());
+        peers.remove(&self.node);
+        peers
+    }
+
+    /// The groups about which a peer keeps claiming what this node cannot verify, each with that peer.
+    pub fn unverified(&self) -> impl Iterator<Item = (GroupId, NodeId)> + use<'_> {
+        let lasting = self.claims.iter().filter(|(_, claim)| claim.age >= UNVERIFIED_ROUNDS);
+        lasting.map(|(group, claim)| (*group, claim.from))
+    }
+
+    /// Whether a group's log has confirmed that this node's replica is no longer needed. Holds for one replica.
+    pub fn take_confirmation(&mut self, group: GroupId) -> bool {
+        self.confirmed.remove(&group)
+    }
+
+    fn confirm(&mut self, map: &mut ClusterMap, hosted: &Hosted, fact: &GroupFact, merged: &mut Merged) {
+        if self.is_dismissed_by(map, hosted, fact) {
+            self.confirmed.insert(fact.group);
+        }
+        map.merge_group(fact, merged);
+    }
+
+    fn doubt(&mut self, map: &ClusterMap, from: NodeId, fact: &GroupFact) {
+        let age = self.claims.get(&fact.group).map(|claim| claim.age);
+        if map.lacks(fact) && (age.is_some() || self.claims.len() < GROUPS_LIMIT) {
+            self.claims.insert(fact.group, Claim { from, fact: fact.clone(), age: age.unwrap_or(0), silence: 0 });
+        }
+    }
+
+    /// Whether merging the fact would take a replica from this node.
+    fn is_dismissed_by(&self, map: &ClusterMap, hosted: &Hosted, fact: &GroupFact) -> bool {
+        let Some((known, replica)) = map.group(fact.group).zip(hosted.get(&fact.group)) else { return false };
+        let is_newer = map.lacks(fact) && known.founders == fact.founders;
+        is_newer && known.needs(self.node, *replica) && !fact.needs(self.node, *replica)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{DirectoryId, ReplicaId, ShardId, Term};
+    use crate::placement::cluster::{ClusterOrder, Duty};
+    use crate::placement::map::Ownership;
+
+    const G1: GroupId = GroupId(1);
+
+    fn ids(nodes: &[u16]) -> Vec<NodeId> {
+        nodes.iter().copied().map(NodeId).collect()
+    }
+
+    fn g1(version: u32, voters: &[u16]) -> GroupFact {
+        let founding = GroupFact::founding(G1, ids(&[1, 2, 3]), Vec::new());
+        GroupFact { version: ReplicaId(version), voters: ids(voters), ..founding }
+    }
+
+    fn closed() -> GroupFact {
+        GroupFact { stage: GroupStage::Closed, ..g1(3, &[1, 2, 3]) }
+    }
+
+    /// Nine nodes, with g2 on n4.
+    fn with(g1: GroupFact) -> ClusterMap {
+        let g2 = GroupFact::founding(GroupId(2), ids(&[4]), Vec::new());
+        ClusterMap::founding((1..=9).map(|node| (NodeId(node), format!("host:{node}"))), [g1, g2])
+    }
+
+    fn usual() -> ClusterMap {
+        with(g1(3, &[1, 2, 3]))
+    }
+
+    struct Node(Trust, ClusterMap, Hosted);
+
+    impl Node {
+        fn new(id: u16) -> Node {
+            let (map, node) = (usual(), NodeId(id));
+            let hosted = map.groups.iter().filter(|fact| fact.has(node)).map(|fact| (fact.group, Incarnation(2)));
+            Node(Trust::new(node), usual(), hosted.collect())
+        }
+
+        fn hears(&mut self, from: u16, map: &ClusterMap) -> bool {
+            self.0.on_map(&mut self.1, &self.2, NodeId(from), map).is_new
+        }
+
+        fn is_told(&mut self, from: u16, fact: GroupFact) -> bool {
+            self.0.on_reports(&mut self.1, &self.2, NodeId(from), &[fact]).is_new
+        }
+
+        fn leaves(&self) -> bool {
+            self.1.duties(self.0.node, self.2.clone()) == [Duty::Leave(G1)]
+        }
+    }
+
+    #[test]
+    fn only_members_are_believed_about_a_group() {
+        for fact in [closed(), g1(1000, &[1, 2, 3, 9]), g1(1000, &[9])] {
+            let mut node = Node::new(5);
+            for stranger in [4, 9, 10] {
+                assert!(!node.hears(stranger, &with(fact.clone())) && !node.is_told(stranger, fact.clone()));
+            }
+            assert!(node.hears(2, &with(fact.clone())) && node.1 == with(fact));
+        }
+    }
+
+    #[test]
+    fn a_node_without_a_group_is_only_believed_about_itself() {
+        let forgeries: [fn(&mut ClusterMap); 5] = [
+            |map| map.groups.push(GroupFact::founding(GroupId(3), ids(&[9]), Vec::new())),
+            |map| map.owners.push(Ownership { shard: ShardId(0), term: Term(9), owner: G1 }),
+            |map| (map.nodes[0].version, map.nodes[0].address) = (9, "elsewhere:1".to_owned()),
+            |map| map.nodes[7].is_removed = true,
+            |map| _ = map.order(ClusterOrder::Join((NodeId(10), "new:1".to_owned(), DirectoryId(1)))),
+        ];
+        for forge in forgeries {
+            let (mut node, mut map) = (Node::new(1), usual());
+            forge(&mut map);
+            assert!(!node.hears(9, &map) && node.hears(4, &map) && node.1 == map, "{map:?}");
+        }
+        let mut joined = usual();
+        forgeries[4](&mut joined);
+        assert!(Node::new(1).hears(10, &joined));
+    }
+
+    #[test]
+    fn a_member_is_only_removed_by_the_word_of_its_groups() {
+        let (mut node, mut map) = (Node::new(1), usual());
+        map.nodes[0].is_removed = true;
+        assert!(!node.hears(4, &map) && !node.hears(9, &map));
+        let removes = |own, from| Trust::new(NodeId(own)).on_removal(&mut usual(), NodeId(from)).is_new;
+        assert_eq!([(1, 9), (1, 4), (8, 9)].map(|(own, from)| removes(own, from)), [false; 3]);
+        assert!(removes(1, 2) && removes(8, 4));
+    }
+
+    #[test]
+    fn no_map_takes_a_replica_away_but_a_report_does() {
+        let as_witness = GroupFact { joining: ids(&[1]), witnesses: ids(&[1]), ..g1(9, &[2, 3]) };
+        for fact in [closed(), g1(9, &[2, 3, 5]), as_witness] {
+            let mut node = Node::new(1);
+            assert!(!node.hears(2, &with(fact.clone())) && !node.hears(3, &with(fact.clone())));
+            assert!(node.0.next_round(&node.1).is_superset(&ids(&[2, 3]).into_iter().collect()));
+            assert!(!node.is_told(9, fact.clone()) && !node.0.take_confirmation(G1));
+            assert!(node.is_told(2, fact.clone()) && node.0.take_confirmation(G1));
+            let mut own = Node::new(1);
+            assert!(own.0.on_own_report(&mut own.1, &own.2, &fact).is_new && own.0.take_confirmation(G1));
+            assert!(own.1.duties(NodeId(1), own.2).contains(&Duty::Leave(G1)));
+        }
+    }
+
+    #[test]
+    fn the_successors_that_a_member_names_may_report() {
+        let (mut node, moved) = (Node::new(1), g1(9, &[5, 6, 7]));
+        assert!(!node.hears(5, &with(moved.clone())) && !node.is_told(5, moved.clone()));
+        assert!(!node.hears(2, &with(moved.clone())) && node.0.next_round(&node.1).contains(&NodeId(5)));
+        assert!(node.is_told(5, moved) && node.leaves());
+    }
+
+    #[test]
+    fn what_was_only_heard_is_not_reported() {
+        let mut node = Node::new(2);
+        assert!(node.hears(3, &with(g1(9, &[2, 3]))));
+        assert_eq!(node.0.reports_for(&node.1, &usual()), []);
+        node.0.on_own_report(&mut node.1, &node.2, &g1(9, &[2, 3]));
+        assert_eq!(node.0.reports_for(&node.1, &usual()), [g1(9, &[2, 3])]);
+        let after_restart = |id| Trust::new(NodeId(id)).reports_for(&with(closed()), &usual());
+        assert_eq!((after_restart(2), after_restart(4)), (vec![closed()], vec![]));
+    }
+
+    #[test]
+    fn a_claim_needs_an_operator_only_while_it_is_repeated() {
+        let (mut node, moved) = (Node::new(1), with(g1(9, &[5, 6, 7])));
+        let mut after = |claims: u32, rounds: u32| {
+            for round in 0..rounds {
+                assert!(round >= claims || !node.hears(5, &moved));
+                node.0.next_round(&node.1);
+            }
+            node.0.unverified().collect::<Vec<_>>()
+        };
+        assert_eq!((after(1, 20), after(20, 20), after(0, 20)), (vec![], vec![(G1, NodeId(5))], vec![]));
+        node.1.order(ClusterOrder::AdoptMap(moved));
+        assert!(node.leaves() && !node.0.take_confirmation(G1));
+    }
+
+    #[test]
+    fn maps_are_gathered_along_the_members() {
+        let (next, last) = (with(g1(5, &[2, 3, 5])), with(g1(9, &[5, 6, 7])));
+        let maps = [(4, usual()), (9, with(closed())), (5, last.clone()), (2, next)];
+        let (map, sources) = ClusterMap::gather(&maps.map(|(node, map)| (NodeId(node), map)));
+        assert_eq!((map, Vec::from_iter(sources)), (last, ids(&[2, 4, 5])));
+    }
+}

@@ -1,0 +1,80 @@
+//! A liar with a node's certificate, and the operator who helps a node that cannot verify the truth.
+//!
+//! No lie may have any effect. The checkers of members and of agreement notice if one deletes a replica or enters a log.
+
+use drachma_protocol::ids::{NodeId, ReplicaId, Slot};
+use drachma_protocol::message::address::{Address, RoleKind};
+use drachma_protocol::message::command::{Content, Entry, FORMAT};
+use drachma_protocol::message::paxos::ChosenEntries;
+use drachma_protocol::message::{Message, PaxosMessage};
+use drachma_protocol::placement::cluster::{ClusterOrder, Duty, GroupFact, GroupStage};
+use drachma_protocol::role::Input;
+use drachma_protocol::time::{Date, LogTime};
+use drachma_protocol::wire::codec::to_vec;
+
+use super::World;
+use crate::coverage::Kind;
+use crate::draw::pick;
+use crate::node::Node;
+use crate::trace_event::TraceEvent;
+
+/// A node that is in no group.
+const LIAR: NodeId = NodeId(9_999);
+
+impl World<'_> {
+    /// Tells a random node a lie about a random group.
+    pub(super) fn lie(&mut self) {
+        let rng = &mut self.maps.rng;
+        let node = rng.below(self.nodes.len() as u64) as usize;
+        let host = &self.nodes[node];
+        if !host.is_up() || host.cluster.groups.is_empty() {
+            return;
+        }
+        let (id, mut map) = (host.id, host.cluster.clone());
+        let place = rng.below(map.groups.len() as u64) as usize;
+        let (group, member) = (map.groups[place].group, pick(rng, &map.groups[place].voters));
+        let is_hosted = host.disk.hosted().contains_key(&group)
+            && !map.duties(id, host.disk.hosted().clone()).contains(&Duty::Leave(group));
+        let (fact, choice) = (&mut map.groups[place], rng.below(5));
+        self.trace.event(self.now, b"lie", || TraceEvent::Node(id, "hears a lie", format!("{choice} about {group}")));
+        match choice {
+            0 | 1 => fact.stage = GroupStage::Closed,
+            2 => {
+                let alone = GroupFact::founding(group, vec![LIAR], Vec::new());
+                *fact = GroupFact { version: ReplicaId(1_000_000), founders: fact.founders.clone(), ..alone };
+            }
+            3 => map.nodes.iter_mut().for_each(|fact| fact.is_removed = true),
+            _ => return self.forge_entry(node, Address { node: LIAR, group, role: RoleKind::Replica }),
+        }
+        // A member with a damaged map is believed by others, but no replica goes without the word of a log.
+        let from = if choice == 0 && is_hosted { member } else { LIAR };
+        self.count(Kind::Growth, "map forged");
+        self.on_map(node, from, &map);
+    }
+
+    fn forge_entry(&mut self, node: usize, from: Address) {
+        let start = Slot(self.chosen.get(&from.group).map_or(0, Vec::len) as u64);
+        let entry = Entry { format: FORMAT, time: LogTime(0), date: Date(0), content: Content::Commands(Vec::new()) };
+        let entries = ChosenEntries { start, entries: vec![to_vec(&entry).into()], chosen: start.next() };
+        let (to, message) = (Address { node: self.nodes[node].id, ..from }, PaxosMessage::ChosenEntries(entries));
+        self.count(Kind::Growth, "entry forged");
+        self.nodes[node].receive(to, Input::Message { from, message: Message::Paxos(message) });
+        self.run_node(node);
+    }
+
+    /// Gives a node another one's map if that has news of a group, and none of the nodes that it reaches and believes has.
+    pub(super) fn vouch(&mut self, node: usize) {
+        let runs = |it: &&Node| it.is_up() && !it.paused && (!self.healed || self.healthy.contains(&it.id));
+        let running = || self.nodes.iter().filter(runs).filter(|it| self.is_inside(it.id));
+        let Some(own) = running().find(|it| it.id == self.nodes[node].id).map(|it| &it.cluster) else { return };
+        let can_verify = |fact: &GroupFact| {
+            let has_news = |it: &Node| it.cluster.group(fact.group).is_some_and(|known| own.lacks(known));
+            running().any(|it| own.believes(it.id, fact) && has_news(it) && self.reaches(self.nodes[node].id, it.id))
+        };
+        let is_stuck = |fact: &GroupFact| fact.stage > GroupStage::Reserved && own.lacks(fact) && !can_verify(fact);
+        if let Some(map) = running().map(|it| &it.disk.map).find(|map| map.groups.iter().any(is_stuck)).cloned() {
+            self.count(Kind::Growth, "map adopted");
+            self.order_cluster(node, ClusterOrder::AdoptMap(map));
+        }
+    }
+}

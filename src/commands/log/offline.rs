@@ -1,0 +1,85 @@
+//! `drachma log --offline`: the entries in a data directory. Nothing is applied, so it also shows an entry that panics.
+
+use std::path::Path;
+
+use drachma_actors::storage::LogReader;
+use drachma_protocol::ids::{GroupId, Slot};
+use drachma_protocol::message::command::{Content, Entry};
+use drachma_protocol::wire::codec::from_slice;
+use drachma_trace::Words;
+
+use super::LogArgs;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::output::{self, Cell, Format};
+
+const HEADERS: [&str; 7] = ["group", "slot", "chosen", "date", "bytes", "commands", "entry"];
+
+/// Prints the entries of one group, or of all.
+///
+/// # Errors
+/// Exit status 2 if the directory is unusable or lacks the group, 1 if the log has no such entries.
+pub(crate) fn log(directory: &Path, args: &LogArgs, format: Format) -> Outcome {
+    let mut reader = LogReader::open(directory).map_err(Failure::usage)?;
+    let mut groups: Vec<GroupId> = reader.groups().keys().copied().collect();
+    if args.target != "all" {
+        let (place, all) = (directory.display(), output::list(&groups));
+        let group = args.target.parse().ok().filter(|group| groups.contains(group));
+        groups = vec![group.ok_or_else(|| {
+            Failure::usage(format!("{place} has no log of {}", args.target))
+                .hint(format!("name `all`, or one of: {all}"))
+        })?];
+    }
+    let mut is_empty = true;
+    for group in groups {
+        let log = &reader.groups()[&group];
+        let (start, chosen) = (log.start(), log.recovered().chosen);
+        let mut slot = start.max(Slot(args.from));
+        let until = log.len().min(Slot(slot.0.saturating_add(args.limit.unwrap_or(u64::MAX))));
+        if slot > Slot(args.from) {
+            output::remark(format!("The log of {group} begins at slot {start}; older entries are in a snapshot"));
+        }
+        while slot < until && !output::is_closed() {
+            let entries = reader.entries(group, (slot, until)).map_err(Failure::usage)?;
+            if entries.is_empty() {
+                return Err(Failure::failed(format!("the log of {group} lacks slot {slot}")));
+            }
+            for entry in entries {
+                print(format, (group, slot, slot < chosen), &entry)?;
+                (slot, is_empty) = (slot.next(), false);
+            }
+        }
+    }
+    match is_empty && args.from > 0 {
+        true => Err(Failure::failed(format!("no log has entries from slot {} on", args.from))),
+        false => Ok(Exit::Done),
+    }
+}
+
+fn print(format: Format, (group, slot, is_chosen): (GroupId, Slot, bool), bytes: &[u8]) -> Result<(), Failure> {
+    let entry = from_slice::<Entry>(bytes);
+    let words: Vec<Words> = match &entry {
+        Ok(Entry { content: Content::Commands(all), .. }) if !all.is_empty() => {
+            all.iter().map(Words::of_command).collect()
+        }
+        Ok(entry) => vec![Words::of_entry(entry)],
+        Err(error) => vec![Words::new(format!("not an entry: {error}"))],
+    };
+    let lines = words.into_iter().flat_map(|it| if it.parts.len() < 2 { vec![it.text] } else { it.parts });
+    if format == Format::Table {
+        let doubt = if is_chosen { "" } else { " (not known to be chosen)" };
+        for line in lines {
+            output::line(format!("{group} slot {slot}{doubt}: {}", output::visible_bytes(line.as_bytes())))?;
+        }
+        return Ok(());
+    }
+    let row = vec![
+        Cell::text(group),
+        Cell::number(slot),
+        Cell::Bool(is_chosen),
+        entry.map_or(Cell::None, |entry| Cell::moment(entry.date)),
+        Cell::number(bytes.len()),
+        Cell::list(lines),
+        Cell::Text(output::to_hex(bytes)),
+    ];
+    Ok(output::print(format, &HEADERS, &[row])?)
+}
