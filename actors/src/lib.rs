@@ -25,6 +25,7 @@ mod doors;
 pub mod factory;
 mod gateway;
 mod group;
+mod group_view;
 mod host;
 mod keeper;
 pub mod logging;

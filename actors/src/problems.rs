@@ -20,7 +20,7 @@ use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::time::{Span, Time};
 use tracing::field::display;
 
-use crate::metrics::GroupView;
+use crate::group_view::GroupView;
 use find::Finding;
 pub(crate) use find::Vitals;
 

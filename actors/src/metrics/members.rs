@@ -75,7 +75,7 @@ mod tests {
     use drachma_protocol::model::Member;
 
     use super::*;
-    use crate::metrics::GroupView;
+    use crate::group_view::GroupView;
 
     #[test]
     fn learners_have_their_lag() {

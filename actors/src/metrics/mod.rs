@@ -16,7 +16,7 @@ use std::sync::Arc;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::health::Problem;
 use drachma_protocol::message::operator::{
-    ActorStatus, ClocksStatus, InDoubtPage, LeaderPhase, LeaderStatus, MoveStatus, ReplicaStatus, ShardStatus,
+    ActorStatus, ClocksStatus, InDoubtPage, LeaderPhase, LeaderStatus, ReplicaStatus,
 };
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::time::Span;
@@ -25,12 +25,13 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, 
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
+use crate::group_view::{GroupView, oldest_in_doubt};
 use crate::outcomes::Outcomes;
 use crate::performance::KindTotals;
 use crate::problems::Vitals;
 use crate::storage::SnapshotState;
 
-pub(crate) use ready::{LAG, judge as readiness};
+pub(crate) use ready::judge as readiness;
 
 /// The bounds of the histogram of request latencies.
 pub(crate) const BOUNDS: [Span; 15] = [
@@ -50,18 +51,6 @@ pub(crate) const BOUNDS: [Span; 15] = [
     Span(2_500_000),
     Span(10_000_000),
 ];
-
-/// The status of a group's roles; `None` for those that did not respond in time.
-#[derive(Debug, Default)]
-pub(crate) struct GroupView {
-    pub(crate) leader: Option<LeaderStatus>,
-    pub(crate) replica: Option<ReplicaStatus>,
-    /// The transactions in doubt.
-    pub(crate) pending: Option<InDoubtPage>,
-    pub(crate) shards: Vec<ShardStatus>,
-    /// Only on the leader.
-    pub(crate) moves: Vec<MoveStatus>,
-}
 
 /// All data for one scrape.
 #[derive(Default)]
@@ -382,15 +371,6 @@ impl Snapshot {
         let what = ("in_doubt_oldest_seconds", "Age of the oldest transaction among the first 1,000 in doubt");
         self.by_group(writer, what, |view| view.pending.as_ref().map(|_| view), |view| seconds(oldest_in_doubt(view).0))
     }
-}
-
-/// The age of the oldest transaction in doubt. If the leader's date is known, it is more accurate than the one of the
-/// last entry, which may be old.
-pub(crate) fn oldest_in_doubt(view: &GroupView) -> Span {
-    let Some(page) = &view.pending else { return Span(0) };
-    let clocks = view.leader.as_ref().and_then(|leader| leader.clocks.as_ref());
-    let now = clocks.map_or(page.date, |clocks| clocks.date.max(page.date));
-    page.rows.iter().map(|row| now.since(row.since)).max().unwrap_or_default()
 }
 
 fn flag(on: bool) -> f64 {

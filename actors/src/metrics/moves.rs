@@ -6,7 +6,8 @@ use std::fmt;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::{MovePhase, MoveStatus, ShardStatus};
 
-use super::{GroupView, Writer, seconds};
+use super::{Writer, seconds};
+use crate::group_view::GroupView;
 
 /// The name and description of a gauge, and how to get its value.
 type Gauge<T> = (&'static str, &'static str, fn(&T) -> f64);

@@ -7,11 +7,7 @@ use drachma_protocol::message::health::{Impact, Problem};
 use drachma_protocol::message::operator::LeaderPhase;
 use drachma_protocol::placement::cluster::ClusterMap;
 
-use super::GroupView;
-
-/// Maximum number of entries by which a ready replica may lag behind its leader. Under load, some entries are always in
-/// transit.
-pub(crate) const LAG: u64 = 1_000;
+use crate::group_view::{GroupView, LAG};
 
 /// Whether the node can serve clients: all replicas that `map` gives it are ready, and no problem takes one out of service.
 /// A node without replicas is ready while it reaches another node: it serves the map, and must not hold up a rolling restart.

@@ -9,7 +9,7 @@ use drachma_protocol::time::Span;
 
 use super::kinds::{self, Kind};
 use crate::disk;
-use crate::metrics::{self, GroupView, LAG};
+use crate::group_view::{GroupView, LAG, oldest_in_doubt};
 use crate::storage::Space;
 
 /// A disk that has completed nothing for this long is stalled.
@@ -177,7 +177,7 @@ fn of_leader(fact: &GroupFact, leader: &LeaderStatus, view: &GroupView, found: &
             found.add_for(peer, &kinds::MEMBER_LAGS, format!("{peer} is {} entries behind", follower.lag));
         }
     }
-    let oldest = metrics::oldest_in_doubt(view);
+    let oldest = oldest_in_doubt(view);
     if oldest >= LONG_IN_DOUBT {
         found.add(&kinds::IN_DOUBT, format!("a transaction has been in doubt for {} s", oldest.0 / 1_000_000));
     }

@@ -205,7 +205,9 @@ fn lost_redundancy_and_a_lost_majority_are_reported() {
 
     watched.local.start_all().unwrap();
     watched.awaits(0, HEALTH, "healthy");
-    assert!(!watched.page(N1, "/metrics").1.contains("no_quorum\""), "the problem has ended");
+    until(|| {
+        if watched.page(N1, "/metrics").1.contains("no_quorum\"") { Err("it has not ended".to_owned()) } else { Ok(()) }
+    });
 }
 
 #[test]

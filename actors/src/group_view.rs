@@ -1,0 +1,29 @@
+//! The status of a group on this node, from which its problems, metrics and readiness are derived.
+
+use drachma_protocol::message::operator::{InDoubtPage, LeaderStatus, MoveStatus, ReplicaStatus, ShardStatus};
+use drachma_protocol::time::Span;
+
+/// Maximum number of entries by which a ready replica may lag behind its leader. Under load, some entries are always in
+/// transit.
+pub(crate) const LAG: u64 = 1_000;
+
+/// The status of a group's roles; `None` for those that did not respond in time.
+#[derive(Debug, Default)]
+pub(crate) struct GroupView {
+    pub(crate) leader: Option<LeaderStatus>,
+    pub(crate) replica: Option<ReplicaStatus>,
+    /// The transactions in doubt.
+    pub(crate) pending: Option<InDoubtPage>,
+    pub(crate) shards: Vec<ShardStatus>,
+    /// Only on the leader.
+    pub(crate) moves: Vec<MoveStatus>,
+}
+
+/// The age of the oldest transaction in doubt. If the leader's date is known, it is more accurate than the one of the
+/// last entry, which may be old.
+pub(crate) fn oldest_in_doubt(view: &GroupView) -> Span {
+    let Some(page) = &view.pending else { return Span(0) };
+    let clocks = view.leader.as_ref().and_then(|leader| leader.clocks.as_ref());
+    let now = clocks.map_or(page.date, |clocks| clocks.date.max(page.date));
+    page.rows.iter().map(|row| now.since(row.since)).max().unwrap_or_default()
+}
