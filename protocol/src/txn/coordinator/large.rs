@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::requests::RequestItem;
 use super::serving::Serving;
-use crate::ids::{GroupId, TxnId};
+use crate::ids::{Attempt, GroupId, TxnId};
+use crate::message::command::Verdict;
 use crate::model::{Grant, OperationReply, UserName, is_within_share};
 
 /// The size in bytes from which a transaction or a vote counts.
@@ -28,11 +29,19 @@ pub(super) struct LargeTransactions {
 
 #[derive(Clone, Debug)]
 struct Large {
-    /// `None` for a vote.
-    request: Option<RequestItem>,
+    holder: Holder,
     txn: TxnId,
     user: Option<UserName>,
     bytes: usize,
+}
+
+/// What keeps the memory of an entry in use.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Holder {
+    /// A transaction: its request, and all its attempts.
+    Request(RequestItem),
+    /// A vote: only its attempt. Otherwise the aborted attempts of one id would add up, and refuse all later ones.
+    Vote(Attempt),
 }
 
 impl LargeTransactions {
@@ -61,21 +70,26 @@ impl LargeTransactions {
     }
 
     /// Adds a transaction or a vote for which there is room.
-    pub(super) fn add(&mut self, request: Option<RequestItem>, txn: TxnId, by: &Grant, bytes: usize) {
+    pub(super) fn add(&mut self, holder: Holder, txn: TxnId, by: &Grant, bytes: usize) {
         if bytes >= LARGE {
             self.bytes += bytes;
             *self.bytes_of.entry(by.user().cloned()).or_default() += bytes;
-            self.entries.push_back(Large { request, txn, user: by.user().cloned(), bytes });
+            self.entries.push_back(Large { holder, txn, user: by.user().cloned(), bytes });
         }
     }
 }
 
 /// Whether a user may add a transaction or a vote of this size.
 pub(super) fn has_memory(serving: &mut Serving, by: &Grant, bytes: usize) -> bool {
-    let is_in_progress = |it: &Large| {
-        it.request.is_some_and(|request| serving.requests.is_open(request))
-            || serving.txns.contains_key(&it.txn)
-            || serving.decisions.has(it.txn)
+    let is_in_progress = |it: &Large| match it.holder {
+        Holder::Request(request) => {
+            serving.requests.is_open(request) || serving.txns.contains_key(&it.txn) || serving.decisions.has(it.txn)
+        }
+        Holder::Vote(attempt) => {
+            let current = serving.txns.get(&it.txn).and_then(|txn| txn.current.as_ref());
+            current.is_some_and(|current| current.attempt == attempt)
+                || serving.decisions.verdict((it.txn, attempt)) == Some(Verdict::Commit)
+        }
     };
     bytes < LARGE || serving.queues.large.has_room(by, bytes, is_in_progress)
 }
@@ -86,12 +100,12 @@ pub(super) fn keeps_replies(serving: &mut Serving, id: TxnId, group: GroupId, va
     if bytes < LARGE {
         return true;
     }
-    let Some(by) = serving.txns.get(&id).filter(|txn| txn.awaits(group).is_some()).map(|txn| txn.by.clone()) else {
+    let Some((attempt, by)) = serving.txns.get(&id).and_then(|txn| Some((txn.awaits(group)?, txn.by.clone()))) else {
         return true; // A copy, or too late: it changes nothing.
     };
     let fits = has_memory(serving, &by, bytes);
     if fits {
-        serving.queues.large.add(None, id, &by, bytes);
+        serving.queues.large.add(Holder::Vote(attempt), id, &by, bytes);
     }
     fits
 }

@@ -6,7 +6,7 @@ use super::attempt::{AttemptState, Cause};
 use super::bundles::Bundles;
 use super::decisions::{Decided, Decisions, Key};
 use super::expiry::{PATIENCE, TRIES};
-use super::large::{has_memory, keeps_replies};
+use super::large::{Holder, has_memory, keeps_replies};
 use super::peers::Peers;
 use super::places::Queues;
 use super::requests::{RequestItem, Requests};
@@ -243,7 +243,7 @@ impl Serving {
                     transaction.id = TransferId(cx.shared.rng.next_u128());
                 }
                 let request = self.requests.open_alone(origin, by.clone(), give_up);
-                self.queues.large.add(Some(request), transaction.txn(&cx.shared.map), &by, memory);
+                self.queues.large.add(Holder::Request(request), transaction.txn(&cx.shared.map), &by, memory);
                 return self.backlog.push_back((request, transaction.into()));
             }
             Asked::Transfers(transfers) => transfers,

@@ -87,6 +87,22 @@ fn a_transaction_without_a_deadline_holds_its_locks_for_seconds_only() {
 }
 
 #[test]
+fn the_votes_of_ended_attempts_do_not_add_up() {
+    let (mut coordinator, by) = (serving(), user("reader", UserRole::Reader, "orders"));
+    for _ in 0..200 {
+        let Begin { txn, attempt, .. } = endless_read(&mut coordinator, 1, &by);
+        let values = vec![OperationReply { operation: 2, reply: Reply::Value(Value::new(vec![0; VALUE_LIMIT])) }];
+        let voted = TxnOutput::Voted { txn, attempt, vote: VoteKind::Yes, counter: 0, date: Date(0), values };
+        let (role, effects) = &mut coordinator;
+        let from = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica };
+        for events in [vec![TxnOutput::Begun { txn, attempt }, voted], vec![TxnOutput::Denied { txn, attempt }]] {
+            role.step(Time(0), Input::Message { from, message: Message::Local(LocalMessage::Events(events)) }, effects);
+            assert!(proposed(role, effects).is_empty(), "the vote was refused");
+        }
+    }
+}
+
+#[test]
 fn replies_in_votes_count_towards_the_memory_of_their_user() {
     let mut coordinator = serving();
     let mut is_aborted = |id, name| {
