@@ -150,7 +150,8 @@ pub struct TxnConfig {
     pub seed: u64,
     /// How long a group that owes the coordinator a response may be silent before it is probed.
     pub probe_after: Span,
-    /// How long a transaction may be in doubt before the participant asks the coordinator's group.
+    /// How long a transaction may be in doubt before the participant asks the coordinator's group. And how long the
+    /// coordinator keeps transfers for a silent group, before they continue without a bundle.
     pub inquire_after: Span,
     /// How long a node of another group may leave messages unanswered before the path to it is tested, and a relay is sought.
     /// With `None`, messages always take the direct link.

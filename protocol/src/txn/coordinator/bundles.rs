@@ -28,15 +28,10 @@ use crate::message::txn::{BundleVote, Probe, Refusal, Refusals, TxnMessage};
 use crate::model::{Action, Outcome, Transfer, TransferResult};
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Timer};
-use crate::time::{Date, Span, Time};
+use crate::time::{Date, Time};
 use crate::txn::ends::Ends;
 use crate::txn::role::Context;
 use crate::wire::codec::{Encode, encode_array_len};
-
-/// How long transfers wait for a sign of their target before they continue separately. A bundle cannot be aborted, so none
-/// begins with a group that may be down. But a target that is only slow must not get separate transactions: they cost it five
-/// times as much, so it would fall further behind. Transfers to a group that is known to be unavailable do not wait.
-const SIGN_WITHIN: Span = Span::from_millis(500);
 
 /// A client's transfer.
 type Item = (RequestItem, Transfer);
@@ -54,22 +49,26 @@ pub(super) struct Bundles {
 #[derive(Clone, Debug, Default)]
 struct Gathered {
     items: VecDeque<Item>,
-    // Since when the target is silent. Meanwhile it counts as a peer with work, and so is probed.
-    asked: Option<Time>,
+    // When the wait for a silent target ends. Meanwhile it counts as a peer with work, and so is probed.
+    waits_until: Option<Time>,
     // When the first client's time is over.
     until: Option<Time>,
 }
 
 impl Gathered {
     /// Begins, continues or ends the wait for a sign of the target. Returns whether the transfers wait.
+    ///
+    /// A bundle cannot be aborted, so none begins with a group that may be down. But a target that is only slow must not get
+    /// separate transactions: they cost it five times as much, so it would fall further behind. Transfers to a group that is
+    /// known to be unavailable do not wait.
     fn await_sign(&mut self, target: GroupId, is_silent: bool, peers: &mut Peers, cx: &mut Context<'_>) -> bool {
-        let has_time = self.asked.is_none_or(|asked| cx.now < asked + SIGN_WITHIN);
+        let has_time = self.waits_until.is_none_or(|until| cx.now < until);
         let waits = is_silent && has_time && !cx.shared.leaders.unavailable(target);
-        if waits && self.asked.is_none() {
-            self.asked = Some(cx.now);
+        if waits && self.waits_until.is_none() {
+            self.waits_until = Some(cx.now + cx.shared.inquire_after);
             peers.add([target], cx.now + cx.shared.probe_after);
             cx.send(target, None, TxnMessage::Probe(Probe { group: cx.shared.me.group, ..Probe::default() }));
-        } else if !waits && self.asked.take().is_some() {
+        } else if !waits && self.waits_until.take().is_some() {
             peers.sub([target]);
         }
         waits
@@ -362,7 +361,7 @@ impl Bundles {
     /// When there is something to do.
     pub(super) fn deadline(&self) -> Option<Time> {
         let gathered = || self.gathered.values();
-        let asked = gathered().filter_map(|gathered| gathered.asked).map(|asked| asked + SIGN_WITHIN);
+        let asked = gathered().filter_map(|gathered| gathered.waits_until);
         let until = self.progress.values().filter_map(|progress| match progress {
             Progress::Voting(voting) => voting.until,
             Progress::Ending | Progress::Ended(_) => None,

@@ -170,6 +170,8 @@ impl Node {
         let config = TxnConfig { bundles: if setup.bundles { config.bundles } else { 0 }, ping_after: None, ..config };
         let participant = Participant::new(config.clone());
         let mover = setup.moves.then(|| Mover::new(config.clone()));
+        // Its first timer ends the wait for a silent group, so that short paths have both bundles and separate transactions.
+        let config = TxnConfig { inquire_after: Span::from_millis(20), ..config };
         Node { id, group, coordinator: Coordinator::new(config), participant, mover, setup, now: Time(0) }
     }
 
