@@ -172,7 +172,7 @@ pub(super) fn own_mark(replica: &Replica) -> Option<LogMark> {
 /// back after a start, it may not know yet.
 fn continues(replica: &Replica, mark: LogMark) -> bool {
     let (own, ledger) = (replica.common.mark, &replica.executor.ledger);
-    let will_apply = !replica.common.is_witness() && !replica.is_restoring();
+    let will_apply = !replica.common.is_witness() && !replica.is_restoring() && replica.executor.quarantine.is_none();
     let is_older = own.is_some_and(|own| mark.length < own.leadership.slot);
     let is_early = will_apply && is_older && ledger.applied() < mark.length;
     let forks = own.is_some_and(|own| own.contradicts(mark)) || ledger.lineage().contradicts(ledger.applied(), mark);
