@@ -76,6 +76,10 @@ impl<'a> Tunnel<'a> {
         if server.security.is_some() && place.proof.is_none() {
             return Err(goodbye(Refusal::Stranger, "a tunnel needs a certificate: name your identity file"));
         }
+        // A joining node chooses its own address, and could so reach any port that this machine reaches.
+        if server.security.as_ref().zip(place.proof.as_ref()).is_some_and(|(tls, proof)| tls.node_of(proof).is_some()) {
+            return Err(goodbye(Refusal::Unreachable, "tunnels are only for users, not for nodes"));
+        }
         // An owner may have at most as many as are still free, so that it leaves room for the others.
         let usage = server.places.usage(place);
         if server.tunnels.is_over_with(usage.tunnels.get() + 1) {
