@@ -61,6 +61,12 @@ impl Reports {
         self.0.contains_key(&node) && self.of(node, group).all(|problem| problem.impact == Impact::Warning)
     }
 
+    /// Whether one of two nodes cannot reach the other.
+    fn are_cut_off(&self, one: NodeId, other: NodeId) -> bool {
+        let is_between = |from, to| [(one, Some(other)), (other, Some(one))].contains(&(from, to));
+        self.all().any(|(node, problem)| problem.kind == "link_down" && is_between(node, problem.peer))
+    }
+
     /// Why a group cannot serve, even after an election; `None` if it can.
     pub(super) fn outage(&self, group: &Group) -> Option<String> {
         let stop = self.all().find(|(_, problem)| problem.impact == Impact::Group && problem.concerns(group.id));
@@ -185,12 +191,29 @@ fn obstacle(group: &Group, reports: &Reports, stopping: &[NodeId]) -> Option<Fin
     if group.members.as_ref().is_some_and(|members| !members.is_settled()) {
         return needed("its members are changing".to_owned(), "wait until `drachma member list` shows no change");
     }
-    let mut left = reports.dependable(group);
-    left.retain(|node| !stopping.contains(node));
-    if suffice(group, &left) || !voters(group).any(|node| stopping.contains(&node)) {
+    if !voters(group).any(|node| stopping.contains(&node)) {
         return None;
     }
-    needed(format!("it would have {}", count(group, &left)), "wait until its other voters are up and in sync")
+    if let Some(why) = reports.outage(group) {
+        return needed(why, "`drachma health` says what to do first");
+    }
+    let mut left = reports.dependable(group);
+    left.retain(|node| !stopping.contains(node));
+    if !suffice(group, &left) {
+        return needed(
+            format!("it would have {}", count(group, &left)),
+            "wait until its other voters are up and in sync",
+        );
+    }
+    // The present leader may be the only one that reaches all others.
+    let could_lead = |node: NodeId| {
+        let reached: Vec<NodeId> = left.iter().copied().filter(|peer| !reports.are_cut_off(node, *peer)).collect();
+        left.contains(&node) && suffice(group, &reached)
+    };
+    if group.nodes(Role::Voter).any(could_lead) {
+        return None;
+    }
+    needed(format!("{} do not reach each other", output::list(&left)), "repair the links that `drachma health` names")
 }
 
 /// Tables have the advice below them, each piece once.

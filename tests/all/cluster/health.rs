@@ -219,6 +219,7 @@ fn a_link_that_is_broken_one_way_is_reported() {
     watched.local.start(N3).unwrap();
     watched.reports(N2, "link_down", "DrachmaLinkDown");
     watched.awaits(1, HEALTH, "cannot reach n3");
+    watched.awaits(1, "health --may-stop n1", "still_needed");
     assert!(watched.page(N2, "/metrics").1.contains("drachma_link_up{peer=\"n3\"} 0"));
     watched.cut(N2, &[]);
     watched.awaits(0, HEALTH, "healthy");
