@@ -1,5 +1,7 @@
 //! The replicas of groups, as they report themselves. A group's log knows its members sooner and better than any map.
 
+use std::time::Duration;
+
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::GroupNodes;
 use drachma_protocol::message::members::FollowerStatus;
@@ -98,8 +100,21 @@ fn lag(followers: &[FollowerStatus], node: NodeId) -> Option<u64> {
     followers.iter().find(|follower| follower.node == node && follower.is_heard).map(|follower| follower.lag)
 }
 
-/// Asks the replicas that the map names, and then those that these name.
+/// The replicas of all groups.
 pub(in crate::commands) async fn of_all_groups(context: &Context) -> Vec<Group> {
+    /// Time for the others to notice that a node has just stopped, so that it is not called unreachable.
+    const NOTICE: Duration = Duration::from_millis(500);
+    let groups = survey(context).await;
+    let mut silent = groups.iter().flat_map(|group| &group.replicas).filter(|replica| replica.status.is_none());
+    if silent.all(|replica| absence(&groups, replica.node) == DOWN) {
+        return groups;
+    }
+    tokio::time::sleep(NOTICE).await;
+    survey(context).await
+}
+
+/// Asks the replicas that the map names, and then those that these name.
+async fn survey(context: &Context) -> Vec<Group> {
     let mut groups: Vec<Group> = context.client.map().groups.iter().map(Group::of).collect();
     groups.sort_by_key(|group| group.id);
     let known = groups.iter().flat_map(|group| group.replicas.iter().map(|replica| (replica.node, group.id))).collect();
