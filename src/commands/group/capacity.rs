@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{GroupId, ShardId};
 
-/// The cost of a transfer across groups relative to one within a group, for single transfers and in large batches. See
-/// docs/performance.md.
-pub(super) const COST_OF_SINGLES: f64 = 1.84;
-pub(super) const COST_IN_BATCHES: f64 = 2.55;
+/// The cost of a transfer across groups relative to one within a group, for single transfers and in large batches, on
+/// nodes under full load. See "Capacity of several groups" in docs/performance.md.
+pub(super) const COST_OF_SINGLES: f64 = 2.8;
+pub(super) const COST_IN_BATCHES: f64 = 3.6;
 
 /// Who pays whom.
 pub(super) enum Traffic {

@@ -141,7 +141,7 @@ fn capacity(map: &ShardMap, after: &[GroupId], traffic: &Traffic) -> String {
         gain(COST_IN_BATCHES)
     );
     if then.across() >= MANY_ACROSS {
-        text += "\nhint: a transfer across groups costs about twice as much. ";
+        text += "\nhint: a transfer across groups costs about three times as much. ";
         text += &match &map.layout {
             Layout::Hash(hash) => format!(
                 "Accounts stay together if their ids differ only in the lowest `locality_bits` bits ({} in this cluster)",
