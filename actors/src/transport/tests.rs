@@ -594,7 +594,8 @@ fn a_node_that_stops_says_so() {
 fn answers_of_a_defective_role_that_exceed_a_frame_are_refusals() {
     let node = TestNode::parrot(NodeLimits::default());
     let mut client = node.client();
-    client.read(1, LIMIT_CLIENT);
+    // The response is a page of the log, which may be as large as a peer's frame.
+    client.read(1, LIMIT_PEER);
     assert_eq!(refused(&client.response().1), Some(Why::Malformed));
     assert_eq!(node.count("responses_oversized"), 1);
 }

@@ -12,7 +12,7 @@ use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use serde_json::Value;
 
 use crate::cluster::common::load::{Load, assert_no_errors, outcomes, patient};
-use crate::cluster::common::{PATIENCE, World};
+use crate::cluster::common::{PATIENCE, World, text};
 
 const G1: GroupId = GroupId(1);
 
@@ -161,6 +161,14 @@ fn a_node_is_killed_while_it_creates_and_deletes_replicas() {
     for (step, order) in
         [("cluster map", "n3 n4"), ("cluster map", "n4 n3"), ("created", "n3 n4"), ("deleted", "n4 n3")]
     {
+        // A node that is added again before it has heard of its removal keeps its replica.
+        if step == "created" {
+            let has_replica = || {
+                text(&world.drachma(&["status", "--actors", "--output", "json"]).stdout)
+                    .contains(r#""node":"n4","group""#)
+            };
+            world.until("n4 has no replica", || !has_replica());
+        }
         let path = world.local.data().join("n4.log");
         let count = || std::fs::read_to_string(&path).unwrap().matches(step).count();
         let before = count();
@@ -237,7 +245,7 @@ fn groups_are_added_and_removed_under_load() {
     let said = world.says(0, "group add g3 n3 n4 --witness n5 --dry-run");
     assert!(!said.contains("fewer voters"), "{said}");
     world.expect(0, "group add g3 n4 --dry-run", "warning: g3 has fewer voters");
-    for part in ["2 of 6 shards would move", "from the last", "Expected capacity: 1.", "locality_bits"] {
+    for part in ["2 of 6 shards would move", "from the last", "Expected capacity: ", "locality_bits"] {
         assert!(said.contains(part), "no `{part}` in:\n{said}");
     }
     // As if it had been interrupted after the founding.

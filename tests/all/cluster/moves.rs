@@ -221,7 +221,7 @@ fn a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled() {
     let waiting = world.spawn("shard move s0,s1 g3");
     world.await_move(0, |status| status.phase == MovePhase::Waiting);
     interrupt(waiting);
-    world.expect(0, "status", "s0 to g3: waiting (no response from g3)");
+    world.expect(3, "status", "s0 to g3: waiting (no response from g3)");
     world.expect(1, "shard move s0 g2", "s0 is already moving to g3");
     world.says(0, "shard move s1-s7 g3 --detach");
     world.expect(1, "shard move s8 g2", "g1 is already moving 8 shards");
