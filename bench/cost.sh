@@ -17,11 +17,12 @@ found=$(mktemp)
 trap 'rm -f "$found"' EXIT
 
 instructions() { # PART ROUNDS
-  local host runner
+  local host runner said
   host=$(rustc -vV | sed -n 's/^host: //p')
   runner=CARGO_TARGET_$(tr 'a-z-' 'A-Z_' <<<"$host")_RUNNER
-  env "$runner=valgrind --tool=callgrind --callgrind-out-file=/dev/null" \
-    cargo bench --quiet --workspace --bench "${bench:-cost}" -- "$1" "$2" 2>&1 | sed -n 's/^==.*Collected *: //p'
+  said=$(env "$runner=valgrind --tool=callgrind --callgrind-out-file=/dev/null" \
+    cargo bench --quiet --workspace --bench "${bench:-cost}" -- "$1" "$2" 2>&1) || { echo "$said" >&2; exit 1; }
+  sed -n 's/^==.*Collected *: //p' <<<"$said"
 }
 
 part() { # NAME ROUNDS TRANSFERS-A-ROUND
