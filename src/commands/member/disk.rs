@@ -11,6 +11,7 @@ use drachma_protocol::placement::cluster::ClusterMap;
 use tokio::time::{Instant, sleep};
 
 use super::checks;
+use super::replicas::{self, Group};
 use crate::cli::Globals;
 use crate::commands::context::unexpected;
 use crate::commands::{Context, data_dir};
@@ -55,7 +56,12 @@ pub(super) async fn replace_disk(
     checks::nodes(map, &[args.node])?;
     // Other members need no admission: their node creates a new replica, which copies the state.
     let voting = map.open_groups().filter(|fact| fact.voters.contains(&args.node));
-    let groups: Vec<GroupId> = voting.map(|fact| fact.group).collect();
+    let mut groups: Vec<GroupId> = voting.map(|fact| fact.group).collect();
+    if groups.is_empty() {
+        // The map may not have the last change of members yet.
+        let votes = |group: &&Group| group.members.as_ref().is_some_and(|members| members.voter(args.node).is_some());
+        groups = replicas::of_all_groups(context).await.iter().filter(votes).map(|group| group.id).collect();
+    }
     // Discarding the old disk does not harm a group that works without it. A group that does not may need it.
     for group in &groups {
         if context.elected(*group).await.is_none() {

@@ -315,7 +315,9 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     let tenth =
         Elsewhere::start(&machine, &["--join", "--identity", identity.to_str().unwrap(), "--address", &address]);
     run("group relocate g3 n2 n3 n10 --timeout 30s");
-    assert!(run("member replace-disk n10").contains("already a member") && !data.join("n10").exists());
+    // The first answer may be `admitted`, if the change of members is not yet on enough disks.
+    until("n10 is a member", || run("member replace-disk n10").contains("already a member"));
+    assert!(!data.join("n10").exists());
     assert!(refusal("fail n10").contains("n10 has joined on another machine"));
     drop(tenth);
 
