@@ -41,7 +41,7 @@ pub(super) fn link(
             _ => {}
         }
     }
-    // The node goes on writing to the last segment, first of all that the replica is gone.
+    // The node keeps writing to the last segment, starting with the replica's removal.
     files::replace_file(&aside.end(), format!("{} {}\n", end.segment, end.offset).as_bytes())?;
     folders.iter().chain([&layout.aside(), &layout.data]).try_for_each(|path| files::sync_directory(path))?;
     Ok(aside.data)

@@ -36,7 +36,7 @@ pub struct FreeSpace {
 }
 
 impl FreeSpace {
-    /// What a replica assumes until it is told.
+    /// The value that a replica assumes before the first measurement.
     pub const UNLIMITED: FreeSpace = FreeSpace { free: u64::MAX, reserve: 0 };
 
     /// What copies of shards and new replicas may take.

@@ -47,7 +47,7 @@ pub enum NodeCommand {
         #[arg(required = true, value_delimiter = ',')]
         nodes: Vec<NodeId>,
     },
-    /// Give a node the cluster map of another one, if it has missed so many changes that it cannot verify them
+    /// Give a node the cluster map of another one, if it has missed changes that it cannot verify
     Sync {
         /// The node whose map is outdated
         node: NodeId,
