@@ -80,19 +80,19 @@ step_models() {
 # Every fault-injection script, simulated.
 step_scripts() {
   build_debug
-  printf '%s\n' scenarios/*.toml | xargs -n 1 -P "$(nproc)" sh -c '
+  printf '%s\n' verification/scenarios/*.toml | xargs -n 1 -P "$(nproc)" sh -c '
     said=$("$0" chaos run "$1" --sim --seed 7 2>&1) || { echo "$1:"; echo "$said"; exit 1; }' "$drachma"
 }
 
 # Faults of all kinds, on nine processes.
 step_faults() {
   build_debug
-  "$drachma" chaos run scenarios/everything.toml --seed 1
+  "$drachma" chaos run verification/scenarios/everything.toml --seed 1
 }
 
 step_samples() {
   build_debug
-  "$drachma" run --embedded samples/first.csv --expect samples/first.expected.json
+  "$drachma" run --embedded examples/runs/first.csv --expect examples/runs/first.expected.json
   local large=../shared/data/scenario-3x3
   [ -f $large.csv ] || { echo "skipped the large scenario file: there is no $large.csv"; return; }
   "$drachma" run --embedded --isolate-sets --expect $large.expected.json $large.csv | tail -n 3
@@ -115,8 +115,8 @@ step_python() {
 
 step_release() {
   build_release
-  "$target/release/drachma" run --embedded samples/first.csv --expect samples/first.expected.json
-  "$target/release/drachma" chaos run scenarios/everything.toml --seed 1
+  "$target/release/drachma" run --embedded examples/runs/first.csv --expect examples/runs/first.expected.json
+  "$target/release/drachma" chaos run verification/scenarios/everything.toml --seed 1
 }
 
 # The comparison with other systems, briefly. It leaves out those that are not installed.
@@ -130,7 +130,7 @@ step_cost() { bench/cost.sh; }
 # 10,000 clients that reconnect at once.
 step_flood() { DRACHMA_FLOOD=full cargo test --workspace --quiet --test all clients_that_reconnect_at_once -- --nocapture; }
 
-step_fuzzers() { fuzz/run.sh 120; }
+step_fuzzers() { verification/fuzz/run.sh 120; }
 
 step_many-seeds() {
   build_release

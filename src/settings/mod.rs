@@ -33,7 +33,7 @@ pub const SAMPLE: &str = include_str!("../../cluster.toml");
 const SAMPLE_ORIGIN: &str = "the built-in sample";
 
 /// The cluster that scenario files are written for: the sample, but with accounts 1 to 9000 by range.
-const BY_RANGE: &str = include_str!("../../samples/cluster-3x3.toml");
+const BY_RANGE: &str = include_str!("../../examples/clusters/3x3.toml");
 
 /// Maximum number of nodes in a cluster.
 pub const NODES_LIMIT: usize = drachma_protocol::placement::cluster::PRESENT_NODES_LIMIT;

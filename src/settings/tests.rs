@@ -78,8 +78,8 @@ fn the_sample_says_the_defaults() {
 #[test]
 fn the_other_samples_are_good() {
     for (file, text, nodes, groups) in [
-        ("cluster-4x5.toml", include_str!("../../samples/cluster-4x5.toml"), 20, 4),
-        ("cluster-1x1.toml", include_str!("../../samples/cluster-1x1.toml"), 1, 1),
+        ("4x5.toml", include_str!("../../examples/clusters/4x5.toml"), 20, 4),
+        ("1x1.toml", include_str!("../../examples/clusters/1x1.toml"), 1, 1),
     ] {
         let settings = Settings::parse(text, file).unwrap();
         assert_eq!((settings.nodes().len(), settings.groups().len()), (nodes, groups), "{file}");

@@ -101,7 +101,7 @@ fn of_folders(imports: &Imports) -> Imports {
 
 #[test]
 fn no_file_and_no_folder_imports_what_imports_it() {
-    for package in ["actors", "client"] {
+    for package in ["actors", "clients/rust"] {
         let mut modules = BTreeMap::new();
         sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(package).join("src"), &[], &mut modules);
         let imports = imports(&modules);

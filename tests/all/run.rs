@@ -37,7 +37,7 @@ impl Drop for Scratch {
 }
 
 fn sample(name: &str) -> String {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("samples").join(name).display().to_string()
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/runs").join(name).display().to_string()
 }
 
 /// A run with JSON output, without environment variables and without `cluster.toml`, so that it uses the built-in
@@ -109,7 +109,7 @@ fn an_unreadable_row_is_named_and_nothing_is_started() {
 #[test]
 fn payments_are_made_once_whoever_reads_and_however_they_are_ordered() {
     let scratch = Scratch::new("once");
-    let (data, small) = (scratch.path("data"), sample("cluster-1x1.toml"));
+    let (data, small) = (scratch.path("data"), sample("../clusters/1x1.toml"));
     let run = |rows: &str| {
         let file = scratch.file("pay.csv", rows);
         let usual = ["--embedded", "--config", &small, "--data", &data, "--run-id", "january", "--clients", "16"];

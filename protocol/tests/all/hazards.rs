@@ -24,9 +24,16 @@ fn tests_in(folder: &Path, found: &mut Vec<String>) {
 fn check(title: &str) -> usize {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut tests = Vec::new();
-    for folder in
-        ["protocol/src", "protocol/tests", "trace/src", "actors/src", "client/tests", "sim/src", "src", "tests"]
-    {
+    for folder in [
+        "protocol/src",
+        "protocol/tests",
+        "crates/trace/src",
+        "actors/src",
+        "clients/rust/tests",
+        "verification/sim/src",
+        "src",
+        "tests",
+    ] {
         tests_in(&root.join(folder), &mut tests);
     }
     let text = fs::read_to_string(root.join("docs/testing.md")).unwrap();

@@ -36,7 +36,7 @@ fn build(directory: &Path) -> PathBuf {
     let target = own.ancestors().nth(3).unwrap();
     std::fs::create_dir_all(directory).unwrap();
     std::fs::copy(root.join("Cargo.lock"), directory.join("Cargo.lock")).unwrap();
-    std::fs::copy(root.join("client/examples/transfer.rs"), directory.join("main.rs")).unwrap();
+    std::fs::copy(root.join("clients/rust/examples/transfer.rs"), directory.join("main.rs")).unwrap();
     std::fs::write(directory.join("Cargo.toml"), MANIFEST.replace("ROOT", root.to_str().unwrap())).unwrap();
     let status = Command::new(env!("CARGO"))
         .args(["build", "--quiet", "--offline", "--target-dir"])
@@ -63,7 +63,7 @@ name = "outside"
 path = "main.rs"
 
 [dependencies]
-drachma-client = { path = "ROOT/client" }
+drachma-client = { path = "ROOT/clients/rust" }
 tokio = { version = "1", features = ["rt-multi-thread", "macros", "process", "test-util"] }
 
 [profile.dev]

@@ -208,12 +208,12 @@ const SAMPLES: [&str; 8] =
     ["basket.txn", "claim.txn", "purchase.txn", "snapshot.txn", "lines.jsonl", "swap.txn", "reserve.txn", "settle.txn"];
 
 fn sample(name: &str) -> String {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("samples").join(name).display().to_string()
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/transactions").join(name).display().to_string()
 }
 
 #[test]
 fn the_sample_transactions_cover_every_operation_and_condition_and_commit() {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR")).join("samples");
+    let here = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/transactions");
     let is_sample = |name: &String| name.ends_with(".txn") || name.ends_with(".jsonl");
     let names = std::fs::read_dir(here).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     assert_eq!(

@@ -12,7 +12,7 @@ use tokio::runtime::Builder;
 
 use crate::cluster::common::{PATIENCE, Scratch, drachma, text};
 
-const ONE_NODE: &str = include_str!("../../../samples/cluster-1x1.toml");
+const ONE_NODE: &str = include_str!("../../../examples/clusters/1x1.toml");
 
 /// A configuration with one node on a free port, which serves metrics on another one.
 fn configuration(scratch: &Scratch) -> (LocalCluster, String, SocketAddr) {

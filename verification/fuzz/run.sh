@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Builds the fuzzers and runs them, one on each processor: fuzz/run.sh [SECONDS] [TARGET...]
+# Builds the fuzzers and runs them, one on each processor: verification/fuzz/run.sh [SECONDS] [TARGET...]
 #
 # Without arguments every target runs for ten minutes. It starts with a copy of the corpus in git, and stores new inputs in the
-# build directory, where the next run continues. Findings are written to fuzz/artifacts/TARGET/; the script then ends with
+# build directory, where the next run continues. Findings are written to verification/fuzz/artifacts/TARGET/; the script then ends with
 # status 1, after all targets have run.
 # Needs a stable toolchain and a C++ compiler. With a nightly one, `cargo fuzz run --features coverage TARGET` adds the
 # address sanitizer; with stable, `cargo fuzz run --features coverage --sanitizer none TARGET`.
@@ -15,7 +15,7 @@ all=(frame message cluster_toml run_file log_recovery replica leader coordinator
   handshake records tls_files)
 targets=("${@:-${all[@]}}")
 host=$(rustc -vV | sed -n 's/^host: //p')
-build=${CARGO_TARGET_DIR:-$PWD/../target}/fuzzers
+build=${CARGO_TARGET_DIR:-$PWD/../../target}/fuzzers
 
 # The same instrumentation as cargo-fuzz gives. With --target, build scripts are left without it.
 coverage="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4

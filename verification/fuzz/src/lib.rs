@@ -24,19 +24,19 @@ mod wire;
 mod world;
 
 #[allow(dead_code, unreachable_pub, reason = "a source of the product, linted where it belongs")]
-#[path = "../../src/literals.rs"]
+#[path = "../../../src/literals.rs"]
 mod literals;
 #[allow(dead_code, missing_docs, unreachable_pub, reason = "a source of the product, linted where it belongs")]
-#[path = "../../actors/src/transport/reader.rs"]
+#[path = "../../../actors/src/transport/reader.rs"]
 mod reader;
 #[allow(dead_code, unreachable_pub, reason = "a source of the product, linted where it belongs")]
-#[path = "../../src/scenario/mod.rs"]
+#[path = "../../../src/scenario/mod.rs"]
 mod scenario;
 #[allow(dead_code, unreachable_pub, unused_imports, reason = "a source of the product, linted where it belongs")]
-#[path = "../../src/settings/mod.rs"]
+#[path = "../../../src/settings/mod.rs"]
 mod settings;
 #[allow(dead_code, unreachable_pub, reason = "a source of the product, linted where it belongs")]
-#[path = "../../src/text_file.rs"]
+#[path = "../../../src/text_file.rs"]
 mod text_file;
 
 pub use files::{cluster_toml, run_file};

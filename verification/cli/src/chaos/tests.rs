@@ -1,4 +1,4 @@
-//! Parsing of scripts, and those of `scenarios/` in the simulator.
+//! Parsing of scripts, and those of `verification/scenarios/` in the simulator.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -71,7 +71,7 @@ fn what_is_wrong_is_told_with_its_place_and_what_is_allowed() {
     }
 }
 
-/// Every script of `scenarios/`.
+/// Every script of `verification/scenarios/`.
 fn scenarios() -> Vec<(String, Script)> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
     let mut files: Vec<PathBuf> = std::fs::read_dir(directory)

@@ -1,4 +1,4 @@
 //! Replaces the crate of the actors where only its configuration types are needed.
 
-#[path = "../../../actors/src/config.rs"]
+#[path = "../../../../actors/src/config.rs"]
 pub mod config;
