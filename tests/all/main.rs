@@ -9,7 +9,6 @@ mod command_line;
 mod flood;
 mod imports;
 mod links;
-mod retired_words;
 mod rig;
 mod run;
 mod tls;
