@@ -2,10 +2,10 @@
 # The gate: format, lints as errors, tests, docs, simulator seeds, models, a fault-injection script and samples on real
 # processes. It changes no files of the repository.
 #
-#   ./check.sh           must pass before a change lands; docs/testing.md says where its time goes
+#   ./check.sh           must pass before a change lands; docs/internals/testing.md says where its time goes
 #   ./check.sh quick     without the simulator and the samples
 #   ./check.sh full      adds slow checks that rarely find anything: run it before a release, and record the result in
-#                        docs/testing.md
+#                        docs/internals/testing.md
 #   ./check.sh STEP...   only these steps, such as `./check.sh cost planted`; `./check.sh list` names them
 #
 # All steps select the whole workspace: for a single package, cargo would choose other features and rebuild it.

@@ -398,14 +398,14 @@ mod tests {
 
     #[test]
     fn every_command_and_every_reason_is_documented() {
-        let page = include_str!("../docs/operations.md");
+        let page = concat!(include_str!("../docs/reference/commands.md"), include_str!("../docs/reference/errors.md"));
         let command = Cli::command();
         let commands = command.get_subcommands().map(|command| command.get_name().to_owned());
         let reasons = Reason::ALL.iter().map(|(reason, _)| reason.to_string());
         for word in commands.chain(reasons) {
             let forms = [format!("`{word}`"), format!("`{word} "), format!("`drachma {word}`")];
             let is_there = forms.iter().any(|form| page.contains(form));
-            assert!(is_there, "docs/operations.md does not tell of `{word}`");
+            assert!(is_there, "docs/reference does not mention `{word}`");
         }
     }
 

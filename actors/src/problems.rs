@@ -4,7 +4,7 @@
 //! `status`, `health`, `/ready` and the metric `drachma_problem` all show the same list.
 //!
 //! To add a problem: name it in [`kinds`], derive it in [`find`], and give it an alert in `deploy/prometheus/alerts.yml` and a
-//! section in `docs/runbook.md`.
+//! section in `docs/guides/runbook.md`.
 
 mod find;
 mod kinds;

@@ -1,4 +1,4 @@
-//! The rows of [performance.md](../../docs/performance.md): workloads, options and targets. Run them to get
+//! The rows of [performance.md](../../docs/reference/performance.md): workloads, options and targets. Run them to get
 //! the figures of your machine.
 //!
 //! Each measurement is a separate run of this program with the options that the row shows. The rows take turns, round by

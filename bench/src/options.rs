@@ -24,7 +24,7 @@ pub(crate) enum Command {
     Run(Box<Options>),
     /// Compare results on a web page
     Page(PageOptions),
-    /// Repeat the measurements of docs/performance.md, and print its tables
+    /// Repeat the measurements of docs/reference/performance.md, and print its tables
     Figures(crate::figures::FiguresOptions),
     /// Move a large shard under load, and measure what its clients and those of other shards notice
     Move(crate::moves::MoveOptions),

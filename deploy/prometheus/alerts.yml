@@ -1,4 +1,4 @@
-# Alerts for a Drachma cluster. Add this file to `rule_files`; docs/runbook.md explains each alert.
+# Alerts for a Drachma cluster. Add this file to `rule_files`; docs/guides/runbook.md explains each alert.
 #
 # Nodes export `drachma_problem` only once a problem has lasted, so most rules need no `for`.
 groups:
@@ -9,189 +9,189 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.group }} has no leader, as seen from {{ $labels.instance }}"
-          runbook: docs/runbook.md#no_leader
+          runbook: docs/guides/runbook.md#no_leader
       - alert: DrachmaNoQuorum
         expr: drachma_problem{kind="no_quorum"}
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} cannot reach a majority of {{ $labels.group }}"
-          runbook: docs/runbook.md#no_quorum
+          runbook: docs/guides/runbook.md#no_quorum
       - alert: DrachmaWritingStopped
         expr: drachma_problem{kind="writing_stopped"}
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.group }} has stopped writing"
-          runbook: docs/runbook.md#writing_stopped
+          runbook: docs/guides/runbook.md#writing_stopped
       - alert: DrachmaLogForked
         expr: drachma_problem{kind="log_forked"}
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.group }} has lost acknowledged writes, and has stopped"
-          runbook: docs/runbook.md#log_forked
+          runbook: docs/guides/runbook.md#log_forked
       - alert: DrachmaGroupWentBack
         expr: drachma_problem{kind="group_went_back"}
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.group }} does not trade with a group that has lost acknowledged writes"
-          runbook: docs/runbook.md#group_went_back
+          runbook: docs/guides/runbook.md#group_went_back
       - alert: DrachmaNotAdmitted
         expr: drachma_problem{kind="not_admitted"}
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not vote in {{ $labels.group }}: its data directory is new, or an old copy"
-          runbook: docs/runbook.md#not_admitted
+          runbook: docs/guides/runbook.md#not_admitted
       - alert: DrachmaLogTailLost
         expr: drachma_problem{kind="log_tail_lost"}
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not vote in {{ $labels.group }}: the end of its log may be lost"
-          runbook: docs/runbook.md#log_tail_lost
+          runbook: docs/guides/runbook.md#log_tail_lost
       - alert: DrachmaQuarantined
         expr: drachma_problem{kind="quarantined"}
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.group }} is quarantined on {{ $labels.instance }}: an entry panics"
-          runbook: docs/runbook.md#quarantined
+          runbook: docs/guides/runbook.md#quarantined
       - alert: DrachmaMapUnverified
         expr: drachma_problem{kind="map_unverified"}
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot verify a change of a group"
-          runbook: docs/runbook.md#map_unverified
+          runbook: docs/guides/runbook.md#map_unverified
       - alert: DrachmaReplicaKept
         expr: drachma_problem{kind="replica_kept"}
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has stopped a replica and kept its files"
-          runbook: docs/runbook.md#replica_kept
+          runbook: docs/guides/runbook.md#replica_kept
       - alert: DrachmaGroupHangs
         expr: drachma_problem{kind="group_hangs"}
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.group }} does not respond on {{ $labels.instance }}"
-          runbook: docs/runbook.md#group_hangs
+          runbook: docs/guides/runbook.md#group_hangs
       - alert: DrachmaMemberDown
         expr: drachma_problem{kind="member_down"}
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.peer }} does not respond to the leader of {{ $labels.group }}"
-          runbook: docs/runbook.md#member_down
+          runbook: docs/guides/runbook.md#member_down
       - alert: DrachmaMemberLags
         expr: drachma_problem{kind="member_lags"}
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.peer }} is far behind in {{ $labels.group }}"
-          runbook: docs/runbook.md#member_lags
+          runbook: docs/guides/runbook.md#member_lags
       - alert: DrachmaInDoubt
         expr: drachma_problem{kind="in_doubt"}
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.group }} has had a transaction in doubt for over ten seconds"
-          runbook: docs/runbook.md#in_doubt
+          runbook: docs/guides/runbook.md#in_doubt
       - alert: DrachmaMoveStuck
         expr: drachma_problem{kind="move_stuck"}
         labels: { severity: warning }
         annotations:
           summary: "a shard cannot leave {{ $labels.group }}"
-          runbook: docs/runbook.md#move_stuck
+          runbook: docs/guides/runbook.md#move_stuck
       - alert: DrachmaNearLimit
         expr: drachma_problem{kind="near_limit"}
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.group }} has used 80 % of its accounts or key bytes"
-          runbook: docs/runbook.md#near_limit
+          runbook: docs/guides/runbook.md#near_limit
       - alert: DrachmaWrongClock
         expr: drachma_problem{kind="wrong_clock"}
         labels: { severity: warning }
         annotations:
           summary: "a clock in {{ $labels.group }} is wrong by more than a second"
-          runbook: docs/runbook.md#wrong_clock
+          runbook: docs/guides/runbook.md#wrong_clock
       - alert: DrachmaLinkDown
         expr: drachma_problem{kind="link_down"}
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot reach {{ $labels.peer }}"
-          runbook: docs/runbook.md#link_down
+          runbook: docs/guides/runbook.md#link_down
       - alert: DrachmaDiskStalled
         expr: drachma_problem{kind="disk_stalled"}
         labels: { severity: critical }
         annotations:
           summary: "the disk of {{ $labels.instance }} does not respond"
-          runbook: docs/runbook.md#disk_stalled
+          runbook: docs/guides/runbook.md#disk_stalled
       - alert: DrachmaDiskLow
         expr: drachma_problem{kind="disk_low"}
         labels: { severity: warning }
         annotations:
           summary: "the disk of {{ $labels.instance }} is nearly full"
-          runbook: docs/runbook.md#disk_low
+          runbook: docs/guides/runbook.md#disk_low
       - alert: DrachmaLogLinesLost
         expr: drachma_problem{kind="log_lines_lost"}
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} loses log lines"
-          runbook: docs/runbook.md#log_lines_lost
+          runbook: docs/guides/runbook.md#log_lines_lost
       - alert: DrachmaCertificateDue
         expr: drachma_problem{kind="certificate_due"}
         labels: { severity: warning }
         annotations:
           summary: "a certificate of {{ $labels.instance }} expires soon"
-          runbook: docs/runbook.md#certificate_due
+          runbook: docs/guides/runbook.md#certificate_due
       - alert: DrachmaNoRoomForCopy
         expr: drachma_problem{kind="no_room_for_copy"}
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has too little disk space for its replica of {{ $labels.group }}"
-          runbook: docs/runbook.md#no_room_for_copy
+          runbook: docs/guides/runbook.md#no_room_for_copy
       - alert: DrachmaCertificateExpired
         expr: drachma_problem{kind="certificate_expired"}
         labels: { severity: critical }
         annotations:
           summary: "the certificate of {{ $labels.instance }} has expired"
-          runbook: docs/runbook.md#certificate_expired
+          runbook: docs/guides/runbook.md#certificate_expired
       - alert: DrachmaReloadFailed
         expr: drachma_problem{kind="reload_failed"}
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot reload its certificate or access.toml"
-          runbook: docs/runbook.md#reload_failed
+          runbook: docs/guides/runbook.md#reload_failed
       - alert: DrachmaDuplicateId
         expr: drachma_problem{kind="duplicate_id"}
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has seen two nodes or groups with one id"
-          runbook: docs/runbook.md#duplicate_id
+          runbook: docs/guides/runbook.md#duplicate_id
       - alert: DrachmaOversizedMessage
         expr: drachma_problem{kind="oversized_message"}
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} dropped a message that fits no frame"
-          runbook: docs/runbook.md#oversized_message
+          runbook: docs/guides/runbook.md#oversized_message
       - alert: DrachmaNodeDown
         expr: up{job="drachma"} == 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} does not respond"
-          runbook: docs/runbook.md#node_down
+          runbook: docs/guides/runbook.md#node_down
       - alert: DrachmaNodeRestarts
         expr: resets(drachma_uptime_seconds[15m]) > 2
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} keeps restarting"
-          runbook: docs/runbook.md#node_restarts
+          runbook: docs/guides/runbook.md#node_restarts
       - alert: DrachmaRequestsFail
         expr: sum by (instance) (rate(drachma_outcomes_total{outcome=~"unavailable|unknown"}[1m])) > 0
         for: 2m
         labels: { severity: critical }
         annotations:
           summary: "clients of {{ $labels.instance }} get no final answers"
-          runbook: docs/runbook.md#requests_fail
+          runbook: docs/guides/runbook.md#requests_fail
       - alert: DrachmaDamagedFrames
         expr: increase(drachma_frames_bad_checksum_total[15m]) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} receives damaged frames"
-          runbook: docs/runbook.md#damaged_frames
+          runbook: docs/guides/runbook.md#damaged_frames

@@ -1,4 +1,4 @@
-//! The kinds of problems. Each has an alert in `deploy/prometheus/alerts.yml` and a section in `docs/runbook.md`.
+//! The kinds of problems. Each has an alert in `deploy/prometheus/alerts.yml` and a section in `docs/guides/runbook.md`.
 
 use drachma_protocol::message::health::Impact;
 use drachma_protocol::time::Span;
@@ -37,9 +37,9 @@ macro_rules! kinds {
 kinds! {
     NO_LEADER: "no_leader", Replica, shown_after(3), "start the nodes of GROUP that are down, and check the network between them";
     NO_QUORUM: "no_quorum", Replica, logged_after(3), "start the nodes of GROUP that are down, and check the network between them";
-    WRITING_STOPPED: "writing_stopped", Group, logged_after(0), "delete and replace nothing yet; follow `writing_stopped` in docs/runbook.md";
-    LOG_FORKED: "log_forked", Group, logged_after(0), "delete and replace nothing yet; follow `log_forked` in docs/runbook.md";
-    GROUP_WENT_BACK: "group_went_back", Warning, logged_after(0), "stop that group, and follow `group_went_back` in docs/runbook.md";
+    WRITING_STOPPED: "writing_stopped", Group, logged_after(0), "delete and replace nothing yet; follow `writing_stopped` in docs/guides/runbook.md";
+    LOG_FORKED: "log_forked", Group, logged_after(0), "delete and replace nothing yet; follow `log_forked` in docs/guides/runbook.md";
+    GROUP_WENT_BACK: "group_went_back", Warning, logged_after(0), "stop that group, and follow `group_went_back` in docs/guides/runbook.md";
     NOT_ADMITTED: "not_admitted", Replica, logged_after(2), "if its disk was replaced or restored, run `drachma member replace-disk NODE`";
     LOG_TAIL_LOST: "log_tail_lost", Replica, logged_after(5), "start all nodes of GROUP, so that NODE can catch up; then check its disk";
     QUARANTINED: "quarantined", Replica, logged_after(0), "install a corrected build, then run `drachma group resume GROUP`; `drachma log GROUP --offline DIR` shows the entry";
@@ -58,7 +58,7 @@ kinds! {
     CERTIFICATE_EXPIRED: "certificate_expired", Replica, logged_after(0), "replace the identity file of NODE; it needs no restart";
     RELOAD_FAILED: "reload_failed", Warning, logged_after(0), "correct the file that the log of NODE names";
     LOG_LINES_LOST: "log_lines_lost", Warning, logged_after(0), "check the program or file that takes the standard error of NODE";
-    DUPLICATE_ID: "duplicate_id", Warning, logged_after(0), "the log of NODE names the id; follow `duplicate_id` in docs/runbook.md";
+    DUPLICATE_ID: "duplicate_id", Warning, logged_after(0), "the log of NODE names the id; follow `duplicate_id` in docs/guides/runbook.md";
     MAP_UNVERIFIED: "map_unverified", Warning, logged_after(0), "if `drachma member list` agrees with PEER, run `drachma node sync NODE --from PEER`; otherwise revoke the certificate of PEER";
     REPLICA_KEPT: "replica_kept", Warning, logged_after(0), "delete the directory that the log of NODE names once `drachma audit` passes";
     OVERSIZED_MESSAGE: "oversized_message", Warning, logged_after(0), "report this bug, with the log of NODE";

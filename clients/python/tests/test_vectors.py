@@ -1,4 +1,4 @@
-"""Every vector of docs/test-vectors.json, by type: its value, its bytes, and invalid forms."""
+"""Every vector of docs/reference/test-vectors.json, by type: its value, its bytes, and invalid forms."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from drachma._frames import Kind, decode_frame, encode_frame
 from drachma._routing import Routes
 
 VECTORS: dict[str, Any] = json.loads(
-    (Path(__file__).resolve().parents[3] / "docs" / "test-vectors.json").read_text(encoding="utf-8")
+    (Path(__file__).resolve().parents[3] / "docs/reference/test-vectors.json").read_text(encoding="utf-8")
 )
 
 # Names that differ between the page and this package.

@@ -1,5 +1,5 @@
 //! Records histories for checkers: the requests and responses of clients, with their times, one JSON object per line.
-//! `docs/histories.md` describes the format.
+//! `docs/reference/histories.md` describes the format.
 //!
 //! There is one line when an operation begins, and one when it ends. An operation without an end may have taken effect
 //! or not.

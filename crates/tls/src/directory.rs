@@ -22,7 +22,7 @@ pub const JOIN_DAYS: u16 = 3;
 pub const USER_DAYS: u16 = 365;
 
 const ACCESS_HEADER: &str = "\
-# The users of this cluster; see docs/security.md. Every node needs the same file, and reloads it within seconds.
+# The users of this cluster; see docs/guides/security.md. Every node needs the same file, and reloads it within seconds.
 ";
 
 /// The TLS files of a cluster. A node needs only its own identity file and `access.toml`.

@@ -5,7 +5,7 @@
 //! side's names. [`Access`], the contents of `access.toml`, turns that into a [`Principal`]: a node, or a user with
 //! rights. [`Directory`] creates all these files.
 //!
-//! TLS and X.509 themselves are left to `rustls`, `rcgen` and `x509-parser`. `docs/security.md` has the threat model.
+//! TLS and X.509 themselves are left to `rustls`, `rcgen` and `x509-parser`. `docs/guides/security.md` has the threat model.
 
 mod access;
 mod authority;

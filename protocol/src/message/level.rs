@@ -1,7 +1,7 @@
 //! Requests with a consistency level other than linearizable.
 //!
 //! [`WriteCall`] writes at level `any` or `session` within one group, [`ReplicaReadCall`] reads from any replica, and
-//! [`PositionCall`] returns the position of a group's log, and whether every replica has reached it. `docs/protocol.md`
+//! [`PositionCall`] returns the position of a group's log, and whether every replica has reached it. `docs/reference/wire-protocol.md`
 //! describes how clients implement the levels with them.
 
 use std::fmt;

@@ -1,6 +1,6 @@
 //! All messages: one file per protocol, one struct per message.
 //!
-//! [`client`], [`level`] and [`token`] are the public protocol, described in `docs/protocol.md`. [`operator`] serves
+//! [`client`], [`level`] and [`token`] are the public protocol, described in `docs/reference/wire-protocol.md`. [`operator`] serves
 //! the command line, [`health`] reports problems, [`members`] changes the shape of a cluster, and [`faults`] injects faults for tests of whole clusters. [`paxos`] is for the replicas of a
 //! group, [`txn`] for transactions across groups, [`moves`] for shards that change their group, and [`local`] for the roles of one group on one node. [`command`] has
 //! the contents of the log.

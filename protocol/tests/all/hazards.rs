@@ -1,4 +1,4 @@
-//! Checks that the tests named in the tables of hazards and attacks of `docs/testing.md` exist.
+//! Checks that the tests named in the tables of hazards and attacks of `docs/internals/hazards.md` exist.
 
 use std::fs;
 use std::path::Path;
@@ -36,7 +36,7 @@ fn check(title: &str) -> usize {
     ] {
         tests_in(&root.join(folder), &mut tests);
     }
-    let text = fs::read_to_string(root.join("docs/testing.md")).unwrap();
+    let text = fs::read_to_string(root.join("docs/internals/hazards.md")).unwrap();
     let section = text.split("\n## ").find(|section| section.starts_with(title)).expect("the section");
     let rows =
         section.lines().filter(|line| line.starts_with('|') && line.as_bytes()[2..4].iter().any(u8::is_ascii_digit));

@@ -1,4 +1,4 @@
-//! Checks that every definition and table of messages in `docs/protocol.md` matches the code.
+//! Checks that every definition and table of messages in `docs/reference/wire-protocol.md` matches the code.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +44,7 @@ use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 use serde::forward_to_deserialize_any;
 
 fn page() -> String {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/wire-protocol.md");
     std::fs::read_to_string(path).unwrap()
 }
 

@@ -1,4 +1,4 @@
-//! Compares `docs/test-vectors.json` with the code: values and their encodings. `UPDATE_GOLDEN=1` rewrites the file.
+//! Compares `docs/reference/test-vectors.json` with the code: values and their encodings. `UPDATE_GOLDEN=1` rewrites the file.
 
 use bytes::Bytes;
 use drachma_protocol::ids::{
@@ -32,7 +32,7 @@ use drachma_protocol::wire::frame::{self, Kind};
 use rmp::Marker;
 use serde_json::{Map, Value, json};
 
-const ABOUT: &str = "Bytes of the wire protocol, see protocol.md. In `value`: an array is an array, a text is a text; \
+const ABOUT: &str = "Bytes of the wire protocol, see wire-protocol.md. In `value`: an array is an array, a text is a text; \
                      {\"uint\": \"…\"} is a number from 2^53 up, {\"int\": \"…\"} one from -2^31 - 1 down, {\"bin\": \"…\"} a byte string (or a number from 2^64 \
                      up) in hexadecimal digits. `values`: the value and its one form. `frames`: whole frames; `value` \
                      is the body. `routes`: the shard of an account or key. `refused`: bytes that are no value of that type.";
@@ -648,7 +648,7 @@ fn document() -> String {
 
 #[test]
 fn the_vectors_are_the_codes() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/test-vectors.json");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/test-vectors.json");
     let expected = document();
     if std::env::var_os("UPDATE_GOLDEN").is_some_and(|value| value == "1") {
         std::fs::write(path, &expected).unwrap();

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use drachma_protocol::ids::{GroupId, ShardId};
 
 /// The cost of a transfer across groups relative to one within a group, for single transfers and in large batches, on
-/// nodes under full load. See "Capacity of several groups" in docs/performance.md.
+/// nodes under full load. See "Capacity of several groups" in docs/reference/performance.md.
 pub(super) const COST_OF_SINGLES: f64 = 2.8;
 pub(super) const COST_IN_BATCHES: f64 = 3.6;
 

@@ -139,7 +139,7 @@ async fn accept_loss(context: &Context, map: &ClusterMap, lost: GroupId, is_conf
     }
     if !is_confirmed {
         let deed = format!("transfers that {lost} has forgotten will exist in the other groups only, for good");
-        return Err(Failure::usage(deed).hint("see `group_went_back` in docs/runbook.md; add --yes to confirm"));
+        return Err(Failure::usage(deed).hint("see `group_went_back` in docs/guides/runbook.md; add --yes to confirm"));
     }
     let others = map.open_groups().filter(|fact| fact.group != lost);
     let call = OperatorCall::AcceptLoss(AcceptLossCall { group: lost });

@@ -20,7 +20,7 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::literals::read;
 use crate::output::{self, Cell, Format};
 
-/// What a transaction consists of. `docs/operations.md` has the same text.
+/// What a transaction consists of. `docs/reference/file-formats.md` has the same text.
 pub(crate) const HELP: &str = include_str!("help.txt");
 
 /// `drachma txn`.

@@ -279,5 +279,8 @@ fn the_help_describes_every_word_and_the_manual_has_the_same_text() {
         let word = entry.split(' ').next().unwrap_or_default();
         assert!(HELP.contains(&format!("\n  {word} = ")), "{word}");
     }
-    assert!(include_str!("../../../docs/operations.md").contains(HELP), "docs/operations.md differs from help.txt");
+    assert!(
+        include_str!("../../../docs/reference/file-formats.md").contains(HELP),
+        "docs/reference/file-formats.md differs from help.txt"
+    );
 }

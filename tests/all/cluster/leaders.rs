@@ -79,7 +79,7 @@ fn a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request(
 }
 
 /// Prints how long a group is unavailable while its leadership is transferred, and in equally many periods without a
-/// transfer; see docs/performance.md.
+/// transfer; see docs/reference/performance-under-change.md.
 #[test]
 #[ignore = "a measurement, for a machine of its own"]
 fn measure_moves_under_load() {

@@ -78,11 +78,11 @@ fn scrape(address: SocketAddr) -> Scraped {
     scraped
 }
 
-/// The table of docs/operations.md: name and type.
+/// The table of docs/reference/metrics.md: name and type.
 fn documented() -> BTreeMap<String, String> {
-    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations.md")).unwrap();
-    let section = page.split("\n## Metrics\n").nth(1).unwrap().split("\n## ").next().unwrap();
-    let rows = section.lines().filter_map(|line| line.strip_prefix("| `drachma_"));
+    let page =
+        std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/metrics.md")).unwrap();
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| `drachma_"));
     let row = |row: &str| {
         let (name, rest) = row.split_once("` | ").unwrap();
         let (kind, _) = rest.split_once(' ').unwrap();
@@ -120,7 +120,7 @@ fn a_node_tells_what_is_documented_and_its_counts_move() {
         assert!(local.wait_leaders(&[group], PATIENCE).await);
     });
     let before = scrape(address);
-    assert_eq!(told(&before), documented(), "docs/operations.md has another table than the node tells");
+    assert_eq!(told(&before), documented(), "docs/reference/metrics.md has another table than the node tells");
     let config = path.display().to_string();
     let run = |line: &str| {
         let output = drachma(&[&["--config", &config], line.split(' ').collect::<Vec<_>>().as_slice()].concat());

@@ -1,6 +1,6 @@
 //! Clusters of real processes: nine nodes in three groups, killed, paused and restarted under load.
 //!
-//! Environment variables set the duration, see `docs/testing.md`.
+//! Environment variables set the duration, see `docs/internals/testing.md`.
 
 mod commands;
 mod common;

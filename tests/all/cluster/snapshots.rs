@@ -229,7 +229,7 @@ fn a_quiet_group_does_not_keep_the_log_of_a_busy_one() {
     assert_eq!((answer.status, answer.replayed), (Status::Committed, true));
 }
 
-/// Prints how long a node takes to recover with a snapshot, and how that affects the others; see docs/performance.md.
+/// Prints how long a node takes to recover with a snapshot, and how that affects the others; see docs/reference/performance-under-change.md.
 #[test]
 #[ignore = "a measurement, for a machine of its own"]
 fn measure_how_fast_a_node_comes_back() {
@@ -268,7 +268,7 @@ fn measure_how_fast_a_node_comes_back() {
     world.verify(&batches.sent);
 }
 
-/// Prints latencies of transfers with and without a snapshot of many accounts being written; see docs/performance.md.
+/// Prints latencies of transfers with and without a snapshot of many accounts being written; see docs/reference/performance-under-change.md.
 #[test]
 #[ignore = "a measurement, for a machine of its own"]
 fn measure_transfers_while_snapshots_are_taken() {

@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 #[command(
     after_help = "FILE is a history recorded by `run --history` or the client library, or one of Jepsen, Knossos, Elle \
                   or Porcupine: EDN, JSON or a table, of registers, key-value stores, lists, transactions or bank \
-                  accounts. See docs/histories.md for the formats.\nExit status: 0 linearizable; 1 not linearizable: \
+                  accounts. See docs/reference/histories.md for the formats.\nExit status: 0 linearizable; 1 not linearizable: \
                   prints the operations that contradict each other; 2 unknown or ambiguous format; 3 undecided within \
                   --timeout (default 60 s)."
 )]

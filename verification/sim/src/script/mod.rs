@@ -76,7 +76,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// The numbers of its faults in `docs/testing.md`.
+    /// The numbers of its faults in `docs/guides/inject-faults.md`.
     pub fn faults(&self) -> BTreeSet<u8> {
         let of = |verb: &Verb| match (verb, &self.whom, self.on) {
             (Verb::Kill | Verb::Pause, _, Some(Moment::Point(_))) => vec![13],

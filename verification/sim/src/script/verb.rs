@@ -81,7 +81,7 @@ pub enum Verb {
     SetClocks,
 }
 
-/// Verb, its word, its faults in the list of `docs/testing.md`, and the reason if it only runs in the simulator.
+/// Verb, its word, its faults in the list of `docs/guides/inject-faults.md`, and the reason if it only runs in the simulator.
 struct Entry(Verb, &'static str, &'static [u8], Option<&'static str>);
 
 const NO_CLOCK: Option<&str> = Some("no process can be given a clock of its own");

@@ -1,4 +1,4 @@
-//! Histories recorded by the client library (`docs/histories.md`), split up so that each key and each account can be
+//! Histories recorded by the client library (`docs/reference/histories.md`), split up so that each key and each account can be
 //! checked separately.
 //!
 //! A transaction has one effect on a key: it reads the previous value, writes a new one, or both. Both values follow
