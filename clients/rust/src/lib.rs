@@ -95,11 +95,11 @@ mod connection;
 mod dial;
 mod entries;
 mod find;
+mod group_sessions;
 mod hedge;
 mod history;
 mod id;
 mod identity;
-mod level;
 mod link;
 mod maps;
 mod moves;
@@ -131,13 +131,13 @@ use crate::backoff::Backoff;
 use crate::batcher::Batcher;
 use crate::connection::ConnectionError;
 use crate::dial::Dialer;
+use crate::group_sessions::Sessions;
 use crate::hedge::Hedging;
 use crate::history::{Asked, Begun, Ended, Recording};
 use crate::link::Link;
 use crate::race::within;
 use crate::request::deadline_in;
 use crate::router::Router;
-use crate::session::Sessions;
 use crate::transaction::Small;
 use crate::window::Windows;
 
@@ -159,7 +159,7 @@ pub use crate::find::LookupError;
 pub use crate::history::Recorder;
 pub use crate::id::new_id;
 pub use crate::identity::Identity;
-pub use crate::level::{LevelError, OtherCluster, ReadAtLevel, ReadError, Session, WithLevel};
+pub use crate::session::{LevelError, OtherCluster, ReadAtLevel, ReadError, Session, WithLevel};
 
 /// How long [`Client::connect`] tries if the options have no deadline.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
@@ -575,7 +575,7 @@ impl Client {
         accounts: &[NewAccount],
         deadline: Option<Duration>,
     ) -> Vec<Result<CreateResult, Status>> {
-        session::create(&self.inner, accounts, self.until(deadline)).await
+        group_sessions::create(&self.inner, accounts, self.until(deadline)).await
     }
 
     /// Gets the final outcome of the id of a transfer or transaction that you have. If it has none, cancels it: from

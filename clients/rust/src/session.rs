@@ -1,233 +1,564 @@
-//! Sessions in the groups, and the commands that need them, which create accounts.
+//! Requests with consistency levels, in a session.
 //!
-//! A session is registered in a group when the first command there needs it. A command keeps its session and sequence
-//! number in all attempts. A group that does not know the session has not executed the command under it, but may have
-//! executed an earlier attempt under a previous session. Registering again and resending is still right, because
-//! creating an account is idempotent: accounts created by an earlier attempt return `Exists`.
+//! A [`Session`] records how far it has written and read in each group, as a [`SessionToken`]. So from any replica it
+//! reads its own writes, and never less than it has seen before. The response to a write within one group contains the
+//! group's position; after a write across groups, the session asks each group for it. Level `all` is met when every
+//! replica of every group involved has the data.
+//!
+//! Reads at the levels `session` and `any` use the replicas of a group in turn, including read-only members, but no
+//! witnesses: first those named as endpoints, if
+//! these are not all nodes, then the others in random order. If a replica lags or is slow, the next one is asked, too.
+//! If no replica can serve a session, its leader does.
+//!
+//! A position says nothing about a shard that the session has used in another group. So the token also records in which
+//! groups it has seen each shard, and the first read after a move gets the current position of the new owner (hazard G13).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
-use drachma_protocol::ids::{Epoch, GroupId, NodeId, Session, SessionId};
+use drachma_protocol::ids::{AccountId, GroupId, ShardId, Slot, TransferId};
 use drachma_protocol::message::client::{Call, Response, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
-use drachma_protocol::model::{BATCH_LIMIT, CreateResult, NewAccount};
-use drachma_protocol::wire::codec::{Encode, encode_array_len, to_vec};
-use tokio::sync::Semaphore;
+use drachma_protocol::message::level::{Level, WriteCall, WriteResult};
+use drachma_protocol::message::token::SessionToken;
+use drachma_protocol::model::{Account, Operation, Reply, Subject, Transaction, Transfer, TransferResult};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::wire::codec::to_vec;
+use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
 
-use crate::backoff::random;
+use crate::batch::{join_all, results};
+use crate::conflict::{explain, explain_transaction};
+use crate::history::{Asked, Ended};
 use crate::moves::{Follower, Miss};
-use crate::race::{first, within};
+use crate::position::{learn, position};
+use crate::race::within;
+use crate::replicas;
 use crate::request::{AttemptResult, RetryLoop};
 use crate::single::wrong_answer;
-use crate::{Inner, Status};
+use crate::transaction::{ENVELOPE_BYTES, plain, shares};
+use crate::{Answer, Client, Inner, Status, TransactionAnswer};
 
-/// Maximum number of commands in flight per session.
-const WINDOW: usize = 1024;
-
-type Cell = Arc<tokio::sync::Mutex<Option<Session>>>;
-
-/// The sessions of this client: one id, registered in each group that needs it.
-pub(crate) struct Sessions {
-    id: SessionId,
-    next: AtomicU64,
-    // A cell stays locked during registration, so that it happens only once.
-    groups: Mutex<BTreeMap<GroupId, Cell>>,
-    window: Semaphore,
+/// The reason why a level is impossible.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum LevelError {
+    /// A write at level `any` involves several groups. A move can separate accounts that were in one group.
+    #[error("level `any` works only within one group; this request needs several")]
+    SeveralGroups,
 }
 
-impl Sessions {
-    /// A new session id, not registered anywhere.
-    pub(crate) fn new() -> Sessions {
-        let id = SessionId(u128::from(random()) << 64 | u128::from(random()));
-        Sessions { id, next: AtomicU64::new(1), groups: Mutex::default(), window: Semaphore::new(WINDOW) }
+/// The token belongs to another cluster.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("this session token belongs to another cluster")]
+pub struct OtherCluster;
+
+/// The reason why a read has no result.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ReadError {
+    /// `Unavailable`, `Unknown`, or `Rejected` as described in [`Client::query`].
+    Status(Status),
+    /// At level `all`: two replicas of this group have different data at the same version. One of them is faulty.
+    Differ(GroupId),
+}
+
+impl From<Status> for ReadError {
+    fn from(status: Status) -> ReadError {
+        ReadError::Status(status)
+    }
+}
+
+/// An answer, and whether the consistency level was met.
+#[derive(Clone, Debug)]
+pub struct WithLevel<T> {
+    /// The answer.
+    pub answer: T,
+    /// At level `all`: whether every replica has the data. At other levels, false if a write is final but the
+    /// session did not get the groups' positions, so that its next reads may not include the write. At every level, false
+    /// if the write is `Unavailable`, `Unknown` or `Denied`.
+    pub level_met: bool,
+}
+
+/// The result of a read.
+#[derive(Clone, Debug)]
+pub struct ReadAtLevel {
+    /// One reply per operation; `Done` for an account that does not exist.
+    pub replies: Vec<Reply>,
+    /// The position in each group's log at which it was read.
+    pub slots: BTreeMap<GroupId, Slot>,
+    /// At level `any`: the maximum age of the state when the response left its replica; for several groups, that of the
+    /// oldest. `None` if it is unknown, and at other levels.
+    pub age: Option<Duration>,
+    /// At level `all`: whether every replica has responded. Always true at other levels.
+    pub level_met: bool,
+}
+
+/// A session, in which requests see the effects of earlier ones. Cheap to clone; clones are the same session.
+#[derive(Clone)]
+pub struct Session {
+    client: Client,
+    token: Arc<Mutex<SessionToken>>,
+}
+
+/// A write within one group.
+struct OneGroup {
+    kind: CommandKind,
+    body: Bytes,
+}
+
+impl Client {
+    /// A new session.
+    pub fn session(&self) -> Session {
+        let token = SessionToken::new(self.inner.router.cluster());
+        Session { client: self.clone(), token: Arc::new(Mutex::new(token)) }
     }
 
-    fn sequence(&self) -> u64 {
-        self.next.fetch_add(1, Ordering::Relaxed)
-    }
-
-    fn cell(&self, group: GroupId) -> Cell {
-        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(groups.entry(group).or_default())
-    }
-
-    /// The session in `group`. Registers it if there is none, or if the group has lost it (`lost`).
-    async fn in_group(
-        &self,
-        inner: &Inner,
-        (group, epoch): (GroupId, Epoch),
-        lost: Option<Session>,
-        deadline: Option<Instant>,
-    ) -> Result<Session, Miss> {
-        let cell = self.cell(group);
-        let over = || crate::request::status(&inner.router, [&group]);
-        let mut session = within(deadline, cell.lock()).await.ok_or_else(over)?;
-        if let Some(session) = *session
-            && Some(session) != lost
-        {
-            return Ok(session);
+    /// Resumes the session of a token.
+    ///
+    /// # Errors
+    /// If the token belongs to another cluster.
+    pub fn resume(&self, token: SessionToken) -> Result<Session, OtherCluster> {
+        if token.cluster() != self.inner.router.cluster() {
+            return Err(OtherCluster);
         }
-        let registered = self.register(inner, (group, epoch), deadline).await?;
-        Ok(*session.insert(registered))
+        Ok(Session { client: self.clone(), token: Arc::new(Mutex::new(token)) })
+    }
+}
+
+impl Session {
+    /// A token with everything that the session has seen so far.
+    pub fn token(&self) -> SessionToken {
+        self.known(|token| token.clone())
     }
 
-    async fn register(
+    // No panic can leave the state inconsistent, so a poisoned lock is still usable.
+    fn known<T>(&self, with: impl FnOnce(&mut SessionToken) -> T) -> T {
+        with(&mut self.token.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn inner(&self) -> &Arc<Inner> {
+        &self.client.inner
+    }
+
+    /// As [`Client::transfer`], with a consistency level.
+    ///
+    /// # Errors
+    /// If the level is impossible for this transfer.
+    pub async fn transfer(
         &self,
-        inner: &Inner,
-        (group, epoch): (GroupId, Epoch),
-        deadline: Option<Instant>,
-    ) -> Result<Session, Miss> {
-        let body = Bytes::from(to_vec(&self.id));
-        let call = |deadline| {
-            let body = body.clone();
-            let kind = CommandKind::Register;
-            Call::Command(ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count: 1, body })
+        transfer: Transfer,
+        level: Level,
+        deadline: Option<Duration>,
+    ) -> Result<WithLevel<Answer>, LevelError> {
+        let begun = self.client.begin(Asked::Transfer(&transfer), level);
+        let mut done = self.send_transfer(transfer, level, deadline).await;
+        match &done {
+            Ok(done) => begun.transferred(&done.answer),
+            Err(_) => begun.settled(Err(Status::Unknown)), // Nothing was sent, so there is no outcome.
+        }
+        if let Ok(done) = &mut done {
+            let until = self.client.until(deadline);
+            explain(self.inner(), &[transfer], std::slice::from_mut(&mut done.answer), until).await;
+        }
+        done
+    }
+
+    async fn send_transfer(
+        &self,
+        transfer: Transfer,
+        level: Level,
+        deadline: Option<Duration>,
+    ) -> Result<WithLevel<Answer>, LevelError> {
+        let until = self.client.until(deadline);
+        let map = self.inner().router.map().0;
+        // The id 0 is invalid, and refused without sending the transfer.
+        let is_sent = map.map.shard_of(transfer.debit).is_some() && transfer.id != TransferId(0);
+        let accounts = [transfer.debit, transfer.credit].into_iter().filter(|_| is_sent);
+        let shards: BTreeSet<ShardId> = accounts.filter_map(|account| map.map.shard_of(account)).collect();
+        let write = OneGroup { kind: CommandKind::Transfers, body: Bytes::from(to_vec(&vec![transfer])) };
+        let ended = self.write(&shards, &write, level, until).await?;
+        let Some((done, level_met)) = ended else {
+            let answer = self.client.transfer_until(transfer, until).await;
+            let level_met = self.see_after(answer.status, &shards, level, until).await;
+            return Ok(WithLevel { answer, level_met });
         };
-        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
+        let TransactionAnswer { status, replayed, attempts, .. } = done;
+        Ok(WithLevel { answer: Answer { status, replayed, attempts }, level_met })
+    }
+
+    /// As [`Client::transact`], with a consistency level.
+    ///
+    /// # Errors
+    /// If the level is impossible for this transaction.
+    pub async fn transact(
+        &self,
+        transaction: &Transaction,
+        level: Level,
+        deadline: Option<Duration>,
+    ) -> Result<WithLevel<TransactionAnswer>, LevelError> {
+        let begun = self.client.begin(Asked::Transact(transaction), level);
+        let mut done = self.send_transaction(transaction, level, deadline).await;
+        match &done {
+            Ok(done) => begun.transacted(&done.answer),
+            Err(_) => begun.settled(Err(Status::Unknown)), // Nothing was sent, so there is no outcome.
+        }
+        if let Ok(done) = &mut done {
+            explain_transaction(self.inner(), transaction, &mut done.answer.status, self.client.until(deadline)).await;
+        }
+        done
+    }
+
+    async fn send_transaction(
+        &self,
+        transaction: &Transaction,
+        level: Level,
+        deadline: Option<Duration>,
+    ) -> Result<WithLevel<TransactionAnswer>, LevelError> {
+        let until = self.client.until(deadline);
+        let map = self.inner().router.map().0;
+        let is_sent = map.map.shard_of(transaction.txn(&map.map).first).is_some() && transaction.id != TransferId(0);
+        let shards: BTreeSet<ShardId> = transaction.shards(&map.map).filter(|_| is_sent).collect();
+        let body = Bytes::from(to_vec(transaction));
+        let write = OneGroup { kind: CommandKind::Transaction, body };
+        let fits = write.body.len() <= LIMIT_CLIENT - ENVELOPE_BYTES;
+        let ended = if fits { self.write(&shards, &write, level, until).await? } else { None };
+        let Some((done, level_met)) = ended else {
+            let answer = self.client.transact_until(transaction, until).await;
+            let level_met = self.see_after(answer.status, &shards, level, until).await;
+            return Ok(WithLevel { answer, level_met });
+        };
+        let replies = done.replies.or_else(|| plain(transaction, done.status));
+        Ok(WithLevel { answer: TransactionAnswer { replies, ..done }, level_met })
+    }
+
+    /// Sends a write to the group of its shards; returns `None` if there are several groups, or none.
+    async fn write(
+        &self,
+        shards: &BTreeSet<ShardId>,
+        write: &OneGroup,
+        level: Level,
+        until: Option<Instant>,
+    ) -> Result<Option<(TransactionAnswer, bool)>, LevelError> {
+        let router = &self.inner().router;
+        let mut follower = Follower::new();
+        let (mut attempts, mut is_first) = (0, true);
+        loop {
+            let (map, seen) = router.map();
+            let groups = owners(&map.map, shards);
+            let Some(group) = groups.first().copied() else { return Ok(None) };
+            if groups.len() > 1 {
+                // If a move has separated the shards meanwhile, the write continues at a stronger level.
+                if level != Level::Any || !is_first {
+                    return Ok(None);
+                }
+                // A move may have brought them together.
+                if router.may_look() {
+                    within(until, router.refresh(seen, None)).await;
+                }
+                if router.map().1.epoch == seen.epoch {
+                    return Err(LevelError::SeveralGroups);
+                }
+                continue;
+            }
+            is_first = false;
+            let mut retries = RetryLoop::new(router, group, groups, until).routed_by(seen.epoch);
+            let ended = self.write_in(&mut retries, (group, shards), write, level).await;
+            attempts += retries.attempts();
+            if let Some((done, level_met)) = ended {
+                return Ok(Some((TransactionAnswer { attempts, ..done }, level_met)));
+            }
+            follower.follow(self.inner(), seen, retries.last(), until).await;
+        }
+    }
+
+    /// Resends a write to one group until there is an answer; returns `None` if the data has moved.
+    async fn write_in(
+        &self,
+        retries: &mut RetryLoop<'_>,
+        (group, shards): (GroupId, &BTreeSet<ShardId>),
+        write: &OneGroup,
+        level: Level,
+    ) -> Option<(TransactionAnswer, bool)> {
+        let inner = self.inner();
+        let sequence = inner.sequence.fetch_add(1, Ordering::Relaxed);
+        let epoch = inner.router.map().0.map.epoch;
+        let call = |deadline| {
+            let (kind, body) = (write.kind, write.body.clone());
+            let command = ClientCommand { kind, session: None, sequence, deadline, epoch, count: 1, body };
+            Call::Write(WriteCall { level, command })
+        };
+        let mut unavailable = false;
         loop {
             match retries.answer(&call).await {
-                AttemptResult::Answer(Response::Registered(session)) if session.id == self.id => return Ok(session),
-                AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
-                AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(None)),
-                AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown.into()),
-                AttemptResult::Refused(_) => retries.again(false),
-                AttemptResult::Over => return Err(retries.status().into()),
-            }
-        }
-    }
-}
-
-/// The result for one account.
-pub(crate) type Created = Result<CreateResult, Status>;
-
-/// New accounts in one command.
-struct Chunk {
-    group: GroupId,
-    epoch: Epoch,
-    items: Vec<(usize, NewAccount)>,
-}
-
-/// The result of a chunk.
-struct Report {
-    results: Vec<(usize, Created)>,
-    // Accounts that the group does not own.
-    moved: Vec<(usize, NewAccount)>,
-    node: Option<NodeId>,
-}
-
-/// Creates all accounts. Returns one result for each, in order.
-pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Option<Instant>) -> Vec<Created> {
-    let mut results = vec![Ok(CreateResult::Moved); accounts.len()];
-    let mut open: Vec<(usize, NewAccount)> = accounts.iter().copied().enumerate().collect();
-    let (mut follower, mut running) = (Follower::new(), Vec::new());
-    // `Moved` from a group is never the result, however often it comes (hazard G17).
-    loop {
-        let (map, seen) = inner.router.map();
-        for chunk in split(&map.map, open) {
-            let mut follower = follower.clone();
-            running.push(Box::pin(async move {
-                let report = carry_out(inner, chunk, deadline).await;
-                if !report.moved.is_empty() {
-                    follower.follow(inner, seen, report.node, deadline).await;
+                AttemptResult::Answer(Response::Written(done)) => {
+                    let (result, replayed, replies) = match done.result {
+                        WriteResult::Accepted(_) if level == Level::Any => {
+                            return Some((TransactionAnswer::without(Status::Accepted), true));
+                        }
+                        WriteResult::Transaction(told) => (told.result, told.replayed, told.replies),
+                        WriteResult::Transfers(told) => match results(1, &told).as_deref() {
+                            Some([(result, replayed)]) => (*result, *replayed, None),
+                            _ => (TransferResult::Unknown, false, None),
+                        },
+                        WriteResult::Accepted(_) => (TransferResult::Unknown, false, None),
+                    };
+                    match result {
+                        TransferResult::Done(outcome) => {
+                            self.saw(group, done.slot, shards.iter().copied());
+                            let told = TransactionAnswer { status: outcome.into(), replayed, replies, attempts: 0 };
+                            return Some((told, done.level_met || level != Level::All));
+                        }
+                        TransferResult::Moved => return None,
+                        TransferResult::Denied => return Some((TransactionAnswer::without(Status::Denied), false)),
+                        TransferResult::Retry => {
+                            unavailable = false;
+                            retries.again_soon();
+                        }
+                        result => {
+                            unavailable = result == TransferResult::Unavailable;
+                            retries.again(false);
+                        }
+                    }
                 }
-                (report, follower)
-            }));
+                AttemptResult::Answer(_) => wrong_answer(retries, group),
+                AttemptResult::Refused(Why::Moved) => return None,
+                AttemptResult::Refused(why @ (Why::Malformed | Why::Level)) => {
+                    tracing::error!(%group, ?why, "a node refused a write");
+                    return Some((TransactionAnswer::without(Status::Unknown), false));
+                }
+                AttemptResult::Refused(_) => retries.again(false),
+                AttemptResult::Over => {
+                    let status = if unavailable { Status::Unavailable } else { retries.status() };
+                    return Some((TransactionAnswer::without(status), false));
+                }
+            }
         }
-        if running.is_empty() {
-            return results;
-        }
-        let report;
-        (report, follower) = first(&mut running).await;
-        for (index, result) in report.results {
-            results[index] = result;
-        }
-        open = report.moved;
     }
-}
 
-/// Splits accounts into commands. Reserved ids and those outside all ranges cannot be created anywhere, and stay `Moved`.
-fn split(map: &drachma_protocol::placement::map::ShardMap, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
-    let mut chunks: Vec<Chunk> = Vec::new();
-    let mut filling: BTreeMap<GroupId, usize> = BTreeMap::new();
-    for item in items {
-        let Some(group) = map.owner_of(item.1.id).filter(|_| !map.layout.is_reserved(item.1.id)) else { continue };
-        let place = filling.entry(group).or_insert(usize::MAX);
-        if chunks.get(*place).is_none_or(|chunk| chunk.items.len() == BATCH_LIMIT) {
-            *place = chunks.len();
-            chunks.push(Chunk { group, epoch: map.epoch, items: Vec::new() });
-        }
-        chunks[*place].items.push(item);
+    /// Records that the session has used these shards in a group, at this position.
+    fn saw(&self, group: GroupId, slot: Slot, shards: impl IntoIterator<Item = ShardId>) {
+        self.known(|token| {
+            token.see(group, slot);
+            shards.into_iter().for_each(|shard| token.see_shard(shard, group));
+        });
     }
-    chunks
-}
 
-/// Resends a chunk until there is a response, or the deadline passes.
-async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Report {
-    let Chunk { group, epoch, items } = chunk;
-    let mut body = Vec::with_capacity(8 + items.len() * 16);
-    encode_array_len(&mut body, items.len());
-    items.iter().for_each(|(_, account)| account.encode(&mut body));
-    let (body, count) = (Bytes::from(body), u32::try_from(items.len()).unwrap_or(u32::MAX));
-    let all = |result: Created, node| Report {
-        results: items.iter().map(|(index, _)| (*index, result)).collect(),
-        moved: Vec::new(),
-        node,
-    };
-    let Some(_permit) = within(deadline, inner.sessions.window.acquire()).await else {
-        return all(Err(Status::Unknown), None);
-    };
-    let mut lost = None;
-    let mut sequence = inner.sessions.sequence();
-    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
-    loop {
-        let session = match inner.sessions.in_group(inner, (group, epoch), lost, deadline).await {
-            Ok(session) => session,
-            Err(Miss::Moved(node)) => return Report { results: Vec::new(), moved: items, node },
-            Err(Miss::Over(status)) => return all(Err(status), None),
+    /// Gets the positions of the owners of these shards after a write. Returns whether the level is met.
+    async fn see_after(
+        &self,
+        status: Status,
+        shards: &BTreeSet<ShardId>,
+        level: Level,
+        until: Option<Instant>,
+    ) -> bool {
+        match status {
+            Status::Unavailable | Status::Unknown | Status::Denied => false,
+            _ => !status.is_final() || self.see(shards, level == Level::All, until).await.is_some(),
+        }
+    }
+
+    /// Gets the positions of the owners of these shards, and returns them. `None` unless all have responded, and, if
+    /// requested, every replica has reached its group's position.
+    ///
+    /// The map may be outdated: a replica at the current position of an earlier owner says that the shard has moved.
+    async fn see(
+        &self,
+        shards: &BTreeSet<ShardId>,
+        everywhere: bool,
+        until: Option<Instant>,
+    ) -> Option<BTreeMap<GroupId, Slot>> {
+        let (inner, mut follower) = (self.inner(), Follower::new());
+        loop {
+            let (map, seen) = inner.router.map();
+            let groups = owners(&map.map, shards);
+            let map = &map.map;
+            let asked = groups.iter().map(|group| async move {
+                let (told, leader) = position(inner, *group, everywhere, Some(seen.epoch), until).await?;
+                self.saw(*group, told.slot, shards.iter().copied().filter(|shard| map.owner(*shard) == *group));
+                // The replicas of an earlier owner do not count.
+                if let Some(leader) = leader.filter(|_| everywhere && told.everywhere)
+                    && within(until, inner.router.learn_from(leader)).await != Some(true)
+                {
+                    learn(inner, *group, until).await?;
+                }
+                if everywhere && !told.everywhere { Err(Miss::Over(Status::Unknown)) } else { Ok((*group, told.slot)) }
+            });
+            match join_all(asked).await.into_iter().collect() {
+                Ok(_) if everywhere && owners(&inner.router.map().0.map, shards) != groups => {}
+                Ok(slots) => return Some(slots),
+                Err(miss) => follower.after(inner, seen, miss, until).await.ok()?,
+            }
+        }
+    }
+
+    /// Reads an account with a consistency level. Returns `None` if there is no such account.
+    ///
+    /// # Errors
+    /// As [`Session::query`].
+    pub async fn read(
+        &self,
+        account: AccountId,
+        level: Level,
+        deadline: Option<Duration>,
+    ) -> Result<(Option<Account>, ReadAtLevel), ReadError> {
+        let read = self.query(&[Operation::Read(account)], level, deadline).await?;
+        let found = match read.replies.first() {
+            Some(Reply::Account(found)) => Some(*found),
+            _ => None,
         };
-        let call = |deadline| {
-            let (kind, session, body) = (CommandKind::CreateAccounts, Some(session), body.clone());
-            Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body })
+        Ok((found, read))
+    }
+
+    /// Reads keys and accounts: `Get`, `Scan` and `Read` operations, at most as many as a transaction may have. The
+    /// levels `linearizable` and `all` return one consistent snapshot, `session` and `any` a separate one per group.
+    ///
+    /// # Errors
+    /// If there is no result in time, or replicas differ. If level `all` is not met, [`ReadAtLevel::level_met`] is
+    /// false.
+    pub async fn query(
+        &self,
+        operations: &[Operation],
+        level: Level,
+        deadline: Option<Duration>,
+    ) -> Result<ReadAtLevel, ReadError> {
+        let begun = self.client.begin(Asked::Query(operations), level);
+        let until = self.client.until(deadline);
+        let read = match level {
+            Level::Linearizable => self.query_leaders(operations, until).await,
+            Level::All => self.query_everywhere(operations, until).await,
+            Level::Session | Level::Any => self.query_replicas(operations, level == Level::Session, until).await,
         };
-        match retries.answer(&call).await {
-            AttemptResult::Answer(Response::Created(done)) if done.results.len() == items.len() => {
-                return report(&items, &done.results, retries.last());
-            }
-            AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
-            AttemptResult::Refused(Why::Moved) => {
-                return Report { results: Vec::new(), moved: items, node: retries.last() };
-            }
-            AttemptResult::Refused(Why::UnknownSession) => {
-                lost = Some(session);
-                retries.again(false);
-            }
-            AttemptResult::Refused(Why::SessionWindow) => {
-                // Later commands have pushed this one out of the window, so it needs a new number.
-                sequence = inner.sessions.sequence();
-                retries.again(false);
-            }
-            AttemptResult::Refused(Why::Malformed) => {
-                tracing::error!(%group, "a node rejected a command as malformed");
-                return all(Err(Status::Unknown), None);
-            }
-            AttemptResult::Refused(_) => retries.again(false),
-            AttemptResult::Over => return all(Err(retries.status()), None),
+        if let Some(begun) = begun {
+            begun.read(match &read {
+                Ok(read) => Ok(&read.replies),
+                Err(ReadError::Status(status)) => Err(*status),
+                Err(ReadError::Differ(_)) => Err(Status::Unknown),
+            });
         }
+        read
+    }
+
+    /// Reads linearizably, and records the positions in the session.
+    async fn query_leaders(&self, operations: &[Operation], until: Option<Instant>) -> Result<ReadAtLevel, ReadError> {
+        let replies = crate::transaction::query(self.inner(), operations, until).await?;
+        let shards = shards_of(&self.inner().router.map().0.map, operations);
+        let slots = self.see(&shards, false, until).await.ok_or(Status::Unknown)?;
+        Ok(ReadAtLevel { replies, slots, age: None, level_met: true })
+    }
+
+    /// Reads linearizably, then from every replica. Data with the same version must be the same.
+    async fn query_everywhere(
+        &self,
+        operations: &[Operation],
+        until: Option<Instant>,
+    ) -> Result<ReadAtLevel, ReadError> {
+        let mut follower = Follower::new();
+        loop {
+            let mut read = self.query_leaders(operations, until).await?;
+            let (map, seen) = self.inner().router.map();
+            let shares = shares(&map.map, operations, &mut vec![None; operations.len()]);
+            let slots = &read.slots;
+            let asked = shares.iter().map(|(group, (_, share))| async move {
+                let after = slots.get(group).copied().ok_or(Miss::Moved(None))?;
+                Ok((*group, replicas::every(self.inner(), *group, share, after, until).await?))
+            });
+            let told: Vec<_> = match join_all(asked).await.into_iter().collect() {
+                Ok(told) => told,
+                Err(miss) => {
+                    follower.after(self.inner(), seen, miss, until).await?;
+                    continue;
+                }
+            };
+            for (group, answers) in told {
+                read.level_met &= answers.iter().all(Option::is_some);
+                if replicas::differ(answers.iter().flatten()) {
+                    return Err(ReadError::Differ(group));
+                }
+            }
+            return Ok(read);
+        }
+    }
+
+    /// Reads from one replica of each group.
+    async fn query_replicas(
+        &self,
+        operations: &[Operation],
+        settled: bool,
+        until: Option<Instant>,
+    ) -> Result<ReadAtLevel, ReadError> {
+        let mut follower = Follower::new();
+        loop {
+            let mut replies = vec![None; operations.len()];
+            let (map, seen) = self.inner().router.map();
+            let shares = shares(&map.map, operations, &mut replies);
+            let asked =
+                shares.iter().map(|(group, (_, share))| self.query_one(&map.map, *group, share, settled, until));
+            let told: Vec<_> = match join_all(asked).await.into_iter().collect() {
+                Ok(told) => told,
+                Err(miss) => {
+                    follower.after(self.inner(), seen, miss, until).await?;
+                    continue;
+                }
+            };
+            let mut read =
+                ReadAtLevel { replies: Vec::new(), slots: BTreeMap::new(), age: Some(Duration::ZERO), level_met: true };
+            for ((group, (places, _)), told) in shares.iter().zip(told) {
+                read.slots.insert(*group, told.slot);
+                read.age = read.age.zip(told.age).map(|(oldest, age)| oldest.max(age));
+                for (place, reply) in places.iter().zip(told.replies) {
+                    replies[*place] = Some(reply);
+                }
+            }
+            if settled {
+                read.age = None;
+            }
+            read.replies = replies.into_iter().flatten().collect();
+            return Ok(read);
+        }
+    }
+
+    /// Reads the data of one group from one of its replicas, or finally from its leader, and records that in the session.
+    async fn query_one(
+        &self,
+        map: &ShardMap,
+        group: GroupId,
+        share: &[Operation],
+        settled: bool,
+        until: Option<Instant>,
+    ) -> Result<replicas::ReplicaAnswer, Miss> {
+        let (inner, shards) = (self.inner(), shards_of(map, share));
+        let (mut after, before) = self.known(|token| {
+            let has_moved = settled && shards.iter().any(|shard| token.needs_position(*shard, group));
+            (if settled { token.slot(group) } else { Slot(0) }, has_moved.then(|| token.clone()))
+        });
+        if before.is_some() {
+            after = after.max(position(inner, group, false, Some(map.epoch), until).await?.0.slot);
+        }
+        let Some(told) = replicas::any(inner, (group, map.epoch), share, (after, settled), until).await? else {
+            let replies = crate::transaction::query(inner, share, until).await?;
+            let slot = position(inner, group, false, Some(map.epoch), until).await?.0.slot;
+            self.saw(group, slot, shards);
+            return Ok(replicas::ReplicaAnswer { replies, slot, age: None });
+        };
+        self.saw(group, told.slot, shards.iter().copied());
+        if let Some(before) = before {
+            self.known(|token| shards.iter().for_each(|shard| token.settle(*shard, group, &before)));
+        }
+        Ok(told)
     }
 }
 
-fn report(items: &[(usize, NewAccount)], results: &[CreateResult], node: Option<NodeId>) -> Report {
-    let mut report = Report { results: Vec::new(), moved: Vec::new(), node };
-    for (item, result) in items.iter().zip(results) {
-        match result {
-            CreateResult::Moved => report.moved.push(*item),
-            CreateResult::Denied => report.results.push((item.0, Err(Status::Denied))),
-            other => report.results.push((item.0, Ok(*other))),
-        }
-    }
-    report
+fn owners(map: &ShardMap, shards: &BTreeSet<ShardId>) -> BTreeSet<GroupId> {
+    shards.iter().map(|shard| map.owner(*shard)).collect()
+}
+
+/// The shards that reads use.
+fn shards_of(map: &ShardMap, reads: &[Operation]) -> BTreeSet<ShardId> {
+    let shard = |read: &Operation| match read.subjects()[0]? {
+        Subject::Account(account) => map.shard_of(account),
+        Subject::Key(key) => Some(map.shard_of_key(key)),
+    };
+    reads.iter().filter_map(shard).collect()
 }

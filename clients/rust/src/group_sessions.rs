@@ -1,0 +1,233 @@
+//! Sessions in the groups, and the commands that need them, which create accounts.
+//!
+//! A session is registered in a group when the first command there needs it. A command keeps its session and sequence
+//! number in all attempts. A group that does not know the session has not executed the command under it, but may have
+//! executed an earlier attempt under a previous session. Registering again and resending is still right, because
+//! creating an account is idempotent: accounts created by an earlier attempt return `Exists`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use drachma_protocol::ids::{Epoch, GroupId, NodeId, Session, SessionId};
+use drachma_protocol::message::client::{Call, Response, Why};
+use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::model::{BATCH_LIMIT, CreateResult, NewAccount};
+use drachma_protocol::wire::codec::{Encode, encode_array_len, to_vec};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::backoff::random;
+use crate::moves::{Follower, Miss};
+use crate::race::{first, within};
+use crate::request::{AttemptResult, RetryLoop};
+use crate::single::wrong_answer;
+use crate::{Inner, Status};
+
+/// Maximum number of commands in flight per session.
+const WINDOW: usize = 1024;
+
+type Cell = Arc<tokio::sync::Mutex<Option<Session>>>;
+
+/// The sessions of this client: one id, registered in each group that needs it.
+pub(crate) struct Sessions {
+    id: SessionId,
+    next: AtomicU64,
+    // A cell stays locked during registration, so that it happens only once.
+    groups: Mutex<BTreeMap<GroupId, Cell>>,
+    window: Semaphore,
+}
+
+impl Sessions {
+    /// A new session id, not registered anywhere.
+    pub(crate) fn new() -> Sessions {
+        let id = SessionId(u128::from(random()) << 64 | u128::from(random()));
+        Sessions { id, next: AtomicU64::new(1), groups: Mutex::default(), window: Semaphore::new(WINDOW) }
+    }
+
+    fn sequence(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn cell(&self, group: GroupId) -> Cell {
+        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(groups.entry(group).or_default())
+    }
+
+    /// The session in `group`. Registers it if there is none, or if the group has lost it (`lost`).
+    async fn in_group(
+        &self,
+        inner: &Inner,
+        (group, epoch): (GroupId, Epoch),
+        lost: Option<Session>,
+        deadline: Option<Instant>,
+    ) -> Result<Session, Miss> {
+        let cell = self.cell(group);
+        let over = || crate::request::status(&inner.router, [&group]);
+        let mut session = within(deadline, cell.lock()).await.ok_or_else(over)?;
+        if let Some(session) = *session
+            && Some(session) != lost
+        {
+            return Ok(session);
+        }
+        let registered = self.register(inner, (group, epoch), deadline).await?;
+        Ok(*session.insert(registered))
+    }
+
+    async fn register(
+        &self,
+        inner: &Inner,
+        (group, epoch): (GroupId, Epoch),
+        deadline: Option<Instant>,
+    ) -> Result<Session, Miss> {
+        let body = Bytes::from(to_vec(&self.id));
+        let call = |deadline| {
+            let body = body.clone();
+            let kind = CommandKind::Register;
+            Call::Command(ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count: 1, body })
+        };
+        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
+        loop {
+            match retries.answer(&call).await {
+                AttemptResult::Answer(Response::Registered(session)) if session.id == self.id => return Ok(session),
+                AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
+                AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(None)),
+                AttemptResult::Refused(Why::Malformed) => return Err(Status::Unknown.into()),
+                AttemptResult::Refused(_) => retries.again(false),
+                AttemptResult::Over => return Err(retries.status().into()),
+            }
+        }
+    }
+}
+
+/// The result for one account.
+pub(crate) type Created = Result<CreateResult, Status>;
+
+/// New accounts in one command.
+struct Chunk {
+    group: GroupId,
+    epoch: Epoch,
+    items: Vec<(usize, NewAccount)>,
+}
+
+/// The result of a chunk.
+struct Report {
+    results: Vec<(usize, Created)>,
+    // Accounts that the group does not own.
+    moved: Vec<(usize, NewAccount)>,
+    node: Option<NodeId>,
+}
+
+/// Creates all accounts. Returns one result for each, in order.
+pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Option<Instant>) -> Vec<Created> {
+    let mut results = vec![Ok(CreateResult::Moved); accounts.len()];
+    let mut open: Vec<(usize, NewAccount)> = accounts.iter().copied().enumerate().collect();
+    let (mut follower, mut running) = (Follower::new(), Vec::new());
+    // `Moved` from a group is never the result, however often it comes (hazard G17).
+    loop {
+        let (map, seen) = inner.router.map();
+        for chunk in split(&map.map, open) {
+            let mut follower = follower.clone();
+            running.push(Box::pin(async move {
+                let report = carry_out(inner, chunk, deadline).await;
+                if !report.moved.is_empty() {
+                    follower.follow(inner, seen, report.node, deadline).await;
+                }
+                (report, follower)
+            }));
+        }
+        if running.is_empty() {
+            return results;
+        }
+        let report;
+        (report, follower) = first(&mut running).await;
+        for (index, result) in report.results {
+            results[index] = result;
+        }
+        open = report.moved;
+    }
+}
+
+/// Splits accounts into commands. Reserved ids and those outside all ranges cannot be created anywhere, and stay `Moved`.
+fn split(map: &drachma_protocol::placement::map::ShardMap, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
+    let mut chunks: Vec<Chunk> = Vec::new();
+    let mut filling: BTreeMap<GroupId, usize> = BTreeMap::new();
+    for item in items {
+        let Some(group) = map.owner_of(item.1.id).filter(|_| !map.layout.is_reserved(item.1.id)) else { continue };
+        let place = filling.entry(group).or_insert(usize::MAX);
+        if chunks.get(*place).is_none_or(|chunk| chunk.items.len() == BATCH_LIMIT) {
+            *place = chunks.len();
+            chunks.push(Chunk { group, epoch: map.epoch, items: Vec::new() });
+        }
+        chunks[*place].items.push(item);
+    }
+    chunks
+}
+
+/// Resends a chunk until there is a response, or the deadline passes.
+async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Report {
+    let Chunk { group, epoch, items } = chunk;
+    let mut body = Vec::with_capacity(8 + items.len() * 16);
+    encode_array_len(&mut body, items.len());
+    items.iter().for_each(|(_, account)| account.encode(&mut body));
+    let (body, count) = (Bytes::from(body), u32::try_from(items.len()).unwrap_or(u32::MAX));
+    let all = |result: Created, node| Report {
+        results: items.iter().map(|(index, _)| (*index, result)).collect(),
+        moved: Vec::new(),
+        node,
+    };
+    let Some(_permit) = within(deadline, inner.sessions.window.acquire()).await else {
+        return all(Err(Status::Unknown), None);
+    };
+    let mut lost = None;
+    let mut sequence = inner.sessions.sequence();
+    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
+    loop {
+        let session = match inner.sessions.in_group(inner, (group, epoch), lost, deadline).await {
+            Ok(session) => session,
+            Err(Miss::Moved(node)) => return Report { results: Vec::new(), moved: items, node },
+            Err(Miss::Over(status)) => return all(Err(status), None),
+        };
+        let call = |deadline| {
+            let (kind, session, body) = (CommandKind::CreateAccounts, Some(session), body.clone());
+            Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body })
+        };
+        match retries.answer(&call).await {
+            AttemptResult::Answer(Response::Created(done)) if done.results.len() == items.len() => {
+                return report(&items, &done.results, retries.last());
+            }
+            AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
+            AttemptResult::Refused(Why::Moved) => {
+                return Report { results: Vec::new(), moved: items, node: retries.last() };
+            }
+            AttemptResult::Refused(Why::UnknownSession) => {
+                lost = Some(session);
+                retries.again(false);
+            }
+            AttemptResult::Refused(Why::SessionWindow) => {
+                // Later commands have pushed this one out of the window, so it needs a new number.
+                sequence = inner.sessions.sequence();
+                retries.again(false);
+            }
+            AttemptResult::Refused(Why::Malformed) => {
+                tracing::error!(%group, "a node rejected a command as malformed");
+                return all(Err(Status::Unknown), None);
+            }
+            AttemptResult::Refused(_) => retries.again(false),
+            AttemptResult::Over => return all(Err(retries.status()), None),
+        }
+    }
+}
+
+fn report(items: &[(usize, NewAccount)], results: &[CreateResult], node: Option<NodeId>) -> Report {
+    let mut report = Report { results: Vec::new(), moved: Vec::new(), node };
+    for (item, result) in items.iter().zip(results) {
+        match result {
+            CreateResult::Moved => report.moved.push(*item),
+            CreateResult::Denied => report.results.push((item.0, Err(Status::Denied))),
+            other => report.results.push((item.0, Ok(*other))),
+        }
+    }
+    report
+}
