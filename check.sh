@@ -8,6 +8,8 @@
 #                        docs/internals/testing.md
 #   ./check.sh STEP...   only these steps, such as `./check.sh cost planted`; `./check.sh list` names them
 #
+# DRACHMA_LARGE_RUN_FILE, the absolute path of a .csv with its .expected.json beside it, adds a large run to the checks.
+#
 # All steps select the whole workspace: for a single package, cargo would choose other features and rebuild it.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -93,9 +95,9 @@ step_faults() {
 step_samples() {
   build_debug
   "$drachma" run --embedded examples/runs/first.csv --expect examples/runs/first.expected.json
-  local large=../shared/data/scenario-3x3
-  [ -f $large.csv ] || { echo "skipped the large scenario file: there is no $large.csv"; return; }
-  "$drachma" run --embedded --isolate-sets --expect $large.expected.json $large.csv | tail -n 3
+  local large=${DRACHMA_LARGE_RUN_FILE:-}
+  [ -n "$large" ] || { echo "skipped the large run file: DRACHMA_LARGE_RUN_FILE is not set"; return; }
+  "$drachma" run --embedded --isolate-sets --expect "${large%.csv}.expected.json" "$large" | tail -n 3
 }
 
 # A cluster that grows and shrinks under load.

@@ -372,16 +372,15 @@ fn steps_take_commands_and_go_on() {
     assert_eq!(kinds, ["balance", "balances", "balances", "summary"]);
 }
 
-/// The supplied file is in the same directory as the checkout.
+/// `DRACHMA_LARGE_RUN_FILE` names a `.csv`; its `.expected.json` is beside it.
 #[test]
-fn the_supplied_scenario_gives_the_expected_result() {
-    let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let data = |base: &Path| base.join("shared/data/scenario-3x3.csv");
-    let Some(file) = manifest.ancestors().skip(1).map(data).find(|path| path.exists()) else {
-        println!("skipped: there is no ../shared/data/scenario-3x3.csv beside this checkout");
+fn the_large_run_file_gives_the_expected_result() {
+    let Some(file) = std::env::var_os("DRACHMA_LARGE_RUN_FILE").filter(|path| !path.is_empty()) else {
+        println!("skipped: DRACHMA_LARGE_RUN_FILE is not set");
         return;
     };
-    let expected = file.with_file_name("scenario-3x3.expected.json").display().to_string();
+    let file = Path::new(&file);
+    let expected = file.with_extension("expected.json").display().to_string();
     let began = Instant::now();
     let output = run(&["--embedded", "--isolate-sets", "--expect", &expected, &file.display().to_string()]);
     assert_exit(&output, 0);
