@@ -4,9 +4,7 @@ mod ask;
 mod line;
 
 use std::ffi::{OsStr, OsString};
-use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::builder::Resettable;
 use clap::{Args, Parser, Subcommand};
@@ -23,59 +21,10 @@ use crate::commands::nodes::TargetArgs;
 use crate::commands::up::UpArgs;
 use crate::commands::{self, ask};
 use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
 use crate::output::Format;
 use crate::run::{self, RunArgs};
-use crate::settings::units;
 use crate::shell::ShellArgs;
-
-/// The options of every command.
-#[derive(Args, Clone, Debug, Default)]
-#[command(next_help_heading = "Global options")]
-pub struct Globals {
-    /// The cluster's configuration [default: ./cluster.toml, else the built-in sample]
-    #[arg(long, global = true, env = "DRACHMA_CONFIG", value_name = "FILE")]
-    pub config: Option<PathBuf>,
-    /// Node addresses, `host:port`, comma-separated [default: those of the configuration]
-    #[arg(long, global = true, env = "DRACHMA_ENDPOINTS", value_name = "LIST", value_delimiter = ',')]
-    pub endpoints: Vec<String>,
-    /// Your key and certificate, from `drachma cert user` [default: owner.pem in the configuration's TLS directory]
-    #[arg(long, global = true, env = "DRACHMA_IDENTITY", value_name = "FILE")]
-    pub identity: Option<PathBuf>,
-    /// Directory that contains the nodes' data directories [default: that of the configuration]
-    #[arg(long, global = true, value_name = "DIR")]
-    pub data: Option<PathBuf>,
-    /// How long to wait for a response, such as `500ms` or `2s` [default: the configuration's deadline]
-    #[arg(long, global = true, value_name = "DURATION", value_parser = duration)]
-    pub timeout: Option<Duration>,
-    /// Output format: `table` for people, `json` for programs (one object a line)
-    #[arg(long, global = true, value_name = "FORMAT", value_enum, default_value_t, hide_possible_values = true)]
-    pub output: Format,
-}
-
-impl Globals {
-    /// The options as command-line arguments.
-    pub(crate) fn arguments(&self) -> Vec<OsString> {
-        let mut arguments: Vec<OsString> = Vec::new();
-        let mut add = |option: &str, value: OsString| arguments.extend([option.into(), value]);
-        self.config.iter().for_each(|config| add("--config", config.into()));
-        if !self.endpoints.is_empty() {
-            add("--endpoints", self.endpoints.join(",").into());
-        }
-        self.identity.iter().for_each(|identity| add("--identity", identity.into()));
-        self.data.iter().for_each(|data| add("--data", data.into()));
-        self.timeout.iter().for_each(|timeout| add("--timeout", units::show(*timeout).into()));
-        add("--output", if self.output == Format::Json { "json" } else { "table" }.into());
-        arguments
-    }
-}
-
-/// Reads a duration such as `100ms` or `2s`.
-///
-/// # Errors
-/// The allowed values.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    units::parse(text)
-}
 
 #[derive(Debug, Parser)]
 #[command(
@@ -248,6 +197,8 @@ fn completions(shell: clap_complete::Shell) -> Outcome {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::run::Deadline;
     use clap::CommandFactory;

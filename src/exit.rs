@@ -4,11 +4,11 @@ use std::fmt;
 use std::process::ExitCode;
 
 use drachma_client::ClientError;
+use drachma_config::SettingsError;
 use serde::Serialize;
 
 use crate::local::LocalError;
 use crate::output::{self, Format};
-use crate::settings::SettingsError;
 
 /// The exit statuses of every command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -1,4 +1,4 @@
-//! Drachma's binary as a library: settings, the command line, and clusters of local node processes.
+//! Drachma's binary as a library: the command line and clusters of local node processes.
 //!
 //! `main.rs` only calls [`cli::main`]. The load generator and the tests use [`local::LocalCluster`].
 
@@ -8,18 +8,12 @@
 pub mod audit;
 pub mod cli;
 pub mod commands;
-pub mod date;
-pub mod documents;
 pub mod exit;
+pub mod globals;
 pub mod id;
-pub mod literals;
 pub mod local;
 pub mod output;
-pub mod play;
 pub mod progress;
 pub mod run;
-pub mod scenario;
-pub mod settings;
 pub mod shell;
 pub mod target;
-pub mod text_file;

@@ -9,14 +9,13 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use comfy_table::{CellAlignment, Table, TableStyle};
+use drachma_formats::date;
 use drachma_protocol::ids::{AccountId, Slot};
 use drachma_protocol::model::Balance;
 use drachma_protocol::time::Date;
 use serde::ser::{Error, SerializeMap};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
-
-use crate::date;
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, clap::ValueEnum)]

@@ -1,9 +1,8 @@
 //! TARGET: a node, a group, a list of either, or `all`.
 
+use drachma_config::{Group, Node, Settings};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::{GroupNodes, MapDone};
-
-use crate::settings::{Group, Node, Settings};
 
 /// The nodes and groups of a cluster: from its configuration, or as reported by a running cluster.
 #[derive(Clone, Debug)]

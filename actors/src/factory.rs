@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 
+use drachma_config::NodeConfig;
 use drachma_protocol::collections::table::PARTS;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::ledger::{Genesis, Ledger};
@@ -13,8 +14,6 @@ use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::role::Role;
 use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 use drachma_protocol::wal::record::Recovered;
-
-use crate::config::NodeConfig;
 
 /// The data from which a group's roles are created.
 #[derive(Debug)]

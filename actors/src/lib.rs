@@ -1,7 +1,7 @@
 //! The shell of a node: one actix actor per role, the connections, and the disk.
 //!
 //! `drachma-protocol` makes every decision; this crate only transports bytes, time and files. [`node::run`] starts a
-//! node from its [`config::NodeConfig`].
+//! node from its [`NodeConfig`](drachma_config::NodeConfig).
 //!
 //! The path of an input: a connection task (`transport`) reads a socket, decodes all complete frames of one read, and
 //! passes them on as one message per role: those of a peer directly to the role's `mailbox`, those of a client via the
@@ -18,7 +18,6 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod clock;
-pub mod config;
 mod counters;
 mod disk;
 mod doors;

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use actix::{Addr, AsyncContext, Context};
 use actix_rt::{Arbiter, System};
+use drachma_config::{NodeConfig, NodeLimits};
 use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ProcessId, Slot};
 use drachma_protocol::ledger::snapshot::file::SnapshotName;
 use drachma_protocol::ledger::{Genesis, Ledger};
@@ -34,7 +35,6 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::clock::{Clock, duration};
-use crate::config::{NodeConfig, NodeLimits};
 use crate::disk;
 use crate::doors::Doors;
 use crate::factory::{self, RealRoles, RoleFactory};

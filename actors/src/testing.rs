@@ -10,6 +10,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use drachma_config::{Fsync, NodeConfig, NodeLimits, StorageConfig, Timers};
 use drachma_framing::{FrameCodec, ReadError, read_blocking};
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{AccountId, ClusterId, DirectoryId, Epoch, GroupId, Incarnation, NodeId, Slot};
@@ -33,7 +34,6 @@ use drachma_protocol::wire::codec::Encode;
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_PEER};
 use tokio::sync::oneshot;
 
-use crate::config::{Fsync, NodeConfig, NodeLimits, StorageConfig, Timers};
 use crate::factory::{RoleFactory, RoleInit};
 use crate::node::{Disk, Sink, serve};
 use crate::shell::Log;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use drachma::play::Stage;
+use drachma_bench::play::Stage;
 use drachma_client::Client;
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::rng::Rng;

@@ -12,7 +12,7 @@ use clap::Args;
 use drachma::exit::{Exit, Failure, Outcome};
 use drachma::local::scratch::TemporaryDirectory;
 use drachma::output;
-use drachma::settings::units;
+use drachma_formats::units;
 
 use crate::result::{ResultFile, RunResult};
 

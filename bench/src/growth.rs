@@ -10,8 +10,9 @@ use std::time::Duration;
 use clap::Args;
 use drachma::exit::{Failure, Outcome};
 use drachma::output::line;
-use drachma::settings::{TlsMode, units};
 use drachma_client::Client;
+use drachma_config::TlsMode;
+use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, NodeId};
 use tokio::task::JoinSet;
 

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use drachma::settings::units;
+use drachma_formats::units;
 use drachma_protocol::model::BATCH_LIMIT;
 use drachma_workload::play::Name;
 use serde::{Serialize, Serializer};

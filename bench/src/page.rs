@@ -32,7 +32,7 @@ pub(crate) fn main(options: &PageOptions) -> Outcome {
     let mut runs = Vec::new();
     for path in &options.results {
         let wrong = |what: String| Failure::usage(format!("{}: {what}", path.display()));
-        let text = drachma::text_file::read_large(path).map_err(Failure::usage)?;
+        let text = drachma_formats::text_file::read_large(path).map_err(Failure::usage)?;
         let result: ResultFile = serde_json::from_str(&text)
             .map_err(|error| wrong(format!("not a result of `drachma-bench run --json`: {error}")))?;
         runs.extend(result.into_runs());

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use drachma::audit::{AuditReport, Verdict};
 use drachma::exit::Exit;
 use drachma::output::{self, Cell};
-use drachma::play::Kind;
+use drachma_bench::play::Kind;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use drachma::play::{Done, Kind, OutcomeCounts};
+use drachma_bench::play::{Done, Kind, OutcomeCounts};
 use drachma_protocol::model::{Outcome, Transfer};
 use hdrhistogram::Histogram;
 

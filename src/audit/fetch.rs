@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use drachma_client::Client;
+use drachma_config::Group;
 use drachma_protocol::ids::{GroupId, NodeId, TxnId};
 use drachma_protocol::message::operator::{
     AccountsCall, NoArguments, OperatorAnswer, OperatorCall, OutcomesCall, PageCall, PostedDigest, ShardsPage, Totals,
@@ -13,7 +14,6 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::totals::{GroupView, ReplicaView};
-use crate::settings::Group;
 use crate::target::Topology;
 
 /// Factor on the timeout for totals: a replica goes through all of its accounts for them, in the background.

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use drachma_client::Status;
+use drachma_formats::literals::read;
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::operator::{AccountsCall, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{Account, CreateResult, Flags, Operation};
@@ -14,7 +15,6 @@ use super::paging::PageArgs;
 use super::txn::fields::CreateFields;
 use super::{Context, balance, context::unexpected, lists, transfer, txn};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::literals::read;
 use crate::output::{self, Cell};
 
 /// `drachma account`.

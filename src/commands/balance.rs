@@ -2,13 +2,13 @@
 
 use clap::Args;
 use drachma_client::Status;
+use drachma_formats::literals::read;
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{Account, Operation, Reply};
 
 use super::Context;
 use super::level::{LevelArgs, Requests, Unread};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::literals::read;
 use crate::output::{self, Cell, Format};
 
 /// `drachma balance`.

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::{UserName, UserRole};
 use drachma_tls::files::{self, Protection};
@@ -10,11 +11,10 @@ use drachma_tls::{Certificate, Directory, FileError, JOIN_DAYS, Keys, NODE_DAYS,
 
 use super::context::present;
 use super::{data_dir, settings};
-use crate::cli::Globals;
 use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
 use crate::local::tls;
 use crate::output::{self, Cell, Format};
-use crate::settings::{Settings, TlsMode};
 
 /// `drachma cert`.
 #[derive(Args, Clone, Debug)]

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use clap::Subcommand;
+use drachma_config::Settings;
 use drachma_protocol::placement::layout::Layout;
 
 use super::join::Survey;
 use super::{Context, data_dir};
-use crate::cli::Globals;
 use crate::exit::{Exit, Outcome};
+use crate::globals::Globals;
 use crate::local::data;
 use crate::output::{self, Cell};
-use crate::settings::Settings;
 
 /// `drachma config`.
 #[derive(Clone, Copy, Debug, Subcommand)]

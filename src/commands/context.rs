@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use drachma_client::{Client, ClientError, Identity, Options};
+use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
 use tokio::time::{Instant, sleep};
 
 use super::level::LevelArgs;
-use crate::cli::Globals;
 use crate::exit::{Failure, Outcome};
+use crate::globals::Globals;
 use crate::local::{data, tls};
 use crate::output::{self, Format};
-use crate::settings::{Settings, TlsMode};
 use crate::target::Topology;
 
 /// The longest wait for a group to elect a leader.

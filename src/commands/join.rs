@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use drachma_actors::storage::{self, Joining, private};
 use drachma_client::{Client, ClientError, Identity, Options};
+use drachma_config::{OwnAddresses, Settings, TlsMode, address};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::members::ClusterCall;
 use drachma_protocol::message::operator::{Founding, NoArguments, OperatorAnswer, OperatorCall};
@@ -21,11 +22,10 @@ use drachma_tls::{Credentials, FileError};
 
 use super::connect;
 use super::context::unexpected;
-use crate::cli::Globals;
 use crate::exit::Failure;
+use crate::globals::Globals;
 use crate::local::{data, tls};
 use crate::output;
-use crate::settings::{OwnAddresses, Settings, TlsMode, address};
 
 /// How long a node that is formatted looks for the others.
 const OTHERS: Duration = Duration::from_secs(1);

@@ -7,14 +7,14 @@ use clap::Args;
 use drachma_client::{
     Answer, Level, LevelError, ReadAtLevel, ReadError, Session, SessionToken, TransactionAnswer, WithLevel,
 };
+use drachma_formats::literals::read;
+use drachma_formats::text_file;
 use drachma_protocol::ids::TransferId;
 use drachma_protocol::model::{Operation, Transaction, Transfer};
 
 use super::Context;
 use crate::exit::{Exit, Failure};
-use crate::literals::read;
 use crate::output::{self, Cell, Format};
-use crate::text_file;
 
 /// How consistent a command is to be, and what it is to see.
 #[derive(Args, Clone, Debug, Default)]

@@ -5,6 +5,8 @@ use std::time::Instant;
 
 use clap::Args;
 use drachma_client::Status;
+use drachma_formats::date;
+use drachma_formats::literals::read;
 use drachma_protocol::ids::{AccountId, GroupId, TransferId};
 use drachma_protocol::model::{
     Balance, BalancesAt, Cursor, Filter, LIST_LIMIT, List, ListOf, Listed, ListedRows, PendingTransfer, Posted, Reason,
@@ -14,9 +16,7 @@ use drachma_protocol::time::Date;
 
 use super::paging::{self, TransferKey};
 use super::{Context, balance};
-use crate::date;
 use crate::exit::{Failure, Outcome};
-use crate::literals::read;
 use crate::output::Cell;
 
 /// `drachma transfer list`. A transfer must satisfy all conditions.

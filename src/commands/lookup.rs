@@ -2,13 +2,13 @@
 
 use clap::Args;
 use drachma_client::{LookupError, Recorded, Status};
+use drachma_formats::literals::read;
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{Key, Outcome as Settled, Reason};
 use drachma_protocol::placement::map::ShardMap;
 
 use super::{Context, balance, text, transfer};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::literals::read;
 use crate::output::{self, Cell};
 
 /// `drachma lookup`.

@@ -6,11 +6,12 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use drachma_actors::config::NodeConfig;
 use drachma_actors::logging;
 use drachma_actors::node::{self, NodeError};
 use drachma_actors::signals::Stop;
 use drachma_actors::storage::{self, StorageError};
+use drachma_config::address::{address, bindable, listen};
+use drachma_config::{LogSettings, NodeConfig, OwnAddresses, Settings};
 use drachma_protocol::ids::NodeId;
 use drachma_tls::Certificate;
 use drachma_tls::files::{self, Protection};
@@ -19,12 +20,10 @@ use tracing_subscriber::EnvFilter;
 
 use super::join::{Applicant, cannot_listen, missing, wait_for_name};
 use super::{block_on, data_dir};
-use crate::cli::Globals;
 use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
 use crate::local::data;
 use crate::output;
-use crate::settings::address::{address, bindable, listen};
-use crate::settings::{LogSettings, OwnAddresses, Settings};
 
 /// `drachma node`.
 #[derive(Args, Clone, Debug)]

@@ -6,8 +6,8 @@ use clap::Args;
 use drachma_protocol::ids::NodeId;
 
 use super::{block_on, data_dir, present, settings};
-use crate::cli::Globals;
 use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
 use crate::local::{LocalCluster, LocalError, data};
 use crate::output::{self, Cell};
 use crate::target;

@@ -1,13 +1,13 @@
 //! `drachma pending`: transfers with reserved amounts.
 
 use clap::Args;
+use drachma_formats::literals::read;
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{Filter, List, ListOf, ListedRows, PendingState, PendingTransfer};
 
 use super::paging::{PageArgs, TransferKey};
 use super::{Context, account, lists};
 use crate::exit::{Failure, Outcome};
-use crate::literals::read;
 use crate::output::Cell;
 
 /// `drachma pending`.

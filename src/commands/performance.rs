@@ -1,12 +1,12 @@
 //! `drachma performance`.
 
+use drachma_config::Node;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 
 use super::Context;
 use crate::exit::{Exit, Outcome};
 use crate::output::{self, Cell};
-use crate::settings::Node;
 
 const HEADERS: [&str; 8] = ["node", "kind", "count", "per_s", "refused", "p50_us", "p99_us", "max_us"];
 

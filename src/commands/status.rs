@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use drachma_actors::config::TlsConfig;
+use drachma_config::{Node, TlsConfig};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderPhase, NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
 
@@ -14,7 +14,6 @@ use super::member::replicas::{self, Group, Replica};
 use super::shard;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell};
-use crate::settings::Node;
 
 /// `drachma status`.
 #[derive(Args, Clone, Copy, Debug)]

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use drachma_actors::signals::StopSignals;
 use drachma_client::{Client, ClientError};
+use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 
 use super::{block_on, data_dir, settings};
-use crate::cli::Globals;
 use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
 use crate::local::{LocalCluster, LocalOptions, data};
 use crate::output::{self, Cell, Format};
-use crate::settings::Settings;
 
 /// `drachma up`.
 #[derive(Args, Clone, Debug)]
@@ -128,7 +128,7 @@ fn started_in(globals: &Globals) -> Result<PathBuf, Failure> {
         Ok(settings) => return Ok(settings.data_dir().to_owned()),
         Err(error) => error,
     };
-    let text = crate::text_file::read(Path::new(&error.origin)).unwrap_or_default();
+    let text = drachma_formats::text_file::read(Path::new(&error.origin)).unwrap_or_default();
     let named = text.parse::<toml::Table>().ok().and_then(|table| {
         let directory = table.get("cluster")?.get("data_dir")?.as_str()?;
         Some(PathBuf::from(directory))

@@ -3,8 +3,8 @@
 use drachma_protocol::message::command::FORMAT;
 use drachma_protocol::wire::frame::VERSIONS;
 
-use crate::cli::Globals;
 use crate::exit::{Exit, Outcome};
+use crate::globals::Globals;
 use crate::output::{self, Cell};
 
 /// Prints the versions of the program, of its wire protocol, and of the commands that it writes to the log.

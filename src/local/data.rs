@@ -4,11 +4,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use drachma_actors::storage::{self, Identity, private};
+use drachma_config::Settings;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::cluster::ClusterMap;
 
 use super::LocalError;
-use crate::settings::Settings;
 
 /// The suffix of a [`joined_mark`].
 pub(super) const JOINED: &str = ".joined";
@@ -251,7 +251,7 @@ mod tests {
     use drachma_protocol::ids::ClusterId;
 
     use super::*;
-    use crate::settings::SAMPLE;
+    use drachma_config::SAMPLE;
 
     fn scratch(name: &str) -> PathBuf {
         let path = std::env::temp_dir().join(format!("drachma-data-{name}-{}", std::process::id()));

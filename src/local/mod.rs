@@ -22,10 +22,10 @@ use std::time::{Duration, Instant};
 
 use drachma_actors::storage::private;
 use drachma_client::Client;
+use drachma_config::Settings;
 use drachma_protocol::ids::{ClusterId, NodeId};
 use rustix::process::Signal;
 
-use crate::settings::Settings;
 use ports::Ports;
 use process::{Process, Progress, Start};
 

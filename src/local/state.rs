@@ -4,11 +4,11 @@
 use std::path::{Path, PathBuf};
 
 use drachma_actors::storage::private;
+use drachma_config::Settings;
 use drachma_protocol::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::LocalError;
-use crate::settings::Settings;
 
 /// The content of `up.json`.
 #[derive(Debug, Deserialize, Serialize)]

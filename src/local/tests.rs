@@ -4,10 +4,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use drachma_config::Settings;
 use drachma_protocol::ids::NodeId;
 
 use super::{LocalCluster, LocalError, LocalOptions};
-use crate::settings::Settings;
 
 const N1: NodeId = NodeId(1);
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use drachma_client::{Identity, Options};
+use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::NodeId;
 use drachma_tls::{Directory, Domain};
 
 use super::{LocalCluster, LocalError};
-use crate::settings::{Settings, TlsMode};
 
 /// The TLS files of a configuration, if `data` contains the nodes' data directories.
 pub fn directory(settings: &Settings, data: &Path) -> Directory {

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-
-use crate::cli::duration;
-use crate::literals::read;
+use drachma_formats::literals::read;
+use drachma_formats::units;
 
 /// The meaning of the exit status.
 pub const EXIT: &str = "Exit status: 0 all payments committed; 1 one was rejected; 3 the outcome of one is unknown; 6 the id of \
@@ -59,6 +58,6 @@ pub struct Deadline(pub Option<Duration>);
 impl std::str::FromStr for Deadline {
     type Err = String;
     fn from_str(text: &str) -> Result<Deadline, String> {
-        if text == "none" { Ok(Deadline(None)) } else { duration(text).map(|duration| Deadline(Some(duration))) }
+        if text == "none" { Ok(Deadline(None)) } else { units::parse(text).map(|duration| Deadline(Some(duration))) }
     }
 }

@@ -3,17 +3,17 @@
 use std::time::{Duration, Instant};
 
 use drachma_client::{Client, ClientError, Identity};
+use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::quorum::Quorum;
 
 use super::plan::Plan;
-use crate::cli::Globals;
 use crate::commands::{connect, identity};
 use crate::exit::Failure;
+use crate::globals::Globals;
 use crate::local::scratch::TemporaryDirectory;
 use crate::local::{LocalCluster, LocalOptions, data};
 use crate::output;
-use crate::settings::Settings;
 
 /// The longest time for a node to start, and for a group to elect a leader.
 const START: Duration = Duration::from_secs(30);

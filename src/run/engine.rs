@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use drachma_client::{
     Answer, Client, Level, LevelError, ReadAnswer, ReadAtLevel, ReadError, Session, Status, TransactionAnswer,
 };
+use drachma_formats::run_file::{Action, Row, Set};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::model::{Account, Operation, Reply as Found};
 use drachma_protocol::placement::map::ShardMap;
@@ -24,7 +25,6 @@ use super::summary::Stats;
 use crate::audit::{AuditReport, Verdict};
 use crate::exit::{self, Exit, Failure};
 use crate::output;
-use crate::scenario::{Action, Row, Set};
 
 /// Maximum number of printed differences from the expectation.
 const DIFFERENCES_SHOWN: usize = 20;
@@ -521,7 +521,7 @@ mod tests {
     use drachma_protocol::model::{Reason, Transfer};
 
     use super::*;
-    use crate::settings::Settings;
+    use drachma_config::Settings;
 
     #[test]
     fn groups_are_sorted_and_each_named_once() {

@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
+use drachma_formats::documents::{BadDocument, documents};
+use drachma_formats::literals::Written;
+use drachma_formats::text_file;
 use drachma_protocol::model::Balance;
 use serde::Deserialize;
-
-use crate::documents::{BadDocument, documents};
-use crate::literals::Written;
-use crate::text_file;
 
 /// The expected rows of a run.
 #[derive(Debug)]

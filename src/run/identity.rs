@@ -8,11 +8,10 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::fmt::Write;
 
+use drachma_formats::run_file::{Row, Scenario};
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{Operation, Pend, PostPending, Subject, Transaction, Transfer, VoidPending};
 use xxhash_rust::xxh3::xxh3_128;
-
-use crate::scenario::{Row, Scenario};
 
 /// The request of a row.
 #[derive(Clone, Debug, Eq, PartialEq)]

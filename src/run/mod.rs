@@ -19,8 +19,8 @@ use std::process::ExitCode;
 
 pub use args::{Deadline, EXIT, RunArgs};
 
-use crate::cli::Globals;
 use crate::exit::{self, Failure};
+use crate::globals::Globals;
 use plan::Plan;
 
 /// Carries out `drachma run`.
@@ -42,7 +42,7 @@ fn carry_out(args: &RunArgs, globals: &Globals) -> exit::Outcome {
 #[cfg(test)]
 pub(crate) fn operations_of_cell(cell: &str) -> Result<Vec<drachma_protocol::model::Operation>, String> {
     use drachma_protocol::model::Operation;
-    let mut scenario = crate::scenario::Scenario::new(1, 1);
+    let mut scenario = drachma_formats::run_file::Scenario::new(1, 1);
     scenario.add("cell", format!("1,\"{cell}\",\n")).map_err(|error| error.to_string())?;
     let row = scenario.row(0);
     let identities = identity::Identities::new(&scenario, "r".to_owned(), false)?;

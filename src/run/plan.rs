@@ -5,20 +5,20 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use drachma_client::Recorder;
+use drachma_config::{Settings, TlsMode};
+use drachma_formats::run_file::Scenario;
+use drachma_formats::text_file;
 use drachma_protocol::ids::{AccountId, NodeId, TxnId};
 use drachma_protocol::model::Transfer;
 
 use super::args::RunArgs;
 use super::expect::Expectation;
 use super::identity::{Identities, Work};
-use crate::cli::Globals;
 use crate::commands::present;
 use crate::commands::txn;
 use crate::exit::Failure;
+use crate::globals::Globals;
 use crate::output::Format;
-use crate::scenario::Scenario;
-use crate::settings::{Settings, TlsMode};
-use crate::text_file;
 
 /// Maximum number of rows in flight.
 const CLIENTS_LIMIT: usize = 10_000;

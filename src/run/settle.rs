@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use drachma_client::Status;
+use drachma_formats::run_file::Set;
 use drachma_protocol::ids::{AccountId, NodeId};
 use drachma_protocol::model::{Account, Balance, Operation, UserRole};
 use tokio::task::JoinSet;
@@ -15,7 +16,6 @@ use super::engine::Engine;
 use super::report::{Amount, BalancesLine, Held};
 use crate::audit::{self, Fetch, Opening};
 use crate::exit::{Exit, Failure};
-use crate::scenario::Set;
 
 /// Timeout of a replica's response.
 const ANSWER: Duration = Duration::from_secs(2);

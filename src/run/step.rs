@@ -1,10 +1,11 @@
 //! The prompt between sets, which accepts the commands of the shell that send requests to the cluster.
 
+use drachma_config::Settings;
 use rustix::process::{Signal, getpid, kill_process};
 
-use crate::cli::{Globals, grammar};
+use crate::cli::grammar;
+use crate::globals::Globals;
 use crate::output;
-use crate::settings::Settings;
 use crate::shell::{Dispatcher, LINE_LIMIT, Line, Lines, Names, Said, split, unfinished};
 
 const PROMPT: &str = "step> ";

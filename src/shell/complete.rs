@@ -1,6 +1,7 @@
 //! Completion of words: commands, options, their values, nodes and groups, and files.
 
 use clap::{Arg, Command, ValueHint};
+use drachma_config::Settings;
 use rustyline::completion::{Completer, FilenameCompleter, Pair};
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
@@ -9,7 +10,6 @@ use rustyline::{Context, Helper};
 
 use super::words;
 use crate::commands::text::quoted;
-use crate::settings::Settings;
 
 /// The names of the levels.
 const LEVELS: [&str; 7] = ["linearizable", "quorum", "all", "session", "ryw", "any", "eventual"];

@@ -6,11 +6,12 @@ use std::process::{ExitStatus, Stdio};
 use drachma_protocol::model::Transaction;
 use tokio::process;
 
-use crate::cli::{Ask, Command, Globals, Parsed, parse_line};
+use crate::cli::{Ask, Command, Parsed, parse_line};
 use crate::commands::level::LevelArgs;
 use crate::commands::txn::{self, TxnArgs};
 use crate::commands::{Context, timeout};
 use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
 use crate::output;
 
 /// How to execute lines.

@@ -12,13 +12,14 @@ mod lines;
 mod words;
 
 use clap::Args;
+use drachma_config::Settings;
 
-use crate::cli::{Globals, grammar};
+use crate::cli::grammar;
 use crate::commands::level::LevelArgs;
 use crate::commands::{block_on, present};
 use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
 use crate::output::{self, Cell, Format};
-use crate::settings::Settings;
 use block::Block;
 pub(crate) use complete::Names;
 pub(crate) use dispatch::{Dispatcher, Said};

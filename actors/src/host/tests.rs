@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, mpsc};
 
+use drachma_config::NodeLimits;
 use drachma_protocol::ids::{GroupId, NodeId, ReplicaId};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{Call, MapCall, Response, Why};
@@ -13,7 +14,6 @@ use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResu
 use drachma_protocol::role::Input;
 use drachma_protocol::wire::frame::Kind;
 
-use crate::config::NodeLimits;
 use crate::testing::{
     Builds, Heard, Line, TestNode, acts, at, config, directory, map, parrot, peer_hello, read, sized,
 };

@@ -6,14 +6,13 @@ pub(crate) mod reload;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use drachma_config::TlsConfig;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::operator::Counter;
 use drachma_tls::{Access, Credentials, Principal, Proof};
 use tokio::sync::watch;
 
 pub(crate) use audit::Audit;
-
-use crate::config::TlsConfig;
 
 /// The contents of the node's files at one time.
 #[derive(Clone)]

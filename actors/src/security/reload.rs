@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use drachma_config::TlsConfig;
 use drachma_protocol::ids::NodeId;
 use drachma_tls::files::{self, Protection};
 use drachma_tls::{Access, Credentials, Domain, FileError};
@@ -15,7 +16,6 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::{Audit, Security, Trust};
-use crate::config::TlsConfig;
 use crate::counters::Counters;
 
 /// Interval between two reads of the files.

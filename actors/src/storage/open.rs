@@ -6,6 +6,7 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use drachma_config::{Fsync, StorageConfig};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::wal::recover::Flaw;
 use drachma_protocol::wal::segment::{MAX_SEGMENT, Owner};
@@ -17,7 +18,6 @@ use super::files::{self, Layout};
 use super::history::HistoryFiles;
 use super::identity::{self, Stored};
 use super::{Opened, SnapshotState, StorageError, aside, map_file, private};
-use crate::config::{Fsync, StorageConfig};
 
 /// The open log.
 pub struct LogFiles {

@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use drachma_config::StorageConfig;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::file::{HEADER, SnapshotDevice, SnapshotName, SnapshotReader, SnapshotWriter};
 use drachma_protocol::ledger::{Genesis, Ledger, Limits};
@@ -18,7 +19,6 @@ use super::files::Layout;
 use super::snapshot_files::SnapshotFiles;
 use super::tests::{CLUSTER, CONFIG, Directory, G1, G2, Log, accept, ballot, flip};
 use super::{LogEvent, StorageError, load};
-use crate::config::StorageConfig;
 
 pub(super) fn genesis(accounts: u64) -> Genesis {
     let map = ShardMap::new(layout::Layout::hash(1), vec![G1]);

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, bounded, unbounded};
+use drachma_config::{Fsync, StorageConfig};
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{Ballot, ClusterId, GroupId, NodeId, ReplicaId, Slot};
 use drachma_protocol::time::Span;
@@ -20,7 +21,6 @@ use drachma_protocol::wal::recover::Flaw;
 use drachma_protocol::wal::segment::{HEAD, HEADER};
 
 use super::{Full, Identity, LogEvent, LogHandle, Opened, StorageError, format, open};
-use crate::config::{Fsync, StorageConfig};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(42);
 pub(super) const NODE: NodeId = NodeId(1);

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
+use drachma_config::Fsync;
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::GroupId;
 
@@ -18,7 +19,6 @@ use super::shared::{Append, Fetch, Shared, Work, count};
 use super::snapshot_files::SnapshotFiles;
 use super::snapshot_thread::{self, Sizes};
 use super::{LogEvent, StorageError, aside, quarantine};
-use crate::config::Fsync;
 
 /// Approximate number of bytes per sync, unless a single request is larger. Limited, so that a client with large
 /// batches does not delay others.

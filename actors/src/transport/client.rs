@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use drachma_config::NodeLimits;
 use drachma_protocol::ids::{GroupId, Origin, TxnId};
 use drachma_protocol::message::client::{Call, QueryCall, Request, Response, Why};
 use drachma_protocol::message::faults::FailpointStep;
@@ -23,7 +24,6 @@ use super::hello::goodbye;
 use super::owner::Usage;
 use super::places::{GIVEN_UP, Place};
 use super::writer::Outbox;
-use crate::config::NodeLimits;
 use crate::counters::Counters;
 use crate::performance::RequestKind;
 

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use drachma_framing::reader::{Assembler, FrameSink, READ};
 use drachma_protocol::ids::{NodeId, Origin};
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Call, Request};
@@ -28,7 +29,6 @@ use super::client::{Admission, Client, Shared, repeated};
 use super::hello::{Admitted, goodbye};
 use super::owner::Usage;
 use super::places::Place;
-use super::reader::{Assembler, FrameSink, READ};
 use super::{ServerState, admission, tunnel};
 
 /// How often a connection that is not being read searches for abandoned requests.

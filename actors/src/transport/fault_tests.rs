@@ -5,6 +5,7 @@ use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use drachma_config::{NodeConfig, NodeLimits};
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{Call, Response};
@@ -15,7 +16,6 @@ use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::role::Input;
 use drachma_protocol::time::Span;
 
-use crate::config::{NodeConfig, NodeLimits};
 use crate::testing::{Builds, Line, TestNode, acts, at, config, sized};
 
 /// For each request, node 1 sends a message to the replica of node 2 and responds. Node 2 reports what it receives.

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use drachma_config::NodeLimits;
 use drachma_protocol::message::hello::Refusal;
 use drachma_protocol::wire::frame::{self, Kind};
 use drachma_tls::{FIRST_BYTE, Incoming, Proof, Records};
@@ -20,7 +21,6 @@ use super::hello::goodbye;
 use super::listener::{self, Arrival};
 use super::lobby::{Lobby, Seat};
 use crate::clock::duration;
-use crate::config::NodeLimits;
 use crate::counters::Counters;
 use crate::security::Security;
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use drachma_config::NodeLimits;
 use drachma_protocol::ids::{Ballot, GroupId, NodeId, Slot};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::hello::{Refusal, Welcome};
@@ -15,7 +16,6 @@ use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::role::Input;
 use drachma_protocol::wire::frame::{self, Kind};
 
-use crate::config::NodeLimits;
 use crate::factory::RoleFactory;
 use crate::testing::{Builds, CLUSTER, Heard, TestNode, acts, at, config, count, sized};
 

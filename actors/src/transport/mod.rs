@@ -25,7 +25,6 @@ pub(crate) mod listener;
 pub(crate) mod lobby;
 pub(crate) mod owner;
 pub(crate) mod places;
-pub(crate) mod reader;
 pub(crate) mod seeds;
 pub(crate) mod tunnel;
 pub(crate) mod twins;
@@ -43,6 +42,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use drachma_config::NodeLimits;
+use drachma_framing::reader::ReadBuffer;
 use drachma_protocol::ids::{NodeId, Origin};
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::Request;
@@ -50,7 +51,6 @@ use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::role::Input;
 
 use crate::clock::Clock;
-use crate::config::NodeLimits;
 use crate::counters::Counters;
 use crate::security::Security;
 use crate::tasks::Tasks;
@@ -59,7 +59,6 @@ pub(crate) use faults::Faults;
 pub(crate) use hello::Identity;
 pub(crate) use link::{Bells, LinkObserver, Links};
 use places::Places;
-use reader::Scratch;
 use twins::Processes;
 
 /// Configures the socket of a connection: no delayed sending, and the operating system detects when the other side has
@@ -147,7 +146,7 @@ pub(crate) struct ServerState {
     /// The decrypted bytes of one read.
     pub(crate) decrypted: RefCell<Vec<u8>>,
     /// The read buffer of the thread.
-    pub(crate) scratch: Scratch,
+    pub(crate) scratch: ReadBuffer,
     /// Size of clients' complete requests in bytes.
     pub(crate) requests: Rc<Budget>,
     /// Size of clients' incomplete frames in bytes.
@@ -188,7 +187,7 @@ impl ServerState {
             security: None,
             decrypted: RefCell::default(),
             tasks,
-            scratch: Scratch::new(),
+            scratch: ReadBuffer::default(),
             requests: Rc::new(Budget::new(limits.request_bytes)),
             partial: Rc::new(Budget::new(limits.partial_bytes)),
             peers: Rc::new(Budget::new(limits.peer_bytes)),

@@ -3,10 +3,9 @@
 use std::cell::Cell;
 use std::net::{IpAddr, Ipv6Addr};
 
+use drachma_config::NodeLimits;
 use drachma_protocol::model::UserName;
 use tokio::sync::Notify;
-
-use crate::config::NodeLimits;
 
 /// An owner may have as many unanswered requests as this number of connections.
 const CONNECTIONS: usize = 8;

@@ -14,6 +14,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use drachma_config::NodeLimits;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::hello::{Goodbye, Refusal};
 use drachma_protocol::model::Grant;
@@ -25,7 +26,6 @@ use tokio::task::AbortHandle;
 use super::hello::{Admitted, goodbye};
 use super::owner::{Owner, Usage, network};
 use super::writer::Outbox;
-use crate::config::NodeLimits;
 use crate::counters::Counters;
 use crate::view::{self, View};
 

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use drachma_config::NodeConfig;
 use drachma_framing::{ReadError, greet};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::hello::{Caller, Hello, Refusal};
@@ -22,7 +23,6 @@ use tokio::time::{sleep, timeout};
 
 use super::hello::Identity;
 use super::link::Links;
-use crate::config::NodeConfig;
 use crate::security::Security;
 
 /// The shortest and the longest pause between two calls of a seed.

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
+use drachma_config::NodeLimits;
 use drachma_protocol::ids::{Ballot, ClusterId, Epoch, GroupId, NodeId, Slot};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, MapCall, Response, Why};
@@ -17,7 +18,6 @@ use drachma_protocol::role::Input;
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
 
-use crate::config::NodeLimits;
 use crate::testing::{
     Builds, Heard, Line, TestNode, acts, at, client_hello, config, count, directory, idle, parrot, peer_hello, read,
     sized,

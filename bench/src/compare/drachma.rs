@@ -15,7 +15,7 @@ pub(super) struct Drachma(Cluster);
 
 impl Drachma {
     pub(super) async fn start(accounts: u64, data: &Path) -> Result<Drachma, Failure> {
-        Cluster::start(1, 3, accounts, Some(data.to_owned()), drachma::settings::TlsMode::Off).await.map(Drachma)
+        Cluster::start(1, 3, accounts, Some(data.to_owned()), drachma_config::TlsMode::Off).await.map(Drachma)
     }
 }
 

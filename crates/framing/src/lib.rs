@@ -1,10 +1,11 @@
 //! Frames on a TCP connection: the codec, and the handshake at the beginning.
 //!
 //! Clients, links between nodes, and tests use [`FrameCodec`]. Only a node reads the connections that it accepts
-//! differently (`actors/src/transport/reader.rs`), because it has thousands of them, most of them idle.
+//! differently ([`reader`]), because it has thousands of them, most of them idle.
 
 mod codec;
 mod greeting;
+pub mod reader;
 
 pub use codec::{FrameCodec, ReadError, Received, read_blocking};
 pub use greeting::{Greeted, greet};

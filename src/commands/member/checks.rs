@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use drachma_config::GROUPS_PER_NODE_LIMIT;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupStage};
@@ -9,7 +10,6 @@ use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupStage};
 use crate::commands::Context;
 use crate::exit::Failure;
 use crate::output;
-use crate::settings::GROUPS_PER_NODE_LIMIT;
 
 /// The group must be open.
 pub(in crate::commands) fn group(map: &ClusterMap, group: GroupId) -> Result<&GroupFact, Failure> {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId, ReplicaId};
 use drachma_protocol::message::operator::{
     OperatorAnswer, OperatorCall, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd,
@@ -12,13 +13,12 @@ use tokio::time::{Instant, sleep};
 
 use super::checks;
 use super::replicas::{self, Group};
-use crate::cli::Globals;
 use crate::commands::context::unexpected;
 use crate::commands::{Context, data_dir};
 use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
 use crate::local::{LocalCluster, data};
 use crate::output::{self, Cell};
-use crate::settings::Settings;
 
 /// `drachma member replace-disk`.
 #[derive(Args, Clone, Copy, Debug)]

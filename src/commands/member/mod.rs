@@ -20,8 +20,8 @@ pub use nodes::{NodeCommand, node};
 
 use super::rights::require_operator;
 use super::{Context, ask};
-use crate::cli::Globals;
 use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
 use crate::output::{self, Cell};
 use execute::Change;
 use goal::{Goal, Role, Standing};

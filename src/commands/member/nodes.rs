@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Subcommand;
+use drachma_config::GROUPS_PER_NODE_LIMIT;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::members::{ClusterCall, ClusterDone};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
@@ -13,13 +14,12 @@ use tokio::time::{Instant, sleep};
 use super::execute::{self, Change};
 use super::goal::{Goal, Standing};
 use super::{ChangeOptions, checks, replicas};
-use crate::cli::Globals;
 use crate::commands::context::unexpected;
 use crate::commands::rights::require_operator;
 use crate::commands::{Context, ask};
 use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
 use crate::output::{self, Cell};
-use crate::settings::GROUPS_PER_NODE_LIMIT;
 
 /// Interval between orders to nodes whose maps are behind.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -2,14 +2,13 @@
 
 use super::*;
 use bytes::Bytes;
+use drachma_config::Settings;
 use drachma_protocol::ids::{Age, Ballot, NodeId, ReplicaId, Session, SessionId, Term, TransferId};
 use drachma_protocol::message::command::{Begin, Cancel, ClientCommand, Decide, FORMAT, LeaderStart, Prepare};
 use drachma_protocol::model::{Add, Grant, Member, OperationReply, Put};
 use drachma_protocol::placement::Participants;
 use drachma_protocol::time::{Date, LogTime, Span};
 use drachma_protocol::wire::codec::to_vec;
-
-use crate::settings::Settings;
 
 const BALLOT: Ballot = Ballot { round: 1, replica: ReplicaId(1) };
 const ATTEMPT: Attempt = Attempt { term: Term(1), home: GroupId(1), ballot: BALLOT, number: 1 };

@@ -5,10 +5,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::message::moves::Destination;
-
-use crate::settings::units;
 
 /// `drachma shard`.
 #[derive(Clone, Debug, Subcommand)]

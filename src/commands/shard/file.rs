@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use drachma_config::shards_row;
 use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 
 use crate::output;
-use crate::settings::placement::shards_row;
 
 /// What is wrong with a file.
 #[derive(Debug, Eq, PartialEq)]

@@ -13,6 +13,7 @@ mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_formats::text_file;
 use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::message::moves::{MoveAction, MoveOrder, OrderResult};
 use drachma_protocol::message::operator::MoveStatus;
@@ -25,7 +26,6 @@ pub(super) use words::{remark, shards};
 use super::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell, Format};
-use crate::text_file;
 use survey::Survey;
 
 const SHARDS: [&str; 10] =

@@ -7,6 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand, ValueEnum};
+use drachma_formats::literals::{Amount, Written};
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{
     Add, Balance, BalanceIs, Condition, Flags, Key, KeyIs, NewAccount, Operation, Pend, PostPending, Put, SCAN_LIMIT,
@@ -17,7 +18,6 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 
 use crate::commands::text;
-use crate::literals::{Amount, Written};
 
 /// A condition. All conditions of a transaction must hold before it.
 #[derive(Debug, Deserialize, Subcommand)]

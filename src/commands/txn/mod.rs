@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use drachma_client::{Status, TransactionAnswer, WithLevel};
+use drachma_formats::literals::read;
 use drachma_protocol::ids::TransferId;
 use drachma_protocol::model::{Key, Operation, Reply, Subject, Transaction, Value};
 
@@ -17,7 +18,6 @@ use super::level::{LevelArgs, Requests};
 use super::transfer::{add_other, explain_conflict, words};
 use super::{Context, text};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::literals::read;
 use crate::output::{self, Cell, Format};
 
 /// What a transaction consists of. `docs/reference/file-formats.md` has the same text.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
 use drachma::local::{LocalCluster, LocalOptions};
-use drachma::settings::Settings;
+use drachma_config::Settings;
 use serde_json::Value;
 
 use crate::cluster::common::{Scratch, drachma, text};

@@ -2,8 +2,8 @@
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use drachma::settings::Settings;
 use drachma_client::Status;
+use drachma_config::Settings;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_protocol::model::{List, ListOf, ListedRows, Pend, PendingState, Posted};
 use drachma_protocol::time::{Date, Span};

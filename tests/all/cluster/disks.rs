@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use drachma::local::data;
-use drachma::settings::Settings;
+use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::process::Command;
 use std::time::Instant;
 
-use drachma::settings::Settings;
+use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::members::{MembersCall, MembersResult};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};

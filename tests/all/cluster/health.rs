@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use drachma::local::{LocalCluster, LocalOptions};
-use drachma::settings::Settings;
 use drachma_client::Client;
+use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
 use drachma_protocol::message::operator::OperatorCall;

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use drachma::local::{LocalCluster, LocalOptions};
-use drachma::settings::Settings;
+use drachma_config::Settings;
 use tokio::runtime::Builder;
 
 use crate::cluster::common::{PATIENCE, Scratch, drachma, text};

@@ -2,8 +2,8 @@
 
 use std::process::Child;
 
-use drachma::settings::Settings;
 use drachma_client::{Client, Level, Status};
+use drachma_config::Settings;
 use drachma_protocol::ids::{AccountId, GroupId, ShardId, TransferId, TxnId};
 use drachma_protocol::message::operator::{MovePhase, MoveStatus, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use drachma::settings::Settings;
 use drachma_client::Status;
+use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, PageCall};
 use drachma_protocol::model::Transfer;
@@ -18,7 +18,7 @@ const G1: GroupId = GroupId(1);
 
 /// The sample cluster by range, with the smallest segments and the most frequent snapshots.
 fn start(test: &str) -> World {
-    let mut text = drachma::settings::SAMPLE.to_owned();
+    let mut text = drachma_config::SAMPLE.to_owned();
     for (name, value) in [
         ("mode = \"hash\"", "mode = \"range\""),
         ("\nlocality_bits = 0\n", "\n"),

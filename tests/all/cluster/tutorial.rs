@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use drachma::settings::Settings;
+use drachma_config::Settings;
 
 use crate::cluster::common::{Scratch, World, text};
 

@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use drachma::settings::Settings;
 use drachma_client::{Client, Recorder, Status};
+use drachma_config::Settings;
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{Account, CreateResult, NewAccount, Operation, Reply, Scan, Transaction, Transfer};
 use drachma_protocol::rng::Rng;

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use drachma::local::{LocalCluster, LocalOptions};
-use drachma::settings::{Settings, TlsMode};
 use drachma_client::Client;
+use drachma_config::{Settings, TlsMode};
 use drachma_framing::{FrameCodec, ReadError, read_blocking};
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, TransferId};
 use drachma_protocol::message::client::{Call, Request, Response, Why};

@@ -4,8 +4,8 @@ use std::fs::read_to_string;
 use std::time::Duration;
 use std::time::Instant;
 
-use drachma::settings::TlsMode;
 use drachma_client::{Client, Status};
+use drachma_config::TlsMode;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::hello::Refusal;
 use drachma_tls::{Authority, Credentials, Domain, files};

@@ -13,7 +13,7 @@ mod verify;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use drachma::cli::Globals;
+use drachma::globals::Globals;
 
 use chaos::ChaosCommand;
 use check::CheckArgs;

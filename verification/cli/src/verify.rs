@@ -4,16 +4,16 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use drachma_formats::text_file;
+use drachma_formats::units;
 use drachma_sim::verify::clients::{self, Recorded};
 use drachma_sim::verify::jepsen::{self, Registers, SourceOperation};
 use drachma_sim::verify::{IsOver, Verdict, judge};
 use serde_json::json;
 
-use drachma::cli::Globals;
 use drachma::exit::{Exit, Failure, Outcome};
+use drachma::globals::Globals;
 use drachma::output::{self, Format};
-use drachma::settings::units;
-use drachma::text_file;
 
 /// The default timeout of a check.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,12 +1,12 @@
 //! Files written by users: `cluster.toml` and files of transactions.
 
+use drachma_config::Settings;
+use drachma_formats::run_file::Scenario;
+use drachma_formats::text_file;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::ledger::Ledger;
 
 use crate::measured;
-use crate::scenario::Scenario;
-use crate::settings::Settings;
-use crate::text_file;
 
 /// Maximum number of initial accounts here: enough to check that a ledger can be created.
 const FEW_ACCOUNTS: u64 = 1000;

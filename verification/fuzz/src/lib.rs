@@ -4,9 +4,6 @@
 //! Two rules are tested. External input (from a client, a peer, a file) leads to a typed error: it never causes a panic
 //! or disproportionate memory use. And accepted input is correct: each value has one encoding, a recovered log is one
 //! that was written, and replicas that apply the same entries agree.
-//!
-//! The settings, the run files and the frame reader are compiled from their source files, because their crates depend
-//! on a runtime that takes minutes to build with instrumentation.
 
 #![forbid(unsafe_code)]
 
@@ -22,22 +19,6 @@ mod tls;
 mod values;
 mod wire;
 mod world;
-
-#[allow(dead_code, unreachable_pub, reason = "a source of the product, linted where it belongs")]
-#[path = "../../../src/literals.rs"]
-mod literals;
-#[allow(dead_code, missing_docs, unreachable_pub, reason = "a source of the product, linted where it belongs")]
-#[path = "../../../actors/src/transport/reader.rs"]
-mod reader;
-#[allow(dead_code, unreachable_pub, reason = "a source of the product, linted where it belongs")]
-#[path = "../../../src/scenario/mod.rs"]
-mod scenario;
-#[allow(dead_code, unreachable_pub, unused_imports, reason = "a source of the product, linted where it belongs")]
-#[path = "../../../src/settings/mod.rs"]
-mod settings;
-#[allow(dead_code, unreachable_pub, reason = "a source of the product, linted where it belongs")]
-#[path = "../../../src/text_file.rs"]
-mod text_file;
 
 pub use files::{cluster_toml, run_file};
 pub use ledger::ledger_entry;

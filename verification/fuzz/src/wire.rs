@@ -1,5 +1,6 @@
 //! Frames and messages: decodes bytes.
 
+use drachma_framing::reader::{Assembler, FrameSink};
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::{Entry, Prepare};
 use drachma_protocol::message::hello::{Goodbye, Hello, Welcome};
@@ -11,7 +12,6 @@ use drachma_protocol::wire::frame::{Frame, FrameError, GUARDED, HEADER, Kind, LI
 
 use crate::draw::Draw;
 use crate::measured;
-use crate::reader::{Assembler, FrameSink};
 
 /// Maximum memory per input byte while decoding: an empty byte string takes two bytes on the wire and four words in
 /// memory, and a growing array is copied once more.

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use drachma::audit::{self, AuditReport, Opening, Verdict};
 use drachma::local::{LocalCluster, LocalOptions};
-use drachma::settings::{Group, Settings};
 use drachma::target::Topology;
 use drachma_client::{Client, Options, Status};
+use drachma_config::{Group, Settings};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId, TxnId};
 use drachma_protocol::message::operator::{AccountsCall, InDoubtPage, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{Account, Transfer};

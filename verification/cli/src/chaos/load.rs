@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
 use super::report::{End, Sample};
-use drachma::play::{Done, Flaw, OutcomeCounts, Stage};
+use drachma_bench::play::{Done, Flaw, OutcomeCounts, Stage};
 
 /// Deadline of every second client; the others wait until each operation is final.
 const IMPATIENCE: Duration = Duration::from_millis(500);

@@ -20,16 +20,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use drachma_config::Settings;
+use drachma_formats::text_file;
+use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_sim::script::{FOR_EVER, Script};
 use drachma_workload::play::Play;
 
-use drachma::cli::{Globals, duration};
 use drachma::exit::{Failure, Outcome};
+use drachma::globals::Globals;
 use drachma::output::{self, Format};
-use drachma::settings::{Settings, units};
-use drachma::text_file;
 use report::Report;
 
 /// The default cluster of a script: three groups of three replicas, where every account exists.
@@ -59,7 +60,7 @@ pub(crate) struct ChaosArgs {
     #[arg(long, value_name = "SEED")]
     pub seed: Option<u64>,
     /// Duration of load and faults, such as `10m` [default: that of the script]
-    #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = units::parse)]
     pub length: Option<Duration>,
     /// Write the report to this file, as a web page
     #[arg(long, value_name = "FILE")]

@@ -3,13 +3,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use drachma_config::{Settings, SettingsError, Source};
+use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_sim::faults::Point;
 use drachma_sim::script::{FOR_EVER, Moment, Script, Step, Verb, Whom, Workload};
 use serde::Deserialize;
 use toml::Spanned;
-
-use drachma::settings::{Settings, SettingsError, Source, units};
 
 type Value<T> = Option<Spanned<T>>;
 

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use drachma_formats::units;
 use drachma_sim::checkers::Class;
 use drachma_sim::failover;
 use drachma_sim::plan::Plan;
@@ -19,7 +20,6 @@ use drachma_sim::shrink::Limits;
 use drachma_sim::trace::Keep;
 use drachma_sim::world::Outcome as Run;
 
-use drachma::cli::duration;
 use drachma::exit::{Exit, Failure, Outcome};
 use drachma::output::{self, Format};
 use report::Totals;
@@ -60,7 +60,7 @@ pub(crate) struct SimArgs {
     #[arg(long)]
     pub no_shrink: bool,
     /// Time limit of the search for a smaller run
-    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = units::parse)]
     pub shrink_for: Duration,
     /// Instead measure the downtime of a group that loses its leader, this many times
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["seed", "seeds", "with", "trace"])]

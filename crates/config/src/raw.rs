@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use drachma_formats::literals::Written;
 use serde::Deserialize;
 use toml::Spanned;
-
-use crate::literals::Written;
 
 /// Sizes, counts and account ids. If a number does not fit in the 63 bits of a TOML integer, it is a string of digits.
 pub(super) type Number = Written<u128>;

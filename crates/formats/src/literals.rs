@@ -10,7 +10,7 @@ use drachma_protocol::model::Balance;
 use drachma_protocol::time::Span;
 use serde::de::{Deserialize, Deserializer, Error, Unexpected, Visitor};
 
-use crate::settings::units;
+use crate::units;
 
 /// A value that users write.
 pub trait Literal: Sized {

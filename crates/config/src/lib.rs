@@ -1,4 +1,4 @@
-//! `cluster.toml`: the configuration of a cluster.
+//! The configuration of a cluster ([`Settings`], from `cluster.toml`) and of each node ([`NodeConfig`]).
 //!
 //! The text is parsed as written (`raw`), then checked as a whole (`check`, `placement`). A part of it, the shape, is
 //! decided when the cluster is founded. Each data directory has a copy of that, which then replaces the file's
@@ -6,34 +6,32 @@
 
 pub mod address;
 mod check;
-pub(crate) mod placement;
+mod node;
+mod placement;
 mod present;
 mod raw;
 pub mod shape;
 #[cfg(test)]
 mod tests;
 mod tls;
-pub mod units;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use drachma_actors::config::{NodeConfig, StorageConfig, Timers};
+use drachma_formats::text_file::{self, TextError};
 use drachma_protocol::ids::{ClusterId, GroupId, NodeId};
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::map::ShardMap;
 
-use crate::text_file::{self, TextError};
-
 /// The built-in sample: three groups of three replicas on nine local nodes, where any account can be created.
-pub const SAMPLE: &str = include_str!("../../cluster.toml");
+pub const SAMPLE: &str = include_str!("../../../cluster.toml");
 
 const SAMPLE_ORIGIN: &str = "the built-in sample";
 
 /// The cluster that scenario files are written for: the sample, but with accounts 1 to 9000 by range.
-const BY_RANGE: &str = include_str!("../../examples/clusters/3x3.toml");
+const BY_RANGE: &str = include_str!("../../../examples/clusters/3x3.toml");
 
 /// Maximum number of nodes in a cluster.
 pub const NODES_LIMIT: usize = drachma_protocol::placement::cluster::PRESENT_NODES_LIMIT;
@@ -42,6 +40,8 @@ pub const GROUPS_PER_NODE_LIMIT: usize = drachma_protocol::placement::cluster::G
 pub use address::OwnAddresses;
 pub use check::Source;
 pub use drachma_protocol::model::REPLICAS_LIMIT;
+pub use node::{Fsync, NodeConfig, NodeLimits, StorageConfig, Timers, TlsConfig};
+pub use placement::shards_row;
 pub use tls::TlsMode;
 
 /// An invalid configuration.

@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
+use drachma_formats::text_file;
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, LOCALITY_LIMIT, Layout, SHARDS_LIMIT};
 use drachma_protocol::placement::map::ShardMap;
 
 use super::check::{self, Source};
 use super::{Group, SettingsError, raw};
-use crate::text_file;
 
 /// The default number of shards. More than there are groups, so that shards can move to groups that are added later.
 const SHARDS: usize = 64;
@@ -200,7 +200,7 @@ fn shards_file(text: &str, origin: &str, groups: &[Group]) -> Result<Vec<Owned>,
 }
 
 /// Reads the range and the group in a line of a shard file.
-pub(crate) fn shards_row(line: &str) -> Option<((u128, u128), GroupId)> {
+pub fn shards_row(line: &str) -> Option<((u128, u128), GroupId)> {
     let mut cells = line.splitn(3, ',').map(str::trim);
     let (_, group, range) = (cells.next()?, cells.next()?, cells.next()?);
     let group = group.trim_matches('"').trim_start_matches(['g', 'G', 'c', 'C']).parse().ok().map(GroupId)?;

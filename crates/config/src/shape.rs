@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-use drachma_actors::config::Fsync;
+use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::placement::layout::{HashLayout, Layout};
 use drachma_protocol::time::Span;
 
-use super::{Settings, units};
+use super::{Fsync, Settings};
 
 /// What never changes after the founding, with one fact per line, independent of the order in the file. A cluster whose
 /// nodes are formatted one by one has its hash as id, so these must use the same version.

@@ -325,23 +325,22 @@ fn check_expectation(csv: &str, expected: &[u8]) -> usize {
 
 #[test]
 fn the_samples_are_readable() {
-    let first = include_str!("../../examples/runs/first.csv");
-    assert_eq!(check_expectation(first, include_bytes!("../../examples/runs/first.expected.json")), 2);
-    let plain = read(include_str!("../../examples/runs/plain.csv"));
+    let first = include_str!("../../../../examples/runs/first.csv");
+    assert_eq!(check_expectation(first, include_bytes!("../../../../examples/runs/first.expected.json")), 2);
+    let plain = read(include_str!("../../../../examples/runs/plain.csv"));
     assert_eq!((plain.len(), plain.row(9).action), (10, transfer(4, 5, 11)));
 }
 
-/// The supplied file is in the same directory as the checkout, or further up.
+/// `DRACHMA_LARGE_RUN_FILE` names a `.csv` with ten sets; its `.expected.json` is beside it.
 #[test]
-fn the_supplied_file_is_read_as_its_expectation_says() {
-    let manifest = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-    let data = |base: &std::path::Path| base.join("shared/data/scenario-3x3.csv");
-    let Some(path) = manifest.ancestors().skip(1).map(data).find(|path| path.exists()) else {
-        println!("skipped: there is no ../shared/data/scenario-3x3.csv beside this checkout");
+fn the_large_run_file_is_read_as_its_expectation_says() {
+    let Some(path) = std::env::var_os("DRACHMA_LARGE_RUN_FILE").filter(|path| !path.is_empty()) else {
+        println!("skipped: DRACHMA_LARGE_RUN_FILE is not set");
         return;
     };
+    let path = std::path::PathBuf::from(path);
     let csv = std::fs::read_to_string(&path).expect("the file can be read");
-    let expected = std::fs::read(path.with_file_name("scenario-3x3.expected.json")).expect("the file can be read");
+    let expected = std::fs::read(path.with_extension("expected.json")).expect("the file can be read");
     assert_eq!(check_expectation(&csv, &expected), 10);
 }
 

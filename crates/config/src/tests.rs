@@ -1,10 +1,9 @@
 use std::time::Duration;
 
-use drachma_actors::config::Fsync;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId};
 use drachma_protocol::time::Span;
 
-use super::{Settings, shape};
+use super::{Fsync, Settings, shape};
 
 const SMALL: &str = r#"[[node]]
 id = "n1"
@@ -78,8 +77,8 @@ fn the_sample_says_the_defaults() {
 #[test]
 fn the_other_samples_are_good() {
     for (file, text, nodes, groups) in [
-        ("4x5.toml", include_str!("../../examples/clusters/4x5.toml"), 20, 4),
-        ("1x1.toml", include_str!("../../examples/clusters/1x1.toml"), 1, 1),
+        ("4x5.toml", include_str!("../../../examples/clusters/4x5.toml"), 20, 4),
+        ("1x1.toml", include_str!("../../../examples/clusters/1x1.toml"), 1, 1),
     ] {
         let settings = Settings::parse(text, file).unwrap();
         assert_eq!((settings.nodes().len(), settings.groups().len()), (nodes, groups), "{file}");
@@ -362,7 +361,7 @@ fn a_missing_file_is_named() {
 fn spans_of_timers_are_microseconds() {
     let settings = small("[timers]\nheartbeat = \"1500us\"\n").unwrap();
     assert_eq!(settings.timers().heartbeat, Span(1500));
-    assert_eq!(settings.timers().deadline, super::units::span(Duration::from_secs(2)));
+    assert_eq!(settings.timers().deadline, drachma_formats::units::span(Duration::from_secs(2)));
 }
 
 #[test]

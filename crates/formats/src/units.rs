@@ -30,11 +30,13 @@ pub fn show(duration: Duration) -> String {
     format!("{}{name}", micros / factor)
 }
 
-pub(super) fn show_span(span: Span) -> String {
+/// Formats a [`Span`] like [`show`].
+pub fn show_span(span: Span) -> String {
     show(Duration::from_micros(span.0))
 }
 
-pub(crate) fn span(duration: Duration) -> Span {
+/// Converts a duration to whole microseconds, saturating at 2^64-1.
+pub fn span(duration: Duration) -> Span {
     Span(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }
 

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 
-use drachma_actors::config::{Fsync, StorageConfig, Timers};
+use drachma_formats::text_file::position;
+use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, IdError, NodeId};
 use drachma_protocol::ledger::Limits;
 use drachma_protocol::message::command::Capacity;
@@ -17,10 +18,9 @@ use tracing_subscriber::EnvFilter;
 
 use super::raw::{self, Number, Raw, Value};
 use super::{
-    GROUPS_PER_NODE_LIMIT, Group, LogSettings, NODES_LIMIT, Node, OwnAddresses, REPLICAS_LIMIT, Settings,
-    SettingsError, address, placement, tls, units,
+    Fsync, GROUPS_PER_NODE_LIMIT, Group, LogSettings, NODES_LIMIT, Node, OwnAddresses, REPLICAS_LIMIT, Settings,
+    SettingsError, StorageConfig, Timers, address, placement, tls,
 };
-use crate::text_file::position;
 
 const MEBI: u128 = 1 << 20;
 

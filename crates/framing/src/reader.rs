@@ -1,7 +1,7 @@
 //! Reads the frames of incoming connections, allocating memory only for data that has arrived.
 //!
-//! All other code uses [`FrameCodec`](drachma_framing::FrameCodec), which has a buffer per connection. A node has
-//! thousands of connections, most of them idle. So all connections of a thread share one [`Scratch`] for reading, and
+//! All other code uses [`FrameCodec`](crate::FrameCodec), which has a buffer per connection. A node has
+//! thousands of connections, most of them idle. So all connections of a thread share one [`ReadBuffer`] for reading, and
 //! have their own memory only while a frame is incomplete: an idle one has none, and one that announces 4 MiB and sends
 //! ten bytes has ten. The announced length is checked first.
 
@@ -15,19 +15,16 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::tcp::OwnedReadHalf;
 
 /// Maximum number of bytes per read from a socket.
-pub(crate) const READ: usize = 256 * 1024;
+pub const READ: usize = 256 * 1024;
 
-/// The read buffer shared by the connections of a thread. Its contents are processed before the next read.
-pub(crate) struct Scratch(RefCell<Vec<u8>>);
+/// The read buffer shared by the connections of a thread, allocated at the first read.
+/// Its contents are processed before the next read.
+#[derive(Debug, Default)]
+pub struct ReadBuffer(RefCell<Vec<u8>>);
 
-impl Scratch {
-    /// A buffer that is allocated at the first read.
-    pub(crate) fn new() -> Scratch {
-        Scratch(RefCell::new(Vec::new()))
-    }
-
-    /// Reads once, and passes the bytes to `take`; `None` at the end of the stream.
-    pub(crate) fn poll_read<T>(
+impl ReadBuffer {
+    /// Reads once, and passes the bytes to `take`; none at the end of the stream.
+    pub fn poll_read<T>(
         &self,
         cx: &mut Context<'_>,
         socket: &mut OwnedReadHalf,
@@ -44,7 +41,7 @@ impl Scratch {
 }
 
 /// Handles decoded frames.
-pub(crate) trait FrameSink {
+pub trait FrameSink {
     /// The reason why no more frames are accepted.
     type Stop: From<FrameError>;
     /// The maximum size of the next frame, including the header.
@@ -58,7 +55,7 @@ pub(crate) trait FrameSink {
 
 /// Assembles the frames of one connection.
 #[derive(Debug, Default)]
-pub(crate) struct Assembler {
+pub struct Assembler {
     // The beginning of an incomplete frame.
     partial: Vec<u8>,
 }
@@ -68,7 +65,7 @@ impl Assembler {
     ///
     /// # Errors
     /// If a frame is invalid, or `sink` accepts no more.
-    pub(crate) fn feed<S: FrameSink>(&mut self, mut bytes: &[u8], sink: &mut S) -> Result<(), S::Stop> {
+    pub fn feed<S: FrameSink>(&mut self, mut bytes: &[u8], sink: &mut S) -> Result<(), S::Stop> {
         if !self.partial.is_empty() {
             // Only copy the bytes that complete the frame.
             let Some(whole) = self.complete(&mut bytes, sink.limit())? else { return Ok(()) };
@@ -85,7 +82,7 @@ impl Assembler {
     }
 
     /// The size of the incomplete frame.
-    pub(crate) fn held(&self) -> usize {
+    pub fn held(&self) -> usize {
         self.partial.capacity()
     }
 

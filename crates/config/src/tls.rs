@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use drachma_actors::config::TlsConfig;
 use drachma_protocol::ids::NodeId;
-use drachma_tls::{Directory, Domain};
 
 use super::address::is_loopback;
-use super::{Settings, SettingsError, Source, raw};
+use super::{Settings, SettingsError, Source, TlsConfig, raw};
+
+const ACCESS: &str = "access.toml";
 
 /// Which connections nodes accept.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -126,13 +126,31 @@ impl Settings {
     /// The TLS settings of a node, if `data` contains its data directory. Unless `[tls] dir` is set, an `access.toml` beside a
     /// named identity file counts, so that one mounted secret can hold both.
     pub fn tls_config(&self, node: NodeId, data: &Path) -> Option<TlsConfig> {
-        let directory = Directory::new(self.tls_dir(data), Domain::new(&self.tls.domain));
-        let beside = self.tls.identity.as_ref().map(|file| file.with_file_name("access.toml"));
+        let directory = self.tls_dir(data);
+        let beside = self.tls.identity.as_ref().map(|file| file.with_file_name(ACCESS));
         (self.tls_mode() != TlsMode::Off).then(|| TlsConfig {
             allows_plain: self.tls_mode() == TlsMode::Both,
-            identity: self.tls.identity.clone().unwrap_or_else(|| directory.identity(node)),
-            access: beside.filter(|file| self.tls.dir.is_none() && file.exists()).unwrap_or_else(|| directory.access()),
+            identity: self.tls.identity.clone().unwrap_or_else(|| directory.join(format!("{node}.pem"))),
+            access: beside
+                .filter(|file| self.tls.dir.is_none() && file.exists())
+                .unwrap_or_else(|| directory.join(ACCESS)),
             domain: self.tls.domain.clone(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_tls::{Directory, Domain};
+
+    use super::*;
+
+    /// This crate repeats the two file names, because `drachma-tls` would bring an async runtime with it.
+    #[test]
+    fn a_node_reads_the_files_that_the_tls_directory_writes() {
+        let (settings, data) = (Settings::sample().with_tls(TlsMode::Required), Path::new("data"));
+        let directory = Directory::new(settings.tls_dir(data), Domain::default());
+        let config = settings.tls_config(NodeId(2), data).unwrap();
+        assert_eq!((config.identity, config.access), (directory.identity(NodeId(2)), directory.access()));
     }
 }

@@ -1,4 +1,4 @@
-//! Files of transactions: the meaning of each row, and the location of errors.
+//! Run files: the CSV files of transactions that `drachma run` executes.
 //!
 //! There are two formats. A file of *payments* has a transfer in each line. A *scenario* has these columns: the number
 //! of a set, on its first row only; one or more transactions; the nodes that are up when the set starts; the nodes to

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-use crate::settings::units;
+use crate::units;
 
 /// Microseconds of a day.
 const DAY: u64 = 86_400_000_000;

@@ -1,0 +1,11 @@
+//! The text formats that users write and read: literals, durations, dates, run files and JSON.
+//!
+//! Each has one parser, so an amount or an id has the same form on the command line and in every file. Parsers never
+//! panic, and their errors say what is allowed. This crate needs no async runtime.
+
+pub mod date;
+pub mod documents;
+pub mod literals;
+pub mod run_file;
+pub mod text_file;
+pub mod units;
