@@ -1,17 +1,28 @@
-//! Checks that the files and folders of the command line and of the client library have no cyclic imports.
+//! Checks the structure of the workspace: which crates may depend on which, and that there are no import cycles.
 //!
 //! Imports from the `mod.rs` or `lib.rs` above a file are ignored: that is where a folder keeps what its files share.
 //! Tests may import everything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// A module path, starting from the crate's root.
 type Module = Vec<String>;
 type Imports = BTreeMap<Module, BTreeSet<Module>>;
 
-/// The source of each module of a crate, without comments and tests.
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// The source of each module of a package, without comments and tests.
+fn modules(package: &Path) -> BTreeMap<Module, String> {
+    let mut modules = BTreeMap::new();
+    sources(&package.join("src"), &[], &mut modules);
+    modules
+}
+
 fn sources(folder: &Path, module: &[String], found: &mut BTreeMap<Module, String>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -102,11 +113,93 @@ fn of_folders(imports: &Imports) -> Imports {
 #[test]
 fn no_file_and_no_folder_imports_what_imports_it() {
     for package in ["actors", "clients/rust"] {
-        let mut modules = BTreeMap::new();
-        sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(package).join("src"), &[], &mut modules);
-        let imports = imports(&modules);
+        let imports = imports(&modules(&root().join(package)));
         assert!(imports.values().map(BTreeSet::len).sum::<usize>() > 50, "{package}: the imports are found");
         assert_eq!(cycles(of_folders(&imports)), Imports::new(), "{package}: folders");
         assert_eq!(cycles(imports), Imports::new(), "{package}: files");
     }
+}
+
+#[test]
+fn commands_do_not_import_the_command_line() {
+    let folders = of_folders(&imports(&modules(root())));
+    let imported = |by: &str, name: &str| folders[&vec![by.to_owned()]].contains(&vec![name.to_owned()]);
+    assert!(imported("cli", "commands"), "the imports are found");
+    assert!(!imported("commands", "cli"), "src/commands imports src/cli; move what both need out of src/cli");
+}
+
+/// The folders in `crates/`.
+fn libraries() -> Vec<PathBuf> {
+    fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
+/// Everything that `cargo build` with this selection builds for each selected package: lines such as
+/// `bytes v1.12.0 default,std`, with the enabled features.
+fn dependencies(selection: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let output = Command::new(env!("CARGO"))
+        .args([
+            "tree",
+            selection,
+            "--locked",
+            "--edges=normal,build",
+            "--no-dedupe",
+            "--prefix=none",
+            "--format={p} {f}",
+        ])
+        .env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION")
+        .current_dir(root())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "cargo tree: {}", String::from_utf8_lossy(&output.stderr));
+    let trees = String::from_utf8(output.stdout).unwrap();
+    trees.split("\n\n").map(|tree| (name(tree).to_owned(), tree.lines().map(str::to_owned).collect())).collect()
+}
+
+/// The package in a line of `cargo tree`.
+fn name(line: &str) -> &str {
+    line.split(' ').next().unwrap()
+}
+
+#[test]
+fn crates_depend_only_on_what_is_below_them() {
+    let trees = dependencies("--workspace");
+    let uses = |package: &str, other: &str| trees[package].iter().any(|line| name(line) == other);
+    assert!(uses("drachma-bench", "drachma") && uses("drachma", "tokio"), "the dependencies are found");
+    for library in libraries() {
+        let package = format!("drachma-{}", library.file_name().unwrap().display());
+        assert!(!uses(&package, "drachma"), "{package} depends on the root crate");
+    }
+    for (package, forbidden) in [
+        ("drachma-actors", &["drachma-client"][..]),
+        // They need no async runtime.
+        ("drachma-formats", &["tokio"]),
+        ("drachma-config", &["tokio"]),
+        // These take minutes to build with instrumentation.
+        ("drachma-fuzz", &["drachma-actors", "drachma-client"]),
+        // The first `cargo run` builds no test tools.
+        ("drachma", &["drachma-sim", "drachma-workload"]),
+    ] {
+        forbidden.iter().for_each(|other| assert!(!uses(package, other), "{package} depends on {other}"));
+    }
+}
+
+#[test]
+fn libraries_neither_print_nor_know_exit_statuses() {
+    for library in libraries() {
+        for (module, code) in modules(&library) {
+            for word in ["print!", "println!", "stdout()", "stderr()", "ExitCode", "process::exit"] {
+                let place = format!("{}: {}", library.display(), module.join("::"));
+                assert!(!code.contains(word), "{place} uses `{word}`; return a value or an error instead");
+            }
+        }
+    }
+}
+
+/// Otherwise `cargo build --workspace` after `cargo run` would rebuild that dependency and everything above it.
+#[test]
+fn the_tools_add_no_features_to_dependencies_of_the_root_package() {
+    let (alone, with_tools) = (&dependencies("--package=drachma")["drachma"], &dependencies("--workspace")["drachma"]);
+    assert!(alone.iter().any(|line| name(line) == "serde" && line.contains("derive")), "the features are found");
+    let changed: Vec<_> = with_tools.symmetric_difference(alone).collect();
+    assert!(changed.is_empty(), "enable the same features for the root package: {changed:#?}");
 }
