@@ -15,7 +15,7 @@ set -euo pipefail
 cd "$(dirname "$0")"
 
 quick=(format lints tests docs)
-gate=("${quick[@]}" alerts seeds models scripts faults samples growth python)
+gate=("${quick[@]}" book workflow licences alerts seeds models scripts faults samples growth python)
 full=("${gate[@]}" release compare cost flood fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
@@ -46,6 +46,24 @@ step_tests() {
 step_docs() {
   # Public documentation links to private modules, so these are included.
   RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --document-private-items --quiet
+}
+
+step_book() {
+  command -v mdbook >/dev/null || { echo "skipped: there is no mdbook (cargo install mdbook)"; return; }
+  mdbook build docs --dest-dir "$target/book"
+}
+
+step_workflow() {
+  command -v actionlint >/dev/null || { echo "skipped: there is no actionlint (conda-forge has it)"; return; }
+  actionlint .github/workflows/*.yml
+}
+
+# Licences, banned crates and sources. Advisories need the internet, so only a hosted workflow checks them.
+step_licences() {
+  command -v cargo-deny >/dev/null || { echo "skipped: there is no cargo-deny (cargo install cargo-deny)"; return; }
+  # It also reads the crates for other platforms, which no build downloads.
+  cargo fetch --locked --quiet
+  cargo deny --offline --workspace check bans licenses sources
 }
 
 step_alerts() {
