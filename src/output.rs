@@ -3,19 +3,19 @@
 //! Keys, values, names and texts of nodes are untrusted data. JSON has them unchanged; tables have them [`visible`], so
 //! that they cannot control the terminal.
 
-use std::borrow::{Borrow, Cow};
+use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use comfy_table::{CellAlignment, Table, TableStyle};
+use comfy_table::{CellAlignment, TableStyle};
 use drachma_formats::date;
-use drachma_protocol::ids::{AccountId, Slot};
-use drachma_protocol::model::Balance;
-use drachma_protocol::time::Date;
-use serde::ser::{Error, SerializeMap};
-use serde::{Serialize, Serializer};
-use serde_json::value::RawValue;
+pub use drachma_formats::json::{Cell, Object, wide};
+use drachma_formats::json::{Row, Table};
+use serde::Serialize;
+
+/// The text for a key that does not exist, in tables.
+pub const ABSENT: &str = "(none)";
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, clap::ValueEnum)]
@@ -27,120 +27,18 @@ pub enum Format {
     Json,
 }
 
-/// A value in a row.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Cell {
-    /// Text.
-    Text(String),
-    /// A number in decimal digits that every JSON parser reads exactly.
-    Number(String),
-    /// A whole number in decimal digits that may be too large for that: a string in JSON.
-    Wide(String),
-    /// A key or a value: text, or in JSON `{"hex":"00ff"}` if it is not UTF-8.
-    Bytes(Vec<u8>),
-    /// Yes or no.
-    Bool(bool),
-    /// A time in microseconds since 1970. Shown in RFC 3339; JSON also has the number, under the header with the suffix
-    /// `_us`.
-    Moment(u64),
-    /// A list of texts.
-    List(Vec<String>),
-    /// No value: blank in a table, left out in JSON.
-    None,
-}
-
-impl Cell {
-    /// Text.
-    pub fn text(value: impl Display) -> Cell {
-        Cell::Text(value.to_string())
+/// A cell's text in a table.
+fn shown(cell: &Cell) -> String {
+    match cell {
+        Cell::Text(text) => visible(text).into_owned(),
+        Cell::Bytes(bytes) => visible_bytes(bytes),
+        Cell::Number(digits) | Cell::Wide(digits) => digits.clone(),
+        Cell::Moment(micros) => date::show(*micros),
+        Cell::Bool(value) => if *value { "yes" } else { "no" }.to_owned(),
+        Cell::List(items) => visible(&items.join(" ")).into_owned(),
+        Cell::Absent => ABSENT.to_owned(),
+        Cell::None => String::new(),
     }
-
-    /// A whole number. Its type alone determines whether it is a number or a string in JSON, see [`Whole`].
-    pub fn number<N: Whole>(value: N) -> Cell {
-        if N::IS_WIDE { Cell::wide(value) } else { Cell::Number(value.to_string()) }
-    }
-
-    /// A whole number that may be 2^53 or more, although others of its type are not.
-    pub fn wide(value: impl Display) -> Cell {
-        Cell::Wide(value.to_string())
-    }
-
-    /// A time.
-    pub fn moment(date: Date) -> Cell {
-        Cell::Moment(date.0)
-    }
-
-    /// Text, or no value.
-    pub fn maybe(value: Option<impl Display>) -> Cell {
-        value.map_or(Cell::None, Cell::text)
-    }
-
-    /// A list, or no value if it is empty.
-    pub fn list(items: impl IntoIterator<Item = impl Display>) -> Cell {
-        let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
-        if items.is_empty() { Cell::None } else { Cell::List(items) }
-    }
-
-    fn shown(&self) -> String {
-        match self {
-            Cell::Text(text) => visible(text).into_owned(),
-            Cell::Bytes(bytes) => visible_bytes(bytes),
-            Cell::Number(digits) | Cell::Wide(digits) => digits.clone(),
-            Cell::Moment(micros) => date::show(*micros),
-            Cell::Bool(value) => if *value { "yes" } else { "no" }.to_owned(),
-            Cell::List(items) => visible(&items.join(" ")).into_owned(),
-            Cell::None => String::new(),
-        }
-    }
-}
-
-impl Serialize for Cell {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Cell::Text(text) | Cell::Wide(text) => serializer.serialize_str(text),
-            Cell::Bytes(bytes) => match std::str::from_utf8(bytes) {
-                Ok(text) => serializer.serialize_str(text),
-                Err(_) => serializer.collect_map([("hex", to_hex(bytes))]),
-            },
-            Cell::Number(digits) => RawValue::from_string(digits.clone()).map_err(Error::custom)?.serialize(serializer),
-            Cell::Moment(micros) => serializer.serialize_str(&date::show(*micros)),
-            Cell::Bool(value) => serializer.serialize_bool(*value),
-            Cell::List(items) => items.serialize(serializer),
-            Cell::None => serializer.serialize_none(),
-        }
-    }
-}
-
-/// A whole number, with its representation in JSON.
-///
-/// Most languages read JSON numbers as floating-point numbers, which are exact only below 2^53. So values of types that
-/// can exceed this (account ids, amounts, balances, numbers under keys) are always strings of digits, and counts are
-/// numbers.
-pub trait Whole: Display {
-    /// Whether it is a string in JSON.
-    const IS_WIDE: bool;
-}
-
-macro_rules! whole {
-    ($($type:ty: $wide:literal),* $(,)?) => {
-        $(impl Whole for $type {
-            const IS_WIDE: bool = $wide;
-        })*
-    };
-}
-whole!(u8: false, u16: false, u32: false, u64: false, usize: false, Slot: false);
-whole!(i64: true, u128: true, i128: true, AccountId: true, Balance: true);
-
-impl<N: Whole> Whole for &N {
-    const IS_WIDE: bool = N::IS_WIDE;
-}
-
-/// Like [`Cell::wide`], for `serde`.
-///
-/// # Errors
-/// Those of the serializer.
-pub fn wide<S: Serializer>(value: &impl Display, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(value)
 }
 
 /// Text for a terminal: control and format characters, which could control the terminal, hide text or reverse its
@@ -192,11 +90,6 @@ pub fn bytes(count: u64) -> String {
     format!("{:.1} {unit}", count as f64 / f64::from(1 << shift))
 }
 
-/// Hexadecimal digits, two for each byte.
-pub fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// A value as JSON in one line. Invisible characters are escaped, which makes no difference to a parser.
 ///
 /// # Errors
@@ -221,25 +114,6 @@ fn escaped(json: String) -> String {
     text
 }
 
-/// Cells under their names: an object in JSON. Cells without a value are omitted.
-pub struct Object<K, C>(pub Vec<(K, C)>);
-
-impl<K: Display, C: Borrow<Cell>> Serialize for Object<K, C> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(None)?;
-        for (name, cell) in &self.0 {
-            let cell = cell.borrow();
-            if *cell != Cell::None {
-                map.serialize_entry(&name.to_string(), cell)?;
-            }
-            if let Cell::Moment(micros) = cell {
-                map.serialize_entry(&format!("{name}_us"), micros)?;
-            }
-        }
-        map.end()
-    }
-}
-
 /// One row as a JSON object with the headers as keys.
 pub fn object(headers: &[&str], row: &[Cell]) -> String {
     json(&Object(headers.iter().zip(row).collect())).expect("every cell has a representation in JSON")
@@ -258,10 +132,10 @@ pub fn rows(out: &mut impl Write, format: Format, headers: &[&str], rows: &[Vec<
 
 /// A table of text without lines between its columns.
 pub fn table(headers: &[&str], rows: &[Vec<Cell>]) -> String {
-    let mut table = Table::new();
+    let mut table = comfy_table::Table::new();
     table.load_style(TableStyle::new()).set_header(headers.iter().map(|header| header.replace('_', " ")));
     for row in rows {
-        table.add_row(row.iter().map(Cell::shown));
+        table.add_row(row.iter().map(shown));
     }
     for (index, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, 2));
@@ -280,13 +154,21 @@ pub fn print(format: Format, headers: &[&str], cells: &[Vec<Cell>]) -> io::Resul
     closed_is_fine(rows(&mut io::stdout().lock(), format, headers, cells))
 }
 
+/// Prints typed rows, like [`print()`].
+///
+/// # Errors
+/// See [`print()`].
+pub fn print_rows(format: Format, rows: impl IntoIterator<Item = impl Row>) -> io::Result<()> {
+    page(format, Table::of(rows), None)
+}
+
 /// Prints a page of a list, like [`print()`]. `next` is where the next page begins: JSON has it in the last row; for a
 /// table the caller must report it.
 ///
 /// # Errors
 /// See [`print()`].
-pub fn page(format: Format, headers: &[&str], mut rows: Vec<Vec<Cell>>, next: Option<Cell>) -> io::Result<()> {
-    let mut headers = headers.to_vec();
+pub fn page(format: Format, table: Table, next: Option<Cell>) -> io::Result<()> {
+    let Table { mut headers, mut rows } = table;
     if let (Format::Json, Some(next), Some(last)) = (format, next, rows.last_mut()) {
         headers.push("next");
         last.push(next);
@@ -334,7 +216,8 @@ pub fn remark(text: impl Display) {
 ///
 /// # Errors
 /// See [`print()`].
-pub fn outcome(format: Format, headers: &[&str], cells: &[Vec<Cell>]) -> io::Result<()> {
+pub fn outcome(format: Format, outcomes: impl IntoIterator<Item = impl Row>) -> io::Result<()> {
+    let Table { headers, rows: cells } = &Table::of(outcomes);
     print(format, headers, cells)?;
     if is_closed() {
         // If standard error is closed, too, nothing else can be done.
@@ -362,6 +245,11 @@ fn closed_is_fine(result: io::Result<()>) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use drachma_formats::bytes::to_hex;
+    use drachma_protocol::ids::{AccountId, Slot};
+    use drachma_protocol::model::Balance;
+    use drachma_protocol::time::Date;
+
     use super::*;
 
     fn sample() -> Vec<Vec<Cell>> {

@@ -2,20 +2,21 @@
 
 use clap::{Args, Subcommand};
 use drachma_client::Status;
+use drachma_formats::json::{self, Creation};
 use drachma_formats::literals::read;
+use drachma_formats::transaction::fields::CreateFields;
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::operator::{AccountsCall, OperatorAnswer, OperatorCall};
-use drachma_protocol::model::{Account, CreateResult, Flags, Operation};
+use drachma_protocol::model::{Account, CreateResult, Operation};
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::placement::map::ShardMap;
 
 use super::level::WriteArgs;
 use super::lists::HistoryArgs;
 use super::paging::PageArgs;
-use super::txn::fields::CreateFields;
 use super::{Context, balance, context::unexpected, lists, transfer, txn};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell};
+use crate::output;
 
 /// `drachma account`.
 #[derive(Clone, Debug, Subcommand)]
@@ -54,21 +55,6 @@ pub(crate) struct SwitchArgs {
     pub(crate) request: WriteArgs,
 }
 
-const HEADERS: [&str; 13] = [
-    "account",
-    "ledger",
-    "code",
-    "flags",
-    "user_data_128",
-    "user_data_64",
-    "user_data_32",
-    "balance",
-    "available",
-    "debits_posted",
-    "credits_posted",
-    "debits_pending",
-    "credits_pending",
-];
 /// Accounts per request.
 const PAGE: u32 = 1000;
 
@@ -98,21 +84,20 @@ async fn create(context: &Context, args: &CreateFields) -> Outcome {
     let outside = accounts.iter().zip(&results).filter(|(_, result)| **result == Ok(CreateResult::Moved));
     let outside: Vec<AccountId> = outside.map(|(account, _)| account.id).collect();
     for (account, result) in accounts.iter().zip(results) {
-        let (word, status) = match result {
-            Ok(CreateResult::Created) => ("created", Exit::Done),
-            Ok(CreateResult::Exists) => ("exists", Exit::Done),
-            Ok(CreateResult::ExistsDifferent) => ("exists_different", Exit::Failed),
-            Ok(CreateResult::Limit) => ("accounts_limit", Exit::Failed),
-            Ok(CreateResult::Moved) => ("outside_all_ranges", Exit::Failed),
-            Ok(CreateResult::Denied) | Err(Status::Denied) => ("denied", Exit::Failed),
-            Err(status) => (transfer::words(status).0, Exit::Unavailable),
+        let status = match result {
+            Ok(CreateResult::Created | CreateResult::Exists) => Exit::Done,
+            Ok(_) | Err(Status::Denied) => Exit::Failed,
+            Err(_) => Exit::Unavailable,
         };
         if exit.status() < status.status() {
             exit = status;
         }
-        rows.push(vec![Cell::number(account.id), Cell::text(word)]);
+        rows.push(match result {
+            Ok(result) => Creation::new(account.id, result),
+            Err(status) => Creation { account: account.id, result: status.name() },
+        });
     }
-    output::outcome(context.format, &["account", "result"], &rows)?;
+    output::outcome(context.format, rows)?;
     for id in outside {
         let ranges = ranges(&context.client.map().map);
         output::remark(format!(
@@ -147,14 +132,14 @@ async fn show(context: &Context, id: AccountId) -> Outcome {
     let answer = context.client.read(id, Some(context.timeout)).await;
     let account = answer.account.map_err(|status| balance::not_read(&[id], status))?;
     let account = account.ok_or_else(|| balance::no_account(id))?;
-    output::print(context.format, &HEADERS, &[row(&account)])?;
+    output::print_rows(context.format, [json::Account::from(&account)])?;
     Ok(Exit::Done)
 }
 
 /// Exit status 3 if a group has no leader.
 async fn list(context: &Context, all: bool, page: &PageArgs) -> Outcome {
     let accounts = all_accounts(context, all).await?;
-    page.print(context, &HEADERS, accounts.iter().map(|account| (account.id.0, row(account))))
+    page.print(context, accounts.iter().map(|account| (account.id.0, json::Account::from(account))))
 }
 
 /// The accounts of all groups, each once.
@@ -187,32 +172,4 @@ async fn group_accounts(context: &Context, group: GroupId, reserved: bool) -> Re
         }
     }
     Ok(accounts)
-}
-
-fn row(account: &Account) -> Vec<Cell> {
-    vec![
-        Cell::number(account.id),
-        Cell::number(account.ledger),
-        Cell::number(account.code),
-        Cell::List(flags(account.flags)),
-        Cell::number(account.user_data_128),
-        Cell::wide(account.user_data_64),
-        Cell::number(account.user_data_32),
-        Cell::number(account.balance()),
-        Cell::number(account.available()),
-        Cell::number(account.debits_posted),
-        Cell::number(account.credits_posted),
-        Cell::number(account.debits_pending),
-        Cell::number(account.credits_pending),
-    ]
-}
-
-fn flags(flags: Flags) -> Vec<String> {
-    let names = [
-        (Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, "debits_must_not_exceed_credits"),
-        (Flags::CREDITS_MUST_NOT_EXCEED_DEBITS, "credits_must_not_exceed_debits"),
-        (Flags::CLOSED, "closed"),
-        (Flags::HISTORY, "history"),
-    ];
-    names.iter().filter(|(flag, _)| flags.has(*flag)).map(|(_, name)| (*name).to_owned()).collect()
 }

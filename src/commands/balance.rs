@@ -2,6 +2,7 @@
 
 use clap::Args;
 use drachma_client::Status;
+use drachma_formats::json::{AccountBalance, Optional};
 use drachma_formats::literals::read;
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{Account, Operation, Reply};
@@ -9,7 +10,7 @@ use drachma_protocol::model::{Account, Operation, Reply};
 use super::Context;
 use super::level::{LevelArgs, Requests, Unread};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell, Format};
+use crate::output::{self, Format};
 
 /// `drachma balance`.
 #[derive(Args, Clone, Debug)]
@@ -21,8 +22,6 @@ pub struct BalanceArgs {
     #[command(flatten)]
     pub at: LevelArgs,
 }
-
-const HEADERS: [&str; 6] = ["account", "balance", "available", "slot", "age_us", "level_met"];
 
 /// Reads the balance of one account, or of several as a consistent snapshot. For a single account, standard output has
 /// only the number; the amount held by pending transfers goes to standard error.
@@ -42,7 +41,7 @@ pub async fn balance(context: &Context, args: &BalanceArgs) -> Outcome {
         let Reply::Account(account) = reply else { return Err(no_account(*id)) };
         accounts.push(*account);
     }
-    let age = requests.age(&read);
+    let freshness = requests.freshness(&read);
     match (&accounts[..], context.format) {
         ([account], Format::Table) => {
             output::line(account.balance())?;
@@ -51,20 +50,18 @@ pub async fn balance(context: &Context, args: &BalanceArgs) -> Outcome {
                 output::remark(format!("available: {available}; `drachma pending {id}` shows what holds the rest"));
             }
         }
-        _ => {
+        (_, format) => {
             let map = context.client.map().map;
-            // The table only has the most important columns; JSON has all.
-            let columns = if context.format == Format::Table { 3 } else { HEADERS.len() };
             let row = |account: &Account| {
-                let (balance, available) = (Cell::number(account.balance()), Cell::number(account.available()));
                 let slot = map.owner_of(account.id).and_then(|group| read.slots.get(&group));
-                let (slot, met) = (slot.map_or(Cell::None, Cell::number), requests.met(read.level_met));
-                let mut row = vec![Cell::number(account.id), balance, available, slot, age.clone(), met];
-                row.truncate(columns);
+                let mut row = AccountBalance::new(account, slot.copied(), freshness.clone());
+                // A table only has the most important columns.
+                if format == Format::Table {
+                    (row.slot, row.freshness.level_met) = (Optional(None), Optional(None));
+                }
                 row
             };
-            let rows: Vec<Vec<Cell>> = accounts.iter().map(row).collect();
-            output::print(context.format, &HEADERS[..columns], &rows)?;
+            output::print_rows(format, accounts.iter().map(row))?;
         }
     }
     Ok(requests.exit(Exit::Done, read.level_met))

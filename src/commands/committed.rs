@@ -1,16 +1,14 @@
 //! `drachma committed`: the transfers that replicas have applied.
 
-use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_formats::json::AppliedTransfer;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, PageCall};
-use drachma_protocol::model::{Posted, Sides};
 
 use super::lists::with_users;
 use super::{Context, context::unexpected};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell};
+use crate::output;
 use crate::target;
 
-const HEADERS: [&str; 9] = ["node", "group", "id", "debit", "credit", "amount", "sides", "posted_at", "by"];
 /// Transfers per request.
 const PAGE: u32 = 1000;
 
@@ -35,32 +33,15 @@ pub async fn committed(context: &Context, target: &str) -> Outcome {
                     break;
                 }
             };
-            rows.extend(with_users(&page.rows, &page.by).map(|(posted, by)| row(node, group, posted, by)));
+            rows.extend(
+                with_users(&page.rows, &page.by).map(|(posted, by)| AppliedTransfer::new(node, group, posted, by)),
+            );
             if page.next <= from || page.next >= page.total {
                 break;
             }
             from = page.next;
         }
     }
-    output::print(context.format, &HEADERS, &rows)?;
+    output::print_rows(context.format, rows)?;
     Ok(exit)
-}
-
-fn row(node: NodeId, group: GroupId, posted: &Posted, by: Cell) -> Vec<Cell> {
-    let sides = match posted.sides {
-        Sides::Debit => "debit",
-        Sides::Credit => "credit",
-        Sides::Both => "both",
-    };
-    vec![
-        Cell::text(node),
-        Cell::text(group),
-        Cell::text(posted.transfer.id),
-        Cell::number(posted.transfer.debit),
-        Cell::number(posted.transfer.credit),
-        Cell::number(posted.transfer.amount),
-        Cell::text(sides),
-        Cell::moment(posted.posted_at),
-        by,
-    ]
 }

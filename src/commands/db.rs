@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use drachma_formats::json::Data;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardId};
 use drachma_protocol::message::operator::{AccountsCall, KeysCall, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{Balance, Key, Value};
@@ -155,7 +156,7 @@ fn opening(context: &Context, account: AccountId) -> u128 {
 fn key_cell(held: &Held<Value>) -> Cell {
     match held {
         Held::Now(value) => Cell::Text(text::brief(value.as_bytes())),
-        Held::Opening => Cell::text(text::ABSENT),
+        Held::Opening => Cell::Absent,
         Held::Down => Cell::text("(down)"),
     }
 }
@@ -189,7 +190,7 @@ fn values(row: &Changed<Key, Value>) -> Values {
         Held::Opening | Held::Down => Cell::None,
     });
     let down = row.replicas.iter().filter(|(_, held)| **held == Held::Down).map(|(node, _)| node.to_string());
-    Values { kind: "values", replicas, key: super::txn::name(&row.what), down: down.collect() }
+    Values { kind: "values", replicas, key: row.what.name(), down: down.collect() }
 }
 
 fn by_node<K, V>(row: &Changed<K, V>, cell: impl Fn(&Held<V>) -> Cell) -> Object<NodeId, Cell> {
@@ -230,7 +231,7 @@ impl Name for AccountId {
 
 impl Name for Key {
     fn name(&self) -> Cell {
-        super::txn::name(self)
+        Data::key(self).into()
     }
 }
 
@@ -272,6 +273,6 @@ mod tests {
             ]
         );
         let cells: Vec<Cell> = changed[1].replicas.values().map(key_cell).collect();
-        assert_eq!(cells, [Cell::text("down"), Cell::text("(none)"), Cell::text("(down)")]);
+        assert_eq!(cells, [Cell::text("down"), Cell::Absent, Cell::text("(down)")]);
     }
 }

@@ -2,13 +2,16 @@
 
 use clap::{Args, Subcommand};
 use drachma_client::ReadAtLevel;
+use drachma_formats::bytes::{self, to_hex};
+use drachma_formats::json::{Data, Entry, Table};
+use drachma_formats::transaction::fault;
+use drachma_formats::transaction::fields::{KeyNumber, KeyValue, OneKey, TwoKeys, WrittenKey, WrittenValue};
 use drachma_protocol::model::{Condition, Key, KeyIs, Operation, Put, Reply, SCAN_LIMIT, Scan, Transaction, Value};
 
 use super::level::{LevelArgs, Requests, Unread, WriteArgs};
-use super::txn::fields::{KeyNumber, KeyValue, OneKey, TwoKeys, WrittenKey, WrittenValue};
 use super::{Context, text, txn};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell, Format};
+use crate::output::{self, Format};
 
 /// The commands for keys. In a transaction they are operations.
 #[derive(Clone, Debug, Subcommand)]
@@ -95,6 +98,12 @@ pub(crate) struct ReadArgs {
     hex: bool,
     #[command(flatten)]
     at: LevelArgs,
+}
+
+impl ReadArgs {
+    fn entry(&self, key: Data, value: Option<&Value>) -> Entry {
+        Entry { key, value: Data::value(value).hex_if(self.hex) }
+    }
 }
 
 /// `drachma cas`.
@@ -192,7 +201,7 @@ impl CasArgs {
 
 impl ScanArgs {
     fn scan(&self) -> Result<Scan, String> {
-        let key = |text: &String| if self.hex_keys { text::key_of(text::from_hex(text)?) } else { text::key(text) };
+        let key = |text: &String| if self.hex_keys { bytes::key_of(bytes::from_hex(text)?) } else { bytes::key(text) };
         let (from, to) = (key(&self.from)?, self.to.as_ref().map(key).transpose()?);
         if to.as_ref().is_some_and(|to| *to <= from) {
             return Err("the range is empty: --to must be after its first key".to_owned());
@@ -208,7 +217,7 @@ impl MputArgs {
         }
         let put = |pair: &[String]| {
             let value = WrittenValue::from(pair[1].as_str()).value(self.hex)?;
-            Ok(Operation::Put(Put { key: text::key(&pair[0])?, value }))
+            Ok(Operation::Put(Put { key: bytes::key(&pair[0])?, value }))
         };
         self.pairs.chunks_exact(2).map(put).collect()
     }
@@ -243,12 +252,11 @@ async fn get(context: &Context, key: &Key, request: &ReadArgs) -> Outcome {
         _ => return Err(Failure::failed(format!("key {} does not exist", output::visible_bytes(key.as_bytes())))),
     };
     if context.format == Format::Json {
-        let row = vec![txn::name(key), txn::held(context.format, Some(value), request.hex)];
-        print(context, &requests, &read, vec![row], None)?;
+        print(context, &requests, &read, [request.entry(Data::key(key), Some(value))], None)?;
     } else {
-        requests.age(&read);
+        requests.freshness(&read);
         let bytes = value.as_bytes();
-        if request.hex { output::line(output::to_hex(bytes)) } else { output::value(bytes) }?;
+        if request.hex { output::line(to_hex(bytes)) } else { output::value(bytes) }?;
     }
     Ok(requests.exit(Exit::Done, read.level_met))
 }
@@ -258,18 +266,11 @@ fn print(
     context: &Context,
     requests: &Requests<'_>,
     read: &ReadAtLevel,
-    mut rows: Vec<Vec<Cell>>,
-    next: Option<Cell>,
+    entries: impl IntoIterator<Item = Entry>,
+    next: Option<Data>,
 ) -> Result<(), Failure> {
-    let (age, met) = (requests.age(read), requests.met(read.level_met));
-    let mut headers = vec!["key", "value"];
-    for (header, cell) in [("age_us", age), ("level_met", met)] {
-        if cell != Cell::None {
-            headers.push(header);
-            rows.iter_mut().for_each(|row| row.push(cell.clone()));
-        }
-    }
-    Ok(output::page(context.format, &headers, rows, next)?)
+    let table = Table::of(entries).with(requests.freshness(read));
+    Ok(output::page(context.format, table, next.map(Into::into))?)
 }
 
 /// Exit status 1 if the values are too large together.
@@ -278,10 +279,9 @@ async fn mget(context: &Context, keys: &[WrittenKey], request: &ReadArgs) -> Out
     let read = query(&requests, keys.iter().map(|key| Operation::Get(key.0.clone())).collect()).await?;
     let row = |(key, reply): (&WrittenKey, &Reply)| {
         let value = if let Reply::Value(value) = reply { value.as_ref() } else { None };
-        vec![txn::name(&key.0), txn::held(context.format, value, request.hex)]
+        request.entry(Data::key(&key.0), value)
     };
-    let rows: Vec<Vec<Cell>> = keys.iter().zip(&read.replies).map(row).collect();
-    print(context, &requests, &read, rows, None)?;
+    print(context, &requests, &read, keys.iter().zip(&read.replies).map(row), None)?;
     Ok(requests.exit(Exit::Done, read.level_met))
 }
 
@@ -292,18 +292,14 @@ async fn scan(context: &Context, args: &ScanArgs, request: &ReadArgs) -> Outcome
     let Some(Reply::Rows(found)) = read.replies.first() else {
         return Err(Failure::unavailable("unexpected response from a node; does it run another version?"));
     };
-    let name = |key: &Key| match args.hex_keys {
-        true => Cell::Text(output::to_hex(key.as_bytes())),
-        false => txn::name(key),
-    };
-    let row = |(key, value): &(Key, Value)| vec![name(key), txn::held(context.format, Some(value), request.hex)];
-    let rows: Vec<Vec<Cell>> = found.rows.iter().map(row).collect();
+    let name = |key: &Key| Data::key(key).hex_if(args.hex_keys);
+    let rows = found.rows.iter().map(|(key, value)| request.entry(name(key), Some(value)));
     print(context, &requests, &read, rows, found.next.as_ref().map(name))?;
     if let Some(next) = &found.next {
         let word = if args.hex_keys { None } else { text::word(next.as_bytes()) };
         output::remark(match word {
             Some(word) => format!("More keys exist; continue from {word}"),
-            None => format!("More keys exist; continue with --hex-keys from {}", output::to_hex(next.as_bytes())),
+            None => format!("More keys exist; continue with --hex-keys from {}", to_hex(next.as_bytes())),
         });
     }
     Ok(requests.exit(Exit::Done, read.level_met))
@@ -311,7 +307,7 @@ async fn scan(context: &Context, args: &ScanArgs, request: &ReadArgs) -> Outcome
 
 async fn query(requests: &Requests<'_>, operations: Vec<Operation>) -> Result<ReadAtLevel, Failure> {
     let transaction = Transaction { operations, ..Transaction::default() };
-    if let Some(fault) = txn::fault(&transaction) {
+    if let Some(fault) = fault(&transaction) {
         return Err(Failure::usage(fault));
     }
     let read = requests.query(&transaction.operations).await.map_err(|unread| match unread {
@@ -330,21 +326,6 @@ async fn write(context: &Context, command: &KeyCommand, request: &WriteArgs) -> 
     command.clone().add_to(&mut transaction).map_err(Failure::usage)?;
     let requests = Requests::open(context, &request.at)?;
     let done = txn::carry_out(&requests, &transaction).await?;
-    let replies = done.answer.replies.as_deref();
-    let more = replies.and_then(<[Reply]>::first).map_or(vec![], |reply| columns(context.format, reply));
-    txn::outcome(context, &requests, (&transaction, &done), &more)
-}
-
-/// The columns for the reply of the first operation, which is usually the only one.
-fn columns(format: Format, reply: &Reply) -> Vec<(&'static str, Cell)> {
-    match reply {
-        Reply::Number(number) => vec![("number", Cell::number(number))],
-        Reply::Length(length) => vec![("length", Cell::number(length))],
-        // After the swap, each key has the other one's previous value.
-        Reply::Swapped(swapped) => vec![
-            ("left", txn::held(format, swapped.right.as_ref(), false)),
-            ("right", txn::held(format, swapped.left.as_ref(), false)),
-        ],
-        _ => Vec::new(),
-    }
+    let reply = done.answer.replies.as_deref().and_then(<[Reply]>::first);
+    txn::outcome(context, &requests, (&transaction, &done), reply)
 }

@@ -7,6 +7,7 @@ use clap::Args;
 use drachma_client::{
     Answer, Level, LevelError, ReadAtLevel, ReadError, Session, SessionToken, TransactionAnswer, WithLevel,
 };
+use drachma_formats::json::{Age, Freshness, Optional};
 use drachma_formats::literals::read;
 use drachma_formats::text_file;
 use drachma_protocol::ids::TransferId;
@@ -14,7 +15,7 @@ use drachma_protocol::model::{Operation, Transaction, Transfer};
 
 use super::Context;
 use crate::exit::{Exit, Failure};
-use crate::output::{self, Cell, Format};
+use crate::output::{self, Format};
 
 /// How consistent a command is to be, and what it is to see.
 #[derive(Args, Clone, Debug, Default)]
@@ -127,17 +128,8 @@ impl<'a> Requests<'a> {
     }
 
     /// Whether level `all` was met.
-    pub(super) fn met(&self, met: bool) -> Cell {
-        if self.level == Level::All || !met { Cell::Bool(met) } else { Cell::None }
-    }
-
-    /// Adds a column for it, if there is anything to report.
-    pub(super) fn add_met(&self, met: bool, headers: &mut Vec<&'static str>, row: &mut Vec<Cell>) {
-        let cell = self.met(met);
-        if cell != Cell::None {
-            headers.push("level_met");
-            row.push(cell);
-        }
+    pub(super) fn met(&self, met: bool) -> Optional<bool> {
+        Optional((self.level == Level::All || !met).then_some(met))
     }
 
     /// The exit status of a request whose own status is `exit`; also reports what is missing.
@@ -152,10 +144,14 @@ impl<'a> Requests<'a> {
         Exit::Unavailable
     }
 
-    /// The column of a read at level `any` with the maximum age of the state. A table reports it below the rows.
-    pub(super) fn age(&self, read: &ReadAtLevel) -> Cell {
+    /// How current a read is. For a table, this prints the age as a remark instead of returning it.
+    pub(super) fn freshness(&self, read: &ReadAtLevel) -> Freshness {
+        Freshness { age_us: Optional(self.age(read)), level_met: self.met(read.level_met) }
+    }
+
+    fn age(&self, read: &ReadAtLevel) -> Option<Age> {
         if self.level != Level::Any {
-            return Cell::None;
+            return None;
         }
         let age = read.age.map(|age| age.as_micros() as u64);
         if self.context.format == Format::Table {
@@ -163,9 +159,9 @@ impl<'a> Requests<'a> {
                 Some(age) => output::remark(format!("at most {}.{:03} ms old", age / 1000, age % 1000)),
                 None => output::remark("age unknown"),
             }
-            return Cell::None;
+            return None;
         }
-        age.map_or_else(|| Cell::text("unknown"), Cell::number)
+        Some(Age(age))
     }
 }
 

@@ -6,18 +6,17 @@ use std::time::Instant;
 use clap::Args;
 use drachma_client::Status;
 use drachma_formats::date;
+use drachma_formats::json::{BalanceChange, PendingTransfer, PostedTransfer};
 use drachma_formats::literals::read;
 use drachma_protocol::ids::{AccountId, GroupId, TransferId};
 use drachma_protocol::model::{
-    Balance, BalancesAt, Cursor, Filter, LIST_LIMIT, List, ListOf, Listed, ListedRows, PendingTransfer, Posted, Reason,
-    Sides, UserName,
+    BalancesAt, Cursor, Filter, LIST_LIMIT, List, ListOf, Listed, ListedRows, Posted, Reason, Sides, UserName,
 };
 use drachma_protocol::time::Date;
 
 use super::paging::{self, TransferKey};
 use super::{Context, balance};
 use crate::exit::{Failure, Outcome};
-use crate::output::Cell;
 
 /// `drachma transfer list`. A transfer must satisfy all conditions.
 #[derive(Args, Clone, Debug)]
@@ -85,36 +84,6 @@ const SMALLEST_PAGE: u32 = 256;
 
 /// Postings by id and date.
 type Changes = BTreeMap<(TransferId, Date), Posted>;
-
-const POSTED: [&str; 13] = [
-    "group",
-    "id",
-    "debit",
-    "credit",
-    "amount",
-    "ledger",
-    "code",
-    "user_data_128",
-    "user_data_64",
-    "user_data_32",
-    "posted_at",
-    "transaction",
-    "by",
-];
-const PENDING: [&str; 11] =
-    ["id", "debit", "credit", "amount", "code", "made_at", "timeout_us", "state", "ended_at", "posted", "by"];
-const BALANCES: [&str; 10] = [
-    "transfer",
-    "at",
-    "other_account",
-    "amount",
-    "balance",
-    "debits_posted",
-    "credits_posted",
-    "debits_pending",
-    "credits_pending",
-    "transaction",
-];
 
 /// Lists posted or pending transfers.
 ///
@@ -207,40 +176,50 @@ async fn show_one(context: &Context, list: List, filter: Filter, account: Accoun
     let of = list.of;
     let (pages, next) = pages_of(context, account, list, filter).await?;
     let group = context.client.map().map.owner_of(account).ok_or_else(|| balance::no_account(account))?;
-    let changes = changes(context, account, &pages).await?;
-    let mut rows = Vec::new();
-    for page in &pages {
-        match &page.rows {
-            ListedRows::Posted(found) => {
-                rows.extend(with_users(found, &page.by).map(|(row, by)| posted(group, row, by)))
-            }
-            ListedRows::Pending(found) => rows.extend(with_users(found, &page.by).map(|(row, by)| pending(row, by))),
-            ListedRows::Balances(found) => {
-                rows.extend(found.iter().map(|row| balances(row, changes.get(&(row.transfer, row.at)))));
-            }
-            ListedRows::Recorded(_) => {} // Lists by id: see `drachma lookup`.
+    match of {
+        ListOf::Pending(_) => {
+            let rows = rows_of(&pages, |rows| if let ListedRows::Pending(rows) = rows { rows } else { &[] });
+            paging::print(context, rows.map(|(row, by)| PendingTransfer::new(row, by)).collect(), next)
+        }
+        ListOf::Balances(_) => {
+            let changes = changes(context, account, &pages).await?;
+            let rows =
+                rows_of(&pages, balances).map(|(row, _)| BalanceChange::new(row, changes.get(&(row.transfer, row.at))));
+            paging::print(context, rows.collect(), next)
+        }
+        _ => {
+            let rows = rows_of(&pages, posted).map(|(row, by)| PostedTransfer::new(group, row, by));
+            paging::print(context, rows.collect(), next)
         }
     }
-    let headers = match of {
-        ListOf::Pending(_) => &PENDING[..],
-        ListOf::Balances(_) => &BALANCES[..],
-        _ => &POSTED[..],
-    };
-    paging::print(context, headers, rows, next)
+}
+
+/// The rows of one kind in these pages, each with its user.
+fn rows_of<'a, T: 'a>(
+    pages: &'a [Listed],
+    kind: fn(&ListedRows) -> &[T],
+) -> impl Iterator<Item = (&'a T, Option<UserName>)> {
+    pages.iter().flat_map(move |page| with_users(kind(&page.rows), &page.by))
+}
+
+fn posted(rows: &ListedRows) -> &[Posted] {
+    if let ListedRows::Posted(rows) = rows { rows } else { &[] }
+}
+
+fn balances(rows: &ListedRows) -> &[BalancesAt] {
+    if let ListedRows::Balances(rows) = rows { rows } else { &[] }
 }
 
 /// The transfers posted at the changes in these rows, by id and date. Reserved and released amounts are not included.
 async fn changes(context: &Context, account: AccountId, pages: &[Listed]) -> Result<Changes, Failure> {
-    let rows = pages.iter().flat_map(|page| if let ListedRows::Balances(rows) = &page.rows { &rows[..] } else { &[] });
+    let rows = pages.iter().flat_map(|page| balances(&page.rows));
     let dates = rows.map(|row| row.at);
     let (Some(first), Some(Date(last))) = (dates.clone().min(), dates.max()) else { return Ok(Changes::new()) };
     let until = Some(Date(last.saturating_add(1)));
     let of = ListOf::Account(account);
     let list = List { of, newest: false, since: Some(first), until, from: None, limit: u32::MAX };
     let (pages, _) = pages_of(context, account, list, Filter::default()).await?;
-    let posted =
-        pages.into_iter().flat_map(|page| if let ListedRows::Posted(rows) = page.rows { rows } else { Vec::new() });
-    Ok(posted.map(|row| ((row.transfer.id, row.posted_at), row)).collect())
+    Ok(rows_of(&pages, posted).map(|(row, _)| ((row.transfer.id, row.posted_at), *row)).collect())
 }
 
 /// The first `list.limit + 1` transfers of all groups after a key, in the order of the list. The two sides of a transfer
@@ -252,7 +231,7 @@ async fn of_all(
     context: &Context,
     list: &List,
     after: Option<TransferKey>,
-) -> Result<Vec<(TransferKey, Vec<Cell>)>, Failure> {
+) -> Result<Vec<(TransferKey, PostedTransfer)>, Failure> {
     let (newest, wanted) = (list.newest, (list.limit as usize).saturating_add(1));
     let mut list = List { limit: list.limit.saturating_add(1).max(SMALLEST_PAGE), ..list.clone() };
     let end_with = |list: &mut List, key: &TransferKey, is_latest: bool| match is_latest {
@@ -260,7 +239,7 @@ async fn of_all(
         false => list.since = list.since.max(Some(key.date)),
     };
     after.iter().for_each(|after| end_with(&mut list, after, newest));
-    let mut found: BTreeMap<TransferKey, Vec<Cell>> = BTreeMap::new();
+    let mut found: BTreeMap<TransferKey, PostedTransfer> = BTreeMap::new();
     for group in &context.topology().groups {
         loop {
             let Listed { rows: ListedRows::Posted(rows), next, by } = page(context, group.id, &list).await? else {
@@ -270,7 +249,7 @@ async fn of_all(
                 let key = TransferKey::new(row.posted_at, &row.transfer);
                 let is_after = after.is_none_or(|after| if newest { key < after } else { key > after });
                 if is_after && (row.sides == Sides::Debit || !found.contains_key(&key)) {
-                    found.insert(key, posted(group.id, row, by));
+                    found.insert(key, PostedTransfer::new(group.id, row, by));
                 }
                 if found.len() > wanted {
                     if newest {
@@ -294,66 +273,13 @@ async fn of_all(
 /// Merges the lists of all groups by date.
 async fn show_all(context: &Context, list: &List, after: Option<TransferKey>) -> Outcome {
     let rows = context.between_moves(|| of_all(context, list, after)).await?;
-    paging::print_first(context, &POSTED, rows, list.limit)
+    paging::print_first(context, rows, list.limit)
 }
 
 /// The rows of a page, each with its user, if the page has one for it.
-pub(super) fn with_users<'a, T>(rows: &'a [T], by: &[Option<UserName>]) -> impl Iterator<Item = (&'a T, Cell)> {
-    rows.iter().enumerate().map(|(place, row)| (row, Cell::maybe(by.get(place).and_then(Option::as_ref))))
-}
-
-fn posted(group: GroupId, row: &Posted, by: Cell) -> Vec<Cell> {
-    let transfer = &row.transfer;
-    vec![
-        Cell::text(group),
-        Cell::text(transfer.id),
-        Cell::number(transfer.debit),
-        Cell::number(transfer.credit),
-        Cell::number(transfer.amount),
-        Cell::number(transfer.ledger),
-        Cell::number(transfer.code),
-        Cell::number(transfer.user_data_128),
-        Cell::wide(transfer.user_data_64),
-        Cell::number(transfer.user_data_32),
-        Cell::moment(row.posted_at),
-        Cell::maybe(row.transaction.map(|txn| txn.id)),
-        by,
-    ]
-}
-
-fn pending(row: &PendingTransfer, by: Cell) -> Vec<Cell> {
-    let transfer = &row.transfer;
-    vec![
-        Cell::text(transfer.id),
-        Cell::number(transfer.debit),
-        Cell::number(transfer.credit),
-        Cell::number(transfer.amount),
-        Cell::number(transfer.code),
-        Cell::moment(row.made_at),
-        row.timeout.map_or(Cell::None, |timeout| Cell::number(timeout.0)),
-        Cell::text(row.state),
-        row.ended_at.map_or(Cell::None, Cell::moment),
-        Cell::number(row.posted),
-        by,
-    ]
-}
-
-fn balances(row: &BalancesAt, posted: Option<&Posted>) -> Vec<Cell> {
-    let transaction = posted.and_then(|posted| posted.transaction);
-    let posted = posted.map(|posted| &posted.transfer);
-    let is_debit = posted.is_some_and(|transfer| transfer.debit == row.account);
-    let other = posted.map(|transfer| if is_debit { transfer.credit } else { transfer.debit });
-    let amount = posted.map(|transfer| Balance { negative: is_debit, magnitude: transfer.amount });
-    vec![
-        Cell::text(row.transfer),
-        Cell::moment(row.at),
-        other.map_or(Cell::None, Cell::number),
-        amount.map_or(Cell::None, Cell::number),
-        Cell::number(row.balance()),
-        Cell::number(row.debits_posted),
-        Cell::number(row.credits_posted),
-        Cell::number(row.debits_pending),
-        Cell::number(row.credits_pending),
-        Cell::maybe(transaction.map(|txn| txn.id)),
-    ]
+pub(super) fn with_users<'a, T>(
+    rows: &'a [T],
+    by: &[Option<UserName>],
+) -> impl Iterator<Item = (&'a T, Option<UserName>)> {
+    rows.iter().enumerate().map(|(place, row)| (row, by.get(place).cloned().flatten()))
 }

@@ -1,15 +1,17 @@
 //! `drachma lookup`.
 
 use clap::Args;
-use drachma_client::{LookupError, Recorded, Status};
+use drachma_client::{LookupError, Status};
+use drachma_formats::bytes;
+use drachma_formats::json::{Found, Lookup, Verdict};
 use drachma_formats::literals::read;
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{Key, Outcome as Settled, Reason};
 use drachma_protocol::placement::map::ShardMap;
 
-use super::{Context, balance, text, transfer};
+use super::{Context, balance, transfer};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell};
+use crate::output;
 
 /// `drachma lookup`.
 #[derive(Args, Clone, Debug)]
@@ -21,14 +23,12 @@ pub struct LookupArgs {
     #[arg(long, value_name = "ACCOUNT", value_parser = read::<AccountId>, group = "where")]
     pub at: Option<AccountId>,
     /// Only under this key: the first key of a transaction, if no account comes before it
-    #[arg(long, value_name = "KEY", value_parser = text::key, allow_hyphen_values = true, group = "where")]
+    #[arg(long, value_name = "KEY", value_parser = bytes::key, allow_hyphen_values = true, group = "where")]
     pub key: Option<Key>,
     /// Force a final outcome: cancels the transfer or transaction if it has not committed
     #[arg(long, requires = "where")]
     pub cancel: bool,
 }
-
-const FOUND: [&str; 7] = ["id", "debit", "credit", "amount", "outcome", "reason", "at"];
 
 /// Shows the outcome of a transfer or transaction. With `--cancel` the outcome is final.
 ///
@@ -55,22 +55,10 @@ async fn lookup_everywhere(context: &Context, id: TransferId, map: &ShardMap) ->
     if found.is_empty() {
         return show(context, id, None);
     }
-    let rows: Vec<Vec<Cell>> = found.iter().map(|record| row(record, map)).collect();
-    output::print(context.format, &FOUND, &rows)?;
+    let rows = found.iter().map(|record| Found::new(record, &transfer::verdict(record.outcome.into()), map));
+    output::print_rows(context.format, rows)?;
     let is_committed = found.iter().any(|record| record.outcome == Settled::Committed);
     Ok(if is_committed { Exit::Done } else { Exit::Failed })
-}
-
-fn row(record: &Recorded, map: &ShardMap) -> Vec<Cell> {
-    let first = record.txn.first;
-    let (outcome, reason, _) = transfer::words(record.outcome.into());
-    let (debit, credit, amount) = match record.transfer {
-        Some(transfer) => (Cell::number(transfer.debit), Cell::number(transfer.credit), Cell::number(transfer.amount)),
-        None if is_reserved(first, map) => (Cell::None, Cell::None, Cell::None),
-        None => (Cell::number(first), Cell::None, Cell::None),
-    };
-    let outcome = record.state.map_or(Cell::text(outcome), Cell::text);
-    vec![Cell::text(record.txn.id), debit, credit, amount, outcome, reason, Cell::moment(record.at)]
 }
 
 /// Whether the transaction with this account in its id began with a key.
@@ -114,11 +102,10 @@ async fn lookup_at(context: &Context, args: &LookupArgs, map: &ShardMap, first: 
 
 fn show(context: &Context, id: TransferId, settled: Option<Settled>) -> Outcome {
     let status = settled.map(Status::from);
-    let (outcome, reason, exit) = status.map_or(("not_found", Cell::None, Exit::Failed), transfer::words);
-    let row = vec![Cell::text(id), Cell::text(outcome), reason];
-    output::print(context.format, &["id", "outcome", "reason"], &[row])?;
+    let verdict = status.map_or(Verdict { outcome: "not_found", reason: None }, transfer::verdict);
+    output::print_rows(context.format, [Lookup { id, verdict }])?;
     if settled.is_none() {
         output::remark("Not found yet; it may still arrive. Add `--at ACCOUNT --cancel` to block it permanently");
     }
-    Ok(exit)
+    Ok(status.map_or(Exit::Failed, transfer::exit))
 }

@@ -4,6 +4,7 @@ use std::fmt::{self, Display};
 use std::str::FromStr;
 
 use clap::Args;
+use drachma_formats::json::{Row, Table};
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::Transfer;
 use drachma_protocol::time::Date;
@@ -28,13 +29,12 @@ impl PageArgs {
     pub(super) fn print<K: Display + FromStr + Ord>(
         &self,
         context: &Context,
-        headers: &[&str],
-        rows: impl Iterator<Item = (K, Vec<Cell>)>,
+        rows: impl Iterator<Item = (K, impl Row)>,
     ) -> Outcome {
         let after: Option<K> = cursor(&self.from)?;
         let mut rows: Vec<_> = rows.filter(|(key, _)| after.as_ref().is_none_or(|after| key > after)).collect();
         rows.sort_by(|one, other| one.0.cmp(&other.0));
-        print_first(context, headers, rows, self.limit.unwrap_or(u32::MAX))
+        print_first(context, rows, self.limit.unwrap_or(u32::MAX))
     }
 }
 
@@ -80,20 +80,15 @@ pub(super) fn wrong_cursor() -> Failure {
 }
 
 /// Prints the first rows. If there are more, the key of the last printed one is the cursor.
-pub(super) fn print_first<K: Display>(
-    context: &Context,
-    headers: &[&str],
-    rows: Vec<(K, Vec<Cell>)>,
-    limit: u32,
-) -> Outcome {
+pub(super) fn print_first<K: Display>(context: &Context, rows: Vec<(K, impl Row)>, limit: u32) -> Outcome {
     let has_more = rows.len() > limit as usize;
-    let (mut keys, rows): (Vec<K>, _) = rows.into_iter().take(limit as usize).unzip();
-    print(context, headers, rows, keys.pop().filter(|_| has_more))
+    let (mut keys, rows): (Vec<K>, Vec<_>) = rows.into_iter().take(limit as usize).unzip();
+    print(context, rows, keys.pop().filter(|_| has_more))
 }
 
 /// Prints a page, and how to get the next one.
-pub(super) fn print(context: &Context, headers: &[&str], rows: Vec<Vec<Cell>>, next: Option<impl Display>) -> Outcome {
-    output::page(context.format, headers, rows, next.as_ref().map(Cell::text))?;
+pub(super) fn print(context: &Context, rows: Vec<impl Row>, next: Option<impl Display>) -> Outcome {
+    output::page(context.format, Table::of(rows), next.as_ref().map(Cell::text))?;
     if let Some(next) = next {
         output::remark(format!("More rows exist; continue with --from {next}"));
     }

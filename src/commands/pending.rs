@@ -1,6 +1,7 @@
 //! `drachma pending`: transfers with reserved amounts.
 
 use clap::Args;
+use drachma_formats::json::OpenTransfer;
 use drachma_formats::literals::read;
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{Filter, List, ListOf, ListedRows, PendingState, PendingTransfer};
@@ -8,7 +9,6 @@ use drachma_protocol::model::{Filter, List, ListOf, ListedRows, PendingState, Pe
 use super::paging::{PageArgs, TransferKey};
 use super::{Context, account, lists};
 use crate::exit::{Failure, Outcome};
-use crate::output::Cell;
 
 /// `drachma pending`.
 #[derive(Args, Clone, Debug)]
@@ -20,8 +20,6 @@ pub struct PendingArgs {
     #[command(flatten)]
     pub page: PageArgs,
 }
-
-const HEADERS: [&str; 8] = ["id", "debit", "credit", "amount", "ledger", "code", "made_at", "expires_at"];
 
 /// Lists the pending transfers that have not ended, the oldest first.
 ///
@@ -40,8 +38,8 @@ pub async fn pending(context: &Context, args: &PendingArgs) -> Outcome {
             }
         }
     }
-    let rows = open.iter().map(|open| (TransferKey::new(open.made_at, &open.transfer), row(open)));
-    args.page.print(context, &HEADERS, rows)
+    let rows = open.iter().map(|open| (TransferKey::new(open.made_at, &open.transfer), OpenTransfer::from(open)));
+    args.page.print(context, rows)
 }
 
 async fn open_at(context: &Context, account: AccountId) -> Result<Vec<PendingTransfer>, Failure> {
@@ -51,18 +49,4 @@ async fn open_at(context: &Context, account: AccountId) -> Result<Vec<PendingTra
     let rows =
         pages.into_iter().flat_map(|page| if let ListedRows::Pending(rows) = page.rows { rows } else { Vec::new() });
     Ok(rows.filter(|row| row.state == PendingState::Open).collect())
-}
-
-fn row(row: &PendingTransfer) -> Vec<Cell> {
-    let transfer = &row.transfer;
-    vec![
-        Cell::text(transfer.id),
-        Cell::number(transfer.debit),
-        Cell::number(transfer.credit),
-        Cell::number(transfer.amount),
-        Cell::number(transfer.ledger),
-        Cell::number(transfer.code),
-        Cell::moment(row.made_at),
-        row.expires_at.map_or(Cell::None, Cell::moment),
-    ]
 }

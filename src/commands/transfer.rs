@@ -2,15 +2,16 @@
 
 use clap::{Args, Subcommand};
 use drachma_client::{Answer, Status, WithLevel};
+use drachma_formats::json::{self, Conflict, Optional, Verdict};
+use drachma_formats::transaction::fields::{NEEDS_ID, NO_ID, PostFields, TransferFields, VoidFields};
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{Operation, Outcome as Settled, Transaction};
 
 use super::level::{LevelArgs, Requests};
 use super::lists::ListArgs;
-use super::txn::fields::{NEEDS_ID, NO_ID, PostFields, TransferFields, VoidFields};
 use super::{Context, lists, rights, txn};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell};
+use crate::output;
 
 /// `drachma transfer`.
 #[derive(Args, Clone, Debug)]
@@ -71,8 +72,6 @@ impl TransferArgs {
     }
 }
 
-const HEADERS: [&str; 5] = ["id", "outcome", "reason", "replayed", "attempts"];
-
 /// Makes a transfer, reserves an amount, or posts or voids a reserved one: exactly once under its id.
 ///
 /// # Errors
@@ -116,11 +115,8 @@ fn told(
     first: AccountId,
     done: &WithLevel<Answer>,
 ) -> Outcome {
-    let (mut row, exit) = row(id, &done.answer);
-    let mut headers = HEADERS.to_vec();
-    add_other(done.answer.status, &mut headers, &mut row);
-    requests.add_met(done.level_met, &mut headers, &mut row);
-    output::outcome(context.format, &headers, &[row])?;
+    let exit = exit(done.answer.status);
+    output::outcome(context.format, [row(id, &done.answer, requests.met(done.level_met))])?;
     explain_conflict(id, done.answer.status);
     if exit == Exit::Unavailable {
         output::remark("Outcome unknown. To get a final answer (cancels the transfer if it has not committed):");
@@ -133,21 +129,14 @@ fn told(
     Ok(requests.exit(exit, done.level_met || done.answer.status == Status::Denied))
 }
 
-fn row(id: TransferId, answer: &Answer) -> (Vec<Cell>, Exit) {
-    let (outcome, reason, exit) = words(answer.status);
-    let replayed = if answer.replayed { Cell::Bool(true) } else { Cell::None };
-    (vec![Cell::text(id), Cell::text(outcome), reason, replayed, Cell::number(answer.attempts)], exit)
-}
-
-/// If the id belongs to another transfer: adds columns with the outcome of that one.
-pub(super) fn add_other(status: Status, headers: &mut Vec<&'static str>, row: &mut Vec<Cell>) {
-    let Status::IdConflict(other) = status else { return };
-    let (outcome, reason) = other.map_or(("unknown", Cell::None), |other| {
-        let (outcome, reason, _) = words(other.into());
-        (outcome, reason)
-    });
-    headers.extend(["other_outcome", "other_reason"]);
-    row.extend([Cell::text(outcome), reason]);
+/// The row for the outcome of a write.
+pub(super) fn row(id: TransferId, answer: &Answer, level_met: Optional<bool>) -> json::Outcome {
+    let mut row = json::Outcome::new(id, verdict(answer.status), answer.replayed, answer.attempts);
+    if let Status::IdConflict(other) = answer.status {
+        let other = verdict(other.map_or(Status::Unknown, Status::from));
+        row.conflict.0 = Some(Conflict { other_outcome: other.outcome, other_reason: other.reason });
+    }
+    json::Outcome { level_met, ..row }
 }
 
 /// Explains an id conflict on standard error, and what to do.
@@ -162,16 +151,18 @@ pub(super) fn explain_conflict(id: TransferId, status: Status) {
     output::remark("if it is a new payment, give it a new id; if it is the same one, send it with the same content");
 }
 
-/// An outcome in the common vocabulary, its reason, and the exit status.
-pub(super) fn words(status: Status) -> (&'static str, Cell, Exit) {
+/// The name and reason of an outcome.
+pub(super) fn verdict(status: Status) -> Verdict {
+    Verdict { outcome: status.name(), reason: if let Status::Rejected(reason) = status { Some(reason) } else { None } }
+}
+
+/// The exit status for an outcome.
+pub(super) fn exit(status: Status) -> Exit {
     match status {
-        Status::Committed => ("committed", Cell::None, Exit::Done),
-        Status::Rejected(reason) => ("rejected", Cell::text(reason), Exit::Failed),
-        Status::IdConflict(_) => ("id_conflict", Cell::None, Exit::IdConflict),
-        Status::Denied => ("denied", Cell::None, Exit::Failed),
-        Status::Accepted => ("accepted", Cell::None, Exit::Done),
-        Status::Unavailable => ("unavailable", Cell::None, Exit::Unavailable),
-        Status::Unknown => ("unknown", Cell::None, Exit::Unavailable),
+        Status::Committed | Status::Accepted => Exit::Done,
+        Status::Rejected(_) | Status::Denied => Exit::Failed,
+        Status::IdConflict(_) => Exit::IdConflict,
+        Status::Unavailable | Status::Unknown => Exit::Unavailable,
     }
 }
 
@@ -183,15 +174,16 @@ mod tests {
     #[test]
     fn every_outcome_has_its_exit_status() {
         let of = |status| {
-            let (row, exit) = row(TransferId(255), &Answer { status, replayed: false, attempts: 2 });
-            (output::object(&HEADERS, &row), exit.status())
+            let row = row(TransferId(255), &Answer { status, replayed: false, attempts: 2 }, Optional(None));
+            (output::json(&row).unwrap(), exit(status).status())
         };
         let id = "\"id\":\"000000000000000000000000000000ff\"";
         assert_eq!(of(Status::Committed), (format!("{{{id},\"outcome\":\"committed\",\"attempts\":2}}"), 0));
         let rejected = format!("{{{id},\"outcome\":\"rejected\",\"reason\":\"exceeds_credits\",\"attempts\":2}}");
         assert_eq!(of(Status::Rejected(Reason::ExceedsCredits)), (rejected, 1));
         assert_eq!(of(Status::Accepted), (format!("{{{id},\"outcome\":\"accepted\",\"attempts\":2}}"), 0));
-        assert_eq!(of(Status::IdConflict(None)), (format!("{{{id},\"outcome\":\"id_conflict\",\"attempts\":2}}"), 6));
+        let conflict = format!("{{{id},\"outcome\":\"id_conflict\",\"attempts\":2,\"other_outcome\":\"unknown\"}}");
+        assert_eq!(of(Status::IdConflict(None)), (conflict, 6));
         assert_eq!(of(Status::Unavailable).1, 3);
         assert_eq!(of(Status::Unknown).1, 3);
     }

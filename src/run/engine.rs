@@ -494,15 +494,12 @@ impl Outcome {
 }
 
 fn words(status: Status) -> (&'static str, Option<String>) {
-    match status {
-        Status::Committed => ("committed", None),
-        Status::Rejected(reason) => ("rejected", Some(reason.to_string())),
-        Status::IdConflict(other) => ("id_conflict", other.map(|other| format!("other_{}", words(other.into()).0))),
-        Status::Accepted => ("accepted", None),
-        Status::Unavailable => ("unavailable", None),
-        Status::Unknown => ("unknown", None),
-        Status::Denied => ("denied", None),
-    }
+    let reason = match status {
+        Status::Rejected(reason) => Some(reason.to_string()),
+        Status::IdConflict(other) => other.map(|other| format!("other_{}", Status::from(other).name())),
+        _ => None,
+    };
+    (status.name(), reason)
 }
 
 fn line<'r>(row: &Row<'r>) -> RowLine<'r> {

@@ -8,6 +8,7 @@ use drachma_client::Recorder;
 use drachma_config::{Settings, TlsMode};
 use drachma_formats::run_file::Scenario;
 use drachma_formats::text_file;
+use drachma_formats::transaction;
 use drachma_protocol::ids::{AccountId, NodeId, TxnId};
 use drachma_protocol::model::Transfer;
 
@@ -15,7 +16,6 @@ use super::args::RunArgs;
 use super::expect::Expectation;
 use super::identity::{Identities, Work};
 use crate::commands::present;
-use crate::commands::txn;
 use crate::exit::Failure;
 use crate::globals::Globals;
 use crate::output::Format;
@@ -148,7 +148,7 @@ fn check_transactions(scenario: &Scenario, identities: &Identities) -> Result<()
     let rows = if scenario.has_transactions() { scenario.len() } else { 0 };
     for row in (0..rows).map(|index| scenario.row(index)) {
         if let Some(Work::Transaction(transaction)) = identities.work(&row)
-            && let Some(fault) = txn::fault(&transaction)
+            && let Some(fault) = transaction::fault(&transaction)
         {
             return Err(Failure::usage(format!("{}: `{}`: {fault}", scenario.place(row.index), row.text)));
         }

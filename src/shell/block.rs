@@ -1,12 +1,13 @@
 //! A transaction over several lines: in the format of a TOML file, or with one condition or operation per line.
 
+use drachma_formats::transaction::{fault, file};
 use drachma_protocol::model::{OPERATIONS_LIMIT, Transaction};
 
 use super::lines::Unfinished;
 use super::words;
 use crate::commands::text;
+use crate::commands::txn::TxnArgs;
 use crate::commands::txn::line::{self, wrong};
-use crate::commands::txn::{self, TxnArgs, file};
 
 /// Maximum size of a block in bytes, which is also that of a transaction.
 pub(super) const BLOCK_LIMIT: usize = 4 << 20;
@@ -111,7 +112,7 @@ impl Block {
             Content::Nothing => return Err("expected a condition or an operation before the end".to_owned().into()),
             Content::Toml(text) => file::placed(text)
                 .map_err(|(place, message)| Fault { line: place.map(|(line, _)| self.first + line as u64), message })?,
-            Content::Words(transaction) => match txn::fault(transaction) {
+            Content::Words(transaction) => match fault(transaction) {
                 Some(fault) => return Err(fault.into()),
                 None => transaction.clone(),
             },

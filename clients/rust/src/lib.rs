@@ -313,6 +313,19 @@ impl Status {
     pub fn is_final(self) -> bool {
         matches!(self, Status::Committed | Status::Rejected(_) | Status::IdConflict(_))
     }
+
+    /// Its name in the command line's output, such as `committed` or `id_conflict`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Status::Committed => "committed",
+            Status::Rejected(_) => "rejected",
+            Status::IdConflict(_) => "id_conflict",
+            Status::Accepted => "accepted",
+            Status::Unavailable => "unavailable",
+            Status::Unknown => "unknown",
+            Status::Denied => "denied",
+        }
+    }
 }
 
 impl From<Outcome> for Status {

@@ -1,11 +1,15 @@
-//! The text formats that users write and read: literals, durations, dates, run files and JSON.
+//! The text formats that users write and read: literals, durations, dates, run files, transactions and JSON output.
 //!
 //! Each has one parser, so an amount or an id has the same form on the command line and in every file. Parsers never
 //! panic, and their errors say what is allowed. This crate needs no async runtime.
 
+pub mod bytes;
 pub mod date;
 pub mod documents;
+pub mod json;
 pub mod literals;
 pub mod run_file;
 pub mod text_file;
+#[cfg(feature = "transaction")]
+pub mod transaction;
 pub mod units;

@@ -8,13 +8,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use drachma_formats::json::Data;
 use drachma_protocol::ids::{GroupId, NodeId, Slot, TransferId, TxnId};
 use drachma_protocol::message::operator::{LogPage, OperatorAnswer, OperatorCall, OutcomesCall, PageCall};
 use drachma_protocol::model::Outcome as TransferOutcome;
 use drachma_protocol::model::UserName;
 
 use super::replay::{Event, LogRecord, Replay, Rest};
-use super::{Context, context::unexpected, text, txn};
+use super::{Context, context::unexpected, text};
 use crate::audit::ASKED;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell, Format};
@@ -232,8 +233,8 @@ fn print(format: Format, reader: &Reader, record: &LogRecord) -> Result<(), Fail
             "update"
         }
         Event::Set(name, new) => {
-            key = txn::name(name);
-            value = txn::held(format, new.as_ref(), false);
+            key = Data::key(name).into();
+            value = Data::value(new.as_ref()).into();
             "update"
         }
         Event::Commit => "commit",

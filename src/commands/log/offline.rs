@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use drachma_actors::storage::LogReader;
+use drachma_formats::bytes::to_hex;
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::message::command::{Content, Entry};
 use drachma_protocol::wire::codec::from_slice;
@@ -79,7 +80,7 @@ fn print(format: Format, (group, slot, is_chosen): (GroupId, Slot, bool), bytes:
         entry.map_or(Cell::None, |entry| Cell::moment(entry.date)),
         Cell::number(bytes.len()),
         Cell::list(lines),
-        Cell::Text(output::to_hex(bytes)),
+        Cell::Text(to_hex(bytes)),
     ];
     Ok(output::print(format, &HEADERS, &[row])?)
 }

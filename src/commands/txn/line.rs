@@ -1,9 +1,9 @@
 //! A line of a transaction in a shell: a condition, or a command as its operation.
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use drachma_formats::transaction::fields::{CreateFields, NO_ID, WrittenCondition};
 use drachma_protocol::model::{Operation, Transaction};
 
-use super::fields::{CreateFields, NO_ID, WrittenCondition};
 use crate::commands::account::SwitchArgs;
 use crate::commands::balance::BalanceArgs;
 use crate::commands::keys::KeyCommand;

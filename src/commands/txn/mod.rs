@@ -1,7 +1,5 @@
 //! `drachma txn`, and the common part of all commands that write keys.
 
-pub(crate) mod fields;
-pub mod file;
 pub(crate) mod line;
 #[cfg(test)]
 mod tests;
@@ -9,16 +7,18 @@ mod tests;
 use std::path::PathBuf;
 
 use clap::Args;
-use drachma_client::{Status, TransactionAnswer, WithLevel};
+use drachma_client::{Answer, Status, TransactionAnswer, WithLevel};
+use drachma_formats::json;
 use drachma_formats::literals::read;
+use drachma_formats::transaction::{fault, file};
 use drachma_protocol::ids::TransferId;
-use drachma_protocol::model::{Key, Operation, Reply, Subject, Transaction, Value};
+use drachma_protocol::model::{Reply, Subject, Transaction};
 
 use super::level::{LevelArgs, Requests};
-use super::transfer::{add_other, explain_conflict, words};
+use super::transfer::{self, explain_conflict};
 use super::{Context, text};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell, Format};
+use crate::output;
 
 /// What a transaction consists of. `docs/reference/file-formats.md` has the same text.
 pub(crate) const HELP: &str = include_str!("help.txt");
@@ -36,8 +36,6 @@ pub struct TxnArgs {
     #[command(flatten)]
     pub at: LevelArgs,
 }
-
-const REPLIES: [&str; 8] = ["id", "operation", "does", "key", "account", "value", "balance", "next"];
 
 /// Runs the transactions of a file, one after the other.
 ///
@@ -74,7 +72,7 @@ pub async fn transactions(context: &Context, transactions: Vec<Transaction>, at:
         }
         let done = requests.transact(&transaction).await?;
         super::rights::explain(context, done.answer.status, &transaction.operations).await;
-        let one = outcome(context, &requests, (&transaction, &done), &[])?;
+        let one = outcome(context, &requests, (&transaction, &done), None)?;
         replies(context, &transaction, done.answer.replies.as_deref().unwrap_or_default())?;
         let worst_first = [Exit::Unavailable, Exit::IdConflict, Exit::Failed];
         exit = worst_first.into_iter().find(|worst| [exit, one].contains(worst)).unwrap_or(one);
@@ -100,36 +98,19 @@ pub(super) async fn carry_out(
     Ok(done)
 }
 
-/// A problem of a transaction that can be found without the cluster.
-pub(crate) fn fault(transaction: &Transaction) -> Option<String> {
-    use drachma_protocol::model::OPERATIONS_LIMIT;
-    let count = transaction.conditions.len() + transaction.operations.len();
-    if count > OPERATIONS_LIMIT {
-        return Some(format!("{count} conditions and operations; a transaction can have at most {OPERATIONS_LIMIT}"));
-    }
-    transaction.fault().map(|fault| format!("expected {fault}"))
-}
-
-/// Prints the outcome of a transaction, with optional further columns; returns the exit status.
+/// Prints the outcome of a transaction, and the reply of its only operation if given; returns the exit status.
 pub(super) fn outcome(
     context: &Context,
     requests: &Requests<'_>,
     (transaction, leveled): (&Transaction, &WithLevel<TransactionAnswer>),
-    more: &[(&'static str, Cell)],
+    reply: Option<&Reply>,
 ) -> Result<Exit, Failure> {
     let done = &leveled.answer;
-    let (word, reason, exit) = words(done.status);
-    let replayed = if done.replayed { Cell::Bool(true) } else { Cell::None };
-    let (id, attempts) = (transaction.id, Cell::number(done.attempts));
-    let mut headers = vec!["id", "outcome", "reason", "replayed", "attempts"];
-    let mut row = vec![Cell::text(id), Cell::text(word), reason, replayed, attempts];
-    add_other(done.status, &mut headers, &mut row);
-    requests.add_met(leveled.level_met, &mut headers, &mut row);
-    for (header, cell) in more {
-        headers.push(header);
-        row.push(cell.clone());
-    }
-    output::outcome(context.format, &headers, &[row])?;
+    let (id, exit) = (transaction.id, transfer::exit(done.status));
+    let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
+    let mut row = transfer::row(id, &answer, requests.met(leveled.level_met));
+    reply.into_iter().for_each(|reply| row.add_reply(reply));
+    output::outcome(context.format, [row])?;
     explain_conflict(id, done.status);
     if exit == Exit::Unavailable {
         output::remark("Outcome unknown. To get a final answer (cancels the transaction if it has not committed):");
@@ -156,79 +137,13 @@ fn at(context: &Context, transaction: &Transaction) -> String {
 
 /// Prints the replies of the operations, except for those without any content.
 fn replies(context: &Context, transaction: &Transaction, replies: &[Reply]) -> Result<(), Failure> {
-    let mut rows = Vec::new();
-    for (index, (operation, reply)) in transaction.operations.iter().zip(replies).enumerate() {
-        for yielded in yields(context.format, operation, reply) {
-            let mut row = vec![Cell::text(transaction.id), Cell::number(index + 1), Cell::text(verb(operation))];
-            row.extend(yielded);
-            rows.push(row);
-        }
-    }
+    let replies = transaction.operations.iter().zip(replies).enumerate();
+    let lines = |(index, (operation, reply))| json::Reply::lines(transaction.id, index, operation, reply);
+    let rows: Vec<json::Reply> = replies.flat_map(lines).collect();
     if !rows.is_empty() {
-        output::print(context.format, &REPLIES, &rows)?;
+        output::print_rows(context.format, rows)?;
     }
     Ok(())
-}
-
-/// The last five cells of the rows of a reply.
-fn yields(format: Format, operation: &Operation, reply: &Reply) -> Vec<[Cell; 5]> {
-    let none = || Cell::None;
-    let of = |key: &Key, value: Cell| [name(key), none(), value, none(), none()];
-    match (operation, reply) {
-        (Operation::Get(key), Reply::Value(value)) => vec![of(key, held(format, value.as_ref(), false))],
-        (Operation::Add(add), Reply::Number(number)) => vec![of(&add.key, Cell::number(number))],
-        // Everything in this column is a string.
-        (Operation::Append(put), Reply::Length(length)) => vec![of(&put.key, Cell::wide(length))],
-        (Operation::Swap(swap), Reply::Swapped(swapped)) => vec![
-            of(&swap.left, held(format, swapped.right.as_ref(), false)),
-            of(&swap.right, held(format, swapped.left.as_ref(), false)),
-        ],
-        (Operation::Scan(_), Reply::Rows(found)) => {
-            let row = |(key, value): &(Key, Value)| of(key, held(format, Some(value), false));
-            let next = found.next.as_ref().map(|next| [none(), none(), none(), none(), name(next)]);
-            found.rows.iter().map(row).chain(next).collect()
-        }
-        (Operation::Read(id), Reply::Account(account)) => {
-            vec![[none(), Cell::number(id), none(), Cell::number(account.balance()), none()]]
-        }
-        _ => Vec::new(),
-    }
-}
-
-/// A key as text.
-pub(super) fn name(key: &Key) -> Cell {
-    Cell::Bytes(key.as_bytes().to_vec())
-}
-
-/// The value of a key: as text, or in hexadecimal digits.
-pub(super) fn held(format: Format, value: Option<&Value>, hex: bool) -> Cell {
-    match value {
-        Some(value) if hex => Cell::Text(output::to_hex(value.as_bytes())),
-        Some(value) => Cell::Bytes(value.as_bytes().to_vec()),
-        None if format == Format::Table => Cell::text(text::ABSENT),
-        None => Cell::None,
-    }
-}
-
-fn verb(operation: &Operation) -> &'static str {
-    match operation {
-        Operation::Transfer(_) => "transfer",
-        Operation::Put(_) => "put",
-        Operation::Delete(_) => "delete",
-        Operation::Append(_) => "append",
-        Operation::Add(_) => "add",
-        Operation::Swap(_) => "swap",
-        Operation::Get(_) => "get",
-        Operation::Scan(_) => "scan",
-        Operation::Read(_) => "read",
-        Operation::Pend(_) => "pend",
-        Operation::Post(_) => "post",
-        Operation::Void(_) => "void",
-        Operation::Close(_) => "close",
-        Operation::Open(_) => "open",
-        Operation::List(_) => "list",
-        Operation::Create(_) => "create",
-    }
 }
 
 /// The failure for keys that could not be read.

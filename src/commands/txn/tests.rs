@@ -1,10 +1,11 @@
 //! The forms of a transaction side by side: a file in TOML or JSON, lines of the shell, and a cell of a file for `run`.
 
 use clap::Parser;
+use drachma_formats::transaction::file;
 use drachma_protocol::ids::TransferId;
 use drachma_protocol::model::{Operation, Transaction};
 
-use super::{HELP, file};
+use super::HELP;
 use crate::cli::Cli;
 use crate::run::operations_of_cell;
 use crate::shell::transaction_of_lines;

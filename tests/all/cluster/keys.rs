@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
 
-use drachma::commands::txn::file;
-use drachma::output::to_hex;
+use drachma_formats::bytes::to_hex;
+use drachma_formats::transaction::file;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::model::{Condition, Key, Operation, Transaction};
 use serde_json::Value;

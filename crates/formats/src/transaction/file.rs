@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
-use drachma_formats::documents::documents;
-use drachma_formats::literals::Written;
-use drachma_formats::text_file::{self, position};
 use drachma_protocol::ids::TransferId;
 use drachma_protocol::model::Transaction;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error};
 
 use super::fields::{NO_ID, WrittenCondition, WrittenOperation};
+use crate::documents::documents;
+use crate::literals::Written;
+use crate::text_file::{self, position};
 
 /// Reads the transactions of a file. One without an id has id 0.
 ///
@@ -49,7 +49,7 @@ pub fn toml(text: &str) -> Result<Transaction, String> {
 ///
 /// # Errors
 /// The problem, with line and column unless it concerns the whole text.
-pub(crate) fn placed(text: &str) -> Result<Transaction, (Option<(usize, usize)>, String)> {
+pub fn placed(text: &str) -> Result<Transaction, (Option<(usize, usize)>, String)> {
     let raw: Raw = toml::from_str(text)
         .map_err(|error| (error.span().map(|span| position(text, span.start)), error.message().to_owned()))?;
     raw.transaction().map_err(|fault| (None, fault))

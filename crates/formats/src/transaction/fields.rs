@@ -7,7 +7,6 @@ use std::fmt;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand, ValueEnum};
-use drachma_formats::literals::{Amount, Written};
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{
     Add, Balance, BalanceIs, Condition, Flags, Key, KeyIs, NewAccount, Operation, Pend, PostPending, Put, SCAN_LIMIT,
@@ -17,13 +16,14 @@ use drachma_protocol::time::Span;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 
-use crate::commands::text;
+use crate::bytes;
+use crate::literals::{Amount, Written};
 
 /// A condition. All conditions of a transaction must hold before it.
 #[derive(Debug, Deserialize, Subcommand)]
 #[serde(rename_all = "snake_case")]
 #[command(rename_all = "snake_case")]
-pub(crate) enum WrittenCondition {
+pub enum WrittenCondition {
     /// Condition: the key has exactly this value
     Is(KeyValue),
     /// Condition: the key has another value, or does not exist
@@ -53,10 +53,10 @@ impl TryFrom<WrittenCondition> for Condition {
     }
 }
 
-/// An operation in a file. Commands have [other words](super::line) for some of them.
+/// An operation in a file. Commands have other words for some of them.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum WrittenOperation {
+pub(super) enum WrittenOperation {
     #[serde(deserialize_with = "transfer")]
     Transfer(TransferFields),
     Put(KeyValue),
@@ -108,7 +108,7 @@ impl WrittenOperation {
 }
 
 /// Stands for no id within a transaction.
-pub(crate) const NO_ID: TransferId = TransferId(0);
+pub const NO_ID: TransferId = TransferId(0);
 
 /// The default if nothing is written.
 fn or<T>(written: Option<Written<T>>, default: T) -> T {
@@ -118,7 +118,7 @@ fn or<T>(written: Option<Written<T>>, default: T) -> T {
 /// A key and a value.
 #[derive(Args, Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct KeyValue {
+pub struct KeyValue {
     /// The key
     key: WrittenKey,
     /// The value; put `--` before one that begins with `-`
@@ -130,9 +130,11 @@ pub(crate) struct KeyValue {
 }
 
 impl KeyValue {
+    /// The key with its value.
+    ///
     /// # Errors
     /// If the value is invalid.
-    pub(crate) fn put(self) -> Result<Put, String> {
+    pub fn put(self) -> Result<Put, String> {
         Ok(Put { key: self.key.0, value: self.value.value(self.hex)? })
     }
 
@@ -144,15 +146,15 @@ impl KeyValue {
 /// A key.
 #[derive(Args, Clone, Debug, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct OneKey {
+pub struct OneKey {
     /// The key
-    pub(crate) key: WrittenKey,
+    pub key: WrittenKey,
 }
 
 /// An account and a balance to compare with.
 #[derive(Args, Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct AccountBalance {
+pub struct AccountBalance {
     /// The account
     account: Written<AccountId>,
     /// The balance: credits less debits
@@ -169,7 +171,7 @@ impl From<AccountBalance> for BalanceIs {
 /// What `add` adds to a key.
 #[derive(Args, Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct KeyNumber {
+pub struct KeyNumber {
     /// The key
     key: WrittenKey,
     /// The number to add; may be negative
@@ -178,7 +180,8 @@ pub(crate) struct KeyNumber {
 }
 
 impl KeyNumber {
-    pub(crate) fn add(self) -> Add {
+    /// The operation.
+    pub fn add(self) -> Add {
         Add { key: self.key.0, delta: self.number.0 }
     }
 }
@@ -186,7 +189,7 @@ impl KeyNumber {
 /// The keys of `swap`.
 #[derive(Args, Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TwoKeys {
+pub struct TwoKeys {
     /// A key
     #[arg(value_name = "KEY")]
     left: WrittenKey,
@@ -196,7 +199,8 @@ pub(crate) struct TwoKeys {
 }
 
 impl TwoKeys {
-    pub(crate) fn swap(self) -> Swap {
+    /// The operation.
+    pub fn swap(self) -> Swap {
         Swap { left: self.left.0, right: self.right.0 }
     }
 }
@@ -204,7 +208,7 @@ impl TwoKeys {
 /// A transfer, or a pending one.
 #[derive(Args, Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TransferFields {
+pub struct TransferFields {
     /// Account to debit
     debit: Written<AccountId>,
     /// Account to credit
@@ -242,7 +246,7 @@ pub(crate) struct TransferFields {
 
 impl TransferFields {
     /// The operation, under this id if it has none of its own.
-    pub(crate) fn operation(&self, id: TransferId) -> Operation {
+    pub fn operation(&self, id: TransferId) -> Operation {
         let transfer = Transfer {
             id: or(self.id, id),
             debit: self.debit.0,
@@ -262,7 +266,7 @@ impl TransferFields {
 }
 
 /// The error for a pending transfer without an id.
-pub(crate) const NEEDS_ID: &str = "a pending transfer in a transaction needs an id, to post or void it later";
+pub const NEEDS_ID: &str = "a pending transfer in a transaction needs an id, to post or void it later";
 
 /// Checked here, where the format knows the position.
 fn transfer<'de, D: Deserializer<'de>>(table: D) -> Result<TransferFields, D::Error> {
@@ -283,7 +287,7 @@ fn pending_transfer<'de, D: Deserializer<'de>>(table: D) -> Result<TransferField
 /// Posts a pending transfer.
 #[derive(Args, Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct PostFields {
+pub struct PostFields {
     /// The pending transfer's id
     pending: Written<TransferId>,
     /// Its debit account
@@ -313,7 +317,7 @@ pub(crate) struct PostFields {
 
 impl PostFields {
     /// The posting, under this id if it has none of its own.
-    pub(crate) fn post(&self, id: TransferId) -> PostPending {
+    pub fn post(&self, id: TransferId) -> PostPending {
         PostPending {
             id: or(self.id, id),
             pending: self.pending.0,
@@ -331,7 +335,7 @@ impl PostFields {
 /// Voids a pending transfer.
 #[derive(Args, Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct VoidFields {
+pub struct VoidFields {
     /// The pending transfer's id
     pending: Written<TransferId>,
     /// Its debit account
@@ -346,7 +350,7 @@ pub(crate) struct VoidFields {
 
 impl VoidFields {
     /// The voiding, under this id if it has none of its own.
-    pub(crate) fn void(&self, id: TransferId) -> VoidPending {
+    pub fn void(&self, id: TransferId) -> VoidPending {
         VoidPending { id: or(self.id, id), pending: self.pending.0, debit: self.debit.0, credit: self.credit.0 }
     }
 }
@@ -354,7 +358,7 @@ impl VoidFields {
 /// Creates accounts; in a file, one.
 #[derive(Args, Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct CreateFields {
+pub struct CreateFields {
     /// The ids of the new accounts
     #[arg(required = true, value_name = "ID")]
     #[serde(rename = "id", deserialize_with = "one")]
@@ -395,7 +399,7 @@ fn one<'de, D: Deserializer<'de>>(id: D) -> Result<Vec<Written<AccountId>>, D::E
 /// The limit of an account's balance.
 #[derive(Clone, Copy, Debug, Default, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Rule {
+enum Rule {
     /// The balance never falls below zero
     #[default]
     DebitsMustNotExceedCredits,
@@ -407,7 +411,7 @@ pub(crate) enum Rule {
 
 impl CreateFields {
     /// The accounts to create.
-    pub(crate) fn accounts(&self) -> Vec<NewAccount> {
+    pub fn accounts(&self) -> Vec<NewAccount> {
         let rule = match self.rule {
             Rule::DebitsMustNotExceedCredits => Flags::DEBITS_MUST_NOT_EXCEED_CREDITS,
             Rule::CreditsMustNotExceedDebits => Flags::CREDITS_MUST_NOT_EXCEED_DEBITS,
@@ -427,43 +431,48 @@ impl CreateFields {
         self.ids.iter().map(new).collect()
     }
 
-    pub(super) fn operations(&self) -> Vec<Operation> {
+    /// One operation for each account.
+    pub fn operations(&self) -> Vec<Operation> {
         self.accounts().into_iter().map(Operation::Create).collect()
     }
 }
 
 /// A key: a text, or in a file also `{ hex = "00ff" }`.
 #[derive(Clone, Debug)]
-pub(crate) struct WrittenKey(pub(crate) Key);
+pub struct WrittenKey(pub Key);
 
 impl FromStr for WrittenKey {
     type Err = String;
 
     fn from_str(text: &str) -> Result<WrittenKey, String> {
-        text::key(text).map(WrittenKey)
+        bytes::key(text).map(WrittenKey)
     }
 }
 
 impl<'de> Deserialize<'de> for WrittenKey {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<WrittenKey, D::Error> {
-        deserializer.deserialize_any(BytesVisitor(|bytes| text::key_of(bytes).map(WrittenKey)))
+        deserializer.deserialize_any(BytesVisitor(|bytes| bytes::key_of(bytes).map(WrittenKey)))
     }
 }
 
 /// A value: a text, or in a file also `{ hex = "00ff" }`. A command says with an option that it is hexadecimal digits.
 #[derive(Clone, Debug)]
-pub(crate) enum WrittenValue {
+pub enum WrittenValue {
+    /// From a command line; not checked yet.
     Text(String),
+    /// From a file.
     Bytes(Value),
 }
 
 impl WrittenValue {
+    /// The value; with `hex`, a text is read as hexadecimal digits.
+    ///
     /// # Errors
     /// If it is too long, or not in the format that `hex` requires.
-    pub(crate) fn value(self, hex: bool) -> Result<Value, String> {
+    pub fn value(self, hex: bool) -> Result<Value, String> {
         match self {
-            WrittenValue::Text(digits) if hex => text::value_of(text::from_hex(&digits)?),
-            WrittenValue::Text(text) => text::value_of(text),
+            WrittenValue::Text(digits) if hex => bytes::value_of(bytes::from_hex(&digits)?),
+            WrittenValue::Text(text) => bytes::value_of(text),
             WrittenValue::Bytes(value) => Ok(value),
         }
     }
@@ -477,7 +486,7 @@ impl From<&str> for WrittenValue {
 
 impl<'de> Deserialize<'de> for WrittenValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<WrittenValue, D::Error> {
-        deserializer.deserialize_any(BytesVisitor(|bytes| text::value_of(bytes).map(WrittenValue::Bytes)))
+        deserializer.deserialize_any(BytesVisitor(|bytes| bytes::value_of(bytes).map(WrittenValue::Bytes)))
     }
 }
 
@@ -502,7 +511,7 @@ impl<'de, T> Visitor<'de> for BytesVisitor<T> {
                 return Err(A::Error::unknown_field(&name, &["hex"]));
             }
             let digits: String = map.next_value()?;
-            bytes = Some(text::from_hex(&digits).map_err(A::Error::custom)?);
+            bytes = Some(bytes::from_hex(&digits).map_err(A::Error::custom)?);
         }
         let bytes = bytes.ok_or_else(|| A::Error::missing_field("hex"))?;
         (self.0)(bytes).map_err(A::Error::custom)

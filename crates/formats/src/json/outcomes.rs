@@ -1,0 +1,225 @@
+//! The outcomes of writes, and the replies of their operations.
+
+use drachma_protocol::ids::{AccountId, TransferId};
+use drachma_protocol::model::{self, Balance, Key, Operation, Reason, Recorded};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::time::Date;
+
+use super::row::row;
+use super::{Cell, Data, Field, Optional};
+
+row! {
+    /// An outcome with its reason.
+    Verdict {
+        /// `committed`, `rejected`, `id_conflict`, `accepted`, `denied`, `unavailable` or `unknown`; in a [`Lookup`] also
+        /// `not_found`.
+        outcome: &'static str,
+        /// Why it was rejected.
+        reason: Option<Reason>,
+    }
+}
+
+row! {
+    /// The outcome of a write: `transfer`, `txn`, `put` and the like.
+    Outcome {
+        /// The id of the transfer or transaction.
+        id: TransferId,
+        /// Its outcome.
+        verdict: Verdict,
+        /// `true` if an earlier request had already decided the outcome; never `false`.
+        replayed: Option<bool>,
+        /// How often the request was sent.
+        attempts: u32,
+        /// After `id_conflict`: the outcome of the transfer that has the id.
+        conflict: Optional<Conflict>,
+        /// Whether the consistency level was met; present at level `all`, and whenever it was not.
+        level_met: Optional<bool>,
+        /// After `add`: the new number.
+        number: Optional<i64>,
+        /// After `append`: the new length in bytes.
+        length: Optional<u64>,
+        /// After `swap`: the new values.
+        swapped: Optional<Swapped>,
+    }
+}
+
+impl Outcome {
+    /// An outcome without its optional fields.
+    pub fn new(id: TransferId, verdict: Verdict, replayed: bool, attempts: u32) -> Outcome {
+        Outcome {
+            id,
+            verdict,
+            replayed: replayed.then_some(true),
+            attempts,
+            conflict: Optional(None),
+            level_met: Optional(None),
+            number: Optional(None),
+            length: Optional(None),
+            swapped: Optional(None),
+        }
+    }
+
+    /// Adds the reply of a single `add`, `append` or `swap`. Other replies add nothing.
+    pub fn add_reply(&mut self, reply: &model::Reply) {
+        match reply {
+            model::Reply::Number(number) => self.number.0 = Some(*number),
+            model::Reply::Length(length) => self.length.0 = Some(*length),
+            model::Reply::Swapped(before) => self.swapped.0 = Some(Swapped::after(before)),
+            _ => {}
+        }
+    }
+}
+
+row! {
+    /// The outcome of another transfer with the same id.
+    Conflict {
+        /// Its outcome; `unknown` if it was not found in time.
+        other_outcome: &'static str,
+        /// Why it was rejected.
+        other_reason: Option<Reason>,
+    }
+}
+
+row! {
+    /// The values of two keys after a swap.
+    Swapped {
+        /// The first key's value.
+        left: Data,
+        /// The second key's value.
+        right: Data,
+    }
+}
+
+impl Swapped {
+    /// Each key has the other one's previous value.
+    fn after(before: &model::Swapped) -> Swapped {
+        Swapped { left: Data::value(before.right.as_ref()), right: Data::value(before.left.as_ref()) }
+    }
+}
+
+row! {
+    /// The outcome of an id under one account or key: `lookup --at`.
+    Lookup {
+        /// The id of the transfer or transaction.
+        id: TransferId,
+        /// Its outcome.
+        verdict: Verdict,
+    }
+}
+
+row! {
+    /// A transfer or transaction that was found by its id alone: `lookup`.
+    Found {
+        /// Its id.
+        id: TransferId,
+        /// The debited account, or a transaction's first account; none if the transaction begins with a key.
+        debit: Option<AccountId>,
+        /// The credited account of a transfer.
+        credit: Option<AccountId>,
+        /// The amount of a transfer.
+        amount: Option<u128>,
+        /// Its outcome, or the state of a pending transfer.
+        outcome: String,
+        /// Why it was rejected.
+        reason: Option<Reason>,
+        /// When it was decided.
+        at: Date,
+    }
+}
+
+impl Found {
+    /// The row for a record with this outcome.
+    pub fn new(record: &Recorded, verdict: &Verdict, map: &ShardMap) -> Found {
+        let first = record.txn.first;
+        let begins_with_key = map.shard_of(first).map(ShardMap::reserved) == Some(first);
+        Found {
+            id: record.txn.id,
+            debit: record.transfer.map(|transfer| transfer.debit).or((!begins_with_key).then_some(first)),
+            credit: record.transfer.map(|transfer| transfer.credit),
+            amount: record.transfer.map(|transfer| transfer.amount),
+            outcome: record.state.map_or_else(|| verdict.outcome.to_owned(), |state| state.to_string()),
+            reason: verdict.reason,
+            at: record.at,
+        }
+    }
+}
+
+row! {
+    /// One line of an operation's reply: `txn`.
+    Reply {
+        /// The transaction's id.
+        id: TransferId,
+        /// The operation's position in the transaction, from 1.
+        operation: usize,
+        /// Its kind: `get`, `add`, `append`, `swap`, `scan` or `read`.
+        does: &'static str,
+        /// The key that it read or changed.
+        key: Option<Data>,
+        /// The account that it read.
+        account: Option<AccountId>,
+        /// The key's value; after `append`, the value's length.
+        value: Option<Data>,
+        /// The account's balance.
+        balance: Option<Balance>,
+        /// In the last line of an incomplete scan: the key at which to continue.
+        next: Option<Data>,
+    }
+}
+
+impl Reply {
+    /// The lines for the operation at `index` (from 0) of a transaction; none if its reply has no content.
+    pub fn lines(id: TransferId, index: usize, operation: &Operation, reply: &model::Reply) -> Vec<Reply> {
+        let blank = |does| Reply {
+            id,
+            operation: index + 1,
+            does,
+            key: None,
+            account: None,
+            value: None,
+            balance: None,
+            next: None,
+        };
+        let line = |does, key: &Key, value| Reply { key: Some(Data::key(key)), value: Some(value), ..blank(does) };
+        match (operation, reply) {
+            (Operation::Get(key), model::Reply::Value(value)) => vec![line("get", key, Data::value(value.as_ref()))],
+            (Operation::Add(add), model::Reply::Number(number)) => {
+                vec![line("add", &add.key, Data::Number((*number).into()))]
+            }
+            (Operation::Append(put), model::Reply::Length(length)) => {
+                vec![line("append", &put.key, Data::Number((*length).into()))]
+            }
+            (Operation::Swap(swap), model::Reply::Swapped(before)) => {
+                let Swapped { left, right } = Swapped::after(before);
+                vec![line("swap", &swap.left, left), line("swap", &swap.right, right)]
+            }
+            (Operation::Scan(_), model::Reply::Rows(found)) => {
+                let next = found.next.as_ref().map(|next| Reply { next: Some(Data::key(next)), ..blank("scan") });
+                found.rows.iter().map(|(key, value)| line("scan", key, Data::value(Some(value)))).chain(next).collect()
+            }
+            (Operation::Read(id), model::Reply::Account(account)) => {
+                vec![Reply { account: Some(*id), balance: Some(account.balance()), ..blank("read") }]
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+row! {
+    /// How current a read is.
+    Freshness {
+        /// At level `any`: the maximum age of the state that was read.
+        age_us: Optional<Age>,
+        /// Whether the consistency level was met; present at level `all`, and whenever it was not.
+        level_met: Optional<bool>,
+    }
+}
+
+/// The maximum age of a read in microseconds; `None` is shown as `unknown`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Age(pub Option<u64>);
+
+impl Field for Age {
+    fn cells(&self, cells: &mut Vec<Cell>) {
+        cells.push(self.0.map_or_else(|| Cell::text("unknown"), Cell::number));
+    }
+}
