@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use drachma::audit::Opening;
 use drachma::exit::Failure;
-use drachma::local::scratch::TemporaryDirectory;
-use drachma::local::{LocalCluster, LocalOptions};
+use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
 use drachma_client::{Client, ClientError, Identity, Options as Reach};
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::{AccountId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, Totals};
 use drachma_protocol::model::{CreateResult, Flags, NewAccount, UserRole};
 use drachma_tls::{Keys, NewUser, USER_DAYS};
+use tempfile::TempDir;
 
 use crate::options::Options;
 use crate::result::Stored;
@@ -35,7 +35,7 @@ pub(crate) struct Cluster {
     endpoints: Vec<String>,
     identity: Identity,
     deadline: Duration,
-    _directory: Option<TemporaryDirectory>,
+    _directory: Option<TempDir>,
 }
 
 impl Cluster {
@@ -74,8 +74,8 @@ impl Cluster {
     /// If it does not start.
     pub(crate) async fn of(configuration: &str, data: Option<PathBuf>, tls: TlsMode) -> Result<Cluster, Failure> {
         let settings = Settings::parse(configuration, "the benchmark cluster")?.with_tls(tls);
-        let directory = if data.is_none() { Some(TemporaryDirectory::new()?) } else { None };
-        let path = directory.as_ref().map(|directory| directory.path.clone()).or(data);
+        let directory = if data.is_none() { Some(temporary_directory()?) } else { None };
+        let path = directory.as_ref().map(|directory| directory.path().to_owned()).or(data);
         let path = path.unwrap_or_default();
         let mut local = LocalCluster::create(settings, path, LocalOptions::embedded())?;
         if lies_in_memory(local.data()) {

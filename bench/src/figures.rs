@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use drachma::exit::{Exit, Failure, Outcome};
-use drachma::local::scratch::TemporaryDirectory;
+use drachma::local::temporary_directory;
 use drachma::output;
 use drachma_formats::units;
 
@@ -328,12 +328,12 @@ const RATIOS: [Ratio; 19] = [
 /// If a row does not exist or a run fails. A run whose audit finds an error must not be published.
 pub(crate) fn main(options: &FiguresOptions) -> Outcome {
     let rows = chosen(&options.rows).map_err(Failure::usage)?;
-    let directory = TemporaryDirectory::new()?;
+    let directory = temporary_directory()?;
     let mut results: BTreeMap<&str, Vec<RunResult>> = BTreeMap::new();
     for round in 1..=options.rounds {
         for row in &rows {
             eprintln!("round {round} of {}: {}", options.rounds, row.name);
-            let path = directory.path.join("result.json");
+            let path = directory.path().join("result.json");
             let mut run = Command::new(std::env::current_exe()?);
             run.args(row.command()).args(["--ramp-up", "500ms", "--warmup", "1s", "--duration"]);
             run.arg(format!("{}ms", options.duration.as_millis())).arg("--json").arg(&path);

@@ -3,22 +3,22 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use tempfile::{NamedTempFile, TempPath};
 
 /// A run that writes its result to a file.
 struct Run {
     child: Child,
-    json: PathBuf,
+    json: TempPath,
 }
 
 impl Run {
-    fn start(name: &str, options: &str) -> Run {
-        let json = std::env::temp_dir().join(format!("drachma-bench-{name}-{}.json", std::process::id()));
+    fn start(options: &str) -> Run {
+        let json = NamedTempFile::new().unwrap().into_temp_path();
         let mut command = Command::new(env!("CARGO_BIN_EXE_drachma-bench"));
         command.args(["run"]).args(options.split(' ')).args(["--ramp-up", "0s", "--seed", "1", "--json"]).arg(&json);
         let child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
@@ -46,7 +46,6 @@ impl Run {
     fn end(mut self) -> (i32, Value) {
         let status = self.child.wait().unwrap().code().unwrap();
         let result = std::fs::read_to_string(&self.json).unwrap();
-        std::fs::remove_file(&self.json).unwrap();
         (status, serde_json::from_str(&result).unwrap())
     }
 }
@@ -54,7 +53,7 @@ impl Run {
 /// Runs a workload on a cluster with this many groups, in which nothing is lost, and checks the result.
 fn measure(options: &str, groups: u32, count: u64) -> Value {
     let run = format!("{options} --embedded --groups {groups} --replicas 1 --warmup 50ms --count {count}");
-    let (status, result) = Run::start(&format!("workloads-{groups}"), &run).end();
+    let (status, result) = Run::start(&run).end();
     assert_eq!(status, 0, "{options}: {result}");
     let told = &result["outcomes"];
     let all: u64 = ["committed", "rejected", "ok"].iter().map(|name| told[name].as_u64().unwrap()).sum();
@@ -98,7 +97,7 @@ fn large_batches_across_groups_take_their_time_and_are_sent_once() {
 fn requests_that_were_due_while_the_cluster_stood_still_are_slow() {
     let stall = Duration::from_secs(1);
     let load = "transfer --embedded --replicas 1 --accounts 100 --batch 1 --rate 500 --warmup 0s --duration 4s";
-    let mut run = Run::start("stall", load);
+    let mut run = Run::start(load);
     run.wait_for_load();
     let node = run.node();
     kill_process(node, Signal::STOP).unwrap();
@@ -117,7 +116,7 @@ fn requests_that_were_due_while_the_cluster_stood_still_are_slow() {
 fn a_cluster_that_goes_away_leaves_a_report_with_the_gap_in_it() {
     let load = "transfer --embedded --replicas 1 --accounts 100 --batch 1 --clients 3 --deadline 300ms --warmup 0s \
                 --duration 4s";
-    let mut run = Run::start("gone", load);
+    let mut run = Run::start(load);
     run.wait_for_load();
     kill_process(run.node(), Signal::KILL).unwrap();
     let (status, result) = run.end();

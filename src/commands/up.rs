@@ -278,7 +278,8 @@ mod tests {
 
     #[test]
     fn the_data_directory_is_found_though_the_configuration_cannot_be_used() {
-        let path = std::env::temp_dir().join(format!("drachma-started-in-{}.toml", std::process::id()));
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join("cluster.toml");
         let found = |text: &str| {
             std::fs::write(&path, text).unwrap();
             started_in(&Globals { config: Some(path.clone()), ..Globals::default() })
@@ -286,6 +287,5 @@ mod tests {
         assert_eq!(found("[cluster]\ndata_dir = \"here\"\nnmae = 1\n[[node]]\nid = 5\n").unwrap(), Path::new("here"));
         let failure = found("[cluster\n").unwrap_err();
         assert!(failure.hint.is_some_and(|hint| hint.contains("--data")));
-        std::fs::remove_file(&path).unwrap();
     }
 }

@@ -248,20 +248,15 @@ fn join(settings: &Settings, directory: &Path, (identity, map): Found) -> Result
 
 #[cfg(test)]
 mod tests {
+    use drachma_config::SAMPLE;
     use drachma_protocol::ids::ClusterId;
 
     use super::*;
-    use drachma_config::SAMPLE;
-
-    fn scratch(name: &str) -> PathBuf {
-        let path = std::env::temp_dir().join(format!("drachma-data-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&path);
-        path
-    }
 
     #[test]
     fn what_is_empty_and_what_is_not_is_told_apart() {
-        let data = scratch("inventory");
+        let scratch = tempfile::tempdir().unwrap();
+        let data = scratch.path().join("data");
         let settings = Settings::sample();
         assert_eq!(inspect(&settings, &data).unwrap().empty.len(), 9);
         std::fs::create_dir_all(directory(&data, NodeId(2))).unwrap();
@@ -271,21 +266,21 @@ mod tests {
         wipe(&data, NodeId(3)).unwrap();
         wipe(&data, NodeId(3)).unwrap();
         assert_eq!(inspect(&settings, &data).unwrap().filled, []);
-        std::fs::remove_dir_all(&data).unwrap();
     }
 
     #[test]
     fn a_directory_with_something_in_it_is_not_formatted() {
-        let data = scratch("format");
+        let scratch = tempfile::tempdir().unwrap();
+        let data = scratch.path().join("data");
         std::fs::create_dir_all(directory(&data, NodeId(1)).join("something")).unwrap();
         let error = format(&Settings::sample(), &data, NodeId(1)).unwrap_err();
         assert!(error.to_string().contains("is not empty"), "{error}");
-        std::fs::remove_dir_all(&data).unwrap();
     }
 
     #[test]
     fn g44_a_changed_configuration_shuts_no_node_out() {
-        let data = scratch("founding");
+        let scratch = tempfile::tempdir().unwrap();
+        let data = scratch.path().join("data");
         let settings = Settings::sample().with_id(ClusterId(7));
         let missing = joined(&settings, &data, NodeId(1)).unwrap_err().to_string();
         assert!(missing.contains("is missing or empty") && missing.contains("node --id n1 --format"), "{missing}");
@@ -304,12 +299,12 @@ mod tests {
 
         let moved = joined(&edited("base_port = 7101", "base_port = 9101"), &data, NodeId(1)).unwrap();
         assert_eq!(moved.node_address(NodeId(2)), Some("127.0.0.1:9102"));
-        std::fs::remove_dir_all(&data).unwrap();
     }
 
     #[test]
     fn the_data_of_another_cluster_is_refused() {
-        let data = scratch("other");
+        let scratch = tempfile::tempdir().unwrap();
+        let data = scratch.path().join("data");
         let settings = Settings::sample().with_id(ClusterId(7));
         format(&settings, &data, NodeId(1)).unwrap();
         let refused = |settings: &Settings| joined(settings, &data, NodeId(1)).unwrap_err().to_string();
@@ -324,6 +319,5 @@ mod tests {
         format(&numbered, &data, NodeId(2)).unwrap();
         let mixed = joined_by_all(&Settings::sample(), &data).unwrap_err().to_string();
         assert!(mixed.contains("belong to different clusters"), "{mixed}");
-        std::fs::remove_dir_all(&data).unwrap();
     }
 }

@@ -8,8 +8,8 @@ pub mod data;
 mod join;
 pub mod ports;
 mod process;
-pub mod scratch;
 mod state;
+mod temporary;
 #[cfg(test)]
 mod tests;
 pub mod tls;
@@ -28,6 +28,8 @@ use rustix::process::Signal;
 
 use ports::Ports;
 use process::{Process, Progress, Start};
+
+pub use temporary::temporary_directory;
 
 /// How long a node may take to shut down before it is killed.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);

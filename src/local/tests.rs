@@ -6,40 +6,25 @@ use std::time::Duration;
 
 use drachma_config::Settings;
 use drachma_protocol::ids::NodeId;
+use tempfile::TempDir;
 
-use super::{LocalCluster, LocalError, LocalOptions};
+use super::{LocalCluster, LocalError, LocalOptions, temporary_directory};
 
 const N1: NodeId = NodeId(1);
 const PATIENCE: Duration = Duration::from_secs(30);
 
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn new(name: &str) -> Scratch {
-        let path = std::env::temp_dir().join(format!("drachma-local-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&path);
-        std::fs::create_dir_all(&path).unwrap();
-        Scratch(path)
-    }
-
-    /// An executable that behaves as the script says.
-    fn script(&self, body: &str) -> PathBuf {
-        let path = self.0.join("node.sh");
-        std::fs::write(&path, format!("#!/bin/sh\n{body}\n")).unwrap();
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-        path
-    }
-
-    fn cluster(&self, body: &str) -> LocalCluster {
-        let options = LocalOptions { executable: Some(self.script(body)), ..LocalOptions::embedded() };
-        LocalCluster::create(Settings::sample(), self.0.join("data"), options).unwrap()
-    }
+/// An executable that behaves as the script says.
+fn script(scratch: &TempDir, body: &str) -> PathBuf {
+    let path = scratch.path().join("node.sh");
+    std::fs::write(&path, format!("#!/bin/sh\n{body}\n")).unwrap();
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+    path
 }
 
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
+/// A cluster whose nodes run the script.
+fn scripted(scratch: &TempDir, body: &str) -> LocalCluster {
+    let options = LocalOptions { executable: Some(script(scratch, body)), ..LocalOptions::embedded() };
+    LocalCluster::create(Settings::sample(), scratch.path().join("data"), options).unwrap()
 }
 
 fn wait_ready(cluster: &mut LocalCluster, timeout: Duration) -> Result<(), LocalError> {
@@ -59,8 +44,8 @@ const SERVES: &str = "echo ready n1 127.0.0.1:1; exec sleep 1000";
 
 #[test]
 fn a_node_is_ready_when_it_says_so_and_gone_when_kill_returns() {
-    let scratch = Scratch::new("kill");
-    let mut cluster = scratch.cluster(SERVES);
+    let scratch = temporary_directory().unwrap();
+    let mut cluster = scripted(&scratch, SERVES);
     assert_eq!(cluster.running(), []);
     cluster.start(N1).unwrap();
     wait_ready(&mut cluster, PATIENCE).unwrap();
@@ -78,11 +63,11 @@ fn a_node_is_ready_when_it_says_so_and_gone_when_kill_returns() {
 
 #[test]
 fn a_node_that_does_not_start_tells_why() {
-    let scratch = Scratch::new("last-words");
-    let mut cluster = scratch.cluster("echo old words >&2; exit 2");
+    let scratch = temporary_directory().unwrap();
+    let mut cluster = scripted(&scratch, "echo old words >&2; exit 2");
     cluster.start(N1).unwrap();
     assert!(wait_ready(&mut cluster, PATIENCE).unwrap_err().to_string().contains("old words"));
-    scratch.script("echo error: the address is in use >&2; exit 2");
+    script(&scratch, "echo error: the address is in use >&2; exit 2");
     cluster.start(N1).unwrap();
     let error = wait_ready(&mut cluster, PATIENCE).unwrap_err().to_string();
     assert_eq!(error, "n1 did not start: error: the address is in use");
@@ -90,24 +75,24 @@ fn a_node_that_does_not_start_tells_why() {
 
 #[test]
 fn a_node_that_is_never_ready_is_waited_for_no_longer_than_told() {
-    let scratch = Scratch::new("never");
-    let mut cluster = scratch.cluster("exec sleep 1000");
+    let scratch = temporary_directory().unwrap();
+    let mut cluster = scripted(&scratch, "exec sleep 1000");
     cluster.start(N1).unwrap();
     let error = wait_ready(&mut cluster, Duration::from_millis(50)).unwrap_err().to_string();
     assert!(error.contains("not ready after 0.1 s"), "{error}");
-    let mut other = scratch.cluster("exec sleep 1000");
+    let mut other = scripted(&scratch, "exec sleep 1000");
     assert!(wait_ready(&mut other, PATIENCE).unwrap_err().to_string().contains("it was not started"));
 }
 
 #[test]
 fn stopping_lets_a_node_finish() {
-    let scratch = Scratch::new("stop");
-    let done = scratch.0.join("finished");
+    let scratch = temporary_directory().unwrap();
+    let done = scratch.path().join("finished");
     let body = format!(
         "trap 'echo done > {}; kill $!; exit 0' TERM; sleep 1000 & echo ready n1 127.0.0.1:1; wait",
         done.display()
     );
-    let mut cluster = scratch.cluster(&body);
+    let mut cluster = scripted(&scratch, &body);
     cluster.start(N1).unwrap();
     wait_ready(&mut cluster, PATIENCE).unwrap();
     cluster.stop_all().unwrap();
@@ -117,8 +102,8 @@ fn stopping_lets_a_node_finish() {
 
 #[test]
 fn owned_nodes_end_with_their_cluster() {
-    let scratch = Scratch::new("drop");
-    let mut cluster = scratch.cluster(SERVES);
+    let scratch = temporary_directory().unwrap();
+    let mut cluster = scripted(&scratch, SERVES);
     cluster.start(N1).unwrap();
     wait_ready(&mut cluster, PATIENCE).unwrap();
     let pid = pid(&cluster);
@@ -129,8 +114,8 @@ fn owned_nodes_end_with_their_cluster() {
 
 #[test]
 fn a_process_that_only_has_the_id_of_a_node_is_let_alone() {
-    let scratch = Scratch::new("stranger");
-    let data = scratch.0.join("data");
+    let scratch = temporary_directory().unwrap();
+    let data = scratch.path().join("data");
     let options = LocalOptions { free_ports: true, ..LocalOptions::detached() };
     let mut cluster = LocalCluster::create(Settings::sample(), data.clone(), options).unwrap();
     cluster.note().unwrap();
@@ -145,8 +130,8 @@ fn a_process_that_only_has_the_id_of_a_node_is_let_alone() {
 
 #[test]
 fn only_the_cluster_that_was_started_is_attached_to() {
-    let scratch = Scratch::new("attach");
-    let data = scratch.0.join("data");
+    let scratch = temporary_directory().unwrap();
+    let data = scratch.path().join("data");
     let refused = |settings: &Settings| LocalCluster::attach(settings.clone(), data.clone()).err().unwrap().to_string();
     let sample = Settings::sample();
     assert!(refused(&sample).contains("has not started this cluster"), "{}", refused(&sample));
@@ -161,10 +146,10 @@ fn only_the_cluster_that_was_started_is_attached_to() {
 
 #[test]
 fn embedded_clusters_have_ports_of_their_own_and_write_their_configuration() {
-    let scratch = Scratch::new("ports");
-    let mut cluster = scratch.cluster(SERVES);
+    let scratch = temporary_directory().unwrap();
+    let mut cluster = scripted(&scratch, SERVES);
     cluster.start(N1).unwrap();
-    let text = std::fs::read_to_string(scratch.0.join("data/cluster.toml")).unwrap();
+    let text = std::fs::read_to_string(scratch.path().join("data/cluster.toml")).unwrap();
     let again = Settings::parse(&text, "again").unwrap();
     assert_eq!(again.endpoints(), cluster.endpoints());
     assert_eq!(again.shape(), Settings::sample().shape());
@@ -177,14 +162,14 @@ fn embedded_clusters_have_ports_of_their_own_and_write_their_configuration() {
 
 #[test]
 fn links_in_a_data_directory_lead_nowhere_and_one_that_is_open_to_all_is_refused() {
-    let scratch = Scratch::new("links");
-    let [data, victim] = ["data", "victim"].map(|name| scratch.0.join(name));
+    let scratch = temporary_directory().unwrap();
+    let [data, victim] = ["data", "victim"].map(|name| scratch.path().join(name));
     std::fs::create_dir(&data).unwrap();
     std::fs::write(&victim, "precious").unwrap();
     for name in ["cluster.new", "n1.log"] {
         std::os::unix::fs::symlink(&victim, data.join(name)).unwrap();
     }
-    let error = scratch.cluster(SERVES).start(N1).unwrap_err().to_string();
+    let error = scripted(&scratch, SERVES).start(N1).unwrap_err().to_string();
     assert!(error.contains("n1.log"), "{error}");
     assert_eq!(std::fs::read_to_string(&victim).unwrap(), "precious");
     std::fs::set_permissions(&data, std::fs::Permissions::from_mode(0o777)).unwrap();

@@ -6,13 +6,13 @@ use drachma_client::{Client, ClientError, Identity};
 use drachma_config::Settings;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::quorum::Quorum;
+use tempfile::TempDir;
 
 use super::plan::Plan;
 use crate::commands::{connect, identity};
 use crate::exit::Failure;
 use crate::globals::Globals;
-use crate::local::scratch::TemporaryDirectory;
-use crate::local::{LocalCluster, LocalOptions, data};
+use crate::local::{LocalCluster, LocalOptions, data, temporary_directory};
 use crate::output;
 
 /// The longest time for a node to start, and for a group to elect a leader.
@@ -29,7 +29,7 @@ pub(super) struct Cluster {
     // For nodes that this process does not control.
     identity: Identity,
     keep: bool,
-    _directory: Option<TemporaryDirectory>,
+    _directory: Option<TempDir>,
 }
 
 impl Cluster {
@@ -43,8 +43,8 @@ impl Cluster {
     }
 
     fn own(plan: &Plan) -> Result<Cluster, Failure> {
-        let directory = if plan.data().is_none() { Some(TemporaryDirectory::new()?) } else { None };
-        let path = directory.as_ref().map(|directory| directory.path.clone()).or(plan.data()).unwrap_or_default();
+        let directory = if plan.data().is_none() { Some(temporary_directory()?) } else { None };
+        let path = directory.as_ref().map(|directory| directory.path().to_owned()).or(plan.data()).unwrap_or_default();
         let local = LocalCluster::create(plan.settings.clone(), path, LocalOptions::embedded())?;
         let (settings, endpoints) = (local.settings().clone(), local.endpoints());
         Ok(Cluster {

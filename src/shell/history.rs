@@ -86,25 +86,7 @@ fn rewrite(path: &Path, lines: &[String]) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    struct Scratch(PathBuf);
-
-    impl Scratch {
-        fn new(name: &str) -> Scratch {
-            let path = std::env::temp_dir().join(format!("drachma-history-{name}-{}", std::process::id()));
-            let _ = std::fs::remove_dir_all(&path);
-            Scratch(path)
-        }
-
-        fn file(&self) -> PathBuf {
-            self.0.join("state/drachma/history")
-        }
-    }
-
-    impl Drop for Scratch {
-        fn drop(&mut self) {
-            let _ = std::fs::remove_dir_all(&self.0);
-        }
-    }
+    const FILE: &str = "state/drachma/history";
 
     fn mode(path: &Path) -> u32 {
         std::fs::metadata(path).unwrap().permissions().mode() & 0o777
@@ -112,8 +94,8 @@ mod tests {
 
     #[test]
     fn only_its_owner_may_read_it() {
-        let scratch = Scratch::new("private");
-        let path = scratch.file();
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join(FILE);
         History::open(&path).unwrap().0.add("put a b").unwrap();
         assert_eq!((mode(&path), mode(path.parent().unwrap())), (0o600, 0o700));
         std::fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
@@ -123,8 +105,8 @@ mod tests {
 
     #[test]
     fn as_many_lines_as_the_limit_are_kept_and_older_ones_go() {
-        let scratch = Scratch::new("limit");
-        let path = scratch.file();
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join(FILE);
         let mut history = History::open(&path).unwrap().0;
         (0..LINES_LIMIT).for_each(|n| history.add(&format!("get {n}")).unwrap());
         assert_eq!(History::open(&path).unwrap().1.len(), LINES_LIMIT);
@@ -137,8 +119,8 @@ mod tests {
 
     #[test]
     fn a_file_of_too_many_bytes_loses_its_beginning() {
-        let scratch = Scratch::new("bytes");
-        let path = scratch.file();
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().join(FILE);
         drop(History::open(&path).unwrap());
         let line = "x".repeat(LINE_LIMIT);
         std::fs::write(&path, format!("{line}\n").repeat(300)).unwrap();
@@ -149,12 +131,12 @@ mod tests {
 
     #[test]
     fn lines_that_are_secret_or_long_are_not_kept() {
-        let scratch = Scratch::new("kept");
-        let mut history = History::open(&scratch.file()).unwrap().0;
+        let scratch = tempfile::tempdir().unwrap();
+        let mut history = History::open(&scratch.path().join(FILE)).unwrap().0;
         let long = "x".repeat(LINE_LIMIT);
         for line in ["", " put secret 1", &format!("{long}x"), &long, "a"] {
             history.add(line).unwrap();
         }
-        assert_eq!(History::open(&scratch.file()).unwrap().1, [long.as_str(), "a"]);
+        assert_eq!(History::open(&scratch.path().join(FILE)).unwrap().1, [long.as_str(), "a"]);
     }
 }

@@ -55,31 +55,13 @@ pub fn replace(path: &Path, content: &[u8]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
-    use std::path::PathBuf;
 
     use super::*;
 
-    struct Scratch(PathBuf);
-
-    impl Scratch {
-        fn new(name: &str) -> Scratch {
-            let path = std::env::temp_dir().join(format!("drachma-private-{name}-{}", std::process::id()));
-            let _ = fs::remove_dir_all(&path);
-            make_directory(&path).unwrap();
-            Scratch(path)
-        }
-    }
-
-    impl Drop for Scratch {
-        fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.0);
-        }
-    }
-
     #[test]
     fn a_link_that_another_user_has_put_there_is_not_followed() {
-        let scratch = Scratch::new("links");
-        let [victim, file, new] = ["victim", "file", "file.new"].map(|name| scratch.0.join(name));
+        let scratch = tempfile::tempdir().unwrap();
+        let [victim, file, new] = ["victim", "file", "file.new"].map(|name| scratch.path().join(name));
         fs::write(&victim, "precious").unwrap();
         symlink(&victim, &file).unwrap();
         assert!(options().append(true).create(true).open(&file).is_err());
@@ -91,8 +73,8 @@ mod tests {
 
     #[test]
     fn a_directory_that_every_user_can_write_to_is_refused() {
-        let scratch = Scratch::new("open");
-        let open = scratch.0.join("open");
+        let scratch = tempfile::tempdir().unwrap();
+        let open = scratch.path().join("open");
         make_directory(&open).unwrap();
         assert_eq!(fs::metadata(&open).unwrap().mode() & 0o777, 0o700);
         fs::set_permissions(&open, fs::Permissions::from_mode(0o777)).unwrap();

@@ -7,7 +7,6 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +18,7 @@ use drachma_protocol::time::Span;
 use drachma_protocol::wal::record::{AcceptRecord, LearnRecord, Record, Recovered, SynchroniseRecord};
 use drachma_protocol::wal::recover::Flaw;
 use drachma_protocol::wal::segment::{HEAD, HEADER};
+use tempfile::TempDir;
 
 use super::{Full, Identity, LogEvent, LogHandle, Opened, StorageError, format, open};
 
@@ -29,14 +29,13 @@ pub(super) const G2: GroupId = GroupId(2);
 pub(super) const CONFIG: StorageConfig =
     StorageConfig { fsync: Fsync::Always, segment_bytes: 1 << 20, snapshot_every_bytes: u64::MAX };
 
-/// A directory that is deleted after the test.
-pub(super) struct Directory(pub(super) PathBuf);
+/// The path of a data directory, which does not exist at first and is deleted after the test.
+pub(super) struct Directory(pub(super) PathBuf, #[expect(dead_code, reason = "deletes it when dropped")] TempDir);
 
 impl Directory {
     pub(super) fn new() -> Directory {
-        static COUNT: AtomicU64 = AtomicU64::new(0);
-        let name = format!("drachma-log-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        Directory(std::env::temp_dir().join(name))
+        let parent = tempfile::tempdir().unwrap();
+        Directory(parent.path().join("data"), parent)
     }
 
     pub(super) fn formatted() -> Directory {
@@ -59,12 +58,6 @@ impl Directory {
 
     pub(super) fn refusal(&self) -> StorageError {
         self.open().map(|_| ()).expect_err("to be refused")
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 

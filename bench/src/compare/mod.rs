@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use ::drachma::exit::{Exit, Failure, Outcome};
 use ::drachma::id;
-use ::drachma::local::scratch::TemporaryDirectory;
+use ::drachma::local::temporary_directory;
 use ::drachma::output::{self, Cell};
 use clap::{Args, ValueEnum};
 use drachma_formats::units;
@@ -133,8 +133,8 @@ type Table = BTreeMap<(Work, u64, String), Vec<Figures>>;
 /// # Errors
 /// If an installed system does not work, or the data would be in memory.
 pub(crate) fn main(options: &CompareOptions) -> Outcome {
-    let directory = TemporaryDirectory::new()?;
-    let data = options.data.clone().unwrap_or_else(|| directory.path.clone());
+    let directory = temporary_directory()?;
+    let data = options.data.clone().unwrap_or_else(|| directory.path().to_owned());
     std::fs::create_dir_all(&data)?;
     if lies_in_memory(&data) {
         let path = data.display();

@@ -2,32 +2,14 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-use std::path::PathBuf;
 use std::process::Command;
-
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn new(name: &str) -> Scratch {
-        let path = std::env::temp_dir().join(format!("drachma-verification-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&path);
-        std::fs::create_dir_all(&path).unwrap();
-        Scratch(path)
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
 
 #[test]
 fn a_history_is_judged_and_one_that_cannot_be_is_told_apart() {
-    let scratch = Scratch::new("verify");
+    let scratch = tempfile::tempdir().unwrap();
     let drachma = |arguments: &str| {
         let program = env!("CARGO_BIN_EXE_drachma-verification");
-        Command::new(program).args(arguments.split_whitespace()).current_dir(&scratch.0).output().unwrap()
+        Command::new(program).args(arguments.split_whitespace()).current_dir(&scratch).output().unwrap()
     };
     let refused = |arguments: &str, part: &str| {
         let output = drachma(arguments);
@@ -45,7 +27,7 @@ fn a_history_is_judged_and_one_that_cannot_be_is_told_apart() {
         }
     }
     let judge = |text: &str, arguments: &str| {
-        std::fs::write(scratch.0.join("history.edn"), text).unwrap();
+        std::fs::write(scratch.path().join("history.edn"), text).unwrap();
         let output = drachma(&format!("verify history.edn {arguments}"));
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
     };
@@ -78,7 +60,7 @@ fn a_history_is_judged_and_one_that_cannot_be_is_told_apart() {
     refused("verify history.edn", "history.edn: bad if the register held `nil` before the first operation");
     let nemesis = read("nil") + "{:process :nemesis, :type :info, :f :kill, :value nil}";
     assert!(judge(&nemesis, "").1.contains("not checked: 1 events of the nemesis\n"));
-    std::fs::write(scratch.0.join("history.edn"), event(0, "ok", "read", "7")).unwrap();
+    std::fs::write(scratch.path().join("history.edn"), event(0, "ok", "read", "7")).unwrap();
     refused("verify history.edn", "history.edn:1: process 0 returns from what it has not called");
     refused("verify missing.edn", "missing.edn: No such file");
 }

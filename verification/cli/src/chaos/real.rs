@@ -8,6 +8,7 @@ use drachma_protocol::rng::Rng;
 use drachma_sim::script::{Director, Seen};
 use drachma_sim::verify::clients;
 use drachma_workload::play::Play;
+use tempfile::TempDir;
 
 use super::growth::Growth;
 use super::leaders::Leaders;
@@ -17,8 +18,7 @@ use super::report::{Event, Report, State, Verdict};
 use super::{Plan, judgement};
 use drachma::audit::{self, Opening};
 use drachma::exit::{Exit, Failure};
-use drachma::local::scratch::TemporaryDirectory;
-use drachma::local::{LocalCluster, LocalOptions};
+use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
 use drachma::progress::Progress;
 
 /// Polling interval for the processes.
@@ -60,11 +60,11 @@ struct Stage<'a> {
 
 impl Stage<'_> {
     async fn run(plan: &Plan) -> Result<Report, Failure> {
-        let directory = TemporaryDirectory::new()?;
+        let directory = temporary_directory()?;
         let mut rng = Rng::new(plan.seed);
         let local = start(plan, &directory).await?;
         let client = Client::connect(local.client_options(None)).await?;
-        let history = plan.history.clone().unwrap_or_else(|| directory.path.join("history.jsonl"));
+        let history = plan.history.clone().unwrap_or_else(|| directory.path().join("history.jsonl"));
         let cannot = |error| Failure::usage(format!("{}: {error}", history.display()));
         let recorder = Recorder::create(&history).map_err(cannot)?;
         let leaders = Leaders::default();
@@ -215,9 +215,9 @@ impl Stage<'_> {
 }
 
 /// Starts a new cluster, whose nodes accept requests for fault injection.
-async fn start(plan: &Plan, directory: &TemporaryDirectory) -> Result<LocalCluster, Failure> {
+async fn start(plan: &Plan, directory: &TempDir) -> Result<LocalCluster, Failure> {
     let settings = plan.settings.clone().with_chaos();
-    let mut local = LocalCluster::create(settings, directory.path.clone(), LocalOptions::embedded())?;
+    let mut local = LocalCluster::create(settings, directory.path().to_owned(), LocalOptions::embedded())?;
     local.start_anew(START).await?;
     Ok(local)
 }
