@@ -1,4 +1,5 @@
-//! Keeps the functions and types of `ledger`, `paxos` and `txn` small enough to read.
+//! Keeps the functions and types of `ledger`, `paxos` and `txn` small enough to read, and the simulator's two large
+//! types from growing.
 //!
 //! `cargo test -p drachma-protocol --test all sizes -- --nocapture` prints the largest ones. Relies on the formatting of
 //! rustfmt: an item ends with a brace in the column in which it begins.
@@ -15,6 +16,10 @@ const FIELDS: usize = 12;
 const METHODS: usize = 40;
 /// The parts of the ledger's state are connected in one type: its limits are higher, and there is one for each file.
 const STATE: (&str, usize, usize) = ("LedgerState", 70, 15);
+
+/// The simulator's large types, each with its module and its maximum number of fields and methods. Never raise these
+/// limits: give a new simulated part its own type, like `ShardMover`.
+const SIMULATOR: [(&str, &str, usize, usize); 2] = [("World", "world", 46, 219), ("Client", "client", 32, 154)];
 
 /// A definition or `impl` block: its type, and the index of its first and last line.
 struct Block<'a> {
@@ -48,6 +53,10 @@ fn blocks<'a>(lines: &[&'a str]) -> Vec<Block<'a>> {
         }
     }
     found
+}
+
+fn fields(body: &[&str]) -> usize {
+    body.iter().filter(|line| line.starts_with("    ") && line.contains(": ")).count()
 }
 
 /// The lines of each function, by name. `indent` is its column.
@@ -93,7 +102,7 @@ fn functions_and_types_stay_small() {
                 let part = if *folder == "txn" { file.split(['/', '.']).nth(1).unwrap() } else { folder };
                 let name = format!("{part}::{}", block.name);
                 if block.is_definition {
-                    let fields = body.iter().filter(|line| line.starts_with("    ") && line.contains(": ")).count();
+                    let fields = fields(body);
                     if fields > FIELDS {
                         wide.push(format!("{file}: {name} has {fields} fields"));
                     }
@@ -119,5 +128,30 @@ fn functions_and_types_stay_small() {
     for (name, count) in methods {
         let limit = if name.ends_with(state) { in_all } else { METHODS };
         assert!(count <= limit, "{name} has {count} methods, at most {limit}");
+    }
+}
+
+#[test]
+fn the_large_types_of_the_simulator_do_not_grow() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../verification/sim/src");
+    let mut files = Vec::new();
+    sources(&root, &mut files);
+    files.retain(|path| !path.ends_with("tests.rs"));
+    for (name, module, most_fields, most_methods) in SIMULATOR {
+        let (mut field_count, mut method_count) = (0, 0);
+        for path in files.iter().filter(|path| path.with_extension("").starts_with(root.join(module))) {
+            let code = code(&fs::read_to_string(path).unwrap());
+            let lines: Vec<&str> = code.lines().map(str::trim_end).collect();
+            for block in blocks(&lines).into_iter().filter(|block| block.name == name) {
+                match block.is_definition {
+                    true => field_count += fields(&lines[block.lines]),
+                    false => method_count += functions(&lines[block.lines], "    ").len(),
+                }
+            }
+        }
+        println!("{name}: {field_count} fields, {method_count} methods");
+        assert!(field_count > 0 && method_count > 0, "`{name}` was not found in `{module}`");
+        assert!(field_count <= most_fields, "`{name}` has {field_count} fields, at most {most_fields}");
+        assert!(method_count <= most_methods, "`{name}` has {method_count} methods, at most {most_methods}");
     }
 }
