@@ -93,7 +93,7 @@ impl Draw<'_> {
         TransferId(u128::from(self.below(8)))
     }
 
-    /// The void operation for a transfer drawn by [`Input::transfer`].
+    /// The void operation for a transfer drawn by [`Self::transfer`].
     fn ending(&mut self) -> VoidPending {
         let (id, transfer) = (self.own_id(), self.transfer());
         VoidPending { id, pending: transfer.id, debit: transfer.debit, credit: transfer.credit }
