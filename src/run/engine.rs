@@ -117,7 +117,7 @@ impl<'a> Engine<'a> {
     async fn open(plan: &'a Plan) -> Result<Engine<'a>, Failure> {
         let cluster = Cluster::open(plan)?;
         let link = if plan.embedded { None } else { Some(connect(&cluster, plan).await?) };
-        let report = Report::new(plan.format, plan.scenario.len(), &plan.identities.run_id);
+        let report = Report::new(plan);
         Ok(Engine {
             plan,
             cluster,
@@ -201,7 +201,7 @@ impl<'a> Engine<'a> {
             _ => self.cluster.fail_leader().await?,
         };
         self.stats.control();
-        self.print(RowLine { node: node.map(|node| node.to_string()), ..line(row) });
+        self.print(row, RowLine { node: node.map(|node| node.to_string()), ..line(row) });
         self.report.flush();
         Ok(())
     }
@@ -264,16 +264,19 @@ impl<'a> Engine<'a> {
             Reply::Read(_) | Reply::LeveledRead(_) => {}
         }
         let may_repeat = self.plan.repeats || row.id().is_some();
-        self.print(RowLine {
-            level_met: outcome.level_met.filter(|met| row.level == Level::All || !met),
-            age_us: outcome.age,
-            reason: outcome.reason,
-            replayed: (outcome.replayed && may_repeat).then_some(true),
-            value: outcome.value,
-            attempts: outcome.attempts,
-            latency_us: Some(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX)),
-            ..self.asked(&row, outcome.name)
-        });
+        self.print(
+            &row,
+            RowLine {
+                level_met: outcome.level_met.filter(|met| row.level == Level::All || !met),
+                age_us: outcome.age,
+                reason: outcome.reason,
+                replayed: (outcome.replayed && may_repeat).then_some(true),
+                value: outcome.value,
+                attempts: outcome.attempts,
+                latency_us: Some(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX)),
+                ..self.asked(&row, outcome.name)
+            },
+        );
     }
 
     /// A payment was rejected. An id conflict takes precedence in the exit status, because money may have moved.
@@ -295,8 +298,8 @@ impl<'a> Engine<'a> {
         }
     }
 
-    fn print(&mut self, line: RowLine<'_>) {
-        self.report.row(&line);
+    fn print(&mut self, row: &Row<'_>, line: RowLine<'_>) {
+        self.report.row(row, &line);
         if self.plan.expectation.is_some() {
             self.actual.push(ActualRow {
                 index: line.index,
@@ -318,7 +321,7 @@ impl<'a> Engine<'a> {
             self.stats.given_up("unknown");
             let row = self.plan.scenario.row(index);
             let line = self.asked(&row, "unknown");
-            self.print(line);
+            self.print(&row, line);
         }
         let whole = matches!(ended, Some(Ok(())));
         let mut audit = self.audit.take().unwrap_or_default();

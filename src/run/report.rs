@@ -4,18 +4,24 @@
 //! The totals then go to standard error at the end.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Stdout, Write};
 
-use drachma_protocol::model::{Balance, Reason};
+use drachma_client::Level;
+use drachma_formats::run_file::{Action, Row};
+use drachma_protocol::model::{Balance, Operation, Reason};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::{Serialize, Serializer};
 
+use super::plan::Plan;
 use super::summary::Summary;
 use crate::audit::Verdict;
 use crate::output::{self, Format};
 
 /// Files with at least this many rows have a progress bar, and their table only shows rows that failed.
 const LONG: usize = 1000;
+/// The table shows rates and latencies from this many rows on. With fewer, they mostly measure connecting and failing over.
+const TIMED: u64 = 100;
 
 /// The line of an executed row. Fields without a value are omitted.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -111,12 +117,16 @@ pub(super) struct Report {
     lost: Option<io::Error>,
     bar: ProgressBar,
     long: bool,
+    has_sets: bool,
+    // Whether the last line of the table is a balance.
+    in_balances: bool,
 }
 
 impl Report {
-    /// Starts with the run's id.
-    pub(super) fn new(format: Format, rows: usize, run_id: &str) -> Report {
-        let long = rows >= LONG;
+    /// Prints the heading.
+    pub(super) fn new(plan: &Plan) -> Report {
+        let (format, rows, run_id) = (plan.format, plan.scenario.len(), plan.identities.run_id.as_str());
+        let (long, has_sets) = (rows >= LONG, plan.scenario.sets().len() > 1);
         let bar = if long && io::stderr().is_terminal() {
             let style = ProgressStyle::with_template("{bar:40} {pos}/{len} rows, {per_sec}, {eta} left");
             ProgressBar::with_draw_target(Some(rows as u64), ProgressDrawTarget::stderr())
@@ -124,15 +134,17 @@ impl Report {
         } else {
             ProgressBar::hidden()
         };
-        let mut report = Report { format, out: BufWriter::new(io::stdout()), lost: None, bar, long };
+        let mut report =
+            Report { format, out: BufWriter::new(io::stdout()), lost: None, bar, long, has_sets, in_balances: false };
         report.write(|out| match format {
             Format::Json => json(out, &RunLine { kind: "run", run_id }),
             Format::Table => {
-                writeln!(out, "run {run_id}")?;
+                writeln!(out, "{}", heading(plan))?;
                 if long {
                     writeln!(out, "{rows} rows; those that are committed or read are not listed")?;
                 }
-                writeln!(out, "{:>7} {:>4}  {:<26} {:<10} result", "row", "set", "transaction", "groups")
+                writeln!(out)?;
+                table_row(out, "row", has_sets.then_some("set"), "action", "groups", "result")
             }
         });
         report.flush();
@@ -140,17 +152,16 @@ impl Report {
     }
 
     /// A row was executed.
-    pub(super) fn row(&mut self, line: &RowLine<'_>) {
+    pub(super) fn row(&mut self, row: &Row<'_>, line: &RowLine<'_>) {
         self.bar.inc(1);
-        let (format, long) = (self.format, self.long);
+        let (format, long, set) = (self.format, self.long, self.has_sets.then_some(line.set));
+        self.end_balances();
         self.write(|out| match format {
             Format::Json => json(out, line),
             Format::Table if long && matches!(line.outcome, Some("committed" | "ok")) => Ok(()),
             Format::Table => {
                 let groups: Vec<String> = line.groups.iter().flatten().map(|group| format!("g{group}")).collect();
-                let (RowLine { index, set, .. }, row) = (line, output::visible(line.row));
-                let groups = groups.join(", ");
-                writeln!(out, "{index:>7} {set:>4}  {row:<26} {groups:<10} {}", result(line))
+                table_row(out, line.index, set, &action(row), &groups.join(", "), &result(line))
             }
         });
     }
@@ -158,21 +169,23 @@ impl Report {
     /// An account with its balance on every replica.
     pub(super) fn balances(&mut self, line: &BalancesLine) {
         let format = self.format;
-        let held = |(node, held): (&String, &Held)| match held {
-            Held::Amount(amount) => format!("{node} {}", amount.0),
-            Held::Down => format!("{node} down"),
-        };
+        let is_first = format == Format::Table && !std::mem::replace(&mut self.in_balances, true);
+        let title = if self.has_sets { format!("replicas after set {}", line.set) } else { "replicas".to_owned() };
         self.write(|out| {
             if format == Format::Json {
                 return json(out, line);
             }
-            let replicas: Vec<String> = line.replicas.iter().map(held).collect();
-            writeln!(out, "set {} account {}: {}", line.set, line.account, replicas.join(", "))
+            if is_first {
+                writeln!(out, "\naccount   balance  {title}")?;
+            }
+            let (balance, replicas) = agreement(&line.replicas);
+            writeln!(out, "{:>7} {balance:>9}  {replicas}", line.account)
         });
     }
 
     /// The final outcome of an open transfer.
     pub(super) fn settled(&mut self, index: usize, reason: Option<Reason>) {
+        self.end_balances();
         let format = self.format;
         let outcome = if reason.is_some() { "rejected" } else { "committed" };
         let reason = reason.map(|reason| reason.to_string());
@@ -209,11 +222,77 @@ impl Report {
         self.write(Write::flush);
     }
 
+    fn end_balances(&mut self) {
+        if std::mem::take(&mut self.in_balances) {
+            self.write(|out| writeln!(out));
+        }
+    }
+
     fn write(&mut self, write: impl FnOnce(&mut BufWriter<Stdout>) -> io::Result<()>) {
         if self.lost.is_none() {
             self.lost = write(&mut self.out).err();
         }
     }
+}
+
+/// The first line of the table. It has the run id, unless the cluster is temporary, so that the run cannot be repeated.
+fn heading(plan: &Plan) -> String {
+    if !plan.embedded || plan.data().is_some() {
+        return format!("run {}", plan.identities.run_id);
+    }
+    let count = |number: usize, noun: &str| format!("{number} {noun}{}", if number == 1 { "" } else { "s" });
+    let settings = &plan.settings;
+    let (nodes, groups) = (count(settings.nodes().len(), "node"), count(settings.groups().len(), "group"));
+    let mut text = format!("A temporary cluster of {nodes} in {groups}.");
+    if settings.accounts() > 0 {
+        text += &format!(" Each account starts with {}.", settings.initial_balance());
+    }
+    text
+}
+
+fn table_row(
+    out: &mut impl Write,
+    index: impl Display,
+    set: Option<impl Display>,
+    action: &str,
+    groups: &str,
+    result: &str,
+) -> io::Result<()> {
+    let set = set.map(|set| format!(" {set:>4}")).unwrap_or_default();
+    writeln!(out, "{index:>7}{set}  {action:<32} {groups:<8} {result}")
+}
+
+/// A row in words, such as `pay 3 from 1001 to 1002`. Chains and the phases of pending transfers stay as written.
+fn action(row: &Row<'_>) -> String {
+    let level = if row.level == Level::Linearizable { String::new() } else { format!(" ({})", row.level) };
+    match &row.action {
+        Action::Fail(node) => format!("kill {node}"),
+        Action::Recover(node) => format!("restart {node}"),
+        Action::FailLeader => "kill the first group's leader".to_owned(),
+        Action::Send(operations) => match &operations[..] {
+            [Operation::Transfer(it)] => format!("pay {} from {} to {}{level}", it.amount, it.debit, it.credit),
+            [Operation::Read(account)] => format!("balance of {account}{level}"),
+            _ => output::visible(row.text).to_string(),
+        },
+    }
+}
+
+/// The balance on which an account's running replicas agree, and their number. Otherwise the balance on each replica.
+fn agreement(replicas: &BTreeMap<String, Held>) -> (String, String) {
+    let amount = |held: &Held| match held {
+        Held::Amount(amount) => Some(amount.0.to_string()),
+        Held::Down => None,
+    };
+    let up: Vec<String> = replicas.values().filter_map(amount).collect();
+    let Some(agreed) = up.first().filter(|first| up.iter().all(|other| other == *first)) else {
+        let each = replicas.iter().map(|(node, held)| format!("{node} {}", amount(held).as_deref().unwrap_or("down")));
+        return ("differs".to_owned(), each.collect::<Vec<_>>().join(", "));
+    };
+    let mut text = format!("{} {}", up.len(), if up.len() == 1 { "up" } else { "agree" });
+    if up.len() < replicas.len() {
+        text += &format!(", {} down", replicas.len() - up.len());
+    }
+    (agreed.clone(), text)
 }
 
 fn json(out: &mut impl Write, line: &impl Serialize) -> io::Result<()> {
@@ -224,17 +303,20 @@ fn summarise(out: &mut impl Write, format: Format, summary: &Summary<'_>) -> io:
     if format == Format::Json {
         return json(out, summary);
     }
-    let outcomes: Vec<String> = summary.outcomes.iter().map(|(name, count)| format!("{count} {name}")).collect();
+    let outcome = |(name, count): (&&str, &u64)| format!("{count} {}", if *name == "ok" { "read" } else { name });
+    let outcomes: Vec<String> = summary.outcomes.iter().map(outcome).collect();
     let interrupted = if summary.interrupted { ", interrupted" } else { "" };
     writeln!(out, "\n{} rows: {}{interrupted}", summary.rows, outcomes.join(", "))?;
-    let (wall, rate, gap) = (summary.wall_s, summary.committed_per_s, summary.longest_gap_ms);
-    writeln!(out, "{wall:.3} s, {rate:.1} committed/s, longest gap {gap:.1} ms")?;
     if summary.level_not_met > 0 {
         writeln!(out, "level not met: {} rows", summary.level_not_met)?;
     }
-    for (kind, latency) in [("transfer", summary.latency_us.transfer), ("balance", summary.latency_us.balance)] {
-        if let Some(latency) = latency {
-            writeln!(out, "{kind}: p50 {} us, p99 {} us, max {} us", latency.p50, latency.p99, latency.max)?;
+    if summary.rows >= TIMED {
+        let (wall, rate, gap) = (summary.wall_s, summary.committed_per_s, summary.longest_gap_ms);
+        writeln!(out, "{wall:.3} s, {rate:.1} committed/s, longest gap {gap:.1} ms")?;
+        for (kind, latency) in [("transfer", summary.latency_us.transfer), ("balance", summary.latency_us.balance)] {
+            if let Some(latency) = latency {
+                writeln!(out, "{kind}: p50 {} us, p99 {} us, max {} us", latency.p50, latency.p99, latency.max)?;
+            }
         }
     }
     let Some(audit) = summary.audit else { return writeln!(out, "audit: skipped, it needs the role operator") };
@@ -259,12 +341,15 @@ fn words(outcome: &str, reason: Option<&str>) -> String {
 /// The last column of a table's row.
 fn result(line: &RowLine<'_>) -> String {
     let Some(outcome) = line.outcome else {
-        return line.node.clone().unwrap_or_else(|| "no node".to_owned());
+        return if line.node.is_some() { "done" } else { "no leader" }.to_owned();
     };
     let mut text = match line.value {
         Some(value) => value.0.to_string(),
         None => words(outcome, line.reason.as_deref()),
     };
+    if line.reason == Some(Reason::ExceedsCredits.to_string()) {
+        text += " (lacks funds)";
+    }
     if line.replayed == Some(true) {
         text += " (replayed)";
     }
@@ -280,6 +365,19 @@ mod tests {
 
     fn balance(negative: bool, magnitude: u128) -> Amount {
         Amount(Balance { negative, magnitude })
+    }
+
+    #[test]
+    fn the_table_names_replicas_only_if_they_differ() {
+        let shown = |amounts: [Option<u128>; 3]| {
+            let held = amounts.map(|amount| amount.map_or(Held::Down, |it| Held::Amount(balance(false, it))));
+            let (balance, replicas) = agreement(&["n1", "n2", "n3"].map(str::to_owned).into_iter().zip(held).collect());
+            format!("{balance}: {replicas}")
+        };
+        assert_eq!(shown([Some(9), Some(9), Some(9)]), "9: 3 agree");
+        assert_eq!(shown([None, Some(9), Some(9)]), "9: 2 agree, 1 down");
+        assert_eq!(shown([None, None, Some(9)]), "9: 1 up, 2 down");
+        assert_eq!(shown([Some(9), None, Some(7)]), "differs: n1 9, n2 down, n3 7");
     }
 
     #[test]

@@ -59,7 +59,7 @@ impl Engine<'_> {
 
     /// Prints the accounts that these rows name and that have changed, on every replica.
     async fn balances(&mut self, set: u64, rows: Range<usize>) {
-        let fetch = Fetch::new(self.link().client.clone(), ANSWER);
+        let fetch = Fetch::new(self.link().client.clone(), self.at_least(ANSWER));
         self.quiet(&fetch).await;
         let named = self.named(rows);
         let settings = self.cluster.settings();
@@ -81,6 +81,11 @@ impl Engine<'_> {
         self.report.flush();
     }
 
+    /// Extends a timeout to the rows' deadline: a cluster that needs a long one is slow here, too.
+    fn at_least(&self, timeout: Duration) -> Duration {
+        timeout.max(self.plan.deadline.unwrap_or_default())
+    }
+
     /// Every account that a transfer names.
     fn named(&self, rows: Range<usize>) -> BTreeSet<AccountId> {
         let mut named = BTreeSet::new();
@@ -99,7 +104,7 @@ impl Engine<'_> {
         for group in &mut groups {
             group.nodes.retain(|node| self.cluster.is_running(*node));
         }
-        let end = Instant::now() + QUIET;
+        let end = Instant::now() + self.at_least(QUIET);
         while !fetch.is_level(&groups).await && Instant::now() < end {
             sleep(PAUSE).await;
         }

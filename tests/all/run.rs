@@ -159,27 +159,27 @@ fn without_a_cluster_the_exit_status_is_3() {
 }
 
 #[test]
-fn the_sample_runs_on_a_cluster_of_its_own_and_the_audit_is_clean() {
-    let expected = sample("first.expected.json");
-    let output = run(&["--embedded", "--deadline", "5s", "--expect", &expected, &sample("first.csv")]);
+fn a_group_without_a_majority_is_unavailable_and_the_audit_is_clean() {
+    let expected = sample("no-majority.expected.json");
+    let output = run(&["--embedded", "--deadline", "5s", "--expect", &expected, &sample("no-majority.csv")]);
     assert_exit(&output, 0);
     let lines = lines(&output);
     assert_eq!(lines[0]["kind"], "run");
     let rows = of_kind(&lines, &["transfer", "balance", "fail", "recover", "fail_leader"]);
     let indices: Vec<u64> = rows.iter().filter_map(|row| row["index"].as_u64()).collect();
-    assert_eq!(indices, (0..20).collect::<Vec<u64>>(), "file order with one client");
+    assert_eq!(indices, (0..10).collect::<Vec<u64>>(), "file order with one client");
     assert_eq!(rows[0]["id"].as_str().map(str::len), Some(32));
     assert_eq!((&rows[0]["level"], &rows[0]["final"]), (&Value::from("linearizable"), &Value::from(true)));
     let settled = of_kind(&lines, &["final"]);
     assert_eq!(settled.len(), 1, "{settled:?}");
-    assert_eq!((settled[0]["index"].as_u64(), settled[0]["outcome"].is_string()), (Some(15), true));
+    assert_eq!((settled[0]["index"].as_u64(), settled[0]["outcome"].is_string()), (Some(4), true));
     let balances = of_kind(&lines, &["balances"]);
     let of_1001 = balances.iter().find(|line| line["account"] == "1001").expect("account 1001 changed");
     assert_eq!(of_1001["replicas"]["n3"], "down");
     assert_eq!(of_1001["replicas"]["n1"], "5");
     let summary = lines.last().expect("a summary");
     assert_eq!((&summary["kind"], &summary["run_id"]), (&Value::from("summary"), &lines[0]["run_id"]));
-    assert_eq!((&summary["rows"], &summary["interrupted"]), (&Value::from(20), &Value::from(false)));
+    assert_eq!((&summary["rows"], &summary["interrupted"]), (&Value::from(10), &Value::from(false)));
     let audit = &summary["audit"];
     assert_eq!((&audit["verdict"], &audit["replicas"]), (&Value::from("clean"), &Value::from(9)), "{audit}");
     assert_eq!(audit["acknowledged"], summary["outcomes"]["committed"]);

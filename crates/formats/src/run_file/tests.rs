@@ -326,7 +326,7 @@ fn check_expectation(csv: &str, expected: &[u8]) -> usize {
 #[test]
 fn the_samples_are_readable() {
     let first = include_str!("../../../../examples/runs/first.csv");
-    assert_eq!(check_expectation(first, include_bytes!("../../../../examples/runs/first.expected.json")), 2);
+    assert_eq!(check_expectation(first, include_bytes!("../../../../examples/runs/first.expected.json")), 1);
     let plain = read(include_str!("../../../../examples/runs/plain.csv"));
     assert_eq!((plain.len(), plain.row(9).action), (10, transfer(4, 5, 11)));
 }
