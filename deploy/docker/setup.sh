@@ -1,0 +1,80 @@
+#!/bin/bash
+# Prepares the volumes of compose.yaml before the nodes start. It runs at every `up`, and never changes a data directory.
+#
+#   setup.sh nodes         creates the cluster if all volumes are new; gives n1 to n3 their certificates and access.toml
+#   setup.sh joining       the same files for nodes that join
+#   setup.sh monitoring    the certificate of Prometheus
+set -euo pipefail
+shopt -s nullglob
+
+admin=/var/lib/drachma
+tls=$admin/tls
+node_user=10001
+prometheus_user=65534
+
+# Runs drachma, and shows its output only if it fails: its advice is meant for setting up by hand.
+quietly() {
+  local output
+  output=$(setpriv --reuid $node_user --regid $node_user --clear-groups drachma "$@" 2>&1) || { echo "$output" >&2; return 1; }
+}
+
+# put USER FROM TO. By renaming, because running programs reload these files.
+put() {
+  install -o "$1" -g "$1" -m 600 "$2" "$3.new"
+  mv "$3.new" "$3"
+}
+
+# Formatting a node that has lost its volume as a founder could create a second, empty ledger. So any trace of an earlier
+# cluster, in any volume, rules it out.
+is_new() {
+  local trace
+  for trace in "$admin"/* /volumes/*/*; do
+    [ "${trace##*/}" = lost+found ] || return 1
+  done
+}
+
+create_cluster() {
+  quietly cert create
+  # Every node must know this user before monitoring is switched on. It may read one ledger, which nothing uses.
+  quietly cert user prometheus --role reader --ledgers 4294967295 --days 3650
+  for volume in /volumes/*; do
+    quietly node --id "${volume##*/}" --format --data "$volume" --timeout 10ms
+  done
+  echo "Created a new cluster"
+}
+
+distribute() {
+  [ -e "$tls/access.toml" ] || { echo "warning: the volume admin is empty, so the nodes keep the certificates that they have"; return; }
+  for volume in /volumes/*; do
+    local node=${volume##*/}
+    # The certificate of a node that has yet to join must be recent.
+    [ -d "$volume/$node" ] || quietly cert renew "$node"
+    install -d -o $node_user -g $node_user -m 700 "$volume/tls"
+    put $node_user "$tls/$node.pem" "$volume/tls/$node.pem"
+    put $node_user "$tls/access.toml" "$volume/tls/access.toml"
+  done
+}
+
+chown $node_user:$node_user "$admin" /volumes/*
+chmod 700 "$admin" /volumes/*
+
+case $1 in
+  nodes)
+    if is_new; then create_cluster; fi
+    for volume in /volumes/*; do
+      node=${volume##*/}
+      [ -d "$volume/$node" ] || echo "warning: $node has lost its volume; see \"Replace a lost volume\" in docs/guides/containers.md"
+    done
+    distribute
+    ;;
+  joining)
+    distribute
+    for volume in /volumes/*; do
+      echo "- targets: [${volume##*/}:9100]"
+    done >/targets/joined.yml
+    ;;
+  monitoring)
+    put $prometheus_user "$tls/prometheus.pem" /identity/prometheus.pem
+    put $prometheus_user "$tls/ca.pem" /identity/ca.pem
+    ;;
+esac

@@ -1,0 +1,251 @@
+#!/usr/bin/env bash
+# Tests the image and compose.yaml on real containers, under failures. It pulls nothing: the base images are made from this
+# machine's programs, so it needs Linux.
+#
+#   deploy/docker/test.sh [BINARY]      default: target/release/drachma
+#
+# It needs Docker or Podman (ENGINE chooses), and Compose 2, as `docker compose` or `docker-compose`. Without them it ends with
+# status 77. It removes what it has created, and does not touch a cluster that you have started from compose.yaml.
+set -euo pipefail
+
+root=$(realpath "$(dirname "$0")/../..")
+binary=$(realpath "${1:-$root/target/release/drachma}")
+[ -x "$binary" ] || { echo "there is no $binary: run \`cargo build --release\`" >&2; exit 2; }
+
+skip() { echo "skipped: $1"; exit 77; }
+works() { "$@" >/dev/null 2>&1; }
+
+if [ -n "${ENGINE:-}" ]; then engine=$ENGINE
+elif works docker info; then engine=docker
+elif works podman info; then engine=podman
+else skip "neither Docker nor Podman runs here"
+fi
+if works docker compose version; then compose_program=("$(command -v docker)" compose)
+elif works docker-compose version; then compose_program=(docker-compose)
+else skip "there is no \`docker compose\` or \`docker-compose\`"
+fi
+
+work=$(mktemp -d)
+project=drachma-test-$$
+background=()
+export COMPOSE_PROJECT_NAME=$project DRACHMA_IMAGE=localhost/$project PROMETHEUS_IMAGE=localhost/$project-prometheus
+unset COMPOSE_FILE COMPOSE_PROFILES DRACHMA_CONFIG DRACHMA_ENDPOINTS DRACHMA_IDENTITY
+
+compose() { "${compose_program[@]}" --progress quiet "$@"; }
+everything() { compose --profile '*' "$@"; }
+container() { everything ps --all --quiet "$1"; }
+drachma() { "$binary" "$@"; }
+step() { printf '\n# %s (after %s s)\n' "$1" "$SECONDS"; }
+fail() { echo "FAILED: $1" >&2; exit 1; }
+
+clean_up() {
+  local status=$?
+  set +e
+  cd "$work/deploy/docker" && {
+    [ $status -eq 0 ] || everything logs --tail 15
+    everything down --volumes --timeout 1
+  }
+  [ ${#background[@]} -eq 0 ] || kill "${background[@]}"
+  works "$engine" network rm "$project-placeholder"
+  for image in "$PROMETHEUS_IMAGE" "$DRACHMA_IMAGE" "localhost/$project-base"; do works "$engine" rmi "$image"; done
+  rm -rf "$work"
+  exit $status
+}
+trap clean_up EXIT
+
+# eventually WHAT COMMAND...: repeats the command until it succeeds, for at most two minutes.
+eventually() {
+  local what=$1 end=$((SECONDS + 120)) output
+  shift
+  until output=$("$@" 2>&1); do
+    [ $SECONDS -lt $end ] || fail "timed out waiting until $what: $output"
+    sleep 0.5
+  done
+}
+
+# prints PATTERN COMMAND...: whether the command's output matches, whatever its exit status.
+prints() {
+  local pattern=$1 output
+  shift
+  output=$("$@" 2>&1) || true
+  grep -Eq "$pattern" <<<"$output" || { echo "no \`$pattern\` in: $output" >&2; return 1; }
+}
+
+free_port() {
+  local port=$1
+  while works bash -c ": </dev/tcp/127.0.0.1/$port"; do port=$((port + 1)); done
+  echo "$port"
+}
+
+# import_image NAME PROGRAMS [OPTION...]: makes an image of $work/NAME, with these programs and their libraries.
+import_image() {
+  local tree=$work/$1 name=localhost/$project-$1 program library
+  mkdir -p "$tree"/{bin,etc,usr/local/bin}
+  for program in $2; do
+    program=$(type -P "$program")
+    cp "$program" "$tree/bin/"
+    for library in $(ldd "$program" "$binary" 2>/dev/null | grep -o '/[^ ]* (' | tr -d '('); do
+      install -D "$library" "$tree$library"
+    done
+  done
+  shift 2
+  tar -C "$tree" -c . | "$engine" import --change 'ENV PATH=/usr/local/bin:/bin' "$@" - "$name" >/dev/null 2>&1 || fail "cannot import $name"
+}
+
+# Accounts 101 to 120 get 1 in each round. They are in many shards, so in both groups later.
+rounds=0
+pay() {
+  rounds=$((rounds + 1))
+  local account
+  for account in {101..120}; do echo "transfer 1 $account 1 --id ${rounds}0$account"; done >"$work/payments"
+  eventually "the payments of round $rounds have committed" send_payments
+  echo "20 payments committed"
+}
+send_payments() { drachma shell --timeout 10s <"$work/payments"; }
+leader() { drachma leader | awk '$1 == "g1" { print $2 }'; }
+# This machine's disk may be nearly full.
+healthy() { eventually "the cluster is healthy" drachma health --ignore disk_low; }
+addresses() {
+  local node
+  for node in n{1..6}; do
+    "$engine" inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$(container "$node")"
+  done
+}
+query() { curl -sS "http://127.0.0.1:$PROMETHEUS_PORT/api/v1/$1"; }
+
+# A copy, so that owner.pem does not land in the repository. Users in the containers must be able to read it.
+cp -r "$root/deploy" "$work/"
+chmod -R a+rX "$work/deploy"
+cd "$work/deploy/docker"
+rm -f .env ./*.pem compose.override.yaml
+N1_PORT=$(free_port $((20000 + RANDOM % 10000)))
+N2_PORT=$(free_port $((N1_PORT + 1)))
+N3_PORT=$(free_port $((N2_PORT + 1)))
+PROMETHEUS_PORT=$(free_port $((N3_PORT + 1)))
+export N1_PORT N2_PORT N3_PORT PROMETHEUS_PORT
+
+if [ "$engine" = podman ]; then
+  export DOCKER_HOST=unix://$work/podman.sock
+  podman system service --time 0 "$DOCKER_HOST" 2>"$work/podman.log" &
+  background+=($!)
+  eventually "Podman listens" test -S "$work/podman.sock"
+  # Podman leaves the timers of health checks to systemd.
+  if [ ! -d /run/systemd/system ]; then
+    while sleep 2; do
+      podman ps --quiet --filter "label=com.docker.compose.project=$project" --filter health=starting |
+        xargs -r -n 1 podman healthcheck run || true
+    done >/dev/null 2>&1 &
+    background+=($!)
+  fi
+fi
+
+step "Build the image"
+import_image base "bash sh cat chmod chown id install mv setpriv touch"
+mkdir "$work/binary"
+cp "$binary" "$work/binary/drachma"
+BUILDAH_FORMAT=docker "$engine" build --quiet --file Dockerfile --tag "$DRACHMA_IMAGE" --build-context "binary=$work/binary" \
+  --build-arg "BASE_IMAGE=localhost/$project-base" --build-arg "BUILD_IMAGE=localhost/$project-base" "$work"
+everything config --quiet
+
+step "Start, and pay from the host, with the commands of the README"
+# shellcheck disable=SC2329 # The README calls it.
+docker() { shift; compose "$@"; }
+commands=$(sed -n '/^cd deploy\/docker$/,/^```$/p' "$root/README.md" | sed "\$d; s/7201/\$N1_PORT/; s/7202/\$N2_PORT/; s/7203/\$N3_PORT/")
+[ -n "$commands" ] || fail "the README has no commands for containers"
+cd "$work"
+eval "$commands"
+unset -f docker
+prints '^500$' drachma balance 2
+drachma account create {101..120} >/dev/null
+pay
+prints '^500$' drachma balance 2 --endpoints "127.0.0.1:$N3_PORT"
+prints '^500' compose run --rm -T cli balance 2
+if works env -u DRACHMA_IDENTITY "$binary" balance 2; then fail "a client without a certificate was served"; fi
+prints '^10001' compose exec -T n1 id -u
+prints 'Read-only file system' compose exec -T n1 touch /file
+
+step "Kill the leader's container"
+node=$(leader)
+"$engine" kill "$(container "$node")" >/dev/null
+pay
+compose up --wait
+healthy
+
+step "Replace a container whose volume is lost"
+compose rm --stop --force n2 setup
+"$engine" volume rm "${project}_n2" >/dev/null
+pay
+prints 'missing or empty' compose run --rm -T n2
+compose run --rm -T n2 node --id n2 --format --join --timeout 10s
+compose up --detach
+eventually "n2 is admitted" drachma member replace-disk n2
+healthy
+pay
+
+step "Cut the leader off from the network"
+node=$(leader)
+"$engine" network disconnect "${project}_default" "$(container "$node")"
+pay
+eventually "$node fails its health check" prints 'not ready' "$engine" exec "$(container "$node")" drachma-ready
+if works "$engine" exec "$(container "$node")" drachma-ready; then fail "the health check passes without a quorum"; fi
+"$engine" network connect --alias "$node" "${project}_default" "$(container "$node")"
+healthy
+pay
+
+step "Add the second group"
+compose --profile second-group up --detach
+pay
+eventually "g2 has half of the shards" prints '^g2 .* n4 n5 n6 +32 ' drachma group list
+eventually "the group is added" prints '^exited 0' everything ps --all --format '{{.State}} {{.ExitCode}}' add-second-group
+healthy
+pay
+
+step "Restart all containers with new addresses"
+addresses >"$work/addresses"
+subnet=$("$engine" network inspect "${project}_default" | grep -Eo '([0-9]+\.){3}[0-9]+/[0-9]+' | head -n 1)
+everything down
+"$engine" network create --subnet "$subnet" "$project-placeholder" >/dev/null
+compose --profile second-group up --detach
+if addresses | grep -Fxf "$work/addresses"; then fail "a container has an old address"; fi
+healthy
+pay
+
+step "Add a user"
+compose run --rm -T cli cert user payments --role poster >/dev/null 2>&1 || fail "cannot add a user"
+compose run --rm -T setup
+compose run --rm -T setup-second-group
+compose cp setup:/var/lib/drachma/tls/payments.pem .
+eventually "all nodes know the user" drachma balance {101..120} --identity payments.pem
+
+step "Monitor"
+if works type -P prometheus curl; then
+  # The user and paths of the official image.
+  mkdir -p "$work/prometheus/prometheus"
+  chmod 777 "$work/prometheus/prometheus"
+  import_image prometheus prometheus --change 'USER 65534' --change 'ENTRYPOINT ["prometheus"]' \
+    --change 'CMD ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus"]'
+  compose up --detach prometheus
+  eventually "Prometheus scrapes six nodes" prints ',"6"\]' query 'query?query=count(drachma_build_info)'
+  compose stop n5
+  eventually "the alert for n5 is pending" prints 'DrachmaNodeDown[^}]*n5:9100' query alerts
+  "$engine" start "$(container n5)" >/dev/null
+  healthy
+  echo "Prometheus scrapes all nodes, and notices a stopped one"
+else
+  echo "skipped: needs prometheus and curl"
+fi
+
+step "Audit"
+drachma audit --timeout 30s | tee "$work/audit"
+grep -Eq '^clean +yes +6 ' "$work/audit" || fail "the audit is not clean on six replicas"
+for account in {101..120}; do
+  prints "^$rounds\$" drachma balance "$account" --timeout 10s || fail "account $account was not paid once in each round"
+done
+
+step "Lose the volumes of all founders: no new cluster takes their place"
+everything down
+"$engine" volume rm "${project}_n"{1,2,3} >/dev/null
+prints 'n3 has lost its volume' compose run --rm -T setup
+prints 'missing or empty' compose run --rm -T --no-deps n1
+
+step "Passed"
