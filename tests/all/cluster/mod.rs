@@ -6,6 +6,7 @@ mod commands;
 mod common;
 mod coordinators;
 mod dates;
+mod deploy;
 mod disks;
 mod example;
 mod growth;
