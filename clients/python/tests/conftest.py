@@ -14,9 +14,6 @@ from typing import TypeVar
 
 import pytest
 
-import drachma
-from drachma import _model as o
-
 R = TypeVar("R")
 ROOT = Path(__file__).resolve().parents[3]
 # Further ports of each cluster, for nodes that join it.
@@ -169,11 +166,3 @@ class Grown(list[R]):
                 await self._more.wait()
 
         await asyncio.wait_for(enough(), PATIENCE)
-
-
-async def needs_keys(client: drachma.Client) -> None:
-    """Skips the test if the binary is older than transactions, keys and queries."""
-    try:
-        await client.query([o.Get(b"probe")])
-    except drachma.InvalidRequest as error:
-        pytest.skip(f"this binary has no keys and transactions yet: {error}")

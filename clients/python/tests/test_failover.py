@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 import drachma
-from conftest import Grown, RealCluster, needs_keys, started
+from conftest import Grown, RealCluster, started
 from drachma import Get, Put, Transfer, new_id
 
 
@@ -88,7 +88,6 @@ async def test_a_group_without_a_majority_is_unavailable(fragile: RealCluster) -
 
 async def test_keys_survive_a_leader(fragile: RealCluster) -> None:
     async with await drachma.connect(fragile.endpoints, timeout=30) as client:
-        await needs_keys(client)
         keys = spread(client)
         stop = asyncio.Event()
         seen: Grown[set[bytes | None]] = Grown()

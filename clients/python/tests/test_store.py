@@ -1,4 +1,4 @@
-"""Keys, transactions and snapshots on a real cluster; skipped on binaries that have none of them."""
+"""Keys, transactions and snapshots on a real cluster."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 import drachma
-from conftest import Grown, RealCluster, needs_keys
+from conftest import Grown, RealCluster
 from drachma import (
     Add,
     Added,
@@ -40,7 +40,6 @@ from test_failover import spread
 @pytest.fixture
 async def client(nine: RealCluster) -> AsyncIterator[drachma.Client]:
     async with await drachma.connect(nine.endpoints) as client:
-        await needs_keys(client)
         yield client
 
 
