@@ -30,3 +30,12 @@ def test_the_wallet(single: RealCluster, tmp_path: Path) -> None:
         rows = [line.split()[-1] for line in said.splitlines() if "code" in line]
         assert rows == ["+50.00", "-20.00", "-0.35", "-8.50", "+5.00", "-1.00"]
         assert "balances: 25.15 24.5" in said
+
+
+def test_the_code_in_the_main_readme(single: RealCluster, tmp_path: Path) -> None:
+    code = (ROOT / "README.md").read_text(encoding="utf-8").split("```python\n")[1].split("```")[0]
+    program = tmp_path / "readme.py"
+    program.write_text(code.replace("127.0.0.1:7101", single.endpoints[0]))
+    single.run("account", "create", "11000", "--rule", "none")
+    single.run("account", "create", "11001")
+    assert run(str(program)) == "250\n"

@@ -1,15 +1,18 @@
-//! Runs every command of the quick start and the tutorial, and compares the output with the page.
+//! Runs every command in the `console` blocks of the README and the tutorial, and compares the output with the page.
 //!
 //! With `DRACHMA_WRITE_TUTORIAL=1` the outputs are written to the pages instead.
 
 use std::path::Path;
 use std::process::Command;
 
+use drachma::local::{LocalCluster, LocalOptions};
 use drachma_config::Settings;
 
 use crate::cluster::common::{Scratch, World, text};
 
-const PAGES: [&str; 2] = ["README.md", "docs/tutorial.md"];
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+/// `cargo run` stands for the binary under test, with a deadline that suits a debug build on a busy machine.
+const CARGO: &str = r#"cargo() { [ "$1 $2 $3" = "run --release --" ] && shift 3 && drachma "$@" --deadline 60s; }"#;
 /// The start of a block of commands with their outputs.
 const BLOCK: &str = "```console";
 /// The end of a block, and of a text that is passed to a command.
@@ -46,8 +49,8 @@ fn examples(block: &[&str]) -> Vec<Example> {
     examples
 }
 
-/// The part of an output that does not change between runs: without random ids, dates, durations and numbers of
-/// attempts.
+/// The part of an output that does not change between runs: without random ids, dates, durations, absolute paths and
+/// numbers of attempts.
 fn lasting(output: &str) -> Vec<String> {
     let line = |line: &str| {
         let mut words: Vec<&str> = line.split_whitespace().collect();
@@ -56,10 +59,13 @@ fn lasting(output: &str) -> Vec<String> {
             words.pop();
         }
         let is_measured = line.contains("p50") || line.contains("committed/s");
+        if line.ends_with(" ms)") {
+            words.truncate(words.len() - 2);
+        }
         let differs = |word: &str| {
             let digits = word.bytes().filter(u8::is_ascii_digit).count();
             let is_drawn = is_id(&word) && !word.starts_with("0000");
-            is_drawn || digits >= 13 && word.len() < 32 || is_measured && digits > 0
+            is_drawn || word.starts_with('/') || digits >= 13 && word.len() < 32 || is_measured && digits > 0
         };
         let words: Vec<&str> = words.into_iter().map(|word| if differs(word) { "#" } else { word }).collect();
         words.join(" ")
@@ -67,34 +73,52 @@ fn lasting(output: &str) -> Vec<String> {
     output.lines().map(line).collect()
 }
 
-#[test]
-fn the_quick_start_and_the_tutorial_are_true() {
-    let world = World::start_with("the_quick_start_and_the_tutorial_are_true", Settings::sample());
-    let scratch = Scratch::new("tutorial");
+/// Runs a command in a directory, for the cluster of a configuration, and returns all that it prints.
+fn shell(directory: &Path, config: &Path, command: &str) -> Result<String, String> {
     let binary = Path::new(env!("CARGO_BIN_EXE_drachma")).parent().expect("a directory");
-    let path = std::env::join_paths(
-        std::iter::once(binary.to_owned()).chain(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())),
-    );
-    let run = |command: &str| {
-        let mut shell = Command::new("sh");
-        shell
-            .arg("-c")
-            .arg(format!("exec 2>&1\n{command}"))
-            .current_dir(&scratch.0)
-            .env("PATH", path.as_ref().unwrap());
-        shell
-            .env("DRACHMA_CONFIG", world.local.data().join("cluster.toml"))
-            .env_remove("DRACHMA_ENDPOINTS")
-            .env_remove("DRACHMA_IDENTITY");
-        let output = shell.output().unwrap();
-        assert!(output.status.success(), "{command}{}", text(&output.stdout));
-        // Tables have trailing blanks.
-        text(&output.stdout).lines().map(|line| format!("{}\n", line.trim_end())).collect::<String>()
-    };
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("exec 2>&1\nPATH=$0:$PATH\n{CARGO}\n{command}")).arg(binary).current_dir(directory);
+    shell.env("DRACHMA_CONFIG", config).env_remove("DRACHMA_ENDPOINTS").env_remove("DRACHMA_IDENTITY");
+    let output = shell.output().unwrap();
+    // Tables have trailing blanks.
+    let printed = text(&output.stdout).lines().map(|line| format!("{}\n", line.trim_end())).collect();
+    if output.status.success() { Ok(printed) } else { Err(format!("{command}{printed}")) }
+}
 
-    for page in PAGES {
-        check(&Path::new(env!("CARGO_MANIFEST_DIR")).join(page), &run);
+#[test]
+fn the_tutorial_is_true() {
+    let world = World::start_with("the_tutorial_is_true", Settings::sample());
+    let (scratch, config) = (Scratch::new("tutorial"), world.local.data().join("cluster.toml"));
+    check(&Path::new(ROOT).join("docs/tutorial.md"), &|command| shell(&scratch.0, &config, command).unwrap());
+}
+
+/// `deploy/docker/test.sh` runs the README's commands for containers, and `clients/python/tests` its Python code.
+#[test]
+fn the_readme_is_true() {
+    /// Stops the cluster that the README starts.
+    struct Down<'a>(&'a Path, &'a Path);
+    impl Drop for Down<'_> {
+        fn drop(&mut self) {
+            let _ = shell(self.0, self.1, "drachma down");
+        }
     }
+
+    let scratch = Scratch::new("readme");
+    std::os::unix::fs::symlink(Path::new(ROOT).join("examples"), scratch.0.join("examples")).unwrap();
+    let ports = LocalCluster::create(Settings::sample(), scratch.0.join("data"), LocalOptions::embedded()).unwrap();
+    let (config, sample) = (scratch.0.join("cluster.toml"), ports.settings().to_toml());
+    assert!(sample.contains("deadline = \"2s\""), "{sample}");
+    std::fs::write(&config, sample.replace("deadline = \"2s\"", "deadline = \"60s\"")).unwrap();
+    let _down = Down(&scratch.0, &config);
+    // Without the variable, as in a fresh clone: `run --embedded` would use its configuration.
+    let run = |command: &str| shell(&scratch.0, Path::new(""), command).unwrap();
+    check(&Path::new(ROOT).join("README.md"), &run);
+}
+
+#[test]
+fn the_readme_has_at_most_900_words() {
+    let words = std::fs::read_to_string(Path::new(ROOT).join("README.md")).unwrap().split_whitespace().count();
+    assert!(words <= 900, "README.md has {words} words: move details to docs/");
 }
 
 /// Compares a page with the outputs of its commands, run one after the other, or updates it.
