@@ -1,22 +1,23 @@
 #!/usr/bin/env bash
-# The gate: format, lints as errors, tests, docs, simulator seeds, models, a fault-injection script and samples on real
+# The gate: format, lints as errors, tests, docs, simulator seeds, models, a fault-injection script and examples on real
 # processes. It changes no files of the repository.
 #
 #   ./check.sh           must pass before a change lands; docs/internals/testing.md says where its time goes
-#   ./check.sh quick     without the simulator and the samples
+#   ./check.sh quick     without the simulator and the examples
 #   ./check.sh full      adds slow checks that rarely find anything: run it before a release, and record the result in
 #                        docs/internals/testing.md
 #   ./check.sh STEP...   only these steps, such as `./check.sh cost planted`; `./check.sh list` names them
 #
 # DRACHMA_LARGE_RUN_FILE, the absolute path of a .csv with its .expected.json beside it, adds a large run to the checks.
+# DRACHMA_VENV, the absolute path of a Python environment, is used for the Python client's checks, which then never skip.
 #
 # All steps select the whole workspace: for a single package, cargo would choose other features and rebuild it.
 set -euo pipefail
 cd "$(dirname "$0")"
 
 quick=(format lints tests docs)
-gate=("${quick[@]}" book workflow licences alerts seeds models scripts faults samples growth python)
-full=("${gate[@]}" release compare cost flood fuzzers many-seeds large-models random-tests planted)
+gate=("${quick[@]}" book workflow licences alerts unit seeds models scripts faults examples growth python)
+full=("${gate[@]}" release containers compare cost flood fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 # Built with the tests, so with assertions. `full` repeats the important steps with a release build.
@@ -71,6 +72,19 @@ step_alerts() {
   promtool check rules --lint-fatal deploy/prometheus/alerts.yml
 }
 
+# The systemd unit: valid, and as hardened as it was.
+step_unit() {
+  command -v systemd-analyze >/dev/null || { echo "skipped: there is no systemd-analyze (Debian: apt-get install systemd)"; return; }
+  local copy said
+  copy=$(mktemp -d)
+  # The program must exist, and unknown keys are only warnings.
+  sed 's|/usr/local/bin/drachma|/bin/true|' deploy/systemd/drachma.service >"$copy/drachma.service"
+  said=$(systemd-analyze verify --recursive-errors=no "$copy/drachma.service" 2>&1) || said+=" (failed)"
+  rm -r "$copy"
+  [ -z "$said" ] || { echo "$said"; return 1; }
+  systemd-analyze security --offline=true --threshold=20 "$PWD/deploy/systemd/drachma.service" | tail -n 1
+}
+
 step_seeds() {
   build_debug
   echo "base seed $from, from the commit"
@@ -110,9 +124,12 @@ step_faults() {
   "$drachma" chaos run verification/scenarios/everything.toml --seed 1
 }
 
-step_samples() {
+step_examples() {
   build_debug
-  "$drachma" run --embedded examples/runs/first.csv --expect examples/runs/first.expected.json
+  local example
+  for example in examples/runs/{first,no-majority}; do
+    "$drachma" run --embedded "$example.csv" --expect "$example.expected.json"
+  done
   local large=${DRACHMA_LARGE_RUN_FILE:-}
   [ -n "$large" ] || { echo "skipped the large run file: DRACHMA_LARGE_RUN_FILE is not set"; return; }
   "$drachma" run --embedded --isolate-sets --expect "${large%.csv}.expected.json" "$large" | tail -n 3
@@ -128,7 +145,10 @@ step_growth() {
 }
 
 step_python() {
-  "${PYTHON:-python3}" -c 'import ensurepip' 2>/dev/null || { echo "skipped: there is no python3 with venv"; return; }
+  if [ -z "${DRACHMA_VENV:-}" ] && ! "${PYTHON:-python3}" -c 'import ensurepip' 2>/dev/null; then
+    echo "skipped: there is no python3 with venv"
+    return
+  fi
   build_debug
   DRACHMA_BIN=$(realpath "$drachma") clients/python/check.sh
 }
@@ -137,6 +157,12 @@ step_release() {
   build_release
   "$target/release/drachma" run --embedded examples/runs/first.csv --expect examples/runs/first.expected.json
   "$target/release/drachma" chaos run verification/scenarios/everything.toml --seed 1
+}
+
+# Exit status 77 means that there is no container engine.
+step_containers() {
+  build_release
+  deploy/docker/test.sh "$target/release/drachma" || [ $? -eq 77 ]
 }
 
 # The comparison with other systems, briefly. It leaves out those that are not installed.
