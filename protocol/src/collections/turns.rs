@@ -64,6 +64,11 @@ impl<K: Clone + Ord, Q: Queue> Turns<K, Q> {
         Some(item)
     }
 
+    /// Passes the turn on to the first key that `may_take` it; returns false if there is none.
+    pub(crate) fn skip_to(&mut self, may_take: impl Fn(&K) -> bool) -> bool {
+        self.order.iter().position(may_take).map(|skipped| self.order.rotate_left(skipped)).is_some()
+    }
+
     /// All queues.
     pub(crate) fn into_queues(self) -> impl Iterator<Item = Q> {
         self.queues.into_values()

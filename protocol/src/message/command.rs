@@ -158,7 +158,7 @@ impl Command {
     }
 
     /// The users who asked for it: several only for a bundle, and none for the cluster's own work.
-    fn grants(&self) -> &[Grant] {
+    pub(crate) fn grants(&self) -> &[Grant] {
         match self {
             Command::Client(Submission { by, .. })
             | Command::Begin(Begin { by, .. })
@@ -171,6 +171,17 @@ impl Command {
             | Command::Read(_)
             | Command::BundleEnd(_)
             | Command::Move(_) => &[],
+        }
+    }
+
+    /// The transaction across groups of which it is a step.
+    pub(crate) fn transaction(&self) -> Option<TxnId> {
+        match self {
+            Command::Begin(Begin { txn, .. })
+            | Command::Prepare(Prepare { txn, .. })
+            | Command::Decide(Decide { txn, .. })
+            | Command::Resolve(Resolve { txn, .. }) => Some(*txn),
+            _ => None,
         }
     }
 

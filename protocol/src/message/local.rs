@@ -211,6 +211,9 @@ pub struct ConfirmedReads {
     pub reads: Vec<Read>,
 }
 
+/// The size in bytes from which a serving replica tells its leader when it has applied an entry.
+pub(crate) const LARGE_ENTRY: usize = 16 * 1024;
+
 /// The progress of a replica.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct AppliedTo {

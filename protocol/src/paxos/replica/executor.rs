@@ -14,7 +14,7 @@ use crate::lsm::{Priority, StorageTask};
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
 use crate::message::command::BundleEnd;
-use crate::message::local::{AppliedTo, MembersApplied, Serve};
+use crate::message::local::{AppliedTo, LARGE_ENTRY, MembersApplied, Serve};
 use crate::message::moves::MoveOutput;
 use crate::message::output::{ClientOutput, Output, TxnOutput};
 use crate::message::txn::BundleVote;
@@ -42,6 +42,8 @@ pub(super) struct Executor {
     pub(super) serving: Option<Ballot>,
     // The last progress report to the leader role.
     told: Option<AppliedTo>,
+    // The end of the last large entry. A leader waits for these before it proposes more of them.
+    large_end: Slot,
     // The epoch of the last map that the other roles were told.
     epoch: Epoch,
     // The last leadership that the leader role was told.
@@ -63,6 +65,7 @@ impl Executor {
             settled: 0,
             serving: None,
             told: None,
+            large_end: Slot(0),
             epoch: Epoch(1),
             leadership: None,
             outputs: Vec::new(),
@@ -166,7 +169,8 @@ impl Executor {
         // A former leader that stands for election again may still serve its old ballot, and waits for applied entries,
         // too.
         let news = if self.serving == Some(promise) {
-            AppliedTo { applied: Slot(0), chosen: Slot(0), time: LogTime(0), leader: Ballot::default(), ..applied }
+            let large = applied.applied.min(self.large_end);
+            AppliedTo { applied: large, chosen: Slot(0), time: LogTime(0), leader: Ballot::default(), ..applied }
         } else {
             AppliedTo { time: LogTime(0), expiry: None, due: None, lags: false, ..applied }
         };
@@ -304,6 +308,9 @@ impl Replica {
         if let Some(entry) = read_back.as_ref().or_else(|| log.get(slot)) {
             executor.ledger.begin(slot, entry.clone());
             self.snapshots.on_entry(entry.len());
+            if entry.len() >= LARGE_ENTRY {
+                executor.large_end = slot.next();
+            }
             return true;
         }
         if !self.is_restoring() {

@@ -5,7 +5,7 @@
 //! Users take turns, and so do the connections of each. So large batches do not starve
 //! single transfers, and a user gains nothing by opening many connections.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::collections::turns::{Queue, Turns};
 use crate::ids::{Origin, TxnId};
@@ -15,11 +15,12 @@ use crate::time::{Span, Time};
 use crate::wire::codec::Encode;
 
 use super::acks::AckLevel;
+use super::shares::Sender;
 
 /// A command takes at least this much room, in bytes, because small ones cost time, too.
 const SMALLEST: usize = 96;
-/// The size in bytes from which a command of this node's roles lets bundles go ahead of the next one.
-const LARGE: usize = 16 * 1024;
+/// The size in bytes from which a step of a transaction across groups waits while the share of these is full.
+const LARGE: usize = 4096;
 /// Maximum size of waiting clients' commands in bytes: about a second's work, whether they are large or small.
 const WAITING_BYTES: usize = 16 * 1024 * 1024;
 /// If a connection's next command has waited this long, no more of its commands are accepted, so that clients still
@@ -87,13 +88,16 @@ impl Queue for OfUser {
 pub(super) struct Batch {
     // Each with its size.
     internal: VecDeque<(Command, usize)>,
+    // Older ones, which wait for their share, and how many of them each transaction has.
+    parked: VecDeque<(Command, usize)>,
+    parked_steps: BTreeMap<TxnId, usize>,
     users: Turns<Option<UserName>, OfUser>,
     bytes: usize,
 }
 
 impl Batch {
     pub(super) fn len(&self) -> usize {
-        self.internal.len() + self.users.len()
+        self.internal.len() + self.parked.len() + self.users.len()
     }
 
     pub(super) fn has_clients(&self) -> bool {
@@ -129,19 +133,33 @@ impl Batch {
         true
     }
 
-    /// The next command of this node's roles and its size, if it fits `room`.
-    pub(super) fn pop_internal(&mut self, room: usize) -> Option<(Command, usize)> {
-        let (command, bytes) = self.internal.pop_front_if(|(_, bytes)| *bytes <= room)?;
-        let is_bundle = |command: &Command| matches!(command, Command::Bundle(_) | Command::BundleEnd(_));
-        if bytes >= LARGE && !is_bundle(&command) {
-            // Plain transfers between groups do not wait for a whole backlog of large transactions. The sort is stable.
-            self.internal.make_contiguous().sort_by_key(|(command, _)| !is_bundle(command));
+    /// The next command of this node's roles and its size, if it fits `room`. Large steps of `blocked` transactions are
+    /// overtaken, but never by a step of the same transaction.
+    pub(super) fn pop_internal(&mut self, room: usize, blocked: &[Sender]) -> Option<(Command, usize)> {
+        if blocked.contains(&Sender::Transactions) {
+            while let Some((command, bytes)) = self.internal.front()
+                && let Some(txn) = command.transaction()
+                && (*bytes >= LARGE || self.parked_steps.contains_key(&txn))
+            {
+                *self.parked_steps.entry(txn).or_default() += 1;
+                self.parked.extend(self.internal.pop_front());
+            }
+        } else if !self.parked.is_empty() {
+            let next = self.parked.pop_front_if(|(_, bytes)| *bytes <= room)?;
+            let txn = next.0.transaction().expect("only steps of transactions are parked");
+            if let Some(steps @ 2..) = self.parked_steps.remove(&txn) {
+                self.parked_steps.insert(txn, steps - 1);
+            }
+            return Some(next);
         }
-        Some((command, bytes))
+        self.internal.pop_front_if(|(_, bytes)| *bytes <= room)
     }
 
-    /// The next client's command, if it fits `room`.
-    pub(super) fn pop(&mut self, room: usize) -> Option<Pending> {
+    /// The next command of a client whose user is not `blocked`, if it fits `room`.
+    pub(super) fn pop(&mut self, room: usize, blocked: &[Sender]) -> Option<Pending> {
+        if !blocked.is_empty() && !self.users.skip_to(|user| !blocked.contains(&Sender::User(user.clone()))) {
+            return None;
+        }
         self.users.pop(|own| {
             let pending = own.connections.pop(|queue| queue.pop_front_if(|pending| pending.bytes() <= room))?;
             own.bytes -= pending.bytes();
@@ -158,8 +176,7 @@ impl Batch {
 
     /// Removes and returns all clients' commands.
     pub(super) fn take_clients(&mut self) -> Batch {
-        let internal = std::mem::take(&mut self.internal);
-        std::mem::replace(self, Batch { internal, ..Batch::default() })
+        Batch { users: std::mem::take(&mut self.users), bytes: std::mem::take(&mut self.bytes), ..Batch::default() }
     }
 
     /// The clients whose commands wait.
@@ -196,7 +213,7 @@ mod tests {
         assert_eq!(admitted, (WAITING_BYTES / 2).div_ceil(of("greedy", 0).bytes()));
         assert!(batch.push(of("modest", 1)) && batch.push(of("modest", 1)));
         let served: Vec<u64> =
-            (0..5).filter_map(|_| batch.pop(usize::MAX)).map(|next| next.origin.connection).collect();
+            (0..5).filter_map(|_| batch.pop(usize::MAX, &[])).map(|next| next.origin.connection).collect();
         assert_eq!(served, [10, 1, 11, 1, 12]);
     }
 
@@ -206,7 +223,7 @@ mod tests {
         assert!(batch.push(cancel(1, 0)) && batch.push(cancel(1, 999)));
         assert!(!batch.push(cancel(1, 1_000)));
         assert!(batch.push(cancel(2, 1_000)));
-        assert_eq!(batch.pop(usize::MAX).map(|first| first.origin.connection), Some(1));
+        assert_eq!(batch.pop(usize::MAX, &[]).map(|first| first.origin.connection), Some(1));
         assert!(batch.push(cancel(1, 1_001)), "the next command is younger");
     }
 }

@@ -9,6 +9,7 @@ use crate::message::client::{
 };
 use crate::message::command::Command;
 use crate::message::level::{Level, WriteDone, WriteResult};
+use crate::message::local::LARGE_ENTRY;
 use crate::message::output::{ClientOutput, CommandResult};
 use crate::model::ItemResult;
 use crate::paxos::leader::common::Context;
@@ -19,6 +20,7 @@ use crate::wire::codec::Nothing;
 
 use super::acks::{AckLevel, PendingAcks};
 use super::batch::{Batch, ClientWork, Pending};
+use super::shares::Shares;
 
 /// Maximum size of an entry's commands in bytes; a larger command gets its own entry. Limited, because one step copies
 /// the entry for up to six followers.
@@ -39,6 +41,7 @@ pub(super) struct Commands {
     // Whether the last entry had no room for any of the waiting clients' commands.
     clients_first: bool,
     pub(super) open: OpenShards,
+    pub(super) shares: Shares,
 }
 
 /// A client that waits for the response to a command in the log.
@@ -128,8 +131,9 @@ impl Commands {
 
     /// Adds commands of this node's roles, which are never refused for lack of room (hazard L8). One that fits no frame can
     /// only come from a faulty peer. It is dropped like a lost message, because no follower could accept it.
-    pub(super) fn push_internal(&mut self, commands: Vec<Command>, effects: &mut Effects) {
+    pub(super) fn push_internal(&mut self, commands: Vec<Command>, now: Time, effects: &mut Effects) {
         for command in commands {
+            command.grants().iter().for_each(|by| self.shares.on_command(by, now));
             let kind = command.kind();
             if !self.batch.push_internal(command) {
                 effects.note(Event::IgnoreMalformed, format!("a {kind} command is too large for a log entry"));
@@ -140,6 +144,7 @@ impl Commands {
     /// Adds a client's command, or refuses it if too many are waiting.
     pub(super) fn push(&mut self, pending: Pending, effects: &mut Effects) {
         let origin = pending.origin;
+        self.shares.on_command(&pending.by, pending.arrived);
         if !self.batch.push(pending) {
             let refused = Refused { why: Why::Overloaded, leader: None, after: OVERLOADED_FOR };
             effects.reply(origin, Response::Refused(refused));
@@ -154,14 +159,14 @@ impl Commands {
 
     /// The commands of the entry at `slot`; `None` if there are none. Refuses expired clients' commands.
     pub(super) fn next_entry(&mut self, slot: Slot, now: Time, effects: &mut Effects) -> Option<Vec<Command>> {
-        let mut commands = Vec::new();
+        let (mut commands, blocked) = (Vec::new(), self.shares.blocked(now));
         let (mut bytes, mut expired) = (0, 0);
         let room = |commands: &[Command], bytes| match commands {
             [] => usize::MAX,
             _ => ENTRY_BYTES.saturating_sub(bytes),
         };
         let add_internal = |batch: &mut Batch, commands: &mut Vec<Command>, bytes: &mut usize| {
-            while let Some((command, size)) = batch.pop_internal(room(commands, *bytes)) {
+            while let Some((command, size)) = batch.pop_internal(room(commands, *bytes), &blocked) {
                 *bytes += size;
                 commands.push(command);
             }
@@ -170,7 +175,7 @@ impl Commands {
             add_internal(&mut self.batch, &mut commands, &mut bytes);
         }
         let internal = commands.len();
-        while let Some(mut pending) = self.batch.pop(room(&commands, bytes)) {
+        while let Some(mut pending) = self.batch.pop(room(&commands, bytes), &blocked) {
             let waited = now.since(pending.arrived);
             if waited >= pending.deadline {
                 effects.reply(pending.origin, Response::refused(Why::Expired));
@@ -199,6 +204,9 @@ impl Commands {
         }
         self.clients_first = internal > 0 && commands.len() == internal && self.batch.has_clients();
         add_internal(&mut self.batch, &mut commands, &mut bytes);
+        if bytes >= LARGE_ENTRY {
+            self.shares.on_proposed(slot, &commands, now);
+        }
         if commands.is_empty() { None } else { Some(commands) }
     }
 
@@ -255,9 +263,9 @@ mod tests {
     use crate::message::client::{Call, CancelCall, DEADLINE_LIMIT};
     use crate::message::command::{Bundle, BundleGrants};
     use crate::message::command::{ClientCommand, CommandKind};
-    use crate::message::command::{Decide, Verdict};
+    use crate::message::command::{Decide, Resolve, Verdict};
     use crate::message::moves::{Handover, MoveCommand, ShardSummary};
-    use crate::model::{Grant, KEY_LIMIT, Key, Reply, Rows, Transfer};
+    use crate::model::{Grant, KEY_LIMIT, Key, Reply, Rows, Transfer, UserName};
     use crate::paxos::leader::leading::ClientCall;
     use crate::placement::layout::{AccountRange, Layout};
     use crate::placement::map::ShardMap;
@@ -270,7 +278,7 @@ mod tests {
         let mut effects = effects();
         let id = BundleId { home: GroupId(1), target: GroupId(2), ballot: Ballot::default(), number: 1 };
         let large = Bundle { id, count: 1, body: vec![0; ENTRY_BYTES].into(), by: BundleGrants::default() };
-        commands.push_internal(vec![Command::Bundle(large); 4], &mut effects);
+        commands.push_internal(vec![Command::Bundle(large); 4], Time(0), &mut effects);
         let has_client = [0, 1, 2, 3].map(|slot| {
             let command = ClientWork::Cancel(TxnId { id: TransferId(1), first: AccountId(1) });
             let (origin, by) = (Origin { connection: 1, correlation: slot }, Grant::UNRESTRICTED);
@@ -296,8 +304,12 @@ mod tests {
     /// The entries for these commands of the node's roles.
     fn entries(internal: Vec<Command>) -> Vec<Vec<Command>> {
         let (mut commands, mut effects) = (Commands::default(), effects());
-        commands.push_internal(internal, &mut effects);
-        std::iter::from_fn(|| commands.next_entry(Slot(0), Time(0), &mut effects)).collect()
+        commands.push_internal(internal, Time(0), &mut effects);
+        let next = || {
+            commands.shares.on_applied(Slot(1), Time(0));
+            commands.next_entry(Slot(0), Time(0), &mut effects)
+        };
+        std::iter::from_fn(next).collect()
     }
 
     #[test]
@@ -315,11 +327,78 @@ mod tests {
         assert_eq!(entries(vec![decision(4200), decision(1)]), [[decision(1)]]);
     }
 
+    /// A leader's commands, with the slot of its next entry.
+    struct Pipeline(Commands, u64);
+
+    fn at(millis: u64) -> Time {
+        Time(0) + Span::from_millis(millis)
+    }
+
+    impl Pipeline {
+        fn send(&mut self, user: &str, kibibytes: usize) {
+            let (kind, deadline, body) = (CommandKind::Transaction, Span(u64::MAX), vec![0; kibibytes * 1024].into());
+            let command = ClientCommand { kind, session: None, sequence: 0, deadline, epoch: Epoch(1), count: 1, body };
+            let (command, by) =
+                (ClientWork::Command(command), Grant::new(user.parse().unwrap(), &[], None, None).unwrap());
+            let (origin, wanted) = (Origin::default(), AckLevel::Result);
+            self.0.push(Pending { origin, wanted, arrived: Time(0), deadline, command, by }, &mut effects());
+        }
+
+        /// The commands that can be proposed now, each as its user or its kind.
+        fn proposed(&mut self, millis: u64) -> String {
+            let mut names = Vec::new();
+            while let Some(entry) = self.0.next_entry(Slot(self.1), at(millis), &mut effects()) {
+                self.1 += 1;
+                names.extend(entry.iter().map(|it| it.user(0).map_or(it.kind().to_owned(), UserName::to_string)));
+            }
+            names.join(" ")
+        }
+
+        fn apply(&mut self, millis: u64) {
+            self.0.shares.on_applied(Slot(self.1), at(millis));
+        }
+    }
+
     #[test]
-    fn a_bundle_waits_for_one_large_transaction_only() {
-        let bundle = Command::Bundle(Bundle::default());
-        let kinds = entries([vec![decision(1000); 3], vec![bundle]].concat()).concat();
-        assert_eq!(Vec::from_iter(kinds.iter().map(Command::kind)), ["Decide", "Bundle", "Decide", "Decide"]);
+    fn a_user_has_two_batches_in_the_pipeline_and_more_while_it_is_alone() {
+        let mut leader = Pipeline(Commands::default(), 0);
+        (0..12).for_each(|_| leader.send("bulk", 400));
+        assert_eq!(leader.proposed(0), ["bulk"; 6].join(" "));
+        leader.send("shop", 0);
+        assert_eq!(leader.proposed(1), "shop");
+        leader.apply(50);
+        assert_eq!(leader.proposed(50), "bulk bulk");
+        leader.apply(60_000);
+        assert_eq!(leader.proposed(60_000), ["bulk"; 4].join(" "), "the other user has left");
+    }
+
+    #[test]
+    fn a_huge_write_is_followed_by_a_pause_only_if_others_are_active() {
+        let mut leader = Pipeline(Commands::default(), 0);
+        (0..2).for_each(|_| leader.send("bulk", 3000));
+        assert_eq!(leader.proposed(0), "bulk");
+        leader.apply(100);
+        assert_eq!(leader.proposed(100), "bulk");
+        leader.send("bulk", 3000);
+        leader.send("shop", 0);
+        leader.apply(180);
+        assert_eq!([419, 420].map(|millis| leader.proposed(millis)), ["shop", "bulk"]);
+    }
+
+    #[test]
+    fn large_transactions_across_groups_are_overtaken_but_not_by_their_own_steps() {
+        let resolve = |id| {
+            let (txn, attempt) = (TxnId { id: TransferId(id), ..TxnId::default() }, Attempt::default());
+            Command::Resolve(Resolve { txn, attempt, verdict: Verdict::Commit, date: Date(0), values: Vec::new() })
+        };
+        let mut leader = Pipeline(Commands::default(), 0);
+        let later = vec![resolve(0), Command::Bundle(Bundle::default()), resolve(1)];
+        leader.0.push_internal([vec![decision(2100); 2], later].concat(), Time(0), &mut effects());
+        assert_eq!((leader.proposed(0).as_str(), leader.0.len()), ("Decide Bundle Resolve", 2));
+        leader.apply(1);
+        assert_eq!(leader.proposed(1), "Decide");
+        leader.apply(2);
+        assert_eq!(leader.proposed(2), "Resolve");
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //!
 //! [`Leading`] connects its parts. From the bottom up: [`followers`] has what is known about the other replicas, and
 //! [`replication`] appends entries, synchronises the other logs and counts acknowledgements. [`log_clock`] advances log
-//! time. [`clients`] converts requests, [`batch`] collects commands, [`commands`] responds to them, [`reads`] confirms
-//! reads, and [`acks`] implements the other consistency levels. [`health`] decides when to step down,
+//! time. [`clients`] converts requests, [`batch`] collects commands, [`shares`] paces large ones,
+//! [`commands`] responds to them, [`reads`] confirms reads, and [`acks`] implements the other consistency levels. [`health`] decides when to step down,
 //! [`leader_transfer`] transfers leadership, [`member_change`] changes the members by [`member_plan`], and [`digests`] compares the
 //! replicas' states.
 
@@ -23,6 +23,7 @@ mod open_shards;
 mod planted;
 mod reads;
 mod replication;
+mod shares;
 
 pub(super) use clients::ClientCall;
 
@@ -157,10 +158,11 @@ impl Leading {
             LocalMessage::Applied(applied) => {
                 self.replication.clock.on_applied(&applied);
                 self.health.on_applied(&applied, cx.common.now);
+                self.commands.shares.on_applied(applied.applied, cx.common.now);
             }
             LocalMessage::Serve(serve) => self.on_serve(&serve, cx),
             LocalMessage::OpenShards(shards) => self.commands.open.set(shards),
-            LocalMessage::Propose(commands) => self.commands.push_internal(commands, cx.effects),
+            LocalMessage::Propose(commands) => self.commands.push_internal(commands, cx.common.now, cx.effects),
             LocalMessage::Answers(outputs) => {
                 let chosen = self.replication.log().chosen();
                 for output in outputs {
