@@ -7,7 +7,7 @@
 //! | the members of a group, or its end | a member of that group |
 //! | a new group, a shard's owner, a node's address | a member of any group; an address also from its node |
 //! | the removal of a node | a member of every group that still has the node |
-//! | a fact that takes a replica from the receiver | no map: only that replica's log, or the *report* of a member |
+//! | a fact that takes a replica from the receiver | no map: only that replica's log, or the *report* of a member that is not read-only |
 //!
 //! A report is a fact that the sender's own replica has applied and has on disk. It is never passed on, so no chain of honest
 //! nodes turns one false map into a report. Until it has one, the receiver's map stays as it is and its replica runs.
@@ -117,7 +117,9 @@ impl Trust {
         let mut merged = Merged::default();
         for fact in believed {
             if planted!(Bug::DeletedUnconfirmed => false, else self.is_dismissed_by(map, hosted, fact)) {
-                self.successors.insert(fact.group, fact.nodes().collect());
+                if map.group(fact.group).is_some_and(|known| !known.read_only.contains(&from)) {
+                    self.successors.insert(fact.group, fact.nodes().collect());
+                }
                 self.doubt(map, from, fact);
             } else {
                 map.merge_group(fact, &mut merged);
@@ -162,7 +164,10 @@ impl Trust {
         let mut merged = Merged::default();
         for fact in facts {
             let is_successor = self.successors.get(&fact.group).is_some_and(|nodes| nodes.contains(&from));
-            if is_successor || map.group(fact.group).is_some_and(|known| known.has(from)) {
+            // A read-only member cannot harm its group through the log, so it must not through the map either.
+            let is_harmless = !self.is_dismissed_by(map, hosted, fact);
+            let counts = |known: &GroupFact| known.has(from) && (is_harmless || !known.read_only.contains(&from));
+            if is_successor || map.group(fact.group).is_some_and(counts) {
                 self.confirm(map, hosted, fact, &mut merged);
             }
         }
@@ -290,6 +295,16 @@ mod tests {
                 assert!(!node.hears(stranger, &with(fact.clone())) && !node.is_told(stranger, fact.clone()));
             }
             assert!(node.hears(2, &with(fact.clone())) && node.1 == with(fact));
+        }
+    }
+
+    #[test]
+    fn a_read_only_member_takes_no_replica_from_a_voter() {
+        for fact in [closed(), g1(1000, &[9])] {
+            let mut node = Node::new(1);
+            node.1 = with(GroupFact { read_only: ids(&[9]), ..g1(3, &[1, 2, 3]) });
+            assert!(!node.hears(9, &with(fact.clone())) && !node.is_told(9, fact.clone()) && !node.leaves());
+            assert!(node.is_told(2, fact) && node.leaves());
         }
     }
 
