@@ -120,7 +120,8 @@ impl Relay {
     }
 }
 
-/// The applied entries of a group, by which others notice if it has gone back in time.
+/// The applied entries of a group, by which others notice if it has gone back in time. From a voter of the receiver's own group,
+/// it is an alarm: `group` had these entries, and has lost some.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct LogPosition {
     /// The group.

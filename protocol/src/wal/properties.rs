@@ -111,6 +111,7 @@ impl Model {
         let entries = |rng: &mut Rng, count: usize| (0..count).map(|_| entry(rng)).collect::<Vec<_>>();
         match rng.below(14) {
             13 if ballot.round < 3 => Record::Neighbours(vec![Neighbour {
+                went_back: ballot.round == 2,
                 group: GroupId(1),
                 mark: Default::default(),
                 date: Date(rng.below(9)),

@@ -74,8 +74,10 @@ pub struct Neighbour {
     pub mark: LogMark,
     /// Its date after them.
     pub date: Date,
+    /// Whether it has lost some of these entries since.
+    pub went_back: bool,
 }
-wire_struct!(Neighbour { group, mark, date });
+wire_struct!(Neighbour { group, mark, date, went_back });
 
 /// See [`Record::Accept`].
 #[derive(Clone, Debug, PartialEq)]

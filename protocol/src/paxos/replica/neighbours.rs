@@ -3,7 +3,8 @@
 //! Such a group agrees with itself, but has forgotten transfers whose other halves exist, so its money can be spent twice. Each
 //! leader therefore tells the replicas of all other groups how far its log has come, and they keep that on their disks. If a later
 //! report contradicts an earlier one, the roles of this node exchange no more messages with that group. That ends when the group
-//! has its entries again, or an operator accepts the loss.
+//! has its entries again, or an operator accepts the loss. The alarm is on disk, too, and goes to the other replicas of this group:
+//! its leader may be too new to know better, or be cut off from the sender of the report.
 //!
 //! This is not in the replicated state, because groups that log each other's positions would never be idle. Reports name only
 //! applied entries, so a late one, or one of a deposed leader, contradicts nothing.
@@ -18,6 +19,7 @@ use crate::message::{LocalMessage, TxnMessage};
 use crate::placement::cluster::{GroupFact, GroupStage};
 use crate::role::Effects;
 use crate::time::{Span, Time};
+use crate::wal::lineage::Lineage;
 use crate::wal::record::{Neighbour, Record};
 
 use super::acceptor::Acceptor;
@@ -34,7 +36,8 @@ pub(super) struct Neighbours {
     // The full replicas of the other open groups.
     replicas: BTreeSet<(GroupId, NodeId)>,
     known: BTreeMap<GroupId, Neighbour>,
-    went_back: BTreeSet<GroupId>,
+    // The groups that went back, as the other roles of this node know them.
+    told: Vec<GroupId>,
     // Whether `known` has changed since it was written, and when it may be written again.
     is_unwritten: bool,
     write_at: Time,
@@ -49,7 +52,7 @@ impl Neighbours {
 
     /// The groups that have gone back in time.
     pub(super) fn went_back(&self) -> Vec<GroupId> {
-        self.went_back.iter().copied().collect()
+        self.known.values().filter(|row| row.went_back).map(|row| row.group).collect()
     }
 
     /// Handles the groups in the node's cluster map.
@@ -58,12 +61,12 @@ impl Neighbours {
         for fact in groups.iter().filter(|fact| fact.group != cx.common.config.group) {
             if fact.stage == GroupStage::Closed {
                 self.known.remove(&fact.group);
-                self.set_went_back(fact.group, false, cx.effects);
             } else if fact.stage == GroupStage::Open {
                 let full = fact.nodes().filter(|node| !fact.witnesses.contains(node));
                 self.replicas.extend(full.map(|node| (fact.group, node)));
             }
         }
+        self.tell_roles(cx.effects);
     }
 
     /// Reports with the next turn, because the leader is new, or a node has returned.
@@ -86,7 +89,7 @@ impl Neighbours {
         }
     }
 
-    /// Handles the report of another group.
+    /// Handles the report of another group, or the alarm of a voter of this one.
     pub(super) fn on_position(
         &mut self,
         from: Address,
@@ -95,20 +98,31 @@ impl Neighbours {
         cx: &mut Context<'_>,
     ) {
         let LogPosition { group, ref lineage, applied, date } = *position;
-        let is_member = from.group == group && self.replicas.contains(&(group, from.node));
-        let Some(mark) = lineage.mark(applied).filter(|_| is_member) else { return };
-        let (known, now) = (self.known.get(&group).copied(), Neighbour { group, mark, date });
+        let is_alarm = from.group == cx.common.config.group;
+        let is_trusted = match is_alarm {
+            true => {
+                self.replicas.iter().any(|(other, _)| *other == group)
+                    && cx.common.membership.electorate().contains(&from.node)
+            }
+            false => from.group == group && self.replicas.contains(&(group, from.node)),
+        };
+        let Some(mark) = lineage.mark(applied).filter(|_| is_trusted) else { return };
+        let (known, now) = (self.known.get(&group).copied(), Neighbour { group, mark, date, went_back: is_alarm });
         // The dates of a log never go back. They reveal a shorter log whose ballots have not caught up with the lost ones.
-        let is_lost = |known: Neighbour| {
+        let is_lost = |known: &Neighbour| {
             lineage.contradicts(applied, known.mark) || mark.length < known.mark.length && date > known.date
         };
-        if known.is_some_and(is_lost) {
-            self.set_went_back(group, true, cx.effects);
-        } else if known.is_none_or(|known| known.mark.length <= mark.length) {
-            self.set_went_back(group, false, cx.effects);
-            self.is_unwritten |= self.known.insert(group, now) != Some(now);
-        }
-        if self.is_unwritten && cx.common.now >= self.write_at {
+        let next = match known.filter(is_lost) {
+            Some(lost) if !is_alarm => {
+                raise_alarm(lost, cx);
+                Neighbour { went_back: true, ..lost }
+            }
+            // Without an alarm of its own, this replica may only know the log that has replaced the lost one.
+            _ if is_alarm && known.is_none_or(|known| !known.went_back) => now,
+            _ => known.filter(|known| known.mark.length > mark.length).unwrap_or(now),
+        };
+        self.is_unwritten |= self.known.insert(group, next) != Some(next);
+        if self.tell_roles(cx.effects) || self.is_unwritten && cx.common.now >= self.write_at {
             self.write(acceptor, cx);
         }
     }
@@ -118,7 +132,7 @@ impl Neighbours {
         if self.known.remove(&group).is_some() {
             self.write(acceptor, cx);
         }
-        self.set_went_back(group, false, cx.effects);
+        self.tell_roles(cx.effects);
     }
 
     fn write(&mut self, acceptor: &mut Acceptor, cx: &mut Context<'_>) {
@@ -126,12 +140,27 @@ impl Neighbours {
         acceptor.persist(vec![Record::Neighbours(self.known.values().copied().collect())], cx.effects);
     }
 
-    fn set_went_back(&mut self, group: GroupId, went_back: bool, effects: &mut Effects) {
-        if if went_back { self.went_back.insert(group) } else { self.went_back.remove(&group) } {
+    /// Tells the roles that talk to other groups which ones went back; returns whether that is news.
+    fn tell_roles(&mut self, effects: &mut Effects) -> bool {
+        let went_back = self.went_back();
+        let is_news = std::mem::replace(&mut self.told, went_back) != self.told;
+        if is_news {
             for role in [RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover] {
-                effects.send_local(role, LocalMessage::WentBack(self.went_back()));
+                effects.send_local(role, LocalMessage::WentBack(self.told.clone()));
             }
         }
+        is_news
+    }
+}
+
+/// Tells the other replicas of this group which entries another group has lost.
+fn raise_alarm(Neighbour { group, mark, date, .. }: Neighbour, cx: &mut Context<'_>) {
+    let mut lineage = Lineage::default();
+    lineage.push(mark.leadership);
+    let position = LogPosition { group, lineage, applied: mark.length, date };
+    for node in cx.common.membership.nodes().into_iter().filter(|node| *node != cx.common.config.node) {
+        let to = Address { node, group: cx.common.config.group, role: RoleKind::Replica };
+        cx.effects.send_txn(to, TxnMessage::LogPosition(position.clone()));
     }
 }
 
@@ -144,7 +173,7 @@ mod tests {
     use crate::paxos::testing::lone_replica;
     use crate::role::{Effect, Input, Role};
     use crate::time::Date;
-    use crate::wal::lineage::{Leadership, Lineage};
+    use crate::wal::lineage::Leadership;
     use crate::wal::record::Recovered;
 
     const G2: GroupId = GroupId(2);
@@ -198,6 +227,29 @@ mod tests {
         assert!(distrusts([report(2, &[(1, 0), (2, 10)], 11, 200)]), "a shorter log with lower ballots");
         assert!(distrusts([report(2, &[(1, 0), (9, 10)], 99, 200)]), "it has written more since");
         assert!(distrusts([report(2, &[(1, 0), (2, 10)], 11, 200), report(2, &[(1, 0)], 5, 10)]), "a late report");
+    }
+
+    #[test]
+    fn the_alarm_outlasts_a_restart() {
+        let mut replica = start(step(&mut start(Vec::new()), report(2, &[(1, 0), (5, 20)], 30, 100)));
+        let written = step(&mut replica, report(2, &[(1, 0), (2, 10)], 11, 200));
+        assert_eq!(start(written).status().went_back, [G2]);
+    }
+
+    #[test]
+    fn a_replica_that_only_knows_the_restored_log_takes_the_alarm_of_a_voter() {
+        let alarm = |node| {
+            let Input::Message { from, message } = report(node, &[(5, 20)], 30, 100) else { unreachable!() };
+            Input::Message { from: Address { group: GroupId(1), ..from }, message }
+        };
+        let restored = || report(2, &[(1, 0), (9, 10)], 99, 200);
+        let right_disks = report(2, &[(1, 0), (5, 20), (6, 30)], 31, 300);
+        let mut replica = start(Vec::new());
+        let distrusts = [restored(), alarm(7), alarm(1), restored(), right_disks].map(|input| {
+            step(&mut replica, input);
+            replica.status().went_back == [G2]
+        });
+        assert_eq!(distrusts, [false, false, true, true, false]);
     }
 
     #[test]
