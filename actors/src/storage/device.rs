@@ -139,7 +139,7 @@ impl Device for Files {
 
     fn remove(&mut self, segment: u32) -> Result<(), StorageError> {
         self.reading.remove(&segment);
-        files::remove_file(&self.layout.segment(segment))
+        files::remove_large_file(&self.layout.segment(segment))
     }
 
     fn snapshots(&mut self) -> Result<Vec<(GroupId, Slot)>, StorageError> {
@@ -149,7 +149,7 @@ impl Device for Files {
 
     fn remove_snapshot(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
         // The files that it links are removed when the next snapshot begins.
-        files::remove_file(&self.layout.snapshot(group, slot))
+        files::remove_large_file(&self.layout.snapshot(group, slot))
     }
 
     fn sync_names(&mut self) -> Result<(), StorageError> {

@@ -4,6 +4,9 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, Slot};
 
@@ -271,4 +274,26 @@ pub(super) fn remove_file(path: &Path) -> Result<(), StorageError> {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(StorageError::io(path)(error)),
         _ => Ok(()),
     }
+}
+
+/// The most deleted files whose space is not freed yet. Further ones are freed at once.
+const UNFREED_FILES: usize = 32;
+/// The pause after freeing a file, in which the disk serves the log.
+const FREE_PAUSE: Duration = Duration::from_millis(20);
+
+/// As [`remove_file`], but another thread frees the space, one file at a time. Freeing the segments before a snapshot can
+/// take longer than a leader may wait for its log, above all on a file system that discards blocks.
+pub(super) fn remove_large_file(path: &Path) -> Result<(), StorageError> {
+    static TO_CLOSE: LazyLock<SyncSender<File>> = LazyLock::new(|| {
+        let (sender, files) = sync_channel(UNFREED_FILES);
+        let free = move || files.into_iter().map(drop).for_each(|()| std::thread::sleep(FREE_PAUSE));
+        // Without the thread, sending fails, and the caller closes the file.
+        let _ = std::thread::Builder::new().name("free-space".into()).spawn(free);
+        sender
+    });
+    // The space of a deleted file is freed when its last descriptor is closed.
+    let last = File::open(path);
+    remove_file(path)?;
+    let _ = last.map(|file| TO_CLOSE.try_send(file));
+    Ok(())
 }
