@@ -5,7 +5,6 @@
 // These macros panic if the reader of the output has gone away; `output` does not.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
-pub mod audit;
 pub mod cli;
 pub mod commands;
 pub mod exit;

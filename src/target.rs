@@ -1,8 +1,9 @@
 //! TARGET: a node, a group, a list of either, or `all`.
 
+use drachma_admin::FullReplicas;
 use drachma_config::{Group, Node, Settings};
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::client::{GroupNodes, MapDone};
+use drachma_protocol::message::client::MapDone;
 
 /// The nodes and groups of a cluster: from its configuration, or as reported by a running cluster.
 #[derive(Clone, Debug)]
@@ -30,13 +31,8 @@ impl From<&MapDone> for Topology {
     fn from(map: &MapDone) -> Topology {
         let mut nodes: Vec<Node> =
             map.nodes.iter().map(|node| Node { id: node.node, address: node.address.clone() }).collect();
-        let with_state = |group: &GroupNodes| {
-            let full = group.nodes.iter().filter(|node| !group.witnesses.contains(node));
-            Group { id: group.group, nodes: full.chain(&group.read_only).copied().collect() }
-        };
-        let mut groups: Vec<Group> = map.groups.iter().map(with_state).collect();
+        let groups = FullReplicas::of(map).into_iter().map(|FullReplicas { id, nodes }| Group { id, nodes }).collect();
         nodes.sort_by_key(|node| node.id);
-        groups.sort_by_key(|group| group.id);
         Topology { origin: "the cluster".to_owned(), nodes, groups }
     }
 }

@@ -5,9 +5,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use drachma::audit::Opening;
 use drachma::exit::Failure;
 use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
+use drachma_admin::audit::Opening;
 use drachma_client::{Client, ClientError, Identity, Options as Reach};
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::{AccountId, NodeId};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::ops::Range;
 
-use drachma::audit::Verdict;
 use drachma::exit::{Exit, Failure, Outcome};
+use drachma_admin::audit::Verdict;
 use drachma_trace::escaped;
 use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};
 use plotters::prelude::{

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use drachma::audit::{AuditReport, Verdict};
 use drachma::exit::Exit;
 use drachma::output::{self, Cell};
+use drachma_admin::audit::{AuditReport, Verdict};
 use drachma_bench::play::Kind;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use drachma::audit::{self, SETTLE};
 use drachma::exit::{Exit, Failure, Outcome};
 use drachma::id;
 use drachma::progress::Progress;
+use drachma_admin::audit::{self, SETTLE};
 use drachma_bench::play::Stage;
 use drachma_client::{Client, Recorder};
 use drachma_protocol::model::{BATCH_LIMIT, Outcome as Settled, Transfer};

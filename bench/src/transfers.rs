@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use drachma::audit::{self, SETTLE, Verdict};
 use drachma::exit::{Exit, Outcome};
 use drachma::output::line;
+use drachma_admin::audit::{self, SETTLE, Verdict};
 use drachma_client::{Client, Status};
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{BATCH_LIMIT, Transfer};

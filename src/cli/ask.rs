@@ -105,7 +105,7 @@ impl Ask {
             Ask::Ping => commands::ping::ping(context).await,
             Ask::Pending(args) => commands::pending::pending(context, args).await,
             Ask::InDoubt => commands::in_doubt::in_doubt(context).await,
-            Ask::Audit => crate::audit::command(context, globals.timeout).await,
+            Ask::Audit => commands::audit::audit(context, globals.timeout).await,
             Ask::Performance => commands::performance::performance(context).await,
             Ask::Db(args) => commands::db::db(context, &args.target).await,
             Ask::Log(args) => commands::log::log(context, args).await,

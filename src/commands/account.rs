@@ -156,9 +156,7 @@ pub(super) async fn all_accounts(context: &Context, reserved: bool) -> Result<Ve
 
 /// The accounts of a group, as applied by its leader.
 async fn group_accounts(context: &Context, group: GroupId, reserved: bool) -> Result<Vec<Account>, Failure> {
-    let none =
-        || Failure::unavailable(format!("{group} has no leader")).hint("`drachma status` shows which nodes are down");
-    let (node, _) = context.elected(group).await.ok_or_else(none)?;
+    let (node, _) = context.admin().elected(group).await.ok_or(drachma_admin::Error::NoLeader(group))?;
     let mut accounts = Vec::new();
     let mut from = Some(0);
     while let Some(position) = from {

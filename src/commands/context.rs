@@ -4,11 +4,11 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use drachma_admin::{Admin, Error};
 use drachma_client::{Client, ClientError, Identity, Options};
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::operator::{LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
-use tokio::time::{Instant, sleep};
+use drachma_protocol::message::operator::{LeaderStatus, OperatorAnswer, OperatorCall};
 
 use super::level::LevelArgs;
 use crate::exit::{Failure, Outcome};
@@ -16,11 +16,6 @@ use crate::globals::Globals;
 use crate::local::{data, tls};
 use crate::output::{self, Format};
 use crate::target::Topology;
-
-/// The longest wait for a group to elect a leader.
-pub(super) const ELECTION: Duration = Duration::from_secs(5);
-/// Interval between requests to a group without a leader.
-const PAUSE: Duration = Duration::from_millis(20);
 
 /// A connection to a running cluster, and the output format.
 pub struct Context {
@@ -73,6 +68,11 @@ impl Context {
         Ok(Context { client, settings, verified, format, timeout, usual })
     }
 
+    /// The connection, for administration.
+    pub fn admin(&self) -> Admin {
+        Admin::new(self.client.clone(), self.timeout)
+    }
+
     /// The cluster's present nodes and groups, as far as the connection knows them. The configuration only has those of
     /// its founding.
     pub fn topology(&self) -> Topology {
@@ -109,32 +109,9 @@ impl Context {
         })?
     }
 
-    /// The state of a node's leader role.
-    pub async fn leader_status(&self, node: NodeId, group: GroupId) -> Option<LeaderStatus> {
-        match self.ask(node, group, OperatorCall::LeaderStatus(NoArguments {})).await {
-            Ok(OperatorAnswer::LeaderStatus(status)) => Some(status),
-            _ => None,
-        }
-    }
-
     /// The node that leads a group and serves requests, with its status.
     pub async fn leader(&self, group: GroupId) -> Option<(NodeId, LeaderStatus)> {
         self.client.leader(group, self.timeout).await
-    }
-
-    /// Like [`Context::leader`], but waits for a new leader if the group has lost its own: at most for the response
-    /// timeout, and no longer than an election takes.
-    pub async fn elected(&self, group: GroupId) -> Option<(NodeId, LeaderStatus)> {
-        let end = Instant::now() + self.timeout.min(ELECTION);
-        loop {
-            let found = self.leader(group).await;
-            if found.is_some() || Instant::now() >= end {
-                return found;
-            }
-            sleep(PAUSE).await;
-            // The group may have other members by now.
-            self.client.refresh_map(self.timeout).await;
-        }
     }
 }
 
@@ -166,7 +143,7 @@ pub async fn connect(
 
 /// The failure for a response that does not match the request, as from a node of a different version.
 pub(super) fn unexpected(answer: &OperatorAnswer) -> Failure {
-    Failure::unavailable(format!("unexpected response from a node: {}. Does it run another version?", answer.kind()))
+    Error::unexpected(answer).into()
 }
 
 /// The configuration specified by the global options. Its warnings go to standard error.

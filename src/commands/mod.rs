@@ -2,6 +2,8 @@
 //! has.
 
 pub mod account;
+mod advice;
+pub mod audit;
 pub mod balance;
 pub mod beside;
 pub mod cert;
@@ -9,7 +11,6 @@ pub mod committed;
 pub mod config;
 mod context;
 pub mod db;
-mod estimate;
 pub mod group;
 pub mod health;
 pub mod in_doubt;
@@ -27,7 +28,6 @@ mod paging;
 pub mod pending;
 pub mod performance;
 pub mod ping;
-pub mod replay;
 pub mod rights;
 pub mod shard;
 pub mod status;
@@ -36,5 +36,6 @@ pub mod transfer;
 pub mod txn;
 pub mod up;
 pub mod version;
+mod watch;
 
 pub use context::{Context, ask, block_on, connect, data_dir, identity, present, settings, timeout};

@@ -2,11 +2,11 @@
 
 use std::time::Instant;
 
+use drachma_admin::replicas;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 
 use super::Context;
-use super::member::replicas;
 use crate::exit::{Exit, Outcome};
 use crate::output::{self, Cell};
 
@@ -21,7 +21,8 @@ pub async fn ping(context: &Context) -> Outcome {
     let nodes = &context.topology().nodes;
     let call = || OperatorCall::NodeStatus(NoArguments {});
     let awake = context.ask_all(nodes.iter().map(|node| (node.id, GroupId::NONE, call())).collect()).await;
-    let groups = if awake.iter().any(Result::is_err) { replicas::of_all_groups(context).await } else { Vec::new() };
+    let groups =
+        if awake.iter().any(Result::is_err) { replicas::of_all_groups(&context.admin()).await } else { Vec::new() };
     for (node, mut answer) in nodes.iter().zip(awake) {
         // Timed one by one, over the existing connection.
         let asked = Instant::now();

@@ -3,15 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use drachma_config::{Node, TlsConfig};
+use drachma_admin::health::Health;
+use drachma_admin::replicas::{self, Absence, Group, Replica};
+use drachma_admin::{Admin, Role, Standing, member, node};
+use drachma_config::TlsConfig;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::message::operator::{LeaderPhase, NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::operator::{LeaderPhase, MoveStatus, NodeStatus};
 
-use super::Context;
-use super::health::{self, Reports};
-use super::member::goal::{self, Role, Standing};
-use super::member::replicas::{self, Group, Replica};
-use super::shard;
+use super::{Context, health, shard};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell};
 
@@ -47,8 +46,9 @@ pub async fn status(context: &Context, actors: bool) -> Outcome {
 
 /// Prints all replicas, and then what to do about their problems.
 async fn show_replicas(context: &Context) -> Outcome {
-    let (groups, moves, nodes, reports) =
-        tokio::join!(replicas::of_all_groups(context), moves(context), node_statuses(context), Reports::fetch(context));
+    let admin = &context.admin();
+    let (Health { groups, reports, .. }, moves, nodes) =
+        tokio::join!(Health::take(admin), moves(admin), node::statuses(admin));
     let mut rows = Vec::new();
     for group in &groups {
         for replica in &group.replicas {
@@ -71,21 +71,15 @@ async fn show_replicas(context: &Context) -> Outcome {
 }
 
 /// The moves in progress, as each replica reports them.
-async fn moves(context: &Context) -> BTreeMap<(NodeId, GroupId), Vec<String>> {
-    let topology = context.topology();
-    let asked: Vec<(NodeId, GroupId)> =
-        topology.groups.iter().flat_map(|group| group.nodes.iter().map(|node| (*node, group.id))).collect();
-    let calls = asked.iter().map(|(node, group)| (*node, *group, OperatorCall::Moves(NoArguments {}))).collect();
-    let remarks = |answer| match answer {
-        Ok(OperatorAnswer::Moves(page)) => page.moves.iter().filter_map(shard::remark).collect(),
-        _ => Vec::new(),
-    };
-    asked.into_iter().zip(context.ask_all(calls).await.into_iter().map(remarks)).collect()
+async fn moves(admin: &Admin) -> BTreeMap<(NodeId, GroupId), Vec<String>> {
+    let remarks = |moves: Vec<MoveStatus>| moves.iter().filter_map(shard::remark).collect();
+    drachma_admin::shard::moves(admin).await.into_iter().map(|(at, moves)| (at, remarks(moves))).collect()
 }
 
 /// The work that groups do besides serving requests, a line each: moves of shards, and learners that catch up.
 pub(super) async fn background_work(context: &Context) -> Vec<String> {
-    let (groups, moves) = tokio::join!(replicas::of_all_groups(context), moves(context));
+    let admin = &context.admin();
+    let (groups, moves) = tokio::join!(replicas::of_all_groups(admin), moves(admin));
     let moves =
         moves.into_iter().flat_map(|((_, group), moves)| moves.into_iter().map(move |it| format!("{group}: {it}")));
     let learners = groups.iter().flat_map(|group| {
@@ -114,7 +108,7 @@ fn hints(groups: &[Group], up: &BTreeMap<NodeId, NodeStatus>) -> Vec<String> {
     };
     let is_replaceable = |node: &NodeId| groups.iter().all(|group| !has(group, *node) || group.leader().is_some());
     dead.into_iter()
-        .filter(|node| replicas::absence(groups, *node) == replicas::DOWN)
+        .filter(|node| replicas::absence(groups, *node) == Absence::Down)
         .filter(is_replaceable)
         .map(hint)
         .collect()
@@ -127,7 +121,7 @@ fn member_remarks(group: &Group, replica: &Replica) -> Vec<String> {
         remarks.extend(group.lag(replica.node).filter(|lag| *lag > 0).map(|lag| format!("{lag} entries behind")));
     }
     if group.leader().is_some_and(|(leader, _)| leader == replica.node) {
-        remarks.extend(group.members.as_ref().and_then(goal::in_progress));
+        remarks.extend(group.members.as_ref().and_then(member::in_progress));
     }
     let Some(status) = replica.status.as_ref().filter(|status| status.witness) else { return remarks };
     let is_down = |node: &NodeId| group.replicas.iter().any(|other| other.node == *node && other.status.is_none());
@@ -143,18 +137,6 @@ fn counter(status: &NodeStatus, name: &str) -> Option<u64> {
     status.counters.iter().find(|it| it.name == name).map(|it| it.value)
 }
 
-/// The status of each node that responds.
-async fn node_statuses(context: &Context) -> BTreeMap<NodeId, NodeStatus> {
-    let nodes = &context.topology().nodes;
-    let call = |node: &Node| (node.id, GroupId::NONE, OperatorCall::NodeStatus(NoArguments {}));
-    let answers = context.ask_all(nodes.iter().map(call).collect()).await;
-    let status = |(node, answer): (&Node, _)| match answer {
-        Ok(OperatorAnswer::NodeStatus(status)) => Some((node.id, status)),
-        _ => None,
-    };
-    nodes.iter().zip(answers).filter_map(status).collect()
-}
-
 /// Shows the hash of a node's `access.toml` if not all have the same.
 fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Option<String> {
     let hashes: BTreeSet<u64> = nodes.values().filter_map(|status| counter(status, TlsConfig::ACCESS_HASH)).collect();
@@ -165,7 +147,7 @@ fn tls_remarks(nodes: &BTreeMap<NodeId, NodeStatus>, node: NodeId) -> Option<Str
 fn replica_row(
     group: GroupId,
     Replica { node, standing, status, leader }: &Replica,
-    absence: &str,
+    absence: Absence,
     remarks: Vec<String>,
 ) -> Vec<Cell> {
     let Some(replica) = status else {
@@ -204,7 +186,7 @@ pub(super) fn phase(phase: LeaderPhase) -> &'static str {
 }
 
 async fn actor_rows(context: &Context) -> Vec<Vec<Cell>> {
-    let (mut rows, mut statuses) = (Vec::new(), node_statuses(context).await);
+    let (mut rows, mut statuses) = (Vec::new(), node::statuses(&context.admin()).await);
     for node in &context.topology().nodes {
         let Some(status) = statuses.remove(&node.id) else {
             rows.push(vec![Cell::text(node.id), Cell::None, Cell::text("down"), Cell::None, Cell::None]);

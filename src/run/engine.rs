@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use drachma_admin::audit::{AuditReport, Verdict};
 use drachma_client::{
     Answer, Client, Level, LevelError, ReadAnswer, ReadAtLevel, ReadError, Session, Status, TransactionAnswer,
 };
@@ -22,7 +23,6 @@ use super::plan::Plan;
 use super::report::{Amount, Report, RowLine};
 use super::step::Stepper;
 use super::summary::Stats;
-use crate::audit::{AuditReport, Verdict};
 use crate::exit::{self, Exit, Failure};
 use crate::output;
 
@@ -347,7 +347,7 @@ impl<'a> Engine<'a> {
             None if audit.verdict == Verdict::Clean && !self.plan.embedded && self.plan.expectation.is_none() => {
                 self.paid
             }
-            None => audit.exit(),
+            None => audit.verdict.into(),
         })
     }
 

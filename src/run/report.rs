@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Stdout, Write};
 
+use drachma_admin::audit::Verdict;
 use drachma_client::Level;
 use drachma_formats::run_file::{Action, Row};
 use drachma_protocol::model::{Balance, Operation, Reason};
@@ -15,7 +16,6 @@ use serde::{Serialize, Serializer};
 
 use super::plan::Plan;
 use super::summary::Summary;
-use crate::audit::Verdict;
 use crate::output::{self, Format};
 
 /// Files with at least this many rows have a progress bar, and their table only shows rows that failed.

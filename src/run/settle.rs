@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
+use drachma_admin::audit::{self, Fetch, Opening};
 use drachma_client::Status;
 use drachma_formats::run_file::Set;
 use drachma_protocol::ids::{AccountId, NodeId};
@@ -14,7 +15,6 @@ use tokio::time::{Instant, sleep};
 
 use super::engine::Engine;
 use super::report::{Amount, BalancesLine, Held};
-use crate::audit::{self, Fetch, Opening};
 use crate::exit::{Exit, Failure};
 
 /// Timeout of a replica's response.

@@ -4,6 +4,7 @@ pub mod cluster;
 pub mod layout;
 pub mod map;
 mod participants;
+pub mod plan;
 pub mod routes;
 pub mod trust;
 

@@ -27,6 +27,7 @@ fn check(title: &str) -> usize {
     for folder in [
         "protocol/src",
         "protocol/tests",
+        "crates/admin/src",
         "crates/trace/src",
         "actors/src",
         "clients/rust/tests",

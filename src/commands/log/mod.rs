@@ -3,20 +3,15 @@
 pub(crate) mod offline;
 mod page;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use drachma_admin::replay::{Event, Item, LogRecord, Reader};
 use drachma_formats::json::Data;
-use drachma_protocol::ids::{GroupId, NodeId, Slot, TransferId, TxnId};
-use drachma_protocol::message::operator::{LogPage, OperatorAnswer, OperatorCall, OutcomesCall, PageCall};
-use drachma_protocol::model::Outcome as TransferOutcome;
-use drachma_protocol::model::UserName;
+use drachma_protocol::ids::{GroupId, NodeId, TransferId};
 
-use super::replay::{Event, LogRecord, Replay, Rest};
-use super::{Context, context::unexpected, text};
-use crate::audit::ASKED;
+use super::{Context, text};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell, Format};
 use crate::target;
@@ -48,43 +43,8 @@ pub struct LogArgs {
 
 const HEADERS: [&str; 13] =
     ["node", "group", "slot", "date", "id", "first", "record", "account", "balance", "key", "value", "reason", "by"];
-/// Entries per request.
-const PAGE: u32 = 256;
 /// Polling interval of `--follow`.
 const PAUSE: Duration = Duration::from_millis(200);
-
-/// The part of a replica's log read so far.
-struct Reader {
-    node: NodeId,
-    replay: Replay,
-    /// Replaces `replay` if the beginning of the log has been deleted.
-    rest: Option<Rest>,
-    printed: u64,
-}
-
-impl Reader {
-    fn next(&self) -> Slot {
-        self.rest.as_ref().map_or_else(|| self.replay.next(), Rest::next)
-    }
-
-    /// The entries before `start` are in a snapshot.
-    fn skip_to(&mut self, start: Slot, context: &Context) {
-        let (node, group) = (self.node, self.replay.group());
-        output::remark(format!(
-            "{node} has the log of {group} only from slot {start}; older entries are in a snapshot, so balances and \
-             values are not shown. `drachma committed {node}` lists all transfers"
-        ));
-        self.rest = Some(Rest::new(context.settings.shard_map(), start));
-    }
-
-    /// The records of the next entry.
-    async fn tell(&mut self, context: &Context, entry: &[u8]) -> Result<Vec<LogRecord>, Failure> {
-        let Some(rest) = &mut self.rest else { return self.replay.apply(entry).map_err(Failure::failed) };
-        let page = rest.read(entry).map_err(Failure::failed)?;
-        let outcomes = outcomes(context, self.node, self.replay.group(), &page.alone).await?;
-        Ok(rest.tell(&page, &outcomes))
-    }
-}
 
 /// Prints the records of a target's logs. With `--follow` it continues until it is interrupted or the reader of its
 /// output has gone away.
@@ -103,18 +63,15 @@ pub async fn log(context: &Context, args: &LogArgs) -> Outcome {
     }
     let replicas = target::replicas(&args.target, &context.topology()).map_err(Failure::usage)?;
     let several = replicas.len() > 1;
-    let reader = |(group, node): (GroupId, NodeId)| {
-        let replay = Replay::new(context.settings.genesis(group));
-        Reader { node, replay, rest: None, printed: 0 }
-    };
+    let reader = |(group, node): (GroupId, NodeId)| Reader::new(node, context.settings.genesis(group));
     let mut readers: Vec<Reader> = replicas.into_iter().map(reader).collect();
     if let (Some(path), Some(txn)) = (&args.html, args.txn) {
         return page::write(context, txn, path, readers).await;
     }
-    let mut exit = Exit::Done;
+    let (mut exit, mut counts) = (Exit::Done, vec![0; readers.len()]);
     loop {
-        for reader in &mut readers {
-            if let Err(failure) = print_on(context, args, reader, several).await {
+        for (reader, printed) in readers.iter_mut().zip(&mut counts) {
+            if let Err(failure) = print_on(context, args, reader, printed, several).await {
                 exit = failure.report(context.format);
             }
         }
@@ -122,7 +79,7 @@ pub async fn log(context: &Context, args: &LogArgs) -> Outcome {
             return Ok(exit);
         }
         if !args.follow {
-            let is_empty = exit == Exit::Done && readers.iter().all(|reader| reader.printed == 0);
+            let is_empty = exit == Exit::Done && counts.iter().all(|printed| *printed == 0);
             return match args.txn {
                 Some(txn) if is_empty => Err(unknown(txn)),
                 None if is_empty && args.from > 0 => {
@@ -141,17 +98,23 @@ fn unknown(txn: TransferId) -> Failure {
 }
 
 /// Prints the further entries that a replica knows to be chosen, up to its limit.
-async fn print_on(context: &Context, args: &LogArgs, reader: &mut Reader, several: bool) -> Result<(), Failure> {
+async fn print_on(
+    context: &Context,
+    args: &LogArgs,
+    reader: &mut Reader,
+    printed: &mut u64,
+    several: bool,
+) -> Result<(), Failure> {
     let mut heading = several && context.format == Format::Table;
     read_on(context, reader, |reader, _, records| {
         for record in records.iter().filter(|record| wanted(args, record)) {
-            if args.limit.is_some_and(|limit| reader.printed >= limit) {
+            if args.limit.is_some_and(|limit| *printed >= limit) {
                 return Ok(false);
             }
             if std::mem::take(&mut heading) {
-                output::line(format!("# {} on {}", reader.replay.group(), reader.node))?;
+                output::line(format!("# {} on {}", reader.group(), reader.node()))?;
             }
-            reader.printed += 1;
+            *printed += 1;
             print(context.format, reader, record)?;
         }
         Ok(true)
@@ -163,65 +126,47 @@ async fn print_on(context: &Context, args: &LogArgs, reader: &mut Reader, severa
 async fn read_on(
     context: &Context,
     reader: &mut Reader,
-    mut take: impl FnMut(&mut Reader, &[u8], Vec<LogRecord>) -> Result<bool, Failure>,
+    mut take: impl FnMut(&Reader, &[u8], Vec<LogRecord>) -> Result<bool, Failure>,
 ) -> Result<(), Failure> {
-    let group = reader.replay.group();
-    loop {
-        let from = reader.next();
-        let page = fetch(context, reader.node, group, from).await?;
-        if page.from != from {
-            reader.skip_to(page.from, context);
-        }
-        for entry in &page.entries {
-            let records = reader.tell(context, entry).await?;
-            if !take(reader, entry, records)? {
-                return Ok(());
+    let (admin, node, group) = (context.admin(), reader.node(), reader.group());
+    while let Some(item) = reader.next(&admin).await? {
+        match item {
+            Item::Gap(start) => output::remark(format!(
+                "{node} has the log of {group} only from slot {start}; older entries are in a snapshot, so balances and \
+                 values are not shown. `drachma committed {node}` lists all transfers"
+            )),
+            Item::Entry(entry, records) => {
+                if !take(reader, &entry, records)? {
+                    break;
+                }
             }
         }
-        if page.entries.is_empty() || reader.next() >= page.chosen {
-            return Ok(());
-        }
     }
-}
-
-async fn fetch(context: &Context, node: NodeId, group: GroupId, from: Slot) -> Result<LogPage, Failure> {
-    let call = OperatorCall::Log(PageCall { from: from.0, limit: PAGE });
-    match context.ask(node, group, call).await {
-        Ok(OperatorAnswer::Log(page)) => Ok(page),
-        Ok(other) => Err(unexpected(&other)),
-        Err(error) => Err(Failure::unavailable(format!("{node} does not respond: {error}"))),
-    }
-}
-
-/// The outcomes of transactions and their users, as known by a replica.
-async fn outcomes(
-    context: &Context,
-    node: NodeId,
-    group: GroupId,
-    ids: &[TxnId],
-) -> Result<BTreeMap<TxnId, (TransferOutcome, Option<UserName>)>, Failure> {
-    let mut known = BTreeMap::new();
-    for ids in ids.chunks(ASKED) {
-        let call = OperatorCall::Outcomes(OutcomesCall { ids: ids.to_vec() });
-        match context.ask(node, group, call).await {
-            Ok(OperatorAnswer::Outcomes(page)) => {
-                let pairs = ids.iter().zip(page.outcomes).zip(page.by);
-                known.extend(pairs.filter_map(|((txn, outcome), by)| Some((*txn, (outcome?, by)))));
-            }
-            Ok(other) => return Err(unexpected(&other)),
-            Err(error) => return Err(Failure::unavailable(format!("{node} does not respond: {error}"))),
-        }
-    }
-    Ok(known)
+    Ok(())
 }
 
 fn wanted(args: &LogArgs, record: &LogRecord) -> bool {
     record.slot.0 >= args.from && args.txn.is_none_or(|id| id == record.txn.id)
 }
 
+/// A record for people, such as `<1f, Update, 7, 250>`.
+fn line(LogRecord { txn, event, by, .. }: &LogRecord) -> String {
+    let event = match event {
+        Event::Start => "Start".to_owned(),
+        Event::Update(account, balance) => format!("Update, {account}, {balance}"),
+        Event::Set(key, value) => {
+            let value = value.as_ref().map_or_else(|| text::ABSENT.to_owned(), |value| text::brief(value.as_bytes()));
+            format!("Update, {}, {value}", output::visible_bytes(key.as_bytes()))
+        }
+        Event::Commit => "Commit".to_owned(),
+        Event::Abort(_) => "Abort".to_owned(),
+    };
+    format!("<{}, {event}>{}", txn.id, by.as_ref().map_or_else(String::new, |user| format!(" by {user}")))
+}
+
 fn print(format: Format, reader: &Reader, record: &LogRecord) -> Result<(), Failure> {
     if format == Format::Table {
-        output::line(record)?;
+        output::line(line(record))?;
         return Ok(());
     }
     let (mut account, mut balance) = (Cell::None, Cell::None);
@@ -244,8 +189,8 @@ fn print(format: Format, reader: &Reader, record: &LogRecord) -> Result<(), Fail
         }
     };
     let row = vec![
-        Cell::text(reader.node),
-        Cell::text(reader.replay.group()),
+        Cell::text(reader.node()),
+        Cell::text(reader.group()),
         Cell::number(record.slot),
         Cell::moment(record.date),
         Cell::text(record.txn.id),

@@ -9,13 +9,13 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
+use drachma_admin::replay::{Event, LogRecord, Reader};
 use drachma_protocol::ids::{Attempt, GroupId, Slot, TransferId};
 use drachma_protocol::message::command::{Command, Content, Entry, Verdict};
 use drachma_protocol::wire::codec::from_slice;
 use drachma_trace::{Page, Row, Sort, Words};
 
-use super::{Context, Reader, read_on, text};
-use crate::commands::replay::{Event, LogRecord};
+use super::{Context, read_on, text};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::visible_bytes;
 
@@ -67,7 +67,7 @@ pub(super) async fn write(context: &Context, txn: TransferId, path: &Path, reade
     let mut notes: BTreeMap<GroupId, Option<String>> = BTreeMap::new();
     let mut exit = Exit::Done;
     for mut reader in readers {
-        let group = reader.replay.group();
+        let group = reader.group();
         if notes.get(&group).is_some_and(Option::is_none) {
             continue;
         }
@@ -101,7 +101,7 @@ fn steps_of(txn: TransferId, reader: &Reader, entry: &[u8], mut records: Vec<Log
     let entry: Entry = from_slice(entry).map_err(Failure::failed)?;
     let Content::Commands(commands) = entry.content else { return Ok(Vec::new()) };
     // The entry just read is the one before the next.
-    let slot = Slot(reader.next().0 - 1);
+    let slot = Slot(reader.position().0 - 1);
     let step = |command: &Command| {
         let words = Words::of_command(command);
         let (phase, verdict) = match command {
@@ -114,11 +114,11 @@ fn steps_of(txn: TransferId, reader: &Reader, entry: &[u8], mut records: Vec<Log
                 (ended.map(|(_, attempt)| (*attempt, Phase::Forgotten)), None)
             }
             Command::Bundle(bundle) => {
-                let is_home = bundle.id.home == reader.replay.group();
+                let is_home = bundle.id.home == reader.group();
                 (Some((bundle.id.as_attempt(), if is_home { Phase::Begun } else { Phase::Prepared })), None)
             }
             Command::BundleEnd(end) => {
-                let is_home = end.id.home == reader.replay.group();
+                let is_home = end.id.home == reader.group();
                 let commits = records.iter().any(|record| record.event == Event::Commit);
                 let verdict = if commits { Verdict::Commit } else { Verdict::Abort };
                 let phase = if is_home { Phase::Decided } else { Phase::Resolved };
@@ -126,7 +126,7 @@ fn steps_of(txn: TransferId, reader: &Reader, entry: &[u8], mut records: Vec<Log
             }
             Command::Client(_) | Command::Read(_) | Command::Cancel(_) | Command::Move(_) => (None, None),
         };
-        let (group, node) = (reader.replay.group(), reader.node.to_string());
+        let (group, node) = (reader.group(), reader.node().to_string());
         Step { group, node, slot, at: entry.date.0, name: command.kind(), words, phase, verdict, records: Vec::new() }
     };
     // Client commands are only searched in entries known to concern the transaction.
@@ -148,7 +148,7 @@ fn steps_of(txn: TransferId, reader: &Reader, entry: &[u8], mut records: Vec<Log
         Some(last) => last.records = records,
         // A waiting transaction may end in the entry of another one that releases its locks.
         None if !records.is_empty() => {
-            let (group, node) = (reader.replay.group(), reader.node.to_string());
+            let (group, node) = (reader.group(), reader.node().to_string());
             let words = Words::new("no longer waiting");
             let name = "Released";
             steps.push(Step { group, node, slot, at: entry.date.0, name, words, phase: None, verdict: None, records });

@@ -1,30 +1,23 @@
 //! `drachma member`, and the commands of `drachma node` that change the cluster: which nodes have replicas of which groups.
-//!
-//! Each command states a [`Goal`] for some groups. [`goal`] compares it with the present members, and [`execute`] orders the
-//! difference and waits. So a command can be interrupted and repeated: it finds its order in the log, or nothing to do.
 
-pub(super) mod checks;
 mod disk;
-pub(super) mod execute;
-pub(super) mod goal;
 mod nodes;
-pub(super) mod replicas;
 
 use clap::{Args, Subcommand};
+use drachma_admin::member::{self, Plan, Stage, Step};
+use drachma_admin::replicas::{self, Group};
+use drachma_admin::{Error, Role};
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::placement::cluster::ClusterMap;
 
 pub use disk::ReplaceDiskArgs;
-pub(super) use nodes::order_all;
 pub use nodes::{NodeCommand, node};
 
 use super::rights::require_operator;
+use super::watch::{self, Watch};
 use super::{Context, ask};
-use crate::exit::{Exit, Failure, Outcome};
+use crate::exit::{Exit, Outcome};
 use crate::globals::Globals;
 use crate::output::{self, Cell};
-use execute::Change;
-use goal::{Goal, Role, Standing};
 
 /// `drachma member`.
 #[derive(Clone, Debug, Subcommand)]
@@ -107,107 +100,142 @@ pub struct ChangeOptions {
 pub fn member(command: &MemberCommand, globals: &Globals) -> Outcome {
     ask(globals, async |context| {
         require_operator(context).await?;
-        let map = context.client.cluster_map(context.timeout).await?;
+        let admin = &context.admin();
         match command {
             MemberCommand::List => list(context).await,
-            MemberCommand::Add(args) => add(context, &map, args).await,
+            MemberCommand::Add(AddArgs { group, nodes, read_only, witness, even, options }) => {
+                let role = match (read_only, witness) {
+                    (true, _) => Role::ReadOnly,
+                    (_, true) => Role::Witness,
+                    _ => Role::Voter,
+                };
+                execute(context, Plan::add(admin, *group, nodes, role, *even).await?, *options).await
+            }
             MemberCommand::Remove { group, nodes, even, options } => {
-                remove(context, &map, (*group, nodes), *even, *options).await
+                execute(context, Plan::remove(admin, *group, nodes, *even).await?, *options).await
             }
-            MemberCommand::Replace { old, new, options } => replace(context, &map, (*old, *new), *options).await,
-            MemberCommand::Cancel { group } => {
-                checks::group(&map, *group)?;
-                execute::cancel(context, *group).await
-            }
-            MemberCommand::ReplaceDisk(args) => disk::replace_disk(context, &map, *args, globals).await,
+            MemberCommand::Replace { old, new, options } => replace(context, *old, *new, *options).await,
+            MemberCommand::Cancel { group } => cancel(context, *group).await,
+            MemberCommand::ReplaceDisk(args) => disk::replace_disk(context, *args, globals).await,
         }
     })
 }
 
 /// Exit status 3 if a group has no leader, so that its members may have changed.
 async fn list(context: &Context) -> Outcome {
-    let groups = replicas::of_all_groups(context).await;
+    // So that the client knows the newest groups.
+    context.client.cluster_map(context.timeout).await?;
+    let groups = replicas::of_all_groups(&context.admin()).await;
     let mut rows = Vec::new();
     for group in &groups {
         rows.extend(group.replicas.iter().map(|replica| {
             let is_leader = group.leader().is_some_and(|(node, _)| node == replica.node);
             let state = match replica.status {
-                Some(_) if is_leader => "leader",
-                Some(_) => "up",
-                None => replicas::absence(&groups, replica.node),
+                Some(_) if is_leader => Cell::text("leader"),
+                Some(_) => Cell::text("up"),
+                None => Cell::text(replicas::absence(&groups, replica.node)),
             };
             vec![
                 Cell::text(group.id),
                 Cell::text(replica.node),
                 Cell::text(replica.standing.role()),
-                Cell::text(state),
+                state,
                 group.lag(replica.node).map_or(Cell::None, Cell::number),
                 Cell::maybe(replica.standing.change()),
             ]
         }));
     }
     output::print(context.format, &["group", "node", "role", "state", "lag", "change"], &rows)?;
-    groups.iter().try_for_each(|group| group.leader().map(drop).ok_or_else(|| checks::no_leader(group.id)))?;
-    Ok(Exit::Done)
+    require_leaders(&groups)
 }
 
-async fn add(context: &Context, map: &ClusterMap, args: &AddArgs) -> Outcome {
-    checks::group(map, args.group)?;
-    checks::nodes(map, &args.nodes)?;
-    let role = match (args.read_only, args.witness) {
-        (true, _) => Role::ReadOnly,
-        (_, true) => Role::Witness,
-        _ => Role::Voter,
-    };
-    let goal = Goal { roles: args.nodes.iter().map(|node| (*node, Some(role))).collect(), even: args.even };
-    let led = replicas::led(context, args.group).await?;
-    execute::carry_out(context, map, vec![Change { led, goal }], args.options).await
+/// Exit status 3 if a group has no leader.
+pub(super) fn require_leaders(groups: &[Group]) -> Outcome {
+    let leaderless = groups.iter().find(|group| group.leader().is_none());
+    leaderless.map_or(Ok(Exit::Done), |group| Err(Error::NoLeader(group.id).into()))
 }
 
-async fn remove(
-    context: &Context,
-    map: &ClusterMap,
-    (group, nodes): (GroupId, &[NodeId]),
-    even: bool,
-    options: ChangeOptions,
-) -> Outcome {
-    checks::group(map, group)?;
-    checks::nodes(map, nodes)?;
-    let led = replicas::led(context, group).await?;
-    let strangers: Vec<_> = nodes.iter().filter(|node| Standing::of(&led.members, **node).is_none()).collect();
-    // If none of them is a member, the command was repeated.
-    if let Some(stranger) = strangers.first().filter(|_| strangers.len() < nodes.len()) {
-        let members = output::list(led.members.nodes());
-        return Err(Failure::failed(format!("{stranger} is not a member of {group}; its members are {members}")));
-    }
-    let goal = Goal { roles: nodes.iter().map(|node| (*node, None)).collect(), even };
-    execute::carry_out(context, map, vec![Change { led, goal }], options).await
-}
-
-async fn replace(context: &Context, map: &ClusterMap, (old, new): (NodeId, NodeId), options: ChangeOptions) -> Outcome {
-    checks::nodes(map, &[old, new])?;
-    let mut changes = Vec::new();
-    for led in replicas::groups_of(context, map, &[old]).await? {
-        let mut goal = Goal::replacing(old);
-        match Standing::of(&led.members, old) {
-            Some(Standing::Member(_)) if led.members.nodes().any(|node| node == new) => {
-                let failure = Failure::failed(format!("{new} already has a replica of {}", led.group));
-                return Err(failure.hint(format!("choose another node; `drachma node drain {old}` chooses for you")));
-            }
-            Some(Standing::Member(role) | Standing::Joining(role) | Standing::Leaving(role)) => {
-                goal.roles.insert(new, Some(role));
-            }
-            Some(Standing::Retired) | None => {}
-        }
-        changes.push(Change { led, goal });
-    }
-    if changes.is_empty() {
+async fn replace(context: &Context, old: NodeId, new: NodeId, options: ChangeOptions) -> Outcome {
+    let plan = Plan::replace(&context.admin(), old, new).await?;
+    if plan.steps().is_empty() {
         output::remark(format!("Nothing to do: {old} is in no group"));
         return Ok(Exit::Done);
     }
-    let exit = execute::carry_out(context, map, changes, options).await?;
+    let exit = execute(context, plan, options).await?;
     if exit == Exit::Done && !options.detach && !options.dry_run {
         output::remark(format!("{old} is in no group now; `drachma node remove {old}` removes it from the cluster"));
     }
     Ok(exit)
+}
+
+/// Exit status 1 if it is too late.
+async fn cancel(context: &Context, group: GroupId) -> Outcome {
+    let Some(members) = member::cancel(&context.admin(), group).await? else {
+        output::remark(format!("Nothing to do: {group} has no change that can be cancelled"));
+        return Ok(Exit::Done);
+    };
+    let (add, remove) = (Cell::list(members.change.joining()), Cell::list(&members.change.remove));
+    let row = vec![Cell::text(group), add, remove, Cell::text("cancelled")];
+    output::print(context.format, &["group", "add", "remove", "result"], &[row])?;
+    // A relocation may have exchanged some voters already.
+    output::remark(format!("The voters of {group} are {}", output::list(members.voters.iter().map(|it| it.node))));
+    Ok(Exit::Done)
+}
+
+/// Executes a plan and prints a row for each group, or only shows the plan.
+pub(super) async fn execute(context: &Context, mut plan: Plan, options: ChangeOptions) -> Outcome {
+    for (group, members) in plan.unchanged() {
+        let voters = output::list(members.voters.iter().map(|member| member.node));
+        let others = output::list(&members.read_only);
+        let others = if others.is_empty() { others } else { format!(", and the read-only members {others}") };
+        output::remark(format!("Nothing to do: {group} has the voters {voters}{others}"));
+    }
+    if plan.steps().is_empty() {
+        return Ok(Exit::Done);
+    }
+    let (admin, mut rows) = (&context.admin(), Vec::new());
+    for step in plan.steps() {
+        let copy = step.estimate(admin).await?;
+        if !options.dry_run && !copy.nodes.is_empty() {
+            let (size, time) = (output::bytes(copy.bytes), watch::time(copy.seconds));
+            output::remark(format!("Copying {} to {}: about {size}, {time}", step.group(), output::list(copy.nodes)));
+        }
+        rows.push(change(step).chain([copy.bytes, copy.seconds].map(Cell::number)).collect());
+    }
+    if options.dry_run {
+        output::print(context.format, &["group", "add", "remove", "bytes", "seconds"], &rows)?;
+        output::remark("Dry run: nothing has changed; bytes and seconds are estimates");
+        return Ok(Exit::Done);
+    }
+    let outcome = Watch::new(1).run(async |watch| match options.detach {
+        true => plan.start(admin).await,
+        false => plan.execute(admin, |waiting| watch.status(waiting)).await,
+    });
+    let (outcome, steps) = (outcome.await, plan.steps());
+    if steps.iter().any(|step| step.stage() != Stage::Planned) {
+        let rows: Vec<Vec<Cell>> = steps.iter().map(result_row).collect();
+        output::print(context.format, &["group", "add", "remove", "result", "ms"], &rows)?;
+    }
+    if steps.iter().any(|step| step.stage() == Stage::Ordered) {
+        output::remark(
+            "Started changes continue; `drachma member list` shows them, and `drachma member cancel` ends one",
+        );
+    }
+    watch::conclude(outcome)
+}
+
+/// The columns `group`, `add` and `remove`.
+fn change(step: &Step) -> impl Iterator<Item = Cell> {
+    let named = |(node, role)| if role == Role::Voter { format!("{node}") } else { format!("{node}({role})") };
+    [Cell::text(step.group()), Cell::list(step.joining().map(named)), Cell::list(step.leaving())].into_iter()
+}
+
+fn result_row(step: &Step) -> Vec<Cell> {
+    let (result, took) = match step.stage() {
+        Stage::Planned => ("not_started", Cell::None),
+        Stage::Ordered => ("changing", Cell::None),
+        Stage::Done(took) => ("changed", Cell::number(took.as_millis() as u64)),
+        Stage::Cancelled => ("cancelled", Cell::None),
+    };
+    change(step).chain([Cell::text(result), took]).collect()
 }

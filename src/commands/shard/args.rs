@@ -1,13 +1,12 @@
 //! The grammar of `drachma shard`.
 
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use drachma_admin::shard::{self, Selection};
 use drachma_formats::units;
-use drachma_protocol::ids::{GroupId, ShardId};
-use drachma_protocol::message::moves::Destination;
+use drachma_protocol::ids::GroupId;
 
 /// `drachma shard`.
 #[derive(Clone, Debug, Subcommand)]
@@ -85,36 +84,9 @@ pub struct MoveOptions {
     pub dry_run: bool,
 }
 
-impl Pace {
-    pub(in crate::commands) fn destination(&self, target: GroupId) -> Destination {
-        let usual = Destination::new(target);
-        Destination {
-            target,
-            bytes_per_second: self.rate.unwrap_or(usual.bytes_per_second),
-            longest_pause: self.longest_pause.map_or(usual.longest_pause, units::span),
-        }
-    }
-}
-
-/// Shards on the command line.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Selection {
-    /// Every shard.
-    All,
-    /// From the first to the last, inclusive.
-    Range(ShardId, ShardId),
-}
-
-impl FromStr for Selection {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Selection, String> {
-        let (first, last) = text.split_once('-').unwrap_or((text, text));
-        match (first.parse(), last.parse()) {
-            (Ok(first), Ok(last)) if first <= last => Ok(Selection::Range(first, last)),
-            _ if text == "all" => Ok(Selection::All),
-            _ => Err("expected a shard such as s5, an ascending range such as s5-s9, or `all`".to_owned()),
-        }
+impl From<Pace> for shard::Pace {
+    fn from(pace: Pace) -> shard::Pace {
+        shard::Pace { bytes_per_second: pace.rate, longest_pause: pace.longest_pause.map(units::span) }
     }
 }
 

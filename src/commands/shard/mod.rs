@@ -1,37 +1,31 @@
 //! `drachma shard`: lists shards, and moves them between groups.
-//!
-//! `move`, `load` and `balance` each determine a target for some shards. [`plan`] checks that against the cluster, and
-//! [`execute`] orders the moves and waits for them.
 
 mod args;
-mod balance;
-mod execute;
 mod file;
-pub(super) mod plan;
-pub(super) mod survey;
 mod words;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use drachma_admin::Error;
+use drachma_admin::shard::{self, Event, Plan, Selection, Shard, Stage, Step, Stop, StoppedMove, Survey};
 use drachma_formats::text_file;
-use drachma_protocol::ids::{GroupId, ShardId};
-use drachma_protocol::message::moves::{MoveAction, MoveOrder, OrderResult};
+use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::MoveStatus;
 use drachma_protocol::placement::layout::Layout;
-use drachma_protocol::wire::codec::Nothing;
 
-pub use args::{MoveOptions, Pace, Selection, ShardCommand};
-pub(super) use words::{remark, shards};
+pub use args::{MoveOptions, Pace, ShardCommand};
+pub(super) use words::remark;
 
 use super::Context;
+use super::watch::{self, Watch};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell, Format};
-use survey::Survey;
 
 const SHARDS: [&str; 10] =
     ["shard", "group", "term", "range", "accounts", "keys", "key_bytes", "to", "phase", "remark"];
 /// The further fields of a move in JSON.
 const PROGRESS: [&str; 6] = ["bytes", "bytes_per_second", "rounds", "rows_left", "attempts", "waits_for"];
+const MOVES: [&str; 8] = ["shard", "from", "to", "result", "ms", "bytes", "attempts", "pause_us"];
 
 /// Runs a command.
 ///
@@ -39,11 +33,14 @@ const PROGRESS: [&str; 6] = ["bytes", "bytes_per_second", "rounds", "rows_left",
 /// Exit status 2 if a shard or group does not exist or a file is invalid, 1 if a move is refused or cancelled, 3 if a group
 /// does not respond, 130 if it is interrupted.
 pub async fn shard(context: &Context, command: &ShardCommand) -> Outcome {
+    let admin = &context.admin();
     match command {
         ShardCommand::List { moving } => list(context, *moving).await,
-        ShardCommand::Move { shards, group, options } => move_to(context, shards, *group, options).await,
-        ShardCommand::Pause { shards } => stop(context, shards, MoveAction::Pause(Nothing {})).await,
-        ShardCommand::Cancel { shards } => stop(context, shards, MoveAction::Cancel(Nothing {})).await,
+        ShardCommand::Move { shards, group, options } => {
+            execute(context, Plan::move_to(admin, shards, *group).await?, options).await
+        }
+        ShardCommand::Pause { shards } => stop(context, shards, Stop::Pause).await,
+        ShardCommand::Cancel { shards } => stop(context, shards, Stop::Cancel).await,
         ShardCommand::Load { file, options } => {
             let text = text_file::read(file).map_err(Failure::usage)?;
             let targets =
@@ -51,9 +48,11 @@ pub async fn shard(context: &Context, command: &ShardCommand) -> Outcome {
                     let at = wrong.line.map_or_else(String::new, |line| format!(":{line}"));
                     Failure::usage(format!("{}{at}: {}", file.display(), wrong.message))
                 })?;
-            plan::carry_out(context, Survey::take(context).await, &targets, options).await
+            execute(context, Plan::new(admin, &targets).await?, options).await
         }
-        ShardCommand::Balance { without, options } => even_out(context, without, options).await,
+        ShardCommand::Balance { without, options } => {
+            execute(context, Plan::balance(admin, without).await?, options).await
+        }
     }
 }
 
@@ -61,42 +60,16 @@ fn groups(context: &Context) -> BTreeSet<GroupId> {
     context.topology().groups.iter().map(|group| group.id).collect()
 }
 
-fn check_group(context: &Context, group: GroupId) -> Result<(), Failure> {
-    let groups = groups(context);
-    if groups.contains(&group) {
-        return Ok(());
-    }
-    Err(Failure::usage(format!("there is no group {group}; the groups are {}", output::list(groups))))
-}
-
-/// The shards that are named, each once.
-fn named(context: &Context, selections: &[Selection]) -> Result<BTreeSet<ShardId>, Failure> {
-    let all: Vec<ShardId> = (0..).map(ShardId).take(context.client.map().map.owners.len()).collect();
-    let mut shards = BTreeSet::new();
-    for selection in selections {
-        match *selection {
-            Selection::All => shards.extend(&all),
-            Selection::Range(first, last) => {
-                shards.extend(all.get(first.0.into()..=last.0.into()).ok_or_else(|| {
-                    Failure::usage(format!("there is no shard {last}; the shards are s0 to s{}", all.len() - 1))
-                })?)
-            }
-        }
-    }
-    Ok(shards)
-}
-
 /// Exit status 3 if a group has no leader, so that its moves are unknown.
 async fn list(context: &Context, moving: bool) -> Outcome {
-    let survey = Survey::take(context).await;
+    let survey = Survey::take(&context.admin()).await;
     let is_json = context.format == Format::Json;
     let mut rows = Vec::new();
-    for shard in survey.shards() {
-        let (owner, size, status) = (survey.owner(shard), survey.size(shard), survey.last_move(shard));
-        if moving && !status.is_some_and(words::is_in_progress) {
+    for Shard { id: shard, ownership: owner, size, last_move: status } in survey.shards() {
+        if moving && !status.is_some_and(shard::is_in_progress) {
             continue;
         }
-        let range = match &survey.map.layout {
+        let range = match &survey.map().layout {
             Layout::Range(ranges) => ranges.get(usize::from(shard.0)).map(|it| format!("{}-{}", it.first, it.last)),
             Layout::Hash(_) => None,
         };
@@ -111,12 +84,12 @@ async fn list(context: &Context, moving: bool) -> Outcome {
     }
     let mut headers = SHARDS.to_vec();
     headers.extend(PROGRESS.iter().filter(|_| is_json));
-    if !is_json && matches!(survey.map.layout, Layout::Hash(_)) {
+    if !is_json && matches!(survey.map().layout, Layout::Hash(_)) {
         headers.remove(3);
         rows.iter_mut().for_each(|row| drop(row.remove(3)));
     }
     output::print(context.format, &headers, &rows)?;
-    groups(context).into_iter().try_for_each(|group| survey.leader(group).map(drop))?;
+    groups(context).into_iter().try_for_each(|group| survey.leader(group).map(drop).ok_or(Error::NoLeader(group)))?;
     Ok(Exit::Done)
 }
 
@@ -125,69 +98,104 @@ fn progress(status: &MoveStatus) -> impl Iterator<Item = Cell> + use<> {
     counts.map(Cell::number).into_iter().chain([Cell::maybe(status.waits_for)])
 }
 
-async fn move_to(context: &Context, shards: &[Selection], group: GroupId, options: &MoveOptions) -> Outcome {
-    check_group(context, group)?;
-    let shards = named(context, shards)?;
-    let survey = Survey::take(context).await;
-    if shards.iter().all(|shard| survey.owner(*shard).owner == group) {
-        let failure = Failure::failed(format!("{group} already has {}", words::shards(shards)));
-        return Err(failure.hint("`drachma shard list` shows the group of each shard"));
+/// Executes a plan and prints a row for each move, or only shows the plan.
+pub(super) async fn execute(context: &Context, mut plan: Plan, options: &MoveOptions) -> Outcome {
+    if plan.steps().is_empty() {
+        output::remark("Nothing to move");
+        return Ok(Exit::Done);
     }
-    plan::carry_out(context, survey, &shards.into_iter().map(|shard| (shard, group)).collect(), options).await
+    if options.dry_run {
+        return show(context, &plan);
+    }
+    let (admin, pace, several) = (&context.admin(), options.pace.into(), plan.steps().len() > 1);
+    let outcome = Watch::new(1).run(async |watch| {
+        let progress = |event: Event<'_>| match event {
+            Event::Moved(Step { shard, from, to, .. }) if several => {
+                watch.event(&format!("{shard} moved from {from} to {to}"));
+            }
+            Event::Moved(_) => {}
+            Event::Polled(plan) => status_line(plan).into_iter().for_each(|line| watch.status(line)),
+        };
+        if options.detach { plan.start(admin, pace, progress).await } else { plan.execute(admin, pace, progress).await }
+    });
+    let (outcome, steps) = (outcome.await, plan.steps());
+    if steps.iter().any(|step| step.stage != Stage::Planned) {
+        let columns = if options.detach { 4 } else { MOVES.len() };
+        let rows: Vec<Vec<Cell>> = steps.iter().map(|step| result_row(step).take(columns).collect()).collect();
+        output::print(context.format, &MOVES[..columns], &rows)?;
+    }
+    if steps.iter().any(Step::is_ordered) {
+        output::remark(
+            "Started moves continue; `drachma shard list --moving` shows them, and `drachma shard cancel` ends them",
+        );
+    }
+    watch::conclude(outcome)
 }
 
-async fn even_out(context: &Context, without: &[GroupId], options: &MoveOptions) -> Outcome {
-    without.iter().try_for_each(|group| check_group(context, *group))?;
-    let mut survey = Survey::take(context).await;
-    let mut groups = groups(context);
-    survey.await_leaders(context, groups.clone()).await?;
-    groups.retain(|group| !without.contains(group));
-    let targets = even(&survey, &groups).ok_or_else(|| Failure::usage("--without leaves no group for the shards"))?;
-    plan::carry_out(context, survey, &targets, options).await
+fn show(context: &Context, plan: &Plan) -> Outcome {
+    let row = |step: &Step| {
+        let sizes = step.size.into_iter().flat_map(|size| [size.accounts, size.keys, size.key_bytes]);
+        route(step).chain(sizes.map(Cell::number)).collect()
+    };
+    let rows: Vec<Vec<Cell>> = plan.steps().iter().map(row).collect();
+    output::print(context.format, &["shard", "from", "to", "accounts", "keys", "key_bytes"], &rows)?;
+    output::remark(format!("Dry run: {} of {} shards would move", rows.len(), plan.survey().map().owners.len()));
+    Ok(Exit::Done)
 }
 
-/// A group for each shard, so that these groups have equal shares after the fewest moves. `None` if there is no group.
-pub(super) fn even(survey: &Survey, groups: &BTreeSet<GroupId>) -> Option<BTreeMap<ShardId, GroupId>> {
-    // Moves in progress count as done, so that a command continues where it was interrupted.
-    let owners: Vec<GroupId> = survey.shards().map(|shard| survey.heading(shard)).collect();
-    Some(survey.shards().zip(balance::even_out(&owners, groups)?).collect())
+/// The columns `shard`, `from` and `to`.
+fn route(step: &Step) -> impl Iterator<Item = Cell> {
+    [Cell::text(step.shard), Cell::text(step.from), Cell::text(step.to)].into_iter()
+}
+
+fn result_row(step: &Step) -> impl Iterator<Item = Cell> {
+    let (result, took) = match step.stage {
+        Stage::Planned => ("not_started", None),
+        Stage::Ordered(_) => ("moving", None),
+        Stage::Moved(took) => ("moved", Some(took.as_millis() as u64)),
+        Stage::Cancelled => ("cancelled", None),
+    };
+    let status = step.status.filter(|_| took.is_some());
+    let counts = [took, status.map(|it| it.bytes), status.map(|it| it.attempts), status.map(|it| it.pause)];
+    route(step).chain([Cell::text(result)]).chain(counts.map(|count| count.map_or(Cell::None, Cell::number)))
+}
+
+/// `None` once all shards have moved.
+fn status_line(plan: &Plan) -> Option<String> {
+    let steps = plan.steps();
+    let moved = steps.iter().filter(|step| matches!(step.stage, Stage::Moved(_))).count();
+    let doing = |step: &Step| match plan.survey().leader(step.from) {
+        Some(_) => remark(step.status.as_ref()?),
+        None => Some(format!("{} to {}: {}", step.shard, step.to, Error::NoLeader(step.from))),
+    };
+    let total = (steps.len() > 1).then(|| format!("{moved} of {} moved", steps.len()));
+    let parts = total.into_iter().chain(steps.iter().filter(|step| step.is_ordered()).filter_map(doing));
+    (moved < steps.len()).then(|| parts.collect::<Vec<_>>().join("; "))
 }
 
 /// Pauses or cancels moves. Exit status 1 if a shard that is named is not moving.
-async fn stop(context: &Context, selections: &[Selection], action: MoveAction) -> Outcome {
-    let mut shards = named(context, selections)?;
-    let mut survey = Survey::take(context).await;
-    let led = survey.await_leaders(context, survey.owners(&shards)).await;
-    let idle: Vec<ShardId> = shards.extract_if(.., |shard| survey.undecided(*shard).is_none()).collect();
-    let is_all = selections.contains(&Selection::All);
-    if is_all && shards.is_empty() {
-        led?;
+async fn stop(context: &Context, selections: &[Selection], how: Stop) -> Outcome {
+    let mut exit = Exit::Done;
+    let warn = |StoppedMove { shard, from, result, .. }: &StoppedMove| {
+        if result.is_none() {
+            output::remark(format!("Too late: {shard} has moved; `drachma shard move {shard} {from}` moves it back"));
+            exit = Exit::Failed;
+        }
+    };
+    let stopped = shard::stop(&context.admin(), selections, how, warn).await?;
+    if stopped.moves.is_empty() {
         output::remark("No shard is moving");
         return Ok(Exit::Done);
     }
-    if !is_all && !idle.is_empty() {
-        led?;
-        let failure = Failure::failed(format!("there is no move of {} in progress", words::shards(idle)));
-        return Err(failure.hint("`drachma shard list --moving` shows the moves; to undo one, move the shard back"));
-    }
-    let moves: Vec<_> =
-        shards.iter().filter_map(|shard| Some((survey.owner(*shard).owner, *survey.undecided(*shard)?))).collect();
-    let (mut rows, mut exit) = (Vec::new(), Exit::Done);
-    for (source, MoveStatus { shard, term, target, .. }) in moves {
-        let result = match (survey.order(context, source, MoveOrder { shard, term, action }).await?, action) {
-            (OrderResult::Accepted, MoveAction::Pause(_)) => "paused",
-            (OrderResult::Accepted | OrderResult::NotMoving, _) => "cancelled",
-            _ => {
-                output::remark(format!(
-                    "Too late: {shard} has moved; `drachma shard move {shard} {source}` moves it back"
-                ));
-                exit = Exit::Failed;
-                "moved"
-            }
+    let row = |StoppedMove { shard, from, to, result }: &StoppedMove| {
+        let result = match result {
+            Some(Stop::Pause) => "paused",
+            Some(Stop::Cancel) => "cancelled",
+            None => "moved",
         };
-        rows.push(vec![Cell::text(shard), Cell::text(source), Cell::text(target), Cell::text(result)]);
-    }
+        vec![Cell::text(shard), Cell::text(from), Cell::text(to), Cell::text(result)]
+    };
+    let rows: Vec<Vec<Cell>> = stopped.moves.iter().map(row).collect();
     output::print(context.format, &["shard", "from", "to", "result"], &rows)?;
-    // A group without a leader may have further moves.
-    led.map(|()| exit)
+    stopped.leaderless.map_or(Ok(exit), |group| Err(Error::NoLeader(group).into()))
 }

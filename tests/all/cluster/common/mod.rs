@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use drachma::audit::{self, AuditReport, Opening, Verdict};
 use drachma::local::{LocalCluster, LocalOptions};
 use drachma::target::Topology;
+use drachma_admin::audit::{self, AuditReport, Opening, Verdict};
 use drachma_client::{Client, Options, Status};
 use drachma_config::{Group, Settings};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId, TxnId};

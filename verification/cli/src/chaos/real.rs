@@ -16,10 +16,10 @@ use super::load::Load;
 use super::nodes::Nodes;
 use super::report::{Event, Report, State, Verdict};
 use super::{Plan, judgement};
-use drachma::audit::{self, Opening};
 use drachma::exit::{Exit, Failure};
 use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
 use drachma::progress::Progress;
+use drachma_admin::audit::{self, Opening};
 
 /// Polling interval for the processes.
 const LOOK: Duration = Duration::from_millis(5);

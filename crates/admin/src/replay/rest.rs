@@ -4,16 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{Slot, TxnId};
-use drachma_protocol::message::command::{Command, Content, Entry, Verdict};
+use drachma_protocol::message::command::{Command, Content, Verdict};
 use drachma_protocol::model::{Outcome, Reason, TransferResult, UserName};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::Date;
-use drachma_protocol::wire::codec::from_slice;
 
-use super::{Event, LogRecord, actions, ending};
+use super::{Event, LogRecord, actions, decode, ending};
+use crate::Error;
 
 /// The remaining log of a group, entry by entry.
-pub struct Rest {
+pub(super) struct Rest {
     map: ShardMap,
     next: Slot,
     date: Date,
@@ -22,22 +22,22 @@ pub struct Rest {
 }
 
 /// One entry.
-pub struct Page {
+pub(super) struct Page {
     commands: Vec<Command>,
     /// Its transactions within this group, each once.
-    pub alone: Vec<TxnId>,
+    pub(super) alone: Vec<TxnId>,
     /// The date of the entry.
     date: Date,
 }
 
 impl Rest {
     /// The log from `next` on.
-    pub fn new(map: ShardMap, next: Slot) -> Rest {
+    pub(super) fn new(map: ShardMap, next: Slot) -> Rest {
         Rest { map, next, date: Date(0), started: BTreeMap::new(), ended: BTreeSet::new() }
     }
 
     /// The next slot.
-    pub fn next(&self) -> Slot {
+    pub(super) fn next(&self) -> Slot {
         self.next
     }
 
@@ -45,8 +45,8 @@ impl Rest {
     ///
     /// # Errors
     /// If it is not a valid entry.
-    pub fn read(&self, entry: &[u8]) -> Result<Page, String> {
-        let decoded: Entry = from_slice(entry).map_err(|error| format!("slot {} is no entry: {error}", self.next))?;
+    pub(super) fn read(&self, entry: &[u8]) -> Result<Page, Error> {
+        let decoded = decode(self.next, entry)?;
         let commands = match decoded.content {
             Content::LeaderStart(_) | Content::Members(_) => Vec::new(),
             Content::Commands(commands) => commands,
@@ -57,7 +57,11 @@ impl Rest {
 
     /// The records of the entry of the next slot. `outcomes` are those of the transactions in [`Page::alone`], as known
     /// by the replica.
-    pub fn tell(&mut self, page: &Page, outcomes: &BTreeMap<TxnId, (Outcome, Option<UserName>)>) -> Vec<LogRecord> {
+    pub(super) fn records(
+        &mut self,
+        page: &Page,
+        outcomes: &BTreeMap<TxnId, (Outcome, Option<UserName>)>,
+    ) -> Vec<LogRecord> {
         let mut records = Vec::new();
         self.date = self.date.max(page.date);
         for command in &page.commands {

@@ -1,5 +1,6 @@
 //! The replicas of groups, as they report themselves. A group's log knows its members sooner and better than any map.
 
+use std::fmt;
 use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId};
@@ -11,31 +12,48 @@ use drachma_protocol::message::operator::{
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::cluster::ClusterMap;
 
-use super::checks;
-use super::goal::{Role, Standing};
-use crate::commands::Context;
-use crate::exit::Failure;
+use crate::{Admin, Error, Role, Standing};
 
-/// The state of a node that does not respond, and that no other node hears either.
-pub(in crate::commands) const DOWN: &str = "down";
-/// The state of a node that does not respond, but works for the others.
-const UNREACHABLE: &str = "unreachable from here";
+/// The state of a node that does not respond.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Absence {
+    /// No other node hears it either.
+    Down,
+    /// It works for the other nodes.
+    Unreachable,
+}
+
+impl fmt::Display for Absence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Absence::Down => "down",
+            Absence::Unreachable => "unreachable from here",
+        })
+    }
+}
 
 /// A group with all its replicas.
-pub(in crate::commands) struct Group {
-    pub(in crate::commands) id: GroupId,
-    /// The newest that a replica has reported.
-    pub(in crate::commands) members: Option<Members>,
+#[derive(Clone, Debug)]
+pub struct Group {
+    /// Its id.
+    pub id: GroupId,
+    /// The newest members that a replica has reported.
+    pub members: Option<Members>,
     /// The voters first.
-    pub(in crate::commands) replicas: Vec<Replica>,
+    pub replicas: Vec<Replica>,
 }
 
 /// A replica, with the reports of its roles if they respond.
-pub(in crate::commands) struct Replica {
-    pub(in crate::commands) node: NodeId,
-    pub(in crate::commands) standing: Standing,
-    pub(in crate::commands) status: Option<ReplicaStatus>,
-    pub(in crate::commands) leader: Option<LeaderStatus>,
+#[derive(Clone, Debug)]
+pub struct Replica {
+    /// Its node.
+    pub node: NodeId,
+    /// Its role in the group.
+    pub standing: Standing,
+    /// Its log positions; `None` if it does not respond.
+    pub status: Option<ReplicaStatus>,
+    /// The state of its leader role, which a follower has too.
+    pub leader: Option<LeaderStatus>,
 }
 
 impl Group {
@@ -63,13 +81,13 @@ impl Group {
     }
 
     /// The leader that serves.
-    pub(in crate::commands) fn leader(&self) -> Option<(NodeId, &LeaderStatus)> {
+    pub fn leader(&self) -> Option<(NodeId, &LeaderStatus)> {
         let statuses = self.replicas.iter().filter_map(|replica| Some((replica.node, replica.leader.as_ref()?)));
         statuses.filter(|(_, status)| status.phase == LeaderPhase::Serving).max_by_key(|(_, status)| status.ballot)
     }
 
     /// The number of chosen entries that a replica lacks, if the leader hears it.
-    pub(in crate::commands) fn lag(&self, node: NodeId) -> Option<u64> {
+    pub fn lag(&self, node: NodeId) -> Option<u64> {
         lag(&self.leader()?.1.followers, node)
     }
 
@@ -83,52 +101,56 @@ impl Group {
     }
 
     /// The nodes that have this role now.
-    pub(in crate::commands) fn nodes(&self, role: Role) -> impl Iterator<Item = NodeId> + use<'_> {
+    pub fn nodes(&self, role: Role) -> impl Iterator<Item = NodeId> + use<'_> {
         let has =
             move |replica: &&Replica| [Standing::Member(role), Standing::Leaving(role)].contains(&replica.standing);
         self.replicas.iter().filter(has).map(|replica| replica.node)
     }
 }
 
-/// What to call a node that does not respond.
-pub(in crate::commands) fn absence(groups: &[Group], node: NodeId) -> &'static str {
+/// Whether a node that does not respond is down, or only unreachable.
+pub fn absence(groups: &[Group], node: NodeId) -> Absence {
     let responds = groups.iter().flat_map(|group| &group.replicas).any(|it| it.node == node && it.status.is_some());
-    if !responds && groups.iter().any(|group| group.is_in_touch_with(node)) { UNREACHABLE } else { DOWN }
+    if !responds && groups.iter().any(|group| group.is_in_touch_with(node)) {
+        Absence::Unreachable
+    } else {
+        Absence::Down
+    }
 }
 
 fn lag(followers: &[FollowerStatus], node: NodeId) -> Option<u64> {
     followers.iter().find(|follower| follower.node == node && follower.is_heard).map(|follower| follower.lag)
 }
 
-/// The replicas of all groups.
-pub(in crate::commands) async fn of_all_groups(context: &Context) -> Vec<Group> {
+/// Surveys the replicas of all groups, by group id.
+pub async fn of_all_groups(admin: &Admin) -> Vec<Group> {
     /// Time for the others to notice that a node has just stopped, so that it is not called unreachable.
     const NOTICE: Duration = Duration::from_millis(500);
-    let groups = survey(context).await;
-    let mut silent = groups.iter().flat_map(|group| &group.replicas).filter(|replica| replica.status.is_none());
-    if silent.all(|replica| absence(&groups, replica.node) == DOWN) {
+    let groups = survey(admin).await;
+    let is_clear = |replica: &Replica| replica.status.is_some() || absence(&groups, replica.node) == Absence::Down;
+    if groups.iter().flat_map(|group| &group.replicas).all(is_clear) {
         return groups;
     }
     tokio::time::sleep(NOTICE).await;
-    survey(context).await
+    survey(admin).await
 }
 
 /// Asks the replicas that the map names, and then those that these name.
-async fn survey(context: &Context) -> Vec<Group> {
-    let mut groups: Vec<Group> = context.client.map().groups.iter().map(Group::of).collect();
+async fn survey(admin: &Admin) -> Vec<Group> {
+    let mut groups: Vec<Group> = admin.client.map().groups.iter().map(Group::of).collect();
     groups.sort_by_key(|group| group.id);
     let known = groups.iter().flat_map(|group| group.replicas.iter().map(|replica| (replica.node, group.id))).collect();
-    ask(context, &mut groups, known).await;
+    ask(admin, &mut groups, known).await;
     let mut further = Vec::new();
     for group in &mut groups {
         further.extend(group.adopt_members().into_iter().map(|node| (node, group.id)));
     }
-    ask(context, &mut groups, further).await;
+    ask(admin, &mut groups, further).await;
     groups
 }
 
-async fn ask(context: &Context, groups: &mut [Group], asked: Vec<(NodeId, GroupId)>) {
-    let all = |call: OperatorCall| context.ask_all(asked.iter().map(|(node, id)| (*node, *id, call.clone())).collect());
+async fn ask(admin: &Admin, groups: &mut [Group], asked: Vec<(NodeId, GroupId)>) {
+    let all = |call| admin.ask_replicas(&asked, call);
     let (statuses, leaders) =
         tokio::join!(all(OperatorCall::ReplicaStatus(NoArguments {})), all(OperatorCall::LeaderStatus(NoArguments {})));
     for ((node, id), (status, leader)) in asked.iter().zip(statuses.into_iter().zip(leaders)) {
@@ -144,39 +166,37 @@ async fn ask(context: &Context, groups: &mut [Group], asked: Vec<(NodeId, GroupI
 }
 
 /// A group according to its leader.
-pub(in crate::commands) struct LeaderView {
-    pub(in crate::commands) group: GroupId,
-    pub(in crate::commands) leader: NodeId,
-    pub(in crate::commands) members: Members,
+#[derive(Debug)]
+pub(crate) struct LeaderView {
+    pub(crate) group: GroupId,
+    pub(crate) leader: NodeId,
+    pub(crate) members: Members,
     followers: Vec<FollowerStatus>,
 }
 
 impl LeaderView {
     /// See [`Group::lag`].
-    pub(super) fn lag(&self, node: NodeId) -> Option<u64> {
+    pub(crate) fn lag(&self, node: NodeId) -> Option<u64> {
         lag(&self.followers, node)
     }
 }
 
 /// Asks the leader of a group; waits for an election if necessary.
-pub(in crate::commands) async fn led(context: &Context, group: GroupId) -> Result<LeaderView, Failure> {
-    match context.elected(group).await {
+pub(crate) async fn led(admin: &Admin, group: GroupId) -> Result<LeaderView, Error> {
+    match admin.elected(group).await {
         Some((leader, LeaderStatus { members: Some(members), followers, .. })) => {
             Ok(LeaderView { group, leader, members: *members, followers })
         }
-        _ => Err(checks::no_leader(group)),
+        _ => Err(Error::NoLeader(group)),
     }
 }
 
 /// The groups that have a replica on one of these nodes.
-pub(super) async fn groups_of(
-    context: &Context,
-    map: &ClusterMap,
-    nodes: &[NodeId],
-) -> Result<Vec<LeaderView>, Failure> {
-    let mut groups = Vec::new();
-    for fact in map.open_groups().filter(|fact| fact.nodes().any(|node| nodes.contains(&node))) {
-        groups.push(led(context, fact.group).await?);
+pub(crate) async fn groups_of(admin: &Admin, map: &ClusterMap, nodes: &[NodeId]) -> Result<Vec<LeaderView>, Error> {
+    let hosted = map.open_groups().filter(|fact| fact.nodes().any(|node| nodes.contains(&node)));
+    let (hosted, mut groups) = (Vec::from_iter(hosted.map(|fact| fact.group)), Vec::new());
+    for group in hosted {
+        groups.push(led(admin, group).await?);
     }
     groups.retain(|led| led.members.nodes().any(|node| nodes.contains(&node)));
     Ok(groups)

@@ -1,12 +1,14 @@
-//! The log as transaction records. Entries are applied again here, to determine outcomes, new balances and new values.
+//! Turns a log into transaction records. Entries are applied again, to determine outcomes, new balances and new values.
+//!
+//! A [`Reader`] does that for a running replica; [`Replay`] for entries from any source.
 
 mod arrivals;
+mod reader;
 mod rest;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
-use drachma_protocol::ids::{AccountId, Attempt, CommandRef, GroupId, ShardId, Slot, TxnId};
+use drachma_protocol::ids::{AccountId, Attempt, CommandRef, ShardId, Slot, TxnId};
 use drachma_protocol::ledger::{Genesis, Ledger, QueryState};
 use drachma_protocol::message::client::{Found, TransactionDone, TransactionItem};
 use drachma_protocol::message::command::{Command, CommandKind, Content, Entry, Resolve, Verdict};
@@ -18,10 +20,9 @@ use drachma_protocol::model::{
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::from_slice;
 
-use super::text;
-use crate::output::visible_bytes;
+pub use reader::{Item, Reader};
 
-pub use rest::Rest;
+use crate::Error;
 
 /// One record of the log.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -51,24 +52,6 @@ pub enum Event {
     Commit,
     /// It was rejected for this reason, or this attempt was aborted if there is none.
     Abort(Option<Reason>),
-}
-
-impl fmt::Display for LogRecord {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let id = self.txn.id;
-        match &self.event {
-            Event::Start => write!(f, "<{id}, Start>"),
-            Event::Update(account, balance) => write!(f, "<{id}, Update, {account}, {balance}>"),
-            Event::Set(key, value) => {
-                let value =
-                    value.as_ref().map_or_else(|| text::ABSENT.to_owned(), |value| text::brief(value.as_bytes()));
-                write!(f, "<{id}, Update, {}, {value}>", visible_bytes(key.as_bytes()))
-            }
-            Event::Commit => write!(f, "<{id}, Commit>"),
-            Event::Abort(_) => write!(f, "<{id}, Abort>"),
-        }?;
-        self.by.as_ref().map_or(Ok(()), |user| write!(f, " by {user}"))
-    }
 }
 
 /// A group's log, applied entry by entry.
@@ -154,9 +137,9 @@ impl Replay {
     ///
     /// # Errors
     /// If it is not a valid entry.
-    pub fn apply(&mut self, entry: &[u8]) -> Result<Vec<LogRecord>, String> {
+    pub fn apply(&mut self, entry: &[u8]) -> Result<Vec<LogRecord>, Error> {
         let slot = self.next();
-        let decoded: Entry = from_slice(entry).map_err(|error| format!("slot {slot} is no entry: {error}"))?;
+        let decoded = decode(slot, entry)?;
         self.take_arrivals(&decoded);
         let commands = match decoded.content {
             Content::LeaderStart(_) | Content::Members(_) => Vec::new(),
@@ -554,11 +537,10 @@ impl Replay {
             command => actions(command).iter().map(|action| action.txn(&self.genesis.map)).collect(),
         }
     }
+}
 
-    /// The group.
-    pub fn group(&self) -> GroupId {
-        self.genesis.group
-    }
+fn decode(slot: Slot, entry: &[u8]) -> Result<Entry, Error> {
+    from_slice(entry).map_err(|error| Error::InvalidEntry { slot, reason: error.to_string() })
 }
 
 /// Applies the entry of the next slot.

@@ -1,101 +1,24 @@
-//! What a command wants of a group's members, and the order that achieves it. Has no I/O.
+//! The wanted members of a group, and the order that achieves them. Has no I/O.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::members::{MembersCall, MembersResult};
 use drachma_protocol::model::{Members, REPLICAS_LIMIT};
 use drachma_protocol::quorum::Quorum;
 
-use crate::exit::Failure;
-use crate::output;
-
-/// The kind of a member.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::commands) enum Role {
-    Voter,
-    Witness,
-    ReadOnly,
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Role::Voter => "voter",
-            Role::Witness => "witness",
-            Role::ReadOnly => "read-only",
-        })
-    }
-}
-
-/// The place of a node among the members of a group.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::commands) enum Standing {
-    Member(Role),
-    /// A learner, which gets this role when it has caught up.
-    Joining(Role),
-    /// It votes until the learners have caught up.
-    Leaving(Role),
-    /// It is removed, and keeps its replica until the others have that on disk.
-    Retired,
-}
-
-impl Standing {
-    pub(in crate::commands) fn of(members: &Members, node: NodeId) -> Option<Standing> {
-        let role = members.voter(node).map(|it| if it.incarnation.is_witness() { Role::Witness } else { Role::Voter });
-        Some(match role {
-            Some(role) if members.change.remove.contains(&node) => Standing::Leaving(role),
-            Some(role) => Standing::Member(role),
-            None if members.change.add.contains(&node) => Standing::Joining(Role::Voter),
-            None if members.change.add_witnesses.contains(&node) => Standing::Joining(Role::Witness),
-            None if members.read_only.contains(&node) => Standing::Member(Role::ReadOnly),
-            None if members.retired.contains(&node) => Standing::Retired,
-            None => return None,
-        })
-    }
-
-    /// Its role when the change in progress is complete.
-    pub(in crate::commands) fn future(self) -> Option<Role> {
-        match self {
-            Standing::Member(role) | Standing::Joining(role) => Some(role),
-            Standing::Leaving(_) | Standing::Retired => None,
-        }
-    }
-
-    /// Its present role in one word.
-    pub(in crate::commands) fn role(self) -> String {
-        match self {
-            Standing::Member(role) | Standing::Leaving(role) => role.to_string(),
-            Standing::Joining(_) => "learner".to_owned(),
-            Standing::Retired => "retired".to_owned(),
-        }
-    }
-
-    /// What is about to happen to it.
-    pub(in crate::commands) fn change(self) -> Option<String> {
-        match self {
-            Standing::Member(_) => None,
-            Standing::Joining(role) => Some(format!("becomes a {role}")),
-            Standing::Leaving(_) | Standing::Retired => Some("leaves".to_owned()),
-        }
-    }
-}
+use crate::standing::in_progress;
+use crate::{Error, Role, Standing};
 
 /// The roles that some nodes shall have in a group; `None` for no replica. Other members stay as they are.
 #[derive(Clone, Debug)]
-pub(in crate::commands) struct Goal {
-    pub(in crate::commands) roles: BTreeMap<NodeId, Option<Role>>,
+pub(crate) struct Goal {
+    pub(crate) roles: BTreeMap<NodeId, Option<Role>>,
     /// Whether the number of voters may become even.
-    pub(in crate::commands) even: bool,
+    pub(crate) even: bool,
 }
 
 impl Goal {
-    /// The goal that a node leaves; the caller adds its successor.
-    pub(super) fn replacing(old: NodeId) -> Goal {
-        Goal { roles: BTreeMap::from([(old, None)]), even: false }
-    }
-
     /// The nodes that have not reached their roles yet.
     pub(super) fn open<'a>(&'a self, members: &'a Members) -> impl Iterator<Item = (NodeId, Option<Role>)> + 'a {
         let roles = self.roles.iter().map(|(node, role)| (*node, *role));
@@ -113,13 +36,13 @@ impl Goal {
     }
 
     /// The order that is still needed, if any. The leader judges it again; it is judged here so that a dry run tells the
-    /// truth, and a command for several groups is refused before it has changed the first.
+    /// truth, and a plan for several groups is refused before it has changed the first.
     pub(super) fn order(
         &self,
         group: GroupId,
         members: &Members,
         is_up: impl Fn(NodeId) -> bool,
-    ) -> Result<Option<MembersCall>, Failure> {
+    ) -> Result<Option<MembersCall>, Error> {
         if self.is_ordered(members) {
             return Ok(None);
         }
@@ -133,10 +56,7 @@ impl Goal {
                 (None | Some(Role::ReadOnly), Some(Role::Voter)) => call.add.push(node),
                 (None, Some(Role::Witness)) => call.add_witnesses.push(node),
                 (None, Some(Role::ReadOnly)) => call.add_read_only.push(node),
-                (Some(old), Some(new)) => {
-                    return Err(Failure::failed(format!("{node} already has the role {old} in {group}"))
-                        .hint(format!("to give it the role {new}, remove it from the group and add it again")));
-                }
+                (Some(role), Some(wanted)) => return Err(Error::OtherRole { node, group, role, wanted }),
             }
         }
         let future = |node| self.roles.get(&node).copied().unwrap_or_else(|| Standing::of(members, node)?.future());
@@ -151,7 +71,7 @@ impl Goal {
 }
 
 /// Whether a group can work with these members.
-pub(in crate::commands) fn judge(
+pub(crate) fn judge(
     roles: &BTreeMap<NodeId, Role>,
     even: bool,
     is_up: impl Fn(NodeId) -> bool,
@@ -169,48 +89,9 @@ pub(in crate::commands) fn judge(
     }
 }
 
-/// The change in progress in words, such as `adding n10, removing n3`; `None` if there is none.
-pub(in crate::commands) fn in_progress(members: &Members) -> Option<String> {
-    let joining: Vec<NodeId> = members.change.joining().collect();
-    let leaving = [&members.change.remove[..], &members.retired].concat();
-    let parts = [("adding", joining), ("removing", leaving)].into_iter().filter(|(_, nodes)| !nodes.is_empty());
-    let parts = parts.map(|(verb, nodes)| format!("{verb} {}", output::list(nodes)));
-    (!members.is_settled()).then(|| output::list(parts))
-}
-
-/// Why an order for a group with these members has changed nothing, and what to do.
-pub(in crate::commands) fn refusal(group: GroupId, members: &Members, result: MembersResult) -> Failure {
-    let look = "`drachma member list` shows its members";
-    let (why, hint) = match result {
-        MembersResult::Outdated => (
-            format!("another order has changed the members of {group} meanwhile"),
-            format!("{look}; repeat the command if you still want it"),
-        ),
-        MembersResult::Busy => (
-            format!("{group} is already {}", in_progress(members).unwrap_or_else(|| "changing its members".to_owned())),
-            format!("wait for that change, or end it with `drachma member cancel {group}`"),
-        ),
-        MembersResult::TooMany => (
-            format!("{group} would have more than {REPLICAS_LIMIT} voters or read-only members"),
-            "name fewer nodes".to_owned(),
-        ),
-        MembersResult::Even => (
-            format!("{group} would have an even number of voters, which survives no more failures than one voter less"),
-            "name one node more or less, or allow it with --even; `drachma member replace` exchanges a node".to_owned(),
-        ),
-        MembersResult::NoState => (
-            format!("{group} would have too few full replicas, or too many witnesses"),
-            "it needs at least one, and may have one witness; `drachma group remove` ends a group".to_owned(),
-        ),
-        MembersResult::NoQuorum => (
-            format!("{group} would stop: too few of its remaining voters are up"),
-            "start them, or remove those that are down instead; `drachma status` shows them".to_owned(),
-        ),
-        MembersResult::Ordered | MembersResult::AlreadyMember | MembersResult::NotMember | MembersResult::Invalid => {
-            (format!("{group} has refused the change: {result:?}"), look.to_owned())
-        }
-    };
-    Failure::failed(why).hint(hint)
+/// The error for an order that a group with these members refuses.
+pub(crate) fn refusal(group: GroupId, members: &Members, result: MembersResult) -> Error {
+    Error::MembersRefused { group, result, change: in_progress(members) }
 }
 
 #[cfg(test)]
@@ -235,7 +116,7 @@ mod tests {
 
     /// With n3 down.
     fn order(members: &Members, roles: &[(u16, Option<Role>)]) -> Result<Option<MembersCall>, String> {
-        goal(roles).order(GroupId(1), members, |node| node != NodeId(3)).map_err(|failure| failure.message)
+        goal(roles).order(GroupId(1), members, |node| node != NodeId(3)).map_err(|error| error.to_string())
     }
 
     #[test]

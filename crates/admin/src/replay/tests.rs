@@ -3,12 +3,14 @@
 use super::*;
 use bytes::Bytes;
 use drachma_config::Settings;
-use drachma_protocol::ids::{Age, Ballot, NodeId, ReplicaId, Session, SessionId, Term, TransferId};
+use drachma_protocol::ids::{Age, Ballot, GroupId, NodeId, ReplicaId, Session, SessionId, Term, TransferId};
 use drachma_protocol::message::command::{Begin, Cancel, ClientCommand, Decide, FORMAT, LeaderStart, Prepare};
 use drachma_protocol::model::{Add, Grant, Member, OperationReply, Put};
 use drachma_protocol::placement::Participants;
 use drachma_protocol::time::{Date, LogTime, Span};
 use drachma_protocol::wire::codec::to_vec;
+
+use super::rest::Rest;
 
 const BALLOT: Ballot = Ballot { round: 1, replica: ReplicaId(1) };
 const ATTEMPT: Attempt = Attempt { term: Term(1), home: GroupId(1), ballot: BALLOT, number: 1 };
@@ -31,7 +33,7 @@ fn log(group: u16) -> Replay {
         members: Some((1..=3).map(member).collect()),
         capacity: drachma_protocol::message::command::Capacity::default(),
     };
-    assert_eq!(replay.apply(&entry(Content::LeaderStart(start))), Ok(vec![]));
+    assert_eq!(replay.apply(&entry(Content::LeaderStart(start))).unwrap(), []);
     let client = ClientCommand {
         kind: CommandKind::Register,
         session: None,
@@ -67,7 +69,20 @@ fn entry(content: Content) -> Vec<u8> {
 /// The records of one entry, with ids shortened to their last digits.
 fn told(replay: &mut Replay, commands: Vec<Command>) -> Vec<String> {
     let records = replay.apply(&entry(Content::Commands(commands))).unwrap();
-    records.iter().map(|record| record.to_string().replace(&"0".repeat(31), "")).collect()
+    records.iter().map(|record| line(record).replace(&"0".repeat(31), "")).collect()
+}
+
+fn line(LogRecord { txn, event, by, .. }: &LogRecord) -> String {
+    let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
+    let event = match event {
+        Event::Start => "Start".to_owned(),
+        Event::Update(account, balance) => format!("Update, {account}, {balance}"),
+        Event::Set(key, None) => format!("Update, {}, (none)", text(key.as_bytes())),
+        Event::Set(key, Some(value)) => format!("Update, {}, {}", text(key.as_bytes()), text(value.as_bytes())),
+        Event::Commit => "Commit".to_owned(),
+        Event::Abort(_) => "Abort".to_owned(),
+    };
+    format!("<{}, {event}>{}", txn.id, by.as_ref().map_or_else(String::new, |user| format!(" by {user}")))
 }
 
 #[test]
@@ -179,7 +194,7 @@ fn a_cancel_ends_an_id_that_nobody_has_used() {
 
 #[test]
 fn what_is_no_entry_is_refused() {
-    assert!(log(1).apply(b"nonsense").unwrap_err().contains("slot 2 is no entry"));
+    assert!(log(1).apply(b"nonsense").unwrap_err().to_string().contains("slot 2 is no entry"));
 }
 
 /// The first key with this prefix that belongs to a group.
@@ -213,7 +228,7 @@ fn at_once(batch: &[Transaction]) -> Command {
 
 /// The records of a group, with the key's name shortened.
 fn told_of(key: &Key, replay: &mut Replay, commands: Vec<Command>) -> Vec<String> {
-    let name = visible_bytes(key.as_bytes());
+    let name = key.as_bytes().escape_ascii();
     told(replay, commands).into_iter().map(|record| record.replace(&format!(" {name},"), " k,")).collect()
 }
 
@@ -340,7 +355,7 @@ fn a_log_without_its_beginning_tells_what_became_of_its_transactions() {
         [(one, Outcome::Committed), (two, Outcome::Rejected(Reason::ExceedsCredits))]
             .map(|(txn, outcome)| (txn, (outcome, None))),
     );
-    let told: Vec<_> = rest.tell(&page, &outcomes).into_iter().map(|it| (it.slot.0, it.txn, it.event)).collect();
+    let told: Vec<_> = rest.records(&page, &outcomes).into_iter().map(|it| (it.slot.0, it.txn, it.event)).collect();
     let expected = [
         (40, one, Event::Start),
         (40, one, Event::Commit),
@@ -354,7 +369,7 @@ fn a_log_without_its_beginning_tells_what_became_of_its_transactions() {
         |txn, verdict| Command::Decide(Decide { txn, attempt: ATTEMPT, verdict, date: Date(1), replies: Vec::new() });
     for (verdict, count) in [(Verdict::Abort, 1), (Verdict::Commit, 1), (Verdict::Commit, 0)] {
         let page = rest.read(&entry(Content::Commands(vec![decide(three, verdict)]))).unwrap();
-        assert_eq!(rest.tell(&page, &BTreeMap::new()).len(), count, "{verdict:?}");
+        assert_eq!(rest.records(&page, &BTreeMap::new()).len(), count, "{verdict:?}");
     }
     assert_eq!(rest.next(), Slot(44));
     assert!(rest.read(b"no entry").is_err());

@@ -19,7 +19,6 @@
 //!
 //! The verdict is `incomplete` if something could not be checked, and `violated` if something is wrong.
 
-mod command;
 mod fetch;
 mod judgement;
 mod placement;
@@ -40,8 +39,7 @@ use drachma_protocol::model::{Posted, Transfer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-pub use command::command;
-pub(crate) use fetch::{Fetch, Silent};
+pub use fetch::{Fetch, Silent};
 pub use postings::Opening;
 pub use report::{AuditReport, FINDINGS_LIMIT, Verdict};
 
@@ -64,9 +62,10 @@ pub const SETTLE: Duration = Duration::from_secs(10);
 const PASSES: u32 = 3;
 const ROUND: Duration = Duration::from_millis(50);
 
-/// Audits every replica that has state: voters and read-only members, but not witnesses or learners. Without the `opening` balances, accounts are not recomputed. `acknowledged`
-/// are transfers that were answered `committed`. The audit stops waiting for the replicas to reach the same position if
-/// they get no closer within `settle`.
+/// Audits every replica that has state: voters and read-only members, but not witnesses or learners.
+///
+/// Without the `opening` balances, accounts are not recomputed. `acknowledged` are transfers that were answered `committed`.
+/// The audit stops waiting for the replicas to reach the same position if they get no closer within `settle`.
 pub async fn audit(
     client: &Client,
     opening: Option<Opening>,

@@ -1,4 +1,4 @@
-//! Predicts the capacity of a cluster from the owners of its shards (hazard G46). Has no I/O.
+//! Predicts the capacity of a cluster from the owners of its shards (hazard G46).
 //!
 //! A transfer across groups costs more than one within a group, and the more groups there are, the more transfers cross. So
 //! with a share x of them at c times the cost, n equal groups carry only n / (1 + (c - 1) x) times what one does. Groups are
@@ -6,15 +6,17 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{GroupId, ShardId};
+use crate::ids::{GroupId, ShardId};
 
-/// The cost of a transfer across groups relative to one within a group, for single transfers and in large batches, on
-/// nodes under full load. See "Capacity of several groups" in docs/reference/performance.md.
-pub(super) const COST_OF_SINGLES: f64 = 2.8;
-pub(super) const COST_IN_BATCHES: f64 = 3.6;
+/// The cost of a single transfer across groups relative to one within a group, on nodes under full load. See "Capacity of
+/// several groups" in docs/reference/performance.md.
+pub const COST_OF_SINGLES: f64 = 2.8;
+/// The same in large batches.
+pub const COST_IN_BATCHES: f64 = 3.6;
 
 /// Who pays whom.
-pub(super) enum Traffic {
+#[derive(Clone, Debug)]
+pub enum Traffic {
     /// The shards of the two accounts of some recent transfers; at least one.
     Sampled(Vec<(ShardId, ShardId)>),
     /// Every shard pays every shard equally often.
@@ -22,18 +24,19 @@ pub(super) enum Traffic {
 }
 
 /// The shares of all transfers that a group takes part in.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Shares {
     within: f64,
     across: f64,
 }
 
 /// The traffic of each group under one assignment of shards.
-pub(super) struct Load(BTreeMap<GroupId, Shares>);
+#[derive(Clone, Debug)]
+pub struct Load(BTreeMap<GroupId, Shares>);
 
 impl Traffic {
     /// `owners` has the group of each shard.
-    pub(super) fn load(&self, owners: &[GroupId]) -> Load {
+    pub fn load(&self, owners: &[GroupId]) -> Load {
         let mut groups: BTreeMap<GroupId, Shares> = BTreeMap::new();
         match self {
             Traffic::Sampled(pairs) => {
@@ -61,12 +64,12 @@ impl Traffic {
 
 impl Load {
     /// The share of transfers across groups.
-    pub(super) fn across(&self) -> f64 {
+    pub fn across(&self) -> f64 {
         self.0.values().map(|shares| shares.across).sum::<f64>() / 2.0
     }
 
     /// The transfers that the cluster can carry, relative to a single group. The two groups of a transfer share its `cost`.
-    pub(super) fn capacity(&self, cost: f64) -> f64 {
+    pub fn capacity(&self, cost: f64) -> f64 {
         1.0 / self.0.values().map(|shares| shares.within + shares.across * cost / 2.0).fold(f64::EPSILON, f64::max)
     }
 }

@@ -5,53 +5,37 @@ use drachma_protocol::message::operator::{
     NoArguments, OperatorAnswer, OperatorCall, PageCall, PostedPage, ShardStatus,
 };
 
-use super::Context;
-use super::context::unexpected;
-use crate::exit::Failure;
+use crate::{Admin, Error};
 
 /// The bytes per second at which a new replica of a loaded group gets the state.
-pub(super) const SNAPSHOT_RATE: u64 = 8 << 20;
+pub(crate) const SNAPSHOT_RATE: u64 = 8 << 20;
 /// The bytes of an account in a copy.
 const ACCOUNT_BYTES: u64 = 25;
 /// The bytes of a posted transfer in a copy, with the outcome of its id.
 const POSTING_BYTES: u64 = 57;
 
 /// The bytes of a shard with this many rows of history.
-pub(super) fn shard_bytes(shard: &ShardStatus, postings: u64) -> u64 {
+pub(crate) fn shard_bytes(shard: &ShardStatus, postings: u64) -> u64 {
     let accounts = shard.accounts.saturating_mul(ACCOUNT_BYTES);
     accounts.saturating_add(shard.key_bytes).saturating_add(postings.saturating_mul(POSTING_BYTES))
 }
 
 /// The bytes of a group's state, according to one of its nodes.
-pub(super) async fn group_bytes(context: &Context, group: GroupId, node: NodeId) -> Result<u64, Failure> {
-    let history = postings(context, group, node, PageCall { from: 0, limit: 0 }).await?.total;
-    match context.ask(node, group, OperatorCall::Shards(NoArguments {})).await? {
+pub(crate) async fn group_bytes(admin: &Admin, group: GroupId, node: NodeId) -> Result<u64, Error> {
+    let history = postings(admin, group, node, PageCall { from: 0, limit: 0 }).await?.total;
+    match admin.ask(node, group, OperatorCall::Shards(NoArguments {})).await? {
         OperatorAnswer::Shards(page) => {
             let tables = page.shards.iter().map(|shard| shard_bytes(shard, 0));
             Ok(tables.fold(history.saturating_mul(POSTING_BYTES), u64::saturating_add))
         }
-        other => Err(unexpected(&other)),
+        other => Err(Error::unexpected(&other)),
     }
 }
 
 /// A page of the transfers that a replica has posted.
-pub(super) async fn postings(
-    context: &Context,
-    group: GroupId,
-    node: NodeId,
-    page: PageCall,
-) -> Result<PostedPage, Failure> {
-    match context.ask(node, group, OperatorCall::Posted(page)).await? {
+pub(crate) async fn postings(admin: &Admin, group: GroupId, node: NodeId, page: PageCall) -> Result<PostedPage, Error> {
+    match admin.ask(node, group, OperatorCall::Posted(page)).await? {
         OperatorAnswer::Posted(page) => Ok(page),
-        other => Err(unexpected(&other)),
-    }
-}
-
-/// An estimated time, rounded up.
-pub(super) fn time(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{} s", seconds.max(1)),
-        120..7200 => format!("{} min", seconds.div_ceil(60)),
-        _ => format!("{} h", seconds.div_ceil(3600)),
+        other => Err(Error::unexpected(&other)),
     }
 }

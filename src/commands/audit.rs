@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::{AuditReport, Opening, SETTLE, Verdict, audit};
-use crate::commands::Context;
+use drachma_admin::audit::{self, AuditReport, Opening, SETTLE, Verdict};
+
+use super::Context;
 use crate::exit::{Exit, Outcome};
 use crate::output::{self, Cell, Format};
 
@@ -12,19 +13,19 @@ use crate::output::{self, Cell, Format};
 ///
 /// # Errors
 /// If standard output fails. The exit status is 1 if the cluster is inconsistent, 3 if that cannot be determined.
-pub async fn command(context: &Context, settle: Option<Duration>) -> Outcome {
+pub async fn audit(context: &Context, settle: Option<Duration>) -> Outcome {
     let Context { client, settings, verified, format, .. } = context;
     // The opening balances are only known if the configuration is this cluster's.
     let opening = verified.then(|| Opening { accounts: settings.accounts(), balance: settings.initial_balance() });
-    let report = audit(client, opening, std::iter::empty(), settle.unwrap_or(SETTLE)).await;
+    let report = audit::audit(client, opening, std::iter::empty(), settle.unwrap_or(SETTLE)).await;
     print(&report, *format)?;
-    Ok(report.exit())
+    Ok(report.verdict.into())
 }
 
-impl AuditReport {
-    /// The exit status of a command that has nothing worse to report.
-    pub fn exit(&self) -> Exit {
-        match self.verdict {
+/// The exit status of a command that has nothing worse to report.
+impl From<Verdict> for Exit {
+    fn from(verdict: Verdict) -> Exit {
+        match verdict {
             Verdict::Clean => Exit::Done,
             Verdict::Violated => Exit::Failed,
             Verdict::Incomplete => Exit::Unavailable,

@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use drachma_client::Client;
-use drachma_config::Group;
 use drachma_protocol::ids::{GroupId, NodeId, TxnId};
 use drachma_protocol::message::operator::{
     AccountsCall, NoArguments, OperatorAnswer, OperatorCall, OutcomesCall, PageCall, PostedDigest, ShardsPage, Totals,
@@ -14,45 +13,48 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::totals::{GroupView, ReplicaView};
-use crate::target::Topology;
+use crate::FullReplicas;
 
 /// Factor on the timeout for totals: a replica goes through all of its accounts for them, in the background.
-const PATIENCE_FOR_TOTALS: u32 = 10;
+const TOTALS_TIMEOUT_FACTOR: u32 = 10;
 /// Rows per page. The outcomes for one page still fit in a frame.
 const PAGE: u32 = 8190;
 const TRIES: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Sends requests to replicas. Cheap to clone.
+/// Reads the state of single replicas. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Fetch {
+pub struct Fetch {
     client: Client,
     timeout: Duration,
 }
 
 /// A replica that did not respond, or not with what was requested.
 #[derive(Debug)]
-pub(crate) struct Silent {
-    pub(crate) node: NodeId,
-    pub(crate) group: GroupId,
-    pub(crate) why: String,
+pub struct Silent {
+    /// Its node.
+    pub node: NodeId,
+    /// Its group.
+    pub group: GroupId,
+    /// The reason.
+    pub why: String,
 }
 
 impl Fetch {
     /// `timeout` applies to each response.
-    pub(crate) fn new(client: Client, timeout: Duration) -> Fetch {
+    pub fn new(client: Client, timeout: Duration) -> Fetch {
         Fetch { client, timeout }
     }
 
     /// The cluster's present groups, each with the replicas that have its state. Witnesses have none, and learners may have
     /// only a part.
-    pub(crate) async fn groups(&self) -> Vec<Group> {
+    pub async fn groups(&self) -> Vec<FullReplicas> {
         self.client.refresh_map(self.timeout).await;
-        Topology::from(&self.client.map()).groups
+        FullReplicas::of(&self.client.map())
     }
 
     /// The totals of every replica, requested in parallel.
-    pub(super) async fn totals(&self, groups: &[Group]) -> Vec<GroupView> {
+    pub(super) async fn totals(&self, groups: &[FullReplicas]) -> Vec<GroupView> {
         let mut asked = JoinSet::new();
         for (place, group) in groups.iter().enumerate() {
             for (index, node) in group.nodes.iter().copied().enumerate() {
@@ -60,7 +62,7 @@ impl Fetch {
                 asked.spawn(async move { (place, index, fetch.totals_of(node, group).await) });
             }
         }
-        let view = |group: &Group| GroupView {
+        let view = |group: &FullReplicas| GroupView {
             group: group.id,
             replicas: group.nodes.iter().map(|node| ReplicaView { node: *node, totals: None }).collect(),
         };
@@ -74,7 +76,7 @@ impl Fetch {
     async fn totals_of(&self, node: NodeId, group: GroupId) -> Option<Totals> {
         match self
             .client
-            .operator(node, group, OperatorCall::Totals(NoArguments {}), self.timeout * PATIENCE_FOR_TOTALS)
+            .operator(node, group, OperatorCall::Totals(NoArguments {}), self.timeout * TOTALS_TIMEOUT_FACTOR)
             .await
         {
             Ok(OperatorAnswer::Totals(totals)) => Some(totals),
@@ -83,7 +85,7 @@ impl Fetch {
     }
 
     /// Whether in every group the replicas that respond have applied the same entries, and hold nothing in doubt.
-    pub(crate) async fn is_level(&self, groups: &[Group]) -> bool {
+    pub async fn is_level(&self, groups: &[FullReplicas]) -> bool {
         let level = |view: &GroupView| {
             let mut applied = view.seen().map(|(_, totals)| (totals.applied, totals.in_doubt));
             applied.next().is_none_or(|first| first.1 == 0 && applied.all(|other| other == first))
@@ -92,7 +94,10 @@ impl Fetch {
     }
 
     /// Every account whose totals differ from the opening ones.
-    pub(crate) async fn changed(&self, node: NodeId, group: GroupId) -> Result<Vec<Account>, Silent> {
+    ///
+    /// # Errors
+    /// If the replica does not respond to three attempts.
+    pub async fn changed(&self, node: NodeId, group: GroupId) -> Result<Vec<Account>, Silent> {
         let mut accounts = Vec::new();
         let mut from = 0;
         loop {

@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::GroupId;
+use crate::ids::GroupId;
 
 /// New owners for the shards, so that only `groups` have any, and their counts differ by at most one. No such assignment
 /// changes fewer owners. Returns `None` if there is no group.
-pub(super) fn even_out(owners: &[GroupId], groups: &BTreeSet<GroupId>) -> Option<Vec<GroupId>> {
+pub fn even_out(owners: &[GroupId], groups: &BTreeSet<GroupId>) -> Option<Vec<GroupId>> {
     let (share, extra) = (owners.len().checked_div(groups.len())?, owners.len() % groups.len());
     // The extra shards go to the fullest groups, which may have them already.
     let mut fullest: Vec<GroupId> = groups.iter().copied().collect();

@@ -1,0 +1,58 @@
+//! Checks the nodes and groups that an operation names, before it changes anything.
+
+use std::collections::BTreeSet;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::operator::{NoArguments, OperatorCall};
+use drachma_protocol::placement::cluster::{ClusterMap, GROUPS_PER_NODE_LIMIT, GroupFact, GroupStage};
+
+use crate::{Admin, Error};
+
+/// The group must be open.
+pub(crate) fn group(map: &ClusterMap, group: GroupId) -> Result<&GroupFact, Error> {
+    let groups = map.open_groups().map(|fact| fact.group).collect();
+    match map.group(group) {
+        Some(fact) if fact.stage == GroupStage::Open => Ok(fact),
+        Some(fact) if fact.stage == GroupStage::Closed => Err(Error::GroupRemoved { group, groups }),
+        _ => Err(Error::NoSuchGroup { group, groups }),
+    }
+}
+
+/// The nodes must belong to the cluster, and be named once each.
+pub(crate) fn nodes(map: &ClusterMap, nodes: &[NodeId]) -> Result<(), Error> {
+    let mut seen = BTreeSet::new();
+    nodes.iter().try_for_each(|node| match map.node(*node) {
+        None => Err(Error::NoSuchNode(*node)),
+        Some(fact) if fact.is_removed => Err(Error::NodeRemoved(*node)),
+        Some(_) if !seen.insert(*node) => Err(Error::NodeNamedTwice(*node)),
+        Some(_) => Ok(()),
+    })
+}
+
+/// The nodes that are not removed.
+pub(crate) fn present(map: &ClusterMap) -> BTreeSet<NodeId> {
+    map.present_nodes().map(|fact| fact.node).collect()
+}
+
+/// The open groups that have a replica on a node, or are about to get one.
+pub(crate) fn hosted(map: &ClusterMap, node: NodeId) -> impl Iterator<Item = GroupId> + use<'_> {
+    map.open_groups().filter(move |fact| fact.nodes().any(|other| other == node)).map(|fact| fact.group)
+}
+
+/// Those of these nodes that respond.
+pub(crate) async fn responding(admin: &Admin, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let answers = admin.ask_nodes(Vec::from_iter(nodes.clone()), OperatorCall::NodeStatus(NoArguments {})).await;
+    answers.into_iter().map(|(node, _)| node).collect()
+}
+
+/// Nodes that get a new replica, once for each time that they are named, must have room for it. They must also respond, or
+/// the group would wait for them.
+pub(crate) async fn can_host(admin: &Admin, map: &ClusterMap, new: &[NodeId]) -> Result<(), Error> {
+    let nodes: BTreeSet<NodeId> = new.iter().copied().collect();
+    let count = |node: NodeId| hosted(map, node).count() + new.iter().filter(|other| **other == node).count();
+    if let Some(node) = nodes.iter().find(|node| count(**node) > GROUPS_PER_NODE_LIMIT) {
+        return Err(Error::NodeFull(*node));
+    }
+    let up = responding(admin, &nodes).await;
+    nodes.difference(&up).next().map_or(Ok(()), |node| Err(Error::NewMemberSilent(*node)))
+}

@@ -1,0 +1,127 @@
+//! Estimates the cost and the gain of adding or removing a group.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::{GroupId, ShardId};
+use drachma_protocol::message::operator::{PageCall, PostedPage};
+use drachma_protocol::model::{Posted, Sides};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::placement::plan::capacity::{COST_IN_BATCHES, COST_OF_SINGLES, Traffic};
+
+use crate::shard::{self, Pace, Step, Survey, Targets};
+use crate::{Admin, Error, estimate};
+
+/// The number of each group's newest transfers that are examined.
+const SAMPLE: u32 = 4000;
+/// Fewer transfers say too little about the traffic.
+const SMALLEST_SAMPLE: usize = 500;
+/// The time that even the move of an empty shard takes, in seconds.
+const HANDOVER: f64 = 0.1;
+
+/// The estimated cost and gain of a set of moves.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Forecast {
+    /// The moves, by source and target.
+    pub routes: BTreeMap<(GroupId, GroupId), Route>,
+    /// The duration of all moves. Sources work in parallel, each on one shard at a time.
+    pub seconds: f64,
+    /// The number of recent transfers that the figures below rest on; `None` if there were too few, so that they assume
+    /// random accounts.
+    pub sample: Option<usize>,
+    /// The present share of transfers across groups, from 0 to 1.
+    pub across_now: f64,
+    /// That share after the moves.
+    pub across_after: f64,
+    /// The capacity for single transfers after the moves, relative to the present one, if each group has its own machines.
+    pub gain: f64,
+    /// The same for large batches.
+    pub gain_in_batches: f64,
+}
+
+/// The moves from one group to another.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Route {
+    /// The shards, ascending.
+    pub shards: Vec<ShardId>,
+    /// Their accounts.
+    pub accounts: u64,
+    /// Their estimated size, with their history.
+    pub bytes: u64,
+    /// The estimated duration.
+    pub seconds: f64,
+}
+
+pub(super) async fn forecast(
+    admin: &Admin,
+    survey: &Survey,
+    targets: &Targets,
+    pace: Pace,
+) -> Result<Option<Forecast>, Error> {
+    let steps = shard::steps(survey, targets)?;
+    if steps.is_empty() {
+        return Ok(None);
+    }
+    let newest = newest(admin, survey).await?;
+    let routes = routes(survey, &steps, &newest, pace);
+    let of_source = |source| routes.iter().filter(|((from, _), _)| *from == source).map(|it| it.1.seconds).sum::<f64>();
+    let seconds = routes.keys().map(|(from, _)| of_source(*from)).fold(0.0, f64::max);
+    let owners: Vec<GroupId> =
+        survey.ids().map(|shard| targets.get(&shard).copied().unwrap_or_else(|| survey.heading(shard))).collect();
+    let traffic = traffic(survey.map(), newest.values());
+    let (now, after) = (traffic.load(&survey.map().owners), traffic.load(&owners));
+    let gain = |cost| after.capacity(cost) / now.capacity(cost);
+    Ok(Some(Forecast {
+        routes,
+        seconds,
+        sample: if let Traffic::Sampled(pairs) = &traffic { Some(pairs.len()) } else { None },
+        across_now: now.across(),
+        across_after: after.across(),
+        gain: gain(COST_OF_SINGLES),
+        gain_in_batches: gain(COST_IN_BATCHES),
+    }))
+}
+
+/// The newest transfers of each group that has shards and a leader.
+async fn newest(admin: &Admin, survey: &Survey) -> Result<BTreeMap<GroupId, PostedPage>, Error> {
+    let mut pages = BTreeMap::new();
+    for group in BTreeSet::from_iter(survey.map().owners.clone()) {
+        let Some(leader) = survey.leader(group) else { continue };
+        let total = estimate::postings(admin, group, leader, PageCall { from: 0, limit: 0 }).await?.total;
+        let page = PageCall { from: total.saturating_sub(SAMPLE.into()), limit: SAMPLE };
+        pages.insert(group, estimate::postings(admin, group, leader, page).await?);
+    }
+    Ok(pages)
+}
+
+fn routes(
+    survey: &Survey,
+    steps: &[Step],
+    newest: &BTreeMap<GroupId, PostedPage>,
+    pace: Pace,
+) -> BTreeMap<(GroupId, GroupId), Route> {
+    let mut routes: BTreeMap<_, Route> = BTreeMap::new();
+    for Step { shard, from, to, .. } in steps.iter().copied() {
+        // A group does not count its history by shard.
+        let postings =
+            newest.get(&from).map_or(0, |page| page.total / survey.map().shards_of(from).len().max(1) as u64);
+        let (accounts, bytes) =
+            survey.size(shard).map_or((0, 0), |it| (it.accounts, estimate::shard_bytes(it, postings)));
+        let route = routes.entry((from, to)).or_default();
+        route.shards.push(shard);
+        route.accounts = route.accounts.saturating_add(accounts);
+        route.bytes = route.bytes.saturating_add(bytes);
+        route.seconds += HANDOVER + bytes as f64 / pace.destination(to).bytes_per_second as f64;
+    }
+    routes
+}
+
+/// The transfers in the period that all pages cover, so that a busy group counts for more than an idle one.
+fn traffic<'a>(map: &ShardMap, pages: impl Iterator<Item = &'a PostedPage> + Clone) -> Traffic {
+    let partial = pages.clone().filter(|page| page.total > SAMPLE.into());
+    let since = partial.filter_map(|page| page.rows.iter().map(|row| row.posted_at).min()).max();
+    // A transfer across groups has a row in each of them.
+    let counts = |row: &&Posted| row.sides != Sides::Credit && since.is_none_or(|since| row.posted_at >= since);
+    let shards = |row: &Posted| Some((map.shard_of(row.transfer.debit)?, map.shard_of(row.transfer.credit)?));
+    let pairs: Vec<_> = pages.flat_map(|page| &page.rows).filter(counts).filter_map(shards).collect();
+    if pairs.len() >= SMALLEST_SAMPLE { Traffic::Sampled(pairs) } else { Traffic::Random }
+}

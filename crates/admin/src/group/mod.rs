@@ -1,0 +1,243 @@
+//! Adds, removes, relocates and repairs groups.
+//!
+//! To add a group, [create](Addition::create) it, then execute the [moves](Rebalance::moves) of its shards. To remove one,
+//! execute the moves, then [`close`] it. Each step finds out whether it is done already, so all of it can be repeated.
+
+mod forecast;
+mod life;
+mod resume;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::{GroupId, NodeId, ShardId};
+use drachma_protocol::message::members::AcceptLossCall;
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
+use drachma_protocol::model::Members;
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupStage};
+
+pub use forecast::{Forecast, Route};
+pub use life::{Unborn, close};
+pub use resume::{ResumeEvent, resume};
+
+use crate::member::goal::{self, Goal};
+use crate::shard::{self, Pace, Survey, Targets};
+use crate::{Admin, Error, Role, Waiting, checks, member, replicas};
+
+/// A group with its wanted voters.
+#[derive(Clone, Debug)]
+pub struct Place {
+    /// The group.
+    pub group: GroupId,
+    /// The nodes with a full replica.
+    pub nodes: Vec<NodeId>,
+    /// The nodes that vote, but have no state.
+    pub witnesses: Vec<NodeId>,
+    /// Whether the number of voters may be even.
+    pub even: bool,
+}
+
+impl Place {
+    fn roles(&self, map: &ClusterMap) -> Result<BTreeMap<NodeId, Role>, Error> {
+        checks::nodes(map, &[&self.nodes[..], &self.witnesses].concat())?;
+        let full = self.nodes.iter().map(|node| (*node, Role::Voter));
+        Ok(full.chain(self.witnesses.iter().map(|node| (*node, Role::Witness))).collect())
+    }
+
+    /// The founding order, which does not depend on the order of the nodes.
+    fn founding(&self) -> GroupFact {
+        let [full, witnesses] = [&self.nodes, &self.witnesses].map(|nodes| BTreeSet::from_iter(nodes.iter().copied()));
+        let founders = full.iter().chain(&witnesses).copied().collect();
+        GroupFact::founding(self.group, founders, witnesses.into_iter().collect())
+    }
+}
+
+/// The shards that move when a group is added or removed.
+#[derive(Debug)]
+pub struct Rebalance {
+    survey: Survey,
+    /// The group that each of them goes to.
+    pub targets: Targets,
+    /// The targets that have fewer voters than a group whose shards they get, and so survive fewer failures.
+    pub weaker: BTreeSet<GroupId>,
+}
+
+impl Rebalance {
+    fn new<'a>(groups: impl Iterator<Item = &'a GroupFact>, survey: Survey, targets: Targets) -> Rebalance {
+        let voters: BTreeMap<GroupId, usize> = groups.map(|fact| (fact.group, fact.voters.len())).collect();
+        let is_weaker = |(shard, to): &(&ShardId, &GroupId)| voters.get(to) < voters.get(&survey.owner(**shard).owner);
+        let weaker = targets.iter().filter(is_weaker).map(|(_, to)| *to).collect();
+        Rebalance { survey, targets, weaker }
+    }
+
+    /// Estimates the cost of the moves, and the capacity afterwards; `None` if no shard moves.
+    ///
+    /// # Errors
+    /// If a shard is moving to another group, or a leader does not respond.
+    pub async fn forecast(&self, admin: &Admin, pace: Pace) -> Result<Option<Forecast>, Error> {
+        forecast::forecast(admin, &self.survey, &self.targets, pace).await
+    }
+
+    /// Plans the moves from the cluster's present state.
+    ///
+    /// # Errors
+    /// Those of [`shard::Plan::new`].
+    pub async fn moves(&self, admin: &Admin) -> Result<shard::Plan, Error> {
+        shard::Plan::new(admin, &self.targets).await
+    }
+}
+
+/// The plan for a new group.
+#[derive(Debug)]
+pub struct Addition {
+    map: ClusterMap,
+    order: GroupFact,
+    /// Whether the group exists already, on the same nodes.
+    pub exists: bool,
+    /// The moves after which all groups have the same number of shards; `None` for an empty group.
+    pub rebalance: Option<Rebalance>,
+}
+
+impl Addition {
+    /// Plans a group. If it is `empty`, it gets no shards.
+    ///
+    /// # Errors
+    /// If its id is taken, it could not work with these nodes, one of them is down, or another group has no leader.
+    pub async fn plan(admin: &Admin, place: &Place, empty: bool) -> Result<Addition, Error> {
+        let map = admin.cluster_map().await?;
+        let (group, order) = (place.group, place.founding());
+        goal::judge(&place.roles(&map)?, place.even, |_| true)
+            .map_err(|result| goal::refusal(group, &Members::default(), result))?;
+        let exists = life::is_founded(&map, &order)?;
+        if !exists {
+            checks::can_host(admin, &map, &order.founders).await?;
+        }
+        if empty {
+            return Ok(Addition { map, order, exists, rebalance: None });
+        }
+        let mut survey = Survey::take(admin).await;
+        let mut groups = working(&map, &survey);
+        groups.remove(&group);
+        survey.await_leaders(admin, groups.clone()).await.map_err(Error::NoLeader)?;
+        groups.insert(group);
+        let mut targets = shard::even(&survey, &groups).unwrap_or_default();
+        // Moves between other groups keep their rate, or stay paused.
+        targets.retain(|shard, to| *to == group || survey.undecided(*shard).is_none());
+        let rebalance = Some(Rebalance::new(map.open_groups().chain([&order]), survey, targets));
+        Ok(Addition { map, order, exists, rebalance })
+    }
+
+    /// The group's nodes: those with a full replica, then the witnesses.
+    pub fn nodes(&self) -> &[NodeId] {
+        &self.order.founders
+    }
+
+    /// Creates the group, and waits for its first leader, which needs all its nodes.
+    ///
+    /// # Errors
+    /// If a majority of the cluster's nodes does not agree.
+    pub async fn create(&self, admin: &Admin, progress: impl FnMut(Waiting)) -> Result<(), Error> {
+        // The order may have reached only nodes that the others do not believe.
+        if !self.exists || self.map.group(self.order.group) == Some(&self.order) {
+            life::found(admin, &self.map, &self.order).await?;
+        }
+        life::await_leader(admin, self.order.group, progress).await;
+        Ok(())
+    }
+}
+
+/// The plan for removing a group. Its id is never used again.
+#[derive(Debug)]
+pub enum Removal {
+    /// There is nothing to do.
+    AlreadyRemoved,
+    /// The group has never had a leader, and can be abandoned.
+    NeverLed(Unborn),
+    /// The group's shards must move before it can [`close`].
+    Working {
+        /// The moves.
+        rebalance: Rebalance,
+        /// The nodes that are in no group afterwards.
+        freed: Vec<NodeId>,
+    },
+}
+
+impl Removal {
+    /// Plans to remove a group.
+    ///
+    /// # Errors
+    /// If it has never existed or is the only one, or a group has no leader.
+    pub async fn plan(admin: &Admin, group: GroupId) -> Result<Removal, Error> {
+        let map = admin.cluster_map().await?;
+        if map.group(group).is_some_and(|fact| fact.stage == GroupStage::Closed) {
+            return Ok(Removal::AlreadyRemoved);
+        }
+        let fact = checks::group(&map, group)?;
+        let mut survey = Survey::take(admin).await;
+        let mut groups = working(&map, &survey);
+        if !groups.contains(&group) && survey.leader(group).is_none() {
+            return Unborn::check(admin, &map, fact).await.map(Removal::NeverLed);
+        }
+        groups.insert(group);
+        survey.await_leaders(admin, groups.clone()).await.map_err(Error::NoLeader)?;
+        groups.remove(&group);
+        let mut targets = shard::even(&survey, &groups).ok_or(Error::OnlyGroup(group))?;
+        // The shards of other groups stay, however they are spread.
+        targets.retain(|shard, _| [survey.owner(*shard).owner, survey.heading(*shard)].contains(&group));
+        let freed = fact.nodes().filter(|node| checks::hosted(&map, *node).all(|it| it == group)).collect();
+        Ok(Removal::Working { rebalance: Rebalance::new(map.open_groups(), survey, targets), freed })
+    }
+}
+
+/// The groups that may get or give shards. Omits those that have no shards and have never had a leader.
+fn working(map: &ClusterMap, survey: &Survey) -> BTreeSet<GroupId> {
+    let works = |fact: &&GroupFact| !fact.may_found() || survey.map().owners.contains(&fact.group);
+    map.open_groups().filter(works).map(|fact| fact.group).collect()
+}
+
+/// Plans to move a group to other nodes. Its shards and read-only members stay.
+///
+/// # Errors
+/// Those of [`member::Plan::add`].
+pub async fn relocate(admin: &Admin, place: &Place) -> Result<member::Plan, Error> {
+    let map = admin.cluster_map().await?;
+    checks::group(&map, place.group)?;
+    let wanted = place.roles(&map)?;
+    let led = replicas::led(admin, place.group).await?;
+    let mut roles: BTreeMap<NodeId, Option<Role>> =
+        led.members.nodes().filter(|node| !led.members.read_only.contains(node)).map(|node| (node, None)).collect();
+    roles.extend(wanted.into_iter().map(|(node, role)| (node, Some(role))));
+    member::Plan::new(admin, &map, vec![(led, Goal { roles, even: place.even })]).await
+}
+
+/// The plan for accepting that a group has lost writes, because it alone was restored from a backup.
+#[derive(Debug)]
+pub struct LossAcceptance {
+    lost: GroupId,
+    /// The replicas of all other groups.
+    others: Vec<(NodeId, GroupId)>,
+}
+
+impl LossAcceptance {
+    /// Plans to accept the loss of this group.
+    ///
+    /// # Errors
+    /// If it does not exist.
+    pub async fn plan(admin: &Admin, lost: GroupId) -> Result<LossAcceptance, Error> {
+        let map = admin.cluster_map().await?;
+        checks::group(&map, lost)?;
+        let others = map.open_groups().filter(|fact| fact.group != lost);
+        Ok(LossAcceptance { lost, others: others.flat_map(|it| it.nodes().map(|node| (node, it.group))).collect() })
+    }
+
+    /// Makes the other groups trade with it again. Transfers that it has forgotten stay one-sided permanently.
+    ///
+    /// # Errors
+    /// If a replica does not respond.
+    pub async fn execute(&self, admin: &Admin) -> Result<(), Error> {
+        let call = OperatorCall::AcceptLoss(AcceptLossCall { group: self.lost });
+        let answers = admin.ask_replicas(&self.others, call).await;
+        let silent = self.others.iter().zip(answers).filter(|(_, it)| !matches!(it, Ok(OperatorAnswer::AcceptLoss(_))));
+        let silent: BTreeSet<NodeId> = silent.map(|((node, _), _)| *node).collect();
+        if silent.is_empty() { Ok(()) } else { Err(Error::LossUnconfirmed(Vec::from_iter(silent))) }
+    }
+}

@@ -1,0 +1,214 @@
+//! Finds everything that needs an operator, and checks whether nodes may stop.
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::health::{Impact, Problem};
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::quorum::Quorum;
+
+use crate::replicas::{self, Absence, Group};
+use crate::text::list;
+use crate::{Admin, Error, Role};
+
+/// A voter that lacks more entries than this cannot replace another one at once.
+const LAG: u64 = 1_000;
+
+/// A survey of the cluster's nodes, replicas and problems.
+#[derive(Clone, Debug)]
+pub struct Health {
+    /// Every node, with its address.
+    pub nodes: BTreeMap<NodeId, String>,
+    /// Every group, by id.
+    pub groups: Vec<Group>,
+    /// The problems that the nodes report.
+    pub reports: Reports,
+}
+
+impl Health {
+    /// Asks all nodes. Needs no quorum.
+    pub async fn take(admin: &Admin) -> Health {
+        let nodes = admin.client.map().nodes.into_iter().map(|known| (known.node, known.address)).collect();
+        let (groups, reports) = tokio::join!(replicas::of_all_groups(admin), Reports::fetch(admin));
+        Health { nodes, groups, reports }
+    }
+
+    /// Everything that needs an operator; nothing if all nodes are up and all voters in sync.
+    pub fn findings(&self) -> Vec<Finding> {
+        self.groups.iter().filter_map(|group| redundancy(group, &self.reports)).chain(of_nodes(self)).collect()
+    }
+
+    /// The groups that need one of these nodes; nothing if all of them may stop now.
+    ///
+    /// # Errors
+    /// If a node does not exist.
+    pub fn obstacles(&self, stopping: &[NodeId]) -> Result<Vec<Finding>, Error> {
+        if let Some(node) = stopping.iter().find(|node| !self.nodes.contains_key(node)) {
+            return Err(Error::NoSuchNode(*node));
+        }
+        Ok(self.groups.iter().filter_map(|group| obstacle(group, &self.reports, stopping)).collect())
+    }
+}
+
+/// The problems of each node that responds.
+#[derive(Clone, Debug)]
+pub struct Reports(BTreeMap<NodeId, Vec<Problem>>);
+
+impl Reports {
+    async fn fetch(admin: &Admin) -> Reports {
+        let answers = admin.ask_nodes(admin.nodes(), OperatorCall::Problems(NoArguments {})).await;
+        let report = |(node, answer)| match answer {
+            OperatorAnswer::Problems(page) => Some((node, page.problems)),
+            _ => None,
+        };
+        Reports(answers.into_iter().filter_map(report).collect())
+    }
+
+    /// All problems with their nodes, except those which only repeat that another node is down.
+    pub fn all(&self) -> impl Iterator<Item = (NodeId, &Problem)> {
+        let all = self.0.iter().flat_map(|(node, problems)| problems.iter().map(|problem| (*node, problem)));
+        all.filter(|(_, problem)| problem.peer.is_none_or(|peer| self.0.contains_key(&peer)))
+    }
+
+    /// The problems of a replica, including those of its node.
+    pub fn of(&self, node: NodeId, group: GroupId) -> impl Iterator<Item = &Problem> {
+        self.all().filter(move |(at, problem)| *at == node && problem.concerns(group)).map(|(_, problem)| problem)
+    }
+
+    fn works(&self, node: NodeId, group: GroupId) -> bool {
+        self.0.contains_key(&node) && self.of(node, group).all(|problem| problem.impact == Impact::Warning)
+    }
+
+    /// Whether one of two nodes cannot reach the other.
+    fn are_cut_off(&self, one: NodeId, other: NodeId) -> bool {
+        let is_between = |from, to| [(one, Some(other)), (other, Some(one))].contains(&(from, to));
+        self.all().any(|(node, problem)| problem.kind == "link_down" && is_between(node, problem.peer))
+    }
+
+    /// Why a group cannot serve, even after an election; `None` if it can.
+    pub fn outage(&self, group: &Group) -> Option<String> {
+        let stop = self.all().find(|(_, problem)| problem.impact == Impact::Group && problem.concerns(group.id));
+        if let Some((_, problem)) = stop {
+            return Some(problem.text.clone());
+        }
+        let working: Vec<NodeId> = voters(group).filter(|node| self.works(*node, group.id)).collect();
+        (!suffice(group, &working)).then(|| format!("no quorum: {}", count(group, &working)))
+    }
+
+    /// The voters that work, and that the leader could use for its next entry.
+    fn dependable(&self, group: &Group) -> Vec<NodeId> {
+        let followers = group.leader().map_or(&[][..], |(_, leader)| &leader.followers);
+        let follows = |node| followers.iter().any(|it| it.node == node && it.is_heard && it.votes && it.lag <= LAG);
+        voters(group).filter(|node| self.works(*node, group.id) && follows(*node)).collect()
+    }
+}
+
+fn voters(group: &Group) -> impl Iterator<Item = NodeId> {
+    group.nodes(Role::Voter).chain(group.nodes(Role::Witness))
+}
+
+/// Whether these voters can serve alone: a majority with a full replica.
+fn suffice(group: &Group, nodes: &[NodeId]) -> bool {
+    group.nodes(Role::Voter).any(|node| nodes.contains(&node))
+        && Quorum::new(voters(group).count()).is_quorum(nodes.len())
+}
+
+fn count(group: &Group, working: &[NodeId]) -> String {
+    let missing = voters(group).filter(|node| !working.contains(node));
+    format!("{} of {} voters, without {}", working.len(), voters(group).count(), list(missing))
+}
+
+/// Something that needs an operator. Its texts may come from nodes: escape them before you display them.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Finding {
+    /// A stable name, such as `node_down`.
+    pub kind: String,
+    /// The node that it concerns, if only one.
+    pub node: Option<NodeId>,
+    /// The group that it concerns, if only one.
+    pub group: Option<GroupId>,
+    /// What is wrong.
+    pub detail: String,
+    /// What to do, often with a command.
+    pub advice: String,
+}
+
+impl Finding {
+    /// Whether a group does not serve.
+    pub fn is_outage(&self) -> bool {
+        self.kind == UNAVAILABLE
+    }
+
+    fn of_group(kind: &str, group: &Group, detail: String, advice: &str) -> Finding {
+        Finding { kind: kind.to_owned(), node: None, group: Some(group.id), detail, advice: advice.to_owned() }
+    }
+}
+
+/// The kind of the finding for a group that does not serve.
+const UNAVAILABLE: &str = "unavailable";
+
+/// A group that does not serve, or has fewer dependable voters than it should.
+fn redundancy(group: &Group, reports: &Reports) -> Option<Finding> {
+    let no_leader = || group.leader().is_none().then(|| "no leader".to_owned());
+    if let Some(why) = reports.outage(group).or_else(no_leader) {
+        return Some(Finding::of_group(UNAVAILABLE, group, why, "`drachma status` shows every replica"));
+    }
+    let dependable = reports.dependable(group);
+    (dependable.len() < voters(group).count()).then(|| {
+        let advice = "check with `drachma health --may-stop NODE` before you stop another node";
+        Finding::of_group("redundancy_lost", group, count(group, &dependable), advice)
+    })
+}
+
+fn of_nodes(Health { nodes, groups, reports }: &Health) -> Vec<Finding> {
+    let silent = nodes.iter().filter(|(node, _)| !reports.0.contains_key(node)).map(|(node, address)| {
+        let (kind, advice) = match replicas::absence(groups, *node) {
+            Absence::Down => (
+                "node_down",
+                format!("start {node}; if it is lost for good, replace it, and remove it from the cluster"),
+            ),
+            state => ("node_unreachable", format!("{node} is {state}, but other nodes hear it: check the network")),
+        };
+        let detail = format!("no response from {address}");
+        Finding { kind: kind.to_owned(), node: Some(*node), group: None, detail, advice }
+    });
+    let reported = reports.all().map(|(node, problem)| {
+        let Problem { kind, group, text, advice, .. } = problem.clone();
+        Finding { kind, node: Some(node), group, detail: text, advice }
+    });
+    silent.chain(reported).collect()
+}
+
+/// Why a group needs one of the `stopping` nodes; `None` if it does not.
+fn obstacle(group: &Group, reports: &Reports, stopping: &[NodeId]) -> Option<Finding> {
+    if !group.replicas.iter().any(|replica| stopping.contains(&replica.node)) {
+        return None;
+    }
+    let needed = |detail, advice| Some(Finding::of_group("still_needed", group, detail, advice));
+    if group.members.as_ref().is_some_and(|members| !members.is_settled()) {
+        return needed("its members are changing".to_owned(), "wait until `drachma member list` shows no change");
+    }
+    if !voters(group).any(|node| stopping.contains(&node)) {
+        return None;
+    }
+    if let Some(why) = reports.outage(group) {
+        return needed(why, "`drachma health` says what to do first");
+    }
+    let mut left = reports.dependable(group);
+    left.retain(|node| !stopping.contains(node));
+    if !suffice(group, &left) {
+        return needed(
+            format!("it would have {}", count(group, &left)),
+            "wait until its other voters are up and in sync",
+        );
+    }
+    // The present leader may be the only one that reaches all others.
+    let could_lead = |node: NodeId| {
+        let reached: Vec<NodeId> = left.iter().copied().filter(|peer| !reports.are_cut_off(node, *peer)).collect();
+        left.contains(&node) && suffice(group, &reached)
+    };
+    if group.nodes(Role::Voter).any(could_lead) {
+        return None;
+    }
+    needed(format!("{} do not reach each other", list(&left)), "repair the links that `drachma health` names")
+}

@@ -1,0 +1,84 @@
+//! Transfers a group's leadership.
+
+use std::time::Duration;
+
+use drachma_protocol::ids::{Ballot, GroupId, NodeId};
+use drachma_protocol::message::operator::{
+    LeaderPhase, LeaderTransferCall, LeaderTransferDone, LeaderTransferEnd, NoArguments, OperatorAnswer, OperatorCall,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::{Admin, Error, FullReplicas, Role};
+
+/// Interval between requests to a group without a leader.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// A completed leader transfer.
+#[derive(Clone, Copy, Debug)]
+pub struct Transferred {
+    /// The previous leader.
+    pub from: NodeId,
+    /// The new leader's ballot.
+    pub ballot: Ballot,
+    /// Whether the node was the leader already.
+    pub was_leader: bool,
+}
+
+/// Makes `node` the leader of `group`, and waits until it serves requests. No request is lost.
+///
+/// # Errors
+/// If the node has no full voting replica of the group, or does not serve as its leader within the timeout.
+pub async fn transfer(admin: &Admin, group: GroupId, node: NodeId) -> Result<Transferred, Error> {
+    check(admin, group, node)?;
+    let deadline = Instant::now() + admin.timeout;
+    let (from, LeaderTransferDone { leader, end, ballot, .. }) = order(admin, group, node, deadline).await?;
+    if leader != node || !matches!(end, LeaderTransferEnd::Moved | LeaderTransferEnd::Already) {
+        return Err(Error::LeaderNotTransferred { node, group, leader, end });
+    }
+    loop {
+        let answer = admin.ask(node, group, OperatorCall::LeaderStatus(NoArguments {})).await;
+        if matches!(answer, Ok(OperatorAnswer::LeaderStatus(status)) if status.phase == LeaderPhase::Serving) {
+            return Ok(Transferred { from, ballot, was_leader: end == LeaderTransferEnd::Already });
+        }
+        if Instant::now() >= deadline {
+            return Err(Error::LeaderNotServing { node, group });
+        }
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+fn check(admin: &Admin, group: GroupId, node: NodeId) -> Result<(), Error> {
+    let map = admin.client.map();
+    let Some(known) = map.groups.iter().find(|known| known.group == group) else {
+        return Err(Error::NoSuchGroup { group, groups: FullReplicas::of(&map).iter().map(|it| it.id).collect() });
+    };
+    Err(match node {
+        _ if known.witnesses.contains(&node) => Error::NeverLeads { node, group, role: Role::Witness },
+        _ if known.read_only.contains(&node) => Error::NeverLeads { node, group, role: Role::ReadOnly },
+        _ if known.nodes.contains(&node) => return Ok(()),
+        _ if !map.nodes.iter().any(|known| known.node == node) => Error::NoSuchNode(node),
+        _ => Error::NoReplica { node, group, voters: known.nodes.clone() },
+    })
+}
+
+/// Sends the order to the current leader, until one reports the result.
+async fn order(
+    admin: &Admin,
+    group: GroupId,
+    node: NodeId,
+    deadline: Instant,
+) -> Result<(NodeId, LeaderTransferDone), Error> {
+    let mut last = Error::NoLeader(group);
+    while Instant::now() < deadline {
+        if let Some((leader, _)) = admin.leader(group).await {
+            let call = OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(node) });
+            match admin.ask(leader, group, call).await {
+                Ok(OperatorAnswer::LeaderTransfer(done)) => return Ok((leader, done)),
+                Ok(other) => return Err(Error::unexpected(&other)),
+                Err(error) => last = Error::Client(error),
+            }
+        }
+        sleep(PAUSE).await;
+    }
+    Err(last)
+}

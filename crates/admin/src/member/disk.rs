@@ -1,0 +1,69 @@
+//! Readmits a node that has lost its disk.
+//!
+//! Call [`groups`] before you discard the old disk, start the node from an empty data directory, and then [`admit`] it to each
+//! of these groups.
+
+use std::time::Duration;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::operator::{
+    OperatorAnswer, OperatorCall, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::replicas::{self, Group};
+use crate::{Admin, Error, checks};
+
+/// Interval between requests to a group that is not ready.
+const PAUSE: Duration = Duration::from_millis(20);
+/// How long a reachable node may take to contact its leader.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The groups in which the node votes. Its other replicas need no admission: they copy the state by themselves.
+///
+/// # Errors
+/// If the node does not exist, or one of these groups has no leader and so may need the old disk.
+pub async fn groups(admin: &Admin, node: NodeId) -> Result<Vec<GroupId>, Error> {
+    let map = admin.cluster_map().await?;
+    checks::nodes(&map, &[node])?;
+    let mut groups: Vec<GroupId> =
+        map.open_groups().filter(|fact| fact.voters.contains(&node)).map(|fact| fact.group).collect();
+    if groups.is_empty() {
+        // The map may not have the last change of members yet.
+        let all = replicas::of_all_groups(admin).await;
+        let votes = |group: &&Group| group.members.as_ref().is_some_and(|members| members.voter(node).is_some());
+        groups = all.iter().filter(votes).map(|group| group.id).collect();
+    }
+    for group in &groups {
+        admin.elected(*group).await.ok_or(Error::DiskNeeded { node, group: *group })?;
+    }
+    Ok(groups)
+}
+
+/// Admits the node's new disk to a group, and waits until it has copied the state and votes.
+///
+/// # Errors
+/// If that has not happened by the deadline, or the leader has not heard from the node for 5 s.
+pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instant) -> Result<ReplaceDiskDone, Error> {
+    let contact = Instant::now() + CONTACT_TIMEOUT;
+    let mut last = Error::NoLeader(group);
+    while Instant::now() < deadline {
+        if let Some((leader, _)) = admin.leader(group).await {
+            let call = OperatorCall::ReplaceDisk(ReplaceDiskCall { node });
+            let left = deadline.saturating_duration_since(Instant::now());
+            match admin.client.operator(leader, group, call, left).await {
+                Ok(OperatorAnswer::ReplaceDisk(done)) if done.end.is_member() => return Ok(done),
+                Ok(OperatorAnswer::ReplaceDisk(done)) => {
+                    last = Error::DiskNotAdmitted { node, group, end: done.end };
+                    if done.end == ReplaceDiskEnd::Down && Instant::now() >= contact {
+                        break;
+                    }
+                }
+                Ok(other) => return Err(Error::unexpected(&other)),
+                Err(error) => last = Error::Client(error),
+            }
+        }
+        sleep(PAUSE).await;
+    }
+    Err(last)
+}

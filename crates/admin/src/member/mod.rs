@@ -1,0 +1,126 @@
+//! Changes which nodes have replicas of which groups, while the cluster serves.
+//!
+//! Each constructor of [`Plan`] states a goal for some groups, and compares it with their present members. So an interrupted
+//! change can be planned again: the new plan finds its order in the log, or nothing to do.
+
+pub mod disk;
+mod execute;
+pub(crate) mod goal;
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::placement::cluster::GROUPS_PER_NODE_LIMIT;
+
+pub use crate::standing::in_progress;
+pub use execute::{Estimate, Plan, Stage, Step, cancel};
+
+use crate::{Admin, Error, Role, Standing, checks, replicas};
+use goal::Goal;
+
+impl Plan {
+    /// Plans to give nodes a role in a group. `even` allows an even number of voters.
+    ///
+    /// # Errors
+    /// If a node or the group does not exist, the group has no leader or could not work with these members, or a new member is
+    /// down.
+    pub async fn add(admin: &Admin, group: GroupId, nodes: &[NodeId], role: Role, even: bool) -> Result<Plan, Error> {
+        let map = admin.cluster_map().await?;
+        checks::group(&map, group)?;
+        checks::nodes(&map, nodes)?;
+        let goal = Goal { roles: nodes.iter().map(|node| (*node, Some(role))).collect(), even };
+        let led = replicas::led(admin, group).await?;
+        Plan::new(admin, &map, vec![(led, goal)]).await
+    }
+
+    /// Plans to take nodes out of a group. `even` allows an even number of voters.
+    ///
+    /// # Errors
+    /// Those of [`Plan::add`]; also if only some of the nodes are members.
+    pub async fn remove(admin: &Admin, group: GroupId, nodes: &[NodeId], even: bool) -> Result<Plan, Error> {
+        let map = admin.cluster_map().await?;
+        checks::group(&map, group)?;
+        checks::nodes(&map, nodes)?;
+        let led = replicas::led(admin, group).await?;
+        let strangers: Vec<_> = nodes.iter().filter(|node| Standing::of(&led.members, **node).is_none()).collect();
+        // If none of them is a member, the change was repeated.
+        if let Some(node) = strangers.first().filter(|_| strangers.len() < nodes.len()) {
+            return Err(Error::NotMember { node: **node, group, members: led.members.nodes().collect() });
+        }
+        let goal = Goal { roles: nodes.iter().map(|node| (*node, None)).collect(), even };
+        Plan::new(admin, &map, vec![(led, goal)]).await
+    }
+
+    /// Plans to replace a node, dead or alive, in all its groups.
+    ///
+    /// # Errors
+    /// Those of [`Plan::add`]; also if `new` is in one of these groups.
+    pub async fn replace(admin: &Admin, old: NodeId, new: NodeId) -> Result<Plan, Error> {
+        let map = admin.cluster_map().await?;
+        checks::nodes(&map, &[old, new])?;
+        let mut changes = Vec::new();
+        for led in replicas::groups_of(admin, &map, &[old]).await? {
+            let mut goal = Goal { roles: BTreeMap::from([(old, None)]), even: false };
+            match Standing::of(&led.members, old) {
+                Some(Standing::Member(_)) if led.members.nodes().any(|node| node == new) => {
+                    return Err(Error::SuccessorIsMember { old, new, group: led.group });
+                }
+                Some(Standing::Member(role) | Standing::Joining(role) | Standing::Leaving(role)) => {
+                    goal.roles.insert(new, Some(role));
+                }
+                Some(Standing::Retired) | None => {}
+            }
+            changes.push((led, goal));
+        }
+        Plan::new(admin, &map, changes).await
+    }
+
+    /// Plans to replace nodes in all their groups, with those nodes in `to` that are up and have the fewest replicas. An empty
+    /// `to` stands for all nodes.
+    ///
+    /// # Errors
+    /// Those of [`Plan::add`]; also if no node can take over a replica.
+    pub async fn drain(admin: &Admin, nodes: &[NodeId], to: &[NodeId]) -> Result<Plan, Error> {
+        let map = admin.cluster_map().await?;
+        checks::nodes(&map, &[nodes, to].concat())?;
+        let mut allowed = checks::present(&map);
+        allowed.retain(|node| !nodes.contains(node) && (to.is_empty() || to.contains(node)));
+        let up = checks::responding(admin, &allowed).await;
+        let mut loads: BTreeMap<NodeId, usize> =
+            up.iter().map(|node| (*node, checks::hosted(&map, *node).count())).collect();
+        let mut changes = Vec::new();
+        for led in replicas::groups_of(admin, &map, nodes).await? {
+            let mut goal = Goal { roles: nodes.iter().map(|node| (*node, None)).collect(), even: false };
+            for old in nodes {
+                // A node that is leaving has its successor already.
+                let Some(role) = Standing::of(&led.members, *old).and_then(Standing::future) else { continue };
+                let is_free = |node| Standing::of(&led.members, node).is_none() && !goal.roles.contains_key(&node);
+                let new = choose(&mut loads, is_free).ok_or(Error::NoSuccessor { node: *old, group: led.group })?;
+                goal.roles.insert(new, Some(role));
+            }
+            changes.push((led, goal));
+        }
+        Plan::new(admin, &map, changes).await
+    }
+}
+
+/// The free node with the fewest replicas, which gets one more.
+fn choose(loads: &mut BTreeMap<NodeId, usize>, is_free: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    let suitable = loads.iter_mut().filter(|(node, load)| is_free(**node) && **load < GROUPS_PER_NODE_LIMIT);
+    let (node, load) = suitable.min_by_key(|(_, load)| **load)?;
+    *load += 1;
+    Some(*node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicas_go_to_the_free_nodes_with_the_fewest() {
+        let mut loads = [(1, 0), (2, 1), (3, 0), (4, GROUPS_PER_NODE_LIMIT)].map(|(n, load)| (NodeId(n), load)).into();
+        let chosen = [(); 3].map(|()| choose(&mut loads, |node| node != NodeId(1)).unwrap().0);
+        assert_eq!(chosen, [3, 2, 3]);
+        assert_eq!(choose(&mut loads, |node| node == NodeId(4)), None);
+    }
+}

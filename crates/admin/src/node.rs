@@ -1,0 +1,129 @@
+//! Lists and removes nodes, and repairs their cluster maps. To empty a node, see [`Plan::drain`](crate::member::Plan::drain).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::members::{ClusterCall, ClusterDone};
+use drachma_protocol::message::operator::{NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
+use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult};
+use tokio::time::{Instant, sleep};
+
+use crate::replicas::{self, Absence};
+use crate::{Admin, Error, checks};
+
+/// Interval between orders to nodes whose maps are behind.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// A present or former node of the cluster.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Node {
+    /// Its id.
+    pub id: NodeId,
+    /// Its address, `host:port`.
+    pub address: String,
+    /// Whether it responds.
+    pub state: State,
+    /// The groups that have a replica on it, or are about to get one.
+    pub groups: Vec<GroupId>,
+}
+
+/// The state of a node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum State {
+    /// It responds.
+    Up,
+    /// It does not respond.
+    Absent(Absence),
+    /// It was removed from the cluster.
+    Removed,
+}
+
+/// Lists all nodes, including removed ones.
+///
+/// # Errors
+/// If no node responds.
+pub async fn list(admin: &Admin) -> Result<Vec<Node>, Error> {
+    let map = admin.cluster_map().await?;
+    let present = checks::present(&map);
+    let up = checks::responding(admin, &present).await;
+    let groups = if up.len() < present.len() { replicas::of_all_groups(admin).await } else { Vec::new() };
+    let nodes = map.nodes.iter().map(|fact| Node {
+        id: fact.node,
+        address: fact.address.to_string(),
+        state: match fact.is_removed {
+            true => State::Removed,
+            false if up.contains(&fact.node) => State::Up,
+            false => State::Absent(replicas::absence(&groups, fact.node)),
+        },
+        groups: checks::hosted(&map, fact.node).collect(),
+    });
+    Ok(nodes.collect())
+}
+
+/// The status of each node that responds.
+pub async fn statuses(admin: &Admin) -> BTreeMap<NodeId, NodeStatus> {
+    let answers = admin.ask_nodes(admin.nodes(), OperatorCall::NodeStatus(NoArguments {})).await;
+    let status = |(node, answer)| if let OperatorAnswer::NodeStatus(it) = answer { Some((node, it)) } else { None };
+    answers.into_iter().filter_map(status).collect()
+}
+
+/// Removes nodes from the cluster; their ids are never used again. Skips those that are removed already.
+///
+/// # Errors
+/// If a node does not exist or still has a replica, or no other node confirms the removal.
+pub async fn remove(admin: &Admin, nodes: &[NodeId]) -> Result<(), Error> {
+    let map = admin.cluster_map().await?;
+    let mut left = nodes.to_vec();
+    left.retain(|node| !map.node(*node).is_some_and(|fact| fact.is_removed));
+    checks::nodes(&map, &left)?;
+    for led in replicas::groups_of(admin, &map, &left).await? {
+        if let Some(node) = led.members.nodes().find(|node| left.contains(node)) {
+            return Err(Error::NodeInUse { node, group: led.group });
+        }
+    }
+    let mut others = checks::present(&map);
+    others.retain(|node| !left.contains(node));
+    for node in left {
+        let end = Instant::now() + admin.timeout;
+        loop {
+            let results = order_all(admin, &others, ClusterOrder::RemoveNode(node)).await;
+            match results.iter().find(|result| matches!(result, ClusterResult::Done(_))).or(results.first()) {
+                Some(ClusterResult::Done(_)) => break,
+                // The node has just left its last group, and the maps do not say so yet.
+                _ if Instant::now() < end => sleep(PAUSE).await,
+                Some(ClusterResult::InUse(group)) => return Err(Error::NodeInUse { node, group: *group }),
+                _ => return Err(Error::NodeRemovalUnconfirmed(node)),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Gives `node` the cluster map of `from`, which it believes without proof. For a node that has missed changes that it cannot
+/// verify.
+///
+/// # Errors
+/// If one of the two does not respond, or the map is invalid.
+pub async fn sync(admin: &Admin, node: NodeId, from: NodeId) -> Result<(), Error> {
+    // So that the client can reach nodes that have just joined.
+    admin.cluster_map().await?;
+    let answer = admin.ask(from, GroupId::NONE, OperatorCall::Cluster(NoArguments {})).await;
+    let order = match answer.map_err(|error| Error::NodeSilent(from, error))? {
+        OperatorAnswer::Cluster(page) => ClusterOrder::AdoptMap(page.map),
+        other => return Err(Error::unexpected(&other)),
+    };
+    let answer = admin.ask(node, GroupId::NONE, OperatorCall::ChangeCluster(ClusterCall { order })).await;
+    match answer.map_err(|error| Error::NodeSilent(node, error))? {
+        OperatorAnswer::ChangeCluster(ClusterDone { result: ClusterResult::Done(_) }) => Ok(()),
+        _ => Err(Error::MapRefused { node, from }),
+    }
+}
+
+/// Sends an order to the cluster maps of several nodes; returns the results of those that respond.
+pub(crate) async fn order_all(admin: &Admin, nodes: &BTreeSet<NodeId>, order: ClusterOrder) -> Vec<ClusterResult> {
+    let answers =
+        admin.ask_nodes(Vec::from_iter(nodes.clone()), OperatorCall::ChangeCluster(ClusterCall { order })).await;
+    let result = |(_, answer)| if let OperatorAnswer::ChangeCluster(done) = answer { Some(done.result) } else { None };
+    answers.into_iter().filter_map(result).collect()
+}

@@ -1,0 +1,123 @@
+//! Reads a replica's log over the network.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use drachma_protocol::ids::{GroupId, NodeId, Slot, TxnId};
+use drachma_protocol::ledger::Genesis;
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, OutcomesCall, PageCall};
+use drachma_protocol::model::{Outcome, UserName};
+
+use super::rest::Rest;
+use super::{LogRecord, Replay};
+use crate::audit::ASKED;
+use crate::{Admin, Error};
+
+/// Entries per request.
+const PAGE: u32 = 256;
+
+/// Reads the chosen entries of one replica from the beginning of its log.
+pub struct Reader {
+    node: NodeId,
+    replay: Replay,
+    /// Replaces `replay` if the beginning of the log has been deleted.
+    rest: Option<Rest>,
+    /// The unread part of the last page.
+    entries: VecDeque<Bytes>,
+    /// Whether that page ended at the chosen length.
+    is_last_page: bool,
+}
+
+/// The next part of a log.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Item {
+    /// An encoded entry, and its records.
+    Entry(Bytes, Vec<LogRecord>),
+    /// The entries before this slot are only in a snapshot. From here on, records have no balances and values.
+    Gap(Slot),
+}
+
+impl Reader {
+    /// A reader for the node's replica of the group of `genesis`, which must be the one that the cluster was founded with.
+    pub fn new(node: NodeId, genesis: Genesis) -> Reader {
+        Reader { node, replay: Replay::new(genesis), rest: None, entries: VecDeque::new(), is_last_page: false }
+    }
+
+    /// The replica's node.
+    pub fn node(&self) -> NodeId {
+        self.node
+    }
+
+    /// The replica's group.
+    pub fn group(&self) -> GroupId {
+        self.replay.genesis.group
+    }
+
+    /// The slot of the next entry.
+    pub fn position(&self) -> Slot {
+        self.rest.as_ref().map_or_else(|| self.replay.next(), Rest::next)
+    }
+
+    /// The next item; `None` at the present end of the log. Call it again to follow the log, or to retry after an error.
+    ///
+    /// # Errors
+    /// If the node does not respond, or an entry is invalid.
+    pub async fn next(&mut self, admin: &Admin) -> Result<Option<Item>, Error> {
+        if self.entries.is_empty() && !self.is_last_page {
+            let from = self.position();
+            let page =
+                match ask(admin, self.node, self.group(), OperatorCall::Log(PageCall { from: from.0, limit: PAGE }))
+                    .await?
+                {
+                    OperatorAnswer::Log(page) => page,
+                    other => return Err(Error::unexpected(&other)),
+                };
+            let end = Slot(page.from.0.saturating_add(page.entries.len() as u64));
+            self.is_last_page = page.entries.is_empty() || end >= page.chosen;
+            self.entries = page.entries.into();
+            if page.from != from {
+                self.rest = Some(Rest::new(self.replay.genesis.map.clone(), page.from));
+                return Ok(Some(Item::Gap(page.from)));
+            }
+        }
+        let Some(entry) = self.entries.front().cloned() else {
+            self.is_last_page = false;
+            return Ok(None);
+        };
+        let (node, group) = (self.node, self.group());
+        let records = match &mut self.rest {
+            None => self.replay.apply(&entry)?,
+            Some(rest) => {
+                let page = rest.read(&entry)?;
+                let outcomes = outcomes(admin, node, group, &page.alone).await?;
+                rest.records(&page, &outcomes)
+            }
+        };
+        self.entries.pop_front();
+        Ok(Some(Item::Entry(entry, records)))
+    }
+}
+
+async fn ask(admin: &Admin, node: NodeId, group: GroupId, call: OperatorCall) -> Result<OperatorAnswer, Error> {
+    admin.ask(node, group, call).await.map_err(|error| Error::NodeSilent(node, error))
+}
+
+/// The outcomes of transactions and their users, as known by a replica.
+async fn outcomes(
+    admin: &Admin,
+    node: NodeId,
+    group: GroupId,
+    ids: &[TxnId],
+) -> Result<BTreeMap<TxnId, (Outcome, Option<UserName>)>, Error> {
+    let mut known = BTreeMap::new();
+    for ids in ids.chunks(ASKED) {
+        match ask(admin, node, group, OperatorCall::Outcomes(OutcomesCall { ids: ids.to_vec() })).await? {
+            OperatorAnswer::Outcomes(page) => {
+                let pairs = ids.iter().zip(page.outcomes).zip(page.by);
+                known.extend(pairs.filter_map(|((txn, outcome), by)| Some((*txn, (outcome?, by)))));
+            }
+            other => return Err(Error::unexpected(&other)),
+        }
+    }
+    Ok(known)
+}

@@ -1,0 +1,167 @@
+//! Lists shards, and moves them between groups while the cluster serves.
+//!
+//! A [`Survey`] shows where shards are. A [`Plan`] compares that with where they should be, and executes the difference.
+//! [`stop`] pauses or cancels moves.
+
+mod execute;
+mod plan;
+mod survey;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+
+use drachma_protocol::ids::{GroupId, NodeId, ShardId};
+use drachma_protocol::message::moves::{Destination, MoveAction, MoveOrder, OrderResult};
+use drachma_protocol::message::operator::{MovePhase, MoveStatus, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::time::Span;
+use drachma_protocol::wire::codec::Nothing;
+
+pub use crate::text::{cancel_reason, ranges};
+pub use execute::Event;
+pub use plan::{Plan, Stage, Step};
+pub(crate) use plan::{even, steps};
+pub use survey::{Shard, Survey};
+
+use crate::{Admin, Error};
+
+/// The wanted group for each of some shards.
+pub type Targets = BTreeMap<ShardId, GroupId>;
+
+/// How fast shards move. The defaults are those of [`Destination::new`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Pace {
+    /// Maximum copy rate of each move.
+    pub bytes_per_second: Option<u64>,
+    /// Time limit for each of the two steps of a handover, during which writes wait.
+    pub longest_pause: Option<Span>,
+}
+
+impl Pace {
+    pub(crate) fn destination(&self, target: GroupId) -> Destination {
+        let usual = Destination::new(target);
+        Destination {
+            target,
+            bytes_per_second: self.bytes_per_second.unwrap_or(usual.bytes_per_second),
+            longest_pause: self.longest_pause.unwrap_or(usual.longest_pause),
+        }
+    }
+}
+
+/// Some shards. Parses from `s5`, `s5-s9` or `all`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Selection {
+    /// Every shard.
+    All,
+    /// From the first to the last, inclusive.
+    Range(ShardId, ShardId),
+}
+
+impl FromStr for Selection {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Selection, String> {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        match (first.parse(), last.parse()) {
+            (Ok(first), Ok(last)) if first <= last => Ok(Selection::Range(first, last)),
+            _ if text == "all" => Ok(Selection::All),
+            _ => Err("expected a shard such as s5, an ascending range such as s5-s9, or `all`".to_owned()),
+        }
+    }
+}
+
+/// The selected shards, each once.
+fn selected(admin: &Admin, selections: &[Selection]) -> Result<BTreeSet<ShardId>, Error> {
+    let last = ShardId(admin.client.map().map.owners.len().saturating_sub(1) as u16);
+    let mut shards = BTreeSet::new();
+    for selection in selections {
+        let range = match *selection {
+            Selection::All => 0..=last.0,
+            Selection::Range(_, shard) if shard > last => return Err(Error::NoSuchShard { shard, last }),
+            Selection::Range(from, to) => from.0..=to.0,
+        };
+        shards.extend(range.map(ShardId));
+    }
+    Ok(shards)
+}
+
+/// Whether a move has neither ended nor been cancelled. A paused move is in progress.
+pub fn is_in_progress(status: &MoveStatus) -> bool {
+    !matches!(status.phase, MovePhase::Done | MovePhase::Cancelled)
+}
+
+/// The current and recent moves out of each group, by the leader that reports them.
+pub async fn moves(admin: &Admin) -> BTreeMap<(NodeId, GroupId), Vec<MoveStatus>> {
+    let replicas = admin.full_replicas(|_| true);
+    let answers = admin.ask_replicas(&replicas, OperatorCall::Moves(NoArguments {})).await;
+    let moves = |(at, answer)| if let Ok(OperatorAnswer::Moves(page)) = answer { Some((at, page.moves)) } else { None };
+    replicas.into_iter().zip(answers).filter_map(moves).collect()
+}
+
+/// How to stop a move.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Stop {
+    /// Stop copying, and keep the copy. A new plan with the same target resumes the move.
+    Pause,
+    /// End the move; the shard stays where it is.
+    Cancel,
+}
+
+/// A move that was told to stop.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct StoppedMove {
+    /// The shard.
+    pub shard: ShardId,
+    /// The source.
+    pub from: GroupId,
+    /// The target.
+    pub to: GroupId,
+    /// How it has stopped; `None` if it was too late, and the shard has moved.
+    pub result: Option<Stop>,
+}
+
+/// The result of [`stop`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Stopped {
+    /// The moves that were found.
+    pub moves: Vec<StoppedMove>,
+    /// A group without a leader, which may have further moves.
+    pub leaderless: Option<GroupId>,
+}
+
+/// Pauses or cancels the moves of the selected shards, and reports each to `progress`. [`Selection::All`] stands for those that
+/// are moving.
+///
+/// # Errors
+/// If a shard that is named does not exist or is not moving, or a group does not confirm an order.
+pub async fn stop(
+    admin: &Admin,
+    selections: &[Selection],
+    how: Stop,
+    mut progress: impl FnMut(&StoppedMove),
+) -> Result<Stopped, Error> {
+    let mut shards = selected(admin, selections)?;
+    let mut survey = Survey::take(admin).await;
+    let leaderless = survey.await_leaders(admin, survey.owners(&shards)).await.err();
+    let idle: Vec<ShardId> = shards.extract_if(.., |shard| survey.undecided(*shard).is_none()).collect();
+    if !selections.contains(&Selection::All) && !idle.is_empty() {
+        return Err(leaderless.map_or(Error::NotMoving(idle), Error::NoLeader));
+    }
+    if let Some(group) = leaderless.filter(|_| shards.is_empty()) {
+        return Err(Error::NoLeader(group));
+    }
+    let found: Vec<_> =
+        shards.iter().filter_map(|shard| Some((survey.owner(*shard).owner, *survey.undecided(*shard)?))).collect();
+    let action = if how == Stop::Pause { MoveAction::Pause(Nothing {}) } else { MoveAction::Cancel(Nothing {}) };
+    let mut moves = Vec::new();
+    for (from, MoveStatus { shard, term, target: to, .. }) in found {
+        let result = match survey.order(admin, from, MoveOrder { shard, term, action }).await? {
+            OrderResult::Accepted => Some(how),
+            OrderResult::NotMoving => Some(Stop::Cancel),
+            _ => None,
+        };
+        let stopped = StoppedMove { shard, from, to, result };
+        progress(&stopped);
+        moves.push(stopped);
+    }
+    Ok(Stopped { moves, leaderless })
+}

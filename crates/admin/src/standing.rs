@@ -1,0 +1,93 @@
+//! The roles of a group's members.
+
+use std::fmt;
+
+use drachma_protocol::ids::NodeId;
+use drachma_protocol::model::Members;
+
+use crate::text::list;
+
+/// The kind of a member.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Role {
+    /// It has the state, votes, and may lead.
+    Voter,
+    /// It votes and keeps the newest log entries, but has no state and never leads.
+    Witness,
+    /// It has the state and serves weaker reads, but never votes.
+    ReadOnly,
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Role::Voter => "voter",
+            Role::Witness => "witness",
+            Role::ReadOnly => "read-only",
+        })
+    }
+}
+
+/// The place of a node among the members of a group.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Standing {
+    /// It has this role, and keeps it.
+    Member(Role),
+    /// A learner, which gets this role when it has caught up.
+    Joining(Role),
+    /// It votes until the learners have caught up.
+    Leaving(Role),
+    /// It is removed, and keeps its replica until the others have that on disk.
+    Retired,
+}
+
+impl Standing {
+    /// The standing of a node; `None` if it has no replica.
+    pub fn of(members: &Members, node: NodeId) -> Option<Standing> {
+        let role = members.voter(node).map(|it| if it.incarnation.is_witness() { Role::Witness } else { Role::Voter });
+        Some(match role {
+            Some(role) if members.change.remove.contains(&node) => Standing::Leaving(role),
+            Some(role) => Standing::Member(role),
+            None if members.change.add.contains(&node) => Standing::Joining(Role::Voter),
+            None if members.change.add_witnesses.contains(&node) => Standing::Joining(Role::Witness),
+            None if members.read_only.contains(&node) => Standing::Member(Role::ReadOnly),
+            None if members.retired.contains(&node) => Standing::Retired,
+            None => return None,
+        })
+    }
+
+    /// Its role when the change in progress is complete.
+    pub fn future(self) -> Option<Role> {
+        match self {
+            Standing::Member(role) | Standing::Joining(role) => Some(role),
+            Standing::Leaving(_) | Standing::Retired => None,
+        }
+    }
+
+    /// Its present role in one word.
+    pub fn role(self) -> String {
+        match self {
+            Standing::Member(role) | Standing::Leaving(role) => role.to_string(),
+            Standing::Joining(_) => "learner".to_owned(),
+            Standing::Retired => "retired".to_owned(),
+        }
+    }
+
+    /// What is about to happen to it.
+    pub fn change(self) -> Option<String> {
+        match self {
+            Standing::Member(_) => None,
+            Standing::Joining(role) => Some(format!("becomes a {role}")),
+            Standing::Leaving(_) | Standing::Retired => Some("leaves".to_owned()),
+        }
+    }
+}
+
+/// The change in progress in words, such as `adding n10, removing n3`; `None` if there is none.
+pub fn in_progress(members: &Members) -> Option<String> {
+    let joining: Vec<NodeId> = members.change.joining().collect();
+    let leaving = [&members.change.remove[..], &members.retired].concat();
+    let parts = [("adding", joining), ("removing", leaving)].into_iter().filter(|(_, nodes)| !nodes.is_empty());
+    let parts = parts.map(|(verb, nodes)| format!("{verb} {}", list(nodes)));
+    (!members.is_settled()).then(|| list(parts))
+}

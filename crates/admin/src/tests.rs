@@ -1,0 +1,55 @@
+//! Checks what a service relies on.
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use tokio::time::Instant;
+
+use crate::{Admin, Error, Role, audit, group, health, leader, member, node, replay, replicas, shard};
+
+/// Calls every operation.
+async fn everything(admin: Admin, place: group::Place, mut reader: replay::Reader) -> Result<(), Error> {
+    let (admin, node, group, pace) = (&admin, NodeId(1), GroupId(1), shard::Pace::default());
+    replicas::of_all_groups(admin).await;
+    health::Health::take(admin).await;
+    leader::transfer(admin, group, node).await?;
+    reader.next(admin).await?;
+    audit::audit(admin.client(), None, Vec::new().into_iter(), audit::SETTLE).await;
+
+    node::list(admin).await?;
+    node::statuses(admin).await;
+    node::remove(admin, &[node]).await?;
+    node::sync(admin, node, node).await?;
+
+    shard::moves(admin).await;
+    shard::stop(admin, &[shard::Selection::All], shard::Stop::Pause, |_| {}).await?;
+    shard::Plan::balance(admin, &[]).await?.start(admin, pace, |_| {}).await?;
+    shard::Plan::move_to(admin, &[shard::Selection::All], group).await?.execute(admin, pace, |_| {}).await?;
+
+    member::Plan::add(admin, group, &[node], Role::Voter, false).await?.start(admin).await?;
+    member::Plan::remove(admin, group, &[node], false).await?.steps()[0].estimate(admin).await?;
+    member::Plan::replace(admin, node, node).await?.execute(admin, |_| {}).await?;
+    member::Plan::drain(admin, &[node], &[]).await?;
+    member::cancel(admin, group).await?;
+    member::disk::groups(admin, node).await?;
+    member::disk::admit(admin, group, node, Instant::now()).await?;
+
+    group::relocate(admin, &place).await?;
+    group::resume(admin, group, |_| {}).await?;
+    group::LossAcceptance::plan(admin, group).await?.execute(admin).await?;
+    group::Addition::plan(admin, &place, false).await?.create(admin, |_| {}).await?;
+    match group::Removal::plan(admin, group).await? {
+        group::Removal::AlreadyRemoved => Ok(()),
+        group::Removal::NeverLed(unborn) => unborn.abandon(admin).await,
+        group::Removal::Working { rebalance, .. } => {
+            rebalance.forecast(admin, pace).await?;
+            rebalance.moves(admin).await?;
+            group::close(admin, group, |_| {}).await
+        }
+    }
+}
+
+/// The compiler does the checking.
+#[test]
+fn every_operation_can_be_spawned() {
+    fn can_spawn<A, B, C, F: Future<Output: Send> + Send + 'static>(_: fn(A, B, C) -> F) {}
+    can_spawn(everything);
+}

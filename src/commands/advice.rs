@@ -1,0 +1,140 @@
+//! Turns the errors of `drachma_admin` into failures: an exit status, and the commands that help.
+
+use drachma_admin::{Error, ErrorKind};
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::message::members::MembersResult;
+use drachma_protocol::message::operator::{LeaderTransferEnd, ReplaceDiskEnd};
+
+use crate::exit::Failure;
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        let message = message(&error);
+        let failure = match error.kind() {
+            ErrorKind::Invalid => Failure::usage(message),
+            ErrorKind::Refused => Failure::failed(message),
+            ErrorKind::Unavailable => Failure::unavailable(message),
+        };
+        Failure { hint: hint(&error), ..failure }
+    }
+}
+
+/// The failure of an order that was sent to a group's leader again and again.
+pub(super) fn of_repeated_order(error: Error) -> Failure {
+    match error {
+        Error::NoLeader(_) => Failure::unavailable(format!("{error}; `drachma status` shows its replicas")),
+        Error::Client(_) => Failure::unavailable(format!("{error}; `drachma leader` shows the leaders")),
+        error => error.into(),
+    }
+}
+
+/// Some messages include their advice.
+fn message(error: &Error) -> String {
+    let advice = match error {
+        Error::NoGroupLeft => return "--without leaves no group for the shards".to_owned(),
+        Error::DiskNeeded { .. } => ". First bring back the other replicas; `drachma status` shows them",
+        Error::DiskNotAdmitted { node, end: ReplaceDiskEnd::Down, .. } => &format!(
+            ". On its machine, run `drachma node --id {node} --format --join`, which creates an empty directory, and \
+             `drachma node --id {node}`; then try again"
+        ),
+        Error::DiskNotAdmitted { end: ReplaceDiskEnd::NoQuorum, .. } => "; `drachma status` shows them",
+        Error::DiskNotAdmitted { end: ReplaceDiskEnd::Busy, .. } => {
+            "; try again when `drachma member list` shows no change"
+        }
+        Error::LeaderNotTransferred { end, .. } => match end {
+            LeaderTransferEnd::Down => ". `drachma status` shows its state",
+            LeaderTransferEnd::Lagging => ". Try again when `drachma status` shows that it has caught up",
+            LeaderTransferEnd::NotTaken | LeaderTransferEnd::Busy => ". Try again",
+            LeaderTransferEnd::Moved | LeaderTransferEnd::Already | LeaderTransferEnd::NotMember => "",
+        },
+        Error::LeaderNotServing { .. } => "; `drachma leader` shows when it does",
+        _ => "",
+    };
+    format!("{error}{advice}")
+}
+
+fn hint(error: &Error) -> Option<String> {
+    let hint = match error {
+        Error::NoLeader(_) => "`drachma status` shows which nodes are down",
+        Error::NoSuchNode(_) => {
+            "`drachma node list` shows the nodes; a new one must join first, see `drachma node --help`"
+        }
+        Error::NodeRemoved(_) => "its machine can join again under a new id, with an empty data directory",
+        Error::MoveUnconfirmed { .. }
+        | Error::MembersUnconfirmed(..)
+        | Error::NodeRemovalUnconfirmed(_)
+        | Error::GroupRemovalUnconfirmed(_) => "it may still take effect; repeating the command is safe",
+
+        Error::AlreadyThere { .. } => "`drachma shard list` shows the group of each shard",
+        Error::AlreadyMoving { shard, .. } => {
+            &format!("wait for that move, or end it with `drachma shard cancel {shard}`")
+        }
+        Error::NotMoving(_) => "`drachma shard list --moving` shows the moves; to undo one, move the shard back",
+        Error::TooManyAtOnce { .. } => "without --detach they move one after another",
+        Error::TooManyMoves(_) => "wait for one of them, or cancel one; `drachma shard list --moving` shows them",
+        Error::MovedElsewhere { to, .. } => &format!("repeat the command to move it from there to {to}"),
+
+        Error::SuccessorIsMember { old, .. } => {
+            &format!("choose another node; `drachma node drain {old}` chooses for you")
+        }
+        Error::NoSuccessor { .. } => {
+            "it must be up and not in that group; let a new node join, or shrink the group with `drachma member remove`"
+        }
+        Error::OtherRole { wanted, .. } => {
+            &format!("to give it the role {wanted}, remove it from the group and add it again")
+        }
+        Error::NodeFull(_) => "choose another node",
+        Error::NewMemberSilent(_) => "start it, or choose another node; `drachma node list` shows which are up",
+        Error::MembersRefused { group, result, .. } => &members_hint(*group, *result),
+        Error::NewMemberRemoved { group, is_learner: true, .. } => {
+            &format!("`drachma member cancel {group}` ends the change")
+        }
+        Error::NewMemberRemoved { group, node, .. } => {
+            &format!("`drachma member remove {group} {node}` takes it out of the group")
+        }
+        Error::NodeInUse { node, .. } => {
+            &format!("first run `drachma node drain {node}`, or `drachma member replace {node} NEW`")
+        }
+
+        Error::GroupIdReserved { free, .. } | Error::GroupIdUsed { free, .. } => &other_id(*free),
+        Error::GroupExists { free, .. } => {
+            &format!("{}; `drachma group relocate` moves a group to other nodes", other_id(*free))
+        }
+        Error::GroupIdTaken(_) => "repeat that command, or choose another id",
+        Error::FounderUnknown(_) => "see `drachma node list`; with other nodes, choose another id for the group",
+        Error::CreationUnconfirmed { .. } => {
+            "a majority must be up; `drachma node list` shows them. Repeating the command is safe"
+        }
+        Error::OnlyGroup(_) => "`drachma group relocate` moves it to other nodes",
+        Error::GroupHasShards(_) => "`drachma shard list` shows it; repeat the command to move it away",
+        Error::GroupStarting(_) => "repeat the command once it has one",
+        Error::PanickedAgain { .. } => "see its log. Start it with a corrected build, and repeat the command",
+        Error::ResumeUnconfirmed { .. } => "repeat the command when all nodes are up",
+        Error::LossUnconfirmed(_) => "the other nodes have accepted the loss; repeat the command when all are up",
+        _ => return None,
+    };
+    Some(hint.to_owned())
+}
+
+fn members_hint(group: GroupId, result: MembersResult) -> String {
+    let hint = match result {
+        MembersResult::Outdated => "`drachma member list` shows its members; repeat the command if you still want it",
+        MembersResult::Busy => &format!("wait for that change, or end it with `drachma member cancel {group}`"),
+        MembersResult::TooMany => "name fewer nodes",
+        MembersResult::Even => {
+            "name one node more or less, or allow it with --even; `drachma member replace` exchanges a node"
+        }
+        MembersResult::NoState => {
+            "it needs at least one, and may have one witness; `drachma group remove` ends a group"
+        }
+        MembersResult::NoQuorum => "start them, or remove those that are down instead; `drachma status` shows them",
+        MembersResult::Ordered | MembersResult::AlreadyMember | MembersResult::NotMember | MembersResult::Invalid => {
+            "`drachma member list` shows its members"
+        }
+    };
+    hint.to_owned()
+}
+
+fn other_id(free: Option<GroupId>) -> String {
+    format!("choose another id{}", free.map_or_else(String::new, |free| format!(", such as {free}")))
+}
