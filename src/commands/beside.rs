@@ -1,7 +1,9 @@
 //! Commands in a separate executable next to this one: `bench`, and the tools that search for bugs.
 
 use std::ffi::OsString;
+use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 
 use crate::exit::{Failure, Outcome};
@@ -9,11 +11,22 @@ use crate::exit::{Failure, Outcome};
 /// Replaces this process by the executable of this name.
 ///
 /// # Errors
-/// If it does not exist.
+/// Exit status 2 if it is not built, or cannot be run.
 pub fn become_program(name: &str, arguments: impl IntoIterator<Item = OsString>) -> Outcome {
     let path = std::env::current_exe()?.with_file_name(name);
     // `exec` returns only if it fails.
     let error = Command::new(&path).args(arguments).exec();
-    let advice = "`cargo build --release --workspace` builds it";
-    Err(Failure::usage(format!("{}: {error}; {advice}", path.display())))
+    if error.kind() != ErrorKind::NotFound {
+        return Err(Failure::usage(format!("{}: {error}", path.display())));
+    }
+    // Cargo names the directory after the profile, and another profile would put the tool elsewhere.
+    let hint = match path.parent().and_then(Path::file_name).and_then(|name| name.to_str()) {
+        Some("release") => "build it with `cargo build --release --workspace`",
+        Some("debug") => "build it with `cargo build --workspace`",
+        Some("dist") => "build it with `cargo build --profile dist --workspace`",
+        _ => {
+            "build it with `cargo build --release --workspace` in Drachma's sources, and copy it there from target/release"
+        }
+    };
+    Err(Failure::usage(format!("this command needs {}, which does not exist", path.display())).hint(hint))
 }

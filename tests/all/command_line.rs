@@ -227,3 +227,27 @@ fn files_are_read_however_their_lines_end() {
         assert!(status == Some(2) && said.contains(&format!("{name}: the file is UTF-16")), "{said}");
     }
 }
+
+#[test]
+fn a_command_whose_tool_is_not_built_says_how_to_build_it() {
+    let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("without-tools-{}", std::process::id()));
+    for (folder, line) in [
+        ("release", "`cargo build --release --workspace`\n"),
+        ("debug", "`cargo build --workspace`\n"),
+        ("dist", "`cargo build --profile dist --workspace`\n"),
+        ("bin", "`cargo build --release --workspace` in Drachma's sources, and copy it"),
+    ] {
+        // A link, because a fresh copy cannot be executed while another test's child process has inherited it open.
+        let alone = root.join(folder).join("drachma");
+        std::fs::create_dir_all(root.join(folder)).unwrap();
+        std::fs::hard_link(env!("CARGO_BIN_EXE_drachma"), &alone).unwrap();
+        for command in ["sim", "check", "chaos", "verify", "bench"] {
+            let output = Command::new(&alone).args([command, "--help"]).output().unwrap();
+            let said = String::from_utf8(output.stderr).unwrap();
+            let tool = if command == "bench" { "drachma-bench" } else { "drachma-verification" };
+            assert_eq!(output.status.code(), Some(2), "{command}: {said}");
+            assert!(said.contains(&format!("{folder}/{tool}, which does not exist")) && said.contains(line), "{said}");
+        }
+    }
+    std::fs::remove_dir_all(root).unwrap();
+}
