@@ -1,7 +1,9 @@
 //! The command line: its grammar, and the function of each command.
 
 mod ask;
+mod help;
 mod line;
+pub mod reference;
 
 use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
@@ -12,6 +14,7 @@ use clap::{Args, Parser, Subcommand};
 pub(crate) use ask::Ask;
 pub(crate) use line::{Parsed, grammar, parse_line};
 
+use self::help::GroupedHelp;
 use crate::commands::cert::CertArgs;
 use crate::commands::config::ConfigCommand;
 use crate::commands::log::LogArgs;
@@ -31,10 +34,11 @@ use crate::shell::ShellArgs;
     name = "drachma",
     version,
     about = "A sharded, replicated ledger and key-value store: moves money between accounts, atomically and exactly once",
-    after_help = "TARGET is a node (n1), a group (g1), a list (n1,n2) or `all`.\nExit status: 0 done; 1 rejected, or a \
+    after_help = "`drachma help COMMAND` explains a command.\nExit status: 0 done; 1 rejected, or a \
                   check failed; 2 wrong usage or configuration; 3 unavailable, unknown, or the level was not met; 6 the id belongs \
                   to another transfer; 130 interrupted.",
-    max_term_width = 120
+    max_term_width = 120,
+    grouped_help()
 )]
 pub(crate) struct Cli {
     #[command(flatten)]
@@ -45,39 +49,41 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Start all nodes of the configuration as local processes; returns when every group has a leader
+    /// Start all configured nodes as local processes
+    #[command(after_help = "The cluster is ready when every group has a leader.")]
     Up(UpArgs),
     /// Stop all nodes that `up` started
     Down,
-    /// Shut nodes down gracefully (SIGTERM), transferring their leaderships first
+    /// Shut nodes down gracefully (SIGTERM)
+    #[command(after_help = "Each node transfers its leaderships first.")]
     Stop(TargetArgs),
     /// Kill nodes (SIGKILL) to simulate a crash
     Fail(TargetArgs),
     /// Restart nodes, and wait until they have caught up
     #[command(alias = "recover")]
     Start(TargetArgs),
-    /// List, add, remove or replace the members of groups
+    /// List, add, remove or replace replicas
     #[command(subcommand)]
     Member(MemberCommand),
-    /// Run one node in the foreground; or list, drain or remove the cluster's nodes
+    /// Run a node in the foreground, or list, drain or remove nodes
     Node(NodeLine),
     /// Run a file of transactions
     #[command(after_help = run::EXIT)]
     Run(RunArgs),
-    /// Run commands interactively, or line by line from a file or program, over one connection
+    /// Run commands over one connection, interactively or from a script
     Shell(ShellArgs),
     #[command(flatten)]
     Ask(Ask),
-    /// Create and show the certificates of nodes and users
+    /// Create, renew or show node and user certificates
     Cert(CertArgs),
-    /// Check a configuration, or export that of a running cluster
+    /// Check a configuration, or export a running cluster's
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Search for bugs in simulated clusters under injected faults
     Sim(Elsewhere),
     /// Model-check a protocol exhaustively within bounds
     Check(Elsewhere),
-    /// Run a fault-injection script on a throwaway cluster, or a simulated one, and check the results
+    /// Run a fault-injection script on a throwaway or simulated cluster
     Chaos(Elsewhere),
     /// Check a recorded history for linearizability
     Verify(Elsewhere),
@@ -85,7 +91,7 @@ pub(crate) enum Command {
     Bench(Elsewhere),
     /// Print shell completions
     Completions {
-        /// For which shell
+        /// The shell
         shell: clap_complete::Shell,
     },
     /// Print the version
@@ -348,15 +354,10 @@ mod tests {
     }
 
     #[test]
-    fn every_command_and_every_reason_is_documented() {
-        let page = concat!(include_str!("../docs/reference/commands.md"), include_str!("../docs/reference/errors.md"));
-        let command = Cli::command();
-        let commands = command.get_subcommands().map(|command| command.get_name().to_owned());
-        let reasons = Reason::ALL.iter().map(|(reason, _)| reason.to_string());
-        for word in commands.chain(reasons) {
-            let forms = [format!("`{word}`"), format!("`{word} "), format!("`drachma {word}`")];
-            let is_there = forms.iter().any(|form| page.contains(form));
-            assert!(is_there, "docs/reference does not mention `{word}`");
+    fn every_reason_is_documented() {
+        for (reason, _) in Reason::ALL {
+            let is_there = include_str!("../docs/reference/errors.md").contains(&format!("`{reason}`"));
+            assert!(is_there, "docs/reference/errors.md does not mention `{reason}`");
         }
     }
 

@@ -16,13 +16,13 @@ pub struct Globals {
     /// The cluster's configuration [default: ./cluster.toml, else the built-in sample]
     #[arg(long, global = true, env = "DRACHMA_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Node addresses, `host:port`, comma-separated [default: those of the configuration]
+    /// Node addresses, `host:port`, comma-separated [default: from the configuration]
     #[arg(long, global = true, env = "DRACHMA_ENDPOINTS", value_name = "LIST", value_delimiter = ',')]
     pub endpoints: Vec<String>,
     /// Your key and certificate, from `drachma cert user` [default: owner.pem in the configuration's TLS directory]
     #[arg(long, global = true, env = "DRACHMA_IDENTITY", value_name = "FILE")]
     pub identity: Option<PathBuf>,
-    /// Directory that contains the nodes' data directories [default: that of the configuration]
+    /// Directory that contains the nodes' data directories [default: from the configuration]
     #[arg(long, global = true, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// How long to wait for a response, such as `500ms` or `2s` [default: the configuration's deadline]

@@ -55,7 +55,7 @@ pub(crate) struct CostlyOptions {
     /// How long to send each kind of request.
     #[arg(long, default_value = "3s", value_name = "DURATION", value_parser = units::parse)]
     duration: Duration,
-    /// The directory for the nodes' data. Default: a temporary one.
+    /// Directory for the nodes' data [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }

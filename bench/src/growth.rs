@@ -43,7 +43,7 @@ pub(crate) struct GrowthOptions {
     /// How long to measure while nothing changes.
     #[arg(long, default_value = "5s", value_name = "DURATION", value_parser = units::parse)]
     duration: Duration,
-    /// The directory for the nodes' data. Default: a temporary one.
+    /// Directory for the nodes' data [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }

@@ -63,7 +63,7 @@ pub(crate) struct MoveOptions {
     /// How long to measure before the move, and after it.
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = units::parse)]
     duration: Duration,
-    /// The directory for the nodes' data. Default: a temporary one.
+    /// Directory for the nodes' data [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }

@@ -26,11 +26,11 @@ pub(crate) enum Command {
     Page(PageOptions),
     /// Repeat the measurements of docs/reference/performance.md, and print its tables
     Figures(crate::figures::FiguresOptions),
-    /// Move a large shard under load, and measure what its clients and those of other shards notice
+    /// Move a large shard under load, and measure the impact on clients
     Move(crate::moves::MoveOptions),
     /// Send the costliest requests that the limits allow as one user, and time the transfers of another
     Costly(crate::costly::CostlyOptions),
-    /// Replace nodes under load, and measure what clients notice
+    /// Replace nodes under load, and measure the impact on clients
     Replace(crate::growth::GrowthOptions),
     /// Grow from one group to six under load, and compare the capacity with what `drachma group add` predicts
     Grow(crate::growth::GrowthOptions),
@@ -112,11 +112,11 @@ pub(crate) struct Options {
     /// next request after a response]
     #[arg(long, value_name = "PER_SECOND")]
     pub(crate) rate: Option<u64>,
-    /// Time in which the clients start, one after another
+    /// Period over which the clients start
     #[arg(long, default_value = "1s", value_name = "DURATION", value_parser = units::parse)]
     #[serde(serialize_with = "seconds")]
     pub(crate) ramp_up: Duration,
-    /// Load after that, before the measurement
+    /// Unmeasured load after the ramp-up
     #[arg(long, default_value = "5s", value_name = "DURATION", value_parser = units::parse)]
     #[serde(serialize_with = "seconds")]
     pub(crate) warmup: Duration,
@@ -131,8 +131,8 @@ pub(crate) struct Options {
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = units::parse)]
     #[serde(serialize_with = "seconds")]
     pub(crate) deadline: Duration,
-    /// Seed of all random choices, ids included. A running cluster answers a repeated seed from memory, so use a new one
-    /// [default: a random one, which is printed]
+    /// Seed for all random choices, including ids. A running cluster treats a repeated seed's transfers as retries, so
+    /// use a new one [default: a random one, which is printed]
     #[arg(long)]
     pub(crate) seed: Option<u64>,
 
@@ -382,6 +382,7 @@ fn seconds<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
+    use drachma::cli::reference;
 
     use super::*;
 
@@ -391,6 +392,14 @@ mod tests {
             Command::Run(options) => options.each(),
             _ => Err("another command".to_owned()),
         }
+    }
+
+    #[test]
+    fn the_command_reference_is_current() {
+        let note = "\nThese commands run `drachma-bench`, which `cargo build --release --workspace` builds.\n";
+        // Only a build with its feature has `compare`.
+        let sections = reference::sections(Cli::command().bin_name("drachma bench"), |name| name != "compare");
+        reference::check("commands/bench.md", "Commands: Benchmarks", &(note.to_owned() + &sections));
     }
 
     #[test]

@@ -26,35 +26,37 @@ use crate::exit::Outcome;
 pub(crate) enum Ask {
     /// Show every replica: role, log positions and health
     Status(StatusArgs),
-    /// List everything that needs an operator, or check whether nodes may stop; fails if redundancy is lost
+    /// List problems, or check whether nodes can be stopped safely
+    #[command(after_help = "Exit status: 0 healthy; 1 a problem, such as lost redundancy; 3 a group is unavailable.")]
     Health(HealthArgs),
-    /// Show the leader of each group, or transfer leadership to another node
+    /// Show each group's leader, or transfer leadership
     Leader(LeaderArgs),
-    /// List shards, or move them between groups while the cluster serves
+    /// List shards, or move them between groups online
     #[command(subcommand)]
     Shard(ShardCommand),
-    /// List, add, remove or relocate groups while the cluster serves
+    /// List, add, remove or relocate groups online
     #[command(subcommand)]
     Group(GroupCommand),
     /// Check that every node responds, and how fast
     Ping,
     /// Show your user and its rights
     Whoami,
-    /// List pending transfers (card holds), of all accounts or of one; for transactions in doubt between groups, see `in-doubt`
+    /// List pending transfers (holds)
+    #[command(after_help = "For undecided transactions across groups, see `drachma in-doubt`.")]
     Pending(PendingArgs),
-    /// List transactions across groups that are in doubt: since when, and which group decides them
+    /// List undecided cross-group transactions and their coordinators
     InDoubt,
     /// Show request rates and latencies since the last call
     Performance,
-    /// Check a running cluster: conservation of money, ids, and equal state on all replicas
+    /// Check that money is conserved and all replicas agree
     Audit,
-    /// Show the accounts that differ from their opening balance, replicas side by side
+    /// Compare changed balances across replicas
     Db(DbArgs),
     /// Show the replicated log as transaction records
     Log(LogArgs),
     /// Show the transfers that replicas have applied
     Committed(TargetArgs),
-    /// Create, show or list accounts
+    /// Create, show, list, close or reopen accounts
     #[command(subcommand)]
     Account(AccountCommand),
     /// Show an account's balance

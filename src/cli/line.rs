@@ -6,6 +6,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Subcommand};
 
+use super::help::GroupedHelp;
 use super::{Ask, Cli, Command, Globals};
 
 /// The meaning of a shell line.
@@ -27,9 +28,11 @@ pub(crate) fn grammar(own: &[clap::Command], asking: bool) -> clap::Command {
         whole.get_subcommands().map(|command| command.get_name().to_owned()).filter(|name| !is_shown(name)).collect();
     let shown = hidden.into_iter().fold(whole, |grammar, name| grammar.mut_subcommand(name, |it| it.hide(true)));
     let mut grammar = shown
+        .after_help("`help COMMAND` explains a command.")
         .no_binary_name(true)
         .override_usage("COMMAND [ARGUMENT]... [OPTION]...")
         .subcommands(own)
+        .grouped_help()
         // Without a file, `txn` opens a block.
         .mut_subcommand("txn", |txn| txn.mut_arg("file", |file| file.required(false)));
     // Adds the global options to every command, for completion.
@@ -134,7 +137,7 @@ mod tests {
 
     #[test]
     fn where_only_questions_are_possible_help_has_no_others() {
-        let help = grammar(&own(), true).render_help().to_string();
+        let help = grammar(&own(), true).render_long_help().to_string();
         assert!(help.contains("  balance ") && help.contains("  exit"), "{help}");
         assert!(!help.contains("  down ") && !help.contains("  shell "), "{help}");
     }

@@ -19,7 +19,7 @@ use crate::output::{self, Cell, Format};
 /// `drachma cert`.
 #[derive(Args, Clone, Debug)]
 pub struct CertArgs {
-    /// Directory with the certificates [default: that of the configuration]
+    /// Directory with the certificates [default: from the configuration]
     #[arg(long, global = true, value_name = "DIR")]
     dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -28,11 +28,11 @@ pub struct CertArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum CertCommand {
-    /// Create what is missing: the CA, a file for each node, owner.pem and access.toml
+    /// Create any missing files: the CA, one identity file per node, owner.pem and access.toml
     Create,
     /// Add a user to access.toml and create NAME.pem; without --role, renew the certificate of an existing user
     User(UserArgs),
-    /// Replace the files of nodes or users with new ones
+    /// Issue new identity files for nodes or users
     Renew {
         /// Nodes and users, such as `n1 n10 payments`
         #[arg(required = true)]
@@ -46,7 +46,7 @@ enum CertCommand {
         /// An identity file [default: all in the directory]
         file: Option<PathBuf>,
     },
-    /// Create the file of a new node: its key, its certificate and the cluster's addresses
+    /// Create a new node's identity file: its key, its certificate and the cluster's addresses
     Join {
         /// The new node, such as n10
         node: NodeId,

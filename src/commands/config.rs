@@ -18,7 +18,7 @@ use crate::output::{self, Cell};
 pub enum ConfigCommand {
     /// Check the configuration, and explain its effect
     Check,
-    /// Print a configuration with the nodes and groups that the running cluster has now
+    /// Print a configuration with the running cluster's current nodes and groups
     Export,
 }
 

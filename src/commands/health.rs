@@ -16,7 +16,7 @@ pub struct HealthArgs {
     /// Only check whether every group would keep serving if these nodes stopped now, such as `n3` or `n3,n4`
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
     pub may_stop: Vec<NodeId>,
-    /// Problems that do not count, such as `disk_low`
+    /// Problems to ignore, such as `disk_low`
     #[arg(long, value_name = "PROBLEMS", value_delimiter = ',', conflicts_with = "may_stop")]
     pub ignore: Vec<String>,
 }

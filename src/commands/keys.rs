@@ -38,7 +38,7 @@ pub(crate) enum KeyCommand {
         #[command(flatten)]
         request: WriteArgs,
     },
-    /// Append to a key's value; shows the new length
+    /// Append to a key's value, and print the new length
     Append {
         #[command(flatten)]
         put: KeyValue,
@@ -52,14 +52,16 @@ pub(crate) enum KeyCommand {
         #[command(flatten)]
         request: WriteArgs,
     },
-    /// Add to a key's number (0 if the key does not exist); shows the new number
+    /// Add to a counter, and print the new value
+    #[command(after_help = "A key that does not exist counts as 0.")]
     Add {
         #[command(flatten)]
         add: KeyNumber,
         #[command(flatten)]
         request: WriteArgs,
     },
-    /// List the keys of a range, in order; all share the part before the first `/`
+    /// List a range of keys, in order
+    #[command(after_help = "All keys in a range share the part before the first `/`.")]
     Scan {
         #[command(flatten)]
         scan: ScanArgs,
@@ -127,8 +129,7 @@ pub(crate) struct CasArgs {
 pub(crate) struct ScanArgs {
     /// First key of the range
     from: String,
-    /// End of the range: the first key that does not belong to it [default: all keys that share the part before the
-    /// first `/`]
+    /// End of the range, exclusive [default: all keys that share the part before the first `/`]
     #[arg(long, value_name = "KEY")]
     to: Option<String>,
     /// Keys are hexadecimal digits, both given and shown: for keys that are not text

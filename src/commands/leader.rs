@@ -21,7 +21,7 @@ pub struct LeaderArgs {
 /// `drachma leader move`.
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub enum LeaderCommand {
-    /// Transfer the leadership of a group to one of its nodes; no request is lost
+    /// Transfer a group's leadership to another of its nodes; no request is lost
     Move {
         /// The group
         group: GroupId,

@@ -32,8 +32,8 @@ pub struct LevelArgs {
 /// The options of a command that writes.
 #[derive(Args, Clone, Debug, Default)]
 pub struct WriteArgs {
-    /// The transaction's id, 1 to 32 hexadecimal digits or a UUID. Sent again with the same id, it takes effect only once
-    /// [default: a new id]
+    /// Transaction id: 1 to 32 hexadecimal digits or a UUID. A retry with the same id takes effect only once [default:
+    /// a new id]
     #[arg(long, value_parser = read::<TransferId>)]
     pub id: Option<TransferId>,
     /// How consistent

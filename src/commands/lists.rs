@@ -25,19 +25,19 @@ pub struct ListArgs {
     /// Posted transfers of this account
     #[arg(long, value_name = "ACCOUNT", group = "of", value_parser = read::<AccountId>)]
     pub account: Option<AccountId>,
-    /// The pending transfers of this account, ended or not, instead of posted ones
+    /// List this account's pending transfers instead, including ended ones
     #[arg(long, value_name = "ACCOUNT", group = "of", conflicts_with = "account", value_parser = read::<AccountId>)]
     pub pending: Option<AccountId>,
     /// Only transfers with this code
     #[arg(long, value_name = "N", group = "of", value_parser = read::<u16>)]
     pub code: Option<u16>,
-    /// Only transfers with these 128 bits of user data
+    /// Only transfers with this 128-bit user value
     #[arg(long, value_name = "N", group = "of", value_parser = read::<u128>)]
     pub user_data_128: Option<u128>,
-    /// Only transfers with these 64 bits of user data
+    /// Only transfers with this 64-bit user value
     #[arg(long, value_name = "N", group = "of", value_parser = read::<u64>)]
     pub user_data_64: Option<u64>,
-    /// Only transfers with these 32 bits of user data
+    /// Only transfers with this 32-bit user value
     #[arg(long, value_name = "N", group = "of", value_parser = read::<u32>)]
     pub user_data_32: Option<u32>,
     /// Only transfers in this ledger; needs one of the other conditions
@@ -60,7 +60,7 @@ pub struct ListPage {
     /// End date, exclusive; waits for transfers in doubt that may still get an earlier date
     #[arg(long, value_name = "DATE", value_parser = date::parse)]
     pub until: Option<u64>,
-    /// Start of the page, as printed with the previous one; keep the other options
+    /// Continue from the cursor that the previous page printed; keep the other options
     #[arg(long, value_name = "CURSOR")]
     pub from: Option<String>,
     /// Maximum number of rows

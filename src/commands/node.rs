@@ -34,16 +34,18 @@ pub struct NodeArgs {
     /// Only format its data directory; do this once per node when you create a cluster. After replacing its disk, add --join
     #[arg(long)]
     pub format: bool,
-    /// Join the running cluster of these nodes, comma-separated, unless it has joined before; later it looks for moved nodes there [default: those in its identity file or configuration]
+    /// Seed nodes, comma-separated: used to join a running cluster on the first start, and later to find nodes that
+    /// have moved [default: those in its identity file or configuration]
     #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, value_delimiter = ',', value_parser = address)]
     pub join: Option<Vec<String>>,
-    /// The address at which nodes and clients reach it; a new one moves the node [default: the last one, at first that of the configuration]
+    /// Address to advertise to nodes and clients; may change between starts [default: the previous one, initially the
+    /// configured one]
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub address: Option<String>,
     /// The address to listen on, such as 0.0.0.0 in a container [default: `listen` in the configuration, else its address]
     #[arg(long, value_name = "IP[:PORT]", value_parser = listen)]
     pub listen: Option<(IpAddr, Option<u16>)>,
-    /// The address for metrics and health checks [default: that of the configuration]
+    /// The address for metrics and health checks [default: from the configuration]
     #[arg(long, value_name = "HOST:PORT", value_parser = bindable)]
     pub metrics: Option<String>,
     /// Process id of the parent; the node ends with it

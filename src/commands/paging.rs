@@ -16,7 +16,7 @@ use crate::output::{self, Cell};
 /// A page of a list that is complete by default.
 #[derive(Args, Clone, Debug)]
 pub struct PageArgs {
-    /// Start of the page, as printed with the previous one
+    /// Continue from the cursor that the previous page printed
     #[arg(long, value_name = "CURSOR")]
     pub from: Option<String>,
     /// Maximum number of rows [default: all]

@@ -28,7 +28,7 @@ pub(crate) struct TransferArgs {
 /// Without one of these, `transfer` makes a transfer.
 #[derive(Clone, Debug, Subcommand)]
 enum TransferCommand {
-    /// Post a pending transfer, all of it or a part; the rest is released
+    /// Post a pending transfer in full or in part; the rest is released
     Post {
         #[command(flatten)]
         post: PostFields,

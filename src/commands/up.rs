@@ -23,7 +23,7 @@ pub struct UpArgs {
     /// Return when the nodes are ready, and leave them running
     #[arg(long)]
     pub detach: bool,
-    /// Delete all existing data first, after a question
+    /// Delete all existing data first; asks for confirmation
     #[arg(long)]
     pub fresh: bool,
     /// Delete without asking; required without a terminal

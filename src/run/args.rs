@@ -27,11 +27,10 @@ pub struct RunArgs {
     /// Number of rows in flight
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub clients: usize,
-    /// Timeout of a row; `none` retries until every row has a final outcome
+    /// Timeout per row; `none` retries until every row has a final outcome
     #[arg(long, value_name = "DURATION", default_value = "2s")]
     pub deadline: Deadline,
-    /// Id of the run. To repeat a run, give it the same id: nothing is paid twice, even if rows have moved [default: a new
-    /// id]
+    /// Run id. Repeating a run with the same id pays nothing twice, even if rows were reordered [default: a new id]
     #[arg(long, value_name = "ID")]
     pub run_id: Option<String>,
     /// Ledger of payments whose file has no ledger column

@@ -38,7 +38,7 @@ const BLOCK_PROMPT: &str = "txn> ";
 /// `drachma shell`.
 #[derive(Args, Clone, Debug)]
 pub struct ShellArgs {
-    /// Continue after errors in the input of a file or program; the exit status is that of the first error
+    /// Continue a script after errors; the first error sets the exit status
     #[arg(long)]
     pub keep_going: bool,
     /// How consistent the commands are that do not say so themselves

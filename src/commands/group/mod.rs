@@ -32,7 +32,7 @@ pub enum GroupCommand {
         /// How fast shards move
         #[command(flatten)]
         pace: Pace,
-        /// Only show what would move, and the capacity to expect
+        /// Print the planned moves and the expected capacity, without changing anything
         #[arg(long)]
         dry_run: bool,
     },
@@ -43,11 +43,11 @@ pub enum GroupCommand {
         /// How fast shards move
         #[command(flatten)]
         pace: Pace,
-        /// Only show what would move, and the capacity to expect
+        /// Print the planned moves and the expected capacity, without changing anything
         #[arg(long)]
         dry_run: bool,
     },
-    /// End the quarantine of a group's replicas, after you have installed a build that can apply their entry
+    /// Resume a group's quarantined replicas, after you have installed a fixed build
     Resume {
         /// The group
         group: GroupId,
@@ -61,11 +61,11 @@ pub enum GroupCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Trade again with a group that was restored from a backup alone, although it has lost writes
+    /// Accept the lost writes of a group that was restored alone, and allow transactions with it again
     AcceptLoss {
-        /// The group that went back in time
+        /// The restored group
         group: GroupId,
-        /// Confirm that the lost writes are given up
+        /// Confirm that the writes are lost permanently
         #[arg(long)]
         yes: bool,
     },
@@ -79,10 +79,10 @@ pub struct Place {
     /// The nodes with a full replica
     #[arg(required = true, value_delimiter = ',')]
     pub nodes: Vec<NodeId>,
-    /// A further node that votes and keeps the newest log entries, but has no state and never leads
+    /// An additional node that votes and keeps the newest log entries, but has no state and never leads
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     pub witness: Vec<NodeId>,
-    /// Allow an even number of voters, which survives no more failures than one voter less
+    /// Allow an even number of voters (four tolerate no more failures than three)
     #[arg(long)]
     pub even: bool,
 }

@@ -21,7 +21,7 @@ use crate::target;
 pub struct LogArgs {
     /// A node (n1), a group (g1), a list (n1,n2) or `all`
     pub target: String,
-    /// First slot of the log to print
+    /// First log slot to print
     #[arg(long, value_name = "SLOT", default_value_t = 0)]
     pub from: u64,
     /// Maximum number of records per replica

@@ -22,7 +22,7 @@ use crate::output::{self, Cell};
 /// `drachma member`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum MemberCommand {
-    /// Show the members of every group, and changes in progress
+    /// Show each group's members, and changes in progress
     List,
     /// Add replicas to a group; they vote once they have caught up
     Add(AddArgs),
@@ -30,32 +30,32 @@ pub enum MemberCommand {
     Remove {
         /// The group
         group: GroupId,
-        /// The nodes that leave it
+        /// The nodes to remove
         #[arg(required = true, value_delimiter = ',')]
         nodes: Vec<NodeId>,
-        /// Allow an even number of voters, which survives no more failures than one voter less
+        /// Allow an even number of voters (four tolerate no more failures than three)
         #[arg(long)]
         even: bool,
         /// How to make the change
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Replace a node, dead or alive, by another one in all its groups
+    /// Replace a node, dead or alive, in all its groups
     Replace {
-        /// The node that leaves its groups
+        /// The node to replace
         old: NodeId,
-        /// The node that takes its place
+        /// Its replacement
         new: NodeId,
         /// How to make the change
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Cancel a group's change of members, if its new voters are still catching up
+    /// Cancel a group's membership change while its new voters are still catching up
     Cancel {
         /// The group
         group: GroupId,
     },
-    /// Admit a node with an empty data directory in place of one whose disk was lost; it copies everything from the other replicas
+    /// Readmit a node that lost its disk; it copies its data from the other replicas
     ReplaceDisk(ReplaceDiskArgs),
 }
 
@@ -67,13 +67,13 @@ pub struct AddArgs {
     /// The nodes that get a replica
     #[arg(required = true, value_delimiter = ',')]
     pub nodes: Vec<NodeId>,
-    /// They serve reads at the levels `session` and `any`, and never vote
+    /// Add read-only replicas, which serve reads at the levels `session` and `any` and never vote
     #[arg(long, conflicts_with_all = ["witness", "even"])]
     pub read_only: bool,
-    /// They vote and keep the newest log entries, but have no state and never lead
+    /// Add witnesses, which vote and keep the newest log entries, but have no state and never lead
     #[arg(long)]
     pub witness: bool,
-    /// Allow an even number of voters, which survives no more failures than one voter less
+    /// Allow an even number of voters (four tolerate no more failures than three)
     #[arg(long)]
     pub even: bool,
     /// How to make the change
@@ -84,10 +84,10 @@ pub struct AddArgs {
 /// How members are changed.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct ChangeOptions {
-    /// Order the change, and return without waiting for it
+    /// Start the change, and return without waiting for it
     #[arg(long)]
     pub detach: bool,
-    /// Only show what would change
+    /// Print the plan without changing anything
     #[arg(long, conflicts_with = "detach")]
     pub dry_run: bool,
 }

@@ -17,7 +17,7 @@ use crate::output::{self, Cell};
 pub enum NodeCommand {
     /// Show the cluster's nodes and their groups
     List,
-    /// Replace nodes in all their groups by the other nodes with the fewest replicas
+    /// Move all replicas off these nodes, to the nodes with the fewest replicas
     Drain {
         /// The nodes to empty
         #[arg(required = true, value_delimiter = ',')]
@@ -35,11 +35,11 @@ pub enum NodeCommand {
         #[arg(required = true, value_delimiter = ',')]
         nodes: Vec<NodeId>,
     },
-    /// Give a node the cluster map of another one, if it has missed changes that it cannot verify
+    /// Copy another node's cluster map to a node that missed changes and cannot verify them
     Sync {
         /// The node whose map is outdated
         node: NodeId,
-        /// A node that you trust: everything in its map is believed
+        /// A node that you trust; its map is accepted without verification
         #[arg(long, value_name = "NODE")]
         from: NodeId,
     },

@@ -22,13 +22,13 @@ pub enum ShardCommand {
         /// The shards: s5, s5,s7, s5-s9, or `all`
         #[arg(required = true, value_delimiter = ',')]
         shards: Vec<Selection>,
-        /// The group that gets them
+        /// The target group
         group: GroupId,
         /// How to move them
         #[command(flatten)]
         options: MoveOptions,
     },
-    /// Stop copying shards and keep the copies; `shard move` resumes
+    /// Pause moves and keep the data copied so far; `shard move` resumes them
     Pause {
         /// The shards: s5, s5,s7, s5-s9, or `all`
         #[arg(required = true, value_delimiter = ',')]
@@ -48,7 +48,7 @@ pub enum ShardCommand {
         #[command(flatten)]
         options: MoveOptions,
     },
-    /// Give all groups the same number of shards, with the fewest moves
+    /// Spread shards evenly over the groups, with the fewest moves
     Balance {
         /// Move all shards out of this group
         #[arg(long, value_name = "GROUP", value_delimiter = ',')]
@@ -79,7 +79,7 @@ pub struct MoveOptions {
     /// Start all moves at once, and return without waiting for them
     #[arg(long)]
     pub detach: bool,
-    /// Only show what would move
+    /// Print the planned moves without starting them
     #[arg(long, conflicts_with = "detach")]
     pub dry_run: bool,
 }

@@ -39,7 +39,7 @@ enum Command {
     Sim(SimArgs),
     /// Model-check a protocol exhaustively within bounds
     Check(CheckArgs),
-    /// Run a fault-injection script on a throwaway cluster, or a simulated one, and check the results
+    /// Run a fault-injection script on a throwaway or simulated cluster
     #[command(subcommand)]
     Chaos(ChaosCommand),
     /// Check a recorded history for linearizability
@@ -79,8 +79,17 @@ fn main() -> ExitCode {
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
+    use drachma::cli::reference;
 
     use super::*;
+
+    #[test]
+    fn the_command_reference_is_current() {
+        let note = "\nThese commands run `drachma-verification`, which `cargo build --release --workspace` builds. See also \
+                    [`drachma bench`](bench.md).\n";
+        let text = note.to_owned() + &reference::sections(Cli::command(), |_| true);
+        reference::check("commands/test-tools.md", "Commands: Test tools", &text);
+    }
 
     #[test]
     fn the_command_line_is_consistent() {

@@ -215,8 +215,8 @@ pub struct TransferFields {
     credit: Written<AccountId>,
     /// Amount in the ledger's smallest unit, such as cents
     amount: Written<Amount>,
-    /// The transfer's id, 1 to 32 hexadecimal digits or a UUID. Sent again with the same id, it takes effect only once
-    /// [default: a new id]
+    /// Transfer id: 1 to 32 hexadecimal digits or a UUID. A retry with the same id takes effect only once [default: a
+    /// new id]
     #[arg(long)]
     id: Option<Written<TransferId>>,
     /// The ledger (currency) of both accounts [default: 1]
@@ -225,13 +225,13 @@ pub struct TransferFields {
     /// Your own transfer type, such as 10 for top-ups [default: 1]
     #[arg(long)]
     code: Option<Written<u16>>,
-    /// Your own data of 128 bits, such as an order number [default: 0]
+    /// Your own 128-bit value, such as an order number [default: 0]
     #[arg(long, value_name = "NUMBER")]
     user_data_128: Option<Written<u128>>,
-    /// Your own data of 64 bits [default: 0]
+    /// Your own 64-bit value [default: 0]
     #[arg(long, value_name = "NUMBER")]
     user_data_64: Option<Written<u64>>,
-    /// Your own data of 32 bits [default: 0]
+    /// Your own 32-bit value [default: 0]
     #[arg(long, value_name = "NUMBER")]
     user_data_32: Option<Written<u32>>,
     /// Only reserve the amount, until `transfer post` or `transfer void`
@@ -297,20 +297,20 @@ pub struct PostFields {
     /// Amount to post; the rest is released [default: all]
     #[arg(long)]
     amount: Option<Written<Amount>>,
-    /// The id of the posting, 1 to 32 hexadecimal digits or a UUID. Sent again with the same id, it takes effect only
-    /// once [default: a new id]
+    /// Id for this post: 1 to 32 hexadecimal digits or a UUID. A retry with the same id takes effect only once
+    /// [default: a new id]
     #[arg(long)]
     id: Option<Written<TransferId>>,
-    /// Your own transfer type [default: that of the pending transfer]
+    /// Your own transfer type [default: the pending transfer's]
     #[arg(long)]
     code: Option<Written<u16>>,
-    /// Your own data of 128 bits [default: that of the pending transfer]
+    /// Your own 128-bit value [default: the pending transfer's]
     #[arg(long, value_name = "NUMBER")]
     user_data_128: Option<Written<u128>>,
-    /// Your own data of 64 bits [default: that of the pending transfer]
+    /// Your own 64-bit value [default: the pending transfer's]
     #[arg(long, value_name = "NUMBER")]
     user_data_64: Option<Written<u64>>,
-    /// Your own data of 32 bits [default: that of the pending transfer]
+    /// Your own 32-bit value [default: the pending transfer's]
     #[arg(long, value_name = "NUMBER")]
     user_data_32: Option<Written<u32>>,
 }
@@ -342,8 +342,8 @@ pub struct VoidFields {
     debit: Written<AccountId>,
     /// Its credit account
     credit: Written<AccountId>,
-    /// The id of the voiding, 1 to 32 hexadecimal digits or a UUID. Sent again with the same id, it takes effect only
-    /// once [default: a new id]
+    /// Id for this void: 1 to 32 hexadecimal digits or a UUID. A retry with the same id takes effect only once
+    /// [default: a new id]
     #[arg(long)]
     id: Option<Written<TransferId>>,
 }
@@ -359,7 +359,7 @@ impl VoidFields {
 #[derive(Args, Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CreateFields {
-    /// The ids of the new accounts
+    /// Ids for the new accounts
     #[arg(required = true, value_name = "ID")]
     #[serde(rename = "id", deserialize_with = "one")]
     ids: Vec<Written<AccountId>>,
@@ -369,7 +369,7 @@ pub struct CreateFields {
     /// Your own account type [default: 1]
     #[arg(long)]
     code: Option<Written<u16>>,
-    /// Limit of the balance
+    /// Balance limit
     #[arg(long, value_enum, default_value_t)]
     #[serde(default)]
     rule: Rule,
@@ -381,13 +381,13 @@ pub struct CreateFields {
     #[arg(long)]
     #[serde(default)]
     closed: bool,
-    /// Your own data of 128 bits, such as a customer number [default: 0]
+    /// Your own 128-bit value, such as a customer number [default: 0]
     #[arg(long, value_name = "NUMBER")]
     user_data_128: Option<Written<u128>>,
-    /// Your own data of 64 bits [default: 0]
+    /// Your own 64-bit value [default: 0]
     #[arg(long, value_name = "NUMBER")]
     user_data_64: Option<Written<u64>>,
-    /// Your own data of 32 bits [default: 0]
+    /// Your own 32-bit value [default: 0]
     #[arg(long, value_name = "NUMBER")]
     user_data_32: Option<Written<u32>>,
 }

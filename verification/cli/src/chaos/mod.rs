@@ -59,7 +59,7 @@ pub(crate) struct ChaosArgs {
     /// Seed of all random choices [default: a random one, which is printed]
     #[arg(long, value_name = "SEED")]
     pub seed: Option<u64>,
-    /// Duration of load and faults, such as `10m` [default: that of the script]
+    /// Duration of load and faults, such as `10m` [default: from the script]
     #[arg(long = "for", value_name = "DURATION", value_parser = units::parse)]
     pub length: Option<Duration>,
     /// Write the report to this file, as a web page

@@ -47,7 +47,7 @@ pub(crate) struct SimArgs {
     /// Write the whole trace to this file: as a web page if its name ends in `.html`, else as text
     #[arg(long, value_name = "FILE", requires = "seed")]
     pub trace: Option<PathBuf>,
-    /// Maximum size of the trace, such as `500KiB` or `1GiB`, before compression; of a longer one, only the end is kept
+    /// Maximum trace size before compression, such as `500KiB` or `1GiB`; a longer trace keeps only its end
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = size)]
     pub trace_limit: usize,
     /// Number of trace lines to print for a failure, and with `--seed` also for a success [default: 60]

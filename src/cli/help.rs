@@ -1,0 +1,88 @@
+//! Groups the commands in the top-level help.
+
+/// The commands by topic, the most used first. Each command is in exactly one group.
+pub(super) const GROUPS: [(&str, &[&str]); 7] = [
+    ("Ledger", &["account", "transfer", "balance", "pending", "lookup", "txn"]),
+    ("Keys", &["get", "put", "del", "append", "cas", "add", "scan", "mget", "mput", "swap"]),
+    (
+        "Inspect",
+        &["status", "health", "leader", "ping", "audit", "in-doubt", "performance", "log", "db", "committed", "whoami"],
+    ),
+    ("Administer", &["node", "member", "group", "shard", "cert", "config"]),
+    ("Local cluster", &["up", "down", "start", "stop", "fail"]),
+    ("Other", &["shell", "run", "completions", "version"]),
+    (TOOLS, &["sim", "check", "chaos", "verify", "bench"]),
+];
+/// The group of the commands that other executables run.
+pub(super) const TOOLS: &str = "Test tools";
+
+/// An extension of [`clap::Command`], so that `#[command(...)]` can call it.
+pub(super) trait GroupedHelp {
+    /// Lists the visible subcommands by group: their names for `-h`, with descriptions for `--help`. Those in no group, a shell's
+    /// own words, come last.
+    fn grouped_help(self) -> Self;
+}
+
+impl GroupedHelp for clap::Command {
+    fn grouped_help(self) -> clap::Command {
+        let (header, literal) = (*self.get_styles().get_header(), *self.get_styles().get_literal());
+        let names = self.get_subcommands().map(clap::Command::get_name);
+        let own: Vec<&str> = names.filter(|name| GROUPS.iter().all(|(_, names)| !names.contains(name))).collect();
+        let (mut short, mut long) = (Vec::new(), Vec::new());
+        for (title, names) in GROUPS.into_iter().chain([("Shell", &own[..])]) {
+            let visible = names.iter().filter_map(|name| self.find_subcommand(name)).filter(|it| !it.is_hide_set());
+            let (names, lines): (Vec<&str>, Vec<String>) = visible
+                .map(|command| {
+                    let (name, about) = (command.get_name(), command.get_about().cloned().unwrap_or_default());
+                    (name, format!("  {literal}{name:13}{literal:#}{about}"))
+                })
+                .unzip();
+            if !names.is_empty() {
+                let note = if title == TOOLS { " (separate executables)" } else { "" };
+                short.push(format!("  {title:15}{literal}{}{literal:#}{note}", names.join(" ")));
+                long.push(format!("{header}{title}{note}:{header:#}\n{}", lines.join("\n")));
+            }
+        }
+        // clap has only one heading for subcommands, so the lists take the place of another part.
+        self.before_help(format!("{header}Commands:{header:#}\n{}", short.join("\n")))
+            .before_long_help(long.join("\n\n"))
+            .help_template(format!(
+                "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{{before-help}}{header}Options:{header:#}\n\
+                 {{options}}{{after-help}}"
+            ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::cli::Cli;
+
+    #[test]
+    fn each_command_is_in_exactly_one_group() {
+        let cli = Cli::command();
+        let mut commands: Vec<&str> = cli.get_subcommands().map(clap::Command::get_name).collect();
+        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        commands.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, commands, "GROUPS in src/cli/help.rs must name every command once");
+    }
+
+    #[test]
+    fn short_help_names_the_commands_and_long_help_describes_each_in_one_line() {
+        let mut cli = Cli::command().term_width(100);
+        let (short, long) = (cli.render_help().to_string(), cli.render_long_help().to_string());
+        assert!(
+            short.contains("\n  Ledger         account transfer balance ") && short.contains("--endpoints"),
+            "{short}"
+        );
+        assert!(long.contains("\nLedger:\n  account      ") && !long.contains("Shell:"), "{long}");
+        for command in Cli::command().get_subcommands() {
+            let line = format!("  {:13}{}", command.get_name(), command.get_about().unwrap());
+            assert!(line.len() <= 80, "shorten this, and move the details to `after_help`: {line}");
+            assert_eq!(long.lines().filter(|it| *it == line).count(), 1, "{line}\n{long}");
+        }
+    }
+}
