@@ -126,10 +126,9 @@ step_faults() {
 
 step_examples() {
   build_debug
-  local example
-  for example in examples/runs/{first,no-majority}; do
-    "$drachma" run --embedded "$example.csv" --expect "$example.expected.json"
-  done
+  # Deadlines for a debug build on a busy machine. In the second file, two rows wait until theirs has passed.
+  "$drachma" run --embedded --deadline 60s examples/runs/first.csv --expect examples/runs/first.expected.json
+  "$drachma" run --embedded --deadline 5s examples/runs/no-majority.csv --expect examples/runs/no-majority.expected.json
   local large=${DRACHMA_LARGE_RUN_FILE:-}
   [ -n "$large" ] || { echo "skipped the large run file: DRACHMA_LARGE_RUN_FILE is not set"; return; }
   "$drachma" run --embedded --isolate-sets --expect "${large%.csv}.expected.json" "$large" | tail -n 3
