@@ -1,34 +1,12 @@
 //! The binary from a user's point of view: exit statuses, and the errors for wrong input. No cluster is needed here.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 
+use crate::rig::{Scratch, command};
+
 fn drachma(directory: &Path, arguments: &str) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_drachma"))
-        .args(arguments.split_whitespace())
-        .current_dir(directory)
-        .env_remove("DRACHMA_CONFIG")
-        .env_remove("DRACHMA_ENDPOINTS")
-        .env_remove("DRACHMA_IDENTITY")
-        .output()
-        .unwrap()
-}
-
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn new(name: &str) -> Scratch {
-        let path = std::env::temp_dir().join(format!("drachma-command-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&path);
-        std::fs::create_dir_all(&path).unwrap();
-        Scratch(path)
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
+    command(directory, &arguments.split_whitespace().collect::<Vec<_>>()).output().unwrap()
 }
 
 #[track_caller]

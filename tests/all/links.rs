@@ -14,8 +14,8 @@ use drachma_protocol::wire::frame::Kind;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use crate::rig::tls::{TLS, until};
-use crate::rig::{Heard, Line, PATIENCE, Rig, command, configuration, raw_frame, transfer};
+use crate::rig::tls::TLS;
+use crate::rig::{Heard, Line, PATIENCE, Rig, command, configuration, raw_frame, transfer, until};
 
 const CHAOS: &str = "[chaos]\nallowed = true\n";
 const N1: NodeId = NodeId(1);

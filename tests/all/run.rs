@@ -2,39 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// The test's own directory, deleted when this is dropped.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn new(name: &str) -> Scratch {
-        let path = std::env::temp_dir().join(format!("drachma-test-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("a directory");
-        Scratch(path)
-    }
-
-    fn file(&self, name: &str, content: &str) -> String {
-        let path = self.0.join(name);
-        std::fs::write(&path, content).expect("a file");
-        path.display().to_string()
-    }
-
-    fn path(&self, name: &str) -> String {
-        self.0.join(name).display().to_string()
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
+use crate::rig::{Scratch, command};
 
 fn sample(name: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/runs").join(name).display().to_string()
@@ -43,14 +18,8 @@ fn sample(name: &str) -> String {
 /// A run with JSON output, without environment variables and without `cluster.toml`, so that it uses the built-in
 /// sample.
 fn drachma(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
-    command.args(["run", "--output", "json"]).args(arguments);
-    command
-        .env_remove("DRACHMA_CONFIG")
-        .env_remove("DRACHMA_ENDPOINTS")
-        .env_remove("DRACHMA_IDENTITY")
-        .current_dir(std::env::temp_dir());
-    command.stdin(Stdio::null());
+    let mut command = command(&std::env::temp_dir(), &["run", "--output", "json"]);
+    command.args(arguments).stdin(Stdio::null());
     command
 }
 

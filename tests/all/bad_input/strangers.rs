@@ -18,8 +18,7 @@ use drachma_protocol::wire::frame::{self, Kind};
 use drachma_tls::{Credentials, files};
 
 use crate::rig::company::{Company, unchecked};
-use crate::rig::tls::until;
-use crate::rig::{Heard, Line, Rig, Scratch, client_hello, hello_frame, raw_frame, transfer};
+use crate::rig::{Heard, Line, Rig, Scratch, client_hello, hello_frame, raw_frame, transfer, until};
 
 fn entry(content: Content) -> Bytes {
     to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content }).into()

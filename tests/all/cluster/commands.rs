@@ -7,7 +7,7 @@ use drachma::local::{LocalCluster, LocalOptions};
 use drachma_config::Settings;
 use serde_json::Value;
 
-use crate::cluster::common::{Scratch, drachma, text};
+use crate::rig::{Scratch, drachma, text};
 
 /// A cluster started by `up`; dropping it runs `down`.
 struct Up {

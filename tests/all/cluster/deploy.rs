@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::cluster::common::text;
+use crate::rig::text;
 
 /// Own mounts, network and processes: nothing outlasts the command, or changes this machine.
 const NAMESPACES: [&str; 6] = ["--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"];

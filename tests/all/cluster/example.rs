@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cluster::common::{World, text};
+use crate::rig::{Rig, text};
 
 #[test]
 fn the_example_of_the_client_library_moves_money() {
-    let mut world = World::start("the_example_of_the_client_library_moves_money");
-    let example = build(&world.local.data().join("outside"));
+    let mut rig = Rig::by_range("the_example_of_the_client_library_moves_money");
+    let example = build(&rig.cluster.data().join("outside"));
     let run = || {
-        let endpoints = world.local.endpoints().join(",");
+        let endpoints = rig.cluster.endpoints().join(",");
         let output = Command::new(&example).env("DRACHMA_ENDPOINTS", endpoints).output().unwrap();
         assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
         text(&output.stdout)
@@ -23,7 +23,7 @@ fn the_example_of_the_client_library_moves_money() {
     assert!(second.contains("after: 0 and 20"), "{second}");
     let id = first.lines().find_map(|line| line.strip_prefix("committed: ")).unwrap();
     let id = u128::from_str_radix(id, 16).unwrap();
-    world.verify(&[(crate::cluster::common::transfer(id, 1, 2, 10), drachma_client::Status::Committed)]);
+    rig.verify(&[(crate::rig::transfer(id, 1, 2, 10), drachma_client::Status::Committed)]);
 }
 
 /// Builds the example as a crate outside the workspace, as a user does: the client library must provide all types that

@@ -11,22 +11,22 @@ use drachma_protocol::message::members::{MembersCall, MembersResult};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use serde_json::Value;
 
-use crate::cluster::common::load::{Load, assert_no_errors, outcomes, patient};
-use crate::cluster::common::{PATIENCE, World, text};
+use crate::rig::load::{Load, assert_no_errors, outcomes, patient};
+use crate::rig::{PATIENCE, Rig, text};
 
 const G1: GroupId = GroupId(1);
 
 /// A cluster with these groups, whose other nodes have no replicas.
-fn start(test: &str, nodes: u16, groups: &[&str]) -> World {
+fn start(test: &str, nodes: u16, groups: &[&str]) -> Rig {
     let mut text = "[placement]\nshards = 6\n[data_set]\naccounts = 9000\ninitial_balance = 1000\n".to_owned();
     (1..=nodes).for_each(|node| writeln!(text, "[[node]]\nid = \"n{node}\"").unwrap());
     for (group, members) in (1..).zip(groups) {
         writeln!(text, "[[group]]\nid = \"g{group}\"\nnodes = {:?}", members.split(' ').collect::<Vec<_>>()).unwrap();
     }
-    World::start_with(test, Settings::parse(&text, "the test").unwrap())
+    Rig::start_with(test, Settings::parse(&text, "the test").unwrap())
 }
 
-impl World {
+impl Rig {
     /// Some columns of the rows that a command prints, as `a b, c d`.
     pub(super) fn columns(&self, line: &str, columns: &[&str]) -> String {
         let said = self.says(0, &format!("{line} --output json"));
@@ -59,7 +59,7 @@ impl World {
     /// Transfers the leadership of g1 to a node, as soon as that has caught up.
     fn await_leadership(&self, node: NodeId) {
         let end = Instant::now() + PATIENCE;
-        while !self.drachma(&["leader", "move", "g1", &node.to_string()]).status.success() {
+        while !self.cli(&["leader", "move", "g1", &node.to_string()]).status.success() {
             assert!(Instant::now() < end, "{node} does not catch up");
         }
     }
@@ -75,88 +75,87 @@ impl World {
 
 #[test]
 fn a_live_leader_and_a_dead_node_are_replaced_under_load() {
-    let mut world = start("a_live_leader_and_a_dead_node_are_replaced_under_load", 5, &["n1 n2 n3", "n1 n2 n3"]);
-    let load = patient(&mut world);
+    let mut rig = start("a_live_leader_and_a_dead_node_are_replaced_under_load", 5, &["n1 n2 n3", "n1 n2 n3"]);
+    let load = patient(&mut rig);
     load.wait_committed(300);
-    world.await_leadership(NodeId(1));
-    world.expect(0, "member replace n1 n4 --dry-run", "nothing has changed");
-    assert!(!world.roles().contains("n4"));
-    assert_eq!(world.columns("member replace n1 n4", &["group", "result"]), "g1 changed, g2 changed");
-    world.expect(0, "member replace n1 n4", "Nothing to do");
-    world.says(0, "node remove n1");
+    rig.await_leadership(NodeId(1));
+    rig.expect(0, "member replace n1 n4 --dry-run", "nothing has changed");
+    assert!(!rig.roles().contains("n4"));
+    assert_eq!(rig.columns("member replace n1 n4", &["group", "result"]), "g1 changed, g2 changed");
+    rig.expect(0, "member replace n1 n4", "Nothing to do");
+    rig.says(0, "node remove n1");
 
     load.wait_committed(100);
-    world.local.kill(NodeId(2)).unwrap();
-    world.await_words("status", "`drachma member replace n2 n5`");
-    assert_eq!(world.columns("node drain n2", &["group", "add", "remove"]), "g1 [n5] [n2], g2 [n5] [n2]");
-    assert_eq!(world.columns("group list", &["group", "shards"]), "g1 3, g2 3");
-    assert_eq!(world.columns("node list", &["node", "state"]), "n1 removed, n2 down, n3 up, n4 up, n5 up");
+    rig.cluster.kill(NodeId(2)).unwrap();
+    rig.await_words("status", "`drachma member replace n2 n5`");
+    assert_eq!(rig.columns("node drain n2", &["group", "add", "remove"]), "g1 [n5] [n2], g2 [n5] [n2]");
+    assert_eq!(rig.columns("group list", &["group", "shards"]), "g1 3, g2 3");
+    assert_eq!(rig.columns("node list", &["node", "state"]), "n1 removed, n2 down, n3 up, n4 up, n5 up");
 
     // Only the new members are left to form a majority.
-    world.local.kill(NodeId(3)).unwrap();
+    rig.cluster.kill(NodeId(3)).unwrap();
     load.wait_committed(100);
-    world.local.start(NodeId(3)).unwrap();
-    world.finish(load, 6);
+    rig.cluster.start(NodeId(3)).unwrap();
+    rig.finish(load, 6);
 }
 
 /// A removed disk that is plugged in again neither votes nor serves, and its node deletes the replica.
 #[test]
 fn g39_a_replaced_node_that_comes_back_has_no_say() {
-    let mut world = start("g39_a_replaced_node_that_comes_back_has_no_say", 4, &["n1 n2 n3"]);
-    let load = patient(&mut world);
+    let mut rig = start("g39_a_replaced_node_that_comes_back_has_no_say", 4, &["n1 n2 n3"]);
+    let load = patient(&mut rig);
     load.wait_committed(100);
-    world.local.kill(NodeId(3)).unwrap();
-    world.says(0, "member replace n3 n4");
-    world.local.start(NodeId(3)).unwrap();
-    world.await_words("status --actors --output json", r#"{"node":"n3","role":"gateway""#);
+    rig.cluster.kill(NodeId(3)).unwrap();
+    rig.says(0, "member replace n3 n4");
+    rig.cluster.start(NodeId(3)).unwrap();
+    rig.await_words("status --actors --output json", r#"{"node":"n3","role":"gateway""#);
     let end = Instant::now() + PATIENCE;
-    while world.columns("status --actors", &["node", "group"]).contains("n3 g1") {
+    while rig.columns("status --actors", &["node", "group"]).contains("n3 g1") {
         assert!(Instant::now() < end, "n3 keeps its replica");
     }
-    assert_eq!(world.roles(), "n1 voter, n2 voter, n4 voter");
+    assert_eq!(rig.roles(), "n1 voter, n2 voter, n4 voter");
     // Under its old name, it is a new replica (hazard G35).
-    world.says(0, "member replace n1 n3");
-    world.finish(load, 3);
+    rig.says(0, "member replace n1 n3");
+    rig.finish(load, 3);
 }
 
 #[test]
 fn g43_a_copied_disk_that_runs_beside_the_original_is_refused() {
-    let mut world = start("g43_a_copied_disk_that_runs_beside_the_original_is_refused", 3, &["n1 n2 n3"]);
-    let load = patient(&mut world);
+    let mut rig = start("g43_a_copied_disk_that_runs_beside_the_original_is_refused", 3, &["n1 n2 n3"]);
+    let load = patient(&mut rig);
     load.wait_committed(100);
-    let (n3, data) = (NodeId(3), world.local.data().to_owned());
+    let (n3, data) = (NodeId(3), rig.cluster.data().to_owned());
     let elsewhere = data.join("elsewhere");
-    world.local.kill(n3).unwrap();
+    rig.cluster.kill(n3).unwrap();
     std::fs::create_dir(&elsewhere).unwrap();
     let copied = Command::new("cp").arg("-a").args([&data.join("n3"), &elsewhere]).status();
     assert!(copied.unwrap().success());
-    world.start_node(n3);
+    rig.start_node(n3);
 
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let (data_dir, parent) = (elsewhere.display(), std::process::id());
-    let mut copy =
-        world.spawn(&format!("node --id n3 --data {data_dir} --address {address} --die-with-parent {parent}"));
+    let mut copy = rig.spawn(&format!("node --id n3 --data {data_dir} --address {address} --die-with-parent {parent}"));
     for log in ["n1.log", "n2.log"] {
         let has_refused = || std::fs::read_to_string(data.join(log)).unwrap().contains("two processes run as n3");
-        world.until("both are refused", has_refused);
+        rig.until("both are refused", has_refused);
     }
     load.wait_committed(100);
 
     copy.kill().unwrap();
     copy.wait().unwrap();
-    world.local.kill(n3).unwrap();
-    world.start_node(n3);
-    world.local.kill(NodeId(1)).unwrap();
+    rig.cluster.kill(n3).unwrap();
+    rig.start_node(n3);
+    rig.cluster.kill(NodeId(1)).unwrap();
     load.wait_committed(100);
-    world.local.start(NodeId(1)).unwrap();
-    world.finish(load, 3);
+    rig.cluster.start(NodeId(1)).unwrap();
+    rig.finish(load, 3);
 }
 
 /// Each kill comes right after the node has logged a step, so it hits the next one at some point.
 #[test]
 fn a_node_is_killed_while_it_creates_and_deletes_replicas() {
-    let mut world = start("a_node_is_killed_while_it_creates_and_deletes_replicas", 4, &["n1 n2 n3"]);
-    let load = patient(&mut world);
+    let mut rig = start("a_node_is_killed_while_it_creates_and_deletes_replicas", 4, &["n1 n2 n3"]);
+    let load = patient(&mut rig);
     load.wait_committed(100);
     for (step, order) in
         [("cluster map", "n3 n4"), ("cluster map", "n4 n3"), ("created", "n3 n4"), ("deleted", "n4 n3")]
@@ -164,115 +163,114 @@ fn a_node_is_killed_while_it_creates_and_deletes_replicas() {
         // A node that is added again before it has heard of its removal keeps its replica.
         if step == "created" {
             let has_replica = || {
-                text(&world.drachma(&["status", "--actors", "--output", "json"]).stdout)
-                    .contains(r#""node":"n4","group""#)
+                text(&rig.cli(&["status", "--actors", "--output", "json"]).stdout).contains(r#""node":"n4","group""#)
             };
-            world.until("n4 has no replica", || !has_replica());
+            rig.until("n4 has no replica", || !has_replica());
         }
-        let path = world.local.data().join("n4.log");
+        let path = rig.cluster.data().join("n4.log");
         let count = || std::fs::read_to_string(&path).unwrap().matches(step).count();
         let before = count();
-        world.says(0, &format!("member replace {order} --detach"));
-        world.until(step, || count() > before);
-        world.local.kill(NodeId(4)).unwrap();
-        world.start_all();
-        world.says(0, &format!("member replace {order}"));
+        rig.says(0, &format!("member replace {order} --detach"));
+        rig.until(step, || count() > before);
+        rig.cluster.kill(NodeId(4)).unwrap();
+        rig.start_all();
+        rig.says(0, &format!("member replace {order}"));
     }
-    assert_eq!(world.roles(), "n1 voter, n2 voter, n3 voter");
-    world.finish(load, 3);
+    assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 voter");
+    rig.finish(load, 3);
 }
 
 #[test]
 fn a_group_is_relocated_under_load_and_survives_a_restart() {
-    let mut world = start("a_group_is_relocated_under_load_and_survives_a_restart", 6, &["n1 n2 n3"]);
-    let load = patient(&mut world);
+    let mut rig = start("a_group_is_relocated_under_load_and_survives_a_restart", 6, &["n1 n2 n3"]);
+    let load = patient(&mut rig);
     load.wait_committed(300);
-    world.says(0, "group relocate g1 n4 n5 n6 --detach");
-    world.says(0, "group relocate g1 n4 n5 n6");
-    assert_eq!(world.roles(), "n4 voter, n5 voter, n6 voter");
+    rig.says(0, "group relocate g1 n4 n5 n6 --detach");
+    rig.says(0, "group relocate g1 n4 n5 n6");
+    assert_eq!(rig.roles(), "n4 voter, n5 voter, n6 voter");
     load.wait_committed(100);
-    let all = world.nodes();
-    world.local.kill_all(&all).unwrap();
-    all[3..].iter().for_each(|node| world.local.start(*node).unwrap());
-    world.finish(load, 3);
+    let all = rig.nodes();
+    rig.cluster.kill_all(&all).unwrap();
+    all[3..].iter().for_each(|node| rig.cluster.start(*node).unwrap());
+    rig.finish(load, 3);
 }
 
 #[test]
 fn a_read_only_member_serves_reads_and_can_become_a_voter() {
-    let mut world = start("a_read_only_member_serves_reads_and_can_become_a_voter", 2, &["n1"]);
-    world.says(0, "transfer 1 2 7");
-    world.says(0, "member add g1 n2 --read-only");
-    assert_eq!(world.columns("status", &["node", "state"]), "n1 leader, n2 read-only");
-    world.expect(2, "leader move g1 n2", "never leads");
-    assert_eq!(world.columns("audit", &["verdict", "replicas"]), "clean 2");
+    let mut rig = start("a_read_only_member_serves_reads_and_can_become_a_voter", 2, &["n1"]);
+    rig.says(0, "transfer 1 2 7");
+    rig.says(0, "member add g1 n2 --read-only");
+    assert_eq!(rig.columns("status", &["node", "state"]), "n1 leader, n2 read-only");
+    rig.expect(2, "leader move g1 n2", "never leads");
+    assert_eq!(rig.columns("audit", &["verdict", "replicas"]), "clean 2");
 
-    world.local.kill(NodeId(1)).unwrap();
-    world.expect(0, "balance 2 --level any", "1007");
-    world.expect(3, "member list", "g1 has no leader");
-    world.local.start(NodeId(1)).unwrap();
-    world.leader(G1, None);
+    rig.cluster.kill(NodeId(1)).unwrap();
+    rig.expect(0, "balance 2 --level any", "1007");
+    rig.expect(3, "member list", "g1 has no leader");
+    rig.cluster.start(NodeId(1)).unwrap();
+    rig.await_leader(G1, None);
 
-    world.says(0, "group relocate g1 n2");
-    assert_eq!(world.roles(), "n2 voter");
-    world.expect(0, "balance 2", "1007");
+    rig.says(0, "group relocate g1 n2");
+    assert_eq!(rig.roles(), "n2 voter");
+    rig.expect(0, "balance 2", "1007");
 }
 
 #[test]
 fn two_replicas_and_a_witness_fail_over_in_both_directions() {
-    let mut world = start("two_replicas_and_a_witness_fail_over_in_both_directions", 3, &["n1"]);
-    let load = patient(&mut world);
+    let mut rig = start("two_replicas_and_a_witness_fail_over_in_both_directions", 3, &["n1"]);
+    let load = patient(&mut rig);
     load.wait_committed(100);
-    world.says(0, "group relocate g1 n1 n2 --witness n3");
-    assert_eq!(world.roles(), "n1 voter, n2 voter, n3 witness");
-    world.expect(2, "leader move g1 n3", "never leads");
-    world.expect(2, "db n3", "no replica with a group's state");
+    rig.says(0, "group relocate g1 n1 n2 --witness n3");
+    assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 witness");
+    rig.expect(2, "leader move g1 n3", "never leads");
+    rig.expect(2, "db n3", "no replica with a group's state");
     for node in [NodeId(1), NodeId(2)] {
-        world.await_leadership(node);
-        world.local.kill(node).unwrap();
+        rig.await_leadership(node);
+        rig.cluster.kill(node).unwrap();
         load.wait_committed(200);
-        world.expect(0, "status", &format!("entries for {node}"));
-        world.local.start(node).unwrap();
-        world.await_leadership(node);
+        rig.expect(0, "status", &format!("entries for {node}"));
+        rig.cluster.start(node).unwrap();
+        rig.await_leadership(node);
     }
-    world.finish(load, 2);
+    rig.finish(load, 2);
 }
 
 #[test]
 fn groups_are_added_and_removed_under_load() {
-    let mut world = start("groups_are_added_and_removed_under_load", 5, &["n1 n2 n3", "n1"]);
-    let load = patient(&mut world);
+    let mut rig = start("groups_are_added_and_removed_under_load", 5, &["n1 n2 n3", "n1"]);
+    let load = patient(&mut rig);
     load.wait_committed(1000);
-    let said = world.says(0, "group add g3 n3 n4 --witness n5 --dry-run");
+    let said = rig.says(0, "group add g3 n3 n4 --witness n5 --dry-run");
     assert!(!said.contains("fewer voters"), "{said}");
-    world.expect(0, "group add g3 n4 --dry-run", "warning: g3 has fewer voters");
+    rig.expect(0, "group add g3 n4 --dry-run", "warning: g3 has fewer voters");
     for part in ["2 of 6 shards would move", "from the last", "Expected capacity: ", "locality_bits"] {
         assert!(said.contains(part), "no `{part}` in:\n{said}");
     }
     // As if it had been interrupted after the founding.
-    world.expect(0, "group add g3 n3 n4 --witness n5 --empty", "g3 was created");
-    world.expect(0, "group add g3 n4 n3 --witness n5", "g3 already exists");
-    assert_eq!(world.columns("group list", &["group", "shards"]), "g1 2, g2 2, g3 2");
+    rig.expect(0, "group add g3 n3 n4 --witness n5 --empty", "g3 was created");
+    rig.expect(0, "group add g3 n4 n3 --witness n5", "g3 already exists");
+    assert_eq!(rig.columns("group list", &["group", "shards"]), "g1 2, g2 2, g3 2");
 
     load.wait_committed(100);
-    world.expect(0, "group remove g1", "`drachma node remove n2`");
-    world.expect(0, "group remove g1", "Nothing to do");
-    assert_eq!(world.columns("group list", &["group", "shards"]), "g2 3, g3 3");
-    world.expect(1, "group add g1 n1", "never used again");
-    world.expect(2, "shard move s0 g1", "there is no group g1; the groups are g2, g3");
-    world.finish(load, 3);
-    assert_eq!(world.says(0, "account list --output json").matches('{').count(), 9000);
+    rig.expect(0, "group remove g1", "`drachma node remove n2`");
+    rig.expect(0, "group remove g1", "Nothing to do");
+    assert_eq!(rig.columns("group list", &["group", "shards"]), "g2 3, g3 3");
+    rig.expect(1, "group add g1 n1", "never used again");
+    rig.expect(2, "shard move s0 g1", "there is no group g1; the groups are g2, g3");
+    rig.finish(load, 3);
+    assert_eq!(rig.says(0, "account list --output json").matches('{').count(), 9000);
     ["status", "leader", "ping", "in-doubt", "performance", "db", "log g3 --limit 5", "committed g3", "shard list"]
         .into_iter()
-        .for_each(|line| drop(world.says(0, line)));
+        .for_each(|line| drop(rig.says(0, line)));
 }
 
 #[test]
 fn bad_orders_are_refused_and_change_nothing() {
-    let mut world = start("bad_orders_are_refused_and_change_nothing", 5, &["n1 n2 n3"]);
-    world.says(0, "leader move g1 n1");
-    world.local.kill_all(&[NodeId(3), NodeId(5)]).unwrap();
-    let shape = |world: &World| world.roles() + &world.columns("node list", &["node", "state", "groups"]);
-    let before = shape(&world);
+    let mut rig = start("bad_orders_are_refused_and_change_nothing", 5, &["n1 n2 n3"]);
+    rig.says(0, "leader move g1 n1");
+    rig.cluster.kill_all(&[NodeId(3), NodeId(5)]).unwrap();
+    let shape = |rig: &Rig| rig.roles() + &rig.columns("node list", &["node", "state", "groups"]);
+    let before = shape(&rig);
     for (status, line, part) in [
         (2, "member add g9 n4", "there is no group g9"),
         (2, "member add g1 n77", "there is no node n77"),
@@ -295,31 +293,31 @@ fn bad_orders_are_refused_and_change_nothing() {
         (2, "group relocate g2 n4", "there is no group g2"),
         (2, "node --id n1 list", "cannot be used with"),
     ] {
-        world.expect(status, line, part);
+        rig.expect(status, line, part);
     }
-    assert_eq!(shape(&world), before);
+    assert_eq!(shape(&rig), before);
 }
 
 /// A new voter that is down keeps the change open, so that further orders meet it.
 #[test]
 fn g38_an_open_change_keeps_other_orders_out_until_it_is_cancelled() {
-    let mut world = start("g38_an_open_change_keeps_other_orders_out_until_it_is_cancelled", 5, &["n1 n2 n3"]);
-    world.local.kill(NodeId(4)).unwrap();
-    let (leader, status) = world.wait(world.client.leader(G1, PATIENCE)).unwrap();
+    let mut rig = start("g38_an_open_change_keeps_other_orders_out_until_it_is_cancelled", 5, &["n1 n2 n3"]);
+    rig.cluster.kill(NodeId(4)).unwrap();
+    let (leader, status) = rig.block_on(rig.client.leader(G1, PATIENCE)).unwrap();
     let after = status.members.unwrap().last;
     let call = MembersCall { after, add: vec![NodeId(4)], remove: vec![NodeId(3)], ..MembersCall::default() };
-    let order = |world: &World| match world.ask(leader, G1, OperatorCall::ChangeMembers(call.clone())) {
+    let order = |rig: &Rig| match rig.try_ask(leader, G1, OperatorCall::ChangeMembers(call.clone())) {
         Some(OperatorAnswer::ChangeMembers(done)) => done.result,
         other => panic!("{other:?}"),
     };
-    assert_eq!(order(&world), MembersResult::Ordered);
-    world.await_words("status", "adding n4, removing n3");
-    assert_eq!(world.roles(), "n1 voter, n2 voter, n3 voter, n4 learner");
-    world.expect(3, "performance", "g1: n4 is a learner");
-    assert_eq!(world.columns("audit", &["verdict", "replicas"]), "clean 3");
-    world.expect(1, "member replace n3 n5", "g1 is already adding n4, removing n3");
-    world.expect(0, "member cancel g1", "cancelled");
-    assert_eq!(order(&world), MembersResult::Outdated);
-    assert_eq!(world.roles(), "n1 voter, n2 voter, n3 voter");
-    world.expect(0, "member cancel g1", "Nothing to do");
+    assert_eq!(order(&rig), MembersResult::Ordered);
+    rig.await_words("status", "adding n4, removing n3");
+    assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 voter, n4 learner");
+    rig.expect(3, "performance", "g1: n4 is a learner");
+    assert_eq!(rig.columns("audit", &["verdict", "replicas"]), "clean 3");
+    rig.expect(1, "member replace n3 n5", "g1 is already adding n4, removing n3");
+    rig.expect(0, "member cancel g1", "cancelled");
+    assert_eq!(order(&rig), MembersResult::Outdated);
+    assert_eq!(rig.roles(), "n1 voter, n2 voter, n3 voter");
+    rig.expect(0, "member cancel g1", "Nothing to do");
 }

@@ -14,9 +14,8 @@ use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::rng::Rng;
 use tokio::runtime::{Builder, Runtime};
 
-use super::common::{PATIENCE, Scratch, drachma, seed, text};
 use super::metrics::ask;
-use crate::rig::{BINARY, configuration};
+use crate::rig::{BINARY, PATIENCE, Scratch, configuration, drachma, seed, text};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);

@@ -11,9 +11,8 @@ use drachma_protocol::message::members::ClusterCall;
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, GroupFact, GroupStage};
 
-use crate::cluster::common::text;
-use crate::rig::tls::{TLS, until};
-use crate::rig::{PATIENCE, Rig, Scratch, command, configuration};
+use crate::rig::tls::TLS;
+use crate::rig::{PATIENCE, Rig, Scratch, command, configuration, text, until};
 
 const N1: NodeId = NodeId(1);
 const N3: NodeId = NodeId(3);

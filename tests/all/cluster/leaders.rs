@@ -6,28 +6,28 @@ use drachma_client::Status;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::model::Transfer;
 
-use crate::cluster::common::load::{Answered, Load, Plan, longest_gap, outcomes};
-use crate::cluster::common::{World, setting, text};
+use crate::rig::load::{Answered, Load, Plan, longest_gap, outcomes};
+use crate::rig::{Rig, setting, text};
 
 /// Sufficient for every transfer, and the default of the configuration.
 const DEADLINE: Duration = Duration::from_secs(2);
 
 #[test]
 fn killing_leaders_under_load_loses_nothing() {
-    let mut world = World::start("killing_leaders_under_load_loses_nothing");
-    let groups = world.groups();
+    let mut rig = Rig::by_range("killing_leaders_under_load_loses_nothing");
+    let groups = rig.groups();
     let mut sent = Vec::new();
     for round in 0..setting("DRACHMA_ROUNDS", 5) {
         let group = groups[round as usize % groups.len()];
-        let load = Load::start(&mut world, Plan::default());
-        load.wait_committed(100 + world.rng.below(200) as usize);
-        let killed = world.leader(group, None);
-        world.local.kill(killed).unwrap();
-        let next = world.leader(group, Some(killed));
+        let load = Load::start(&mut rig, Plan::default());
+        load.wait_committed(100 + rig.rng.below(200) as usize);
+        let killed = rig.await_leader(group, None);
+        rig.cluster.kill(killed).unwrap();
+        let next = rig.await_leader(group, Some(killed));
         load.wait_committed(200);
-        world.start_node(killed);
+        rig.start_node(killed);
         let answers = load.stop();
-        let map = world.local.settings().shard_map();
+        let map = rig.cluster.settings().shard_map();
         let touches = |answered: &&Answered| {
             let Transfer { debit, credit, .. } = answered.transfer;
             [debit, credit].iter().any(|account| map.owner_of(*account) == Some(group))
@@ -37,45 +37,45 @@ fn killing_leaders_under_load_loses_nothing() {
         println!("{group}: {killed} was killed, {next} took over; longest gap {own:?} in the group, {all:?} in all");
         sent.extend(outcomes(&answers));
     }
-    world.verify(&sent);
+    rig.verify(&sent);
 }
 
 #[test]
 fn a_leader_that_is_moved_under_load_fails_no_request() {
-    let mut world = World::start("a_leader_that_is_moved_under_load_fails_no_request");
-    let load = Load::start(&mut world, Plan { deadline: DEADLINE, ..Plan::default() });
+    let mut rig = Rig::by_range("a_leader_that_is_moved_under_load_fails_no_request");
+    let load = Load::start(&mut rig, Plan { deadline: DEADLINE, ..Plan::default() });
     for round in 0..setting("DRACHMA_ROUNDS", 9) {
         load.wait_committed(100);
-        move_leader(&mut world, round);
+        move_leader(&mut rig, round);
     }
     load.wait_committed(100);
     let answers = load.stop();
     assert_eq!(failed(&answers), []);
-    world.verify(&outcomes(&answers));
+    rig.verify(&outcomes(&answers));
 }
 
 #[test]
 fn a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request() {
-    let mut world = World::start("a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request");
-    let load = Load::start(&mut world, Plan { deadline: DEADLINE, ..Plan::default() });
+    let mut rig = Rig::by_range("a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request");
+    let load = Load::start(&mut rig, Plan { deadline: DEADLINE, ..Plan::default() });
     let mut stopped = Vec::new();
-    for group in world.groups() {
+    for group in rig.groups() {
         load.wait_committed(200);
-        let leader = world.leader(group, None);
-        world.local.stop(&[leader]).unwrap();
+        let leader = rig.await_leader(group, None);
+        rig.cluster.stop(&[leader]).unwrap();
         stopped.push(leader);
-        let log = std::fs::read_to_string(world.local.data().join(format!("{leader}.log"))).unwrap();
+        let log = std::fs::read_to_string(rig.cluster.data().join(format!("{leader}.log"))).unwrap();
         assert!(log.contains("leader_transferred"), "{leader} stopped without a leader transfer:\n{log}");
-        let next = world.leader(group, Some(leader));
+        let next = rig.await_leader(group, Some(leader));
         println!("{group}: {leader} was stopped, {next} leads");
     }
     load.wait_committed(200);
     let answers = load.stop();
     assert_eq!(failed(&answers), []);
     for node in stopped {
-        world.start_node(node);
+        rig.start_node(node);
     }
-    world.verify(&outcomes(&answers));
+    rig.verify(&outcomes(&answers));
 }
 
 /// Prints how long a group is unavailable while its leadership is transferred, and in equally many periods without a
@@ -84,22 +84,22 @@ fn a_leader_that_is_stopped_transfers_its_leadership_first_and_fails_no_request(
 #[ignore = "a measurement, for a machine of its own"]
 fn measure_moves_under_load() {
     const PIECE: Duration = Duration::from_millis(200);
-    let mut world = World::start("measure_moves_under_load");
+    let mut rig = Rig::by_range("measure_moves_under_load");
     let (clients, rounds) = (setting("DRACHMA_CLIENTS", 64), setting("DRACHMA_ROUNDS", 100));
-    let load = Load::start(&mut world, Plan { clients, deadline: DEADLINE, ..Plan::default() });
+    let load = Load::start(&mut rig, Plan { clients, deadline: DEADLINE, ..Plan::default() });
     load.wait_committed(2000);
     let (mut still, mut moved) = (Vec::new(), Vec::new());
     for round in 0..rounds {
         let begun = Instant::now();
         std::thread::sleep(PIECE);
         let between = Instant::now();
-        let (group, ..) = move_leader(&mut world, round);
+        let (group, ..) = move_leader(&mut rig, round);
         std::thread::sleep(PIECE);
         still.push((group, begun, between));
         moved.push((group, between, Instant::now()));
     }
     let answers = load.stop();
-    let map = world.local.settings().shard_map();
+    let map = rig.cluster.settings().shard_map();
     let gap = |(group, from, until): &(GroupId, Instant, Instant)| {
         longest_gap(answers.iter().filter(|answered| {
             let Transfer { debit, credit, .. } = answered.transfer;
@@ -123,21 +123,21 @@ fn measure_moves_under_load() {
     let (all, failed) = (answers.len(), failed(&answers).len());
     println!("{rounds} moves, {failed} of {all} transfers without a final answer");
     assert_eq!(failed, 0);
-    world.verify(&outcomes(&answers));
+    rig.verify(&outcomes(&answers));
 }
 
 /// Transfers the leadership of one of the groups to the next node, with the command line.
-fn move_leader(world: &mut World, round: u64) -> (GroupId, NodeId, NodeId) {
-    let groups = world.groups();
+fn move_leader(rig: &mut Rig, round: u64) -> (GroupId, NodeId, NodeId) {
+    let groups = rig.groups();
     let group = groups[round as usize % groups.len()];
-    let leader = world.leader(group, None);
-    let members = world.members(group);
+    let leader = rig.await_leader(group, None);
+    let members = rig.members(group);
     let place = members.iter().position(|node| *node == leader).unwrap();
     let next = members[(place + 1) % members.len()];
-    let done = world.drachma(&["leader", "move", &group.to_string(), &next.to_string(), "--timeout", "30s"]);
+    let done = rig.cli(&["leader", "move", &group.to_string(), &next.to_string(), "--timeout", "30s"]);
     let said = format!("{}{}", text(&done.stdout), text(&done.stderr));
     assert_eq!(done.status.code(), Some(0), "{group} from {leader} to {next}: {said}");
-    assert_eq!(world.leader(group, None), next, "{said}");
+    assert_eq!(rig.await_leader(group, None), next, "{said}");
     (group, leader, next)
 }
 

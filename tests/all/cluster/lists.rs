@@ -4,11 +4,11 @@ use drachma_client::{Operation, Status, Transaction, Transfer};
 use drachma_protocol::ids::TransferId;
 use serde_json::Value;
 
-use crate::cluster::common::{PATIENCE, World, transfer};
+use crate::rig::{PATIENCE, Rig, transfer};
 
 /// A page of a list: one column, and the cursor.
-fn page(world: &World, line: &str, column: &str) -> (Vec<String>, Option<String>) {
-    let said = world.says(0, &format!("{line} --output json"));
+fn page(rig: &Rig, line: &str, column: &str) -> (Vec<String>, Option<String>) {
+    let said = rig.says(0, &format!("{line} --output json"));
     let rows: Vec<Value> = said.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
     let text = |row: &Value, column: &str| row[column].as_str().map(str::to_owned);
     (rows.iter().filter_map(|row| text(row, column)).collect(), rows.iter().find_map(|row| text(row, "next")))
@@ -16,13 +16,13 @@ fn page(world: &World, line: &str, column: &str) -> (Vec<String>, Option<String>
 
 /// Checks that the pages of a list together are the list, which has `count` rows.
 #[track_caller]
-fn check_pages(world: &World, line: &str, column: &str, count: usize) {
-    let (all, none) = page(world, &format!("{line} --limit 100000"), column);
+fn check_pages(rig: &Rig, line: &str, column: &str, count: usize) {
+    let (all, none) = page(rig, &format!("{line} --limit 100000"), column);
     assert_eq!((all.len(), none), (count, None), "{line}");
     let line = format!("{line} --limit {}", count / 3 + 1);
-    let (mut found, mut next) = page(world, &line, column);
+    let (mut found, mut next) = page(rig, &line, column);
     while let Some(cursor) = next {
-        let (rows, after) = page(world, &format!("{line} --from {cursor}"), column);
+        let (rows, after) = page(rig, &format!("{line} --from {cursor}"), column);
         found.extend(rows);
         next = after;
     }
@@ -31,16 +31,16 @@ fn check_pages(world: &World, line: &str, column: &str, count: usize) {
 
 #[test]
 fn every_list_has_a_cursor_and_conditions_combine() {
-    let world = World::start("every_list_has_a_cursor_and_conditions_combine");
+    let rig = Rig::by_range("every_list_has_a_cursor_and_conditions_combine");
     // Twice 300 transfers of one moment, more than one request returns, from two groups to a third.
     for first in [1, 3001] {
         let marked = |id| Transfer { code: 9, user_data_32: 1 + id as u32 % 2, ..transfer(id, id, 6001, 1) };
         let operations = (first..first + 300).map(marked).map(Operation::Transfer).collect();
         let transaction = Transaction { id: TransferId(10_000), conditions: Vec::new(), operations };
-        assert_eq!(world.wait(world.client.transact(&transaction, Some(PATIENCE))).status, Status::Committed);
+        assert_eq!(rig.block_on(rig.client.transact(&transaction, Some(PATIENCE))).status, Status::Committed);
     }
     (1..=5).for_each(|id| {
-        world.expect(0, &format!("transfer 9000 2 1 --pending --id {id} --code {}", id % 2 + 1), "committed")
+        rig.expect(0, &format!("transfer 9000 2 1 --pending --id {id} --code {}", id % 2 + 1), "committed")
     });
     for (line, count) in [
         ("transfer list --code 9", 600),
@@ -51,23 +51,23 @@ fn every_list_has_a_cursor_and_conditions_combine() {
         ("transfer list --pending 9000 --code 2", 3),
         ("pending 9000", 5),
     ] {
-        check_pages(&world, line, "id", count);
+        check_pages(&rig, line, "id", count);
     }
     assert_eq!(
-        page(&world, "account list --limit 2 --from 2999", "account"),
+        page(&rig, "account list --limit 2 --from 2999", "account"),
         (vec!["3000".into(), "3001".into()], Some("3001".into()))
     );
 
-    let (first, cursor) = page(&world, "transfer list --code 9 --limit 100", "id");
+    let (first, cursor) = page(&rig, "transfer list --code 9 --limit 100", "id");
     let cursor = cursor.unwrap();
-    world.says(0, "shard move s0 g3");
-    let (rest, _) = page(&world, &format!("transfer list --code 9 --limit 1000 --from {cursor}"), "id");
-    assert_eq!([first, rest].concat(), page(&world, "transfer list --code 9 --limit 1000", "id").0);
+    rig.says(0, "shard move s0 g3");
+    let (rest, _) = page(&rig, &format!("transfer list --code 9 --limit 1000 --from {cursor}"), "id");
+    assert_eq!([first, rest].concat(), page(&rig, "transfer list --code 9 --limit 1000", "id").0);
     for line in [
         &format!("transfer list --account 1 --from {cursor}"),
         "transfer list --account 1 --from 05",
         "pending 2 --from 05",
     ] {
-        world.expect(2, line, "--from is not a cursor of this list");
+        rig.expect(2, line, "--from is not a cursor of this list");
     }
 }

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use drachma::local::data;
 use drachma_protocol::ids::{GroupId, NodeId};
 
-use crate::cluster::common::load::{Load, Plan, outcomes};
-use crate::cluster::common::{World, text};
+use crate::rig::load::{Load, Plan, outcomes};
+use crate::rig::{Rig, text};
 
 pub(super) fn copy_all(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
@@ -17,29 +17,29 @@ pub(super) fn copy_all(from: &Path, to: &Path) {
 }
 
 /// Copies the data directory of a node, which is killed first and restarted afterwards.
-fn keep_copy(world: &mut World, node: NodeId) -> PathBuf {
-    let directory = data::directory(world.local.data(), node);
+fn keep_copy(rig: &mut Rig, node: NodeId) -> PathBuf {
+    let directory = data::directory(rig.cluster.data(), node);
     let copy = directory.with_extension("copy");
-    world.local.kill(node).unwrap();
+    rig.cluster.kill(node).unwrap();
     copy_all(&directory, &copy);
-    world.start_node(node);
+    rig.start_node(node);
     copy
 }
 
 /// Replaces the data directory of a node that is down by the copy.
-pub(super) fn put_back(world: &World, node: NodeId, copy: &Path) {
-    let directory = data::directory(world.local.data(), node);
+pub(super) fn put_back(rig: &Rig, node: NodeId, copy: &Path) {
+    let directory = data::directory(rig.cluster.data(), node);
     std::fs::remove_dir_all(&directory).unwrap();
     std::fs::rename(copy, &directory).unwrap();
 }
 
 /// Whether the log of a node has an event.
-fn has_told(world: &World, node: NodeId, event: &str) -> bool {
-    crate::rig::read_log(world.local.data(), node).contains(&format!("event=\"{event}\""))
+fn has_told(rig: &Rig, node: NodeId, event: &str) -> bool {
+    crate::rig::read_log(rig.cluster.data(), node).contains(&format!("event=\"{event}\""))
 }
 
-fn replace_disk(world: &World, node: NodeId) {
-    let output = world.drachma(&["member", "replace-disk", &node.to_string(), "--timeout", "60s", "--output", "json"]);
+fn replace_disk(rig: &Rig, node: NodeId) {
+    let output = rig.cli(&["member", "replace-disk", &node.to_string(), "--timeout", "60s", "--output", "json"]);
     let said = text(&output.stdout) + &text(&output.stderr);
     assert_eq!(output.status.code(), Some(0), "{said}");
     assert!(said.contains(r#""state":"admitted""#), "{said}");
@@ -50,75 +50,74 @@ fn replace_disk(world: &World, node: NodeId) {
 /// with it: everything acknowledged by the first two would be lost.
 #[test]
 fn an_old_copy_of_a_disk_elects_nobody() {
-    let mut world = World::start("an_old_copy_of_a_disk_elects_nobody");
+    let mut rig = Rig::by_range("an_old_copy_of_a_disk_elects_nobody");
     let group = GroupId(1);
-    let leader = world.leader(group, None);
-    let [node, other] = *world.members(group).into_iter().filter(|node| *node != leader).collect::<Vec<_>>() else {
+    let leader = rig.await_leader(group, None);
+    let [node, other] = *rig.members(group).into_iter().filter(|node| *node != leader).collect::<Vec<_>>() else {
         panic!("a group of three")
     };
-    let copy = keep_copy(&mut world, node);
-    let load = Load::start(&mut world, Plan::default());
+    let copy = keep_copy(&mut rig, node);
+    let load = Load::start(&mut rig, Plan::default());
     // For longer than a heartbeat, because these tell the third replica what the others have acknowledged.
     load.wait_committed(1000);
-    world.local.kill(node).unwrap();
-    world.local.kill(leader).unwrap();
-    put_back(&world, node, &copy);
-    world.local.start(node).unwrap();
-    world
-        .until("the old copy is noticed", || has_told(&world, node, "old_disk") || has_told(&world, other, "old_disk"));
-    world.start_node(leader);
+    rig.cluster.kill(node).unwrap();
+    rig.cluster.kill(leader).unwrap();
+    put_back(&rig, node, &copy);
+    rig.cluster.start(node).unwrap();
+    rig.until("the old copy is noticed", || has_told(&rig, node, "old_disk") || has_told(&rig, other, "old_disk"));
+    rig.start_node(leader);
     load.wait_committed(50);
     let sent = outcomes(&load.stop());
-    world.verify(&sent);
+    rig.verify(&sent);
 }
 
 /// The same while the leader continues. The node lacks entries, requests them under load, and must not count as caught
 /// up before its group has checked what its disk had. It becomes a member again when an operator says so.
 #[test]
 fn an_old_copy_of_a_disk_is_noticed_by_a_leader_that_goes_on() {
-    let mut world = World::start("an_old_copy_of_a_disk_is_noticed_by_a_leader_that_goes_on");
+    let mut rig = Rig::by_range("an_old_copy_of_a_disk_is_noticed_by_a_leader_that_goes_on");
     let group = GroupId(1);
-    let load = Load::start(&mut world, Plan::default());
+    let load = Load::start(&mut rig, Plan::default());
     load.wait_committed(50);
-    let leader = world.leader(group, None);
-    let node = world.members(group).into_iter().find(|node| *node != leader).unwrap();
-    let copy = keep_copy(&mut world, node);
+    let leader = rig.await_leader(group, None);
+    let node = rig.members(group).into_iter().find(|node| *node != leader).unwrap();
+    let copy = keep_copy(&mut rig, node);
     load.wait_committed(100);
-    world.local.kill(node).unwrap();
-    put_back(&world, node, &copy);
-    world.local.start(node).unwrap();
-    world.until("the leader notices the old copy", || has_told(&world, leader, "old_disk"));
-    world.until("the node knows that it does not belong to the group", || has_told(&world, node, "not_member"));
+    rig.cluster.kill(node).unwrap();
+    put_back(&rig, node, &copy);
+    rig.cluster.start(node).unwrap();
+    rig.until("the leader notices the old copy", || has_told(&rig, leader, "old_disk"));
+    rig.until("the node knows that it does not belong to the group", || has_told(&rig, node, "not_member"));
     load.wait_committed(50);
-    replace_disk(&world, node);
+    replace_disk(&rig, node);
     load.wait_committed(50);
     let sent = outcomes(&load.stop());
-    world.verify(&sent);
+    rig.verify(&sent);
 }
 
 /// One disk after the other is lost, under load. Without readmission the second one would make a majority.
 #[test]
 fn every_disk_of_a_group_is_lost_once_and_nothing_else() {
-    let mut world = World::start("every_disk_of_a_group_is_lost_once_and_nothing_else");
+    let mut rig = Rig::by_range("every_disk_of_a_group_is_lost_once_and_nothing_else");
     let group = GroupId(1);
-    let load = Load::start(&mut world, Plan::default());
+    let load = Load::start(&mut rig, Plan::default());
     load.wait_committed(200);
-    for node in world.members(group) {
-        world.local.kill(node).unwrap();
-        let (settings, root) = (world.local.settings().clone(), world.local.data().to_owned());
+    for node in rig.members(group) {
+        rig.cluster.kill(node).unwrap();
+        let (settings, root) = (rig.cluster.settings().clone(), rig.cluster.data().to_owned());
         data::wipe(&root, node).unwrap();
         data::format(&settings, &root, node).unwrap();
-        world.local.start(node).unwrap();
-        replace_disk(&world, node);
-        let again = world.drachma(&["member", "replace-disk", &node.to_string()]);
+        rig.cluster.start(node).unwrap();
+        replace_disk(&rig, node);
+        let again = rig.cli(&["member", "replace-disk", &node.to_string()]);
         assert!(text(&again.stdout).contains("already a member"), "{}", text(&again.stderr));
         load.wait_committed(200);
     }
     let sent = outcomes(&load.stop());
-    world.verify(&sent);
+    rig.verify(&sent);
     // The new members are on the disks of all nodes.
-    for node in world.members(group) {
-        world.local.kill(node).unwrap();
+    for node in rig.members(group) {
+        rig.cluster.kill(node).unwrap();
     }
-    world.verify(&sent);
+    rig.verify(&sent);
 }

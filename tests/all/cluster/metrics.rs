@@ -10,7 +10,7 @@ use drachma::local::{LocalCluster, LocalOptions};
 use drachma_config::Settings;
 use tokio::runtime::Builder;
 
-use crate::cluster::common::{PATIENCE, Scratch, drachma, text};
+use crate::rig::{PATIENCE, Scratch, drachma, text};
 
 const ONE_NODE: &str = include_str!("../../../examples/clusters/1x1.toml");
 

@@ -21,7 +21,7 @@ use drachma_sim::recorded;
 use drachma_sim::shape::Shape;
 use tokio::task::JoinSet;
 
-use crate::cluster::common::{World, setting};
+use crate::rig::{Rig, setting};
 
 const CLIENTS: usize = 32;
 
@@ -40,12 +40,12 @@ struct Shared {
 
 #[test]
 fn nobody_sees_a_mixture_of_values_that_were_written_together() {
-    let mut world = World::start("nobody_sees_a_mixture_of_values_that_were_written_together");
+    let mut rig = Rig::by_range("nobody_sees_a_mixture_of_values_that_were_written_together");
     let seconds = setting("DRACHMA_SECONDS", 5);
-    let groups = world.groups();
-    let shape = shape(&world);
+    let groups = rig.groups();
+    let shape = shape(&rig);
     let key_ranges = KeyRanges::of(&shape);
-    let file = world.local.data().join("history.jsonl");
+    let file = rig.cluster.data().join("history.jsonl");
     let recorder = Recorder::create(&file).unwrap();
     let shared = Arc::new(Shared {
         keys: key_ranges.everywhere(KeyRange::Board),
@@ -59,35 +59,35 @@ fn nobody_sees_a_mixture_of_values_that_were_written_together() {
     });
     let mut clients = JoinSet::new();
     for number in 0..CLIENTS {
-        let client = world.connect(number % world.nodes().len(), None).recorded(&recorder);
-        clients.spawn_on(one(client, Arc::clone(&shared), world.rng.fork()), world.runtime.handle());
+        let client = rig.connect(number % rig.nodes().len(), None).recorded(&recorder);
+        clients.spawn_on(one(client, Arc::clone(&shared), rig.rng.fork()), rig.runtime.handle());
     }
     // Every half second another group loses its leader, whose node is restarted.
     for round in 0..(seconds * 2).max(2) {
-        world.wait(async { tokio::time::sleep(Duration::from_millis(250)).await });
+        rig.block_on(async { tokio::time::sleep(Duration::from_millis(250)).await });
         let group = groups[round as usize % groups.len()];
-        let killed = world.leader(group, None);
-        world.local.kill(killed).unwrap();
-        world.wait(async { tokio::time::sleep(Duration::from_millis(250)).await });
-        let next = world.leader(group, Some(killed));
+        let killed = rig.await_leader(group, None);
+        rig.cluster.kill(killed).unwrap();
+        rig.block_on(async { tokio::time::sleep(Duration::from_millis(250)).await });
+        let next = rig.await_leader(group, Some(killed));
         println!("{group}: {killed} was killed, {next} took over");
-        world.start_node(killed);
+        rig.start_node(killed);
     }
     shared.stop.store(true, Ordering::SeqCst);
-    world.wait(clients.join_all());
+    rig.block_on(clients.join_all());
     let count = |counter: &AtomicU64| counter.load(Ordering::SeqCst);
     let (puts, swaps, reads) = (count(&shared.puts), count(&shared.swaps), count(&shared.reads));
     let links = count(&shared.links);
     println!("{puts} times all keys were set, {swaps} swaps, {links} links, {reads} times all were read: no mixture");
     assert!(puts > 20 && swaps > 20 && links > 5 && reads > 20, "{puts} {swaps} {links} {reads}");
     recorder.flush().unwrap();
-    judge(&mut world, &shape, &std::fs::read_to_string(&file).unwrap());
-    world.verify(&[]);
+    judge(&mut rig, &shape, &std::fs::read_to_string(&file).unwrap());
+    rig.verify(&[]);
 }
 
 /// This cluster in the checkers' format. They do not need the timers.
-fn shape(world: &World) -> Shape {
-    let settings = world.local.settings();
+fn shape(rig: &Rig) -> Shape {
+    let settings = rig.cluster.settings();
     let none = Span(0);
     Shape {
         witnesses: 0,
@@ -106,10 +106,10 @@ fn shape(world: &World) -> Shape {
 }
 
 /// The simulator's checkers check the recorded history.
-fn judge(world: &mut World, shape: &Shape, text: &str) {
+fn judge(rig: &mut Rig, shape: &Shape, text: &str) {
     let history = recorded::read(text, &shape.map).unwrap();
     let groups: BTreeMap<GroupId, Vec<ReplicaView>> =
-        world.groups().into_iter().map(|group| (group, vec![view(world, group)])).collect();
+        rig.groups().into_iter().map(|group| (group, vec![view(rig, group)])).collect();
     let verdict = |history: &History| Keys.at_end(&End::new(shape, history, &groups, None));
     println!("{} transactions and {} queries were recorded", history.transactions.len(), history.queries.len());
     assert_eq!(verdict(&history), Ok(()));
@@ -129,16 +129,16 @@ fn is_link(operation: &Operation) -> bool {
 }
 
 /// The final keys of the group's leader.
-fn view(world: &mut World, group: GroupId) -> ReplicaView {
-    let node = world.leader(group, None);
-    let Some(OperatorAnswer::Totals(totals)) = world.ask(node, group, OperatorCall::Totals(NoArguments {})) else {
+fn view(rig: &mut Rig, group: GroupId) -> ReplicaView {
+    let node = rig.await_leader(group, None);
+    let Some(OperatorAnswer::Totals(totals)) = rig.try_ask(node, group, OperatorCall::Totals(NoArguments {})) else {
         panic!("{node} does not tell its totals");
     };
     let mut keys = BTreeMap::new();
     let mut next = Some((ShardId(0), None));
     while let Some((shard, from)) = next {
         let call = KeysCall { shard, from, limit: 1000 };
-        let Some(OperatorAnswer::Keys(page)) = world.ask(node, group, OperatorCall::Keys(call)) else {
+        let Some(OperatorAnswer::Keys(page)) = rig.try_ask(node, group, OperatorCall::Keys(call)) else {
             panic!("{node} does not tell its keys");
         };
         keys.extend(page.rows);

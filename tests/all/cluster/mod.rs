@@ -3,7 +3,6 @@
 //! Environment variables set the duration, see `docs/internals/testing.md`.
 
 mod commands;
-mod common;
 mod coordinators;
 mod dates;
 mod deploy;

@@ -11,22 +11,22 @@ use drachma_protocol::model::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::common::load::{assert_no_errors, outcomes, patient};
-use crate::cluster::common::{PATIENCE, World, text, transfer};
+use crate::rig::load::{assert_no_errors, outcomes, patient};
+use crate::rig::{PATIENCE, Rig, text, transfer};
 
 const G1: GroupId = GroupId(1);
 
-impl World {
+impl Rig {
     fn owners(&self) -> Vec<u16> {
-        self.wait(self.client.current_map(None)).unwrap().map.owners.iter().map(|group| group.0).collect()
+        self.block_on(self.client.current_map(None)).unwrap().map.owners.iter().map(|group| group.0).collect()
     }
 
     /// Waits until the move of a shard from g1 is as wanted.
     fn await_move(&mut self, shard: u16, is_so: impl Fn(&MoveStatus) -> bool) {
         let end = std::time::Instant::now() + PATIENCE;
         loop {
-            let leader = self.leader(G1, None);
-            let found = self.ask(leader, G1, OperatorCall::Moves(NoArguments {}));
+            let leader = self.await_leader(G1, None);
+            let found = self.try_ask(leader, G1, OperatorCall::Moves(NoArguments {}));
             let is_it = |status: &MoveStatus| status.shard == ShardId(shard) && is_so(status);
             if matches!(&found, Some(OperatorAnswer::Moves(page)) if page.moves.iter().any(is_it)) {
                 return;
@@ -36,13 +36,13 @@ impl World {
     }
 
     fn kill_all(&mut self, group: GroupId) {
-        self.local.kill_all(&self.members(group)).unwrap();
+        self.cluster.kill_all(&self.members(group)).unwrap();
     }
 }
 
 /// A key of shard s0, and the part of further ones.
-fn part_in_s0(world: &World) -> String {
-    let map = world.client.map().map;
+fn part_in_s0(rig: &Rig) -> String {
+    let map = rig.client.map().map;
     (0..)
         .map(|n| format!("k{n}"))
         .find(|name| map.shard_of_key(&Key::new(name.clone()).unwrap()) == ShardId(0))
@@ -51,150 +51,150 @@ fn part_in_s0(world: &World) -> String {
 
 #[test]
 fn shards_move_away_and_back_under_load_and_survive_a_restart() {
-    let mut world = World::start("shards_move_away_and_back_under_load_and_survive_a_restart");
-    let mut expected = world.owners();
-    let load = patient(&mut world);
+    let mut rig = Rig::by_range("shards_move_away_and_back_under_load_and_survive_a_restart");
+    let mut expected = rig.owners();
+    let load = patient(&mut rig);
     for line in ["s0-s2,s30 g3", "s0-s2 g2", "s0,s1 g1"] {
         load.wait_committed(300);
-        print!("{}", world.says(0, &format!("shard move {line}")));
+        print!("{}", rig.says(0, &format!("shard move {line}")));
     }
     load.wait_committed(300);
     let answers = load.stop();
     assert_no_errors(&answers);
-    world.verify(&outcomes(&answers));
+    rig.verify(&outcomes(&answers));
 
-    world.groups().into_iter().for_each(|group| world.kill_all(group));
-    world.verify(&outcomes(&answers));
+    rig.groups().into_iter().for_each(|group| rig.kill_all(group));
+    rig.verify(&outcomes(&answers));
     (expected[2], expected[30]) = (2, 3);
-    assert_eq!(world.owners(), expected);
-    assert_eq!(world.says(0, "account list --output json").lines().count(), 9000);
+    assert_eq!(rig.owners(), expected);
+    assert_eq!(rig.says(0, "account list --output json").lines().count(), 9000);
     let committed = answers.iter().filter(|it| it.status == Status::Committed).count();
-    assert_eq!(world.says(0, "transfer list --code 1 --limit 1000000 --output json").lines().count(), committed);
+    assert_eq!(rig.says(0, "transfer list --code 1 --limit 1000000 --output json").lines().count(), committed);
 }
 
 #[test]
 fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
-    let mut world = World::start("a_move_goes_on_when_the_leaders_of_source_and_target_are_killed");
-    let load = patient(&mut world);
+    let mut rig = Rig::by_range("a_move_goes_on_when_the_leaders_of_source_and_target_are_killed");
+    let load = patient(&mut rig);
     load.wait_committed(500);
     // At this rate, s0 takes minutes.
-    let (part, value) = (part_in_s0(&world), "x".repeat(60_000));
-    (0..8).for_each(|number| drop(world.says(0, &format!("put {part}/{number} {value}"))));
-    world.says(0, "shard move s0-s3 g2 --rate 1KiB --detach");
+    let (part, value) = (part_in_s0(&rig), "x".repeat(60_000));
+    (0..8).for_each(|number| drop(rig.says(0, &format!("put {part}/{number} {value}"))));
+    rig.says(0, "shard move s0-s3 g2 --rate 1KiB --detach");
     for group in [G1, GroupId(2)] {
-        world.await_move(0, |status| status.phase == MovePhase::Copying && status.bytes > 0);
-        let leader = world.leader(group, None);
-        world.local.kill(leader).unwrap();
-        world.leader(group, Some(leader));
+        rig.await_move(0, |status| status.phase == MovePhase::Copying && status.bytes > 0);
+        let leader = rig.await_leader(group, None);
+        rig.cluster.kill(leader).unwrap();
+        rig.await_leader(group, Some(leader));
         load.wait_committed(100);
     }
-    world.says(0, "shard move s0-s4 g2");
+    rig.says(0, "shard move s0-s4 g2");
     load.wait_committed(100);
     let answers = load.stop();
     assert_no_errors(&answers);
-    assert_eq!(world.owners()[..6], [2, 2, 2, 2, 2, 1]);
-    (0..8).for_each(|number| world.expect(0, &format!("get {part}/{number}"), &value));
-    world.verify(&outcomes(&answers));
+    assert_eq!(rig.owners()[..6], [2, 2, 2, 2, 2, 1]);
+    (0..8).for_each(|number| rig.expect(0, &format!("get {part}/{number}"), &value));
+    rig.verify(&outcomes(&answers));
 }
 
-fn page(world: &World, client: &Client, from: Option<Cursor>, limit: u32) -> (Vec<u128>, Option<Cursor>) {
+fn page(rig: &Rig, client: &Client, from: Option<Cursor>, limit: u32) -> (Vec<u128>, Option<Cursor>) {
     let list = List { of: ListOf::Account(AccountId(1)), newest: false, since: None, until: None, from, limit };
-    let listed = world.wait(client.list(G1, list, None)).unwrap();
+    let listed = rig.block_on(client.list(G1, list, None)).unwrap();
     let ListedRows::Posted(rows) = listed.rows else { panic!("{listed:?}") };
     (rows.iter().map(|row| row.transfer.id.0).collect(), listed.next)
 }
 
 #[test]
 fn tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_it() {
-    let mut world = World::start("tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_it");
+    let mut rig = Rig::by_range("tokens_ids_pending_transfers_and_cursors_from_before_a_move_are_right_after_it");
     // Accounts 1 and 2 are in s0, which moves; 2000 stays in g1.
-    let (session, paid) = (world.client.session(), |id| transfer(id, 1, 2, 1));
+    let (session, paid) = (rig.client.session(), |id| transfer(id, 1, 2, 1));
     for id in 1..=5 {
-        let done = world.wait(session.transfer(paid(id), Level::Session, None)).unwrap();
+        let done = rig.block_on(session.transfer(paid(id), Level::Session, None)).unwrap();
         assert_eq!(done.answer.status, Status::Committed);
     }
     let cancelled = Outcome::Rejected(Reason::Cancelled);
-    assert_eq!(world.wait(world.client.cancel(TxnId::from(&paid(6)), None)), Ok(cancelled));
+    assert_eq!(rig.block_on(rig.client.cancel(TxnId::from(&paid(6)), None)), Ok(cancelled));
     let held = transfer(7, 1, 2000, 3);
-    assert_eq!(world.wait(world.client.pend(Pend { transfer: held, timeout: None }, None)).status, Status::Committed);
-    let (token, (_, cursor)) = (session.token(), page(&world, &world.client, None, 2));
-    let key = part_in_s0(&world);
-    world.says(0, &format!("add {key} 40"));
+    assert_eq!(rig.block_on(rig.client.pend(Pend { transfer: held, timeout: None }, None)).status, Status::Committed);
+    let (token, (_, cursor)) = (session.token(), page(&rig, &rig.client, None, 2));
+    let key = part_in_s0(&rig);
+    rig.says(0, &format!("add {key} 40"));
     // Each has to find out about the move by itself.
-    let clients: [Client; 8] = std::array::from_fn(|first| world.connect(first, Some(PATIENCE)));
+    let clients: [Client; 8] = std::array::from_fn(|first| rig.connect(first, Some(PATIENCE)));
 
-    world.says(0, "shard move s0 g3");
+    rig.says(0, "shard move s0 g3");
     let resumed = clients[0].resume(token).unwrap();
     let balance =
-        || world.wait(resumed.read(AccountId(2), Level::Session, None)).unwrap().0.unwrap().balance().magnitude;
+        || rig.block_on(resumed.read(AccountId(2), Level::Session, None)).unwrap().0.unwrap().balance().magnitude;
     assert_eq!(balance(), 15);
-    let again = world.wait(clients[1].transfer(paid(1), None));
+    let again = rig.block_on(clients[1].transfer(paid(1), None));
     assert_eq!((again.status, again.replayed), (Status::Committed, true));
-    assert_eq!(world.wait(clients[2].transfer(paid(6), None)).status, cancelled.into());
-    assert_eq!(page(&world, &clients[3], cursor.clone(), 10), (vec![3, 4, 5], None));
-    let states = || Vec::from_iter(world.wait(clients[4].find(held.id, None)).unwrap().iter().map(|row| row.state));
+    assert_eq!(rig.block_on(clients[2].transfer(paid(6), None)).status, cancelled.into());
+    assert_eq!(page(&rig, &clients[3], cursor.clone(), 10), (vec![3, 4, 5], None));
+    let states = || Vec::from_iter(rig.block_on(clients[4].find(held.id, None)).unwrap().iter().map(|row| row.state));
     assert_eq!(states(), [Some(PendingState::Open)]);
     let Transfer { id: pending, debit, credit, .. } = held;
     let post = PostPending { id: TransferId(8), pending, debit, credit, ..PostPending::default() };
-    assert_eq!(world.wait(clients[5].post(post, None)).status, Status::Committed);
+    assert_eq!(rig.block_on(clients[5].post(post, None)).status, Status::Committed);
     assert_eq!(states(), [Some(PendingState::Posted)]);
-    let done = world.wait(resumed.transfer(transfer(9, 3, 2, 4), Level::Session, None)).unwrap();
+    let done = rig.block_on(resumed.transfer(transfer(9, 3, 2, 4), Level::Session, None)).unwrap();
     assert_eq!(done.answer.status, Status::Committed);
     // The log of g3 has none of the transfers that brought account 2 to 15.
-    world.says(0, &format!("add {key} 2 --level all"));
-    world.expect(0, "log n7", "Update, 2, 19>");
-    world.expect(0, "log n7", &format!("Update, {key}, 42>"));
-    world.expect(0, "audit", "clean");
-    assert_eq!(world.says(0, "committed n1 --output json").lines().count(), 1);
+    rig.says(0, &format!("add {key} 2 --level all"));
+    rig.expect(0, "log n7", "Update, 2, 19>");
+    rig.expect(0, "log n7", &format!("Update, {key}, 42>"));
+    rig.expect(0, "audit", "clean");
+    assert_eq!(rig.says(0, "committed n1 --output json").lines().count(), 1);
 
-    world.says(0, "shard move s0 g1");
+    rig.says(0, "shard move s0 g1");
     assert_eq!(balance(), 19);
-    assert_eq!(page(&world, &clients[3], cursor, 10), (vec![3, 4, 5, 8], None));
-    world.expect(0, "audit", "clean");
+    assert_eq!(page(&rig, &clients[3], cursor, 10), (vec![3, 4, 5, 8], None));
+    rig.expect(0, "audit", "clean");
 
-    world.says(0, "shard move s0 g2");
-    world.kill_all(G1);
-    assert_eq!(world.wait(clients[6].transfer(paid(10), None)).status, Status::Committed);
-    assert!(world.wait(clients[7].session().read(AccountId(2), Level::Any, None)).is_ok());
+    rig.says(0, "shard move s0 g2");
+    rig.kill_all(G1);
+    assert_eq!(rig.block_on(clients[6].transfer(paid(10), None)).status, Status::Committed);
+    assert!(rig.block_on(clients[7].session().read(AccountId(2), Level::Any, None)).is_ok());
 }
 
 #[test]
 fn the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move() {
-    let world = World::start("the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move");
-    let session = format!("--session {}", world.local.data().join("session").display());
-    (1..=5).for_each(|id| world.expect(0, &format!("transfer 1 2 1 --id {id} {session}"), "committed"));
-    world.expect(1, "lookup 6 --at 1 --cancel", "cancelled");
-    world.expect(0, "transfer 1 2000 3 --id 7 --pending", "committed");
-    let first = world.says(0, "transfer list --account 1 --limit 2");
+    let rig = Rig::by_range("the_command_line_keeps_tokens_ids_pending_transfers_and_cursors_across_a_move");
+    let session = format!("--session {}", rig.cluster.data().join("session").display());
+    (1..=5).for_each(|id| rig.expect(0, &format!("transfer 1 2 1 --id {id} {session}"), "committed"));
+    rig.expect(1, "lookup 6 --at 1 --cancel", "cancelled");
+    rig.expect(0, "transfer 1 2000 3 --id 7 --pending", "committed");
+    let first = rig.says(0, "transfer list --account 1 --limit 2");
     let cursor = first.trim_end().rsplit_once("--from ").unwrap().1;
 
-    world.says(0, "shard move s0 g3");
-    assert_eq!(world.says(0, &format!("balance 2 {session}")).lines().next(), Some("15"));
-    world.expect(0, "transfer 1 2 1 --id 1 --output json", r#""replayed":true"#);
-    world.expect(1, "transfer 1 2 1 --id 6", "cancelled");
-    let rest = world.columns(&format!("transfer list --account 1 --from {cursor}"), &["id"]);
+    rig.says(0, "shard move s0 g3");
+    assert_eq!(rig.says(0, &format!("balance 2 {session}")).lines().next(), Some("15"));
+    rig.expect(0, "transfer 1 2 1 --id 1 --output json", r#""replayed":true"#);
+    rig.expect(1, "transfer 1 2 1 --id 6", "cancelled");
+    let rest = rig.columns(&format!("transfer list --account 1 --from {cursor}"), &["id"]);
     assert_eq!(Vec::from_iter(rest.split(", ").map(|id| id.trim_start_matches('0'))), ["3", "4", "5"]);
-    world.expect(0, "transfer post 7 1 2000", "committed");
-    assert_eq!(world.says(0, &format!("balance 1 {session}")).lines().next(), Some("2"));
-    world.expect(0, "audit", "clean");
+    rig.expect(0, "transfer post 7 1 2000", "committed");
+    assert_eq!(rig.says(0, &format!("balance 1 {session}")).lines().next(), Some("2"));
+    rig.expect(0, "audit", "clean");
 }
 
 #[test]
 fn removing_a_group_can_be_interrupted_and_repeated() {
-    let mut world = World::start("removing_a_group_can_be_interrupted_and_repeated");
-    let load = patient(&mut world);
+    let mut rig = Rig::by_range("removing_a_group_can_be_interrupted_and_repeated");
+    let load = patient(&mut rig);
     // At this rate, s0 takes minutes.
-    let (part, value) = (part_in_s0(&world), "x".repeat(60_000));
-    (0..8).for_each(|number| drop(world.says(0, &format!("put {part}/{number} {value}"))));
-    let removing = world.spawn("group remove g1 --rate 1KiB");
-    world.await_move(0, |status| status.phase == MovePhase::Copying && status.bytes > 0);
-    world.expect(0, "performance", "g1: s0 to g");
+    let (part, value) = (part_in_s0(&rig), "x".repeat(60_000));
+    (0..8).for_each(|number| drop(rig.says(0, &format!("put {part}/{number} {value}"))));
+    let removing = rig.spawn("group remove g1 --rate 1KiB");
+    rig.await_move(0, |status| status.phase == MovePhase::Copying && status.bytes > 0);
+    rig.expect(0, "performance", "g1: s0 to g");
     assert!(interrupt(removing).contains("Interrupted"));
 
     load.wait_committed(100);
-    world.expect(0, "group remove g1", "g1 was removed");
-    assert_eq!(world.columns("group list", &["group", "shards"]), "g2 33, g3 33");
-    world.finish(load, 6);
+    rig.expect(0, "group remove g1", "g1 was removed");
+    assert_eq!(rig.columns("group list", &["group", "shards"]), "g2 33, g3 33");
+    rig.finish(load, 6);
 }
 
 /// Presses Ctrl-C, and returns standard error.
@@ -207,54 +207,54 @@ fn interrupt(command: Child) -> String {
 
 #[test]
 fn a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled() {
-    let mut world = World::start("a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled");
-    let founding = world.owners();
-    world.expect(2, "shard move s0 g4", "there is no group g4; the groups are g1, g2, g3");
-    world.expect(2, "shard move s60-s66 g1", "there is no shard s66; the shards are s0 to s65");
-    world.expect(1, "shard move s0 g1", "g1 already has s0");
-    world.expect(1, "shard move s0-s8 g2 --detach", "9 shards would leave g1 at once");
-    world.expect(1, "shard cancel s0", "there is no move of s0 in progress");
-    world.expect(2, "shard balance --without g1,g2,g3", "leaves no group");
+    let mut rig = Rig::by_range("a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled");
+    let founding = rig.owners();
+    rig.expect(2, "shard move s0 g4", "there is no group g4; the groups are g1, g2, g3");
+    rig.expect(2, "shard move s60-s66 g1", "there is no shard s66; the shards are s0 to s65");
+    rig.expect(1, "shard move s0 g1", "g1 already has s0");
+    rig.expect(1, "shard move s0-s8 g2 --detach", "9 shards would leave g1 at once");
+    rig.expect(1, "shard cancel s0", "there is no move of s0 in progress");
+    rig.expect(2, "shard balance --without g1,g2,g3", "leaves no group");
 
-    world.kill_all(GroupId(3));
-    world.expect(3, "shard move s65 g1", "g3 has no leader");
-    let waiting = world.spawn("shard move s0,s1 g3");
-    world.await_move(0, |status| status.phase == MovePhase::Waiting);
+    rig.kill_all(GroupId(3));
+    rig.expect(3, "shard move s65 g1", "g3 has no leader");
+    let waiting = rig.spawn("shard move s0,s1 g3");
+    rig.await_move(0, |status| status.phase == MovePhase::Waiting);
     interrupt(waiting);
-    world.expect(3, "status", "s0 to g3: waiting (no response from g3)");
-    world.expect(1, "shard move s0 g2", "s0 is already moving to g3");
-    world.says(0, "shard move s1-s7 g3 --detach");
-    world.expect(1, "shard move s8 g2", "g1 is already moving 8 shards");
+    rig.expect(3, "status", "s0 to g3: waiting (no response from g3)");
+    rig.expect(1, "shard move s0 g2", "s0 is already moving to g3");
+    rig.says(0, "shard move s1-s7 g3 --detach");
+    rig.expect(1, "shard move s8 g2", "g1 is already moving 8 shards");
     // The moves of g3 are unknown.
-    world.expect(3, "shard pause all", "paused");
+    rig.expect(3, "shard pause all", "paused");
 
-    world.start_all();
-    world.expect(0, "shard list --moving --output json", r#""to":"g3","phase":"paused""#);
-    world.expect(0, "shard cancel s0-s7", "cancelled");
-    assert_eq!(world.owners(), founding);
-    world.expect(0, "shard move s0,s1 g3", "moved");
-    world.expect(0, "audit", "clean");
+    rig.start_all();
+    rig.expect(0, "shard list --moving --output json", r#""to":"g3","phase":"paused""#);
+    rig.expect(0, "shard cancel s0-s7", "cancelled");
+    assert_eq!(rig.owners(), founding);
+    rig.expect(0, "shard move s0,s1 g3", "moved");
+    rig.expect(0, "audit", "clean");
 }
 
 #[test]
 fn a_file_and_balance_place_shards_and_a_full_group_takes_none() {
     let settings = Settings::parse(&format!("{SMALL}[limits]\naccounts = 450\n"), "small").unwrap();
-    let world = World::start_with("a_file_and_balance_place_shards_and_a_full_group_takes_none", settings);
-    let file = world.local.data().join("shards.csv");
+    let rig = Rig::start_with("a_file_and_balance_place_shards_and_a_full_group_takes_none", settings);
+    let file = rig.cluster.data().join("shards.csv");
     let load = format!("shard load {}", file.display());
     std::fs::write(&file, "Shard,Cluster,Range\nD1,C2,1-150\n").unwrap();
-    world.expect(2, &load, "shards.csv:2: a range must cover whole shards");
+    rig.expect(2, &load, "shards.csv:2: a range must cover whole shards");
     std::fs::write(&file, "Shard,Cluster,Range\nD1,C2,1-100\nD2,C1,101-300\n").unwrap();
-    world.expect(0, &format!("{load} --dry-run"), "1 of 6 shards would move");
-    assert_eq!(world.owners(), [1, 1, 1, 2, 2, 2]);
-    world.says(0, &load);
-    world.expect(0, &load, "Nothing to move");
-    world.expect(1, "shard move s1 g2 --detach", "g2 has no room for it");
-    world.expect(1, "shard balance --without g1", "g2 has no room for it");
-    assert_eq!(world.owners(), [2, 1, 1, 2, 2, 2]);
-    world.says(0, "shard balance");
-    assert_eq!(world.owners(), [2, 1, 1, 2, 2, 1]);
-    world.expect(0, "audit", "clean");
+    rig.expect(0, &format!("{load} --dry-run"), "1 of 6 shards would move");
+    assert_eq!(rig.owners(), [1, 1, 1, 2, 2, 2]);
+    rig.says(0, &load);
+    rig.expect(0, &load, "Nothing to move");
+    rig.expect(1, "shard move s1 g2 --detach", "g2 has no room for it");
+    rig.expect(1, "shard balance --without g1", "g2 has no room for it");
+    assert_eq!(rig.owners(), [2, 1, 1, 2, 2, 2]);
+    rig.says(0, "shard balance");
+    assert_eq!(rig.owners(), [2, 1, 1, 2, 2, 1]);
+    rig.expect(0, "audit", "clean");
 }
 
 /// Two groups of one node, with three shards of 100 accounts each.

@@ -12,7 +12,7 @@ use drachma_protocol::wal::segment::{self, HEADER, Header, Kind};
 use drachma_protocol::wal::writer::Appender;
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
-use crate::cluster::common::{World, text, transfer};
+use crate::rig::{Rig, text, transfer};
 
 const GROUP: GroupId = GroupId(2);
 const LOST: TransferId = TransferId(0xdead_0001);
@@ -45,42 +45,42 @@ fn a_planted_change_makes_the_audit_fail_and_names_the_transfer() {
 
 /// Changes one batch in the log of one replica, and returns the audit's findings.
 fn planted(test: &str, change: fn(&mut Vec<Transfer>)) -> String {
-    let mut world = World::start(test);
+    let mut rig = Rig::by_range(test);
     let batch: Vec<Transfer> = (0..5).map(|n| transfer(LOST.0 + n * 16, 3001 + n, 3101 + n, 2)).collect();
     let across = transfer(77, 1, 3001, 1);
-    let answers = world.wait(world.client.transfers(&[&batch[..], &[across]].concat(), None));
+    let answers = rig.block_on(rig.client.transfers(&[&batch[..], &[across]].concat(), None));
     assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
     // With the next entry a replica records that these are chosen; otherwise its leader would correct them.
-    let next = world.wait(world.client.transfer(transfer(78, 3050, 3150, 1), None));
+    let next = rig.block_on(rig.client.transfer(transfer(78, 3050, 3150, 1), None));
     assert_eq!(next.status, Status::Committed, "{next:?}");
-    let clean = world.drachma(&["audit"]);
+    let clean = rig.cli(&["audit"]);
     assert_eq!(clean.status.code(), Some(0), "{}{}", text(&clean.stdout), text(&clean.stderr));
 
-    let leader = world.leader(GROUP, None);
-    let victim = world.members(GROUP).into_iter().find(|node| *node != leader).unwrap();
-    world.local.stop(&[victim]).unwrap();
-    let changed = rewrite(&world.local.data().join(victim.to_string()).join("log"), GROUP, change);
+    let leader = rig.await_leader(GROUP, None);
+    let victim = rig.members(GROUP).into_iter().find(|node| *node != leader).unwrap();
+    rig.cluster.stop(&[victim]).unwrap();
+    let changed = rewrite(&rig.cluster.data().join(victim.to_string()).join("log"), GROUP, change);
     assert_eq!(changed, 1, "the batch is in one entry");
-    world.start_node(victim);
+    rig.start_node(victim);
 
-    let table = world.drachma(&["audit"]);
+    let table = rig.cli(&["audit"]);
     assert_eq!(table.status.code(), Some(1), "{}{}", text(&table.stdout), text(&table.stderr));
-    let json = world.drachma(&["audit", "--output", "json"]);
+    let json = rig.cli(&["audit", "--output", "json"]);
     assert_eq!(json.status.code(), Some(1));
     let report: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
     assert_eq!((&report["verdict"], &report["replicas"]), (&"violated".into(), &9.into()), "{report}");
     let said = text(&table.stdout);
     assert!(said.contains(&victim.to_string()), "the replica is named: {said}");
     println!("{said}");
-    stops_writing(&mut world, victim);
+    stops_writing(&mut rig, victim);
     said
 }
 
 /// The group compares its states by itself: it reports the replica and stops writing.
-fn stops_writing(world: &mut World, victim: NodeId) {
+fn stops_writing(rig: &mut Rig, victim: NodeId) {
     let named = format!("writing stopped: the state of {victim} differs");
-    world.until("the replica is named", || text(&world.drachma(&["status"]).stdout).contains(&named));
-    let answer = world.wait(world.client.transfer(transfer(78, 3001, 3002, 1), Some(Duration::from_millis(300))));
+    rig.until("the replica is named", || text(&rig.cli(&["status"]).stdout).contains(&named));
+    let answer = rig.block_on(rig.client.transfer(transfer(78, 3001, 3002, 1), Some(Duration::from_millis(300))));
     assert_ne!(answer.status, Status::Committed);
 }
 

@@ -13,9 +13,7 @@ use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wal::record::{LearnRecord, Record};
 use drachma_protocol::wire::codec::to_vec;
 
-use crate::cluster::common::text;
-use crate::rig::tls::until;
-use crate::rig::{PATIENCE, Rig, configuration, content, transfer};
+use crate::rig::{PATIENCE, Rig, configuration, content, text, transfer, until};
 
 const N1: NodeId = NodeId(1);
 

@@ -8,30 +8,30 @@ use drachma_protocol::model::{Key, Operation, Put, Reply, Transaction, Value};
 use drachma_protocol::rng::Rng;
 use tokio::task::JoinSet;
 
-use crate::cluster::common::{World, setting, transfer};
+use crate::rig::{Rig, setting, transfer};
 
 const PAIRS: u64 = 64;
 
 #[test]
 fn a_transfer_that_was_answered_is_seen_through_every_other_node() {
-    let mut world = World::start("a_transfer_that_was_answered_is_seen_through_every_other_node");
+    let mut rig = Rig::by_range("a_transfer_that_was_answered_is_seen_through_every_other_node");
     let reads = setting("DRACHMA_READS", 2000);
-    let writer = world.connect(0, None);
+    let writer = rig.connect(0, None);
     // A separate connection for each node that is contacted first.
-    let readers: Vec<Client> = (0..world.nodes().len()).map(|first| world.connect(first, None)).collect();
+    let readers: Vec<Client> = (0..rig.nodes().len()).map(|first| rig.connect(first, None)).collect();
     let mut pairs = JoinSet::new();
     for pair in 0..PAIRS {
         let steps = reads / PAIRS + u64::from(pair < reads % PAIRS);
         // Two different groups, each in turn.
         let debit = pair % 3 * 3000 + pair + 1;
         let credit = (pair + 1 + pair / 3 % 2) % 3 * 3000 + pair + 1001;
-        let bounce = bounce(writer.clone(), readers.clone(), (debit, credit), steps, world.rng.fork());
-        pairs.spawn_on(bounce, world.runtime.handle());
+        let bounce = bounce(writer.clone(), readers.clone(), (debit, credit), steps, rig.rng.fork());
+        pairs.spawn_on(bounce, rig.runtime.handle());
     }
-    let sent = world.wait(pairs.join_all()).concat();
+    let sent = rig.block_on(pairs.join_all()).concat();
     assert_eq!(sent.len() as u64, reads);
     println!("{reads} reads after transfers across groups, none old");
-    world.verify(&sent);
+    rig.verify(&sent);
 }
 
 /// An amount moves from one account to the other and back. No other transfer uses them, so each read has one correct
@@ -64,10 +64,10 @@ async fn bounce(
 #[test]
 #[ignore = "a measurement"]
 fn measure_a_multi_get_against_single_reads() {
-    let world = World::start("measure_a_multi_get_against_single_reads");
+    let rig = Rig::by_range("measure_a_multi_get_against_single_reads");
     let rounds = setting("DRACHMA_READS", 2000) as usize;
-    let map = world.local.settings().shard_map();
-    let mut left: Vec<(GroupId, usize)> = world.groups().into_iter().zip([4, 3, 3]).collect();
+    let map = rig.cluster.settings().shard_map();
+    let mut left: Vec<(GroupId, usize)> = rig.groups().into_iter().zip([4, 3, 3]).collect();
     let mut keys = Vec::new();
     for key in (0..).map(|number| Key::new(format!("k{number}")).unwrap()) {
         let Some((_, left)) = left.iter_mut().find(|(group, left)| *group == map.owner_of_key(&key) && *left > 0)
@@ -79,7 +79,7 @@ fn measure_a_multi_get_against_single_reads() {
     }
     let operations = keys.iter().map(|key| Operation::Put(Put { key: key.clone(), value: Value::from(7) })).collect();
     let transaction = Transaction { id: TransferId(1), conditions: Vec::new(), operations };
-    assert_eq!(world.wait(world.client.transact(&transaction, None)).status, Status::Committed);
+    assert_eq!(rig.block_on(rig.client.transact(&transaction, None)).status, Status::Committed);
     let gets: Vec<Operation> = keys.into_iter().map(Operation::Get).collect();
     // In turn, so that other load on the machine affects all of them.
     let kinds =
@@ -88,12 +88,12 @@ fn measure_a_multi_get_against_single_reads() {
     for round in 0..rounds {
         for ((_, count), took) in kinds.iter().zip(&mut took) {
             let begun = Instant::now();
-            world.wait(async {
+            rig.block_on(async {
                 if *count == 0 {
-                    return assert!(world.client.read(AccountId(round as u128 % 9000 + 1), None).await.account.is_ok());
+                    return assert!(rig.client.read(AccountId(round as u128 % 9000 + 1), None).await.account.is_ok());
                 }
                 let first = if *count == 1 { round % gets.len() } else { 0 };
-                let found = world.client.query(&gets[first..first + count], None).await.unwrap();
+                let found = rig.client.query(&gets[first..first + count], None).await.unwrap();
                 assert!(found.iter().all(|reply| *reply == Reply::Value(Some(Value::from(7)))), "{found:?}");
             });
             took.push(begun.elapsed());

@@ -8,12 +8,12 @@ use std::sync::mpsc;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::Value;
 
-use crate::cluster::common::{PATIENCE, Scratch, World, text};
+use crate::rig::{PATIENCE, Rig, Scratch, text};
 
 /// A shell for this cluster. No file of the user is read or written.
-fn shell(world: &World, home: &Scratch, arguments: &[&str]) -> Command {
+fn shell(rig: &Rig, home: &Scratch, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_drachma"));
-    command.args(["shell", "--config"]).arg(world.local.data().join("cluster.toml")).args(arguments);
+    command.args(["shell", "--config"]).arg(rig.cluster.data().join("cluster.toml")).args(arguments);
     command
         .env_remove("DRACHMA_CONFIG")
         .env_remove("DRACHMA_ENDPOINTS")
@@ -24,8 +24,8 @@ fn shell(world: &World, home: &Scratch, arguments: &[&str]) -> Command {
 }
 
 /// The output of a shell for these lines.
-fn told(world: &World, home: &Scratch, arguments: &[&str], lines: &[u8]) -> Output {
-    let mut command = shell(world, home, &[&["--timeout", "30s"], arguments].concat());
+fn told(rig: &Rig, home: &Scratch, arguments: &[&str], lines: &[u8]) -> Output {
+    let mut command = shell(rig, home, &[&["--timeout", "30s"], arguments].concat());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     // It may end before it has read everything.
@@ -47,22 +47,22 @@ fn objects(out: &str) -> Vec<Value> {
 
 #[test]
 fn a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error() {
-    let world = World::start("a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error");
+    let rig = Rig::by_range("a_session_on_a_pipe_carries_out_its_lines_and_stops_at_the_first_error");
     let home = Scratch::new("shell-pipe");
-    lines_and_options(&world, &home);
-    errors(&world, &home);
-    errors_as_json(&world, &home);
-    blocks(&world, &home);
-    values_over_several_lines(&world, &home);
-    sessions(&world, &home);
+    lines_and_options(&rig, &home);
+    errors(&rig, &home);
+    errors_as_json(&rig, &home);
+    blocks(&rig, &home);
+    values_over_several_lines(&rig, &home);
+    sessions(&rig, &home);
     assert!(!home.0.join("drachma").exists(), "only what is typed has a history");
-    ended(&told(&world, &home, &[], b"audit\n"), 0);
+    ended(&told(&rig, &home, &[], b"audit\n"), 0);
 }
 
-fn lines_and_options(world: &World, home: &Scratch) {
+fn lines_and_options(rig: &Rig, home: &Scratch) {
     let lines = b"# a comment, and a blank line\n\nput s/1 'a b' --id a1\nget s/1\n  get s/1 --output table\n\
         transfer 1 3001 2\nversion\nexit\nfrobnicate\n";
-    let (out, err) = ended(&told(world, home, &["--output", "json"], lines), 0);
+    let (out, err) = ended(&told(rig, home, &["--output", "json"], lines), 0);
     // Each line ends with a report.
     let is_end = |line: &&str| line.starts_with("{\"line\":");
     let ends: Vec<&str> = out.lines().filter(is_end).collect();
@@ -72,11 +72,11 @@ fn lines_and_options(world: &World, home: &Scratch) {
     assert_eq!((rows[1], rows[2]), ("{\"key\":\"s/1\",\"value\":\"a b\"}", "a b"), "{out}");
     assert!(rows[3].contains("committed") && rows[4].contains("command_format"), "{out}");
     assert_eq!((rows.len(), err.as_str()), (5, ""));
-    let (out, _) = ended(&told(world, home, &[], b"help\nhelp transfer\n"), 0);
+    let (out, _) = ended(&told(rig, home, &[], b"help\nhelp transfer\n"), 0);
     assert!(out.contains("  balance ") && out.contains("  exit ") && out.contains("--expires"), "{out}");
 }
 
-fn errors(world: &World, home: &Scratch) {
+fn errors(rig: &Rig, home: &Scratch) {
     // Wrong words, a rejection, a missing key: each has its status and line number, and nothing after it is executed.
     for (line, status, part) in [
         ("frobnicate", 2, "line 2: error: unrecognized subcommand 'frobnicate'"),
@@ -90,23 +90,23 @@ fn errors(world: &World, home: &Scratch) {
         ("balance 1 --endpoints 127.0.0.1:1 --timeout 300ms", 3, "line 2: error: "),
     ] {
         let lines = format!("put e/1 before\n{line}\nput e/2 after\n");
-        let (out, err) = ended(&told(world, home, &[], lines.as_bytes()), status);
+        let (out, err) = ended(&told(rig, home, &[], lines.as_bytes()), status);
         assert!(err.contains(part) && !out.contains("e/2"), "{line}: {out}{err}");
-        ended(&told(world, home, &[], b"get e/2\n"), 1);
+        ended(&told(rig, home, &[], b"get e/2\n"), 1);
     }
     let lines = b"get no/such/key\nfrobnicate\n\xff\nput e/3 after\nget e/3\n";
-    let (out, err) = ended(&told(world, home, &["--keep-going"], lines), 1);
+    let (out, err) = ended(&told(rig, home, &["--keep-going"], lines), 1);
     assert!(out.ends_with("after\n"), "{out}");
     for part in ["line 1: error: key ", "line 2: error: unrec", "line 3: error: the line is not UTF-8"] {
         assert!(err.contains(part), "{err}");
     }
     let long = [b"put e/4 ", "x".repeat(1 << 20).as_bytes(), b"\nget e/3\n"].concat();
-    let (out, err) = ended(&told(world, home, &["--keep-going"], &long), 2);
+    let (out, err) = ended(&told(rig, home, &["--keep-going"], &long), 2);
     assert!(err.contains("line 1: error: the line has more than 1048576 bytes") && out == "after\n", "{out}{err}");
 }
 
 /// No inner line of a value runs as a command, or ends a transaction.
-fn values_over_several_lines(world: &World, home: &Scratch) {
+fn values_over_several_lines(rig: &Rig, home: &Scratch) {
     for (lines, value) in [
         ("put v/1 \"a\nput v/0 ran\nb\"", "a\nput v/0 ran\nb"),
         ("put v/1 'a\n\n# \"\nput v/0 ran\n'", "a\n\n# \"\nput v/0 ran\n"),
@@ -118,24 +118,24 @@ fn values_over_several_lines(world: &World, home: &Scratch) {
             "b\nabort\nput v/0 ran\n",
         ),
     ] {
-        let (out, _) = ended(&told(world, home, &["--keep-going"], format!("{lines}\nget v/1\n").as_bytes()), 0);
+        let (out, _) = ended(&told(rig, home, &["--keep-going"], format!("{lines}\nget v/1\n").as_bytes()), 0);
         assert!(out.ends_with(&format!("\n{value}\n")), "{lines}: {out}");
     }
     let long = format!("put v/1 \"{}put v/0 ran\n\"\nfrobnicate\n", format!("{}\n", "x".repeat(1 << 19)).repeat(3));
-    let (_, err) = ended(&told(world, home, &["--keep-going"], long.as_bytes()), 2);
+    let (_, err) = ended(&told(rig, home, &["--keep-going"], long.as_bytes()), 2);
     assert!(err.contains("line 1: error: the line has more") && err.contains("line 6: error: unrec"), "{err}");
     for lines in [&b"put v/1 \"a\nput v/0 ran\n"[..], b"put v/1 \"a\n\xff\nput v/0 ran\n\"\n"] {
-        ended(&told(world, home, &["--keep-going"], lines), 2);
+        ended(&told(rig, home, &["--keep-going"], lines), 2);
     }
-    ended(&told(world, home, &[], b"get v/0\n"), 1);
+    ended(&told(rig, home, &[], b"get v/0\n"), 1);
 }
 
 /// Errors as JSON: the line, the problem, and what to do.
-fn errors_as_json(world: &World, home: &Scratch) {
+fn errors_as_json(rig: &Rig, home: &Scratch) {
     let lines =
         b"get no/such/key\nbalance x\nput $'\\377'\nbalance 9001\nconfig check --config none.toml\ntransfer 1 2 999\n\
         txn\nput a\ncommit\nget a --endpoints 127.0.0.1:1 --timeout 300ms\n";
-    let (out, err) = ended(&told(world, home, &["--keep-going", "--output", "json"], lines), 1);
+    let (out, err) = ended(&told(rig, home, &["--keep-going", "--output", "json"], lines), 1);
     let errors = objects(&err);
     for (line, status, part) in [
         (1, 1, "key no/such/key does not exist"),
@@ -156,23 +156,23 @@ fn errors_as_json(world: &World, home: &Scratch) {
     }
 }
 
-fn blocks(world: &World, home: &Scratch) {
+fn blocks(rig: &Rig, home: &Scratch) {
     let lines = b"txn --id b1\nabsent b/1\nput b/1 one\nadd n/1 5\ntransfer 2 6001 1\ncommit\nget b/1\n\
         txn\nput b/1 two\nabort\nget b/1\n\
         txn\n[[operations]]\nappend = { key = \"b/1\", value = \"+\" }\n[[operations]]\nget = \"n/1\"\nend\n";
-    let (out, _) = ended(&told(world, home, &["--output", "json"], lines), 0);
+    let (out, _) = ended(&told(rig, home, &["--output", "json"], lines), 0);
     let mut rows = objects(&out);
     rows.retain(|row| row["exit_status"].is_null());
     assert_eq!((&rows[0]["id"], &rows[0]["outcome"]), (&format!("{:032x}", 0xb1).into(), &"committed".into()), "{out}");
     let values: Vec<&Value> = rows.iter().filter(|row| row["key"] == "b/1").map(|row| &row["value"]).collect();
     assert!(values.starts_with(&[&"one".into(), &"one".into()]), "a block that was dropped has done nothing: {out}");
-    ended(&told(world, home, &[], b"get b/1\n"), 0);
+    ended(&told(rig, home, &[], b"get b/1\n"), 0);
     // Again under its id, and under a different one.
     let again = b"txn --id b1\nabsent b/1\nput b/1 one\nadd n/1 5\ntransfer 2 6001 1\nend\n";
-    let again = objects(&ended(&told(world, home, &["--output", "json"], again), 0).0);
+    let again = objects(&ended(&told(rig, home, &["--output", "json"], again), 0).0);
     assert!(again.iter().any(|row| row["replayed"] == true), "{again:?}");
     let other = b"txn\nabsent b/1\nput b/1 three\nend\n";
-    assert!(ended(&told(world, home, &[], other), 1).1.contains("line 4: error: ended with exit status 1"));
+    assert!(ended(&told(rig, home, &[], other), 1).1.contains("line 4: error: ended with exit status 1"));
     // An invalid or incomplete transaction is never executed in part.
     for (lines, part) in [
         ("txn\nput b/2 x\nput b/2\ncommit\nget b/1\n", "line 3: error: the following required"),
@@ -181,30 +181,30 @@ fn blocks(world: &World, home: &Scratch) {
         ("txn\nend\n", "line 2: error: expected a condition or an operation"),
     ] {
         for options in [&[][..], &["--keep-going"]] {
-            let (_, err) = ended(&told(world, home, options, lines.as_bytes()), 2);
+            let (_, err) = ended(&told(rig, home, options, lines.as_bytes()), 2);
             assert!(err.contains(part), "{lines}: {err}");
-            ended(&told(world, home, &[], b"get b/2\n"), 1);
+            ended(&told(rig, home, &[], b"get b/2\n"), 1);
         }
     }
 }
 
 /// A session token for all commands, kept for the next session.
-fn sessions(world: &World, home: &Scratch) {
+fn sessions(rig: &Rig, home: &Scratch) {
     let file = home.0.join("token");
     let token = || std::fs::read_to_string(&file).unwrap();
-    ended(&told(world, home, &["--session", "token"], b"put t/1 x\nget t/1\n"), 0);
+    ended(&told(rig, home, &["--session", "token"], b"put t/1 x\nget t/1\n"), 0);
     let first = token();
-    ended(&told(world, home, &["--session", "token"], b"txn\nput t/1 y\nend\nget t/1\n"), 0);
+    ended(&told(rig, home, &["--session", "token"], b"txn\nput t/1 y\nend\nget t/1\n"), 0);
     assert_ne!(token(), first, "the session continues");
-    let (out, err) = ended(&told(world, home, &["--level", "any"], b"get t/1 --level quorum\nget t/1\n"), 0);
+    let (out, err) = ended(&told(rig, home, &["--level", "any"], b"get t/1 --level quorum\nget t/1\n"), 0);
     assert!(out.starts_with("y\n") && err.contains(" old") || err.contains("unknown"), "{out}{err}");
 }
 
 #[test]
 fn a_session_outlives_its_nodes() {
-    let mut world = World::start("a_session_outlives_its_nodes");
+    let mut rig = Rig::by_range("a_session_outlives_its_nodes");
     let home = Scratch::new("shell-nodes");
-    let mut command = shell(&world, &home, &["--timeout", "30s", "--keep-going"]);
+    let mut command = shell(&rig, &home, &["--timeout", "30s", "--keep-going"]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let (mut keys, mut out) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
     let mut answer = |line: &str, part: &str| {
@@ -216,15 +216,15 @@ fn a_session_outlives_its_nodes() {
         }
     };
     answer("put o/1 before\n", "committed");
-    for node in world.nodes() {
-        world.local.kill(node).unwrap();
+    for node in rig.nodes() {
+        rig.cluster.kill(node).unwrap();
     }
-    world.start_all();
+    rig.start_all();
     answer("get o/1\n", "before\n");
     answer("put o/1 after\n", "committed");
     drop(keys);
     assert_eq!(child.wait().unwrap().code(), Some(0));
-    world.verify(&[]);
+    rig.verify(&[]);
 }
 
 /// A user at a terminal.
@@ -274,7 +274,7 @@ impl Hand {
 
 #[test]
 fn a_person_edits_lines_drops_them_and_finds_them_again() {
-    let world = World::start("a_person_edits_lines_drops_them_and_finds_them_again");
+    let rig = Rig::by_range("a_person_edits_lines_drops_them_and_finds_them_again");
     let home = Scratch::new("shell-hand");
     for visit in [1, 2] {
         let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
@@ -283,7 +283,7 @@ fn a_person_edits_lines_drops_them_and_finds_them_again() {
         let name = ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap();
         let end = || std::fs::OpenOptions::new().read(true).write(true).open(&name).unwrap();
         let mut command = Command::new("setsid");
-        let inner = shell(&world, &home, &["--timeout", "30s"]);
+        let inner = shell(&rig, &home, &["--timeout", "30s"]);
         command.args(["--ctty", "--wait"]).arg(inner.get_program()).args(inner.get_args());
         command.envs([("TERM", "xterm"), ("XDG_STATE_HOME", home.0.to_str().unwrap())]);
         let mut child = command.stdin(end()).stdout(end()).stderr(end()).spawn().unwrap();

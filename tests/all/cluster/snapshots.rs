@@ -11,13 +11,13 @@ use drachma_protocol::model::Transfer;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::wire::codec::to_vec;
 
-use crate::cluster::common::load::{Load, Plan, outcomes};
-use crate::cluster::common::{PATIENCE, World, setting, text, transfer};
+use crate::rig::load::{Load, Plan, outcomes};
+use crate::rig::{PATIENCE, Rig, setting, text, transfer};
 
 const G1: GroupId = GroupId(1);
 
 /// The sample cluster by range, with the smallest segments and the most frequent snapshots.
-fn start(test: &str) -> World {
+fn start(test: &str) -> Rig {
     let mut text = drachma_config::SAMPLE.to_owned();
     for (name, value) in [
         ("mode = \"hash\"", "mode = \"range\""),
@@ -30,7 +30,7 @@ fn start(test: &str) -> World {
         text = text.replace(name, value);
     }
     let settings = Settings::parse(&text, "the test's").unwrap();
-    World::start_with(test, settings)
+    Rig::start_with(test, settings)
 }
 
 /// Batches of transfers, which fill the log quickly.
@@ -41,18 +41,18 @@ struct Batches {
 }
 
 impl Batches {
-    fn new(world: &mut World) -> Batches {
-        Batches { rng: world.rng.fork(), next: 1 << 100, sent: Vec::new() }
+    fn new(rig: &mut Rig) -> Batches {
+        Batches { rng: rig.rng.fork(), next: 1 << 100, sent: Vec::new() }
     }
 
     /// Sends batches between accounts of g1 until its log has grown by this many bytes.
-    fn fill(&mut self, world: &World, bytes: usize) {
+    fn fill(&mut self, rig: &Rig, bytes: usize) {
         const BATCH: usize = 2000;
         let mut logged = 0;
         while logged < bytes {
             let batch: Vec<Transfer> = (0..BATCH).map(|_| self.draw()).collect();
             logged += to_vec(&batch).len();
-            let answers = world.wait(world.client.transfers(&batch, Some(PATIENCE)));
+            let answers = rig.block_on(rig.client.transfers(&batch, Some(PATIENCE)));
             self.sent.extend(batch.into_iter().zip(answers).map(|(transfer, answer)| (transfer, answer.status)));
         }
     }
@@ -65,148 +65,149 @@ impl Batches {
 }
 
 /// The complete snapshots of a node, by the slots in their names.
-fn snapshots(world: &World, node: NodeId) -> Vec<(u64, PathBuf)> {
-    let directory = world.local.data().join(format!("{node}/snapshots"));
+fn snapshots(rig: &Rig, node: NodeId) -> Vec<(u64, PathBuf)> {
+    let directory = rig.cluster.data().join(format!("{node}/snapshots"));
     let names = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let slot = |path: &Path| path.file_name()?.to_str()?.strip_suffix(".snapshot")?.rsplit('-').next()?.parse().ok();
     names.filter_map(|path| Some((slot(&path)?, path))).collect()
 }
 
-fn first_segment(world: &World, node: NodeId) -> u32 {
-    let directory = world.local.data().join(format!("{node}/log"));
+fn first_segment(rig: &Rig, node: NodeId) -> u32 {
+    let directory = rig.cluster.data().join(format!("{node}/log"));
     let names = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     names.filter_map(|name| name.strip_suffix(".log")?.parse().ok()).min().unwrap()
 }
 
 #[test]
 fn snapshots_bound_the_log_and_everything_comes_back() {
-    let mut world = start("snapshots_bound_the_log_and_everything_comes_back");
-    let mut batches = Batches::new(&mut world);
-    batches.fill(&world, 8 << 20);
-    for node in world.members(G1) {
-        world.until("the log is cut", || !snapshots(&world, node).is_empty() && first_segment(&world, node) > 1);
+    let mut rig = start("snapshots_bound_the_log_and_everything_comes_back");
+    let mut batches = Batches::new(&mut rig);
+    batches.fill(&rig, 8 << 20);
+    for node in rig.members(G1) {
+        rig.until("the log is cut", || !snapshots(&rig, node).is_empty() && first_segment(&rig, node) > 1);
     }
-    let leader = world.leader(G1, None);
-    log_tells_what_is_left(&world, leader);
-    for node in world.nodes() {
-        world.local.kill(node).unwrap();
+    let leader = rig.await_leader(G1, None);
+    log_tells_what_is_left(&rig, leader);
+    for node in rig.nodes() {
+        rig.cluster.kill(node).unwrap();
     }
-    world.verify(&batches.sent);
+    rig.verify(&batches.sent);
     // Old results are remembered: nothing is executed twice.
     let (again, _) = batches.sent[7];
-    let answer = world.wait(world.client.transfer(again, Some(PATIENCE)));
+    let answer = rig.block_on(rig.client.transfer(again, Some(PATIENCE)));
     assert_eq!((answer.status, answer.replayed), (Status::Committed, true));
-    let nodes = world.nodes();
-    world.local.stop(&nodes).unwrap();
-    world.verify(&batches.sent);
+    let nodes = rig.nodes();
+    rig.cluster.stop(&nodes).unwrap();
+    rig.verify(&batches.sent);
 }
 
 /// The command line reports where the remaining log begins.
-fn log_tells_what_is_left(world: &World, leader: NodeId) {
+fn log_tells_what_is_left(rig: &Rig, leader: NodeId) {
     let call = OperatorCall::Log(PageCall { from: 0, limit: 10 });
-    let Some(OperatorAnswer::Log(page)) = world.ask(leader, G1, call) else { panic!("no page") };
+    let Some(OperatorAnswer::Log(page)) = rig.try_ask(leader, G1, call) else { panic!("no page") };
     assert!(page.from.0 > 0 && !page.entries.is_empty(), "{:?} of {:?}", page.from, page.chosen);
-    let output = world.drachma(&["log", &leader.to_string()]);
+    let output = rig.cli(&["log", &leader.to_string()]);
     let said = text(&output.stderr);
     assert!(said.contains("from slot ") && said.contains("snapshot"), "{said}");
 }
 
 #[test]
 fn a_node_that_was_down_while_the_others_cut_their_logs_comes_back_by_a_snapshot() {
-    let mut world = start("a_node_that_was_down_while_the_others_cut_their_logs_comes_back_by_a_snapshot");
-    let mut batches = Batches::new(&mut world);
-    batches.fill(&world, 1 << 19);
-    let leader = world.leader(G1, None);
-    let down = *world.members(G1).iter().find(|node| **node != leader).unwrap();
-    let Some(OperatorAnswer::ReplicaStatus(status)) = world.ask(down, G1, OperatorCall::ReplicaStatus(NoArguments {}))
+    let mut rig = start("a_node_that_was_down_while_the_others_cut_their_logs_comes_back_by_a_snapshot");
+    let mut batches = Batches::new(&mut rig);
+    batches.fill(&rig, 1 << 19);
+    let leader = rig.await_leader(G1, None);
+    let down = *rig.members(G1).iter().find(|node| **node != leader).unwrap();
+    let Some(OperatorAnswer::ReplicaStatus(status)) =
+        rig.try_ask(down, G1, OperatorCall::ReplicaStatus(NoArguments {}))
     else {
         panic!("no status")
     };
-    world.local.kill(down).unwrap();
-    batches.fill(&world, 12 << 20);
-    for node in world.members(G1).into_iter().filter(|node| *node != down) {
+    rig.cluster.kill(down).unwrap();
+    batches.fill(&rig, 12 << 20);
+    for node in rig.members(G1).into_iter().filter(|node| *node != down) {
         let is_beyond = |(slot, _): &(u64, PathBuf)| *slot > status.length.0 + 1;
-        let cut = || snapshots(&world, node).iter().any(is_beyond) && first_segment(&world, node) > 1;
-        world.until("the log is cut", cut);
+        let cut = || snapshots(&rig, node).iter().any(is_beyond) && first_segment(&rig, node) > 1;
+        rig.until("the log is cut", cut);
     }
-    let load = Load::start(&mut world, Plan::default());
+    let load = Load::start(&mut rig, Plan::default());
     let begun = Instant::now();
-    world.start_node(down);
+    rig.start_node(down);
     println!("{down} is back after {:?}", begun.elapsed());
-    let told = crate::rig::read_log(world.local.data(), down);
+    let told = crate::rig::read_log(rig.cluster.data(), down);
     assert!(told.contains("snapshot_installed"), "it came back without a snapshot: {told}");
     load.wait_committed(200);
     batches.sent.extend(outcomes(&load.stop()));
-    world.until("it has one of its own", || !snapshots(&world, down).is_empty());
-    world.verify(&batches.sent);
+    rig.until("it has one of its own", || !snapshots(&rig, down).is_empty());
+    rig.verify(&batches.sent);
     // The received snapshot is on its own disk.
-    world.local.kill(down).unwrap();
-    world.start_node(down);
-    world.verify(&batches.sent);
+    rig.cluster.kill(down).unwrap();
+    rig.start_node(down);
+    rig.verify(&batches.sent);
 }
 
 #[test]
 fn nodes_are_killed_while_snapshots_are_taken_and_sent() {
-    let mut world = start("nodes_are_killed_while_snapshots_are_taken_and_sent");
-    let mut batches = Batches::new(&mut world);
-    let members = world.members(G1);
+    let mut rig = start("nodes_are_killed_while_snapshots_are_taken_and_sent");
+    let mut batches = Batches::new(&mut rig);
+    let members = rig.members(G1);
     let rounds = setting("DRACHMA_ROUNDS", 4);
     for round in 1..=rounds {
-        let load = Load::start(&mut world, Plan { clients: 4, ..Plan::default() });
-        let node = members[world.rng.below(members.len() as u64) as usize];
-        let more = (1 << 19) + world.rng.below(1 << 20) as usize;
-        batches.fill(&world, more);
-        world.local.kill(node).unwrap();
-        if world.rng.chance(50) {
+        let load = Load::start(&mut rig, Plan { clients: 4, ..Plan::default() });
+        let node = members[rig.rng.below(members.len() as u64) as usize];
+        let more = (1 << 19) + rig.rng.below(1 << 20) as usize;
+        batches.fill(&rig, more);
+        rig.cluster.kill(node).unwrap();
+        if rig.rng.chance(50) {
             // Enough that it needs a snapshot, and it may be killed while it receives it.
-            batches.fill(&world, 5 << 20);
-            world.local.start(node).unwrap();
-            std::thread::sleep(Duration::from_micros(world.rng.below(1_000_000)));
-            world.local.kill(node).unwrap();
+            batches.fill(&rig, 5 << 20);
+            rig.cluster.start(node).unwrap();
+            std::thread::sleep(Duration::from_micros(rig.rng.below(1_000_000)));
+            rig.cluster.kill(node).unwrap();
         }
-        world.start_node(node);
+        rig.start_node(node);
         println!("round {round} of {rounds}: {node} is back");
         batches.sent.extend(outcomes(&load.stop()));
     }
-    world.verify(&batches.sent);
+    rig.verify(&batches.sent);
 }
 
 #[test]
 fn a_damaged_or_missing_snapshot_is_made_anew_from_the_others() {
-    let mut world = start("a_damaged_or_missing_snapshot_is_made_anew_from_the_others");
-    let mut batches = Batches::new(&mut world);
-    batches.fill(&world, 8 << 20);
-    let leader = world.leader(G1, None);
-    let node = *world.members(G1).iter().find(|node| **node != leader).unwrap();
+    let mut rig = start("a_damaged_or_missing_snapshot_is_made_anew_from_the_others");
+    let mut batches = Batches::new(&mut rig);
+    batches.fill(&rig, 8 << 20);
+    let leader = rig.await_leader(G1, None);
+    let node = *rig.members(G1).iter().find(|node| **node != leader).unwrap();
     for missing in [false, true] {
         // While the first segment exists, the log does not need a snapshot.
-        let begins_later = || !snapshots(&world, node).is_empty() && first_segment(&world, node) > 1;
-        world.until("the log begins at a snapshot", begins_later);
-        world.local.stop(&[node]).unwrap();
+        let begins_later = || !snapshots(&rig, node).is_empty() && first_segment(&rig, node) > 1;
+        rig.until("the log begins at a snapshot", begins_later);
+        rig.cluster.stop(&[node]).unwrap();
         // Its log begins at one of them; that may not be the newest one if it was stopped just after writing it.
         let mut bad = Vec::new();
-        for (_, path) in snapshots(&world, node) {
+        for (_, path) in snapshots(&rig, node) {
             let mut bytes = std::fs::read(&path).unwrap();
-            let at = world.rng.below(bytes.len() as u64) as usize;
-            bytes[at] ^= 1 << world.rng.below(8);
+            let at = rig.rng.below(bytes.len() as u64) as usize;
+            bytes[at] ^= 1 << rig.rng.below(8);
             if missing { std::fs::remove_file(&path) } else { std::fs::write(&path, &bytes) }.unwrap();
             bad.push((path, bytes));
         }
-        batches.fill(&world, 1 << 18);
-        let log = world.local.data().join(format!("{node}.log"));
+        batches.fill(&rig, 1 << 18);
+        let log = rig.cluster.data().join(format!("{node}.log"));
         let before = std::fs::metadata(&log).unwrap().len() as usize;
-        world.start_node(node);
+        rig.start_node(node);
         let told = std::fs::read_to_string(&log).unwrap();
         let is_told = |path: &Path| told[before..].contains(&format!("{}: damaged at offset ", path.display()));
         assert!(bad.iter().any(|(path, _)| is_told(path)), "{}", &told[before..]);
-        world.verify(&batches.sent);
+        rig.verify(&batches.sent);
         // It has written a new one, and starts from that.
         let is_new = |path: &Path| std::fs::read(path).is_ok_and(|bytes| bad.iter().all(|(_, bad)| bytes != *bad));
-        world.until("a new one is taken", || snapshots(&world, node).iter().any(|(_, path)| is_new(path)));
+        rig.until("a new one is taken", || snapshots(&rig, node).iter().any(|(_, path)| is_new(path)));
     }
-    world.local.kill(node).unwrap();
-    world.start_node(node);
-    world.verify(&batches.sent);
+    rig.cluster.kill(node).unwrap();
+    rig.start_node(node);
+    rig.verify(&batches.sent);
 }
 
 #[test]
@@ -215,17 +216,17 @@ fn a_quiet_group_does_not_keep_the_log_of_a_busy_one() {
         [storage]\nsnapshot_every_bytes = 1048576\nsegment_bytes = 1048576\n\
         [data_set]\naccounts = 6000\ninitial_balance = 1000000\n";
     let settings = Settings::parse(text, "the test's").unwrap();
-    let mut world = World::start_with("a_quiet_group_does_not_keep_the_log_of_a_busy_one", settings);
+    let mut rig = Rig::start_with("a_quiet_group_does_not_keep_the_log_of_a_busy_one", settings);
     let quiet = transfer(77, 3001, 3002, 5);
-    let answer = world.wait(world.client.transfer(quiet, Some(PATIENCE)));
+    let answer = rig.block_on(rig.client.transfer(quiet, Some(PATIENCE)));
     assert_eq!(answer.status, Status::Committed);
-    let mut batches = Batches::new(&mut world);
-    let node = world.nodes()[0];
-    batches.fill(&world, 12 << 20);
-    world.until("the log is cut", || first_segment(&world, node) > 1);
-    world.local.kill(node).unwrap();
-    world.start_all();
-    let answer = world.wait(world.client.transfer(quiet, Some(PATIENCE)));
+    let mut batches = Batches::new(&mut rig);
+    let node = rig.nodes()[0];
+    batches.fill(&rig, 12 << 20);
+    rig.until("the log is cut", || first_segment(&rig, node) > 1);
+    rig.cluster.kill(node).unwrap();
+    rig.start_all();
+    let answer = rig.block_on(rig.client.transfer(quiet, Some(PATIENCE)));
     assert_eq!((answer.status, answer.replayed), (Status::Committed, true));
 }
 
@@ -233,21 +234,21 @@ fn a_quiet_group_does_not_keep_the_log_of_a_busy_one() {
 #[test]
 #[ignore = "a measurement, for a machine of its own"]
 fn measure_how_fast_a_node_comes_back() {
-    let mut world = start("measure_how_fast_a_node_comes_back");
-    let mut batches = Batches::new(&mut world);
-    let leader = world.leader(G1, None);
-    let down = *world.members(G1).iter().find(|node| **node != leader).unwrap();
-    world.local.kill(down).unwrap();
+    let mut rig = start("measure_how_fast_a_node_comes_back");
+    let mut batches = Batches::new(&mut rig);
+    let leader = rig.await_leader(G1, None);
+    let down = *rig.members(G1).iter().find(|node| **node != leader).unwrap();
+    rig.cluster.kill(down).unwrap();
     while batches.sent.len() < setting("DRACHMA_TRANSFERS", 200_000) as usize {
-        batches.fill(&world, 1 << 20);
+        batches.fill(&rig, 1 << 20);
     }
     let plan = Plan { clients: setting("DRACHMA_CLIENTS", 64), deadline: PATIENCE, ..Plan::default() };
-    let load = Load::start(&mut world, plan);
+    let load = Load::start(&mut rig, plan);
     load.wait_committed(5000);
     let still = Instant::now();
     std::thread::sleep(Duration::from_secs(5));
     let begun = Instant::now();
-    world.start_node(down);
+    rig.start_node(down);
     let back = Instant::now();
     std::thread::sleep(Duration::from_secs(5));
     let answers = load.stop();
@@ -261,11 +262,11 @@ fn measure_how_fast_a_node_comes_back() {
         batches.sent.len(),
         back - begun
     );
-    for (slot, path) in snapshots(&world, down) {
+    for (slot, path) in snapshots(&rig, down) {
         println!("its snapshot of {slot} entries has {} bytes", std::fs::metadata(path).unwrap().len());
     }
     batches.sent.extend(outcomes(&answers));
-    world.verify(&batches.sent);
+    rig.verify(&batches.sent);
 }
 
 /// Prints latencies of transfers with and without a snapshot of many accounts being written; see docs/reference/performance-under-change.md.
@@ -279,13 +280,13 @@ fn measure_transfers_while_snapshots_are_taken() {
          [data_set]\naccounts = {accounts}\ninitial_balance = 1000000\n"
     );
     let settings = Settings::parse(&text, "the test's").unwrap();
-    let mut world = World::start_with("measure_transfers_while_snapshots_are_taken", settings);
+    let mut rig = Rig::start_with("measure_transfers_while_snapshots_are_taken", settings);
     let plan = Plan { clients: setting("DRACHMA_CLIENTS", 16), deadline: PATIENCE, ..Plan::default() };
-    let load = Load::start(&mut world, plan);
+    let load = Load::start(&mut rig, plan);
     load.wait_committed(2000);
     // The files on the disk show whether one is being written.
     let paths: Vec<PathBuf> =
-        world.nodes().iter().map(|node| world.local.data().join(format!("{node}/snapshots/g1.unfinished"))).collect();
+        rig.nodes().iter().map(|node| rig.cluster.data().join(format!("{node}/snapshots/g1.unfinished"))).collect();
     let (begun, mut seen) = (Instant::now(), Vec::new());
     while begun.elapsed() < Duration::from_secs(setting("DRACHMA_SECONDS", 30)) {
         seen.push((Instant::now(), paths.iter().any(|path| path.exists())));
@@ -302,8 +303,8 @@ fn measure_transfers_while_snapshots_are_taken() {
         let [p50, p99, p999] = [500, 990, 999].map(|part| times.get(times.len().saturating_sub(1) * part / 1000));
         println!("while {what}: {} transfers, p50 {p50:?}, p99 {p99:?}, p99.9 {p999:?}", times.len());
     }
-    for node in world.nodes() {
-        for (slot, path) in snapshots(&world, node) {
+    for node in rig.nodes() {
+        for (slot, path) in snapshots(&rig, node) {
             println!("{node}: a snapshot of {slot} entries, {} bytes", std::fs::metadata(path).unwrap().len());
         }
     }

@@ -12,10 +12,9 @@ use drachma_protocol::message::operator::{NoArguments, OperatorCall};
 use drachma_tls::{Authority, Credentials, Domain, files};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::common::text;
 use crate::rig::company::Company;
-use crate::rig::tls::{TLS, client_side, until};
-use crate::rig::{BINARY, PATIENCE, Scratch, command, configuration};
+use crate::rig::tls::{TLS, client_side};
+use crate::rig::{BINARY, PATIENCE, Scratch, command, configuration, text, until};
 
 /// A directory with a configuration, whose nodes are formatted and started by hand. `@3` in a command line is the address
 /// with which n3 is configured; there are nine such addresses.

@@ -8,7 +8,7 @@ use std::process::Command;
 use drachma::local::{LocalCluster, LocalOptions};
 use drachma_config::Settings;
 
-use crate::cluster::common::{Scratch, World, text};
+use crate::rig::{Rig, Scratch, text};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// `cargo run` stands for the binary under test, with a deadline that suits a debug build on a busy machine.
@@ -87,8 +87,8 @@ fn shell(directory: &Path, config: &Path, command: &str) -> Result<String, Strin
 
 #[test]
 fn the_tutorial_is_true() {
-    let world = World::start_with("the_tutorial_is_true", Settings::sample());
-    let (scratch, config) = (Scratch::new("tutorial"), world.local.data().join("cluster.toml"));
+    let rig = Rig::start_with("the_tutorial_is_true", Settings::sample());
+    let (scratch, config) = (Scratch::new("tutorial"), rig.cluster.data().join("cluster.toml"));
     check(&Path::new(ROOT).join("docs/tutorial.md"), &|command| shell(&scratch.0, &config, command).unwrap());
 }
 

@@ -5,7 +5,6 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use drachma_client::{Client, ClientError};
 use drachma_protocol::ids::{DirectoryId, NodeId};
@@ -13,20 +12,10 @@ use drachma_protocol::message::hello::{Caller, Hello};
 use drachma_tls::{Credentials, files};
 use rustls::{ClientConfig, ClientConnection};
 
-use super::{Line, PATIENCE, Rig, client_hello, configuration};
+use super::{Line, PATIENCE, Rig, client_hello, configuration, until};
 
 /// Append this to a configuration for a cluster with TLS. The rig's client, commands and callers are then `owner`.
 pub(crate) const TLS: &str = "[tls]\nmode = \"required\"\n";
-
-/// Polls until a condition holds.
-#[track_caller]
-pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < end, "{what}: not in {PATIENCE:?}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
 
 impl Rig {
     /// As [`Rig::small`], with TLS and these users; see [`Rig::add_users`].

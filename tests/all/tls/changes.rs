@@ -12,8 +12,7 @@ use drachma_tls::{Authority, Credentials, Domain, files};
 
 use super::{N1, Payer, assert_refused};
 use crate::rig::company::{Company, unchecked};
-use crate::rig::tls::until;
-use crate::rig::{Heard, Line, PATIENCE, Rig, hello_frame, transfer};
+use crate::rig::{Heard, Line, PATIENCE, Rig, hello_frame, transfer, until};
 
 fn serial(rig: &Rig, name: &str) -> String {
     Credentials::load(&rig.identity(name)).unwrap().certificate().serial.clone()

@@ -10,8 +10,8 @@ use drachma_tls::{Credentials, files};
 
 use super::one_node;
 use crate::rig::company::Company;
-use crate::rig::tls::{TLS, client_side, until};
-use crate::rig::{Scratch, command, configuration, content};
+use crate::rig::tls::{TLS, client_side};
+use crate::rig::{Scratch, command, configuration, content, until};
 
 /// A user's directory with a `cluster.toml` on free ports. Dropping it stops the cluster.
 struct Home {

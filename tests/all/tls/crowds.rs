@@ -17,8 +17,8 @@ use tokio::time::{sleep, timeout};
 
 use super::{N1, Payer, one_node};
 use crate::flood::{PER_TLS_CONNECTION, full, raise_file_limit, resident, with_few_files};
-use crate::rig::tls::{TLS, until};
-use crate::rig::{Heard, Line, PATIENCE, Rig, Scratch, client_hello, configuration, hello_frame, raw_frame};
+use crate::rig::tls::TLS;
+use crate::rig::{Heard, Line, PATIENCE, Rig, Scratch, client_hello, configuration, hello_frame, raw_frame, until};
 
 const MIB: usize = 1 << 20;
 

@@ -14,8 +14,7 @@ use rcgen::{CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose,
 
 use super::{N1, assert_refused, one_node};
 use crate::rig::company::{Company, unchecked};
-use crate::rig::tls::until;
-use crate::rig::{Heard, Line, Rig, Scratch, client_hello, configuration, hello_frame, raw_frame, transfer};
+use crate::rig::{Heard, Line, Rig, Scratch, client_hello, configuration, hello_frame, raw_frame, transfer, until};
 
 fn ping(correlation: u64) -> Vec<u8> {
     let request = Request { group: GroupId::NONE, call: Call::Ping(PingCall { request: 0 }) };

@@ -15,8 +15,8 @@ use drachma_protocol::wire::codec::to_vec;
 use drachma_protocol::wire::frame::{self, Kind};
 
 use super::N1;
-use crate::rig::tls::{TLS, until};
-use crate::rig::{Heard, Line, Rig, configuration, hello_frame, raw_frame};
+use crate::rig::tls::TLS;
+use crate::rig::{Heard, Line, Rig, configuration, hello_frame, raw_frame, until};
 
 const N9: NodeId = NodeId(9);
 

@@ -14,8 +14,8 @@ use std::thread::JoinHandle;
 use drachma_client::{Client, ClientError, Options, Status};
 use drachma_protocol::ids::NodeId;
 
-use crate::rig::tls::{TLS, until};
-use crate::rig::{configuration, transfer};
+use crate::rig::tls::TLS;
+use crate::rig::{configuration, transfer, until};
 
 const N1: NodeId = NodeId(1);
 

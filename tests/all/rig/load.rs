@@ -12,7 +12,7 @@ use drachma_workload::transfer::{Settings, Transfers};
 use tokio::runtime::Builder;
 use tokio::task::{JoinSet, LocalSet};
 
-use super::{PATIENCE, World};
+use super::{PATIENCE, Rig};
 
 /// The behaviour of the clients.
 #[derive(Clone, Debug)]
@@ -56,11 +56,11 @@ pub(crate) struct Load {
 
 impl Load {
     /// Starts the clients on a running cluster.
-    pub(crate) fn start(world: &mut World, plan: Plan) -> Load {
+    pub(crate) fn start(rig: &mut Rig, plan: Plan) -> Load {
         let shared = Arc::new(Shared::default());
-        let settings = world.local.settings();
-        let target = Target { options: world.local.client_options(Some(PATIENCE)), map: settings.shard_map() };
-        let seed = world.rng.next_u64();
+        let settings = rig.cluster.settings();
+        let target = Target { options: rig.cluster.client_options(Some(PATIENCE)), map: settings.shard_map() };
+        let seed = rig.rng.next_u64();
         let thread = std::thread::spawn({
             let shared = Arc::clone(&shared);
             move || {
@@ -154,8 +154,8 @@ pub(crate) fn longest_gap<'a>(answers: impl Iterator<Item = &'a Answered>) -> Du
 }
 
 /// Clients that never give up, so that every answer must be final.
-pub(crate) fn patient(world: &mut World) -> Load {
-    Load::start(world, Plan { clients: 8, deadline: PATIENCE, ..Plan::default() })
+pub(crate) fn patient(rig: &mut Rig) -> Load {
+    Load::start(rig, Plan { clients: 8, deadline: PATIENCE, ..Plan::default() })
 }
 
 pub(crate) fn assert_no_errors(answers: &[Answered]) {

@@ -1,0 +1,160 @@
+//! Connections to one node that can send anything, and the frames to send.
+
+use std::io::ErrorKind;
+use std::net::TcpStream;
+
+use bytes::BytesMut;
+use drachma_framing::{FrameCodec, ReadError, read_blocking};
+use drachma_protocol::ids::{Epoch, GroupId};
+use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::command::{ClientCommand, CommandKind};
+use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal};
+use drachma_protocol::model::Transfer;
+use drachma_protocol::time::Span;
+use drachma_protocol::wire::codec::{Encode, to_vec};
+use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT};
+
+use super::{PATIENCE, tls};
+
+/// A command with an arbitrary body.
+pub(crate) fn raw_command(kind: CommandKind, count: u32, body: Vec<u8>) -> ClientCommand {
+    let deadline = Span::from_millis(PATIENCE.as_millis() as u64);
+    ClientCommand { kind, session: None, sequence: 1, deadline, epoch: Epoch(1), count, body: body.into() }
+}
+
+/// A batch of transfers as a command.
+pub(crate) fn batch(kind: CommandKind, transfers: &[Transfer]) -> Call {
+    Call::Command(raw_command(kind, transfers.len() as u32, to_vec(&transfers.to_vec())))
+}
+
+/// A frame with an arbitrary body under a valid checksum.
+pub(crate) fn raw_frame(kind: u16, correlation: u64, body: &[u8]) -> Vec<u8> {
+    struct Raw<'a>(&'a [u8]);
+    impl Encode for Raw<'_> {
+        fn encode(&self, out: &mut Vec<u8>) {
+            out.extend_from_slice(self.0);
+        }
+    }
+    let mut out = Vec::new();
+    frame::encode(&mut out, frame::NEWEST, Kind::Request, correlation, &Raw(body));
+    out[8..10].copy_from_slice(&kind.to_be_bytes());
+    seal(&mut out);
+    out
+}
+
+/// Sets the valid checksum of a frame.
+pub(crate) fn seal(frame: &mut [u8]) {
+    let checksum = drachma_protocol::wire::checksum(&frame[8..]);
+    frame[4..8].copy_from_slice(&checksum.to_be_bytes());
+}
+
+/// A response of the node.
+#[derive(Debug)]
+pub(crate) enum Heard {
+    Welcome,
+    Tunnel,
+    Answer(u64, Response),
+    Goodbye(Goodbye),
+    Closed,
+}
+
+/// A connection that can send anything.
+pub(crate) struct Line {
+    pub(super) stream: tls::Stream,
+    received: BytesMut,
+}
+
+impl Line {
+    pub(crate) fn open(address: &str) -> Line {
+        let stream = TcpStream::connect(address).expect("the node listens");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.set_write_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.set_nodelay(true).expect("no delay");
+        Line { stream: tls::Stream { socket: stream, tls: None }, received: BytesMut::new() }
+    }
+
+    pub(crate) fn stream(&self) -> &TcpStream {
+        &self.stream.socket
+    }
+
+    /// Sends bytes; false if the other side has closed the connection.
+    pub(crate) fn say(&mut self, bytes: &[u8]) -> bool {
+        self.stream.write_all(bytes).is_ok()
+    }
+
+    pub(crate) fn hello(&mut self) {
+        self.say(&hello_frame(&client_hello()));
+        let heard = self.hear();
+        assert!(matches!(heard, Heard::Welcome), "{heard:?}");
+    }
+
+    /// Sends a request without waiting for the response.
+    pub(crate) fn ask(&mut self, correlation: u64, group: u16, call: Call) {
+        let mut out = Vec::new();
+        frame::encode(&mut out, frame::NEWEST, Kind::Request, correlation, &Request { group: GroupId(group), call });
+        assert!(self.say(&out), "the node has closed the connection");
+    }
+
+    /// Sends a request and waits for the response.
+    #[track_caller]
+    pub(crate) fn answer(&mut self, group: u16, call: Call) -> Response {
+        self.ask(77, group, call);
+        match self.hear() {
+            Heard::Answer(77, response) => response,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Sends a request that must be refused.
+    #[track_caller]
+    pub(crate) fn refused(&mut self, group: u16, call: Call) -> Why {
+        match self.answer(group, call) {
+            Response::Refused(refused) => refused.why,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// The next frame.
+    pub(crate) fn hear(&mut self) -> Heard {
+        let mut codec = FrameCodec::new(LIMIT_CLIENT);
+        let frame = match read_blocking(&mut self.stream, &mut codec, &mut self.received) {
+            Ok(frame) => frame,
+            Err(ReadError::Io(error)) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
+                panic!("no answer in {PATIENCE:?}")
+            }
+            Err(ReadError::Io(_) | ReadError::Closed) => return Heard::Closed,
+            Err(error) => panic!("a node sends valid frames: {error}"),
+        };
+        match frame.kind {
+            Kind::Welcome => Heard::Welcome,
+            Kind::Tunnel => Heard::Tunnel,
+            Kind::Response => Heard::Answer(frame.correlation, frame.value().expect("a response")),
+            Kind::Goodbye => Heard::Goodbye(frame.value().expect("a goodbye")),
+            kind => panic!("a node does not say {kind:?} to a client"),
+        }
+    }
+
+    /// The refusal after which the node closes the connection.
+    #[track_caller]
+    pub(crate) fn refusal(&mut self) -> Refusal {
+        match self.hear() {
+            Heard::Goodbye(goodbye) => {
+                assert!(!goodbye.text.is_empty(), "a refusal has a readable text");
+                assert!(matches!(self.hear(), Heard::Closed), "the connection is closed after Goodbye");
+                goodbye.refusal
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+/// The first message of a client.
+pub(crate) fn client_hello() -> Hello {
+    Hello { lowest: 1, highest: 1, cluster: None, caller: Caller::Client, node: None, directory: None, process: None }
+}
+
+pub(crate) fn hello_frame(hello: &Hello) -> Vec<u8> {
+    let mut out = Vec::new();
+    frame::encode(&mut out, frame::NEWEST, Kind::Hello, 0, hello);
+    out
+}
