@@ -1,4 +1,4 @@
-//! The command line: its grammar, and the function of each command.
+//! Defines the command line, and dispatches each command.
 
 mod ask;
 mod help;

@@ -1,4 +1,4 @@
-//! The result of a command.
+//! Command results and exit statuses.
 
 use std::fmt;
 use std::process::ExitCode;

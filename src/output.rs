@@ -1,4 +1,4 @@
-//! The output of commands: a table, or one JSON object per line, never with colours.
+//! Command output: a table, or one JSON object per line, never with colours.
 //!
 //! Keys, values, names and texts of nodes are untrusted data. JSON has them unchanged; tables have them [`visible`], so
 //! that they cannot control the terminal.

@@ -1,4 +1,4 @@
-//! The progress of a long operation on standard error: a status line that is updated, and events as they happen.
+//! Reports progress on standard error: a live status line, and events as they happen.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The clock of the process. Roles get the time as an argument and never read a clock.
+//! The process clock. Roles get the time as an argument and never read a clock.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

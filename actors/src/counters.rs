@@ -1,4 +1,4 @@
-//! The counters of a node, by name, as shown by `status`.
+//! The node's named counters, as shown by `status`.
 //!
 //! A counter only grows (except for those named `*_open`). Any thread updates it with relaxed atomics. Nothing depends
 //! on its value.

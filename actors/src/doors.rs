@@ -1,4 +1,4 @@
-//! Starts everything that accepts connections. With TLS that gets its own thread, which also reloads the files.
+//! Starts the listeners. With TLS they get their own thread, which also reloads the certificates.
 
 use std::io;
 use std::rc::Rc;

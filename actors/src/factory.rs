@@ -1,4 +1,4 @@
-//! Creates the roles of a group.
+//! Creates a group's roles.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The gateway: passes clients' requests to the roles, and the roles' responses to the clients.
+//! The gateway: routes client requests to the roles, and their responses back.
 //!
 //! [`Front`] is its interface for the transport: it maintains the table of clients, and passes requests on as messages.
 //! [`GatewayActor`] routes them: all requests of a turn for one role become one message, and all responses of a turn to

@@ -1,4 +1,4 @@
-//! Starts and stops the node's groups, and creates and deletes their replicas, as its cluster map says.
+//! Reconciles the node's groups and replicas with its cluster map.
 //!
 //! The map is on disk before anything here acts on it, and the first thing after a start is to compare it with the log. So a
 //! crash at any step only repeats the step. A replica is moved aside before it is taken out of the log. Its files are only deleted

@@ -1,4 +1,4 @@
-//! The shell of a node: one actix actor per role, the connections, and the disk.
+//! The node: one actix actor per role, plus networking and storage.
 //!
 //! `drachma-protocol` makes every decision; this crate only transports bytes, time and files. [`node::run`] starts a
 //! node from its [`NodeConfig`](drachma_config::NodeConfig).

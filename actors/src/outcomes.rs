@@ -1,4 +1,4 @@
-//! Counts the results that clients get, by reason.
+//! Counts client outcomes by reason.
 
 use std::collections::BTreeMap;
 

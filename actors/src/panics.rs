@@ -1,4 +1,4 @@
-//! Ends the process after a role has panicked, and says where.
+//! Terminates the process when a role panics, and reports where.
 //!
 //! An entry that panics does so on every replica, and again at each start. So the node notes its slot in the data directory.
 //! After the second panic there, the replica is quarantined at its next start, and the node's other groups run. The first

@@ -1,4 +1,4 @@
-//! Steps one pure role, and carries out its effects in order.
+//! Steps one pure role, and executes its effects in order.
 //!
 //! The shell makes no decisions and never blocks. Messages of a handler run to other roles of the node and to the
 //! gateway are collected and sent at its end, one per recipient. Then the links are flushed, so all messages of a turn

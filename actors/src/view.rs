@@ -1,4 +1,4 @@
-//! The cluster map that is on the node's disk, for all its threads.
+//! Shares the persisted cluster map with all of the node's threads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Counts the system calls of processes, with `perf`.
+//! Counts system calls with `perf`.
 
 use std::process::{Child, Command, Stdio};
 

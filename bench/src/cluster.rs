@@ -1,4 +1,4 @@
-//! The measured cluster: processes on this machine that end with the run, or one that is running already.
+//! The cluster under test: temporary local processes, or an existing cluster.
 
 use std::fmt::Write;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! Results as a self-contained page for a browser: a comparison, distributions, and the values over time.
+//! Renders results as a self-contained web page: comparisons, distributions and time series.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

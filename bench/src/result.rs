@@ -1,4 +1,4 @@
-//! The result of a measurement: as text, as JSON, and as exit status.
+//! Reports a measurement as text, as JSON and as an exit status.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,4 +1,4 @@
-//! The results of the clients: counts, latencies, and both over time.
+//! Client statistics: counts and latencies, in total and over time.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

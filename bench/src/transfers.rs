@@ -1,4 +1,4 @@
-//! Sets of clients that send transfers while a cluster changes, and what they notice, period by period.
+//! Sends transfers while a cluster changes, and records throughput and latency per phase.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;

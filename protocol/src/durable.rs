@@ -1,4 +1,4 @@
-//! Enforces with types that messages wait for the disk.
+//! Uses types to ensure that a message is sent only after its disk write is durable.
 //!
 //! A message that claims something durable contains a [`Durable`], which only a [`Gate`] can create. A role persists
 //! its state, hands the value to the gate, and the gate releases the message once that state is on disk.

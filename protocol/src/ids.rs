@@ -1,4 +1,4 @@
-//! A separate type for each kind of number, so that mixing them does not compile.
+//! Newtypes for ids and counters, so that mixing them up does not compile.
 
 use std::fmt;
 use std::str::FromStr;

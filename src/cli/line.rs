@@ -1,4 +1,4 @@
-//! The grammar of a shell line: that of the command line, without the program name.
+//! Parses a shell line: a command line without the program name.
 
 use std::path::Path;
 

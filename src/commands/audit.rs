@@ -1,4 +1,4 @@
-//! `drachma audit`.
+//! `drachma audit`: checks that replicas agree and money is conserved.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `drachma balance`.
+//! `drachma balance`: shows account balances.
 
 use clap::Args;
 use drachma_client::Status;

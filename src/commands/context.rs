@@ -1,4 +1,4 @@
-//! The context of a command that sends requests to a running cluster.
+//! The shared context for commands that talk to a running cluster.
 
 use std::future::Future;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `drachma health`.
+//! `drachma health`: lists problems, or checks whether nodes may stop.
 
 use std::collections::BTreeSet;
 

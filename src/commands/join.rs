@@ -1,4 +1,4 @@
-//! Gives a node its data directory: `drachma node --join` and `drachma node --format`.
+//! Creates a node's data directory: `drachma node --join` and `drachma node --format`.
 //!
 //! Both ask the running cluster how it was founded, and for its map. A node without a configuration also takes its settings
 //! from there, and keeps them in its data directory.

@@ -1,4 +1,4 @@
-//! `drachma leader`.
+//! `drachma leader`: shows or transfers leadership.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! The effect of `--level` and `--session` on a command.
+//! Applies `--level` and `--session` to a command.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! `drachma lookup`.
+//! `drachma lookup`: shows an id's outcome, or cancels the id.
 
 use clap::Args;
 use drachma_client::{LookupError, Status};

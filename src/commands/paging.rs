@@ -1,4 +1,4 @@
-//! Pages of lists on the command line: `--limit`, `--from`, and the cursor that follows the rows.
+//! Pagination for lists: `--limit`, `--from` and the next cursor.
 
 use std::fmt::{self, Display};
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! `drachma performance`.
+//! `drachma performance`: shows request rates and latencies.
 
 use drachma_config::Node;
 use drachma_protocol::ids::GroupId;

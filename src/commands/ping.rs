@@ -1,4 +1,4 @@
-//! `drachma ping`.
+//! `drachma ping`: checks that every node responds.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! `drachma status`.
+//! `drachma status`: shows the state of every replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 

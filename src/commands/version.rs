@@ -1,4 +1,4 @@
-//! `drachma version`.
+//! `drachma version`: prints the program, protocol and format versions.
 
 use drachma_protocol::message::command::FORMAT;
 use drachma_protocol::wire::frame::VERSIONS;

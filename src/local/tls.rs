@@ -1,4 +1,4 @@
-//! The certificates of a cluster on this machine.
+//! Certificates for a local cluster.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

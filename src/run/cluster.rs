@@ -1,4 +1,4 @@
-//! The cluster of a run: its own, or one that is running already.
+//! A run's cluster: embedded, or already running.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Compares rows with those of a file.
+//! Compares a run's results with an `--expect` file.
 
 use std::path::Path;
 

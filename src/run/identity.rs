@@ -1,4 +1,4 @@
-//! The operations of a row, and their ids.
+//! Derives a row's operations and their ids.
 //!
 //! A run that is repeated under its id must not pay twice, even if its files were changed meanwhile: rows inserted or
 //! deleted, files in a different order. So an id is derived from the content of a row and the number of equal rows

@@ -1,4 +1,4 @@
-//! The plan of a run, checked before anything is started.
+//! Plans and validates a run before anything starts.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The output of a run: JSON lines or a table on standard output, a progress bar on standard error.
+//! Run output: JSON lines or a table on standard output, a progress bar on standard error.
 //!
 //! A run never ends because of its output: payments continue if the reader has gone away or the report's disk is full.
 //! The totals then go to standard error at the end.

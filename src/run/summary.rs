@@ -1,4 +1,4 @@
-//! Statistics of a run: rows, outcomes, latencies, gaps, and the time spent on rows.
+//! Run statistics: rows, outcomes, latencies, gaps, and the time spent on rows.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Completion of words: commands, options, their values, nodes and groups, and files.
+//! Tab completion: commands, options, their values, nodes and groups, and files.
 
 use clap::{Arg, Command, ValueHint};
 use drachma_config::Settings;

@@ -1,4 +1,4 @@
-//! The history of typed lines: a file that only its owner can read.
+//! The shell's history, in a file that only its owner can read.
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Seek, SeekFrom, Write};

@@ -1,4 +1,4 @@
-//! The source of lines: a terminal, with editing and history, or a file or program.
+//! Reads input lines from a terminal, with editing and history, or from a file or pipe.
 
 use std::io::{self, BufRead, IsTerminal, Read};
 

@@ -1,4 +1,4 @@
-//! `drachma shell`: runs the commands of the command line, line by line.
+//! `drachma shell`: runs commands line by line.
 //!
 //! [`lines`] reads, [`words`] splits a line, the parser of the command line parses the words, and [`dispatch`] executes
 //! them: those that send requests to a cluster share one connection for the whole session. [`block`] collects

@@ -1,4 +1,4 @@
-//! Metrics of the node's problems, its disk, its links, and the results that its clients get.
+//! Metrics for the node's problems, disk, links and client outcomes.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The part of HTTP that scrapes and probes need: a `GET` and one response, after which the connection is closed.
+//! A minimal HTTP server for scrapes and probes: one `GET` per connection.
 //!
 //! Beyond loopback, a node that requires TLS shows its metrics only to the cluster's users. Probes have no certificate,
 //! so the two pages for them stay open.

@@ -1,4 +1,4 @@
-//! Metrics of the cluster map and of the members of groups.
+//! Metrics for the cluster map and group membership.
 
 use std::fmt;
 

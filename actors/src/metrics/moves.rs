@@ -1,4 +1,4 @@
-//! Metrics of shards and their moves.
+//! Metrics for shards and shard moves.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,3 +1,5 @@
+//! Tests how problems are derived and reported, and that each has an alert.
+
 use drachma_protocol::message::members::FollowerStatus;
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, ReplicaStatus};
 

@@ -1,4 +1,4 @@
-//! Tests how a shell carries out effects, and which inputs it drops.
+//! Tests how a shell executes effects, and which inputs it drops.
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering;

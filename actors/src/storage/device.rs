@@ -1,4 +1,4 @@
-//! The log's device on a node: files.
+//! The file-backed log device.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};

@@ -1,4 +1,4 @@
-//! The reasons why a data directory cannot be used, and how to solve them.
+//! Data directory errors, with their remedies.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! How the storage threads end the process.
+//! Terminates the process on a fatal storage error.
 
 use super::StorageError;
 use crate::logging;

@@ -1,4 +1,4 @@
-//! The files with the history of the node's groups, and the threads that write them.
+//! History files, and the threads that write them.
 //!
 //! They extend memory: they are durable only once a snapshot links them, and after a restart only those remain. A file
 //! is opened for each page that is read, because there may be more files than a process can have open.

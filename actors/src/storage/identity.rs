@@ -1,4 +1,4 @@
-//! Formats data directories, and checks to which node they belong.
+//! Formats data directories, and checks which node they belong to.
 
 use std::fs::{self, File};
 use std::io::Read;

@@ -1,4 +1,4 @@
-//! The data directory of a node that is joining a cluster.
+//! A joining node's data directory.
 //!
 //! It is formatted before the cluster is asked, so that its id can identify a repeated request (hazard G43). Its map names
 //! the node only after the cluster has agreed. Until then no node runs on it, and it may be deleted.

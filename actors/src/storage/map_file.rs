@@ -1,4 +1,4 @@
-//! The file with the node's cluster map.
+//! The cluster map file.
 //!
 //! A node deletes replicas because of its map, so there is no substitute for a missing or damaged file.
 

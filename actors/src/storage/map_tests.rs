@@ -1,4 +1,4 @@
-//! Tests the file of the cluster map, joining, and replicas that are created and deleted while the log is open.
+//! Tests the cluster map file, joining, and replicas that are created and deleted while the log is open.
 
 use std::fs;
 

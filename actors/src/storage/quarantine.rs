@@ -1,4 +1,4 @@
-//! The notes of entries that have panicked: `quarantine/g1` has the slot, and the number of panics there.
+//! Records entries that panicked: `quarantine/g1` has the slot and its panic count.
 
 use std::fs;
 use std::path::PathBuf;

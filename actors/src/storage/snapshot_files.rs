@@ -1,4 +1,4 @@
-//! Snapshots on a node: one file each.
+//! Snapshot files, one per snapshot.
 //!
 //! A snapshot has another name until it is complete and durable. Opening the directory removes incomplete ones left by
 //! a crash.

@@ -1,4 +1,4 @@
-//! A client's connection, as the gateway sees it: its unanswered requests, and its unread responses.
+//! The gateway's state for a client connection: outstanding requests and unread responses.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! A connection opened by another node or a client: first Hello, then a peer's messages or a client's requests.
+//! An inbound connection: first Hello, then a peer's messages or a client's requests.
 //!
 //! There is one task per connection. It reads when there is data and room for it, decodes all complete frames of one
 //! read, and passes them on together. It writes what the socket did not accept at once. It enforces three deadlines:

@@ -1,4 +1,4 @@
-//! Accepts the connections of a node with TLS, on a thread without roles.
+//! Performs inbound TLS handshakes, on a thread that runs no roles.
 //!
 //! A handshake takes about a millisecond of CPU. On the leader's thread, 10,000 clients that reconnect after a failover
 //! would stop its heartbeats for seconds. So only callers with a valid certificate ever reach the gateway's thread.

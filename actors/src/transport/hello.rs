@@ -1,4 +1,4 @@
-//! Checks the Hello of a connection.
+//! Validates a connection's Hello.
 
 use drachma_protocol::ids::{ClusterId, DirectoryId, NodeId, ProcessId};
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};

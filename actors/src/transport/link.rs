@@ -1,4 +1,4 @@
-//! Connections that this node opens to its peers: one per peer and thread, reopened whenever it fails.
+//! Outbound peer connections: one per peer and thread, reconnected on failure.
 //!
 //! A link only sends messages; those of the peer arrive on the link that it opens itself. Frames for a link that is
 //! down or full are dropped and counted. The protocols resend them, and nothing here ever blocks. A link reports when

@@ -1,4 +1,4 @@
-//! Shares the handshake thread among callers that have proven nothing yet.
+//! Shares the handshake thread fairly among unauthenticated connections.
 //!
 //! Callers wait in lanes, by stage and by address. When there are too many, the longest lane of the fullest stage loses
 //! its oldest caller, and the lanes take turns at the cryptography. So a flood mainly delays its own addresses, a crowd

@@ -1,4 +1,4 @@
-//! The owners of clients' connections, and what each has in use. More connections give an owner no larger share.
+//! Tracks resource use per connection owner, so that more connections do not earn a larger share.
 
 use std::cell::Cell;
 use std::net::{IpAddr, Ipv6Addr};

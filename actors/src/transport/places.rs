@@ -1,4 +1,4 @@
-//! Decides which connections stay when there is no room for all.
+//! Chooses which connection to evict at the connection limit.
 //!
 //! There are three kinds of places: a few for connections without a Hello, some for each other node of the cluster, and
 //! those for clients. A connection never takes a place of another kind. So clients cannot keep out nodes, and silent

@@ -1,4 +1,4 @@
-//! Tunnels: a client that cannot reach a node itself asks this one to pass bytes between them.
+//! Tunnels: relays bytes between a client and a node that it cannot reach directly.
 //!
 //! Inside, the client opens an ordinary connection. So TLS and the user's identity hold from end to end, and this node can
 //! neither read nor forge a request. A tunnel only leads to a node of the cluster map. It stays a client's connection here: it

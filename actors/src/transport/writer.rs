@@ -1,4 +1,4 @@
-//! Buffers of outgoing bytes.
+//! Outgoing write buffers.
 //!
 //! Frames are encoded directly into an [`Outbox`]. At the end of a handler run it is flushed: written to the socket at
 //! once, with a single call. Only what the socket does not accept waits for the connection's task. Callers check the

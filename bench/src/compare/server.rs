@@ -1,4 +1,4 @@
-//! Processes of other systems, which end with this one.
+//! Runs other systems' servers as child processes.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The operations of clients, with their results.
+//! Completed client operations and their results.
 
 use std::time::Duration;
 

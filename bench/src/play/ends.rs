@@ -1,4 +1,4 @@
-//! The setup of a workload, and its remaining data.
+//! Sets up a workload, and reads its final data.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-"""Nodes that are killed while requests are under way."""
+"""Nodes that are killed while requests are in flight."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A node with more clients than places."""
+"""A node at its connection limit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-//! Reads of all groups, which must notice shards that move meanwhile.
+//! Reads across all groups, which must detect concurrent shard moves.
 
 use std::collections::BTreeSet;
 use std::future::Future;

@@ -1,4 +1,4 @@
-//! Growing pauses with jitter, so that clients that were refused together do not retry together.
+//! Exponential backoff with jitter, so that clients that were refused together do not retry together.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;

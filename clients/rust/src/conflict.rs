@@ -1,4 +1,4 @@
-//! Looks up the outcome of the transfer or transaction to which a conflicting id belongs.
+//! After an id conflict, looks up the outcome of the request that owns the id.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A TCP connection to a node, shared by all requests of this process to it.
+//! A TCP connection to a node, shared by all of this process's requests.
 //!
 //! A small request costs much less than a connection, so there is only one per node. Requests are encoded directly into
 //! the connection's outbox, and a writer task sends the whole outbox with one write. A reader task passes each response

@@ -1,4 +1,4 @@
-//! The addresses at which a client may enter the cluster, to reach another node through a tunnel.
+//! Entry points: the addresses through which a client can open tunnels.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};

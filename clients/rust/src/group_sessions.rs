@@ -1,4 +1,4 @@
-//! Sessions in the groups, and the commands that need them, which create accounts.
+//! Per-group sessions, and account creation, which needs them.
 //!
 //! A session is registered in a group when the first command there needs it. A command keeps its session and sequence
 //! number in all attempts. A group that does not know the session has not executed the command under it, but may have

@@ -1,4 +1,4 @@
-//! How a client proves who it is.
+//! Loads the client's TLS identity.
 
 use std::path::{Path, PathBuf};
 

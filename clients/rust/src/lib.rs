@@ -1,4 +1,4 @@
-//! The client library of Drachma, a sharded, replicated ledger. It moves money between accounts, exactly once.
+//! The client library for Drachma, a sharded, replicated ledger. It moves money between accounts, exactly once.
 //!
 //! ```no_run
 //! use drachma_client::{AccountId, Client, NewAccount, Status, Transfer, new_id};

@@ -1,4 +1,4 @@
-//! Connects to a node on demand, and reconnects after growing pauses.
+//! Connects to a node on demand, and reconnects with backoff.
 //!
 //! A node that cannot be reached directly is tried through a tunnel. Usually it is down, and each attempt costs other nodes a
 //! handshake, just when thousands of clients fail over. So there is none unless a request needs the node or tunnels have

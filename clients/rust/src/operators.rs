@@ -1,4 +1,4 @@
-//! Requests of the command line to a specific node, or to its replica of a group.
+//! Operator requests to a specific node or replica.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Asks the leader of a group how far its log is, and which shards it has.
+//! Asks a group's leader for its log position and its shards.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Limits the size of the large batches in progress for a group.
+//! Flow control: limits the large batches in flight to a group.
 //!
 //! Batches beyond a group's capacity would only wait there, until all of them are too late although every node is busy.
 //! So the window follows the duration of batches, similar to TCP: it starts small and doubles while they are fast. A

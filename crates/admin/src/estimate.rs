@@ -1,4 +1,4 @@
-//! Estimates of the size of a group's state, and of the time for copying it. The constants are from docs/reference/performance-under-change.md.
+//! Estimates a group's size and copy time, with constants from docs/reference/performance-under-change.md.
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{

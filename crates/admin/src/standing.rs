@@ -1,4 +1,4 @@
-//! The roles of a group's members.
+//! Member roles.
 
 use std::fmt;
 

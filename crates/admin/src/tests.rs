@@ -1,4 +1,4 @@
-//! Checks what a service relies on.
+//! Tests the properties that a service built on this crate relies on.
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use tokio::time::Instant;

@@ -1,4 +1,4 @@
-//! Parts of messages.
+//! Formatting helpers for messages.
 
 use std::fmt::Display;
 

@@ -1,4 +1,4 @@
-//! Progress reports for changes of members and groups.
+//! Progress reports for membership and group changes.
 
 use std::fmt;
 

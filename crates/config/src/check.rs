@@ -1,4 +1,4 @@
-//! Checks every value of a configuration. Every error has its position.
+//! Validates a configuration, and reports the position of each error.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};

@@ -1,4 +1,4 @@
-//! The configuration of a node.
+//! A node's configuration.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! The settings of a cluster that exists: its founding, and the nodes and groups that it has now.
+//! An existing cluster's settings: its founding record, plus its current nodes and groups.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! Canonical texts of a configuration: of the part that never changes after the founding, and of all of it.
+//! Serialises a configuration canonically, either whole or only its immutable part.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

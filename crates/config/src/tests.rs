@@ -1,3 +1,5 @@
+//! Tests configuration parsing and validation.
+
 use std::time::Duration;
 
 use drachma_protocol::ids::{AccountId, GroupId, NodeId};

@@ -1,4 +1,4 @@
-//! Frames on a TCP connection: the codec, and the handshake at the beginning.
+//! Frames on a TCP connection: the codec and the opening handshake.
 //!
 //! Clients, links between nodes, and tests use [`FrameCodec`]. Only a node reads the connections that it accepts
 //! differently ([`reader`]), because it has thousands of them, most of them idle.

@@ -1,4 +1,4 @@
-//! The fields of a certificate that Drachma uses. Nothing here verifies a signature.
+//! The certificate fields that Drachma uses. Nothing here verifies a signature.
 
 use std::time::SystemTime;
 

@@ -1,4 +1,4 @@
-//! Errors of files and of handshakes, in words that say what to do.
+//! File and handshake errors, with their remedies.
 
 use std::path::Path;
 use std::{fmt, io};

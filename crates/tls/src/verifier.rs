@@ -1,4 +1,4 @@
-//! Limits the length of a caller's chain before `rustls` verifies it.
+//! Limits the length of a caller's certificate chain before `rustls` verifies it.
 
 use std::sync::Arc;
 

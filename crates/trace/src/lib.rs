@@ -1,4 +1,4 @@
-//! Events of a cluster in readable form: rows, and a page that shows them.
+//! The trace viewer: cluster events as readable rows, and a web page that shows them.
 //!
 //! The simulator converts its runs to [`Row`]s, and the command line the log records of a transaction in real groups.
 //! [`Page`] writes them to a self-contained file for a browser. [`words`] describes messages, records and commands.

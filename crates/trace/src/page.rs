@@ -1,4 +1,4 @@
-//! A self-contained file for a browser: the rows of a trace, and the scripts that show them.
+//! Builds a self-contained web page from a trace's rows.
 
 use std::io::{self, Write};
 

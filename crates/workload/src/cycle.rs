@@ -1,4 +1,4 @@
-//! The cycle of FoundationDB's tests: keys form a ring, and each transaction rewires three successors.
+//! FoundationDB's cycle workload: keys form a ring, and each transaction rewires three successors.
 //!
 //! A client reads three successors, one after the other, and then exchanges the second and the third, on the condition
 //! that none of them has changed. Under any interleaving the ring stays one ring of full length. A write that is lost,

@@ -1,4 +1,4 @@
-//! Operations of clients on keys, and transactions.
+//! Client operations on keys, and transactions.
 
 use drachma_protocol::ids::TransferId;
 use drachma_protocol::model::{Condition, Key, Operation, Put, Reason, Reply, Transaction, Value};

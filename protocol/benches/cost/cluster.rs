@@ -1,4 +1,4 @@
-//! Groups of three nodes in one thread, whose disks and connections take no time.
+//! Three-node groups in one thread, with zero-latency disks and connections.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,4 +1,4 @@
-//! A few rows of a table, which frozen copies may share.
+//! A copy-on-write chunk of table rows.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A sorted map that usually has very few entries, and keeps them without a tree.
+//! A sorted map optimised for very few entries.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Queues that are served in turn, so that a long one does not delay the others.
+//! Round-robin queues, so that a long one does not delay the others.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};

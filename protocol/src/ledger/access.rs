@@ -1,4 +1,4 @@
-//! Decides whether a user may do an operation. Only the state knows the ledger of an account, so the gateway cannot.
+//! Authorises operations. The gateway cannot, because only the state knows an account's ledger.
 //!
 //! - **Each group checks its own accounts**, before it looks at the operation's id. An account never changes its ledger, so an
 //!   operation that waits is not checked again.

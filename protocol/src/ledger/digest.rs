@@ -1,4 +1,4 @@
-//! The digest of the state: an order-independent sum over rows, so that it does not depend on the memory layout.
+//! The state digest: an order-independent sum over rows, so that it does not depend on the memory layout.
 
 use xxhash_rust::xxh3::xxh3_128;
 

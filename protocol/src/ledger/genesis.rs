@@ -1,4 +1,4 @@
-//! The initial state and the limits of a group.
+//! A group's initial state and limits.
 
 use crate::ids::GroupId;
 use crate::placement::map::ShardMap;

@@ -1,4 +1,4 @@
-//! The records of shards that leave or arrive. [`txn::mover`](crate::txn::mover) explains the protocol.
+//! Records of outgoing and incoming shards. [`txn::mover`](crate::txn::mover) explains the protocol.
 //!
 //! Rows of the history never change, so they are not moved but copied: the target appends them to its own logs, and the
 //! source keeps them. Which rows count is decided by position, see [`counted`](crate::ledger::shards::moves::counted).

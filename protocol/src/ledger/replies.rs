@@ -1,4 +1,4 @@
-//! The replies of recently committed transactions, stored for clients that have lost their response.
+//! Caches the replies of recent transactions for clients that retry.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

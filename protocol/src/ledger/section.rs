@@ -1,4 +1,4 @@
-//! The sections of a snapshot: rows that can be encoded, and are covered by a digest.
+//! Snapshot sections: encodable rows that a digest covers.
 
 use std::sync::Arc;
 

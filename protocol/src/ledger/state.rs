@@ -1,4 +1,4 @@
-//! The state of a group: its data, and its clocks.
+//! A group's state: its data and its clocks.
 
 use crate::ids::{Ballot, Epoch, Slot};
 use crate::ledger::admission::Admission;

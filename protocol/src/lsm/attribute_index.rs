@@ -1,4 +1,4 @@
-//! Finds rows of a log by an attribute: the postings of an account, of a code, or with some user data.
+//! Indexes log rows by attribute: account, code or user data.
 //!
 //! Each row is indexed by (attribute hash, ledger hash, row number). These entries are collected for a run of rows and then sorted
 //! once, so adding a row needs no lookup, and finding one searches each run. There is no list per attribute that would

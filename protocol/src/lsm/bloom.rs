@@ -1,4 +1,4 @@
-//! Checks at the price of one memory access whether a run may contain an id: a blocked Bloom filter (Putze, Sanders and
+//! Checks with one memory access whether a run may contain an id: a blocked Bloom filter (Putze, Sanders and
 //! Singler, "Cache-, Hash- and Space-Efficient Bloom Filters", section 3).
 
 use bytes::Bytes;

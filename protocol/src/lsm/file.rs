@@ -1,4 +1,4 @@
-//! Files of pages, written once in order and read one page at a time.
+//! Paged files, written once sequentially and read one page at a time.
 //!
 //! Each page has a checksum, seeded with the page's and the file's number. A damaged or misplaced page ends the
 //! process, like any other disk error. The last page, the *index*, contains the end of each other page and the data for

@@ -1,4 +1,4 @@
-//! A small LSM tree: an append-only log of rows that never change and are kept permanently.
+//! A small LSM tree over an append-only log of immutable, permanent rows.
 //!
 //! The newest rows are in memory. Older rows are flushed to files in the background ([`StorageTask`]), and memory keeps
 //! only a few bytes of index for each. Results do not depend on when rows are flushed, so replicas may differ in it.

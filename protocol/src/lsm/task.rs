@@ -1,4 +1,4 @@
-//! Background work on the rows of a log: prefetching pages, flushing rows, merging runs.
+//! Background tasks for a row log: prefetching pages, flushing rows, merging runs.
 
 use std::any::Any;
 use std::fmt;

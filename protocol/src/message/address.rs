@@ -1,4 +1,4 @@
-//! Addresses of messages: the roles of a group, and the nodes on which they run.
+//! Message addresses: a group's roles, and the nodes that run them.
 
 use crate::ids::{GroupId, NodeId};
 

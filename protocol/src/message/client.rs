@@ -1,4 +1,4 @@
-//! Requests of clients and their responses: the public part of the protocol.
+//! Client requests and responses: the public part of the protocol.
 
 use serde::{Deserialize, Serialize};
 

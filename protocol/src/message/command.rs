@@ -1,4 +1,4 @@
-//! The contents of the log: entries, and their commands.
+//! Log entries and their commands.
 
 use bytes::Bytes;
 

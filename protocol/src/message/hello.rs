@@ -1,4 +1,4 @@
-//! The handshake at the beginning of a connection.
+//! The connection handshake.
 
 use serde::{Deserialize, Serialize};
 

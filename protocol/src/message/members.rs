@@ -1,4 +1,4 @@
-//! Operators' requests that change the shape of a cluster: the members of a group, its nodes and its groups.
+//! Operator requests that change a cluster's members, nodes and groups.
 
 use serde::{Deserialize, Serialize};
 

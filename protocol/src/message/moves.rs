@@ -1,4 +1,4 @@
-//! Moves of shards: the orders of operators, the commands in the logs of source and target, and the messages between the
+//! Shard moves: operator orders, the commands in the logs of source and target, and the messages between the
 //! two. [`txn::mover`](crate::txn::mover) explains the protocol.
 
 use bytes::Bytes;

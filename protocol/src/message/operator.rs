@@ -1,4 +1,4 @@
-//! Requests of the command line to a node. Responses come from applied state, which may lag on a follower.
+//! Operator requests to a node. Responses come from applied state, which may lag on a follower.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Messages of two-phase commit, between groups. They contain the sending group; the shell adds the sending node.
+//! Two-phase commit messages between groups. They contain the sending group; the shell adds the sending node.
 //!
 //! Coordinator to participant: `Prepare`, `Resolve`, `Probe`, `Bundle`, `BundleEnd`. Participant to coordinator: `Vote`,
 //! `Resolved`, `Inquire`, `ProbeReply`, `BundleVote`, `BundleEnded`. In both directions: `Redirect`, from a node that does

@@ -1,4 +1,4 @@
-//! The digest that tells a retry from other content under the same id.
+//! The content digest, which distinguishes a retry from an id conflict.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The members of a group, and how they change.
+//! Group membership and its changes.
 //!
 //! A change takes three entries, each with all [`Members`] after it. The first records the [`MemberChange`], so that every
 //! later leader continues it, and the nodes that join create their replicas. The second exchanges the voters. The third

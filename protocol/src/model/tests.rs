@@ -1,3 +1,5 @@
+//! Tests the data model.
+
 use crate::ids::{AccountId, TransferId};
 use crate::model::*;
 use crate::wire::codec::{encode_bin, from_slice, to_vec};

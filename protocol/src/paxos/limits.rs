@@ -1,4 +1,4 @@
-//! Tests the limits of what a leader holds for clients: at the limit, and one request beyond it.
+//! Tests the leader's limits on client requests: at the limit, and one request beyond it.
 
 use bytes::Bytes;
 

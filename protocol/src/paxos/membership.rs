@@ -1,4 +1,4 @@
-//! The members of a group, and its quorums.
+//! Group membership and quorums.
 //!
 //! The members are part of the group's replicated state: its first entry lists them, and separate entries change them
 //! ([`Content::Members`]). A change in the log that is not applied yet may or may not be chosen. Until that is known, a

@@ -1,4 +1,4 @@
-//! A test cluster: the real roles of one group, whose messages, disks and clocks a test controls.
+//! A test cluster: one group's real roles, with scripted messages, disks and clocks.
 
 mod disk;
 mod script;

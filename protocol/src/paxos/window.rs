@@ -1,4 +1,4 @@
-//! The part of a log that is in memory.
+//! The in-memory part of a log.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! The cluster map: the nodes of a cluster, its groups, and the owners of its shards, as far as a node knows them.
+//! The cluster map: one node's view of the nodes, groups and shard owners.
 //!
 //! Each fact has one source and a version that only grows: a node's address comes from the node, a group's members from the
 //! group's log, a shard's owner from the logs of its owners. Two maps are merged fact by fact, so none overrules another as a

@@ -1,4 +1,4 @@
-//! The shard map: the layout of the shards, and the group that owns each.
+//! The shard map: the shard layout, and each shard's owner.
 
 use super::layout::Layout;
 use crate::ids::{AccountId, Epoch, GroupId, ShardId, Term};

@@ -1,4 +1,4 @@
-//! Decides which facts of a peer's cluster map a node believes.
+//! Decides which parts of a peer's cluster map to trust.
 //!
 //! A certificate proves who a node is, not what it knows. So a peer is judged by the map that the receiver already has:
 //!

@@ -1,4 +1,4 @@
-//! Effects: what a role asks of its shell.
+//! Effects: the actions that a role requests from its shell.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Reports of the roles to operators and to the simulator.
+//! Events that the roles report to operators and to the simulator.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The interface of the roles: inputs go in, effects come out.
+//! The role interface: inputs go in, effects come out.
 //!
 //! A role is a pure state machine. The shell (or the simulator) calls [`Role::step`] with each input and carries out
 //! the effects in order. When no input is left, the role gets [`Input::Turn`]: this is when leaders propose and

@@ -1,4 +1,4 @@
-//! Answers in place of groups that are closed (hazard G31).
+//! Answers on behalf of closed groups (hazard G31).
 //!
 //! A closed group has no replicas, but others may still need its response: a coordinator with an outdated map asks for its
 //! vote, an acknowledgement was lost, or one of its messages arrives late. So a role that would send to such a group makes the

@@ -1,4 +1,4 @@
-//! Ends of bundles that wait to be proposed.
+//! Buffers `BundleEnd` commands until the next proposal.
 
 use crate::message::command::{BundleEnd, Command};
 use crate::time::{Span, Time};

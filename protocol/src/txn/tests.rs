@@ -1,4 +1,4 @@
-//! Scripted tests of the roles of two-phase commit. Each file in `scripts/` is a scenario, named after its claim, with
+//! Scripted tests of the two-phase commit roles. Each file in `scripts/` is a scenario, named after its claim, with
 //! the complete trace.
 //!
 //! Groups g1 to g3 own the accounts 1 to 100, 101 to 200 and 201 to 300; g1 has the nodes n1 to n3, and so on. A script

@@ -1,4 +1,4 @@
-//! The head of an entry, the only part of it that the log reads.
+//! The entry header, the only part of an entry that the log decodes.
 
 use crate::ids::Ballot;
 use crate::time::{Date, LogTime};

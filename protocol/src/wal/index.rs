@@ -1,4 +1,4 @@
-//! Finds the entries of a group in the log, using eight bytes per slot.
+//! Locates a group's entries in the log, using eight bytes per slot.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Tells whether two logs share their chosen entries, without comparing the entries.
+//! Detects whether two logs share their chosen entries, without comparing the entries.
 //!
 //! A log consists of leaderships: a leader's first entry, and the entries up to the next such entry. One leader writes one
 //! sequence, so two logs that have the same leadership at a position are equal up to there. Chosen entries never differ,

@@ -1,4 +1,4 @@
-//! The format of the write-ahead log, and recovery from it. Pure: the same code runs on files and on simulated disks.
+//! The write-ahead log's format and recovery. Pure: the same code runs on files and on simulated disks.
 //!
 //! A node has one log for all its groups. Its groups are those that have entered the log and not left it. The log consists
 //! of segments, numbered from 1; a segment has a header, records, and then zeros. All numbers are big-endian, all

@@ -1,4 +1,4 @@
-//! The grammar of `drachma shard`.
+//! The arguments of `drachma shard`.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Data directories of other nodes.
+//! Data directories that belong to another node.
 
 use std::path::Path;
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! Leaders of a coordinator's group that are killed between prepare and decide.
+//! Kills the coordinator's leader between prepare and decide.
 
 use std::collections::BTreeSet;
 use std::sync::mpsc;

@@ -1,4 +1,4 @@
-//! The example of the client library on a real cluster.
+//! Runs the client library's example on a real cluster.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Members, groups and nodes that come and go: under load, with failures, and by every command.
+//! Adds and removes members, groups and nodes with every command, under load and with failures.
 
 use std::fmt::Write;
 use std::net::TcpListener;

@@ -1,4 +1,4 @@
-//! Permanently lost disks: their nodes become members of their groups again with new ones.
+//! Lost disks: a node is readmitted to its groups with a new one.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! The interfaces of a node for Prometheus, load balancers and supervisors.
+//! A node's endpoints for Prometheus, load balancers and supervisors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};

@@ -1,4 +1,4 @@
-//! Shards that move between groups: under load, with failures, and by every command.
+//! Moves shards with every command, under load and with failures.
 
 use std::process::Child;
 

@@ -1,4 +1,4 @@
-//! Sessions of the shell: from a file or program on a pipe, and typed at a terminal.
+//! Shell sessions, from a pipe and at a terminal.
 
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,4 @@
-//! Revocation, rotation and the change-over from plain connections, while transfers continue.
+//! Revocation, rotation and the migration from plain connections, while transfers continue.
 
 use std::fs::read_to_string;
 use std::time::Duration;

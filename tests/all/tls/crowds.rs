@@ -1,4 +1,4 @@
-//! Crowds of strangers, of one user, and of honest clients. `DRACHMA_FLOOD=full` uses 10,000 clients.
+//! Connection floods by outsiders, by one user, and by honest clients. `DRACHMA_FLOOD=full` uses 10,000 clients.
 
 use std::io::Write;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What the holder of a node's certificate can make other nodes believe.
+//! Tests which forged claims other nodes accept from the holder of a node certificate.
 
 use drachma::local::data;
 use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ReplicaId};

@@ -1,4 +1,4 @@
-//! Draws structured values from the fuzzer's bytes.
+//! Generates structured values from the fuzzer's bytes.
 
 use arbitrary::Unstructured;
 use bytes::Bytes;

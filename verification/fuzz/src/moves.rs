@@ -1,4 +1,4 @@
-//! Orders, commands and messages of moves, drawn so that they often belong together.
+//! Generates move orders, commands and messages that often match each other.
 
 use drachma_protocol::ids::{AccountId, Ballot, MoveId, ShardId, Slot, Term};
 use drachma_protocol::message::command::Capacity;

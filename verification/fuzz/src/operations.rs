@@ -1,4 +1,4 @@
-//! Transactions over keys and accounts, drawn so that they often conflict.
+//! Generates transactions that often conflict.
 
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{

@@ -1,4 +1,4 @@
-//! Values of the protocol, drawn so that they often coincide: few ids, few ballots, small numbers, and sometimes an
+//! Generates protocol values that often collide: few ids, few ballots, small numbers, and sometimes an
 //! extreme one.
 
 use OperatorCall::{InDoubt, Moves, Shards, Totals};

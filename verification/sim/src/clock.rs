@@ -1,4 +1,4 @@
-//! The clocks of a node: a monotonic clock with drift and jumps, and a wall clock that may be arbitrarily wrong.
+//! A node's clocks: a monotonic clock with drift and jumps, and a wall clock that may be arbitrarily wrong.
 
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Time;

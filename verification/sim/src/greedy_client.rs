@@ -1,4 +1,4 @@
-//! A client that aims at every limit at once: frames, operations, keys, values, replies and deadlines of the maximum size,
+//! A client that pushes every limit at once: frames, operations, keys, values, replies and deadlines of the maximum size,
 //! and small requests that cost much. It has keys of its own, and never waits for a response. The test is that all frames
 //! and all work stay within their bounds, and that the other clients notice nothing.
 

@@ -1,4 +1,4 @@
-//! What the clients requested and the responses they got, with simulated times: the input of most checkers.
+//! Client requests and responses, with simulated times: the input of most checkers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! A variant of a seed's run: parts of what the seed draws are left out or made smaller.
+//! A variant of a seed's run, with parts omitted or reduced.
 //!
 //! Everything has its own random stream (the shape, each client, each node, each fault), so that the remaining parts
 //! behave as before, as far as possible. On the command line: `drachma sim --seed 7 --with clients=1,faults=2`.

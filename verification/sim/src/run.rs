@@ -1,4 +1,4 @@
-//! Runs one seed from the draw to the verdict, or many of them.
+//! Runs one seed or many, from setup to verdict.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Shrinking: from a seed that fails to a plan whose run is short enough to read.
+//! Shrinks a failing seed to a run that is short enough to read.
 //!
 //! Greedy descent on the number of events. Each step leaves something out. This changes later draws (which node is
 //! asked first, how long a sync takes), so each step is tried with several variations of the draws. A step is accepted

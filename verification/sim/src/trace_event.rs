@@ -1,4 +1,4 @@
-//! The events of a trace, and their lines of text.
+//! Trace events and their text form.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-"""A client of Drachma, a sharded, replicated ledger and key-value store.
+"""A client for Drachma, a sharded, replicated ledger and key-value store.
 
     async with await drachma.connect("127.0.0.1:7101", timeout=5) as client:
         identity = drachma.new_id()  # store it with the payment, before you send it

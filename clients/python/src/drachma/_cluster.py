@@ -1,4 +1,4 @@
-"""Sending a request to a group until there is a response: the map, redirects, copies, pauses and deadlines."""
+"""The retry loop: routing, redirects, hedged requests, backoff and deadlines."""
 
 from __future__ import annotations
 

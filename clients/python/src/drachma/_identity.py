@@ -1,4 +1,4 @@
-"""The client's identity file, and the checks of a node's certificate."""
+"""Loads the client's identity file, and verifies node certificates."""
 
 from __future__ import annotations
 

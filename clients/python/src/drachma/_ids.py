@@ -1,4 +1,4 @@
-"""Ids of transfers, transactions and sessions: a time and a random part, so that they sort by time."""
+"""Generates ids from a timestamp and random bits, so that they sort by time."""
 
 from __future__ import annotations
 

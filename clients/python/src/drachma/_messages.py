@@ -1,4 +1,4 @@
-"""The messages between a client and a node: every record with its fields in the order of the wire."""
+"""Client and node messages, with their fields in wire order."""
 
 from __future__ import annotations
 

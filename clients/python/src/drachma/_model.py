@@ -1,4 +1,4 @@
-"""Accounts, keys, transactions and lists: every record with its fields in the order of the wire."""
+"""Accounts, keys, transactions and lists, with their fields in wire order."""
 
 from __future__ import annotations
 

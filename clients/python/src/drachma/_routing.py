@@ -1,4 +1,4 @@
-"""The shards and groups of accounts and keys."""
+"""Maps accounts and keys to shards and groups."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rules of the protocol that are checked before sending, so that the error can name the broken one."""
+"""Validates requests before sending, so that the error can name the broken rule."""
 
 from __future__ import annotations
 

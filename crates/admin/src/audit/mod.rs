@@ -1,4 +1,4 @@
-//! Checks whether a cluster is consistent, over all of its replicas.
+//! Audits a cluster's consistency across all replicas.
 //!
 //! First, all replicas must reach the same position: the totals of all replicas are requested until two rounds are
 //! equal and no transaction is in progress, or until the timeout. What two equal rounds have returned was true at every

@@ -1,4 +1,4 @@
-//! Which group has each shard, according to the replicas that the audit looks at (hazard G27). Has no I/O.
+//! Determines each shard's owner from the audited replicas (hazard G27). Has no I/O.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The result of an audit.
+//! The audit report.
 
 use drachma_protocol::model::Transfer;
 use serde::{Deserialize, Serialize};

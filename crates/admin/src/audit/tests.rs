@@ -1,3 +1,5 @@
+//! Tests the audit on constructed replica states.
+
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId};
 use drachma_protocol::message::operator::{LedgerTotals, Totals};
 use drachma_protocol::model::{Account, Outcome, Posted, Reason, Sides, Transfer};

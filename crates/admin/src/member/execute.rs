@@ -1,4 +1,4 @@
-//! Orders changes of members, and waits for them.
+//! Submits membership changes, and waits for them.
 //!
 //! A group completes a change on its own once it is ordered, so the caller can stop at any moment.
 

@@ -1,4 +1,4 @@
-//! The wanted members of a group, and the order that achieves them. Has no I/O.
+//! A group's target membership, and the order that achieves it. Has no I/O.
 
 use std::collections::BTreeMap;
 

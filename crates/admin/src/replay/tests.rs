@@ -1,4 +1,4 @@
-//! The records of constructed logs.
+//! Tests the replay of constructed logs.
 
 use super::*;
 use bytes::Bytes;

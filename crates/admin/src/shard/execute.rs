@@ -1,4 +1,4 @@
-//! Orders the moves of a plan, and waits for them.
+//! Submits a plan's moves, and waits for them.
 //!
 //! The groups complete a move on their own once it is ordered, so the caller can stop at any moment.
 

@@ -1,4 +1,4 @@
-//! Turns the wanted groups of shards into moves, and refuses what cannot work before anything has changed.
+//! Plans the moves for a target placement, and rejects an impossible plan before anything changes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

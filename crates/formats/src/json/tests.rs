@@ -1,3 +1,5 @@
+//! Tests the JSON objects and their tables.
+
 use drachma_protocol::ids::{AccountId, GroupId, TransferId};
 use drachma_protocol::model::{self, Posted, Sides, Transfer, Value};
 use drachma_protocol::time::Date;

@@ -1,4 +1,4 @@
-//! The columns of a file: by the names in its header, or by position if it has none.
+//! Maps a file's columns by header name, or by position if it has no header.
 
 use std::ops::Range;
 

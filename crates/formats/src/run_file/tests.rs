@@ -1,3 +1,5 @@
+//! Tests run file parsing.
+
 use drachma_protocol::ids::{AccountId, NodeId, TransferId};
 use drachma_protocol::model::{Operation, Pend, PostPending, Transfer, VoidPending};
 use drachma_protocol::time::Span;

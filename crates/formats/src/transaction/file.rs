@@ -1,4 +1,4 @@
-//! Files of transactions: TOML with a single one, or JSON with any number.
+//! Transaction files: one transaction in TOML, or any number in JSON.
 
 use std::path::Path;
 

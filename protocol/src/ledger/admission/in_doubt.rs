@@ -1,4 +1,4 @@
-//! The in-doubt and waiting operations of each account, and the room that they leave for others.
+//! Tracks each account's in-doubt and waiting operations, and the headroom they leave.
 //!
 //! A prepared transaction may still commit or abort, so an account has not one balance but a range. `low` assumes that
 //! all in-doubt debits happen and no in-doubt credits; `high` the reverse. An operation that `low` allows succeeds at

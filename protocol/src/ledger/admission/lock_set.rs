@@ -1,4 +1,4 @@
-//! The requirements of an operation in this group: room on accounts, and locks.
+//! An operation's requirements in this group: account headroom and locks.
 
 use smallvec::SmallVec;
 

@@ -1,4 +1,4 @@
-//! The order of operations: by age, and by position in the queue.
+//! Orders operations by age and queue position.
 
 use crate::ids::{Age, TxnId};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};

@@ -1,4 +1,4 @@
-//! Applies the commands of a move at its target: begins a copy, imports its pieces, and carries out the decision.
+//! Applies move commands at the target: starts the copy, imports its pieces, and executes the decision.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! Writes the history of the accounts that store their balances.
+//! Records the balance history of accounts that have it enabled.
 //!
 //! The transfers of a transaction take effect together, by their net effect, but each has its own row. The rows of an
 //! account are ordered so that each of them obeys its rule: money arrives before it leaves.

@@ -1,4 +1,4 @@
-//! Applies bundles: prepares the transfers of a bundle together, and ends them together.
+//! Applies bundles, whose transfers are prepared and resolved together.
 
 use smallvec::SmallVec;
 

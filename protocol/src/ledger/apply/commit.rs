@@ -1,4 +1,4 @@
-//! Applies the records of two-phase commit, according to the rows of [`table`].
+//! Applies two-phase commit records, as defined by [`table`].
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Applies the commands of a move at its source: orders, attempts to hand the shard over, and the decision.
+//! Applies move commands at the source: orders, handover attempts, and the decision.
 
 use super::entry::Job;
 use crate::ids::{MoveId, ShardId};

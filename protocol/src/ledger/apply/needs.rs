@@ -1,4 +1,4 @@
-//! Determines what an operation needs in this group: room on accounts, and locks.
+//! Computes the account headroom and locks that an operation needs in this group.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Begins pending transfers, and ends them, by an operation or when they expire.
+//! Creates, posts, voids and expires pending transfers.
 
 use super::balances::Legs;
 use crate::ids::{ShardId, TransferId, TxnId};

@@ -1,4 +1,4 @@
-//! Operations within this group: transfers between two of its accounts, reads through the log, and the queue.
+//! Applies single-group operations: transfers, reads through the log, and queued operations.
 
 use smallvec::SmallVec;
 

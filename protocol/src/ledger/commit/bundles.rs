@@ -1,4 +1,4 @@
-//! The bundles of a group: transfers to or from another group that are prepared and end together.
+//! Bundle records: cross-group transfers that are prepared and resolved together.
 //!
 //! A transfer that would have to wait for an account is refused, and continues separately. So a bundle never waits for other
 //! operations, they may all wait for it without a deadlock, and it needs no age.

@@ -1,4 +1,4 @@
-//! The records of two-phase commit. The rows of [`table`] define how they change.
+//! Two-phase commit records. [`table`] defines their transitions.
 //!
 //! As a participant, a group holds at most one attempt per transaction id: either prepared (its effects are in doubt
 //! until the decision, however long that takes, hazard S10) or waiting to be prepared. As a coordinator, it has a

@@ -1,4 +1,4 @@
-//! The decision tables of two-phase commit, which define how a group reacts to each record in its log.
+//! The two-phase commit decision tables, which define how a group reacts to each record in its log.
 //!
 //! Each function takes a short summary of what the group knows and returns one row; the ledger then carries it out. So
 //! votes, decisions and acknowledgements depend only on applied state (hazard S9). Cases that no input can cause are

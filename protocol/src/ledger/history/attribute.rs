@@ -1,4 +1,4 @@
-//! The attributes by which rows of the history are listed.
+//! The indexed attributes of history rows.
 
 use crate::ids::AccountId;
 use crate::lsm::attribute_index::Indexed;

@@ -1,4 +1,4 @@
-//! The balances of accounts that store them: a row for each change, in the order of posting.
+//! Account balance histories: one row per change, in posting order.
 
 use super::attribute::Attribute;
 use crate::lsm::attribute_index::Indexed;

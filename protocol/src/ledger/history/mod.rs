@@ -1,4 +1,4 @@
-//! The history of a group: rows that never change and are kept permanently. Most of a group's data is here.
+//! A group's history: immutable, permanent rows. Most of a group's data is here.
 //!
 //! It consists of three logs ([`RowLog`]): the [posted transfers](posted), the [other outcomes](outcomes), and the
 //! [balances] of accounts that store them, in the order of the changes.

@@ -1,4 +1,4 @@
-//! The posted transfers: immutable rows in the order of posting.
+//! Posted transfers: immutable rows in posting order.
 //!
 //! If a transfer was posted on its own, the row is also the outcome of its id, and there is no other record
 //! ([`outcomes`](super::outcomes)).

@@ -1,4 +1,4 @@
-//! Reads pages of the history in the background before an entry needs them, so that the thread that applies entries
+//! Prefetches history pages in the background before an entry needs them, so that the thread that applies entries
 //! never waits for a disk.
 //!
 //! Memory usually suffices to find that an id is new, and most of the required pages are in the page cache. The other

@@ -1,4 +1,4 @@
-//! Reads a shard for its move, round by round and piece by piece, while the ledger continues.
+//! Exports a moving shard in rounds and pieces, while the ledger keeps applying entries.
 //!
 //! A round has the rows that the history has got since the last one, and the rows of the tables that have changed. So a
 //! round that begins while the shard is frozen completes the copy.

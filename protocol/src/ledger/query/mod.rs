@@ -1,4 +1,4 @@
-//! Queries of the state outside the log. They never change it.
+//! Read-only queries, which bypass the log.
 
 mod cursor;
 pub(super) mod export;

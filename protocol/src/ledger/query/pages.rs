@@ -1,4 +1,4 @@
-//! Operators' queries: pages of accounts and transfers, transactions in doubt, and digests. For totals, see
+//! Operator queries: pages of accounts and transfers, transactions in doubt, and digests. For totals, see
 //! [`totals`](super::totals).
 
 use xxhash_rust::xxh3::Xxh3;

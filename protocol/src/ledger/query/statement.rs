@@ -1,4 +1,4 @@
-//! The balances of an account within a period.
+//! Computes account statements for a period.
 //!
 //! Rows are in the order of posting, and a transfer across groups is posted some time after its date. So a stored balance
 //! may include a transfer with a later date, and lack one with an earlier date. A statement therefore computes the balance

@@ -1,4 +1,4 @@
-//! The totals of a ledger. They are the same on all replicas at the same position, and must balance.
+//! Ledger totals. They are the same on all replicas at the same position, and must balance.
 //!
 //! They are recomputed from the accounts, because running sums could not reveal a wrong balance. A million accounts
 //! take a tenth of a second or more, and no transfer should wait that long. So a [`TotalsScan`] works through a frozen

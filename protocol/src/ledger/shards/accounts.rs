@@ -1,4 +1,4 @@
-//! The accounts, by shard, in the order of their creation.
+//! Accounts by shard, in creation order.
 
 use std::hint::black_box;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Copies the tables of a shard, which change meanwhile: accounts, keys and pending transfers.
+//! Copies a shard's accounts, keys and pending transfers while they keep changing.
 //!
 //! The source copies in rounds, like the memory of a virtual machine that migrates (Clark et al., "Live Migration of Virtual
 //! Machines", 2005). For each round it takes an [`Image`], which shares its chunks with the shard. What has changed since the

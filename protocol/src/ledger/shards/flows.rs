@@ -1,4 +1,4 @@
-//! Sums of the money that crosses the group's border.
+//! Totals the money sent to and received from other groups.
 
 use std::collections::BTreeSet;
 

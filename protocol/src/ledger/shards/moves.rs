@@ -1,4 +1,4 @@
-//! Closes a shard that is about to move, takes it out of one group's data, and puts its copy into another's.
+//! Closes a moving shard, detaches it from the source, and attaches its copy to the target.
 
 use super::copy::ShardCopy;
 use super::{Shard, Shards};

@@ -1,4 +1,4 @@
-//! The shards of this group.
+//! The shards that this group owns.
 
 use super::Shard;
 use super::keys::KeySums;

@@ -1,4 +1,4 @@
-//! Begins and ends pending transfers, and changes pending balances.
+//! Reserves and releases the amounts of pending transfers.
 
 use std::collections::BTreeMap;
 

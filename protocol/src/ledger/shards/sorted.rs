@@ -1,4 +1,4 @@
-//! Keys and values in order, in pieces that are shared with frozen copies.
+//! A sorted key-value map, in copy-on-write pieces.
 //!
 //! Keys are in the order of their bytes if they have the same part before the first `/`. The parts are in the order of their
 //! hashes: comparing two numbers costs less than reading two keys, which are somewhere in memory.

@@ -1,4 +1,4 @@
-//! The versions of accounts and keys: the slot of the last change. Clients compare them between repeated reads.
+//! Account and key versions: the slot of the last change. Clients compare them between repeated reads.
 //!
 //! A version changes when data is written or posted, and when it becomes or stops being in doubt. An account's version
 //! is in its row. Keys are grouped into buckets by hash, so that absent keys have a version, too; a change of another

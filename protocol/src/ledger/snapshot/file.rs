@@ -1,4 +1,4 @@
-//! The format of snapshot files: a header, compressed chunks, and an end, each with its checksum. All numbers are
+//! The snapshot file format: a header, compressed chunks, and an end, each with its checksum. All numbers are
 //! big-endian, all checksums CRC32C.
 //!
 //! | bytes of the header | field |

@@ -1,4 +1,4 @@
-//! Snapshots of a ledger.
+//! Ledger snapshots.
 //!
 //! A snapshot is the whole state between two entries: everything on which applying and responding depend (hazard A14).
 //! Taking one is fast, because it shares the large tables with the ledger, which copies chunks before changing them. So

@@ -1,4 +1,4 @@
-//! Tests the bodies of commands: malformed ones change nothing, large ones are applied in slices.
+//! Tests command bodies: malformed ones change nothing, large ones are applied in slices.
 
 use super::*;
 use crate::message::client::Why;

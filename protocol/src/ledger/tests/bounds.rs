@@ -1,4 +1,4 @@
-//! Tests that work and memory are bounded, and that entries which no leader can have made panic.
+//! Tests that work and memory are bounded, and that impossible entries cause a panic.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Tests of bundles: the votes, the ends, and what others see meanwhile.
+//! Tests bundles: voting, resolution, and visibility while they are in doubt.
 
 use super::*;
 use crate::ids::BundleId;

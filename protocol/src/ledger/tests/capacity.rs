@@ -1,4 +1,4 @@
-//! Tests the limits for data that is kept in memory permanently, as configured on the leader's node.
+//! Tests the capacity limits for in-memory data, which the leader's configuration sets.
 
 use super::keys::{Over, key_of, of, pair, pay, put, voted};
 use super::*;

@@ -1,4 +1,4 @@
-//! Tests of groups that begin without a shard, and of groups that close.
+//! Tests groups that start empty, and closing groups.
 
 use super::bundles::{bundle, end, id, refusals};
 use super::moving::{Moving, S0, move_shard, moves, reloaded};

@@ -1,4 +1,4 @@
-//! Tests the hazards of a move itself, by their numbers, and its orders.
+//! Tests the numbered handover hazards, and move orders.
 
 use super::keys::{Over, of, pay, put};
 use super::lists::{ALL, ids, listed};

@@ -1,4 +1,4 @@
-//! Tests the hazards that concern the ledger, by their numbers.
+//! Tests the ledger's numbered hazards.
 
 use super::keys::{of, pay};
 use super::*;

@@ -1,4 +1,4 @@
-//! Tests the hazards of transactions whose shards move meanwhile, by their numbers.
+//! Tests the numbered hazards of transactions that race a shard move.
 
 use super::keys::{Over, of, pay, put};
 use super::moving::{S0, move_shard, reloaded};

@@ -1,4 +1,4 @@
-//! Tests the queries of operators.
+//! Tests operator queries.
 
 use super::*;
 use crate::message::operator::{AccountsCall, PageCall};

@@ -1,4 +1,4 @@
-//! Tests of rights: what a user may change and see, and what the history says about who did it.
+//! Tests read and write permissions, and that the history records the right user.
 
 use super::keys::Over;
 use super::*;

@@ -1,4 +1,4 @@
-//! Tests the history of balances: at a date, within a period, and between the legs of a transaction.
+//! Tests balance histories: at a date, within a period, and between the legs of a transaction.
 
 use super::keys::{of, pair, pay};
 use super::lists::ALL;

@@ -1,4 +1,4 @@
-//! State that a leader role has in every phase, and the transitions between phases.
+//! State shared by all leader phases, and the transitions between them.
 
 use crate::ids::{Ballot, NodeId, ReplicaId};
 use crate::message::address::RoleKind;

@@ -1,4 +1,4 @@
-//! Decides when a silent leader becomes suspicious. A wrong suspicion costs an election, but never safety.
+//! Decides when to suspect a silent leader. A wrong suspicion costs an election, but never safety.
 
 use std::collections::BTreeSet;
 

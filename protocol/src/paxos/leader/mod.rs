@@ -1,4 +1,4 @@
-//! The leader role: stands for election, and, while it leads, collects commands into entries and gets these chosen.
+//! The leader role: runs elections and, once elected, proposes entries.
 //!
 //! It is always in one [`LeaderState`]. [`failure_detector`] suspects failed leaders, [`election`] decides when to
 //! stand for election, [`candidate`] runs phase 1, [`leading`] leads, and [`clocks`] determines the date. [`past`] detects forks. Each handler

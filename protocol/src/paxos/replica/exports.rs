@@ -1,4 +1,4 @@
-//! Reads the shards that this group gives away, for the mover of this node: a slice in each turn, one piece on each request.
+//! Exports outgoing shards for the local mover: one slice per turn, and one piece per request.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Notices that another group has gone back in time: all its replicas were restored from a backup, and the rest of the cluster was not.
+//! Detects that another group was rolled back, for example by restoring it alone from a backup.
 //!
 //! Such a group agrees with itself, but has forgotten transfers whose other halves exist, so its money can be spent twice. Each
 //! leader therefore tells the replicas of all other groups how far its log has come, and they keep that on their disks. If a later

@@ -1,4 +1,4 @@
-//! Computes totals of the state, a part in each turn: for operators, and to compare the replicas' states.
+//! Computes state totals incrementally, for operators and for comparing replicas.
 
 use crate::ids::{Origin, Slot};
 use crate::ledger::Ledger;

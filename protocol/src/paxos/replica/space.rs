@@ -1,4 +1,4 @@
-//! Keeps a replica that copies its group from filling the node's disk, which would stop the node's other groups, too.
+//! Prevents a replica's initial copy from filling the disk, which would also stop the node's other groups.
 //!
 //! No replica fetches a snapshot that the disk cannot hold. One that does not vote also leaves the node's reserve alone: it takes
 //! no entries until there is room again. A voter takes entries until the disk is full, because its group may need it.

@@ -1,4 +1,4 @@
-//! The disk of a test cluster's node.
+//! A test node's disk.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! Predicts the capacity of a cluster from the owners of its shards (hazard G46).
+//! Predicts a cluster's capacity from its shard placement (hazard G46).
 //!
 //! A transfer across groups costs more than one within a group, and the more groups there are, the more transfers cross. So
 //! with a share x of them at c times the cost, n equal groups carry only n / (1 + (c - 1) x) times what one does. Groups are

@@ -1,4 +1,4 @@
-//! An attempt at a transaction: collects the votes, and derives the verdict.
+//! A transaction attempt: collects the votes, and derives the verdict.
 
 use crate::ids::Attempt;
 use crate::message::command::Verdict;

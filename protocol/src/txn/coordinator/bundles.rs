@@ -1,4 +1,4 @@
-//! Bundles: plain transfers to another group that are prepared and end together.
+//! Bundles: plain transfers to another group that are prepared and resolved together.
 //!
 //! ```text
 //! client -> home: Bundle logged ---------> own votes -+-> client answered -> home: BundleEnd logged -+

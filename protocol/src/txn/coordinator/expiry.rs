@@ -1,4 +1,4 @@
-//! Ends expired pending transfers between groups.
+//! Expires cross-group pending transfers.
 //!
 //! The ledger reports them repeatedly until they have ended, so a new leader needs no handover, and a report that finds
 //! no room here is not lost. But it does so only every few seconds, and any number of transfers may expire at once. So

@@ -1,4 +1,4 @@
-//! The other groups: how many transactions they take part in, and when they are probed.
+//! Per-group coordinator state: open transaction counts and probe timers.
 
 use std::collections::BTreeMap;
 

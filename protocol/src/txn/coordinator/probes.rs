@@ -1,4 +1,4 @@
-//! Finds out which messages to other groups were lost.
+//! Probes other groups to detect lost messages.
 //!
 //! A copy of a message costs its receiver as much as the message itself. A loaded cluster that repeated messages by the
 //! clock would slow itself down with copies, and then send even more of them. So a group that may lack something is

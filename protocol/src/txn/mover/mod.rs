@@ -1,4 +1,4 @@
-//! The mover: gives shards to other groups, and takes them, while both serve.
+//! The mover: transfers shards between groups while both keep serving.
 //!
 //! ```text
 //! operator   source                                                 target

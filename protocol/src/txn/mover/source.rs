@@ -1,4 +1,4 @@
-//! One move at its source: copies the shard, attempts to hand it over, and tells the target the decision.
+//! The source side of a move: copies the shard, attempts the handover, and sends the decision to the target.
 
 use super::stream::{Need, Repeat, Stream, URGENT};
 use crate::ids::{Ballot, GroupId};

@@ -1,4 +1,4 @@
-//! The pieces of a copy on their way to the target: their pace, their rounds, and the replacement of lost ones.
+//! Streams a shard's pieces to the target, with rate limiting, rounds and retransmission.
 //!
 //! A silent target gets the offer again, not the pieces. The offer goes through its log behind all pieces that it has, so the
 //! response shows which are missing.

@@ -1,4 +1,4 @@
-//! Plays the scripts of movers: g1 and g2, each a real ledger and a real mover on one node, with a network in between.
+//! Runs the mover scripts: g1 and g2, each a real ledger and a real mover on one node, with a network in between.
 //!
 //! ```text
 //! > move | pause | cancel [to=G] [rate=N]    an order for shard s0, which g1 owns at first

@@ -1,4 +1,4 @@
-//! The participant's part of bundles; see the coordinator's module of this name.
+//! The participant's side of bundles; see also `coordinator/bundles.rs`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Parses the commands of a script.
+//! Parses script commands.
 
 use std::str::{FromStr, SplitWhitespace};
 

@@ -1,4 +1,4 @@
-//! Arbitrary requests of clients and their responses.
+//! Arbitrary client requests and responses.
 
 use drachma_protocol::ids::Term;
 use drachma_protocol::message::client::{

@@ -1,4 +1,4 @@
-//! Arbitrary members, cluster maps, and the operators' messages about them.
+//! Arbitrary members, cluster maps and related operator messages.
 
 use drachma_protocol::ids::{NodeId, Term};
 use drachma_protocol::message::health::{Impact, Problem, ProblemsPage};

@@ -1,4 +1,4 @@
-//! Arbitrary commands, messages and operators' calls of moves.
+//! Arbitrary commands, messages and operator calls for shard moves.
 
 use drachma_protocol::ids::{MoveId, Term};
 use drachma_protocol::message::TxnMessage;

@@ -1,4 +1,4 @@
-//! Checks the recorded history, for a report.
+//! Checks the recorded history for the report.
 
 use std::time::{Duration, Instant};
 

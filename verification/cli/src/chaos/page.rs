@@ -1,4 +1,4 @@
-//! A report as a self-contained file for a browser: faults over throughput and latency, and the verdicts.
+//! Renders a report as a self-contained web page: faults over throughput and latency, and the verdicts.
 
 use std::fmt::Write;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The report of a run: its faults, their effect on the clients, and the results of the checkers.
+//! A run's report: its faults, their effect on clients, and the checker results.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The progress line of a hunt, and Ctrl-C.
+//! Shows a search's progress, and handles Ctrl-C.
 
 use std::io::IsTerminal;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Operations with the order that they must have. Finds the smallest cycle, if there is one.
+//! A precedence graph of operations. Finds the smallest cycle, if there is one.
 //!
 //! Real time is represented by a chain of moments: an operation comes before the moment of its end, and after the last
 //! moment before its start. These helper nodes keep the number of edges linear in the number of operations. Cycles are

@@ -1,4 +1,4 @@
-//! Unusual requests of clients. Each has a defined response, and none may change what it should not.
+//! Unusual client requests. Each has a defined response, and none may change what it should not.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! A request with all its copies.
+//! A request and its retransmissions.
 
 use bytes::Bytes;
 

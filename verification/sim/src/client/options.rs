@@ -1,4 +1,4 @@
-//! The behaviour of the clients of a run, drawn once per seed.
+//! Client behaviour, chosen once per seed.
 
 use drachma_protocol::rng::Rng;
 use drachma_workload::play::Play;

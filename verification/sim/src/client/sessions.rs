@@ -1,4 +1,4 @@
-//! The sessions of a client: several identities, each registered in a group on first use.
+//! A client's sessions: several identities, each registered in a group on first use.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The sum of a group's records, computed in the simplest way: the reference for what the store reads and recovers.
+//! A naive model of a group's log: the reference for what the store reads and recovers.
 
 use bytes::Bytes;
 

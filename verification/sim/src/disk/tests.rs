@@ -1,4 +1,4 @@
-//! What the simulated world relies on.
+//! Tests the disk behaviour that the simulated world relies on.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Draws the faults of a run one by one, from the kinds that its [`Swarm`] has.
+//! Picks a run's faults one by one, from the kinds in its [`Swarm`].
 
 use std::collections::BTreeSet;
 

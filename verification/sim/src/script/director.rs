@@ -1,4 +1,4 @@
-//! Watches a cluster, simulated or real, and decides what a script wants done now.
+//! Watches a simulated or real cluster, and decides which script steps are due.
 
 use std::collections::{BTreeMap, BTreeSet};
 

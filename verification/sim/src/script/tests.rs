@@ -1,3 +1,5 @@
+//! Tests fault scripts.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::ReplicaId;

@@ -1,4 +1,4 @@
-//! Checks recorded histories: whether there is any valid explanation for what clients saw.
+//! Checks recorded histories for linearizability and strict serializability.
 //!
 //! [`jepsen`] reads the usual formats, [`clients`] our own. [`linear`] checks registers, keys and lists, [`totals`] the
 //! totals of accounts, and `together` operations on several of them at once.

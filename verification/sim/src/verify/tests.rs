@@ -1,4 +1,4 @@
-//! Ten thousand correct operations with one error among them.
+//! Tests that one error is found among ten thousand correct operations.
 
 use drachma_protocol::rng::Rng;
 

@@ -1,4 +1,4 @@
-//! Carries out the effects of roles and clients.
+//! Executes the effects of roles and clients.
 
 use drachma_protocol::ids::{GroupId, Slot};
 use drachma_protocol::ledger::snapshot::Snapshot;

@@ -1,4 +1,4 @@
-//! The events of a world, and their queue.
+//! Simulation events and their queue.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

@@ -1,4 +1,4 @@
-//! Carries out faults: crashes and restarts, pauses, partitions, and what other nodes notice of them.
+//! Injects crashes, restarts, pauses and partitions, and notifies the nodes that would notice.
 
 use std::collections::BTreeSet;
 

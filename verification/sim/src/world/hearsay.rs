@@ -1,4 +1,4 @@
-//! A liar with a node's certificate, and the operator who helps a node that cannot verify the truth.
+//! Simulates a malicious node, and the operator who syncs a node that cannot verify its map.
 //!
 //! No lie may have any effect. The checkers of members and of agreement notice if one deletes a replica or enters a log.
 

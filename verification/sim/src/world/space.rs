@@ -1,4 +1,4 @@
-//! Disks without room for copies. Until the faults end, their groups must take no shards, and their learners no entries.
+//! Nearly full disks. Until the faults end, their groups must take no shards, and their learners no entries.
 
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::moves::{CopyState, MoveCommand, MoveMessage};

@@ -1,4 +1,4 @@
-//! Loses one leader under load and measures how long its group is unavailable, for [`crate::failover`].
+//! Fails one leader under load and measures how long its group is unavailable, for [`crate::failover`].
 
 use drachma_protocol::ids::{GroupId, NodeId, TxnId};
 use drachma_protocol::model::Outcome;

@@ -1,4 +1,4 @@
-//! Observation: what the checkers see, what is counted, and when a run is over.
+//! Feeds the checkers, counts events, and decides when a run is over.
 
 use std::collections::BTreeMap;
 

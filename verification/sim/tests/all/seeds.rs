@@ -1,4 +1,4 @@
-//! The hunt as part of the test suite: the real roles under every fault and every checker.
+//! Runs simulator seeds in the test suite: the real roles under every fault and every checker.
 //!
 //! `DRACHMA_SEEDS` sets the number of seeds, `DRACHMA_SEED_FROM` the first one. `drachma sim` does the same and more.
 

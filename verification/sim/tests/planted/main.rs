@@ -1,4 +1,4 @@
-//! Known bugs, planted to test the hunt. A bug is planted for the whole process, so these tests are a program of their
+//! Known bugs, planted to test the simulator. A bug is planted for the whole process, so these tests are a program of their
 //! own, and every simulation here holds a [`Planting`](drachma_sim::planted::Planting).
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]

@@ -1,4 +1,4 @@
-//! The models find each planted bug that they can see.
+//! Tests that the models find every planted bug within their scope.
 
 use drachma_protocol::planted::Bug;
 use drachma_sim::model::{self, Name, Options};

@@ -1,4 +1,4 @@
-//! Commands that wait to be proposed.
+//! Buffers commands until the next proposal.
 //!
 //! There is no timer: a batch is closed when the pipeline has room. Commands of this node's roles come first, because
 //! they relieve other groups, but they never keep clients out of two entries in a row.

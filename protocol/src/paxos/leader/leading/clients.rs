@@ -1,4 +1,4 @@
-//! Converts clients' requests for a leader.
+//! Converts client requests for the leader.
 
 use crate::ids::Origin;
 use crate::message::client::{Call, CancelCall, DEADLINE_LIMIT, ReadCall, Why};

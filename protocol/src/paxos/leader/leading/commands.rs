@@ -1,4 +1,4 @@
-//! Commands on their way through the log: collects them for the next entry, and sends their results to the clients.
+//! Collects commands for the next entry, and sends their results to the clients.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! What a leader knows about its followers: who has promised, how much each has accepted, and who is heard.
+//! Tracks each follower's promise, accepted length and liveness.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

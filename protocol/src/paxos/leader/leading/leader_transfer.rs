@@ -1,4 +1,4 @@
-//! Leadership transfer: an operator wants another node to lead, this node shuts down, or it is to be removed.
+//! Transfers leadership at an operator's request, at shutdown, or before this node is removed.
 //!
 //! There are three steps, and the transfer may fail in each. **Choose** a follower that is reachable and nearly up to
 //! date. **Drain**: propose nothing more until that follower has accepted all entries and all of them are chosen; new

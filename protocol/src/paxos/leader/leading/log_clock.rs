@@ -1,4 +1,4 @@
-//! The log time at a leader, and when an entry is needed to advance it.
+//! Tracks log time at the leader, and decides when an entry must advance it.
 
 use crate::message::local::{AppliedTo, Serve};
 use crate::paxos::leader::clocks::Clocks;

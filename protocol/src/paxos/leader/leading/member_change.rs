@@ -1,4 +1,4 @@
-//! Changes the members of a group, one entry at a time.
+//! Executes membership changes, one entry at a time.
 //!
 //! Whenever other members are wanted, nothing more is proposed until all entries are chosen. Then one entry lists the new
 //! members, and nothing follows it until the old members and the new ones have chosen it (hazard S24). That only begins if

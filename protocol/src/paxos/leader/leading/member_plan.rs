@@ -1,4 +1,4 @@
-//! Decides which members come next: judges an operator's order, and finds the next step of a change.
+//! Plans membership changes: validates an operator's order, and picks the next step.
 
 use crate::ids::{Incarnation, NodeId};
 use crate::message::members::{MembersCall, MembersResult};

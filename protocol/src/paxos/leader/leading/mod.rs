@@ -1,4 +1,4 @@
-//! The leader's work: collects commands into entries, and replicates these until they are chosen.
+//! The active leader: batches commands into entries, and replicates them until they are chosen.
 //!
 //! [`Leading`] connects its parts. From the bottom up: [`followers`] has what is known about the other replicas, and
 //! [`replication`] appends entries, synchronises the other logs and counts acknowledgements. [`log_clock`] advances log

@@ -1,4 +1,4 @@
-//! Carries out what is due, and checks the nodes: which have ended or are paused, and whose disk is repaired.
+//! Runs due actions, and polls the nodes for exits, pauses and repaired disks.
 //!
 //! A node that refuses its disk gets an empty one and is admitted again, as by an operator.
 

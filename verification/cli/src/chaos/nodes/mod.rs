@@ -1,4 +1,4 @@
-//! Carries out the actions of a script on real processes: kills and pauses them by signals, damages the files of
+//! Executes a script's actions on real processes: kills and pauses them by signals, damages the files of
 //! stopped nodes, and makes the nodes themselves drop, delay and damage frames.
 //!
 //! [`Nodes::tick`] is called repeatedly: it ends expired faults, notices which nodes have ended or are paused, and

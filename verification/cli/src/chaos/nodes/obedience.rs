@@ -1,4 +1,4 @@
-//! Sends nodes the faults that they must inject into their frames, until they confirm.
+//! Sends each node its frame faults, and retries until it confirms them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The faults of links, and the resulting requests to each node.
+//! Translates link faults into per-node requests.
 
 use std::collections::BTreeSet;
 
