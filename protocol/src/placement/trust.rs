@@ -7,7 +7,9 @@
 //! | the members of a group, or its end | a member of that group |
 //! | a new group, a shard's owner, a node's address | a member of any group; an address also from its node |
 //! | the removal of a node | a member of every group that still has the node |
-//! | a fact that takes a replica from the receiver | no map: only that replica's log, or the *report* of a member that is not read-only |
+//! | a fact that takes a replica from the receiver | no map: only that replica's log, or the *report* of a member |
+//!
+//! Read-only members are not believed about their group or its nodes.
 //!
 //! A report is a fact that the sender's own replica has applied and has on disk. It is never passed on, so no chain of honest
 //! nodes turns one false map into a report. Until it has one, the receiver's map stays as it is and its replica runs.
@@ -56,6 +58,14 @@ struct Claim {
     silence: u32,
 }
 
+impl GroupFact {
+    /// Whether a node is believed about this group. A read-only member cannot harm the group through its log, so it must not
+    /// through the map either.
+    fn is_spoken_for_by(&self, node: NodeId) -> bool {
+        self.has(node) && (!self.read_only.contains(&node) || self.joining.contains(&node))
+    }
+}
+
 impl ClusterMap {
     /// Whether a node has a replica of a group, or shall get one. Paxos messages of other nodes are dropped.
     pub fn is_member(&self, group: GroupId, node: NodeId) -> bool {
@@ -94,7 +104,7 @@ impl ClusterMap {
     /// Whether a peer is believed about a group.
     pub fn believes(&self, from: NodeId, fact: &GroupFact) -> bool {
         match self.group(fact.group) {
-            Some(known) if known.has(from) => true,
+            Some(known) if known.is_spoken_for_by(from) => true,
             // Operators reserve, found and abandon groups. No log knows of that, so any group's member may pass it on.
             Some(known) if known.stage > GroupStage::Reserved && !(known.may_found() && fact.may_found()) => false,
             _ => self.is_in_any_group(from),
@@ -117,9 +127,7 @@ impl Trust {
         let mut merged = Merged::default();
         for fact in believed {
             if planted!(Bug::DeletedUnconfirmed => false, else self.is_dismissed_by(map, hosted, fact)) {
-                if map.group(fact.group).is_some_and(|known| !known.read_only.contains(&from)) {
-                    self.successors.insert(fact.group, fact.nodes().collect());
-                }
+                self.successors.insert(fact.group, fact.nodes().filter(|node| fact.is_spoken_for_by(*node)).collect());
                 self.doubt(map, from, fact);
             } else {
                 map.merge_group(fact, &mut merged);
@@ -128,7 +136,9 @@ impl Trust {
         let is_member = was_member || map.is_in_any_group(from);
         for fact in &other.nodes {
             let is_believed = match fact.is_removed {
-                true => is_member && map.open_groups().all(|group| !group.has(fact.node) || group.has(from)),
+                true => {
+                    is_member && map.open_groups().all(|group| !group.has(fact.node) || group.is_spoken_for_by(from))
+                }
                 false => is_member || fact.node == from,
             };
             if is_believed {
@@ -164,10 +174,7 @@ impl Trust {
         let mut merged = Merged::default();
         for fact in facts {
             let is_successor = self.successors.get(&fact.group).is_some_and(|nodes| nodes.contains(&from));
-            // A read-only member cannot harm its group through the log, so it must not through the map either.
-            let is_harmless = !self.is_dismissed_by(map, hosted, fact);
-            let counts = |known: &GroupFact| known.has(from) && (is_harmless || !known.read_only.contains(&from));
-            if is_successor || map.group(fact.group).is_some_and(counts) {
+            if is_successor || map.group(fact.group).is_some_and(|known| known.is_spoken_for_by(from)) {
                 self.confirm(map, hosted, fact, &mut merged);
             }
         }
@@ -178,7 +185,8 @@ impl Trust {
     /// has any.
     pub fn on_removal(&self, map: &mut ClusterMap, from: NodeId) -> Merged {
         let has_groups = map.is_in_any_group(self.node);
-        let is_believed = map.open_groups().any(|fact| fact.has(from) && (!has_groups || fact.has(self.node)));
+        let is_believed =
+            map.open_groups().any(|fact| fact.is_spoken_for_by(from) && (!has_groups || fact.has(self.node)));
         let own = map.nodes.iter_mut().find(|fact| fact.node == self.node).filter(|_| is_believed);
         Merged { is_new: own.is_some_and(|fact| !std::mem::replace(&mut fact.is_removed, true)), conflicts: Vec::new() }
     }
@@ -300,11 +308,12 @@ mod tests {
 
     #[test]
     fn a_read_only_member_takes_no_replica_from_a_voter() {
-        for fact in [closed(), g1(1000, &[9])] {
+        for fact in [closed(), g1(1000, &[9]), g1(1000, &[1, 2, 3, 9])] {
             let mut node = Node::new(1);
             node.1 = with(GroupFact { read_only: ids(&[9]), ..g1(3, &[1, 2, 3]) });
             assert!(!node.hears(9, &with(fact.clone())) && !node.is_told(9, fact.clone()) && !node.leaves());
-            assert!(node.is_told(2, fact) && node.leaves());
+            assert!(!node.0.on_removal(&mut node.1, NodeId(9)).is_new);
+            assert!(node.is_told(2, fact));
         }
     }
 
