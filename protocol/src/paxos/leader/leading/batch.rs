@@ -15,12 +15,10 @@ use crate::time::{Span, Time};
 use crate::wire::codec::Encode;
 
 use super::acks::AckLevel;
-use super::shares::Sender;
+use super::shares::{LARGE_STEP, Sender};
 
 /// A command takes at least this much room, in bytes, because small ones cost time, too.
 const SMALLEST: usize = 96;
-/// The size in bytes from which a step of a transaction across groups waits while the share of these is full.
-const LARGE: usize = 4096;
 /// Maximum size of waiting clients' commands in bytes: about a second's work, whether they are large or small.
 const WAITING_BYTES: usize = 16 * 1024 * 1024;
 /// If a connection's next command has waited this long, no more of its commands are accepted, so that clients still
@@ -139,7 +137,7 @@ impl Batch {
         if blocked.contains(&Sender::Transactions) {
             while let Some((command, bytes)) = self.internal.front()
                 && let Some(txn) = command.transaction()
-                && (*bytes >= LARGE || self.parked_steps.contains_key(&txn))
+                && (*bytes >= LARGE_STEP || self.parked_steps.contains_key(&txn))
             {
                 *self.parked_steps.entry(txn).or_default() += 1;
                 self.parked.extend(self.internal.pop_front());

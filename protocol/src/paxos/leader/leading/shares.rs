@@ -20,6 +20,8 @@ use crate::wire::codec::Encode;
 const SHARE: usize = 512 * 1024;
 /// The share of the only active user. It bounds the wait for the first command of a second one.
 const SOLE_SHARE: usize = 4 * SHARE;
+/// The size in bytes from which a step of a transaction across groups takes a share, and waits if that is full.
+pub(super) const LARGE_STEP: usize = 4096;
 /// How long a user counts as active after a command.
 const ACTIVE: Span = Span::from_millis(60_000);
 /// The size in bytes from which an entry is followed by a pause.
@@ -74,7 +76,10 @@ impl Shares {
         for command in commands {
             let (sender, bytes) = match command {
                 Command::Client(Submission { command, by }) => (Sender::User(by.user().cloned()), command.body.len()),
-                _ if command.transaction().is_some() => (Sender::Transactions, command.encoded_len()),
+                // Steps that never wait must not fill the share, or they could keep the others waiting for ever.
+                _ if command.transaction().is_some() && command.encoded_len() >= LARGE_STEP => {
+                    (Sender::Transactions, command.encoded_len())
+                }
                 _ => continue, // Bundles and shard moves have windows of their own.
             };
             match loads.iter_mut().find(|load| load.sender == sender) {
