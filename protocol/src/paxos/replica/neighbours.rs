@@ -100,6 +100,8 @@ impl Neighbours {
         let LogPosition { group, ref lineage, applied, date } = *position;
         let is_alarm = from.group == cx.common.config.group;
         let is_trusted = match is_alarm {
+            // A witness trades with no group, and gets no report that would end the alarm.
+            true if cx.common.is_witness() => false,
             true => {
                 self.replicas.iter().any(|(other, _)| *other == group)
                     && cx.common.membership.electorate().contains(&from.node)
