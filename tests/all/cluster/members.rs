@@ -108,8 +108,9 @@ fn every_disk_of_a_group_is_lost_once_and_nothing_else() {
         data::wipe(&root, node).unwrap();
         data::format(&settings, &root, node).unwrap();
         rig.cluster.start(node).unwrap();
+        rig.runtime.block_on(rig.cluster.wait_ready(node, crate::rig::PATIENCE)).unwrap();
         replace_disk(&rig, node);
-        let again = rig.cli(&["member", "replace-disk", &node.to_string()]);
+        let again = rig.cli(&["member", "replace-disk", &node.to_string(), "--timeout", "60s"]);
         assert!(text(&again.stdout).contains("already a member"), "{}", text(&again.stderr));
         load.wait_committed(200);
     }

@@ -45,7 +45,8 @@ pub async fn groups(admin: &Admin, node: NodeId) -> Result<Vec<GroupId>, Error> 
 /// # Errors
 /// If that has not happened by the deadline, or the leader has not heard from the node for 5 s.
 pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instant) -> Result<ReplaceDiskDone, Error> {
-    let contact = Instant::now() + CONTACT_TIMEOUT;
+    // The leader that does not hear the node, and since when. A new leader needs time, too.
+    let mut unheard = None;
     let mut last = Error::NoLeader(group);
     while Instant::now() < deadline {
         if let Some((leader, _)) = admin.leader(group).await {
@@ -55,7 +56,9 @@ pub async fn admit(admin: &Admin, group: GroupId, node: NodeId, deadline: Instan
                 Ok(OperatorAnswer::ReplaceDisk(done)) if done.end.is_member() => return Ok(done),
                 Ok(OperatorAnswer::ReplaceDisk(done)) => {
                     last = Error::DiskNotAdmitted { node, group, end: done.end };
-                    if done.end == ReplaceDiskEnd::Down && Instant::now() >= contact {
+                    let same = unheard.filter(|(before, _)| *before == leader);
+                    unheard = (done.end == ReplaceDiskEnd::Down).then(|| same.unwrap_or((leader, Instant::now())));
+                    if unheard.is_some_and(|(_, since)| since.elapsed() >= CONTACT_TIMEOUT) {
                         break;
                     }
                 }
