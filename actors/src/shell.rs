@@ -423,13 +423,24 @@ impl Shell {
         match trace {
             Trace::Event { event, detail, notable: true } => match warning(*event) {
                 Some(text) => tracing::warn!(%node, %group, role, event = event.name(), "{text}: {detail}"),
-                None => tracing::info!(%node, %group, role, event = event.name(), "{detail}"),
+                None => tracing::info!(%node, %group, role, event = event.name(), "{}{detail}", lead_in(*event)),
             },
             Trace::Event { event, detail, .. } => {
                 tracing::debug!(%node, %group, role, event = event.name(), "{detail}")
             }
             Trace::Timer(timer) => tracing::debug!(%node, %group, role, timer = timer.name()),
         }
+    }
+}
+
+// The words that make a sentence of an event's detail, such as `with 2.r1`.
+fn lead_in(event: Event) -> &'static str {
+    match event {
+        Event::Stand => "starting an election ",
+        Event::Lead => "won the election ",
+        Event::Serve => "serving as the leader ",
+        Event::Deposed => "deposed: ",
+        _ => "",
     }
 }
 
