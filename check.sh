@@ -74,7 +74,7 @@ step_alerts() {
 
 # The systemd unit: valid, and as hardened as it was.
 step_unit() {
-  command -v systemd-analyze >/dev/null || { echo "skipped: there is no systemd-analyze (Debian: apt-get install systemd)"; return; }
+  [[ $(systemd-analyze --help 2>&1) == *--offline* ]] || { echo "skipped: there is no systemd-analyze 250 or later"; return; }
   local copy said
   copy=$(mktemp -d)
   # The program must exist, and unknown keys are only warnings.

@@ -4,8 +4,8 @@
 # Without arguments every target runs for ten minutes. It starts with a copy of the corpus in git, and stores new inputs in the
 # build directory, where the next run continues. Findings are written to verification/fuzz/artifacts/TARGET/; the script then ends with
 # status 1, after all targets have run.
-# Needs a stable toolchain and a C++ compiler. With a nightly one, `cargo fuzz run --features coverage TARGET` adds the
-# address sanitizer; with stable, `cargo fuzz run --features coverage --sanitizer none TARGET`.
+# Needs a stable toolchain and a C++ compiler. With a nightly one and cargo-fuzz,
+# `cargo fuzz run --fuzz-dir verification/fuzz --features coverage TARGET` adds the address sanitizer.
 set -euo pipefail
 cd "$(dirname "$0")"
 

@@ -14,7 +14,7 @@ use tokio::task::{JoinError, JoinSet};
 use super::{Flaw, Stage};
 
 /// Timeout for reads of the remaining data, when there are no more writes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of setup transactions in parallel: they are independent of each other.
 const TRANSACTIONS: usize = 64;
 /// Number of setup batches in parallel. A single request for all transfers would reach its deadline.
@@ -140,7 +140,7 @@ async fn scan(client: &Client, from: Key, closing: &mut Closing) -> Result<(), F
 async fn query(client: &Client, reads: &[Operation]) -> Result<Vec<Reply>, Flaw> {
     let mut replies = Vec::with_capacity(reads.len());
     for reads in reads.chunks(OPERATIONS_LIMIT) {
-        let read = client.query(reads, Some(PATIENCE)).await;
+        let read = client.query(reads, Some(READ_TIMEOUT)).await;
         replies.extend(read.map_err(|status| format!("the final read failed: {status:?}"))?);
     }
     Ok(replies)

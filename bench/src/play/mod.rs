@@ -67,7 +67,7 @@ impl Stage {
         let operation = player.next()?;
         let (kind, groups) = (kind_of(&operation), self.groups_of(&operation));
         let begun = Instant::now();
-        let (answer, again) = carry_out(client, &operation, patience).await;
+        let (answer, again) = execute(client, &operation, patience).await;
         let took = begun.elapsed();
         let counts = OutcomeCounts { again, ..counts_of(&operation, &answer) };
         let observed = Observed { operation, answer };
@@ -160,7 +160,7 @@ fn kind_of(operation: &Operation) -> Kind {
 }
 
 /// The result of an operation, and the number of retries.
-async fn carry_out(client: &Client, operation: &Operation, patience: Option<Duration>) -> (Answer, u64) {
+async fn execute(client: &Client, operation: &Operation, patience: Option<Duration>) -> (Answer, u64) {
     let again = |attempts: u32| u64::from(attempts.saturating_sub(1));
     // Rare cases are boxed: futures are moved, and are as large as their largest part.
     match operation {
