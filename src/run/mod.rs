@@ -1,7 +1,7 @@
 //! `drachma run`: executes files of transactions.
 //!
 //! [`plan`] checks everything that can be checked before anything is started, and [`identity`] derives the ids of rows;
-//! [`cluster`] has the nodes; [`engine`] sends the rows; [`settle`] restarts all nodes, gets final outcomes and runs
+//! [`cluster`] has the nodes; [`engine`] sends the rows; [`settle`] ends a set with
 //! the audit; [`report`] prints.
 
 mod args;

@@ -1,6 +1,7 @@
 //! Plans and validates a run before anything starts.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -44,6 +45,12 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    /// Whether the run rehearses failures, on a cluster of its own or with a file that stops nodes. Only then does it start
+    /// nodes and cancel open rows at its end: real payments must stay repeatable, and nodes may be down for a reason.
+    pub(super) fn is_rehearsal(&self) -> bool {
+        self.embedded || self.scenario.needs_control()
+    }
+
     /// Reads the files and the configuration, and checks that they match.
     ///
     /// # Errors
@@ -67,6 +74,10 @@ impl Plan {
             ));
         }
         let record = |path: &PathBuf| {
+            let file = |path: &PathBuf| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+            if file(path).is_some() && args.files.iter().chain(&args.expect).any(|input| file(input) == file(path)) {
+                return Err(Failure::usage(format!("--history would overwrite the input {}", path.display())));
+            }
             Recorder::create(path).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
         };
         let recorder = args.history.as_ref().map(record).transpose()?;

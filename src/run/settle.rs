@@ -1,5 +1,5 @@
-//! The end of a set or run: prints balances, restarts all nodes, gets final outcomes of open transfers, and runs the
-//! audit.
+//! The end of a set or run: prints balances, and runs the audit. A rehearsal first restarts all nodes, and gets the final
+//! outcomes of open transfers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::engine::Engine;
 use super::report::{Amount, BalancesLine, Held};
 use crate::exit::{Exit, Failure};
+use crate::output;
 
 /// Timeout of a replica's response.
 const ANSWER: Duration = Duration::from_secs(2);
@@ -32,12 +33,14 @@ impl Engine<'_> {
     pub(super) async fn settle(&mut self, set: &Set, rows: Range<usize>) -> Result<(), Failure> {
         if self.link().client.grant(ANSWER).await.is_ok_and(|grant| !grant.has(UserRole::Operator)) {
             self.is_audited = false;
-            let open = self.cancel().await?.into_iter().next();
+            let open = self.conclude().await?.into_iter().next();
             return open.map_or(Ok(()), |row| Err(Failure::unavailable(format!("row {row} has no final outcome"))));
         }
         self.balances(set.number, rows).await;
-        self.cluster.restore().await?;
-        let unsettled = self.cancel().await?;
+        if self.plan.is_rehearsal() {
+            self.cluster.restore().await?;
+        }
+        let unsettled = self.conclude().await?;
         let settings = self.cluster.settings();
         let opening = Opening { accounts: settings.accounts(), balance: settings.initial_balance() };
         let answered = self.committed.len() as u64;
@@ -110,9 +113,16 @@ impl Engine<'_> {
         }
     }
 
-    /// Gets and prints the final outcome of every open transfer. Returns those without one.
-    async fn cancel(&mut self) -> Result<Vec<usize>, Failure> {
+    /// In a rehearsal, gets and prints the final outcome of every open transfer. Returns those without one.
+    async fn conclude(&mut self) -> Result<Vec<usize>, Failure> {
         let mut open = std::mem::take(&mut self.open).into_iter();
+        if !self.plan.is_rehearsal() && open.len() > 0 {
+            let run_id = &self.plan.identities.run_id;
+            output::remark(format!(
+                "to pay the open rows, repeat the run with --run-id {run_id}; nothing is paid twice"
+            ));
+            return Ok(open.collect());
+        }
         let mut settled = BTreeMap::new();
         let mut flight = JoinSet::new();
         loop {

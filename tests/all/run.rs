@@ -6,10 +6,11 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use drachma_protocol::ids::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::rig::{Scratch, command};
+use crate::rig::{Rig, Scratch, command, configuration};
 
 fn sample(name: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/runs").join(name).display().to_string()
@@ -354,4 +355,18 @@ fn the_large_run_file_gives_the_expected_result() {
     let output = run(&["--embedded", "--isolate-sets", "--expect", &expected, &file.display().to_string()]);
     assert_exit(&output, 0);
     println!("took {:?}", began.elapsed());
+}
+
+#[test]
+fn payments_that_met_an_outage_are_paid_by_repeating_the_run() {
+    let mut rig =
+        Rig::start("payments_that_met_an_outage_are_paid_by_repeating_the_run", &configuration(2, &[&[1], &[2]]));
+    let scratch = Scratch::new("outage");
+    let file = scratch.file("pay.csv", "1,2,1\n1001,1002,1\n");
+    rig.cluster.kill(NodeId(2)).unwrap();
+    rig.expect(3, &format!("run {file} --run-id january --deadline 2s"), "repeat the run with --run-id january");
+    rig.says(3, "ping");
+    rig.start_node(NodeId(2));
+    rig.expect(0, &format!("run {file} --run-id january --deadline 60s"), "2 committed");
+    rig.expect(2, &format!("run {file} --history {file}"), "would overwrite");
 }
