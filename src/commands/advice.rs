@@ -65,7 +65,6 @@ fn hint(error: &Error) -> Option<String> {
         | Error::NodeRemovalUnconfirmed(_)
         | Error::GroupRemovalUnconfirmed(_) => "it may still take effect; repeating the command is safe",
 
-        Error::AlreadyThere { .. } => "`drachma shard list` shows the group of each shard",
         Error::AlreadyMoving { shard, .. } => {
             &format!("wait for that move, or end it with `drachma shard cancel {shard}`")
         }

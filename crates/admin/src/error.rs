@@ -60,9 +60,6 @@ pub enum Error {
     /// Every group was excluded from balancing.
     #[error("no group is left for the shards")]
     NoGroupLeft,
-    /// All shards are in the target group already.
-    #[error("{group} already has {}", ranges(.shards))]
-    AlreadyThere { group: GroupId, shards: Vec<ShardId> },
     /// The shard is moving to another target, which may be unknown.
     #[error("{shard} is already moving to {}", .target.map_or_else(|| "another group".to_owned(), |it| it.to_string()))]
     AlreadyMoving { shard: ShardId, target: Option<GroupId> },
@@ -224,8 +221,7 @@ impl Error {
             | Error::NoReplica { .. }
             | Error::NeverLeads { .. }
             | Error::LeaderNotTransferred { end: LeaderTransferEnd::NotMember, .. } => ErrorKind::Invalid,
-            Error::AlreadyThere { .. }
-            | Error::AlreadyMoving { .. }
+            Error::AlreadyMoving { .. }
             | Error::NotMoving(_)
             | Error::TooManyAtOnce { .. }
             | Error::TooManyMoves(_)

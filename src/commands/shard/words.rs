@@ -35,7 +35,7 @@ pub(super) fn detail(status: &MoveStatus) -> Option<String> {
         }
         (MovePhase::Paused, _) => format!("{copied}; `drachma shard move {shard} {target}` resumes"),
         (MovePhase::Waiting, Some(group)) if group != target => format!("a transaction in doubt needs {group}"),
-        (MovePhase::Waiting, _) => format!("no response from {target}"),
+        (MovePhase::Waiting, _) => format!("no response from {target}; `drachma health` may say why"),
         (MovePhase::DatesDiffer, _) => format!("the clocks of {target} are behind those of the source"),
         (MovePhase::Draining | MovePhase::Frozen, _) => format!("handover attempt {attempts}"),
         (MovePhase::Committed, _) => format!("{target} has not confirmed it yet"),

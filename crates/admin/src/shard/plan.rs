@@ -72,14 +72,11 @@ impl Plan {
     /// Plans to move shards to one group.
     ///
     /// # Errors
-    /// Those of [`Plan::new`]; also if the group does not exist, or has all these shards already.
+    /// Those of [`Plan::new`]; also if the group does not exist.
     pub async fn move_to(admin: &Admin, shards: &[Selection], group: GroupId) -> Result<Plan, Error> {
         check_group(admin, group)?;
         let shards = selected(admin, shards)?;
         let survey = Survey::take(admin).await;
-        if shards.iter().all(|shard| survey.owner(*shard).owner == group) {
-            return Err(Error::AlreadyThere { group, shards: Vec::from_iter(shards) });
-        }
         let targets = shards.into_iter().map(|shard| (shard, group)).collect();
         Plan::from_survey(admin, survey, &targets).await
     }
