@@ -109,6 +109,7 @@ fn hint(error: &Error) -> Option<String> {
         Error::GroupStarting(_) => "repeat the command once it has one",
         Error::PanickedAgain { .. } => "see its log. Start it with a corrected build, and repeat the command",
         Error::ResumeUnconfirmed { .. } => "repeat the command when all nodes are up",
+        Error::MovesLost { .. } => "put its newer data directories back, or restore all groups from one backup",
         Error::LossUnconfirmed(_) => "the other nodes have accepted the loss; repeat the command when all are up",
         _ => return None,
     };

@@ -180,6 +180,12 @@ pub enum Error {
     /// These nodes have not accepted a group's loss; the others have.
     #[error("no response from {}", list(.0))]
     LossUnconfirmed(Vec<NodeId>),
+    /// The group whose loss should be accepted is not the one that is `reported`.
+    #[error("no replica reports that {group} went back in time, but {} did", list(.reported))]
+    OtherGroupWentBack { group: GroupId, reported: Vec<GroupId> },
+    /// The group has forgotten that these shards came or left.
+    #[error("{group} has also lost the moves of {}, which would be in two groups or in none", ranges(.shards))]
+    MovesLost { group: GroupId, shards: Vec<ShardId> },
 
     /// The node is not one of the group's `voters`.
     #[error("{node} has no replica of {group}; its nodes are {}", list(.voters))]
@@ -222,6 +228,8 @@ impl Error {
             | Error::NeverLeads { .. }
             | Error::LeaderNotTransferred { end: LeaderTransferEnd::NotMember, .. } => ErrorKind::Invalid,
             Error::AlreadyMoving { .. }
+            | Error::OtherGroupWentBack { .. }
+            | Error::MovesLost { .. }
             | Error::NotMoving(_)
             | Error::TooManyAtOnce { .. }
             | Error::TooManyMoves(_)

@@ -121,6 +121,10 @@ async fn accept_loss(context: &Context, lost: GroupId, is_confirmed: bool) -> Ou
         Error::NoSuchGroup { .. } | Error::GroupRemoved { .. } => Failure::usage(format!("there is no group {lost}")),
         error => error.into(),
     })?;
+    let Some(acceptance) = acceptance else {
+        output::remark("Nothing to do: no replica reports a group that went back in time");
+        return Ok(Exit::Done);
+    };
     if !is_confirmed {
         let deed = format!("transfers that {lost} has forgotten will exist in the other groups only, for good");
         return Err(Failure::usage(deed).hint("see `group_went_back` in docs/guides/runbook.md; add --yes to confirm"));

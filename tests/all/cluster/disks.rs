@@ -80,12 +80,13 @@ fn a_group_that_has_lost_acknowledged_transfers_stops_and_names_who_has_them() {
     rig.expect(0, "transfer 3 4 1", "committed");
 }
 
-#[test]
-fn the_others_stop_trading_with_a_group_that_was_restored_alone() {
-    let mut rig = start("the_others_stop_trading_with_a_group", &[&["n1"], &["n2"]]);
+/// Two groups, of which g2 has forgotten this command and two transfers, and g1 has noticed that.
+fn g2_restored_alone(name: &str, forgotten: &str) -> Rig {
+    let mut rig = start(name, &[&["n1"], &["n2"]]);
     rig.cluster.stop(&[N2]).unwrap();
     let copy = back_up(&rig, N2);
     rig.start_all();
+    rig.says(0, forgotten);
     let records = |rig: &Rig| match rig.try_ask(N1, GroupId::NONE, OperatorCall::NodeStatus(NoArguments {}))? {
         OperatorAnswer::NodeStatus(status) => {
             status.counters.iter().find(|it| it.name == "log_records").map(|it| it.value)
@@ -102,13 +103,27 @@ fn the_others_stop_trading_with_a_group_that_was_restored_alone() {
     put_back(&rig, N2, &copy);
     rig.start_all();
     until("g1 notices", || shows(&rig, "not trading with g2"));
+    rig
+}
+
+#[test]
+fn the_others_stop_trading_with_a_group_that_was_restored_alone() {
+    let rig = g2_restored_alone("the_others_stop_trading_with_a_group", "transfer 54 55 1");
     rig.says(3, "transfer 51 1 1");
     rig.says(3, "transfer 2 52 1");
     rig.expect(0, "transfer 3 4 1", "committed");
 
+    rig.expect(1, "group accept-loss g1 --yes", "but g2 did");
     rig.expect(2, "group accept-loss g2", "--yes");
     rig.says(0, "group accept-loss g2 --yes");
     rig.expect(0, "transfer 53 5 1", "committed");
+    rig.expect(0, "group accept-loss g2 --yes", "Nothing to do");
+}
+
+#[test]
+fn a_loss_that_includes_a_move_cannot_be_accepted() {
+    let rig = g2_restored_alone("a_loss_that_includes_a_move", "shard move s0 g2");
+    rig.expect(1, "group accept-loss g2 --yes", "also lost the moves of s0");
 }
 
 /// A file system in memory, which is unmounted when this is dropped.

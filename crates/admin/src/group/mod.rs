@@ -218,15 +218,29 @@ pub struct LossAcceptance {
 }
 
 impl LossAcceptance {
-    /// Plans to accept the loss of this group.
+    /// Plans to accept the loss of this group; `None` if all other replicas respond, and none reports a loss.
     ///
     /// # Errors
-    /// If it does not exist.
-    pub async fn plan(admin: &Admin, lost: GroupId) -> Result<LossAcceptance, Error> {
+    /// If it does not exist or respond, if only another group is reported, or if it has lost moves of shards.
+    pub async fn plan(admin: &Admin, lost: GroupId) -> Result<Option<LossAcceptance>, Error> {
         let map = admin.cluster_map().await?;
         checks::group(&map, lost)?;
+        let groups = replicas::of_all_groups(admin).await;
+        let statuses = || groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.status.as_ref());
+        let reported: BTreeSet<GroupId> = statuses().flatten().flat_map(|it| &it.went_back).copied().collect();
+        if reported.is_empty() && statuses().all(|status| status.is_some()) {
+            return Ok(None);
+        }
+        if !reported.is_empty() && !reported.contains(&lost) {
+            return Err(Error::OtherGroupWentBack { group: lost, reported: Vec::from_iter(reported) });
+        }
+        let shards = Survey::take(admin).await.misplaced_by(lost).ok_or(Error::NoLeader(lost))?;
+        if !shards.is_empty() {
+            return Err(Error::MovesLost { group: lost, shards });
+        }
         let others = map.open_groups().filter(|fact| fact.group != lost);
-        Ok(LossAcceptance { lost, others: others.flat_map(|it| it.nodes().map(|node| (node, it.group))).collect() })
+        let others = others.flat_map(|it| it.nodes().map(|node| (node, it.group))).collect();
+        Ok(Some(LossAcceptance { lost, others }))
     }
 
     /// Makes the other groups trade with it again. Transfers that it has forgotten stay one-sided permanently.

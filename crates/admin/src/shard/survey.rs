@@ -103,6 +103,13 @@ impl Survey {
         }
     }
 
+    /// The shards that a group wrongly takes for its own, or for another group's; `None` if it does not respond.
+    pub(crate) fn misplaced_by(&self, group: GroupId) -> Option<Vec<ShardId>> {
+        let own = &self.groups.get(&group)?.page.map;
+        let term = |it: Ownership| (it.owner == group).then_some(it.term);
+        Some(self.ids().filter(|shard| own.ownership(*shard).and_then(term) != term(self.owner(*shard))).collect())
+    }
+
     /// The groups that have these shards.
     pub(crate) fn owners<'a>(&self, shards: impl IntoIterator<Item = &'a ShardId>) -> BTreeSet<GroupId> {
         shards.into_iter().map(|shard| self.owner(*shard).owner).collect()
