@@ -50,7 +50,7 @@ kinds! {
     MOVE_STUCK: "move_stuck", Warning, shown_after(30), "`drachma shard list --moving` says what it waits for";
     NEAR_LIMIT: "near_limit", Warning, logged_after(0), "raise the limit on all nodes, or move shards to other groups";
     WRONG_CLOCK: "wrong_clock", Warning, logged_after(5), "synchronise the clocks with NTP";
-    LINK_DOWN: "link_down", Warning, shown_after(3), "start PEER if it is down; otherwise check its address, its certificate and the network";
+    LINK_DOWN: "link_down", Warning, shown_after(3), "start PEER if it is down; otherwise check its address, name resolution, its certificate and the network";
     DISK_STALLED: "disk_stalled", Replica, logged_after(0), "check the disk of NODE; if it does not recover, run `drachma member replace NODE NEW`";
     DISK_LOW: "disk_low", Warning, logged_after(0), "add disk space: NODE stops when its disk is full";
     CERTIFICATE_DUE: "certificate_due", Warning, logged_after(0), "replace the identity file of NODE, from `drachma cert renew NODE` or your CA; it needs no restart";

@@ -33,6 +33,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::faults::{FaultInjector, Faults, spring};
 use super::hello::Identity;
+use super::resolver::Resolver;
 use super::writer::Outbox;
 use crate::counters::Counters;
 use crate::security::Security;
@@ -242,6 +243,7 @@ impl Links {
             identity: identity.clone(),
             node,
             address: address.clone(),
+            resolver: Resolver::default(),
             outbox: outbox.clone(),
             called: self.bells.listen(node),
             observer: observer.clone(),
@@ -268,6 +270,7 @@ struct Link {
     identity: Rc<Identity>,
     node: NodeId,
     address: String,
+    resolver: Resolver,
     outbox: Rc<Outbox>,
     called: watch::Receiver<()>,
     observer: Rc<dyn LinkObserver>,
@@ -428,7 +431,7 @@ impl Link {
     }
 
     async fn dial(&self) -> std::io::Result<TcpStream> {
-        let stream = TcpStream::connect(&self.address).await?;
+        let stream = TcpStream::connect(&self.resolver.resolve(&self.address).await?[..]).await?;
         super::prepare(&stream)?;
         rustix::net::sockopt::set_tcp_user_timeout(&stream, SILENCE_MILLIS)?;
         Ok(stream)

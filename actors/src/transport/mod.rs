@@ -25,6 +25,7 @@ pub(crate) mod listener;
 pub(crate) mod lobby;
 pub(crate) mod owner;
 pub(crate) mod places;
+mod resolver;
 pub(crate) mod seeds;
 pub(crate) mod tunnel;
 pub(crate) mod twins;
