@@ -60,7 +60,11 @@ impl Context {
         };
         let client = connected.map_err(|error| match error {
             ClientError::Unreachable(_) => {
-                Failure::unavailable(error).hint("start the cluster with `drachma up`, or name nodes with --endpoints")
+                let hint = match globals.endpoints.is_empty() {
+                    true => format!("the addresses are from {}; name others with --endpoints", settings.origin()),
+                    false => "the addresses (HOST:PORT) are from --endpoints or DRACHMA_ENDPOINTS".to_owned(),
+                };
+                Failure::unavailable(error).hint(format!("{hint}. `drachma up` starts a local cluster"))
             }
             ClientError::Protocol(_) | ClientError::Identity(_) => Failure::usage(error),
         })?;
