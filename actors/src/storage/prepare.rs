@@ -8,6 +8,9 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use super::StorageError;
 use super::files::{self, Layout};
 
+/// The size in bytes of a segment for which the log has to wait, unless a record needs more.
+const HURRIED: u32 = 4 << 20;
+
 type Made = Result<(File, u32), StorageError>;
 
 /// Creates segments filled with zeros while the log is being written.
@@ -51,10 +54,11 @@ impl Preparer {
             if let Some((file, size)) = self.spare.take_if(|(_, size)| *size >= least) {
                 return Ok((file, size));
             }
-            // It is missing, or too small for the record, so create a larger one with the same name.
+            // It is missing, or too small for the record, so create one with the same name. The log waits for it, so it is
+            // small: a new node has no spare when its first large record arrives.
             self.spare = None;
             if !self.busy {
-                self.send(number, size.max(least));
+                self.send(number, size.min(HURRIED).max(least));
             }
             self.busy = false;
             self.spare = Some(self.made.recv().expect("the thread returns the requested segment")?);
