@@ -34,7 +34,7 @@ async fn everything(admin: Admin, place: group::Place, mut reader: replay::Reade
 
     group::relocate(admin, &place).await?;
     group::resume(admin, group, |_| {}).await?;
-    group::LossAcceptance::plan(admin, group).await?.execute(admin).await?;
+    group::LossAcceptance::plan(admin, group).await?.expect("never run").execute(admin).await?;
     group::Addition::plan(admin, &place, false).await?.create(admin, |_| {}).await?;
     match group::Removal::plan(admin, group).await? {
         group::Removal::AlreadyRemoved => Ok(()),
