@@ -44,7 +44,7 @@ pub trait Device {
     /// If they may not be durable.
     fn sync(&mut self, segment: u32) -> Result<(), Self::Error>;
 
-    /// Creates a segment filled with zeros, of `size` or `least` bytes, whichever is more, and returns its size.
+    /// Creates a segment filled with zeros, of at least `least` bytes and usually of `size`, and returns its size.
     /// Replaces an existing segment with the same number. The name and the zeros are durable, so later syncs only have
     /// to write the new data.
     ///
