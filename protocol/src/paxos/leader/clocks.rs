@@ -123,6 +123,8 @@ impl Clocks {
     pub(super) fn go_on_from(&mut self, date: Date, now: Time) {
         let before = self.date(now);
         self.last = (before.max(date), now);
+        // After so long a time the monotonic clock may have jumped, and an old difference would move the date with it.
+        self.ahead = self.ahead.filter(|_| now < self.looked + self.lifetime);
         self.looked = self.looked.max(now);
         assert!(self.date(now) >= before, "the date never goes back");
     }
@@ -370,6 +372,14 @@ mod tests {
                 assert!(when == now || clocks.date(Time(when.0 - 1)) < wanted, "the date is not reached before");
             }
         }
+    }
+
+    #[test]
+    fn a_jump_before_the_first_entry_is_applied_does_not_move_the_date() {
+        let (mut clocks, common) = clocks(&[0, 0, 0], 3);
+        let (date, later) = (clocks.date(common.now), common.now + Span(HOUR));
+        clocks.go_on_from(date, later);
+        assert_eq!(clocks.date(later), date + LIFETIME);
     }
 
     #[test]
