@@ -352,11 +352,12 @@ impl World<'_> {
 
     /// If a replica is the first to have applied the end of its group: whether it had anything left to do.
     pub(super) fn newly_closed(&self, group: GroupId, ledger: &Ledger) -> Option<bool> {
-        let is_new =
-            ledger.is_closed() && !ledger.is_busy() && self.census.get(group).is_some_and(|group| !group.is_closed);
+        let is_new = ledger.is_closed() && self.census.get(group).is_some_and(|group| !group.is_closed);
         is_new.then(|| {
-            let (view, totals) = (ledger.view(), ledger.view().totals());
-            totals.in_doubt + totals.coordinated > 0 || !view.departures().is_empty() || !view.arrivals().is_empty()
+            // A replica may report the end while it applies a later entry, whose transactions are not refused yet.
+            let (view, totals) = (ledger.view(), (!ledger.is_busy()).then(|| ledger.view().totals()));
+            let has_transactions = totals.is_some_and(|totals| totals.in_doubt + totals.coordinated > 0);
+            has_transactions || !view.departures().is_empty() || !view.arrivals().is_empty()
         })
     }
 
