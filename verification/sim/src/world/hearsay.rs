@@ -69,7 +69,13 @@ impl World<'_> {
         let Some(own) = running().find(|it| it.id == self.nodes[node].id).map(|it| &it.cluster) else { return };
         let can_verify = |fact: &GroupFact| {
             let has_news = |it: &Node| it.cluster.group(fact.group).is_some_and(|known| own.lacks(known));
-            running().any(|it| own.believes(it.id, fact) && has_news(it) && self.reaches(self.nodes[node].id, it.id))
+            let id = self.nodes[node].id;
+            // A replica of a closed group needs the report of one of its last voters. An empty one cannot make that itself.
+            let needs_report = fact.stage == GroupStage::Closed
+                && self.nodes[node].disk.hosted().contains_key(&fact.group)
+                && self.nodes[node].trust.unverified().any(|(group, _)| group == fact.group);
+            let can_report = |it: &Node| !needs_report || fact.has(it.id) && !fact.read_only.contains(&it.id);
+            running().any(|it| own.believes(it.id, fact) && has_news(it) && can_report(it) && self.reaches(id, it.id))
         };
         let is_stuck = |fact: &GroupFact| fact.stage > GroupStage::Reserved && own.lacks(fact) && !can_verify(fact);
         if let Some(map) = running().map(|it| &it.disk.map).find(|map| map.groups.iter().any(is_stuck)).cloned() {
