@@ -141,7 +141,7 @@ impl MapKeeper {
 
     /// Records the address with which the node starts.
     pub(crate) fn assert_address(&self, address: &str, now: Date) {
-        self.change(Source::Here, |draft| merged(draft.assert_address(self.node, address, now)));
+        self.change(Source::Here, |draft| merged(draft.assert_address(self.node, address, None, now)));
     }
 
     /// Handles a peer that says that this node was removed, in place of sending its map.

@@ -193,7 +193,7 @@ impl Applicant<'_> {
     fn format_with(&self, settings: &Settings) -> Result<(), Failure> {
         let mut map = data::newest_map(settings, self.root);
         if let Some(address) = &self.own.address {
-            map.assert_address(self.node, address, Date(0));
+            map.assert_address(self.node, address, None, Date(0));
         }
         Ok(data::format_with(settings, &map, self.root, self.node)?)
     }

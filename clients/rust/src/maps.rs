@@ -15,7 +15,7 @@ pub(crate) fn check(map: &MapDone) -> Result<(), &'static str> {
     if map.nodes.is_empty() {
         return Err("it has no nodes");
     }
-    if map.groups.iter().any(|group| group.nodes.iter().all(|node| group.witnesses.contains(node))) {
+    if map.all_groups().any(|group| group.nodes.iter().all(|node| group.witnesses.contains(node))) {
         return Err("a group has no node that could lead it");
     }
     Ok(())
@@ -40,8 +40,10 @@ pub(crate) fn merged(known: &MapDone, other: MapDone, has_failed: impl Fn(NodeId
             nodes.insert(new.node, new);
         }
     }
+    let placements = other.placement.into_iter().chain(known.placement.clone());
     MapDone {
         map,
+        placement: placements.filter(|it| !closed.contains(&it.group)).max_by_key(|it| (it.group, it.version)),
         groups: groups.into_values().filter(|it| !closed.contains(&it.group)).collect(),
         nodes: nodes.into_values().filter(|it| !removed.contains(&it.node)).collect(),
         name: other.name,
@@ -78,6 +80,7 @@ pub(crate) mod tests {
             name: "test".to_owned(),
             closed: Vec::new(),
             removed: Vec::new(),
+            placement: None,
         }
     }
 
@@ -93,6 +96,19 @@ pub(crate) mod tests {
         };
         assert_eq!(merged(&map(), newer.clone(), |_| true), newer);
         assert_eq!(merged(&newer, map(), |_| true), newer);
+    }
+
+    #[test]
+    fn the_placement_group_is_followed_to_new_members_and_to_its_successor() {
+        let with = |group, version, closed: &[GroupId]| {
+            let (group, version) = (GroupId(group), ReplicaId(version));
+            let placement = Some(GroupNodes { group, nodes: vec![NodeId(1)], version, ..GroupNodes::default() });
+            MapDone { placement, closed: closed.to_vec(), ..map() }
+        };
+        for (old, new) in [(with(0, 3, &[]), with(0, 4, &[])), (with(9, 4, &[]), with(5, 0, &[GroupId(9)]))] {
+            assert_eq!(merged(&old, new.clone(), |_| true), new);
+            assert_eq!(merged(&new, old, |_| true), new);
+        }
     }
 
     #[test]

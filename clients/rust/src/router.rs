@@ -90,7 +90,7 @@ impl Router {
     /// its groups.
     pub(crate) fn new(map: MapDone, dialer: Dialer, awake: NodeId, endpoints: &[String]) -> Router {
         let mut routes = Routes::new([]);
-        for group in &map.groups {
+        for group in map.all_groups() {
             routes.set(group.group, &group.nodes, &group.witnesses);
             routes.confirm(group.group, awake);
         }
@@ -405,7 +405,7 @@ impl Router {
         state
             .losses
             .extend(owners.filter(|(before, now)| before != now).map(|(before, _)| (*before, merged.map.epoch)));
-        merged.groups.iter().for_each(|group| state.routes.set(group.group, &group.nodes, &group.witnesses));
+        merged.all_groups().for_each(|group| state.routes.set(group.group, &group.nodes, &group.witnesses));
         merged.closed.iter().for_each(|group| state.routes.remove(*group));
         state.map = Arc::new(merged);
         self.lay_links(&mut state);
@@ -425,7 +425,7 @@ impl Router {
             state.links.insert(known.node, link);
         }
         let State { links, operator_links, routes, .. } = state;
-        let voters = map.groups.iter().flat_map(|group| &group.nodes);
+        let voters = map.all_groups().flat_map(|group| &group.nodes);
         voters.filter(|node| !links.contains_key(node)).for_each(|node| routes.link(*node, false));
         operator_links.retain(|node, link| links.get(node).is_some_and(|new| new.address() == link.address()));
     }

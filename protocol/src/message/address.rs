@@ -1,6 +1,7 @@
 //! Message addresses: a group's roles, and the nodes that run them.
 
 use crate::ids::{GroupId, NodeId};
+use crate::placement::cluster::GroupKind;
 
 /// The roles of a group; each is one actor.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -21,6 +22,15 @@ impl RoleKind {
     /// Every role.
     pub const ALL: [RoleKind; 5] =
         [RoleKind::Replica, RoleKind::Leader, RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover];
+
+    /// The roles that a group runs. A local message to any other role is dropped.
+    pub fn of(kind: GroupKind) -> &'static [RoleKind] {
+        use RoleKind::{Coordinator, Leader, Mover, Participant, Replica};
+        match kind {
+            GroupKind::Data => &[Replica, Leader, Coordinator, Participant, Mover],
+            GroupKind::Placement => &[Replica, Leader],
+        }
+    }
 }
 
 /// A role of a group on a node.

@@ -320,7 +320,7 @@ pub struct MapDone {
     /// The group that owns each shard.
     #[serde(with = "strict")]
     pub map: ShardMap,
-    /// Every open group with its nodes.
+    /// Every open data group with its nodes.
     pub groups: Vec<GroupNodes>,
     /// Every node that is not removed, with its address.
     pub nodes: Vec<NodeAddress>,
@@ -332,6 +332,9 @@ pub struct MapDone {
     /// The nodes that have left the cluster.
     #[serde(default)]
     pub removed: Vec<NodeId>,
+    /// The open placement group. Only operators' requests go to it.
+    #[serde(default)]
+    pub placement: Option<GroupNodes>,
 }
 
 impl MapDone {
@@ -342,12 +345,18 @@ impl MapDone {
         let closed = cluster.groups.iter().filter(|fact| fact.stage == GroupStage::Closed);
         MapDone {
             map,
-            groups: cluster.open_groups().map(GroupNodes::from).collect(),
+            groups: cluster.data_groups().map(GroupNodes::from).collect(),
             nodes: cluster.present_nodes().map(address).collect(),
             name,
             closed: closed.map(|fact| fact.group).collect(),
             removed: cluster.nodes.iter().filter(|fact| fact.is_removed).map(|fact| fact.node).collect(),
+            placement: cluster.placement_group().map(GroupNodes::from),
         }
+    }
+
+    /// The data groups, and then the placement group.
+    pub fn all_groups(&self) -> impl Iterator<Item = &GroupNodes> {
+        self.groups.iter().chain(&self.placement)
     }
 }
 

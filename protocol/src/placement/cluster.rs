@@ -21,10 +21,17 @@ pub const NODES_LIMIT: usize = 4096;
 pub const GROUPS_LIMIT: usize = 4096;
 /// The maximum number of nodes that a cluster has at a time.
 pub const PRESENT_NODES_LIMIT: usize = 1000;
-/// The maximum number of groups with a replica on one node.
+/// The maximum number of data groups with a replica on one node.
 pub const GROUPS_PER_NODE_LIMIT: usize = 64;
 /// The maximum length of a node's address in bytes.
 pub const ADDRESS_LIMIT: usize = 260;
+/// The maximum length of a zone's name in bytes.
+pub const ZONE_LIMIT: usize = 64;
+
+/// Whether a text can name a zone: 1 to [`ZONE_LIMIT`] letters, digits, `-`, `_` and `.`.
+pub fn is_zone_name(name: &str) -> bool {
+    (1..=ZONE_LIMIT).contains(&name.len()) && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it))
+}
 
 /// What is known about a node.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -39,8 +46,20 @@ pub struct NodeFact {
     pub address: String,
     /// The data directory with which it has joined; `None` for the cluster's first nodes.
     pub joined_with: Option<DirectoryId>,
+    /// Its failure domain, such as a rack or a data centre. A node without one shares a zone with no other node.
+    pub zone: Option<String>,
 }
-wire_struct!(NodeFact { node, is_removed, version, address, joined_with });
+wire_struct!(NodeFact { node, is_removed, version, address, joined_with, zone });
+
+/// What a group is for. It never changes.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum GroupKind {
+    /// It may own shards.
+    Data,
+    /// It runs the placement service, and never owns a shard. A cluster is founded with g0; a successor has another id.
+    Placement,
+}
+wire_tags!(GroupKind { 1 => Data, 2 => Placement });
 
 /// The stage in the life of a group.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -75,18 +94,25 @@ pub struct GroupFact {
     pub read_only: Vec<NodeId>,
     /// See [`Members::retired`].
     pub retired: Vec<NodeId>,
+    /// What it is for.
+    pub kind: GroupKind,
 }
-wire_struct!(GroupFact { group, stage, version, founders, voters, joining, witnesses, read_only, retired });
+wire_struct!(GroupFact { group, stage, version, founders, voters, joining, witnesses, read_only, retired, kind });
 
 impl GroupFact {
-    /// The order to found a group. `witnesses` are among the `founders`.
+    /// The order to found a data group. `witnesses` are among the `founders`.
     pub fn founding(group: GroupId, founders: Vec<NodeId>, witnesses: Vec<NodeId>) -> GroupFact {
         let (stage, version, voters) = (GroupStage::Open, ReplicaId(0), founders.clone());
-        let (joining, read_only, retired) = (Vec::new(), Vec::new(), Vec::new());
-        GroupFact { group, stage, version, founders, voters, joining, witnesses, read_only, retired }
+        let (joining, read_only, retired, kind) = (Vec::new(), Vec::new(), Vec::new(), GroupKind::Data);
+        GroupFact { group, stage, version, founders, voters, joining, witnesses, read_only, retired, kind }
     }
 
-    /// An open group with these members.
+    /// The order to found a placement group.
+    pub fn founding_placement(group: GroupId, founders: Vec<NodeId>) -> GroupFact {
+        GroupFact { kind: GroupKind::Placement, ..GroupFact::founding(group, founders, Vec::new()) }
+    }
+
+    /// An open data group with these members. A log does not know its group's kind, so [`ClusterMap::with_kind`] corrects it.
     pub fn of(group: GroupId, founders: Vec<NodeId>, members: &Members) -> GroupFact {
         GroupFact {
             group,
@@ -98,7 +124,13 @@ impl GroupFact {
             witnesses: members.nodes().filter(|node| members.is_witness(*node)).collect(),
             read_only: members.staying_read_only().collect(),
             retired: members.retired.clone(),
+            kind: GroupKind::Data,
         }
+    }
+
+    /// Whether the group may own shards.
+    pub fn is_data(&self) -> bool {
+        self.kind == GroupKind::Data
     }
 
     /// Whether the group is not known to have begun, so that replicas with empty logs may found it (hazard G35).
@@ -114,6 +146,11 @@ impl GroupFact {
     /// Whether a node has a replica or shall get one.
     pub fn has(&self, node: NodeId) -> bool {
         self.nodes().any(|other| other == node)
+    }
+
+    /// Whether two facts are about the same group, and not only about the same id.
+    pub(super) fn is_founded_as(&self, other: &GroupFact) -> bool {
+        (&self.founders, self.kind) == (&other.founders, other.kind)
     }
 
     /// Whether the group needs the replica that a node has.
@@ -204,7 +241,8 @@ pub enum ClusterResult {
     AddressTaken(NodeId),
     /// This node is unknown, or removed.
     NoSuchNode(NodeId),
-    /// This group still names the node; or, to be abandoned, it has begun or owns a shard.
+    /// This group still names the node; or, to be abandoned, it has begun or owns a shard; or it is the placement group, and
+    /// must be closed before a successor is founded.
     InUse(GroupId),
     /// The order makes no sense, or the cluster would exceed a limit.
     Invalid(Nothing),
@@ -217,7 +255,8 @@ impl ClusterMap {
         nodes: impl IntoIterator<Item = (NodeId, String)>,
         groups: impl IntoIterator<Item = GroupFact>,
     ) -> ClusterMap {
-        let fact = |(node, address)| NodeFact { node, is_removed: false, version: 0, address, joined_with: None };
+        let fact =
+            |(node, address)| NodeFact { node, is_removed: false, version: 0, address, joined_with: None, zone: None };
         let (nodes, groups) = (nodes.into_iter().map(fact).collect(), groups.into_iter().collect());
         let mut map = ClusterMap { nodes, groups, owners: Vec::new() };
         map.nodes.sort_by_key(|fact| fact.node);
@@ -236,6 +275,7 @@ impl ClusterMap {
         let is_bounded = self.nodes.len() <= NODES_LIMIT
             && self.groups.len() <= GROUPS_LIMIT
             && self.nodes.iter().all(|fact| fact.address.len() <= ADDRESS_LIMIT)
+            && self.nodes.iter().filter_map(|fact| fact.zone.as_ref()).all(|zone| is_zone_name(zone))
             && self.owners.iter().all(|it| usize::from(it.shard.0) < SHARDS_LIMIT);
         match (is_sorted, is_bounded, self.groups.iter().all(GroupFact::is_sound)) {
             (false, ..) => Err("its facts are not sorted, or occur twice"),
@@ -260,15 +300,40 @@ impl ClusterMap {
         self.nodes.iter().filter(|fact| !fact.is_removed)
     }
 
-    /// The groups that work.
+    /// The groups that work, including the placement group.
     pub fn open_groups(&self) -> impl Iterator<Item = &GroupFact> {
         self.groups.iter().filter(|fact| fact.stage == GroupStage::Open)
     }
 
-    /// Whether a node may have a replica of this group, given those of the other groups.
+    /// The open groups that may own shards. Clients, counts and lists of "the groups" mean these.
+    pub fn data_groups(&self) -> impl Iterator<Item = &GroupFact> {
+        self.open_groups().filter(|fact| fact.is_data())
+    }
+
+    /// The open placement group; `None` between the loss of one and the founding of its successor.
+    pub fn placement_group(&self) -> Option<&GroupFact> {
+        self.open_groups().filter(|fact| !fact.is_data()).last()
+    }
+
+    /// Whether a group is, or was, a placement group.
+    pub fn is_placement(&self, group: GroupId) -> bool {
+        self.group(group).is_some_and(|fact| !fact.is_data())
+    }
+
+    /// A replica's report, with the kind that its group has in this map.
+    pub fn with_kind(&self, report: GroupFact) -> GroupFact {
+        GroupFact { kind: self.group(report.group).map_or(report.kind, |known| known.kind), ..report }
+    }
+
+    /// The zone of a node.
+    pub fn zone(&self, node: NodeId) -> Option<&str> {
+        self.node(node)?.zone.as_deref()
+    }
+
+    /// Whether a node may have a replica of this group, given those of the other groups. The placement group does not count.
     pub fn has_room(&self, node: NodeId, group: GroupId) -> bool {
-        let hosted = self.open_groups().filter(|fact| fact.group != group && fact.nodes().any(|other| other == node));
-        hosted.count() < GROUPS_PER_NODE_LIMIT
+        let hosted = self.data_groups().filter(|fact| fact.group != group && fact.has(node));
+        self.is_placement(group) || hosted.count() < GROUPS_PER_NODE_LIMIT
     }
 
     /// Takes in the newer facts of a [valid](Self::check) map.
@@ -327,7 +392,7 @@ impl ClusterMap {
             Err(at) => self.groups.insert(at, fact.clone()),
             Ok(at) => {
                 let known = &mut self.groups[at];
-                if known.founders != fact.founders && known.stage.min(fact.stage) > GroupStage::Reserved {
+                if !known.is_founded_as(fact) && known.stage.min(fact.stage) > GroupStage::Reserved {
                     return merged.conflicts.push(format!("two groups were founded as {}", fact.group));
                 }
                 if (fact.stage, fact.version) <= (known.stage, known.version) {
@@ -339,14 +404,15 @@ impl ClusterMap {
         merged.is_new = true;
     }
 
-    /// Records a node's own address when it starts. Returns whether the map knows the node.
+    /// Records a node's own address when it starts, and its zone unless that is `None`. Returns whether the map knows the node.
     ///
     /// The version is at least the date, because the cluster may know a later address than this map does: the directory may be
     /// from a backup, or a copy of it may have run elsewhere.
-    pub fn assert_address(&mut self, node: NodeId, address: &str, now: Date) -> bool {
+    pub fn assert_address(&mut self, node: NodeId, address: &str, zone: Option<&str>, now: Date) -> bool {
         let Some(fact) = self.nodes.iter_mut().find(|fact| fact.node == node) else { return false };
         fact.version = fact.version.saturating_add(1).max(now.0);
         address.clone_into(&mut fact.address);
+        fact.zone = zone.map(str::to_owned).or(fact.zone.take());
         true
     }
 
@@ -379,7 +445,7 @@ impl ClusterMap {
         if self.present_nodes().count() >= PRESENT_NODES_LIMIT {
             return Err(ClusterResult::Invalid(Nothing {}));
         }
-        let fact = NodeFact { node, is_removed: false, version: 1, address, joined_with: Some(directory) };
+        let fact = NodeFact { node, is_removed: false, version: 1, address, joined_with: Some(directory), zone: None };
         self.merge_node(&fact, &mut Merged::default());
         Ok(())
     }
@@ -403,9 +469,11 @@ impl ClusterMap {
     }
 
     fn found(&mut self, fact: GroupFact, stage: GroupStage) -> Result<(), ClusterResult> {
-        let is_order = fact == GroupFact::founding(fact.group, fact.founders.clone(), fact.witnesses.clone());
+        let order = GroupFact::founding(fact.group, fact.founders.clone(), fact.witnesses.clone());
+        let is_order = fact == GroupFact { kind: fact.kind, ..order };
         let has_room = (self.groups.len() < GROUPS_LIMIT || self.group(fact.group).is_some())
-            && fact.founders.iter().take(REPLICAS_LIMIT).all(|node| self.has_room(*node, fact.group));
+            && (!fact.is_data()
+                || fact.founders.iter().take(REPLICAS_LIMIT).all(|node| self.has_room(*node, fact.group)));
         let is_sound = fact.is_sound() && Members::may_have(fact.voters.len(), fact.witnesses.len());
         if !is_order || !is_sound || !has_room || fact.group == GroupId(0) {
             return Err(ClusterResult::Invalid(Nothing {}));
@@ -413,10 +481,13 @@ impl ClusterMap {
         if let Some(node) = fact.founders.iter().find(|node| self.node(**node).is_none_or(|known| known.is_removed)) {
             return Err(ClusterResult::NoSuchNode(*node));
         }
+        if let Some(open) = self.placement_group().filter(|open| !fact.is_data() && open.group != fact.group) {
+            return Err(ClusterResult::InUse(open.group));
+        }
         // The reservation of a minority gives way to the order that a majority has agreed to.
         let is_taken = |known: &GroupFact| {
             let gives_way = (known.stage, stage) == (GroupStage::Reserved, GroupStage::Open);
-            let differs = known.founders != fact.founders || known.may_found() && known.witnesses != fact.witnesses;
+            let differs = !known.is_founded_as(&fact) || known.may_found() && known.witnesses != fact.witnesses;
             known.stage == GroupStage::Closed || differs && !gives_way
         };
         if self.group(fact.group).is_some_and(is_taken) {
@@ -481,7 +552,7 @@ mod tests {
         let (mut one, mut two) = (founded(), founded());
         one.learn_group(&at(9, &[1, 2, 4]));
         two.learn_group(&at(4, &[1, 2, 3]));
-        assert!(two.assert_address(NodeId(5), "new:5", Date(0)));
+        assert!(two.assert_address(NodeId(5), "new:5", None, Date(0)));
         assert!(two.learn_owners([Ownership { shard: ShardId(3), term: Term(2), owner: G1 }]));
         let before = one.clone();
         assert!(one.merge(&two).is_new && two.merge(&before).is_new && !one.merge(&founded()).is_new);
@@ -493,11 +564,11 @@ mod tests {
     #[test]
     fn the_address_of_the_last_start_counts_even_from_an_older_map() {
         let (mut original, mut copy) = (founded(), founded());
-        copy.assert_address(NodeId(5), "copy:5", Date(100));
-        original.assert_address(NodeId(5), "host:5", Date(200));
+        copy.assert_address(NodeId(5), "copy:5", None, Date(100));
+        original.assert_address(NodeId(5), "host:5", None, Date(200));
         assert!(!original.merge(&copy).is_new && copy.merge(&original).is_new);
         assert_eq!(copy.nodes[4].address, "host:5");
-        original.assert_address(NodeId(5), "new:5", Date(7));
+        original.assert_address(NodeId(5), "new:5", None, Date(7));
         assert!(copy.merge(&original).is_new, "a clock that went back");
     }
 
@@ -598,5 +669,34 @@ mod tests {
         assert_eq!(founded().order(ClusterOrder::FoundGroup(order(2, &[9]))), ClusterResult::NoSuchNode(NodeId(9)));
         assert!(ClusterMap { groups: vec![order(2, &[])], ..founded() }.check().is_err());
         assert!(ClusterMap { groups: vec![order(2, &[1]); 2], ..founded() }.check().is_err());
+    }
+
+    #[test]
+    fn a_node_keeps_its_zone_until_it_names_another() {
+        let mut map = founded();
+        let zones = [Some("a"), None, Some("b")].map(|zone| {
+            map.assert_address(NodeId(5), "host:5", zone, Date(0));
+            map.zone(NodeId(5)).map(str::to_owned)
+        });
+        assert_eq!(zones, ["a", "a", "b"].map(|zone| Some(zone.to_owned())));
+        map.nodes[0].zone = Some("a\nb".to_owned());
+        assert!(map.check().is_err());
+    }
+
+    #[test]
+    fn a_cluster_has_one_placement_group_at_a_time() {
+        let placement = |group| GroupFact::founding_placement(GroupId(group), nodes(&[4]));
+        let mut map = founded();
+        map.learn_group(&placement(0));
+        assert_eq!((map.placement_group(), map.data_groups().count()), (Some(&placement(0)), 1));
+        assert_eq!(map.with_kind(order(0, &[4])), placement(0));
+        assert_eq!(map.order(ClusterOrder::RemoveNode(NodeId(4))), ClusterResult::InUse(GroupId(0)));
+        assert_eq!(map.order(ClusterOrder::FoundGroup(placement(2))), ClusterResult::InUse(GroupId(0)));
+        map.learn_group(&GroupFact { stage: GroupStage::Closed, ..placement(0) });
+        assert_eq!(map.order(ClusterOrder::FoundGroup(placement(2))), DONE);
+        assert_eq!((map.placement_group(), map.data_groups().count()), (Some(&placement(2)), 1));
+        assert_eq!(map.order(ClusterOrder::FoundGroup(order(2, &[4]))), TAKEN);
+        let as_data = GroupFact { version: ReplicaId(9), ..order(2, &[4]) };
+        assert_eq!(map.learn_group(&as_data).conflicts.len(), 1, "a group's kind never changes");
     }
 }

@@ -7,5 +7,6 @@ mod participants;
 pub mod plan;
 pub mod routes;
 pub mod trust;
+pub mod zones;
 
 pub use participants::{Participant, Participants};

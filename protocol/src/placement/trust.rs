@@ -163,6 +163,7 @@ impl Trust {
 
     /// Merges the report of a replica of this node.
     pub fn on_own_report(&mut self, map: &mut ClusterMap, hosted: &Hosted, fact: &GroupFact) -> Merged {
+        let fact = &map.with_kind(fact.clone());
         self.reports.insert(fact.group, fact.clone());
         let mut merged = Merged::default();
         self.confirm(map, hosted, fact, &mut merged);
@@ -236,7 +237,7 @@ impl Trust {
     /// Whether merging the fact would take a replica from this node.
     fn is_dismissed_by(&self, map: &ClusterMap, hosted: &Hosted, fact: &GroupFact) -> bool {
         let Some((known, replica)) = map.group(fact.group).zip(hosted.get(&fact.group)) else { return false };
-        let is_newer = map.lacks(fact) && known.founders == fact.founders;
+        let is_newer = map.lacks(fact) && known.is_founded_as(fact);
         is_newer && known.needs(self.node, *replica) && !fact.needs(self.node, *replica)
     }
 }

@@ -440,6 +440,7 @@ fn map() -> MapDone {
         name: "sample".to_owned(),
         closed: vec![GroupId(3)],
         removed: vec![NodeId(8)],
+        placement: Some(GroupNodes { group: GroupId(0), nodes: vec![NodeId(3)], ..GroupNodes::default() }),
     }
 }
 

@@ -224,8 +224,12 @@ pub(crate) fn map_done() -> impl Strategy<Value = MapDone> {
         |(group, nodes, witnesses, read_only, version)| GroupNodes { group, nodes, witnesses, read_only, version },
     );
     let nodes = (node(), text()).prop_map(|(node, address)| NodeAddress { node, address });
-    (map, vec(groups, 0..5), vec(nodes, 0..5), text(), vec(group_id(), 0..3), some())
-        .prop_map(|(map, groups, nodes, name, closed, removed)| MapDone { map, groups, nodes, name, closed, removed })
+    (map, vec(groups, 0..5), vec(nodes, 0..5), text(), vec(group_id(), 0..3), some(), any::<bool>()).prop_map(
+        |(map, mut groups, nodes, name, closed, removed, has_placement)| {
+            let placement = groups.pop_if(|_| has_placement);
+            MapDone { map, groups, nodes, name, closed, removed, placement }
+        },
+    )
 }
 
 pub(crate) fn operator_answer() -> impl Strategy<Value = OperatorAnswer> {

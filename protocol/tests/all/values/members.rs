@@ -8,7 +8,9 @@ use drachma_protocol::message::members::{
 };
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{Member, MemberChange, Members};
-use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupStage, NodeFact};
+use drachma_protocol::placement::cluster::{
+    ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupKind, GroupStage, NodeFact,
+};
 use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
@@ -47,30 +49,23 @@ pub(super) fn follower() -> impl Strategy<Value = FollowerStatus> {
 }
 
 fn group() -> BoxedStrategy<GroupFact> {
-    let head = (group_id(), one_of(GroupStage::ALL), replica());
+    let head = (group_id(), one_of(GroupStage::ALL), replica(), one_of(GroupKind::ALL));
     (head, nodes(), nodes(), nodes(), nodes(), nodes(), nodes())
-        .prop_map(|((group, stage, version), founders, voters, joining, witnesses, read_only, retired)| GroupFact {
-            group,
-            stage,
-            version,
-            founders,
-            voters,
-            joining,
-            witnesses,
-            read_only,
-            retired,
+        .prop_map(|((group, stage, version, kind), founders, voters, joining, witnesses, read_only, retired)| {
+            GroupFact { group, stage, version, founders, voters, joining, witnesses, read_only, retired, kind }
         })
         .boxed()
 }
 
 fn map() -> impl Strategy<Value = ClusterMap> {
-    let node = (node(), any::<bool>(), u64s(), text(), option::of(directory())).prop_map(
-        |(node, is_removed, version, address, joined_with)| NodeFact {
+    let node = (node(), any::<bool>(), u64s(), text(), option::of(directory()), option::of(text())).prop_map(
+        |(node, is_removed, version, address, joined_with, zone)| NodeFact {
             node,
             is_removed,
             version,
             address,
             joined_with,
+            zone,
         },
     );
     let owner =

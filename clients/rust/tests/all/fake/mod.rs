@@ -146,6 +146,7 @@ impl Fake {
             name: "fake".to_owned(),
             closed: Vec::new(),
             removed: Vec::new(),
+            placement: None,
         };
         let mut fake = Fake {
             map: Arc::new(Mutex::new(map)),
