@@ -123,8 +123,12 @@ counters! {
     link_full_dropped,
     /// Frames for another node dropped because they exceed the size limit: a bug.
     link_oversized_dropped,
-    /// Cluster maps received from other nodes.
+    /// Whole cluster maps received from other nodes.
     maps_received,
+    /// Digests of cluster maps received from other nodes.
+    map_digests_received,
+    /// Single changes of the cluster map received from other nodes.
+    map_updates_received,
     /// Changes of the cluster map written to disk.
     maps_written,
     /// Facts refused because they concern another node or group of the same name.

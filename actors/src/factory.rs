@@ -28,11 +28,13 @@ pub struct RoleInit {
     pub ledger: Option<Box<Ledger>>,
 }
 
+/// The roles of a group.
+pub type Roles = Vec<(RoleKind, Box<dyn Role>)>;
+
 /// Creates the roles of a group. Called whenever a group starts, on the thread that will run them.
 pub trait RoleFactory: Send + Sync {
-    /// Returns the roles in the order of [`RoleKind::ALL`](drachma_protocol::message::address::RoleKind::ALL): replica,
-    /// leader, coordinator, participant, mover.
-    fn build(&self, birth: RoleInit) -> [Box<dyn Role>; 5];
+    /// Returns the roles that the group runs; see [`RoleKind::of`].
+    fn build(&self, birth: RoleInit) -> Roles;
 }
 
 /// Creates the real roles of a node.
@@ -44,17 +46,16 @@ pub(crate) fn seed() -> u64 {
 }
 
 impl RoleFactory for RealRoles {
-    fn build(&self, birth: RoleInit) -> [Box<dyn Role>; 5] {
+    fn build(&self, birth: RoleInit) -> Roles {
         let RoleInit { group, map, recovered, ledger } = birth;
         let (config, node) = (&self.0, self.0.node);
         let genesis = Genesis { group, ..config.genesis.clone() };
         let fact = map.group(group).expect("a group starts only if the map has it");
         let nodes = fact.founders.clone();
-        let groups: Vec<_> = map.open_groups().map(|fact| (fact.group, fact.voters.clone())).collect();
+        let groups: Vec<_> = map.data_groups().map(|fact| (fact.group, fact.voters.clone())).collect();
         let shards = genesis.map.clone();
         let me = Address { node, group, role: RoleKind::Coordinator };
         let txn = || TxnConfig::new(me, Routes::new(groups.clone()), shards.clone(), seed());
-        let (coordinator, participant, mover) = (Coordinator::new(txn()), Participant::new(txn()), Mover::new(txn()));
         let leader = Leader::new(LeaderConfig {
             node,
             group,
@@ -83,6 +84,15 @@ impl RoleFactory for RealRoles {
             Some(ledger) => Replica::with_ledger(replica, recovered, *ledger),
             None => Replica::new(replica, recovered),
         };
-        [Box::new(replica), Box::new(leader), Box::new(coordinator), Box::new(participant), Box::new(mover)]
+        let mut roles: Roles = vec![(RoleKind::Replica, Box::new(replica)), (RoleKind::Leader, Box::new(leader))];
+        for kind in RoleKind::of(fact.kind).iter().copied() {
+            match kind {
+                RoleKind::Replica | RoleKind::Leader => {}
+                RoleKind::Coordinator => roles.push((kind, Box::new(Coordinator::new(txn())))),
+                RoleKind::Participant => roles.push((kind, Box::new(Participant::new(txn())))),
+                RoleKind::Mover => roles.push((kind, Box::new(Mover::new(txn())))),
+            }
+        }
+        roles
     }
 }

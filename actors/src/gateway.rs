@@ -23,7 +23,8 @@ use drachma_protocol::message::operator::{
     Counter, Founding, LeaderTransferCall, NoArguments, NodeStatus, OperatorAnswer, OperatorCall,
 };
 use drachma_protocol::model::Grant;
-use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact};
+use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult};
+use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::role::Input;
 use tokio::sync::oneshot;
@@ -148,17 +149,15 @@ impl InboundHandler for Front {
         self.bells.ring(node);
     }
 
-    fn on_map(&self, from: Option<NodeId>, map: &ClusterMap) {
-        self.keeper.merge(from, map);
-    }
-
-    fn on_reports(&self, from: NodeId, reports: &[GroupFact]) {
-        self.keeper.merge_reports(from, reports);
+    fn on_map(&self, from: Option<NodeId>, message: &MapMessage) {
+        self.keeper.on_message(from, message);
     }
 
     fn on_messages(&self, to: Address, mut inputs: Vec<Input>, bytes: usize) {
         if self.registry.has(to.group) {
-            let is_hearsay = |input: &mut Input| matches!(input, Input::Message { from, message: Message::Paxos(_) } if !self.keeper.is_member(to.group, from.node));
+            // By the draft, so that a slow disk does not keep out a new member.
+            let map = self.keeper.draft();
+            let is_hearsay = |input: &mut Input| matches!(input, Input::Message { from, message: Message::Paxos(_) } if !map.is_member(to.group, from.node));
             self.counters.peer_messages_not_member.add(inputs.extract_if(.., is_hearsay).count() as u64);
         }
         let count = inputs.len() as u64;
@@ -365,13 +364,19 @@ impl GatewayActor {
         {
             return self.answer(origin, &Response::refused(Why::Malformed));
         }
+        let is_of_operator = matches!(request.call, Call::Operator(_));
         let input = Input::Request { origin, request, by: by.clone() };
         match self.routed.iter_mut().find(|(g, r, _)| (*g, *r) == (group, role)) {
             Some((.., inputs)) => inputs.push(input),
-            None if self.registry.has(group) => self.routed.push((group, role, vec![input])),
+            None if self.registry.has_role(group, role) && !self.about.keeper.draft().is_placement(group) => {
+                self.routed.push((group, role, vec![input]));
+            }
+            // The placement group serves only operators. Its requests are not collected, so no other one can join them.
             None => {
-                self.about.counters.requests_misrouted.bump();
-                self.answer(origin, &Response::refused(Why::WrongNode));
+                if !is_of_operator || self.registry.deliver(group, role, vec![input]).is_err() {
+                    self.about.counters.requests_misrouted.bump();
+                    self.answer(origin, &Response::refused(Why::WrongNode));
+                }
             }
         }
     }
@@ -510,19 +515,20 @@ impl GatewayActor {
         if self.poll_status.is_some() {
             return;
         }
-        let groups = self.registry.groups();
         let number = self.last_question;
         use OperatorCall::{InDoubt, LeaderStatus, Moves, ReplicaStatus, Shards};
         let calls = [LeaderStatus, ReplicaStatus, InDoubt, Shards, Moves];
-        let open = groups.len() * calls.len();
-        self.poll_status = Some(StatusPoll { number, open, views: BTreeMap::new() });
-        if groups.is_empty() {
+        let of_group = |group| calls.map(|call| (group, call(NoArguments {})));
+        let mut questions: Vec<_> = self.registry.groups().into_iter().flat_map(of_group).collect();
+        questions.retain(|(group, call)| {
+            matches!(Responder::of(&Call::Operator(call.clone())), Responder::Role(role) if self.registry.has_role(*group, role))
+        });
+        self.poll_status = Some(StatusPoll { number, open: questions.len(), views: BTreeMap::new() });
+        if questions.is_empty() {
             return self.end_status_poll();
         }
-        for group in groups {
-            for call in calls {
-                self.ask(Question::View(group, number), group, call(NoArguments {}));
-            }
+        for (group, call) in questions {
+            self.ask(Question::View(group, number), group, call);
         }
         ctx.run_later(STATUS_POLL, move |gateway, _| {
             if gateway.poll_status.as_ref().is_some_and(|poll_status| poll_status.number == number) {
@@ -703,9 +709,9 @@ impl Handler<Learned> for GatewayActor {
         match learned {
             Learned::Owners(owners) => {
                 self.about.shards.learn(owners.iter().copied());
-                self.about.keeper.learn_owners(owners);
+                self.about.keeper.with(|keeper, _| keeper.on_own_owners(owners));
             }
-            Learned::Group(fact) => self.about.keeper.learn_group(&fact),
+            Learned::Group(fact) => self.about.keeper.with(|keeper, hosted| keeper.on_own_report(hosted, &fact)),
         }
     }
 }

@@ -1,12 +1,15 @@
-//! A group on this node: its five actors and its links, all on one thread.
+//! A group on this node: its actors and its links, all on one thread.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{AsyncContext, Context, Recipient};
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::paxos::{Leader, Replica};
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::role::{Input, Role};
 use drachma_protocol::txn::{Coordinator, Mover, Participant};
 use tokio::sync::oneshot;
@@ -30,6 +33,8 @@ pub(crate) struct Environment {
     pub(crate) identity: Identity,
     /// Maximum number of bytes that wait for one peer.
     pub(crate) link_bytes: usize,
+    /// Time after which an unused link may be closed.
+    pub(crate) link_idle: Duration,
     pub(crate) bells: Bells,
     pub(crate) clock: Clock,
     pub(crate) registry: MailboxRegistry,
@@ -73,6 +78,10 @@ impl LinkObserver for GroupObserver {
     fn on_link(&self, node: NodeId, up: bool) {
         self.0.deliver_to_all(self.1, &[Input::Link { node, up }]);
     }
+
+    fn kept(&self, map: &ClusterMap, _: NodeId) -> BTreeSet<NodeId> {
+        map.group(self.1).into_iter().flat_map(GroupFact::nodes).collect()
+    }
 }
 
 /// Creates a group on the current thread. It waits for `begin`, which must not be sent before the registry has its mailboxes.
@@ -83,29 +92,33 @@ pub(crate) fn start(environment: &Environment, init: RoleInit, shared: Option<Rc
     let links = shared.unwrap_or_else(|| environment.links(group));
     let wiring = Wiring { clock, registry: registry.clone(), links: links.clone(), log, counters };
     let shell = |role, pure| Shell::new(Address { node, group, role }, pure, wiring.clone());
-    let [replica, leader, coordinator, participant, mover] = environment.factory.build(init);
-    let (replica, halt_replica) = start_role::<Replica>(replica, &shell);
-    let (leader, halt_leader) = start_role::<Leader>(leader, &shell);
-    let (coordinator, halt_coordinator) = start_role::<Coordinator>(coordinator, &shell);
-    let (participant, halt_participant) = start_role::<Participant>(participant, &shell);
-    let (mover, halt_mover) = start_role::<Mover>(mover, &shell);
+    let (mut mailboxes, mut halts) = (GroupMailboxes::default(), Vec::new());
+    for (kind, role) in environment.factory.build(init) {
+        let (mailbox, halt) = match kind {
+            RoleKind::Replica => start_role::<Replica>(role, &shell),
+            RoleKind::Leader => start_role::<Leader>(role, &shell),
+            RoleKind::Coordinator => start_role::<Coordinator>(role, &shell),
+            RoleKind::Participant => start_role::<Participant>(role, &shell),
+            RoleKind::Mover => start_role::<Mover>(role, &shell),
+        };
+        mailboxes[kind as usize] = Some(mailbox);
+        halts.push(halt);
+    }
+    // The replica, which comes first, stops last.
+    halts.rotate_left(1);
     let (begin, begun) = oneshot::channel();
-    let seed = environment.seed(group);
+    let (seed, idle) = (environment.seed(group), environment.link_idle);
     actix_rt::spawn(async move {
         if begun.await.is_err() {
             return; // The node failed to start.
         }
         if has_own_links {
-            links.start(&identity, seed, Rc::new(GroupObserver(registry.clone(), group)), &tasks);
+            links.start(&identity, (seed, idle), Rc::new(GroupObserver(registry.clone(), group)), &tasks);
         }
         // An empty batch causes the first turn, after which the roles' deadlines apply.
         registry.deliver_to_all(group, &[]);
     });
-    StartedGroup {
-        mailboxes: [replica, leader, coordinator, participant, mover],
-        halts: vec![halt_leader, halt_coordinator, halt_participant, halt_mover, halt_replica],
-        begin,
-    }
+    StartedGroup { mailboxes, halts, begin }
 }
 
 fn start_role<R: ActorRole>(

@@ -4,10 +4,11 @@
 //! crash at any step only repeats the step. A replica is moved aside before it is taken out of the log. Its files are only deleted
 //! if its group's log has confirmed that it is no longer needed, and, if the group has closed, its own state has no shard.
 //!
-//! The only group of a node runs on the main thread, and shares its links. Any further group has its own thread.
+//! The only data group of a node runs on the main thread, and shares its links. So does the placement group, which has little to
+//! do. Any further data group has its own thread.
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupFact, GroupStage};
+use drachma_protocol::placement::keeper::kept_peers;
 use drachma_protocol::role::Input;
 use drachma_protocol::wal::record::Recovered;
 use tokio::sync::oneshot;
@@ -55,22 +57,24 @@ struct Running {
 struct MainObserver {
     keeper: Rc<MapKeeper>,
     registry: MailboxRegistry,
-    /// The group on the main thread.
-    group: Cell<Option<GroupId>>,
+    /// The groups on the main thread.
+    groups: RefCell<BTreeSet<GroupId>>,
 }
 
 impl LinkObserver for MainObserver {
     fn on_link(&self, node: NodeId, up: bool) {
         if up {
-            self.keeper.greet(node);
+            self.keeper.with(|keeper, _| keeper.on_link_up(node));
         }
-        if let Some(group) = self.group.get() {
-            self.registry.deliver_to_all(group, &[Input::Link { node, up }]);
-        }
+        self.groups.borrow().iter().for_each(|group| self.registry.deliver_to_all(*group, &[Input::Link { node, up }]));
+    }
+
+    fn kept(&self, map: &ClusterMap, own: NodeId) -> BTreeSet<NodeId> {
+        kept_peers(map, own)
     }
 
     fn on_removed(&self, peer: NodeId) {
-        self.keeper.learn_removal(peer);
+        self.keeper.with(|keeper, _| keeper.on_removal(peer));
     }
 
     fn introduces(&self) -> bool {
@@ -95,7 +99,7 @@ impl Host {
         let observer = Rc::new(MainObserver {
             keeper: keeper.clone(),
             registry: environment.registry.clone(),
-            group: Cell::new(None),
+            groups: RefCell::default(),
         });
         let announced = environment.identity.view.map().groups.clone();
         Host { environment, gateway, links, observer, keeper, running: BTreeMap::new(), announced }
@@ -116,7 +120,8 @@ impl Host {
         }
         let init = |(group, recovered)| RoleInit { group, map: map.clone(), recovered, ledger: ledgers.remove(&group) };
         self.start(replicas.into_iter().map(init).collect()).await;
-        self.links.start(&identity, self.environment.seed(GroupId::NONE), self.observer.clone(), &tasks);
+        let (seed, idle) = (self.environment.seed(GroupId::NONE), self.environment.link_idle);
+        self.links.start(&identity, (seed, idle), self.observer.clone(), &tasks);
         // The log is only closed after the host has stopped.
         let _ = self.follow_map().await;
     }
@@ -160,7 +165,7 @@ impl Host {
     async fn leave(&mut self, group: GroupId, is_closed: bool) -> Result<(), Closed> {
         let Environment { identity, log, counters, tasks, .. } = self.environment.clone();
         let (node, owns_shards) = (identity.node, self.stop(group).await);
-        let is_confirmed = self.keeper.take_confirmation(group) && !(is_closed && owns_shards);
+        let is_confirmed = self.keeper.with(|keeper, _| keeper.take_confirmation(group)) && !(is_closed && owns_shards);
         let kept = blocking(&log, move |log| log.move_aside(group, is_confirmed)).await?;
         blocking(&log, move |log| log.leave(group)).await?;
         self.keeper.hosted.borrow_mut().remove(&group);
@@ -186,19 +191,22 @@ impl Host {
     }
 
     fn announce(&self, group: GroupId) {
-        for role in [RoleKind::Replica, RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover] {
-            // Only the host removes groups from the registry.
+        for role in RoleKind::ALL.into_iter().filter(|role| *role != RoleKind::Leader) {
+            // No group runs every role.
             let _ = self.environment.registry.deliver(group, role, vec![Input::Groups(self.announced.clone())]);
         }
+        self.keeper.tell_owners(group, &self.keeper.draft().owners);
     }
 
     // All groups get their mailboxes before any begins, so that no message between them is lost.
     async fn start(&mut self, groups: Vec<RoleInit>) {
-        let alone = self.running.is_empty() && groups.len() == 1;
+        let map = self.environment.identity.view.map();
+        let all = self.running.keys().copied().chain(groups.iter().map(|init| init.group));
+        let alone = all.filter(|group| !map.is_placement(*group)).count() == 1;
         let (mut started, mut quarantines) = (Vec::new(), Vec::new());
         for init in groups {
             let group = init.group;
-            let (parts, thread) = match alone {
+            let (parts, thread) = match alone || map.is_placement(group) {
                 true => (group::start(&self.environment, init, Some(self.links.clone())), None),
                 false => start_apart(self.environment.clone(), init).await,
             };
@@ -209,16 +217,16 @@ impl Host {
         let mut begins = Vec::new();
         for (group, StartedGroup { mailboxes, halts, begin }, thread) in started {
             self.environment.registry.insert(group, mailboxes);
+            begins.push((group, thread.is_none(), begin));
             self.running.insert(group, Running { halts, thread });
-            begins.push((group, begin));
         }
         for (group, slot) in quarantines {
             self.environment.registry.quarantine(group, Some(slot));
         }
-        for (group, begin) in begins {
+        for (group, is_here, begin) in begins {
             self.announce(group);
-            if alone {
-                self.observer.group.set(Some(group));
+            if is_here {
+                self.observer.groups.borrow_mut().insert(group);
                 let links = self.links.states().into_iter().map(|(node, up)| Input::Link { node, up });
                 self.environment.registry.deliver_to_all(group, &links.collect::<Vec<_>>());
             }
@@ -240,7 +248,7 @@ impl Host {
                 // A panic on that thread would have ended the process.
                 let _ = tokio::task::spawn_blocking(move || thread.join()).await;
             }
-            None => self.observer.group.set(None),
+            None => drop(self.observer.groups.borrow_mut().remove(&group)),
         }
         owns_shards
     }

@@ -57,7 +57,7 @@ impl Message for Replies {
     type Result = ();
 }
 
-/// What a role has learned, for the node's cluster map.
+/// What a role or the keeper has learned, for the node's maps.
 pub(crate) enum Learned {
     /// The owners of shards that have moved.
     Owners(Vec<Ownership>),
@@ -127,8 +127,8 @@ impl Mailbox {
     }
 }
 
-/// The mailboxes of one group, in the order of [`RoleKind::ALL`].
-pub(crate) type GroupMailboxes = [Mailbox; RoleKind::ALL.len()];
+/// The mailboxes of one group, in the order of [`RoleKind::ALL`]; `None` for a role that it does not run.
+pub(crate) type GroupMailboxes = [Option<Mailbox>; RoleKind::ALL.len()];
 
 /// The mailbox of the gateway, usable from any thread.
 #[derive(Clone)]
@@ -188,15 +188,15 @@ impl MailboxRegistry {
         self.0.groups.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Calls `work` with the mailbox of a role, or with `None` if this node does not have its group.
+    /// Calls `work` with the mailbox of a role, or with `None` if this node does not run it.
     pub(crate) fn with<T>(&self, group: GroupId, role: RoleKind, work: impl FnOnce(Option<&Mailbox>) -> T) -> T {
-        work(self.read().get(&group).map(|mailboxes| &mailboxes[role as usize]))
+        work(self.read().get(&group).and_then(|mailboxes| mailboxes[role as usize].as_ref()))
     }
 
     /// Delivers a batch from within the node.
     ///
     /// # Errors
-    /// The batch, if this node does not have the group.
+    /// The batch, if this node does not run the role.
     pub(crate) fn deliver(&self, group: GroupId, role: RoleKind, inputs: Vec<Input>) -> Result<(), Vec<Input>> {
         self.with(group, role, |mailbox| match mailbox {
             Some(mailbox) => {
@@ -209,7 +209,7 @@ impl MailboxRegistry {
 
     /// Delivers a batch to every role of a group, if this node has it.
     pub(crate) fn deliver_to_all(&self, group: GroupId, inputs: &[Input]) {
-        self.read().get(&group).into_iter().flatten().for_each(|mailbox| mailbox.deliver(inputs.to_vec(), 0));
+        self.read().get(&group).into_iter().flatten().flatten().for_each(|mailbox| mailbox.deliver(inputs.to_vec(), 0));
     }
 
     /// Begins or ends the quarantine of a group's replica; see [`Input::Quarantine`].
@@ -225,6 +225,11 @@ impl MailboxRegistry {
         self.read().contains_key(&group)
     }
 
+    /// Whether this node runs a role of a group.
+    pub(crate) fn has_role(&self, group: GroupId, role: RoleKind) -> bool {
+        self.with(group, role, |mailbox| mailbox.is_some())
+    }
+
     /// The groups of this node.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
         self.read().keys().copied().collect()
@@ -238,7 +243,8 @@ impl MailboxRegistry {
     pub(crate) fn status(&self) -> Vec<ActorStatus> {
         let groups = self.read();
         let roles = groups.iter().flat_map(|(group, mailboxes)| {
-            RoleKind::ALL.iter().zip(mailboxes).map(|(role, mailbox)| mailbox.gauge.status(*group, name(*role)))
+            let roles = RoleKind::ALL.iter().zip(mailboxes);
+            roles.filter_map(|(role, mailbox)| Some(mailbox.as_ref()?.gauge.status(*group, name(*role))))
         });
         roles.chain([self.0.gateway.gauge.status(GroupId::NONE, "gateway")]).collect()
     }

@@ -1,6 +1,6 @@
 //! A node: its listener, groups and log.
 //!
-//! With one group everything runs on one thread: roles, links, gateway and connections. So requests cross threads only
+//! With one data group everything runs on one thread: roles, links, gateway and connections. So requests cross threads only
 //! for the log. With several groups each one has its own thread, and the gateway has the main thread. The log always
 //! has its own, and so have TLS handshakes.
 //!
@@ -239,7 +239,7 @@ async fn until_end(node: NodeId, mut view: View, stop: impl Future<Output = ()>)
 
 struct Node {
     server: Rc<ServerState>,
-    // The number of groups at the start.
+    // The number of data groups at the start.
     groups: usize,
     gateway: Addr<GatewayActor>,
     host: JoinHandle<Vec<Arbiter>>,
@@ -269,6 +269,7 @@ async fn assemble(
             view,
         },
         link_bytes: limits.link_bytes,
+        link_idle: duration(limits.link_idle),
         bells: Bells::default(),
         clock,
         log: (disk.start)(sink(registry.clone())),
@@ -280,10 +281,16 @@ async fn assemble(
     };
     let Environment { identity, bells, registry, log, counters, faults, security, tasks, .. } = environment.clone();
     let links = environment.links(GroupId::NONE);
-    let keeper = Rc::new(MapKeeper::new(config.node, saved, links.clone(), counters.clone()));
+    let keeper = Rc::new(MapKeeper::new(
+        (config.node, factory::seed()),
+        saved,
+        links.clone(),
+        registry.clone(),
+        counters.clone(),
+    ));
     let address = config.nodes.iter().find(|(node, _)| *node == config.node).map(|(_, address)| address);
     if let Some(address) = address {
-        keeper.assert_address(address, clock.date());
+        keeper.with(|keeper, _| keeper.on_start(address, config.zone.as_deref(), clock.date()));
     }
     let (about, clients) = (about(config, &environment, keeper.clone(), links.clone()), Clients::default());
     tasks.spawn(disk::watch(log.clone(), clock, about.disk.clone()));
@@ -298,7 +305,7 @@ async fn assemble(
     let mut host = Host::new(environment, gateway.clone(), links.clone(), keeper.clone());
     host.begin(disk.groups, disk.ledgers).await;
     // Only now may the map change: the snapshots were loaded for the one on disk.
-    tasks.spawn(keeper.clone().run(log.clone(), registry.gateway().clone(), factory::seed()));
+    tasks.spawn(keeper.clone().run(log.clone()));
     // No client or seed may get a map with the node's previous address.
     let mut view = identity.view.clone();
     while view.addresses().get(&config.node).zip(address).is_some_and(|(saved, own)| saved != own) {
@@ -306,7 +313,7 @@ async fn assemble(
     }
     let seeker = Seeker { identity: identity.clone(), links, security: security.clone() };
     seeds.into_iter().for_each(|seed| tasks.spawn(seeker.clone().run(seed)));
-    let groups = registry.groups().len();
+    let groups = registry.groups().into_iter().filter(|group| !view.map().is_placement(*group)).count();
     let front = Front { registry, clients, gateway: gateway.clone(), gauge, bells, keeper, counters: counters.clone() };
     let server = ServerState::new(identity, limits, counters, clock, Box::new(front), tasks.clone());
     let server = Rc::new(ServerState { faults, security, ..server });
@@ -317,10 +324,12 @@ async fn assemble(
 fn about(config: &NodeConfig, environment: &Environment, keeper: Rc<MapKeeper>, links: Rc<Links>) -> About {
     let Environment { identity, clock, counters, faults, security, .. } = environment.clone();
     let (configuration, settings) = (config.founding.clone(), config.settings.clone());
+    let mut shards = config.genesis.map.clone();
+    shards.learn(keeper.draft().owners.iter().copied());
     About {
         node: config.node,
         name: config.name.clone(),
-        shards: config.genesis.map.clone(),
+        shards,
         view: identity.view,
         keeper,
         disk: Rc::default(),

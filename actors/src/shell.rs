@@ -316,7 +316,10 @@ impl Shell {
         self.offer_backlog();
         self.wiring.links.flush();
         for (group, role, inputs) in self.local.drain(..) {
-            if let Err(inputs) = self.wiring.registry.deliver(group, role, inputs) {
+            // A replica and its leader also address roles that their group does not run.
+            if let Err(inputs) = self.wiring.registry.deliver(group, role, inputs)
+                && group != self.me.group
+            {
                 self.wiring.counters.peer_messages_misrouted.add(inputs.len() as u64);
             }
         }

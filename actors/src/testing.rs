@@ -24,7 +24,7 @@ use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, ReplicaStatus};
 use drachma_protocol::message::operator::{LogPage, NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
-use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupKind};
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
@@ -34,7 +34,7 @@ use drachma_protocol::wire::codec::Encode;
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_PEER};
 use tokio::sync::oneshot;
 
-use crate::factory::{RoleFactory, RoleInit};
+use crate::factory::{RoleFactory, RoleInit, Roles};
 use crate::node::{Disk, Sink, serve};
 use crate::shell::Log;
 use crate::storage::{Closed, Full};
@@ -136,9 +136,10 @@ pub(crate) fn idle() -> Box<dyn Role> {
 /// Creates roles with a closure.
 pub(crate) struct Builds<F>(pub(crate) F);
 
-impl<F: Fn(GroupId) -> [Box<dyn Role>; 5] + Send + Sync> RoleFactory for Builds<F> {
-    fn build(&self, birth: RoleInit) -> [Box<dyn Role>; 5] {
-        (self.0)(birth.group)
+impl<F: Fn(GroupId) -> Roles + Send + Sync> RoleFactory for Builds<F> {
+    fn build(&self, birth: RoleInit) -> Roles {
+        let kinds = RoleKind::of(birth.map.group(birth.group).map_or(GroupKind::Data, |fact| fact.kind));
+        (self.0)(birth.group).into_iter().filter(|(kind, _)| kinds.contains(kind)).collect()
     }
 }
 
@@ -192,6 +193,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
         listen: nodes.iter().find(|(node, _)| *node == id).unwrap().1.clone(),
         nodes: nodes.iter().map(|(node, address)| (NodeId(*node), address.clone())).collect(),
         seeds: Vec::new(),
+        zone: None,
         genesis,
         timers: Timers {
             heartbeat: Span::from_millis(50),
@@ -439,9 +441,9 @@ pub(crate) fn read(size: usize) -> Call {
 }
 
 /// The roles of a group, with `played` in place of one of them.
-pub(crate) fn at(role: RoleKind, played: Box<dyn Role>) -> [Box<dyn Role>; 5] {
-    let mut roles = RoleKind::ALL.map(|_| idle());
-    roles[role as usize] = played;
+pub(crate) fn at(role: RoleKind, played: Box<dyn Role>) -> Roles {
+    let mut roles = Vec::from(RoleKind::ALL.map(|kind| (kind, idle())));
+    roles[role as usize].1 = played;
     roles
 }
 

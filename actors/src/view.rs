@@ -62,9 +62,9 @@ impl View {
     }
 }
 
-/// Maximum number of connections that a node opens to each other one: one for its main thread, and one for each group.
+/// Maximum number of connections that a node opens to each other one: one for its main thread, and one for each data group.
 pub(crate) fn links_of(map: &ClusterMap, node: NodeId) -> usize {
-    1 + map.open_groups().filter(|fact| fact.nodes().any(|other| other == node)).count()
+    1 + map.data_groups().filter(|fact| fact.nodes().any(|other| other == node)).count()
 }
 
 /// Maximum number of connections from a node: as many as it needs, and as many again while they are being replaced.

@@ -16,6 +16,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach a majority of {{ $labels.group }}"
           runbook: docs/guides/runbook.md#no_quorum
+      - alert: DrachmaPlacementDown
+        expr: drachma_problem{kind="placement_down"}
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} finds the placement service down; requests are not affected"
+          runbook: docs/guides/runbook.md#placement_down
       - alert: DrachmaWritingStopped
         expr: drachma_problem{kind="writing_stopped"}
         labels: { severity: critical }

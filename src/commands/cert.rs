@@ -50,6 +50,9 @@ enum CertCommand {
     Join {
         /// The new node, such as n10
         node: NodeId,
+        /// The node's failure domain, such as a rack
+        #[arg(long, value_name = "NAME", value_parser = drachma_config::zone)]
+        zone: Option<String>,
     },
 }
 
@@ -87,14 +90,14 @@ pub fn cert(args: CertArgs, globals: &Globals) -> Outcome {
         CertCommand::Create => create(&directory, &settings)?,
         CertCommand::User(args) => user(&directory, args)?,
         CertCommand::Renew { names, days } => renew(&directory, &names, days)?,
-        CertCommand::Join { node: NodeId(0) } => return Err(Failure::usage("nodes are numbered from n1")),
-        CertCommand::Join { node } => {
+        CertCommand::Join { node: NodeId(0), .. } => return Err(Failure::usage("nodes are numbered from n1")),
+        CertCommand::Join { node, zone } => {
             let settings = present(globals, &settings);
             let seeds =
                 if globals.endpoints.is_empty() { settings.seeds(Some(node)) } else { globals.endpoints.clone() };
             let advice =
                 format!("This file contains the key of {node}: keep it secret. Use it within {JOIN_DAYS} days");
-            (vec![directory.join(node, &seeds)?], advice)
+            (vec![directory.join(node, &seeds, zone.as_deref())?], advice)
         }
     };
     let rows: Vec<Vec<Cell>> = created.iter().map(|file| vec![Cell::text(file.display())]).collect();

@@ -42,7 +42,8 @@ pub fn check(globals: &Globals) -> Outcome {
     let written = Settings::load(globals.config.as_deref())?;
     let settings = data::joined_by_all(&written, &data_dir(globals, &written))?;
     let warnings = written.warnings().iter().chain(settings.warnings()).cloned();
-    let warnings: BTreeSet<String> = warnings.chain(settings.missing_read_only()).collect();
+    let warnings: BTreeSet<String> =
+        warnings.chain(settings.missing_read_only()).chain(settings.layout_warnings()).collect();
     for warning in &warnings {
         output::remark(format!("warning: {}: {warning}", settings.origin()));
     }
@@ -57,6 +58,7 @@ pub fn check(globals: &Globals) -> Outcome {
         ("nodes", Cell::number(settings.nodes().len())),
         ("groups", Cell::number(settings.groups().len())),
         ("placement", Cell::text(mode)),
+        ("placement_nodes", Cell::list(settings.cluster_map().placement_group().iter().flat_map(|it| &it.voters))),
         ("shards", Cell::number(map.owners.len())),
         ("accounts", Cell::number(settings.accounts())),
         ("initial_balance", Cell::number(settings.initial_balance())),

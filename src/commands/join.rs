@@ -227,10 +227,23 @@ impl Applicant<'_> {
         self.globals.identity.clone().or(Some(own).filter(|own| may_use_tls && own.exists()))
     }
 
+    // Connecting says what is wrong with the file.
+    fn identity_text(&self) -> String {
+        self.identity_file().and_then(|file| files::read(&file, Protection::None).ok()).unwrap_or_default()
+    }
+
+    /// The zone in the node's identity file.
+    pub(super) fn zone_in_file(&self) -> Result<Option<String>, Failure> {
+        let text = self.identity_text();
+        let zone =
+            text.lines().find_map(|line| line.strip_prefix("Zone:")).map(|zone| drachma_config::zone(zone.trim()));
+        zone.transpose()
+            .map_err(|why| Failure::usage(format!("the line `Zone:` in the identity file of {}: {why}", self.node)))
+    }
+
     /// The addresses from the first source that has any: `--join`, `--endpoints`, the identity file.
     pub(super) fn given_seeds(&self) -> Vec<String> {
-        // Connecting says what is wrong with the file.
-        let text = self.identity_file().and_then(|file| files::read(&file, Protection::None).ok()).unwrap_or_default();
+        let text = self.identity_text();
         let in_file = text.lines().filter_map(|line| line.strip_prefix("Seeds:")).flat_map(|list| list.split(','));
         let in_file = in_file.map(str::trim).filter(|seed| !seed.is_empty()).map(str::to_owned).collect();
         let sources = [self.seeds.unwrap_or_default().to_vec(), self.globals.endpoints.clone(), in_file];

@@ -45,6 +45,9 @@ pub struct NodeArgs {
     /// The address to listen on, such as 0.0.0.0 in a container [default: `listen` in the configuration, else its address]
     #[arg(long, value_name = "IP[:PORT]", value_parser = listen)]
     pub listen: Option<(IpAddr, Option<u16>)>,
+    /// The node's failure domain, such as a rack [default: from the configuration or its join file, else the previous one]
+    #[arg(long, value_name = "NAME", value_parser = drachma_config::zone, conflicts_with = "format")]
+    pub zone: Option<String>,
     /// The address for metrics and health checks [default: from the configuration]
     #[arg(long, value_name = "HOST:PORT", value_parser = bindable)]
     pub metrics: Option<String>,
@@ -90,7 +93,8 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
             None => Failure::usage(StorageError::NotJoined { path: directory, node: id }),
         });
     };
-    let config = NodeConfig { seeds: applicant.given_seeds(), ..config };
+    let zone = args.zone.or(config.zone.clone()).or(applicant.zone_in_file()?);
+    let config = NodeConfig { seeds: applicant.given_seeds(), zone, ..config };
     start_logging(settings.log())?;
     for warning in written.warnings().iter().chain(settings.warnings()).collect::<BTreeSet<_>>() {
         tracing::warn!("{}: {warning}", settings.origin());

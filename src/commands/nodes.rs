@@ -100,6 +100,8 @@ pub fn start(args: &TargetArgs, globals: &Globals) -> Outcome {
                 exit = Exit::Unavailable;
                 "started, not caught up"
             };
+            // So that `drachma health` passes next. No request needs this group, so it does not count for the result.
+            cluster.wait_placement(Some(*node), end.saturating_duration_since(Instant::now())).await;
             rows.push(vec![Cell::text(node), Cell::text(state)]);
         }
         output::print(globals.output, &HEADERS, &rows)?;

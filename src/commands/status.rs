@@ -25,7 +25,7 @@ pub struct StatusArgs {
 const REPLICAS: [&str; 9] = ["group", "node", "state", "ballot", "length", "chosen", "applied", "waiting", "remark"];
 const ACTORS: [&str; 5] = ["node", "group", "role", "depth", "handled"];
 
-/// Shows every replica, or every role actor. Nodes that do not respond are `down`. Changes of members and moves of shards
+/// Shows every replica of a data group, or every role actor. Nodes that do not respond are `down`. Changes of members and moves of shards
 /// are shown at the leader of their group.
 ///
 /// # Errors
@@ -47,8 +47,9 @@ pub async fn status(context: &Context, actors: bool) -> Outcome {
 /// Prints all replicas, and then what to do about their problems.
 async fn show_replicas(context: &Context) -> Outcome {
     let admin = &context.admin();
-    let (Health { groups, reports, .. }, moves, nodes) =
-        tokio::join!(Health::take(admin), moves(admin), node::statuses(admin));
+    let (health, moves, nodes) = tokio::join!(Health::take(admin), moves(admin), node::statuses(admin));
+    let placement_outage = health.placement_outage();
+    let Health { groups, reports, .. } = health;
     let mut rows = Vec::new();
     for group in &groups {
         for replica in &group.replicas {
@@ -62,6 +63,13 @@ async fn show_replicas(context: &Context) -> Outcome {
     output::print(context.format, &REPLICAS, &rows)?;
     hints(&groups, &nodes).into_iter().for_each(output::remark);
     health::hints(reports.all().map(|(_, problem)| problem.advice.as_str()));
+    if let Some(outage) = placement_outage {
+        output::remark(format!(
+            "warning: the placement service is down ({}); {}",
+            output::visible(&outage.detail),
+            outage.advice
+        ));
+    }
     let mut exit = Exit::Done;
     for (group, why) in groups.iter().filter_map(|group| Some((group.id, reports.outage(group)?))) {
         exit =

@@ -32,6 +32,9 @@ pub struct UpArgs {
     /// Add these new nodes to the running cluster, such as `n10 n11 n12`, and leave them running
     #[arg(long, value_name = "NODE", num_args = 1.., value_delimiter = ',', conflicts_with = "fresh")]
     pub join: Vec<NodeId>,
+    /// The zone of the new nodes [default: from the configuration]
+    #[arg(long, value_name = "NAME", value_parser = drachma_config::zone, requires = "join")]
+    pub zone: Option<String>,
 }
 
 /// The longest time for the nodes to recover their logs and for the groups to elect leaders.
@@ -45,7 +48,7 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
     let settings = settings(globals)?;
     let data = data_dir(globals, &settings);
     if !args.join.is_empty() {
-        return join(LocalCluster::attach(settings, data)?, &args.join, globals);
+        return join(LocalCluster::attach(settings, data)?, &args, globals);
     }
     if !data.exists() {
         // Checked first, so that a failed start leaves no files behind.
@@ -87,8 +90,9 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
 }
 
 /// Starts further nodes on this machine, which join the running cluster.
-fn join(mut cluster: LocalCluster, nodes: &[NodeId], globals: &Globals) -> Outcome {
-    block_on(async { Ok(cluster.add_nodes(nodes, globals.timeout.unwrap_or(READY)).await?) })?;
+fn join(mut cluster: LocalCluster, args: &UpArgs, globals: &Globals) -> Outcome {
+    let (nodes, zone) = (&args.join, args.zone.as_deref());
+    block_on(async { Ok(cluster.add_nodes_in(zone, nodes, globals.timeout.unwrap_or(READY)).await?) })?;
     let row = |node: &NodeId| {
         vec![Cell::text(node), Cell::maybe(cluster.settings().node_address(*node)), Cell::text("joined")]
     };
@@ -212,6 +216,9 @@ async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> Result<(), 
             let logs = cluster.data().join("*.log");
             return Err(Failure::unavailable(format!("{group} has elected no leader in time; see {}", logs.display())));
         }
+    }
+    if !cluster.wait_placement(None, left()).await {
+        output::remark("warning: the placement group has no leader; requests are not affected. See `drachma health`");
     }
     Ok(())
 }

@@ -69,7 +69,10 @@ pub fn is_local(settings: &Settings, data: &Path, node: NodeId) -> bool {
     let directory = directory(data, node);
     match read(&directory) {
         Ok(Some((_, map))) => map.node(node).is_some(),
-        Ok(None) => !is_elsewhere(settings, data, node) && !settings.groups_of(node).is_empty(),
+        Ok(None) => {
+            !is_elsewhere(settings, data, node)
+                && settings.cluster_map().open_groups().any(|it| it.voters.contains(&node))
+        }
         // Starting it says what is wrong.
         Err(_) => true,
     }

@@ -32,6 +32,19 @@ impl LocalCluster {
     /// # Errors
     /// If the cluster refuses one, no node is running, or this takes longer than `timeout`.
     pub async fn add_nodes(&mut self, nodes: &[NodeId], timeout: Duration) -> Result<(), LocalError> {
+        self.add_nodes_in(None, nodes, timeout).await
+    }
+
+    /// As [`LocalCluster::add_nodes`], with a zone for all of them.
+    ///
+    /// # Errors
+    /// As [`LocalCluster::add_nodes`].
+    pub async fn add_nodes_in(
+        &mut self,
+        zone: Option<&str>,
+        nodes: &[NodeId],
+        timeout: Duration,
+    ) -> Result<(), LocalError> {
         let end = Instant::now() + timeout;
         self.reload();
         let running = self.running();
@@ -43,7 +56,10 @@ impl LocalCluster {
         for node in nodes.iter().copied() {
             self.complete_tls_of(&[node])?;
             let address = self.address_for(node)?;
-            self.start_with(node, &["--join", &seeds, "--address", &address].map(str::to_owned))?;
+            let words = ["--join", &seeds, "--address", &address]
+                .into_iter()
+                .chain(zone.into_iter().flat_map(|zone| ["--zone", zone]));
+            self.start_with(node, &words.map(str::to_owned).collect::<Vec<_>>())?;
             // One at a time, so that each knows those before it.
             self.wait_ready(node, end.saturating_duration_since(Instant::now())).await?;
             state::write(&data::joined_mark(&self.data, node), "")?;

@@ -16,6 +16,9 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// Timeout of a response, so that a paused node (SIGSTOP) does not hold up the others for longer.
 const ANSWER: Duration = Duration::from_millis(500);
 
+/// The longest wait for the placement group, which no request needs.
+const PLACEMENT: Duration = Duration::from_secs(5);
+
 impl LocalCluster {
     /// Formats and starts every node, and waits until all of them serve requests and every group has a leader.
     ///
@@ -30,6 +33,7 @@ impl LocalCluster {
         }
         let groups: Vec<GroupId> = self.settings().groups().iter().map(|group| group.id).collect();
         if self.wait_leaders(&groups, timeout).await {
+            self.wait_placement(None, timeout).await;
             return Ok(());
         }
         Err(LocalError::State(format!("not every group has a leader after {} s", timeout.as_secs())))
@@ -49,7 +53,19 @@ impl LocalCluster {
         true
     }
 
-    /// Waits until every replica of the node has applied what its group's leader knew to be chosen at the time of the
+    /// Waits briefly until those running voters of the placement group that are `only`, or all, have caught up with its leader.
+    /// Returns false as [`LocalCluster::wait_caught_up`] does.
+    pub async fn wait_placement(&mut self, only: Option<NodeId>, timeout: Duration) -> bool {
+        let end = Instant::now() + timeout.min(PLACEMENT);
+        let Some(fact) = self.settings().cluster_map().placement_group().cloned() else { return false };
+        let mut all = self.has_majority(fact.group);
+        for node in fact.voters.into_iter().filter(|node| only.is_none_or(|only| only == *node)) {
+            all &= !self.is_running(node) || self.group_caught_up(node, fact.group, end).await;
+        }
+        all
+    }
+
+    /// Waits until every data replica of the node has applied what its group's leader knew to be chosen at the time of the
     /// call. Returns false after `timeout`, or as soon as it is clear that this is impossible: fewer than a majority of
     /// a group are running, or the node's directory is not the one that was admitted. Even then the other replicas are
     /// waited for.
@@ -90,7 +106,9 @@ impl LocalCluster {
 
     /// Whether a majority of the group's nodes is running.
     pub fn has_majority(&mut self, group: GroupId) -> bool {
-        let Some(nodes) = self.settings().group(group).map(|group| group.nodes.clone()) else { return false };
+        let Some(nodes) = self.settings().cluster_map().group(group).map(|fact| fact.voters.clone()) else {
+            return false;
+        };
         let running = self.running();
         Quorum::new(nodes.len()).is_quorum(nodes.iter().filter(|node| running.contains(node)).count())
     }

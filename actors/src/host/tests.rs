@@ -4,13 +4,14 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex, mpsc};
 
 use drachma_config::NodeLimits;
-use drachma_protocol::ids::{GroupId, NodeId, ReplicaId};
+use drachma_protocol::ids::{GroupId, NodeId, ReplicaId, ShardId, Term};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{Call, MapCall, Response, Why};
 use drachma_protocol::message::hello::Refusal;
 use drachma_protocol::message::members::{ClusterCall, ClusterDone};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact};
+use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::role::Input;
 use drachma_protocol::wire::frame::Kind;
 
@@ -111,6 +112,52 @@ fn roles_get_the_groups_when_they_start_and_after_each_change() {
     let mut both = [told.recv().unwrap(), told.recv().unwrap()];
     both.sort_unstable();
     assert_eq!(both, [(GroupId(1), 2), (GroupId(2), 2)]);
+}
+
+#[test]
+fn coordinators_and_clients_get_announced_owners() {
+    let (tell, told) = mpsc::channel();
+    let factory = Builds(move |_| {
+        let tell = tell.clone();
+        let report = acts(move |_, input, _, _| {
+            if let Input::Owners(owners) = input {
+                let _ = tell.send(owners);
+            }
+        });
+        at(RoleKind::Coordinator, report)
+    });
+    let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), Arc::new(factory));
+    let owners = vec![Ownership { shard: ShardId(0), term: Term(2), owner: GroupId(2) }];
+    let mut peer = peer(&node, 2);
+    peer.say(Kind::Announcement, 0, &ClusterMap { owners: owners.clone(), ..ClusterMap::default() });
+    assert_eq!(told.recv().unwrap(), owners);
+    let Response::Map(done) = ask(&node, Call::Map(MapCall { epoch: Default::default() })) else { panic!() };
+    assert_eq!(done.map.moved(), owners);
+}
+
+#[test]
+fn the_placement_group_shares_the_main_thread_and_serves_only_operators() {
+    let (tell, told) = mpsc::channel();
+    let factory = Builds(move |_| {
+        let _ = tell.send(std::thread::current().id());
+        let answer = acts(|_, input, effects, _| {
+            if let Input::Request { origin, .. } = input {
+                effects.reply(origin, sized(1));
+            }
+        });
+        at(RoleKind::Leader, answer)
+    });
+    let mut map = map(&nodes(), &[1]);
+    map.learn_group(&GroupFact::founding_placement(GroupId(7), vec![NodeId(1)]));
+    let node = TestNode::start_with(map, config(1, &nodes()), NodeLimits::default(), Arc::new(factory));
+    assert_eq!(told.recv().unwrap(), told.recv().unwrap());
+    let (mut client, refused) = (node.client(), Response::refused(Why::WrongNode));
+    let [status, close] =
+        [OperatorCall::LeaderStatus, OperatorCall::Close].map(|it| Call::Operator(it(NoArguments {})));
+    for (call, response) in [(status, sized(1)), (close, refused.clone()), (read(1), refused)] {
+        client.request(1, 7, call);
+        assert_eq!(client.response(), (1, response));
+    }
 }
 
 #[test]

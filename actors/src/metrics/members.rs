@@ -23,7 +23,7 @@ impl Snapshot {
     pub(super) fn cluster(&self, writer: &mut Writer<'_>) -> fmt::Result {
         let one = |value: usize| [(Labels::new(), value as f64)];
         writer.gauges(("cluster_nodes", "Nodes in this node's cluster map"), one(self.map.present_nodes().count()))?;
-        writer.gauges(("cluster_groups", "Groups in this node's cluster map"), one(self.map.open_groups().count()))
+        writer.gauges(("cluster_groups", "Data groups in this node's cluster map"), one(self.map.data_groups().count()))
     }
 
     /// The members of the groups that this node leads.

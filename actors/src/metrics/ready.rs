@@ -6,10 +6,11 @@ use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::message::health::{Impact, Problem};
 use drachma_protocol::message::operator::LeaderPhase;
 use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::keeper::neighbours;
 
 use crate::group_view::{GroupView, LAG};
 
-/// Whether the node can serve clients: all replicas that `map` gives it are ready, and no problem takes one out of service.
+/// Whether the node can serve clients: all data replicas that `map` gives it are ready, and no problem takes one out of service.
 /// A node without replicas is ready while it reaches another node: it serves the map, and must not hold up a rolling restart.
 ///
 /// # Errors
@@ -25,10 +26,10 @@ pub(crate) fn judge(
         problems.iter().find(|it| it.group == group && it.impact > Impact::Warning).map(|it| it.text.clone())
     };
     // A group does not need a removed member, and one that is learning does not keep the node from serving other groups.
-    let groups = map.open_groups().filter(|fact| fact.voters.contains(&node) || fact.read_only.contains(&node));
+    let groups = map.data_groups().filter(|fact| fact.voters.contains(&node) || fact.read_only.contains(&node));
     let groups: Vec<GroupId> = groups.map(|fact| fact.group).collect();
-    let is_lost = |peer: NodeId| peer == node || problems.iter().any(|it| it.peer == Some(peer));
-    let is_cut_off = groups.is_empty() && map.present_nodes().all(|fact| is_lost(fact.node));
+    let is_lost = |peer: NodeId| problems.iter().any(|it| it.peer == Some(peer));
+    let is_cut_off = groups.is_empty() && neighbours(map, node).into_iter().all(is_lost);
     let of_groups = groups.iter().filter_map(|group| match reason(views.get(group).unwrap_or(&unknown)) {
         Some(reason) => Some(format!("{group} {reason}")),
         None => failure(Some(*group)).map(|text| format!("{group}: {text}")),
@@ -79,6 +80,15 @@ mod tests {
         let mut map = map();
         map.groups[0].joining.push(NodeId(3));
         assert_eq!([3, 4].map(|node| judge(NodeId(node), &map, &BTreeMap::new(), &[])), [Ok(()), Ok(())]);
+    }
+
+    #[test]
+    fn readiness_does_not_depend_on_the_placement_group() {
+        let (leader, replica) = follower();
+        let view = GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() };
+        let map = map().with_placement_group();
+        let node = map.placement_group().unwrap().voters[0];
+        assert_eq!(judge(node, &map, &BTreeMap::from([(GroupId(1), view)]), &[]), Ok(()));
     }
 
     fn judged(change: impl Fn(&mut LeaderStatus, &mut ReplicaStatus)) -> Result<(), String> {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{ClocksStatus, LeaderPhase, LeaderStatus, MovePhase, ReplicaStatus};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+use drachma_protocol::quorum::Quorum;
 use drachma_protocol::time::Span;
 
 use super::kinds::{self, Kind};
@@ -25,7 +26,7 @@ pub(crate) struct Vitals {
     pub(crate) space: Option<Space>,
     /// How long the disk has completed nothing.
     pub(crate) stalled: Span,
-    /// Whether the link to each peer is up.
+    /// Whether each open link is up. In a large cluster, most peers have none.
     pub(crate) links: Vec<(NodeId, bool)>,
     /// Seconds until the node's certificate expires; `None` without TLS.
     pub(crate) certificate_expires: Option<u64>,
@@ -85,6 +86,7 @@ pub(super) fn all(
 ) -> Vec<Finding> {
     let mut found = Findings { group: None, all: Vec::new() };
     of_node(vitals, &mut found);
+    of_placement(node, map, vitals, views, &mut found);
     let silent = GroupView::default();
     for fact in map.open_groups().filter(|fact| fact.nodes().any(|member| member == node)) {
         found.group = Some(fact.group);
@@ -119,6 +121,33 @@ fn of_node(vitals: &Vitals, found: &mut Findings) {
     }
 }
 
+/// Whether the placement service is down. Its voters know; other nodes judge by their links, in case all voters are down.
+fn of_placement(
+    node: NodeId,
+    map: &ClusterMap,
+    vitals: &Vitals,
+    views: &BTreeMap<GroupId, GroupView>,
+    found: &mut Findings,
+) {
+    let Some(fact) = map.placement_group() else {
+        let was_closed = map.groups.iter().any(|fact| !fact.is_data());
+        return found.add_if(was_closed, &kinds::PLACEMENT_DOWN, "the cluster has no placement group");
+    };
+    let is_down = match views.get(&fact.group).and_then(|view| view.leader.as_ref()) {
+        Some(leader) if fact.voters.contains(&node) => leader.no_quorum || !has_leader(leader),
+        _ => {
+            let reached = fact.voters.iter().filter(|voter| !vitals.links.contains(&(**voter, false)));
+            !Quorum::new(fact.voters.len()).is_quorum(reached.count())
+        }
+    };
+    found.group = Some(fact.group);
+    found.add_if(is_down, &kinds::PLACEMENT_DOWN, "the placement group has no leader; requests are not affected");
+}
+
+fn has_leader(leader: &LeaderStatus) -> bool {
+    leader.phase == LeaderPhase::Serving || leader.phase == LeaderPhase::Following && leader.leader.is_some()
+}
+
 fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findings) {
     let (Some(leader), Some(replica)) = (&view.leader, &view.replica) else {
         return found.add(&kinds::GROUP_HANGS, "the group's thread does not respond");
@@ -131,11 +160,10 @@ fn of_group(node: NodeId, fact: &GroupFact, view: &GroupView, found: &mut Findin
         found.add(&kinds::NOT_ADMITTED, "data directory not admitted (new, or an old copy), not voting");
     } else if is_voter && replica.maybe_truncated {
         found.add(&kinds::LOG_TAIL_LOST, "log tail may be lost, not voting");
-    } else if is_voter && leader.no_quorum {
+    } else if is_voter && leader.no_quorum && fact.is_data() {
         found.add(&kinds::NO_QUORUM, "no quorum");
     } else if is_voter || fact.read_only.contains(&node) {
-        let follows = leader.phase == LeaderPhase::Following && leader.leader.is_some();
-        found.add_if(!follows && leader.phase != LeaderPhase::Serving, &kinds::NO_LEADER, "no leader");
+        found.add_if(fact.is_data() && !has_leader(leader), &kinds::NO_LEADER, "no leader");
     }
     if !leader.forked.is_empty() && leader.phase != LeaderPhase::Serving {
         // Without a majority on either side, it is open which log the group will continue.

@@ -53,6 +53,26 @@ fn each_fault_is_one_problem() {
 }
 
 #[test]
+fn a_placement_group_without_a_leader_is_a_problem_of_its_own_kind() {
+    let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]).with_placement_group();
+    let placement = map.placement_group().unwrap();
+    let (voter, other) = (placement.voters[0], NodeId(1));
+    let found = |node, has_leader: bool, links| {
+        let view = |has_leader: bool| {
+            let (mut leader, replica) = follower();
+            (leader.leader, leader.no_quorum) = (leader.leader.filter(|_| has_leader), !has_leader);
+            GroupView { leader: Some(leader), replica: Some(replica), ..GroupView::default() }
+        };
+        let views = [(GroupId(1), view(true)), (placement.group, view(has_leader))].into();
+        let (mut problems, vitals) = (Problems::default(), Vitals { links, ..Vitals::default() });
+        [0, 60].into_iter().for_each(|second| problems.update(Time(second * SECOND), (node, &map), &vitals, &views));
+        names(problems.lasting())
+    };
+    assert_eq!([true, false].map(|has_leader| found(voter, has_leader, Vec::new())), ["", "placement_down"]);
+    assert_eq!([true, false].map(|is_up| found(other, false, vec![(voter, is_up)])), ["", "link_down placement_down"]);
+}
+
+#[test]
 fn a_leader_names_the_member_and_the_command() {
     let leads = |is_heard, lag| {
         let problems = after(60, |_, leader, _| {

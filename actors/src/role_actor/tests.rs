@@ -57,6 +57,7 @@ where
             view: View::new(Default::default(), &[]).0,
         },
         link_bytes: 0,
+        link_idle: Duration::from_secs(30),
         bells: Bells::default(),
         clock: Clock::start(),
         registry: registry.clone(),
@@ -67,7 +68,7 @@ where
     };
     let init = RoleInit { group: GROUP, map: Arc::default(), recovered: Recovered::default(), ledger: None };
     let started = group::start(&environment, init, None);
-    let replica = started.mailboxes[0].clone();
+    let replica = started.mailboxes[0].clone().unwrap();
     registry.insert(GROUP, started.mailboxes);
     started.begin.send(()).unwrap();
     (replica, started.halts)

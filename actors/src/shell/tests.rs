@@ -64,7 +64,7 @@ fn surround(role: RoleKind, pure: Box<dyn Role>, log: &Arc<TestLog>) -> (Shell, 
     let seen = Seen::default();
     let probe = |name| Probe(name, seen.clone()).start();
     let mailbox = |name| Mailbox::new(probe(name).recipient(), Arc::new(Gauge::default()));
-    let mailboxes = ["replica", "leader", "coordinator", "participant", "mover"].map(mailbox);
+    let mailboxes = RoleKind::ALL.map(|role| Some(mailbox(name(role))));
     let gateway = GatewayMailbox::new(probe("gateway"), Arc::new(Gauge::default()));
     let registry = MailboxRegistry::new(gateway);
     registry.insert(GROUP, mailboxes);

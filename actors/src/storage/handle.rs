@@ -81,6 +81,7 @@ impl LogHandle {
     pub fn save_map(&self, map: &ClusterMap) -> Result<(), Closed> {
         let Directory { layout, owner, lock, .. } = &*self.directory;
         let _lock = lock.upgrade().ok_or(Closed)?;
+        *self.shared.placement() = map.placement_group().map(|fact| fact.group);
         map_file::write(layout, *owner, map).map_err(|error| fail(&error))
     }
 

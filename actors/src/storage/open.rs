@@ -27,6 +27,8 @@ pub struct LogFiles {
     /// Bytes of a group's log between two snapshots.
     pub(super) snapshot_every: u64,
     pub(super) owner: Owner,
+    /// The placement group in the cluster map that was found.
+    pub(super) placement: Option<GroupId>,
     /// The snapshots found for each group.
     pub(super) snapshots: BTreeMap<GroupId, SnapshotState>,
     /// Held until the log and the snapshots are closed.
@@ -78,6 +80,7 @@ pub fn open(data: &Path, cluster: ClusterId, node: NodeId, config: StorageConfig
         store,
         snapshot_every: config.snapshot_every_bytes,
         owner: stored.owner,
+        placement: map.placement_group().map(|fact| fact.group),
         snapshots,
         lock: Arc::new(lock),
     };

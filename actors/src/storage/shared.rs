@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crossbeam_channel::Sender;
 use drachma_protocol::durable::PersistToken;
@@ -55,6 +56,8 @@ pub(super) struct Shared {
     pub(super) syncs: Times,
     /// The free bytes of the disk, as last measured.
     pub(super) free: AtomicU64,
+    /// The placement group in the node's cluster map.
+    placement: Mutex<Option<GroupId>>,
 }
 
 /// The upper bounds of the buckets of [`Times`], in microseconds.
@@ -121,6 +124,11 @@ pub(super) fn count(counter: &AtomicU64, by: u64) {
 }
 
 impl Shared {
+    /// The placement group in the node's cluster map.
+    pub(super) fn placement(&self) -> MutexGuard<'_, Option<GroupId>> {
+        self.placement.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Measures the disk of a directory, which may block. Returns its free and its total bytes.
     pub(super) fn measure(&self, directory: &Path) -> Option<(u64, u64)> {
         let system = rustix::fs::statvfs(directory).ok().filter(|system| system.f_blocks > 0);

@@ -32,6 +32,7 @@ impl LogFiles {
         // Do not count what opening the directory did.
         let shared = Arc::<Shared>::default();
         self.store.device_mut().shared = shared.clone();
+        *shared.placement() = self.placement;
         shared.counters.segments_used.store(self.store.segments().into(), Ordering::Relaxed);
         let files = SnapshotFiles::new(self.layout.clone());
         let found = std::mem::take(&mut self.snapshots);
@@ -240,7 +241,10 @@ impl LogThread {
             self.unmeasured = 0;
             self.shared.measure(&self.files.layout.log());
         }
-        if let Some(group) = self.files.store.overdue(self.files.snapshot_every, |group| self.sizes.of(group)) {
+        let placement = *self.shared.placement();
+        if let Some(group) =
+            self.files.store.overdue(self.files.snapshot_every, |group| self.sizes.of(group), placement)
+        {
             (self.sink)(LogEvent::SnapshotDue(group));
         }
         Ok(())

@@ -15,10 +15,10 @@ use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Call, Request};
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal};
 use drachma_protocol::message::peer;
-use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::role::Input;
 use drachma_protocol::time::{Span, Time};
-use drachma_protocol::wire::codec::{DecodeError, from_slice};
+use drachma_protocol::wire::codec::from_slice;
 use drachma_protocol::wire::frame::{self, Frame, FrameError, Kind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
 use drachma_tls::Records;
 use tokio::net::TcpStream;
@@ -370,9 +370,8 @@ impl FrameSink for ClientSession {
             (Side::Client(_), Kind::Tunnel) if self.frames == 2 => {
                 Err(End::Tunnel(from_slice(frame.body).map_err(FrameError::Body)?))
             }
-            (Side::Peer(node), Kind::Cluster) => map_in(frame).map(|map| self.server.handler.on_map(Some(*node), &map)),
-            (Side::Peer(node), Kind::Report) => {
-                map_in(frame).map(|map| self.server.handler.on_reports(*node, &map.groups))
+            (Side::Peer(node), Kind::Cluster | Kind::Digest | Kind::Report | Kind::Announcement | Kind::News) => {
+                map_in(frame).map(|message| self.server.handler.on_map(Some(*node), &message))
             }
             (Side::Client(_), Kind::Cluster) if admission::may_introduce(&self.server, &self.place) => {
                 let from = admission::certified_node(&self.server, &self.place);
@@ -507,10 +506,8 @@ impl ClientSession {
     }
 }
 
-fn map_in(frame: Frame<'_>) -> Result<ClusterMap, End> {
-    let map: ClusterMap = from_slice(frame.body).map_err(FrameError::Body)?;
-    map.check().map_err(|_| FrameError::Body(DecodeError::Expected("a valid cluster map")))?;
-    Ok(map)
+fn map_in(frame: Frame<'_>) -> Result<MapMessage, End> {
+    Ok(MapMessage::decode(frame.kind, frame.body).map_err(FrameError::Body)?)
 }
 
 enum Woken {

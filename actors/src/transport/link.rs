@@ -4,11 +4,14 @@
 //! down or full are dropped and counted. The protocols resend them, and nothing here ever blocks. A link reports when
 //! it goes up and down, because a broken connection is the first sign that the peer's process has died.
 //!
-//! The peers are those of the cluster map. A peer that was down while this node joined refuses it. Then this node introduces
+//! A thread stays connected to the peers that its [`LinkObserver`] names. It connects to any other node of the cluster map when it
+//! has a frame for it, which waits for the first attempt, and closes that link once it is up and idle.
+//!
+//! A peer that was down while this node joined refuses it. Then this node introduces
 //! itself, by sending its map on a client's connection (hazard G33): all nodes that the peer knows may be gone.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -22,12 +25,14 @@ use drachma_protocol::message::hello::{Caller, Hello, Refusal};
 use drachma_protocol::message::{Message, peer};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::rng::Rng;
+use drachma_protocol::wire::codec::Encode;
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_HELLO, LIMIT_PEER};
 use drachma_tls::{Principal, Proof, Purpose, Records};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
+use tokio::time::MissedTickBehavior;
 use tokio_util::codec::Decoder;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -56,6 +61,9 @@ const SILENCE_MILLIS: u32 = 5_000;
 pub(crate) struct Links {
     budget: usize,
     peers: RefCell<BTreeMap<NodeId, Peer>>,
+    // The frames for links that are being opened on demand, and the signal that another one is needed.
+    early: RefCell<BTreeMap<NodeId, Early>>,
+    demand: Notify,
     bells: Bells,
     // Links with data to flush.
     dirty: RefCell<Vec<NodeId>>,
@@ -69,14 +77,25 @@ struct Peer {
     outbox: Rc<Outbox>,
     // The last reported state.
     up: Rc<Cell<Option<bool>>>,
+    // Whether it has sent a frame since the last search for idle links.
+    is_used: Cell<bool>,
     // Ends the link's task.
     _task: DropGuard,
 }
 
+/// Frames in the newest version that wait for a connection.
+#[derive(Default)]
+struct Early {
+    frames: Vec<Vec<u8>>,
+    bytes: usize,
+}
+
 /// Receives the events of a thread's links.
 pub(crate) trait LinkObserver {
-    /// A link has gone up or down.
+    /// A link has gone up or down. One that is opened on demand counts as up until it fails.
     fn on_link(&self, node: NodeId, up: bool);
+    /// The peers to which the node `own` stays connected.
+    fn kept(&self, map: &ClusterMap, own: NodeId) -> BTreeSet<NodeId>;
     /// A peer has said that this node was removed from the cluster.
     fn on_removed(&self, _peer: NodeId) {}
     /// Whether these links introduce the node to peers that do not know it. Those of one thread are enough.
@@ -105,8 +124,8 @@ impl Bells {
 impl Links {
     /// Links without peers, until they are started. `budget` is the maximum number of bytes that wait for each.
     pub(crate) fn new(budget: usize, bells: Bells, counters: Arc<Counters>) -> Links {
-        let (peers, dirty) = Default::default();
-        Links { budget, peers, bells, dirty, counters, injector: None, security: None }
+        let (peers, early, demand, dirty) = Default::default();
+        Links { budget, peers, early, demand, bells, dirty, counters, injector: None, security: None }
     }
 
     /// The same links with fault injection.
@@ -123,12 +142,13 @@ impl Links {
     /// Appends a message to the outbox of its node.
     pub(crate) fn send(&self, from: Address, to: Address, message: &Message) {
         let peers = self.peers.borrow();
-        let Some(peer) = peers.get(&to.node) else {
-            return self.counters.link_down_dropped.bump();
+        let Some(peer) = peers.get(&to.node).filter(|peer| peer.outbox.is_attached()) else {
+            if !self.keep_early(to.node, |out| peer::encode(out, frame::NEWEST, from, to, message)) {
+                self.counters.link_down_dropped.bump();
+            }
+            return;
         };
-        if !peer.outbox.is_attached() {
-            return self.counters.link_down_dropped.bump();
-        }
+        peer.is_used.set(true);
         if peer.outbox.waiting() >= self.budget {
             return self.counters.link_full_dropped.bump();
         }
@@ -172,74 +192,132 @@ impl Links {
         }
     }
 
-    /// Sends a cluster map to these nodes at once, in a frame of this kind, unless their links are down or full.
-    pub(crate) fn send_map(&self, kind: Kind, nodes: &[NodeId], map: &ClusterMap) {
-        let peers = self.peers.borrow();
-        for (node, Peer { outbox, .. }) in nodes.iter().filter_map(|node| peers.get_key_value(node)) {
-            if !outbox.is_attached() || outbox.waiting() >= self.budget {
-                continue;
-            }
-            let version = outbox.version();
-            let encode = |out: &mut Vec<u8>| frame::encode(out, version, kind, 0, map);
-            if !self.injector.as_ref().is_some_and(|injector| injector.takes(*node, outbox, encode)) {
-                if outbox.append(LIMIT_PEER, encode) > LIMIT_PEER {
-                    self.counters.link_oversized_dropped.bump();
-                }
-                outbox.flush();
+    /// Sends a frame to these nodes at once, unless their links are down or full.
+    pub(crate) fn send_frame(&self, kind: Kind, nodes: &[NodeId], body: &impl Encode) {
+        for node in nodes {
+            match self.peers.borrow().get(node).filter(|peer| peer.outbox.is_attached()) {
+                Some(peer) => self.put(*node, peer, |out| frame::encode(out, peer.outbox.version(), kind, 0, body)),
+                None => _ = self.keep_early(*node, |out| frame::encode(out, frame::NEWEST, kind, 0, body)),
             }
         }
     }
 
-    /// Whether each link is up, except for those whose first attempt is in progress.
+    fn put(&self, node: NodeId, Peer { outbox, is_used, .. }: &Peer, encode: impl Fn(&mut Vec<u8>)) {
+        is_used.set(true);
+        if outbox.waiting() >= self.budget {
+            return self.counters.link_full_dropped.bump();
+        }
+        if !self.injector.as_ref().is_some_and(|injector| injector.takes(node, outbox, &encode)) {
+            if outbox.append(LIMIT_PEER, encode) > LIMIT_PEER {
+                self.counters.link_oversized_dropped.bump();
+            }
+            outbox.flush();
+        }
+    }
+
+    /// Keeps a frame for a node without a link, and has one opened. Returns false if the link is down instead, or too much waits.
+    fn keep_early(&self, node: NodeId, encode: impl FnOnce(&mut Vec<u8>)) -> bool {
+        let mut early = self.early.borrow_mut();
+        if !self.peers.borrow().contains_key(&node) {
+            early.entry(node).or_default();
+            self.demand.notify_one();
+        }
+        let Some(waiting) = early.get_mut(&node).filter(|waiting| waiting.bytes < self.budget) else { return false };
+        let mut frame = Vec::new();
+        encode(&mut frame);
+        waiting.bytes += frame.len();
+        waiting.frames.push(frame);
+        true
+    }
+
+    /// Sends the frames that have waited for an attempt to connect, or drops them if it has failed.
+    fn release_early(&self, node: NodeId) {
+        let Some(Early { frames, .. }) = self.early.borrow_mut().remove(&node) else { return };
+        let is_usable = |peer: &&Peer| peer.outbox.is_attached() && peer.outbox.version() == frame::NEWEST;
+        match self.peers.borrow().get(&node).filter(is_usable) {
+            Some(peer) => frames.iter().for_each(|frame| self.put(node, peer, |out| out.extend_from_slice(frame))),
+            None => self.counters.link_down_dropped.add(frames.len() as u64),
+        }
+    }
+
+    /// Whether the last attempt to reach a node has failed.
+    pub(crate) fn is_down(&self, node: NodeId) -> bool {
+        self.peers.borrow().get(&node).is_some_and(|peer| peer.up.get() == Some(false))
+    }
+
+    /// Whether each open link is up, except for those whose first attempt is in progress.
     pub(crate) fn states(&self) -> Vec<(NodeId, bool)> {
         self.peers.borrow().iter().filter_map(|(node, peer)| Some((*node, peer.up.get()?))).collect()
     }
 
-    /// Keeps a link to every other node of the cluster map, until the node or this thread stops.
+    /// Opens and closes links until the node or this thread stops. One that is not kept is closed after one to two times `idle`.
     pub(crate) fn start(
         self: &Rc<Self>,
         identity: &Identity,
-        seed: u64,
+        (seed, idle): (u64, Duration),
         observer: Rc<dyn LinkObserver>,
         tasks: &Tasks,
     ) {
         let (links, mut view, identity) = (self.clone(), identity.view.clone(), Rc::new(identity.clone()));
         let (mut rng, spawner) = (Rng::new(seed), tasks.clone());
         tasks.spawn(async move {
+            let mut searches = tokio::time::interval_at(tokio::time::Instant::now() + idle, idle);
+            searches.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
-                let mut addresses = view.addresses();
+                let (mut addresses, kept) = (view.addresses(), observer.kept(&view.map(), identity.node));
                 addresses.remove(&identity.node);
-                links.close_others(&addresses, &*observer);
+                let closed = links.close_others(&addresses, &*observer);
+                let wanted: Vec<NodeId> = links.early.borrow().keys().copied().collect();
+                wanted.iter().filter(|node| !addresses.contains_key(node)).for_each(|node| links.release_early(*node));
                 addresses.retain(|node, _| !links.peers.borrow().contains_key(node));
-                for peer in addresses {
-                    links.open(peer, (&identity, &observer), rng.fork(), &spawner);
+                for (node, address) in addresses {
+                    // The observer takes a closed link for down, until it hears otherwise.
+                    let is_watched = kept.contains(&node) || closed.contains(&node);
+                    if is_watched || wanted.contains(&node) {
+                        links.open((node, address, is_watched), (&identity, &observer), rng.fork(), &spawner);
+                    }
                 }
-                view.changed().await;
+                tokio::select! {
+                    () = view.changed() => {}
+                    () = links.demand.notified() => {}
+                    _ = searches.tick() => links.close_idle(&kept),
+                }
             }
         });
     }
 
-    // Closes the links to nodes that were removed, or have another address.
-    fn close_others(&self, addresses: &BTreeMap<NodeId, String>, observer: &dyn LinkObserver) {
+    // Closes the links to nodes that were removed, or have another address. Returns these nodes.
+    fn close_others(&self, addresses: &BTreeMap<NodeId, String>, observer: &dyn LinkObserver) -> Vec<NodeId> {
         let is_old = |node: &NodeId, peer: &mut Peer| addresses.get(node) != Some(&peer.address);
         let closed: Vec<(NodeId, Peer)> = self.peers.borrow_mut().extract_if(.., is_old).collect();
-        for (node, peer) in closed {
+        for (node, peer) in &closed {
             peer.outbox.detach();
             if peer.up.get() != Some(false) {
-                observer.on_link(node, false);
+                observer.on_link(*node, false);
             }
         }
+        closed.into_iter().map(|(node, _)| node).collect()
+    }
+
+    // A link that is down stays, because the observer must hear when its peer returns.
+    fn close_idle(&self, kept: &BTreeSet<NodeId>) {
+        let is_idle = |node: &NodeId, peer: &mut Peer| {
+            !peer.is_used.take() && !kept.contains(node) && peer.up.get() == Some(true) && peer.outbox.waiting() == 0
+        };
+        self.peers.borrow_mut().extract_if(.., is_idle).for_each(|(_, peer)| peer.outbox.detach());
     }
 
     fn open(
-        &self,
-        (node, address): (NodeId, String),
+        self: &Rc<Self>,
+        (node, address, is_watched): (NodeId, String, bool),
         (identity, observer): (&Rc<Identity>, &Rc<dyn LinkObserver>),
         rng: Rng,
         tasks: &Tasks,
     ) {
         let (outbox, up, end) = (Rc::new(Outbox::new(KEEP)), Rc::new(Cell::new(None)), CancellationToken::new());
         let link = Link {
+            links: self.clone(),
+            is_watched,
             identity: identity.clone(),
             node,
             address: address.clone(),
@@ -254,7 +332,8 @@ impl Links {
             rng,
             up: up.clone(),
         };
-        self.peers.borrow_mut().insert(node, Peer { address, outbox, up, _task: end.clone().drop_guard() });
+        let peer = Peer { address, outbox, up, is_used: Cell::new(true), _task: end.clone().drop_guard() };
+        self.peers.borrow_mut().insert(node, peer);
         tasks.spawn(async move {
             // The end comes first, so that a closed link reports nothing more.
             tokio::select! {
@@ -267,6 +346,9 @@ impl Links {
 }
 
 struct Link {
+    links: Rc<Links>,
+    // Whether the observer hears of its first success.
+    is_watched: bool,
     identity: Rc<Identity>,
     node: NodeId,
     address: String,
@@ -505,8 +587,9 @@ impl Link {
             tracing::warn!(node = %self.identity.node, peer = %self.node, why = refusal, "link refused");
         }
         self.refusal = refusal;
+        self.links.release_early(self.node);
         let before = self.up.replace(Some(up));
-        if before == Some(up) {
+        if before == Some(up) || up && before.is_none() && !self.is_watched {
             return;
         }
         let (node, peer) = (self.identity.node, self.node);

@@ -1,6 +1,6 @@
 //! Tests that links between whole nodes are opened and reopened, and never block.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex};
@@ -13,11 +13,13 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::hello::{Refusal, Welcome};
 use drachma_protocol::message::paxos::{Accept, FetchChosen};
 use drachma_protocol::message::{Message, PaxosMessage};
+use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::role::Input;
+use drachma_protocol::time::Span;
 use drachma_protocol::wire::frame::{self, Kind};
 
 use crate::factory::RoleFactory;
-use crate::testing::{Builds, CLUSTER, Heard, TestNode, acts, at, config, count, sized};
+use crate::testing::{Builds, CLUSTER, Heard, TestNode, acts, at, config, count, map, sized};
 
 #[derive(Debug, Eq, PartialEq)]
 enum Seen {
@@ -130,6 +132,34 @@ fn frames_for_a_peer_that_does_not_read_are_dropped_beyond_the_budget() {
     }
     // At most 2 MiB, one frame, and the contents of both sockets' buffers are in transit.
     assert!(count(&client.status(), "link_full_dropped") >= 32);
+}
+
+#[test]
+fn a_link_is_opened_for_the_first_frame_and_closed_when_it_is_idle() {
+    let peer = TcpListener::bind("127.0.0.1:0").unwrap();
+    let nodes = [(1, "127.0.0.1:0".to_owned()), (2, peer.local_addr().unwrap().to_string())];
+    // With two groups, each has its own thread and links. Neither has a member on n2.
+    let mut map = map(&nodes, &[]);
+    map.groups.extend([1, 2].map(|group| GroupFact::founding(GroupId(group), vec![NodeId(1)], Vec::new())));
+    let limits = NodeLimits { link_idle: Span::from_millis(20), ..NodeLimits::default() };
+    let node = TestNode::start_with(map, config(1, &nodes), limits, generous());
+    let accept = || {
+        let (mut stream, mut out) = (peer.accept().unwrap().0, Vec::new());
+        let welcome = Welcome { version: 1, cluster: CLUSTER, node: NodeId(2) };
+        frame::encode(&mut out, frame::NEWEST, Kind::Welcome, 0, &welcome);
+        stream.write_all(&out).unwrap();
+        stream
+    };
+    let _of_main_thread = accept();
+    let mut client = node.client();
+    for correlation in 0..2 {
+        client.read(correlation, 1);
+        assert_eq!(client.response().0, correlation);
+        let mut received = Vec::new();
+        accept().read_to_end(&mut received).unwrap();
+        assert!(received.len() > 1 << 20, "the frame has waited for the connection");
+    }
+    assert_eq!(["links_made", "links_lost", "link_down_dropped"].map(|name| node.count(name)), [3, 0, 0]);
 }
 
 #[test]

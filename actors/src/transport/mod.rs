@@ -48,7 +48,7 @@ use drachma_framing::reader::ReadBuffer;
 use drachma_protocol::ids::{NodeId, Origin};
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::Request;
-use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::role::Input;
 
 use crate::clock::Clock;
@@ -83,10 +83,8 @@ pub(crate) trait InboundHandler {
     fn on_peer(&self, node: NodeId);
     /// Messages from one read, from a peer to one role, with a total size of `bytes`.
     fn on_messages(&self, to: Address, inputs: Vec<Input>, bytes: usize);
-    /// A node has sent a valid cluster map. `from` is `None` for an introduction without TLS.
-    fn on_map(&self, from: Option<NodeId>, map: &ClusterMap);
-    /// A peer has sent the valid reports of its replicas.
-    fn on_reports(&self, from: NodeId, reports: &[GroupFact]);
+    /// A node has sent a valid message about the cluster map. `from` is `None` for an introduction without TLS.
+    fn on_map(&self, from: Option<NodeId>, message: &MapMessage);
     /// A client has sent a valid Hello.
     fn on_client(&self, client: Rc<Client>);
     /// Accepted requests from one read of a client's connection.

@@ -15,6 +15,7 @@ use drachma_framing::{ReadError, greet};
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::hello::{Caller, Hello, Refusal};
 use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::keeper::kept_peers;
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_HELLO};
 use drachma_tls::Purpose;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -77,9 +78,10 @@ impl Seeker {
     fn may_help(&self, seed: &str) -> bool {
         let states = self.links.states();
         let is_found = |node: NodeId| node == self.identity.node || states.contains(&(node, true));
-        let (found, missing): (Vec<_>, Vec<_>) =
-            self.identity.view.addresses().into_iter().partition(|(node, _)| is_found(*node));
-        !missing.is_empty() && found.iter().all(|(_, address)| address != seed)
+        let is_missing =
+            kept_peers(&self.identity.view.map(), self.identity.node).into_iter().any(|node| !is_found(node));
+        is_missing
+            && self.identity.view.addresses().into_iter().all(|(node, address)| !is_found(node) || address != seed)
     }
 
     async fn introduce(&self, address: SocketAddr) -> Called {

@@ -477,7 +477,7 @@ fn too_many_bytes_of_requests_are_refused_early() {
     let mut client = node.client();
     client.request(1, 1, command(60 * KIB));
     assert_eq!(refused(&client.response().1), None, "answering it frees its bytes");
-    let silent = Arc::new(Builds(|_| std::array::from_fn(|_| idle())));
+    let silent = Arc::new(Builds(|_| Vec::from(RoleKind::ALL.map(|role| (role, idle())))));
     // One owner gets about half of it.
     let limits = NodeLimits { request_bytes: 160 * KIB, ..NodeLimits::default() };
     let node = TestNode::start(config(1, &[(1, "127.0.0.1:0".to_owned())]), limits, silent);

@@ -10,12 +10,17 @@ use crate::{Admin, Error};
 
 /// The group must be open.
 pub(crate) fn group(map: &ClusterMap, group: GroupId) -> Result<&GroupFact, Error> {
-    let groups = map.open_groups().map(|fact| fact.group).collect();
+    let groups = map.data_groups().map(|fact| fact.group).collect();
     match map.group(group) {
         Some(fact) if fact.stage == GroupStage::Open => Ok(fact),
         Some(fact) if fact.stage == GroupStage::Closed => Err(Error::GroupRemoved { group, groups }),
         _ => Err(Error::NoSuchGroup { group, groups }),
     }
+}
+
+/// The group must be open, and not the placement group.
+pub(crate) fn data_group(map: &ClusterMap, id: GroupId) -> Result<&GroupFact, Error> {
+    if map.is_placement(id) { Err(Error::PlacementGroup(id)) } else { group(map, id) }
 }
 
 /// The nodes must belong to the cluster, and be named once each.
@@ -34,9 +39,9 @@ pub(crate) fn present(map: &ClusterMap) -> BTreeSet<NodeId> {
     map.present_nodes().map(|fact| fact.node).collect()
 }
 
-/// The open groups that have a replica on a node, or are about to get one.
+/// The data groups that have a replica on a node, or are about to get one.
 pub(crate) fn hosted(map: &ClusterMap, node: NodeId) -> impl Iterator<Item = GroupId> + use<'_> {
-    map.open_groups().filter(move |fact| fact.nodes().any(|other| other == node)).map(|fact| fact.group)
+    map.data_groups().filter(move |fact| fact.has(node)).map(|fact| fact.group)
 }
 
 /// Those of these nodes that respond.

@@ -41,6 +41,9 @@ pub enum Error {
     /// The group does not exist; `groups` do.
     #[error("there is no group {group}; the groups are {}", list(.groups))]
     NoSuchGroup { group: GroupId, groups: Vec<GroupId> },
+    /// The operation is only for data groups.
+    #[error("{0} is the placement group, which has no shards and is never removed")]
+    PlacementGroup(GroupId),
     /// The group no longer exists; `groups` do.
     #[error("{group} was removed; the groups are {}", list(.groups))]
     GroupRemoved { group: GroupId, groups: Vec<GroupId> },
@@ -216,6 +219,7 @@ impl Error {
         match self {
             Error::Client(ClientError::Identity(_))
             | Error::NoSuchGroup { .. }
+            | Error::PlacementGroup(_)
             | Error::GroupRemoved { .. }
             | Error::NoSuchNode(_)
             | Error::NodeRemoved(_)

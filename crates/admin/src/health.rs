@@ -19,8 +19,10 @@ const LAG: u64 = 1_000;
 pub struct Health {
     /// Every node, with its address.
     pub nodes: BTreeMap<NodeId, String>,
-    /// Every group, by id.
+    /// Every data group, by id.
     pub groups: Vec<Group>,
+    /// The placement group, if the cluster has one.
+    pub placement: Option<Group>,
     /// The problems that the nodes report.
     pub reports: Reports,
 }
@@ -29,13 +31,32 @@ impl Health {
     /// Asks all nodes. Needs no quorum.
     pub async fn take(admin: &Admin) -> Health {
         let nodes = admin.client.map().nodes.into_iter().map(|known| (known.node, known.address)).collect();
-        let (groups, reports) = tokio::join!(replicas::of_all_groups(admin), Reports::fetch(admin));
-        Health { nodes, groups, reports }
+        let (mut groups, reports) = tokio::join!(replicas::with_placement_group(admin), Reports::fetch(admin));
+        let placement = groups.pop_if(|group| group.is_placement);
+        Health { nodes, groups, placement, reports }
     }
 
     /// Everything that needs an operator; nothing if all nodes are up and all voters in sync.
     pub fn findings(&self) -> Vec<Finding> {
-        self.groups.iter().filter_map(|group| redundancy(group, &self.reports)).chain(of_nodes(self)).collect()
+        let of_data = self.groups.iter().filter_map(|group| redundancy(group, &self.reports));
+        of_data.chain(self.placement_finding()).chain(of_nodes(self)).collect()
+    }
+
+    /// The finding that the placement service is down, which is no [outage](Finding::is_outage), or has lost a voter.
+    fn placement_finding(&self) -> Option<Finding> {
+        self.placement_outage().or_else(|| redundancy(self.placement.as_ref()?, &self.reports))
+    }
+
+    /// The finding that the placement service is down; `None` if it works.
+    pub fn placement_outage(&self) -> Option<Finding> {
+        let detail = match &self.placement {
+            Some(group) => redundancy(group, &self.reports).filter(Finding::is_outage)?.detail,
+            None => "the cluster has no placement group".to_owned(),
+        };
+        let advice = "requests are not affected. Start the nodes of the placement group; if they are lost for good, run `drachma \
+                      placement reset`";
+        let group = self.placement.as_ref().map(|group| group.id);
+        Some(Finding { kind: PLACEMENT_DOWN.to_owned(), node: None, group, detail, advice: advice.to_owned() })
     }
 
     /// The groups that need one of these nodes; nothing if all of them may stop now.
@@ -46,7 +67,12 @@ impl Health {
         if let Some(node) = stopping.iter().find(|node| !self.nodes.contains_key(node)) {
             return Err(Error::NoSuchNode(*node));
         }
-        Ok(self.groups.iter().filter_map(|group| obstacle(group, &self.reports, stopping)).collect())
+        Ok(self
+            .groups
+            .iter()
+            .chain(&self.placement)
+            .filter_map(|group| obstacle(group, &self.reports, stopping))
+            .collect())
     }
 }
 
@@ -64,10 +90,11 @@ impl Reports {
         Reports(answers.into_iter().filter_map(report).collect())
     }
 
-    /// All problems with their nodes, except those which only repeat that another node is down.
+    /// All problems with their nodes, except those which only repeat that another node or the placement group is down.
     pub fn all(&self) -> impl Iterator<Item = (NodeId, &Problem)> {
         let all = self.0.iter().flat_map(|(node, problems)| problems.iter().map(|problem| (*node, problem)));
-        all.filter(|(_, problem)| problem.peer.is_none_or(|peer| self.0.contains_key(&peer)))
+        all.filter(|(_, problem)| problem.kind != PLACEMENT_DOWN)
+            .filter(|(_, problem)| problem.peer.is_none_or(|peer| self.0.contains_key(&peer)))
     }
 
     /// The problems of a replica, including those of its node.
@@ -146,6 +173,8 @@ impl Finding {
 
 /// The kind of the finding for a group that does not serve.
 const UNAVAILABLE: &str = "unavailable";
+/// The same for the placement group. Nodes report it, too.
+const PLACEMENT_DOWN: &str = "placement_down";
 
 /// A group that does not serve, or has fewer dependable voters than it should.
 fn redundancy(group: &Group, reports: &Reports) -> Option<Finding> {
@@ -160,7 +189,7 @@ fn redundancy(group: &Group, reports: &Reports) -> Option<Finding> {
     })
 }
 
-fn of_nodes(Health { nodes, groups, reports }: &Health) -> Vec<Finding> {
+fn of_nodes(Health { nodes, groups, reports, .. }: &Health) -> Vec<Finding> {
     let silent = nodes.iter().filter(|(node, _)| !reports.0.contains_key(node)).map(|(node, address)| {
         let (kind, advice) = match replicas::absence(groups, *node) {
             Absence::Down => (

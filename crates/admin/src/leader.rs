@@ -49,7 +49,7 @@ pub async fn transfer(admin: &Admin, group: GroupId, node: NodeId) -> Result<Tra
 
 fn check(admin: &Admin, group: GroupId, node: NodeId) -> Result<(), Error> {
     let map = admin.client.map();
-    let Some(known) = map.groups.iter().find(|known| known.group == group) else {
+    let Some(known) = map.all_groups().find(|known| known.group == group) else {
         return Err(Error::NoSuchGroup { group, groups: FullReplicas::of(&map).iter().map(|it| it.id).collect() });
     };
     Err(match node {

@@ -1,4 +1,4 @@
-//! Lists and removes nodes, and repairs their cluster maps. To empty a node, see [`Plan::drain`](crate::member::Plan::drain).
+//! Lists and removes nodes, and repairs their cluster maps. To empty a node, see [`Plan::drain`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,6 +9,7 @@ use drachma_protocol::message::operator::{NoArguments, NodeStatus, OperatorAnswe
 use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult};
 use tokio::time::{Instant, sleep};
 
+use crate::member::Plan;
 use crate::replicas::{self, Absence};
 use crate::{Admin, Error, checks};
 
@@ -22,9 +23,11 @@ pub struct Node {
     pub id: NodeId,
     /// Its address, `host:port`.
     pub address: String,
+    /// Its zone.
+    pub zone: Option<String>,
     /// Whether it responds.
     pub state: State,
-    /// The groups that have a replica on it, or are about to get one.
+    /// The groups that have a replica on it, or are about to get one; the placement group last.
     pub groups: Vec<GroupId>,
 }
 
@@ -47,16 +50,17 @@ pub async fn list(admin: &Admin) -> Result<Vec<Node>, Error> {
     let map = admin.cluster_map().await?;
     let present = checks::present(&map);
     let up = checks::responding(admin, &present).await;
-    let groups = if up.len() < present.len() { replicas::of_all_groups(admin).await } else { Vec::new() };
+    let groups = if up.len() < present.len() { replicas::with_placement_group(admin).await } else { Vec::new() };
     let nodes = map.nodes.iter().map(|fact| Node {
         id: fact.node,
         address: fact.address.to_string(),
+        zone: fact.zone.clone(),
         state: match fact.is_removed {
             true => State::Removed,
             false if up.contains(&fact.node) => State::Up,
             false => State::Absent(replicas::absence(&groups, fact.node)),
         },
-        groups: checks::hosted(&map, fact.node).collect(),
+        groups: map.groups_on(&[fact.node]).map(|fact| fact.group).collect(),
     });
     Ok(nodes.collect())
 }
@@ -68,17 +72,21 @@ pub async fn statuses(admin: &Admin) -> BTreeMap<NodeId, NodeStatus> {
     answers.into_iter().filter_map(status).collect()
 }
 
-/// Removes nodes from the cluster; their ids are never used again. Skips those that are removed already.
+/// Removes nodes from the cluster; their ids are never used again. Skips those that are removed already. Their replicas of the
+/// placement group, which no operator has put there, move to other nodes first.
 ///
 /// # Errors
-/// If a node does not exist or still has a replica, or no other node confirms the removal.
+/// If a node does not exist or still has a replica of a data group, the placement group cannot move, or no other node confirms the removal.
 pub async fn remove(admin: &Admin, nodes: &[NodeId]) -> Result<(), Error> {
     let map = admin.cluster_map().await?;
     let mut left = nodes.to_vec();
     left.retain(|node| !map.node(*node).is_some_and(|fact| fact.is_removed));
     checks::nodes(&map, &left)?;
     for led in replicas::groups_of(admin, &map, &left).await? {
-        if let Some(node) = led.members.nodes().find(|node| left.contains(node)) {
+        if map.is_placement(led.group) {
+            // It comes last, so the nodes have nothing else.
+            Plan::drain(admin, &left, &[]).await?.execute(admin, |_| {}).await?;
+        } else if let Some(node) = led.members.nodes().find(|node| left.contains(node)) {
             return Err(Error::NodeInUse { node, group: led.group });
         }
     }

@@ -37,6 +37,8 @@ impl fmt::Display for Absence {
 pub struct Group {
     /// Its id.
     pub id: GroupId,
+    /// Whether it is the placement group.
+    pub is_placement: bool,
     /// The newest members that a replica has reported.
     pub members: Option<Members>,
     /// The voters first.
@@ -57,12 +59,12 @@ pub struct Replica {
 }
 
 impl Group {
-    fn of(known: &GroupNodes) -> Group {
+    fn of(known: &GroupNodes, is_placement: bool) -> Group {
         let role = |node| if known.witnesses.contains(node) { Role::Witness } else { Role::Voter };
         let voters = known.nodes.iter().map(|node| (*node, role(node)));
         let roles = voters.chain(known.read_only.iter().map(|node| (*node, Role::ReadOnly)));
         let replica = |(node, role)| Replica { node, standing: Standing::Member(role), status: None, leader: None };
-        Group { id: known.group, members: None, replicas: roles.map(replica).collect() }
+        Group { id: known.group, is_placement, members: None, replicas: roles.map(replica).collect() }
     }
 
     /// Makes the replicas those of the newest members that one has reported. Returns the nodes that this adds.
@@ -122,23 +124,34 @@ fn lag(followers: &[FollowerStatus], node: NodeId) -> Option<u64> {
     followers.iter().find(|follower| follower.node == node && follower.is_heard).map(|follower| follower.lag)
 }
 
-/// Surveys the replicas of all groups, by group id.
+/// Surveys the replicas of all data groups, by group id.
 pub async fn of_all_groups(admin: &Admin) -> Vec<Group> {
+    survey_until_clear(admin, false).await
+}
+
+/// The same, followed by the placement group.
+pub async fn with_placement_group(admin: &Admin) -> Vec<Group> {
+    survey_until_clear(admin, true).await
+}
+
+async fn survey_until_clear(admin: &Admin, has_placement: bool) -> Vec<Group> {
     /// Time for the others to notice that a node has just stopped, so that it is not called unreachable.
     const NOTICE: Duration = Duration::from_millis(500);
-    let groups = survey(admin).await;
+    let groups = survey(admin, has_placement).await;
     let is_clear = |replica: &Replica| replica.status.is_some() || absence(&groups, replica.node) == Absence::Down;
     if groups.iter().flat_map(|group| &group.replicas).all(is_clear) {
         return groups;
     }
     tokio::time::sleep(NOTICE).await;
-    survey(admin).await
+    survey(admin, has_placement).await
 }
 
 /// Asks the replicas that the map names, and then those that these name.
-async fn survey(admin: &Admin) -> Vec<Group> {
-    let mut groups: Vec<Group> = admin.client.map().groups.iter().map(Group::of).collect();
+async fn survey(admin: &Admin, has_placement: bool) -> Vec<Group> {
+    let map = admin.client.map();
+    let mut groups: Vec<Group> = map.groups.iter().map(|known| Group::of(known, false)).collect();
     groups.sort_by_key(|group| group.id);
+    groups.extend(map.placement.filter(|_| has_placement).map(|known| Group::of(&known, true)));
     let known = groups.iter().flat_map(|group| group.replicas.iter().map(|replica| (replica.node, group.id))).collect();
     ask(admin, &mut groups, known).await;
     let mut further = Vec::new();
@@ -191,10 +204,9 @@ pub(crate) async fn led(admin: &Admin, group: GroupId) -> Result<LeaderView, Err
     }
 }
 
-/// The groups that have a replica on one of these nodes.
+/// The groups that have a replica on one of these nodes, the placement group last.
 pub(crate) async fn groups_of(admin: &Admin, map: &ClusterMap, nodes: &[NodeId]) -> Result<Vec<LeaderView>, Error> {
-    let hosted = map.open_groups().filter(|fact| fact.nodes().any(|node| nodes.contains(&node)));
-    let (hosted, mut groups) = (Vec::from_iter(hosted.map(|fact| fact.group)), Vec::new());
+    let (hosted, mut groups) = (Vec::from_iter(map.groups_on(nodes).map(|fact| fact.group)), Vec::new());
     for group in hosted {
         groups.push(led(admin, group).await?);
     }

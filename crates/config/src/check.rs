@@ -12,6 +12,7 @@ use drachma_protocol::ids::{GroupId, IdError, NodeId};
 use drachma_protocol::ledger::Limits;
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+use drachma_protocol::placement::zones::FIRST_PLACEMENT_GROUP;
 use drachma_protocol::time::Span;
 use toml::Spanned;
 use tracing_subscriber::EnvFilter;
@@ -100,7 +101,10 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         read_only.extend(fact.read_only.drain(..).map(|node| (fact.group, node)));
     }
     let groups: Vec<Group> = facts.iter().map(|fact| Group { id: fact.group, nodes: fact.voters.clone() }).collect();
-    let founded = ClusterMap::founding(nodes.iter().map(|node| (node.id, node.address.clone())), facts);
+    let zones = zones(source, &raw)?;
+    let mut founded = ClusterMap::founding(nodes.iter().map(|node| (node.id, node.address.clone())), facts);
+    founded.nodes.iter_mut().for_each(|fact| fact.zone = zones.get(&fact.node).cloned());
+    let founded = with_placement_group(source, &raw.placement, &nodes, founded)?;
     let accounts = accounts(source, &raw.data_set)?;
     let map = placement::map(source, &raw.placement, &groups, accounts)?;
     let initial_balance = initial_balance(source, &raw.data_set, accounts)?;
@@ -112,6 +116,7 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         listen,
         own: OwnAddresses::default(),
         listed: nodes.clone(),
+        zones,
         read_only,
         present: founded.clone(),
         founded,
@@ -200,6 +205,28 @@ fn nodes(source: &Source<'_>, raw: &Raw, listen: Option<&str>) -> Result<Vec<Nod
     Ok(nodes.into_values().collect())
 }
 
+fn zones(source: &Source<'_>, raw: &Raw) -> Result<BTreeMap<NodeId, String>, SettingsError> {
+    let zone = |(node, zone): (&raw::Node, &Spanned<String>)| {
+        Ok((source.id(&node.id)?, super::zone(zone.get_ref()).map_err(|why| source.error(zone.span(), why))?))
+    };
+    raw.node.iter().filter_map(|node| Some((node, node.zone.as_ref()?))).map(zone).collect()
+}
+
+/// Adds the placement group to a founding map: on the configured nodes, or on the most suitable ones.
+fn with_placement_group(
+    source: &Source<'_>,
+    raw: &raw::Placement,
+    nodes: &[Node],
+    mut map: ClusterMap,
+) -> Result<ClusterMap, SettingsError> {
+    let Some(written) = raw.nodes.clone() else { return Ok(map.with_placement_group()) };
+    let id = Spanned::new(written.span(), String::new());
+    let group = raw::Group { id, nodes: written, witness: None, read_only: Vec::new() };
+    let founders = members(source, FIRST_PLACEMENT_GROUP, &group, nodes)?;
+    map.learn_group(&GroupFact::founding_placement(FIRST_PLACEMENT_GROUP, founders));
+    Ok(map)
+}
+
 fn checked_address(source: &Source<'_>, address: &Spanned<String>) -> Result<String, SettingsError> {
     address::address(address.get_ref()).map_err(|message| source.error(address.span(), message))
 }
@@ -236,7 +263,7 @@ fn groups(
     let mut hosted: BTreeMap<NodeId, usize> = BTreeMap::new();
     for group in &raw.group {
         let id: GroupId = source.id(&group.id)?;
-        if id == GroupId(0) || id == GroupId::NONE {
+        if id == FIRST_PLACEMENT_GROUP || id == GroupId::NONE {
             let message = "groups are numbered from g1 to g65534; g0 is reserved for the placement service";
             return Err(source.error(group.id.span(), message));
         }
@@ -261,7 +288,7 @@ fn groups(
         }
     }
     let idle = nodes.iter().filter(|node| !hosted.contains_key(&node.id));
-    warnings.extend(idle.map(|node| format!("{} has no replica of any group", node.id)));
+    warnings.extend(idle.map(|node| format!("{} has no replica of any data group", node.id)));
     Ok(groups.into_values().collect())
 }
 
@@ -428,6 +455,7 @@ fn metrics(
 }
 
 fn warn(mut settings: Settings) -> Settings {
+    settings.warnings.extend(settings.layout_warnings());
     if settings.chaos {
         let why = "any client can inject faults into the nodes; use this only for tests";
         settings.warnings.push(format!("[chaos] allowed is true: {why}"));

@@ -14,7 +14,9 @@ pub mod shape;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod zones;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -43,6 +45,7 @@ pub use drachma_protocol::model::REPLICAS_LIMIT;
 pub use node::{Fsync, NodeConfig, NodeLimits, StorageConfig, Timers, TlsConfig};
 pub use placement::shards_row;
 pub use tls::TlsMode;
+pub use zones::zone;
 
 /// An invalid configuration.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -116,6 +119,8 @@ pub struct Settings {
     own: OwnAddresses,
     // The nodes whose address is configured. `up` starts them there; once they run, the cluster map says where they are.
     listed: Vec<Node>,
+    // The zones that the configuration gives. Each node publishes its own when it starts.
+    zones: BTreeMap<NodeId, String>,
     // The read-only members that the configuration lists. A founding does not create them.
     read_only: Vec<(GroupId, NodeId)>,
     // The cluster map at the founding, and the newest known one.
@@ -209,7 +214,7 @@ impl Settings {
         &self.nodes
     }
 
-    /// Every group, by id.
+    /// Every data group, by id. The [cluster map](Settings::cluster_map) also has the placement group.
     pub fn groups(&self) -> &[Group] {
         &self.groups
     }
@@ -219,7 +224,7 @@ impl Settings {
         self.groups.iter().find(|group| group.id == id)
     }
 
-    /// The groups in which a node votes.
+    /// The data groups in which a node votes.
     pub fn groups_of(&self, node: NodeId) -> Vec<GroupId> {
         self.groups.iter().filter(|group| group.nodes.contains(&node)).map(|group| group.id).collect()
     }
@@ -329,6 +334,7 @@ impl Settings {
             listen: self.listen_address(own),
             nodes: self.listed.iter().chain([own]).map(|node| (node.id, node.address.clone())).collect(),
             seeds: Vec::new(),
+            zone: self.zones.get(&node).cloned(),
             genesis: self.genesis(GroupId::NONE),
             timers: self.timers,
             storage: self.storage,

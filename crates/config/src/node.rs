@@ -29,6 +29,8 @@ pub struct NodeConfig {
     pub nodes: Vec<(NodeId, String)>,
     /// Further addresses at which it looks for peers that it cannot reach.
     pub seeds: Vec<String>,
+    /// The zone that it publishes; `None` keeps the one that it has published before, if any.
+    pub zone: Option<String>,
     /// The initial state of every group, except for the group's id.
     pub genesis: Genesis,
     /// The timers.
@@ -137,6 +139,8 @@ pub struct NodeLimits {
     pub answer_bytes_reserved: usize,
     /// Maximum number of bytes that wait for a peer's socket. Further frames are dropped and counted.
     pub link_bytes: usize,
+    /// Minimum time without a frame after which a link that was opened on demand is closed.
+    pub link_idle: Span,
 }
 
 impl Default for NodeLimits {
@@ -160,6 +164,7 @@ impl Default for NodeLimits {
             answer_bytes: 256 * MIB,
             answer_bytes_reserved: 16 * 1024,
             link_bytes: 8 * MIB,
+            link_idle: Span::from_millis(30_000),
         }
     }
 }

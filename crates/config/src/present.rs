@@ -1,5 +1,6 @@
 //! An existing cluster's settings: its founding record, plus its current nodes and groups.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use drachma_protocol::ids::{ClusterId, NodeId};
@@ -53,12 +54,14 @@ impl Settings {
     fn ignored(&self, written: &str, place: &str) -> Option<String> {
         // A configuration may list any of the cluster's nodes, for their addresses.
         let is_known = |line: &&str| self.present.nodes.iter().any(|fact| *line == format!("node {}", fact.node));
-        let rest = |shape: &str| shape.lines().filter(|line| !is_known(line)).collect::<Vec<_>>().join("\n");
+        // The default nodes of the placement group change with those, and with zones.
+        let is_compared = |line: &&str| !is_known(line) && !line.starts_with(shape::PLACEMENT_GROUP);
+        let rest = |shape: &str| shape.lines().filter(is_compared).collect::<Vec<_>>().join("\n");
         let difference = |settings: &Settings| shape::difference(&rest(&settings.shape()), &rest(written));
         let (then, now) = (difference(self), difference(&self.as_it_is()));
         (!then.is_empty() && !now.is_empty()).then(|| {
             format!(
-                "only addresses, [tls], [timers], [storage], [log], [metrics], [chaos] and some [limits] can change after \
+                "only addresses, zones, [tls], [timers], [storage], [log], [metrics], [chaos] and some [limits] can change after \
                  the cluster was created. {place} has other settings, which stay in force (- in force, + ignored):\n{now}"
             )
         })
@@ -82,6 +85,7 @@ impl Settings {
         for fact in &mut map.nodes {
             fact.address = self.listed_address(fact.node).unwrap_or(&fact.address).to_owned();
         }
+        let map = self.with_zones(map);
         self.with_id(id).with_map(map)
     }
 
@@ -89,7 +93,7 @@ impl Settings {
         let address = |node, known: &String| self.listed_address(node).unwrap_or(known).to_owned();
         let nodes = self.present.present_nodes().map(|it| Node { id: it.node, address: address(it.node, &it.address) });
         self.nodes = nodes.collect();
-        self.groups = self.present.open_groups().map(|it| Group { id: it.group, nodes: it.voters.clone() }).collect();
+        self.groups = self.present.data_groups().map(|it| Group { id: it.group, nodes: it.voters.clone() }).collect();
         self
     }
 
@@ -124,10 +128,10 @@ impl Settings {
         Ok(tls::check_exposure(&Source { text: "", origin: &origin }, alone)?.derived())
     }
 
-    /// The same settings, in which all addresses come from the cluster map.
+    /// The same settings, in which all addresses and zones come from the cluster map.
     #[must_use]
     pub fn without_addresses(self) -> Settings {
-        Settings { listed: Vec::new(), ..self }.derived()
+        Settings { listed: Vec::new(), zones: BTreeMap::new(), ..self }.derived()
     }
 
     /// The settings for a node without a configuration, from `text`, that of another node: the same timers, limits and TLS
@@ -145,16 +149,16 @@ impl Settings {
         Ok(own.with_tls_dir(None).without_addresses())
     }
 
-    /// A complete `cluster.toml` with the nodes, addresses and members that the cluster has now.
+    /// A complete `cluster.toml` with the nodes, addresses, zones and members that the cluster has now.
     pub fn export(&self) -> String {
-        let groups = self.present.open_groups();
+        let groups = self.present.data_groups();
         let read_only: Vec<_> = groups.flat_map(|it| it.read_only.iter().map(|node| (it.group, *node))).collect();
         shape::to_toml(&self.clone().without_addresses().as_it_is(), &read_only)
     }
 
     /// The settings of a cluster that is founded with the present nodes, voters and owners.
     fn as_it_is(&self) -> Settings {
-        let groups = self.present.open_groups().map(|fact| {
+        let groups = self.present.data_groups().map(|fact| {
             // A configuration has at most one witness, after the other nodes.
             let (mut witnesses, mut nodes): (Vec<_>, Vec<_>) =
                 fact.voters.iter().partition(|it| fact.witnesses.contains(it));
@@ -162,9 +166,13 @@ impl Settings {
             nodes.extend(&witnesses);
             GroupFact::founding(fact.group, nodes, witnesses)
         });
-        let founded = ClusterMap::founding(self.nodes.iter().map(|node| (node.id, node.address.clone())), groups);
+        let placement =
+            self.present.placement_group().map(|it| GroupFact::founding_placement(it.group, it.voters.clone()));
+        let nodes = self.nodes.iter().map(|node| (node.id, node.address.clone()));
+        let founded = ClusterMap::founding(nodes, groups.chain(placement));
+        let zones = self.present.present_nodes().filter_map(|fact| Some((fact.node, fact.zone.clone()?))).collect();
         let mut map = self.map.clone();
         map.learn(self.present.owners.iter().copied());
-        Settings { founded, map, listed: self.nodes.clone(), ..self.clone() }
+        Settings { founded, map, zones, listed: self.nodes.clone(), ..self.clone() }
     }
 }

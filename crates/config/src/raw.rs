@@ -63,6 +63,7 @@ pub(super) struct Cluster {
 pub(super) struct Node {
     pub(super) id: Spanned<String>,
     pub(super) address: Value<String>,
+    pub(super) zone: Value<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -83,6 +84,7 @@ pub(super) struct Placement {
     pub(super) locality_bits: Value<Number>,
     pub(super) ranges: Option<Spanned<Vec<Spanned<Range>>>>,
     pub(super) shards_file: Value<String>,
+    pub(super) nodes: Option<Spanned<Vec<Spanned<String>>>>,
 }
 
 #[derive(Debug, Deserialize)]

@@ -10,6 +10,9 @@ use drachma_protocol::time::Span;
 
 use super::{Fsync, Settings};
 
+/// How the line of the placement group begins in a shape.
+pub(super) const PLACEMENT_GROUP: &str = "placement group";
+
 /// What never changes after the founding, with one fact per line, independent of the order in the file. A cluster whose
 /// nodes are formatted one by one has its hash as id, so these must use the same version.
 pub(super) fn shape(settings: &Settings) -> String {
@@ -19,7 +22,8 @@ pub(super) fn shape(settings: &Settings) -> String {
         let name =
             |node| if fact.witnesses.contains(node) { format!("and the witness {node}") } else { node.to_string() };
         let members: Vec<String> = fact.voters.iter().map(name).collect();
-        lines.push(format!("group {} of {}", fact.group, members.join(" ")));
+        let kind = if fact.is_data() { "group" } else { PLACEMENT_GROUP };
+        lines.push(format!("{kind} {} of {}", fact.group, members.join(" ")));
     }
     match &settings.map.layout {
         Layout::Hash(HashLayout { shards, locality_bits }) => {
@@ -89,7 +93,7 @@ fn write_founding(
         }
     }
     write_nodes(out, settings, whole)?;
-    for fact in &settings.founded.groups {
+    for fact in settings.founded.data_groups() {
         let full = fact.voters.iter().filter(|node| !fact.witnesses.contains(node));
         let members: Vec<String> = full.map(|node| format!("\"{node}\"")).collect();
         writeln!(out, "\n[[group]]\nid = \"{}\"\nnodes = [{}]", fact.group, members.join(", "))?;
@@ -127,9 +131,13 @@ fn write_nodes(out: &mut String, settings: &Settings, whole: bool) -> std::fmt::
     });
     let listed = settings.listed.iter().filter(|node| whole || settings.founded.node(node.id).is_some());
     let nodes: BTreeMap<_, _> = first.chain(listed.map(|node| (node.id, node.address.clone()))).collect();
-    nodes
-        .iter()
-        .try_for_each(|(node, address)| writeln!(out, "\n[[node]]\nid = \"{node}\"\naddress = {}", quote(address)))
+    for (node, address) in &nodes {
+        writeln!(out, "\n[[node]]\nid = \"{node}\"\naddress = {}", quote(address))?;
+        if let Some(zone) = settings.zones.get(node).filter(|_| whole) {
+            writeln!(out, "zone = {}", quote(zone))?;
+        }
+    }
+    Ok(())
 }
 
 fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
@@ -167,12 +175,18 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
 }
 
 fn write_placement(out: &mut String, settings: &Settings) -> std::fmt::Result {
+    writeln!(out, "\n[placement]")?;
+    // Always written, so that neither other zones nor another version choose other nodes.
+    if let Some(fact) = settings.founded.placement_group() {
+        let nodes: Vec<String> = fact.voters.iter().map(|node| format!("\"{node}\"")).collect();
+        writeln!(out, "nodes = [{}]", nodes.join(", "))?;
+    }
     match &settings.map.layout {
         Layout::Hash(HashLayout { shards, locality_bits }) => {
-            writeln!(out, "\n[placement]\nmode = \"hash\"\nshards = {shards}\nlocality_bits = {locality_bits}")
+            writeln!(out, "mode = \"hash\"\nshards = {shards}\nlocality_bits = {locality_bits}")
         }
         Layout::Range(ranges) => {
-            writeln!(out, "\n[placement]\nmode = \"range\"\nranges = [")?;
+            writeln!(out, "mode = \"range\"\nranges = [")?;
             for (range, owner) in ranges.iter().zip(&settings.map.owners) {
                 writeln!(out, "  {{ first = \"{}\", last = \"{}\", group = \"{owner}\" }},", range.first, range.last)?;
             }

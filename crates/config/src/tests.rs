@@ -128,7 +128,7 @@ fn every_bad_input_is_refused_with_file_line_and_column() {
         ("[[node]]\nid = \"n0\"\n", at(2), 6, "numbered from 1"),
         ("[[node]]\nid = \"x4\"\n", at(2), 6, "expected an id such as n1, got `x4`"),
         ("[[node]]\nid = \"n4\"\naddress = \"nowhere\"\n", at(3), 11, "host:port"),
-        ("[[node]]\nname = \"n4\"\n", at(2), 1, "unknown field `name`, expected `id` or `address`"),
+        ("[[node]]\nname = \"n4\"\n", at(2), 1, "unknown field `name`, expected one of `id`, `address`, `zone`"),
         ("[[node]]\naddress = \"h:1\"\n", at(1), 1, "missing field `id`"),
         ("[[group]]\nid = \"g2\"\nnodes = [\"n1\", \"n5\"]\n", at(3), 16, "g2 lists n5, but there is no [[node]]"),
         ("[[group]]\nid = \"g2\"\nnodes = [\"n1\", \"n1\"]\n", at(3), 16, "g2 lists n1 twice"),
@@ -299,7 +299,7 @@ fn the_shape_is_what_may_not_change_and_nothing_else() {
 fn the_founding_of_a_cluster_means_the_same_in_every_version() {
     let founding = "[cluster]\nname = \"old\"\n\n[[node]]\nid = \"n1\"\naddress = \"127.0.0.1:7101\"\n\n\
         [[group]]\nid = \"g1\"\nnodes = [\"n1\"]\n\n[[group]]\nid = \"g2\"\nnodes = [\"n1\"]\n\n\
-        [placement]\nmode = \"hash\"\nshards = 5\nlocality_bits = 3\n\n\
+        [placement]\nnodes = [\"n1\"]\nmode = \"hash\"\nshards = 5\nlocality_bits = 3\n\n\
         [data_set]\naccounts = 7\ninitial_balance = \"10\"\n\n\
         [limits]\nwaiting = 1\nsessions = 2\nsession_lifetime = \"3s\"\nin_doubt_per_group = 4\n";
     let settings = Settings::parse(founding, "data/n1").unwrap();
@@ -307,7 +307,8 @@ fn the_founding_of_a_cluster_means_the_same_in_every_version() {
     assert_eq!(settings.shard_map().owners, [1, 1, 1, 2, 2].map(GroupId));
     assert_eq!(
         settings.shape(),
-        "cluster old\nnode n1\ngroup g1 of n1\ngroup g2 of n1\nplacement by hash, 5 shards, 3 locality bits\n\
+        "cluster old\nnode n1\nplacement group g0 of n1\ngroup g1 of n1\ngroup g2 of n1\n\
+         placement by hash, 5 shards, 3 locality bits\n\
          data set of 7 accounts with 10 each\nlimit waiting 1\nlimit sessions 2\nlimit session_lifetime 3s\n\
          limit in_doubt_per_group 4\n"
     );
@@ -370,7 +371,7 @@ fn spans_of_timers_are_microseconds() {
 fn a_group_of_two_may_have_a_witness() {
     let group = |text: &str| Settings::parse(&SMALL.replace("nodes = [\"n1\", \"n2\", \"n3\"]", text), "test.toml");
     let settings = group("nodes = [\"n1\", \"n3\"]\nwitness = \"n2\"").unwrap();
-    let fact = &settings.cluster_map().groups[0];
+    let fact = &settings.cluster_map().groups[1];
     assert_eq!((&fact.founders[..], &fact.witnesses[..]), (&[1, 3, 2].map(NodeId)[..], &[NodeId(2)][..]));
     assert!(settings.warnings().is_empty() && settings.shape().contains("group g1 of n1 n3 and the witness n2"));
     assert_eq!(Settings::parse(&settings.to_toml(), "again").unwrap().cluster_map(), settings.cluster_map());
@@ -389,7 +390,9 @@ fn the_map_supplies_nodes_and_groups_and_an_export_describes_them() {
     use drachma_protocol::placement::cluster::ClusterOrder;
     let first = small("").unwrap();
     let mut map = first.cluster_map().clone();
-    (map.groups[0].version, map.groups[0].voters) = (ReplicaId(9), [1, 2, 10].map(NodeId).into());
+    for fact in &mut map.groups {
+        (fact.version, fact.voters) = (ReplicaId(9), [1, 2, 10].map(NodeId).into());
+    }
     map.order(ClusterOrder::RemoveNode(NodeId(3)));
     map.order(ClusterOrder::Join((NodeId(10), "127.0.0.1:7103".to_owned(), DirectoryId(1))));
     let join =
@@ -411,7 +414,7 @@ fn the_map_supplies_nodes_and_groups_and_an_export_describes_them() {
 fn an_export_has_read_only_members_and_a_configuration_says_which_are_missing() {
     let first = small("[[node]]\nid = \"n4\"\n").unwrap();
     let mut map = first.cluster_map().clone();
-    map.groups[0].read_only.push(NodeId(4));
+    map.groups[1].read_only.push(NodeId(4));
     let join =
         |settings: &Settings, map| settings.clone().joined(first.cluster_id(), &first.founding(), map, "d").unwrap();
     let text = join(&first, map.clone()).export();
@@ -443,4 +446,45 @@ fn a_node_that_takes_the_address_of_another_still_has_valid_settings_for_joiners
     let config = moved.node_config(NodeId(1), "d".into()).unwrap();
     assert_eq!(config.listen, "127.0.0.1:7102");
     assert!(Settings::adopted(&config.settings, "n1").is_ok() && Settings::parse(&config.founding, "n1").is_ok());
+}
+
+/// The sample, with these zones for n1, n2 and so on.
+fn zoned(zones: &str) -> String {
+    (1..).zip(zones.chars()).fold(super::SAMPLE.to_owned(), |text, (node, zone)| {
+        text.replace(&format!("id = \"n{node}\"\n"), &format!("id = \"n{node}\"\nzone = \"{zone}\"\n"))
+    })
+}
+
+fn placement_nodes(settings: &Settings) -> Vec<u16> {
+    settings.cluster_map().placement_group().unwrap().voters.iter().map(|node| node.0).collect()
+}
+
+#[test]
+fn the_placement_group_is_founded_by_zones_and_stays_where_it_was_founded() {
+    let (plain, spread) = (Settings::sample(), Settings::parse(&zoned("abcabcabc"), "a").unwrap());
+    assert_eq!([&plain, &spread].map(placement_nodes), [[3, 6, 9], [3, 5, 7]]);
+    assert_eq!((spread.groups().len(), spread.warnings().len()), (3, 0));
+    assert_ne!(plain.cluster_id(), spread.cluster_id(), "nodes that disagree on its founders refuse each other");
+
+    let later = spread.joined(plain.cluster_id(), &plain.founding(), plain.cluster_map().clone(), "d").unwrap();
+    assert_eq!((later.founding(), later.warnings().len()), (plain.founding(), 0));
+    assert_eq!(later.node_config(NodeId(2), "d".into()).unwrap().zone.as_deref(), Some("b"));
+
+    assert_eq!(placement_nodes(&small("[placement]\nnodes = [\"n2\"]\n").unwrap()), [2]);
+    assert!(small("[placement]\nnodes = [\"n4\"]\n").unwrap_err().message.contains("g0 lists n4, but"));
+}
+
+#[test]
+fn zones_are_checked_and_exported() {
+    let crowded = Settings::parse(&zoned("aababcabc"), "a").unwrap();
+    assert!(matches!(crowded.warnings(), [one] if one.starts_with("g1 has a majority of its voters in zone `a`")));
+    assert_eq!(Settings::parse(&crowded.export(), "again").unwrap().cluster_map(), crowded.cluster_map());
+    let error = Settings::parse(&zoned("a b"), "a").unwrap_err();
+    assert!(error.at.is_some() && error.message.starts_with("a zone must have 1 to 64"), "{error}");
+}
+
+#[test]
+fn fewer_than_eight_shards_for_each_group_get_a_warning() {
+    let with = |shards| Settings::parse(&super::SAMPLE.replace("shards = 64", &format!("shards = {shards}")), "a");
+    assert_eq!([3, 23, 24].map(|shards| with(shards).unwrap().warnings().len()), [0, 1, 0]);
 }

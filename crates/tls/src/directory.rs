@@ -131,12 +131,13 @@ impl Directory {
     ///
     /// # Errors
     /// If the file exists, or the CA's key is elsewhere.
-    pub fn join(&self, node: NodeId, seeds: &[String]) -> Result<PathBuf, FileError> {
+    pub fn join(&self, node: NodeId, seeds: &[String], zone: Option<&str>) -> Result<PathBuf, FileError> {
         let _lock = self.lock()?;
         if self.identity(node).exists() {
             return Err(FileError::new(&self.identity(node), "it already exists: delete it to get a new one"));
         }
-        self.issue_node(node, &format!("Seeds: {}\n", seeds.join(",")), NODE_DAYS)
+        let zone = zone.map(|zone| format!("Zone: {zone}\n")).unwrap_or_default();
+        self.issue_node(node, &format!("Seeds: {}\n{zone}", seeds.join(",")), NODE_DAYS)
     }
 
     /// Replaces the identity file of a node, whether it has founded or joined the cluster, and keeps the file's seeds.
@@ -146,7 +147,8 @@ impl Directory {
     pub fn renew_node(&self, node: NodeId, days: u16) -> Result<PathBuf, FileError> {
         let _lock = self.lock()?;
         let old = files::read(&self.identity(node), Protection::Secret).unwrap_or_default();
-        let seeds: String = old.split_inclusive('\n').filter(|line| line.starts_with("Seeds:")).collect();
+        let is_kept = |line: &&str| line.starts_with("Seeds:") || line.starts_with("Zone:");
+        let seeds: String = old.split_inclusive('\n').filter(is_kept).collect();
         self.issue_node(node, &seeds, days)
     }
 

@@ -335,7 +335,6 @@ fn of_txn(message: &TxnMessage) -> Words {
         TxnMessage::BundleEnded(m) => Words::new(format!("{} has ended bundle {}", m.id.target, m.id)),
         TxnMessage::Move(m) => Words::new(moves::message(m)),
         TxnMessage::LogPosition(m) => Words::new(format!("{} entries applied", m.applied)),
-        TxnMessage::Owners(m) => Words::new(moves::owners(&m.shards)),
         TxnMessage::Ping(m) => Words::new(if m.is_response { "the path works" } else { "does the path work?" }),
         TxnMessage::Relay(m) => {
             let (kind, words) = m.open().map_or_else(Default::default, |message| (message.kind(), of_txn(&message)));

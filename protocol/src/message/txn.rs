@@ -10,7 +10,6 @@ use crate::ids::{Attempt, BundleId, GroupId, NodeId, Slot, TxnId};
 use crate::message::address::Address;
 use crate::message::moves::MoveMessage;
 use crate::model::{OperationReply, Outcome, Reason};
-use crate::placement::map::Ownership;
 use crate::time::Date;
 use crate::wal::lineage::Lineage;
 use crate::wire::codec::{from_slice, to_vec, wire_enum, wire_struct};
@@ -46,18 +45,16 @@ pub enum TxnMessage {
     BundleEnded(BundleEnded),
     /// Between movers: a step of a shard's move.
     Move(MoveMessage),
-    /// Mover, to the coordinators on all nodes: the moves that its group has taken part in. Repeated every second.
-    Owners(Owners),
     /// Any role: tests the path to a node, or responds to that.
     Ping(Ping),
     /// Any role: another message on its way through a third node.
     Relay(Relay),
-    /// The leader's replica, to the replicas of all other groups: how far its log has come. Repeated every second.
+    /// The leader's replica, to the replicas of all other groups: how far its log has come. Sent every second while it grows.
     LogPosition(LogPosition),
 }
 wire_enum!(TxnMessage {
     1 => Prepare, 2 => Vote, 3 => Resolve, 4 => Resolved, 5 => Inquire, 6 => Redirect, 7 => Probe, 8 => ProbeReply,
-    9 => Bundle, 10 => BundleVote, 11 => BundleEnd, 12 => BundleEnded, 13 => Move, 14 => Owners, 15 => Ping,
+    9 => Bundle, 10 => BundleVote, 11 => BundleEnd, 12 => BundleEnded, 13 => Move, 15 => Ping,
     16 => Relay, 17 => LogPosition,
 });
 
@@ -78,7 +75,6 @@ impl TxnMessage {
             TxnMessage::BundleEnd(message) => message.id.home,
             TxnMessage::BundleEnded(message) => message.id.target,
             TxnMessage::Move(message) => message.speaks_for(),
-            TxnMessage::Owners(message) => message.group,
             TxnMessage::Ping(message) => message.group,
             TxnMessage::Relay(message) => message.from.group,
             TxnMessage::LogPosition(message) => message.group,
@@ -134,16 +130,6 @@ pub struct LogPosition {
     pub date: Date,
 }
 wire_struct!(LogPosition { group, lineage, applied, date });
-
-/// The owners of shards that have moved.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Owners {
-    /// The group that has them in its log.
-    pub group: GroupId,
-    /// The owners.
-    pub shards: Vec<Ownership>,
-}
-wire_struct!(Owners { group, shards });
 
 /// A vote on a `Prepare`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -315,6 +315,11 @@ impl ClusterMap {
         self.open_groups().filter(|fact| !fact.is_data()).last()
     }
 
+    /// The open groups that have a replica on one of these nodes, or are about to get one. The placement group comes last.
+    pub fn groups_on<'a>(&'a self, nodes: &'a [NodeId]) -> impl Iterator<Item = &'a GroupFact> {
+        self.data_groups().chain(self.placement_group()).filter(|fact| fact.nodes().any(|node| nodes.contains(&node)))
+    }
+
     /// Whether a group is, or was, a placement group.
     pub fn is_placement(&self, group: GroupId) -> bool {
         self.group(group).is_some_and(|fact| !fact.is_data())
@@ -343,6 +348,24 @@ impl ClusterMap {
         other.groups.iter().for_each(|fact| self.merge_group(fact, &mut merged));
         merged.is_new |= self.learn_owners(other.owners.iter().copied());
         merged
+    }
+
+    /// The facts of this map that another one lacks, or has in an older version.
+    pub fn newer_than(&self, other: &ClusterMap) -> ClusterMap {
+        let is_newer_node = |fact: &&NodeFact| {
+            other
+                .node(fact.node)
+                .is_none_or(|known| (known.is_removed, known.version) < (fact.is_removed, fact.version))
+        };
+        let is_newer_owner = |owner: &&Ownership| {
+            let known = other.owners.binary_search_by_key(&owner.shard, |known| known.shard);
+            !known.is_ok_and(|at| other.owners[at].term >= owner.term)
+        };
+        ClusterMap {
+            nodes: self.nodes.iter().filter(is_newer_node).cloned().collect(),
+            groups: self.groups.iter().filter(|fact| other.lacks(fact)).cloned().collect(),
+            owners: self.owners.iter().filter(is_newer_owner).copied().collect(),
+        }
     }
 
     /// Takes in a fact from a replica of the group.

@@ -1,6 +1,7 @@
 //! Determines which group owns which data.
 
 pub mod cluster;
+pub mod keeper;
 pub mod layout;
 pub mod map;
 mod participants;

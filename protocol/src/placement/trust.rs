@@ -6,6 +6,7 @@
 //! |---|---|
 //! | the members of a group, or its end | a member of that group |
 //! | a new group, a shard's owner, a node's address | a member of any group; an address also from its node |
+//! | a placement group, while the receiver has another open one | no node |
 //! | the removal of a node | a member of every group that still has the node |
 //! | a fact that takes a replica from the receiver | no map: only that replica's log, or the *report* of a member |
 //!
@@ -44,8 +45,6 @@ pub struct Trust {
     successors: BTreeMap<GroupId, Vec<NodeId>>,
     // The groups whose logs have confirmed that this node's replica is no longer needed.
     confirmed: BTreeSet<GroupId>,
-    // The peers whose last maps lacked a fact about a group.
-    behind: BTreeSet<NodeId>,
 }
 
 /// A newer fact about a group that was not believed.
@@ -104,6 +103,8 @@ impl ClusterMap {
     /// Whether a peer is believed about a group.
     pub fn believes(&self, from: NodeId, fact: &GroupFact) -> bool {
         match self.group(fact.group) {
+            // Nodes obey the placement group, so no node may found a second one.
+            _ if !fact.is_data() && self.placement_group().is_some_and(|open| open.group != fact.group) => false,
             Some(known) if known.is_spoken_for_by(from) => true,
             // Operators reserve, found and abandon groups. No log knows of that, so any group's member may pass it on.
             Some(known) if known.stage > GroupStage::Reserved && !(known.may_found() && fact.may_found()) => false,
@@ -118,7 +119,7 @@ impl Trust {
         Trust { node, ..Trust::default() }
     }
 
-    /// Merges what is believed of a peer's [valid](ClusterMap::check) map into `map`.
+    /// Merges what is believed of a peer's [valid](ClusterMap::check) map, or of a part of it, into `map`.
     pub fn on_map(&mut self, map: &mut ClusterMap, hosted: &Hosted, from: NodeId, other: &ClusterMap) -> Merged {
         planted!(Bug::HearsayBelieved => return map.merge(other), else {});
         let was_member = map.is_in_any_group(from);
@@ -146,9 +147,6 @@ impl Trust {
             }
         }
         merged.is_new |= is_member && map.learn_owners(other.owners.iter().copied());
-        if map.node(from).is_some() && map.groups.iter().any(|fact| other.lacks(fact)) {
-            self.behind.insert(from);
-        }
         merged
     }
 
@@ -192,15 +190,15 @@ impl Trust {
         Merged { is_new: own.is_some_and(|fact| !std::mem::replace(&mut fact.is_removed, true)), conflicts: Vec::new() }
     }
 
-    /// Begins a round, about once a second. Returns the peers that should get this node's map: those that are behind, and
-    /// those that can verify a claim, which then see that this node is behind.
+    /// Begins a round, about once a second. Returns the peers that should get this node's map: those that can verify a claim,
+    /// which then see that this node is behind.
     pub fn next_round(&mut self, map: &ClusterMap) -> BTreeSet<NodeId> {
         self.claims.retain(|_, claim| {
             (claim.age, claim.silence) = (claim.age.saturating_add(1), claim.silence + 1);
             claim.silence <= FORGET_ROUNDS && map.lacks(&claim.fact)
         });
         self.successors.retain(|group, _| self.claims.contains_key(group));
-        let mut peers = std::mem::take(&mut self.behind);
+        let mut peers = BTreeSet::new();
         for claim in self.claims.values() {
             peers.extend(map.open_groups().flat_map(GroupFact::nodes).filter(|node| map.believes(*node, &claim.fact)));
         }
@@ -221,6 +219,9 @@ impl Trust {
     }
 
     fn confirm(&mut self, map: &mut ClusterMap, hosted: &Hosted, fact: &GroupFact, merged: &mut Merged) {
+        if !fact.is_data() && map.group(fact.group).is_none_or(|known| known.is_data()) {
+            return; // A reservation for a data group makes no node a placer.
+        }
         if self.is_dismissed_by(map, hosted, fact) {
             self.confirmed.insert(fact.group);
         }
@@ -335,6 +336,18 @@ mod tests {
         let mut joined = usual();
         forgeries[4](&mut joined);
         assert!(Node::new(1).hears(10, &joined));
+    }
+
+    #[test]
+    fn no_node_founds_a_second_placement_group() {
+        let (mut node, mut map) = (Node::new(5), usual().with_placement_group());
+        node.1 = map.clone();
+        let forged = GroupFact::founding_placement(GroupId(3), ids(&[2]));
+        node.1.order(ClusterOrder::ReserveGroup(GroupFact::founding(GroupId(3), ids(&[2]), Vec::new())));
+        map.groups.push(forged.clone());
+        assert!(!node.hears(2, &map) && !node.is_told(2, forged.clone()));
+        node.1.groups[0].stage = GroupStage::Closed;
+        assert!(node.hears(2, &map) && node.1.placement_group() == Some(&forged));
     }
 
     #[test]

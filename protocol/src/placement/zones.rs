@@ -28,8 +28,16 @@ impl ClusterMap {
     /// replica, which is the least likely to lead: n3, n6 and n9 in three groups of three.
     pub fn placement_founders(&self, candidates: &[NodeId]) -> Vec<NodeId> {
         let wanted = if candidates.len() < PLACEMENT_REPLICAS { 1 } else { PLACEMENT_REPLICAS };
+        let mut chosen = self.complete_placement(&[], candidates, wanted);
+        chosen.sort_unstable();
+        chosen
+    }
+
+    /// Chooses up to `wanted` further nodes for a placement group that has the voters `staying`, as [`Self::placement_founders`]
+    /// does. Returns only the new ones.
+    pub fn complete_placement(&self, staying: &[NodeId], candidates: &[NodeId], wanted: usize) -> Vec<NodeId> {
         let groups_of = |node: NodeId| self.data_groups().filter(move |fact| fact.voters.contains(&node));
-        let mut chosen: Vec<NodeId> = Vec::new();
+        let mut chosen = staying.to_vec();
         for _ in 0..wanted {
             let cost = |node: &NodeId| {
                 let in_zone = chosen.iter().filter(|it| self.zone(**it).is_some_and(|it| Some(it) == self.zone(*node)));
@@ -42,8 +50,7 @@ impl ClusterMap {
             let next = candidates.iter().copied().filter(|node| !chosen.contains(node)).min_by_key(cost);
             chosen.extend(next);
         }
-        chosen.sort_unstable();
-        chosen
+        chosen.split_off(staying.len())
     }
 
     /// The map of a new cluster with its placement group, on the nodes that [`Self::placement_founders`] chooses.

@@ -64,7 +64,7 @@ pub enum Effect {
         /// The response.
         response: Response,
     },
-    /// The role has learned of moves: merge these owners into the map that the node gives to clients.
+    /// The role has learned of moves: merge these owners into the node's cluster map, and announce the new ones.
     Owners(Vec<Ownership>),
     /// The replica has new members on its disk, or its group is closed: merge this into the node's cluster map.
     Group(GroupFact),

@@ -21,6 +21,7 @@ use crate::message::address::Address;
 use crate::message::client::Request;
 use crate::model::Grant;
 use crate::placement::cluster::GroupFact;
+use crate::placement::map::Ownership;
 use crate::time::{Date, Span, Time};
 
 /// How often replicas get the wall-clock time of their node.
@@ -103,6 +104,8 @@ pub enum Input {
     },
     /// All groups in the node's cluster map. All roles but the leader get them when they start, and after each change.
     Groups(Vec<GroupFact>),
+    /// Owners of shards in the node's cluster map. Coordinators get all of them after the groups, and new ones at once.
+    Owners(Vec<Ownership>),
     /// Applying the entry at this slot panics: the replica applies nothing from there on, and the leader role stands for no
     /// election. `None` ends that. Both get it before any other input.
     Quarantine(Option<Slot>),

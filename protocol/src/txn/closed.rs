@@ -108,7 +108,6 @@ fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
         | TxnMessage::ProbeReply(_)
         | TxnMessage::BundleEnded(_)
         | TxnMessage::Redirect(_)
-        | TxnMessage::Owners(_)
         | TxnMessage::LogPosition(_)
         | TxnMessage::Ping(_)
         | TxnMessage::Relay(_)

@@ -111,11 +111,6 @@ impl Leaders {
         !self.routes.nodes(group).is_empty()
     }
 
-    /// All open groups, each with all its nodes.
-    pub(super) fn all(&self) -> impl Iterator<Item = (GroupId, NodeId)> + use<'_> {
-        self.hosts.iter().flat_map(|(group, nodes)| nodes.iter().map(|node| (*group, *node)))
-    }
-
     /// Whether a message is allowed from this sender: only roles of an open group, on nodes with its replicas, may speak for
     /// it.
     pub(super) fn may_say(&self, from: Address, message: &TxnMessage) -> bool {

@@ -306,7 +306,6 @@ impl Service for Serving {
             | TxnMessage::BundleVote(_)
             | TxnMessage::BundleEnded(_)
             | TxnMessage::Move(_)
-            | TxnMessage::Owners(_)
             | TxnMessage::LogPosition(_)
             | TxnMessage::Ping(_)
             | TxnMessage::Relay(_) => unreachable!("these messages are for other roles"),

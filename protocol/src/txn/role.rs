@@ -40,7 +40,7 @@ pub enum Phase<S> {
 #[derive(Clone, Debug)]
 pub(super) struct Shared {
     pub(super) me: Address,
-    /// The founding map, with the moves in this group's log; for the coordinator, also those that other groups have announced.
+    /// The founding map, with the moves in this group's log; for the coordinator, also those in its node's cluster map.
     pub(super) map: ShardMap,
     pub(super) leaders: Leaders,
     pub(super) stand_in: StandIn,
@@ -97,8 +97,7 @@ fn receiver(message: &TxnMessage) -> Option<RoleKind> {
         | TxnMessage::Inquire(_)
         | TxnMessage::ProbeReply(_)
         | TxnMessage::BundleVote(_)
-        | TxnMessage::BundleEnded(_)
-        | TxnMessage::Owners(_) => Some(RoleKind::Coordinator),
+        | TxnMessage::BundleEnded(_) => Some(RoleKind::Coordinator),
         TxnMessage::Move(_) => Some(RoleKind::Mover),
         TxnMessage::LogPosition(_) => Some(RoleKind::Replica),
         TxnMessage::Redirect(_) | TxnMessage::Ping(_) | TxnMessage::Relay(_) => None,
@@ -150,11 +149,17 @@ pub(super) fn refused(follow: &Follow) -> Refused {
     Refused { why, leader: follow.leader, after: Span(0) }
 }
 
-/// Takes in the owners of shards that have moved. The coordinator passes them on to its node, for clients.
+/// Takes in the owners of shards that have moved. The coordinator passes them on to its node, which announces the new ones.
 fn learn(owners: Vec<Ownership>, cx: &mut Context<'_>) {
     if cx.shared.map.learn(owners) && cx.shared.me.role == RoleKind::Coordinator {
         cx.effects.push(Effect::Owners(cx.shared.map.moved()));
     }
+}
+
+/// Takes in owners from the node's map. One that is not known yet is left out: it comes again with the next groups.
+fn learn_known(mut owners: Vec<Ownership>, cx: &mut Context<'_>) {
+    owners.retain(|it| cx.shared.leaders.has(it.owner));
+    learn(owners, cx);
 }
 
 /// Reports that a message is ignored, and why.
@@ -248,8 +253,7 @@ impl<S: Service> GroupRole<S> {
             return effects.trace(S::IGNORED, || format!("a {other}'s message from {from:?}"));
         }
         let mut cx = Context { now, shared: &mut self.shared, effects };
-        // An announcement is no response, so it says nothing about the way there.
-        if !matches!(message, TxnMessage::Ping(_) | TxnMessage::Owners(_)) {
+        if !matches!(message, TxnMessage::Ping(_)) {
             cx.on_arrival(from, relay);
         }
         if let TxnMessage::Redirect(Redirect { leader: Some(node), .. }) = message {
@@ -260,11 +264,6 @@ impl<S: Service> GroupRole<S> {
                 if let (true, Phase::Serving(serving)) = (cx.on_ping(from, relay, ping), phase) {
                     serving.on_link_lost(from.node, &mut cx);
                 }
-            }
-            (_, TxnMessage::Owners(mut owners)) => {
-                // An owner that is not known yet is left out for now: it repeats its announcement every second.
-                owners.shards.retain(|it| cx.shared.leaders.has(it.owner));
-                learn(owners.shards, &mut cx)
             }
             (Phase::Serving(serving), message) => serving.on_message(from, message, &mut cx),
             (Phase::Following(_), TxnMessage::Redirect(_)) => {}
@@ -305,11 +304,12 @@ impl<S: Service> Role for GroupRole<S> {
                 }
             }
             Input::Groups(groups) => {
-                groups.iter().for_each(|fact| self.shared.leaders.update(fact));
+                groups.iter().filter(|fact| fact.is_data()).for_each(|fact| self.shared.leaders.update(fact));
                 if let Phase::Serving(serving) = &mut self.phase {
                     serving.on_groups(&mut Context { now, shared: &mut self.shared, effects });
                 }
             }
+            Input::Owners(owners) => learn_known(owners, &mut Context { now, shared: &mut self.shared, effects }),
             Input::Timer | Input::Turn => {
                 self.shared.answers.on_turn(effects);
                 if let Phase::Serving(serving) = &mut self.phase {

@@ -354,21 +354,29 @@ impl<D: Device> Store<D> {
     /// but a quiet one would retain everything that busy groups have written since its last entry. Each group is
     /// reported once per segment. A group takes a snapshot after `every` bytes of log, or after as many as its last
     /// snapshot had (`size`), if that is more.
-    pub fn overdue(&mut self, every: u64, size: impl Fn(GroupId) -> u64) -> Option<GroupId> {
-        let needed = self.groups().iter().filter_map(|(group, state)| Some((state.oldest()?, *group)));
-        let (oldest, group) = needed.min()?;
+    ///
+    /// The `placement` group has a small state and writes little. It is reported as soon as it alone needs a segment, so it never
+    /// makes the log longer.
+    pub fn overdue(
+        &mut self,
+        every: u64,
+        size: impl Fn(GroupId) -> u64,
+        placement: Option<GroupId>,
+    ) -> Option<GroupId> {
         let current = self.position().segment;
-        let found = Some((group, current));
-        if found == self.overdue {
-            return None;
-        }
-        // A group writes up to twice as much between two snapshots, and so may every other group meanwhile.
-        let enough = size(group).max(every).saturating_mul(2 * self.groups().len() as u64);
-        if u64::from(current - oldest) * u64::from(self.segment_bytes) <= enough {
-            return None;
-        }
-        self.overdue = found;
-        Some(group)
+        let data = || self.groups().iter().filter(|(group, _)| Some(**group) != placement);
+        let needed = data().filter_map(|(group, state)| Some((state.oldest()?, *group))).min();
+        let is_alone = |group: &GroupId| {
+            let oldest = self.groups().get(group).and_then(|state| state.oldest());
+            oldest.is_some_and(|oldest| oldest < needed.map_or(current, |(segment, _)| segment))
+        };
+        let is_late = |(oldest, group): &(u32, GroupId)| {
+            // A group writes up to twice as much between two snapshots, and so may every other group meanwhile.
+            let enough = size(*group).max(every).saturating_mul(2 * data().count() as u64);
+            u64::from(current - oldest) * u64::from(self.segment_bytes) > enough
+        };
+        let group = placement.filter(is_alone).or_else(|| needed.filter(is_late).map(|(_, group)| group))?;
+        (self.overdue.replace((group, current)) != Some((group, current))).then_some(group)
     }
 
     /// The device.

@@ -60,13 +60,19 @@ pub enum Kind {
     Txn = 33,
     /// A node's cluster map.
     Cluster = 34,
+    /// A hash of a node's cluster map.
+    Digest = 35,
     /// What the sender's own replicas have applied: a cluster map with only groups.
     Report = 40,
+    /// Facts of a cluster map that the sender tells all nodes.
+    Announcement = 41,
+    /// Facts of a cluster map that the receiver passes on if it lacked them.
+    News = 42,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Kind; 10] = [
+    pub const ALL: [Kind; 13] = [
         Kind::Hello,
         Kind::Welcome,
         Kind::Goodbye,
@@ -76,7 +82,10 @@ impl Kind {
         Kind::Paxos,
         Kind::Txn,
         Kind::Cluster,
+        Kind::Digest,
         Kind::Report,
+        Kind::Announcement,
+        Kind::News,
     ];
 
     /// The version of such a frame on a connection for which `agreed` was agreed on.

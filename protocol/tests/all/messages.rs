@@ -35,7 +35,9 @@ use drachma_protocol::model::{
     Pend, PendingState, PendingTransfer, PostPending, Posted, Put, REPLIES_LIMIT, Reason, Recorded, Reply, Rows, Scan,
     Sides, Swap, Swapped, Transaction, Transfer, VALUE_LIMIT, VoidPending,
 };
-use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupStage, NodeFact};
+use drachma_protocol::placement::cluster::{
+    ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupKind, GroupStage, NodeFact,
+};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout, SHARDS_LIMIT};
 use drachma_protocol::placement::map::{Ownership, ShardMap};
 use drachma_protocol::wire::codec::Nothing;
@@ -188,7 +190,7 @@ fn every_definition_is_the_codes() {
         ProblemsPage, Problem, AcceptLossCall,
     );
     choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult);
-    choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, CloseResult, Impact);
+    choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact);
     // These two are encoded by hand; the test vectors have all their values.
     let results = [
         ("Committed", 0),
@@ -279,6 +281,7 @@ fn every_kind_of_frame_stands_in_the_table_with_its_limit() {
         Kind::Hello | Kind::Welcome | Kind::Goodbye => "4 KiB",
         Kind::Request | Kind::Response | Kind::Tunnel => "4 MiB",
         Kind::Paxos | Kind::Txn | Kind::Cluster | Kind::Report => "4 MiB + 64 KiB",
+        Kind::Digest | Kind::Announcement | Kind::News => "4 MiB + 64 KiB",
     };
     let expected: Vec<(String, u64, &str)> =
         Kind::ALL.into_iter().map(|kind| (format!("{kind:?}"), kind as u64, limit(kind))).collect();

@@ -40,8 +40,17 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(600);
 /// Groups that have admitted it keep it, and the same command continues with the rest.
 pub(super) async fn replace_disk(context: &Context, args: ReplaceDiskArgs, globals: &Globals) -> Outcome {
     let admin = &context.admin();
-    let groups = disk::groups(admin, args.node).await?;
+    let (mut groups, placement) = (disk::groups(admin, args.node).await?, disk::placement_group(admin, args.node));
     prepare(args, globals).await?;
+    if let Some(group) = placement {
+        match admin.elected(group).await {
+            Some(_) => groups.push(group),
+            None => output::remark(format!(
+                "warning: the placement group {group} has no leader. Repeat this command once it has one; if it is lost for good, \
+                 run `drachma placement reset`"
+            )),
+        }
+    }
     if groups.is_empty() {
         output::remark(format!(
             "{} votes in no group, so it needs no admission; it copies its replicas by itself",

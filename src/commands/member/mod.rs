@@ -125,7 +125,7 @@ pub fn member(command: &MemberCommand, globals: &Globals) -> Outcome {
 async fn list(context: &Context) -> Outcome {
     // So that the client knows the newest groups.
     context.client.cluster_map(context.timeout).await?;
-    let groups = replicas::of_all_groups(&context.admin()).await;
+    let groups = replicas::with_placement_group(&context.admin()).await;
     let mut rows = Vec::new();
     for group in &groups {
         rows.extend(group.replicas.iter().map(|replica| {
@@ -149,9 +149,9 @@ async fn list(context: &Context) -> Outcome {
     require_leaders(&groups)
 }
 
-/// Exit status 3 if a group has no leader.
+/// Exit status 3 if a data group has no leader.
 pub(super) fn require_leaders(groups: &[Group]) -> Outcome {
-    let leaderless = groups.iter().find(|group| group.leader().is_none());
+    let leaderless = groups.iter().find(|group| !group.is_placement && group.leader().is_none());
     leaderless.map_or(Ok(Exit::Done), |group| Err(Error::NoLeader(group.id).into()))
 }
 

@@ -15,7 +15,7 @@ use crate::output::{self, Cell};
 /// The commands of `drachma node` that ask a running cluster.
 #[derive(Clone, Debug, Subcommand)]
 pub enum NodeCommand {
-    /// Show the cluster's nodes and their groups
+    /// Show the cluster's nodes with their zones and groups
     List,
     /// Move all replicas off these nodes, to the nodes with the fewest replicas
     Drain {
@@ -29,7 +29,7 @@ pub enum NodeCommand {
         #[command(flatten)]
         options: ChangeOptions,
     },
-    /// Remove nodes that are in no group from the cluster; their ids are never used again
+    /// Remove nodes that are in no data group from the cluster; their ids are never used again
     Remove {
         /// The nodes
         #[arg(required = true, value_delimiter = ',')]
@@ -62,16 +62,16 @@ pub fn node(command: &NodeCommand, globals: &Globals) -> Outcome {
 }
 
 async fn list(context: &Context) -> Outcome {
-    let row = |Node { id, address, state, groups }| {
+    let row = |Node { id, address, zone, state, groups }| {
         let state = match state {
             State::Up => Cell::text("up"),
             State::Absent(absence) => Cell::text(absence),
             State::Removed => Cell::text("removed"),
         };
-        vec![Cell::text(id), Cell::Text(address), state, Cell::list(groups)]
+        vec![Cell::text(id), Cell::Text(address), Cell::maybe(zone), state, Cell::list(groups)]
     };
     let rows: Vec<Vec<Cell>> = node::list(&context.admin()).await?.into_iter().map(row).collect();
-    output::print(context.format, &["node", "address", "state", "groups"], &rows)?;
+    output::print(context.format, &["node", "address", "zone", "state", "groups"], &rows)?;
     Ok(Exit::Done)
 }
 

@@ -117,7 +117,7 @@ fn a_node_joins_by_a_seed_and_later_needs_only_its_data_directory() {
     machine.refused(&["node", "--id", "n10", "--join", &seed, "--address", &second], 2, &["add --format"]);
     assert!(machine.run(&["node", "--id", "n10", "--join", &seed, "--format"]).status.success());
     let _node = Elsewhere::start(&machine, &[]);
-    assert_eq!(run(&rig, "member replace-disk n10").matches("admitted").count(), 2);
+    assert_eq!(run(&rig, "member replace-disk n10").matches("admitted").count(), 3);
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn a_node_joins_with_only_the_file_from_cert_join() {
     let (rig, machine, (_ports, [address, _])) = (three("join-tls", TLS), Scratch::new("join-tls-n10"), addresses());
     let seed = rig.address(N1);
     machine.refused(&["node", "--id", "n10", "--join", &seed, "--address", &address], 2, &["requires TLS"]);
-    run(&rig, "cert join n10");
+    run(&rig, "cert join n10 --zone rack-7");
     let (owner, file) = (rig.identity("owner").display().to_string(), machine.0.join("n10.pem"));
     let as_owner = ["node", "--id", "n10", "--join", &seed, "--address", &address, "--identity", &owner];
     machine.refused(&as_owner, 2, &["drachma cert join n10"]);
@@ -136,6 +136,7 @@ fn a_node_joins_with_only_the_file_from_cert_join() {
     // The owner reaches it, so it has the cluster's users.
     run(&rig, "member add g1 n10 --read-only");
     until("n10 has a replica", || rig.count(N10, "replicas_created") == 1);
+    until("n10 has kept the zone of its join file", || map_of(&rig, N1).zone(N10) == Some("rack-7"));
     let OperatorAnswer::Founding(founding) = rig.ask(N10, 0, OperatorCall::Founding(NoArguments {})) else { panic!() };
     assert_eq!(founding.access, "", "only nodes get the users");
 
@@ -181,7 +182,7 @@ fn g35_a_node_that_returns_to_a_group_is_a_new_replica() {
     rig.assert_serves(1);
     let (old, directory) = (incarnation(&mut rig, 1, N3), data::directory(rig.cluster.data(), N3));
     run(&rig, "member replace n3 n10");
-    until("n3 has deleted its replicas", || rig.count(N3, "replicas_deleted") == 2);
+    until("n3 has deleted its replicas", || rig.count(N3, "replicas_deleted") == 3);
     assert_eq!(replicas(&directory), 0);
     rig.assert_serves(2);
     run(&rig, "member replace n10 n3");
@@ -230,9 +231,9 @@ fn a_node_that_has_missed_all_new_members_says_so_and_takes_the_map_of_another()
     rig.cluster.kill(N1).unwrap();
     rig.restart(N3);
     until("n3 asks for help", || rig.log(N3).contains("drachma node sync n3 --from"));
-    assert_eq!(map_of(&rig, N3).groups[0].voters, [N1]);
+    assert_eq!(map_of(&rig, N3).group(GroupId(1)).unwrap().voters, [N1]);
     run(&rig, "node sync n3 --from n2");
-    assert_eq!(map_of(&rig, N3).groups[0].voters, [n2]);
+    assert_eq!(map_of(&rig, N3).group(GroupId(1)).unwrap().voters, [n2]);
     rig.assert_serves(1);
 }
 
@@ -291,7 +292,7 @@ fn up_and_down_know_the_nodes_that_have_joined() {
         text(&output.stdout)
     };
     run("up --detach");
-    assert_eq!(run("up --join n2 n3").matches("joined").count(), 2);
+    assert_eq!(run("up --join n2 n3 --zone b").matches("joined").count(), 2);
     run("group add g3 n2 --empty --timeout 30s");
     run("stop n2");
     run("start n2");
@@ -299,6 +300,7 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     assert!(run("up --detach").contains("3 nodes, 3 groups"));
     let exported = run("config export");
     assert!(exported.contains("id = \"g3\"\nnodes = [\"n2\"]") && exported.contains("id = \"n3\""), "{exported}");
+    assert_eq!(exported.matches("zone = \"b\"").count(), 2, "{exported}");
     let refusal = |line: &str| {
         let output = up.0.run(&line.split(' ').collect::<Vec<_>>());
         assert_eq!(output.status.code(), Some(2), "{line}: {}", text(&output.stderr));

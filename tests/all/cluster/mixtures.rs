@@ -90,6 +90,7 @@ fn shape(rig: &Rig) -> Shape {
     let settings = rig.cluster.settings();
     let none = Span(0);
     Shape {
+        has_placement: false,
         witnesses: 0,
         spares: Vec::new(),
         groups: settings.groups().iter().map(|group| (group.id, group.nodes.clone())).collect(),

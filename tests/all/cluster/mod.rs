@@ -21,6 +21,7 @@ mod metrics;
 mod mixtures;
 mod moves;
 mod paused;
+mod placement_group;
 mod planted;
 mod quarantine;
 mod reads;

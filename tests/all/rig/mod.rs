@@ -137,6 +137,8 @@ impl Rig {
         cluster.format_all().expect("formatted");
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(bring_up(&mut cluster));
+        // It needs all its nodes only for its founding.
+        until("the placement group is founded", || runtime.block_on(cluster.wait_placement(None, PATIENCE)));
         let client = runtime.block_on(connect(&cluster, 0, Some(PATIENCE)));
         Rig { client, cluster, runtime, rng, scratch, processes: BTreeMap::new() }
     }

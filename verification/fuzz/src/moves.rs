@@ -6,7 +6,7 @@ use drachma_protocol::message::moves::{
     CancelReason, CopyProgress, CopyState, Destination, Handover, HistoryCursor, MoveAction, MoveCommand, MoveEnd,
     MoveMessage, MoveOrder, Offer, Piece, Seal, ShardSummary, StreamId,
 };
-use drachma_protocol::message::txn::{Owners, TxnMessage};
+use drachma_protocol::message::txn::TxnMessage;
 use drachma_protocol::model::{Account, Posted, Sides};
 use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::time::Date;
@@ -89,24 +89,25 @@ impl Draw<'_> {
         }
     }
 
+    /// The owner of a shard in a node's map.
+    pub(crate) fn ownership(&mut self) -> Ownership {
+        Ownership { shard: self.shard(), term: Term(self.number()), owner: self.group() }
+    }
+
     /// A message of another group's mover.
     pub(crate) fn move_message(&mut self) -> TxnMessage {
-        TxnMessage::Move(match self.below(6) {
+        TxnMessage::Move(match self.below(5) {
             0 => MoveMessage::Offer(self.offer()),
             1 => MoveMessage::Piece(self.piece()),
             2 => MoveMessage::End(self.move_end()),
             3 => MoveMessage::Ended((self.move_id(), self.group())),
-            4 => MoveMessage::Progress(CopyProgress {
+            _ => MoveMessage::Progress(CopyProgress {
                 stream: self.stream(),
                 target: self.group(),
                 pieces: self.below(3).into(),
                 history: self.history(),
                 state: self.pick(CopyState::ALL).0,
             }),
-            _ => {
-                let shards = vec![Ownership { shard: self.shard(), term: Term(self.number()), owner: self.group() }];
-                return TxnMessage::Owners(Owners { group: self.group(), shards });
-            }
         })
     }
 }

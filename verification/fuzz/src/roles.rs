@@ -90,6 +90,7 @@ fn act(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
             RoleKind::ALL.into_iter().for_each(|kind| world.step(node, kind, Input::Link { node: peer, up }));
         }
         18 => world.restart(node),
+        _ if draw.once_in(16) => world.step(node, RoleKind::Coordinator, Input::Owners(vec![draw.ownership()])),
         _ => world.smooth(usize::from(draw.below(8)) + 1),
     }
 }

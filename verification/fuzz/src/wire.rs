@@ -47,7 +47,9 @@ impl FrameSink for Sink {
             Kind::Tunnel => is_a::<drachma_protocol::ids::NodeId>(frame.body)?,
             Kind::Paxos => is_a::<PaxosMessage>(frame.body)?,
             Kind::Txn => is_a::<TxnMessage>(frame.body)?,
-            Kind::Cluster | Kind::Report => is_a::<drachma_protocol::placement::cluster::ClusterMap>(frame.body)?,
+            Kind::Cluster | Kind::Digest | Kind::Report | Kind::Announcement | Kind::News => {
+                drachma_protocol::placement::keeper::MapMessage::decode(frame.kind, frame.body)?;
+            }
         }
         self.frames.push((frame.kind, frame.version, frame.correlation, frame.body.to_vec()));
         Ok(())

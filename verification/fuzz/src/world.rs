@@ -353,11 +353,7 @@ impl World {
             TxnMessage::Redirect(_) | TxnMessage::Probe(_) | TxnMessage::ProbeReply(_) => return,
             TxnMessage::Bundle(_) | TxnMessage::BundleVote(_) => return,
             TxnMessage::BundleEnd(_) | TxnMessage::BundleEnded(_) => return,
-            TxnMessage::Move(_)
-            | TxnMessage::Owners(_)
-            | TxnMessage::LogPosition(_)
-            | TxnMessage::Ping(_)
-            | TxnMessage::Relay(_) => return,
+            TxnMessage::Move(_) | TxnMessage::LogPosition(_) | TxnMessage::Ping(_) | TxnMessage::Relay(_) => return,
         };
         if !self.known.contains(&attempt) && self.known.len() < 64 {
             self.known.push(attempt);

@@ -1,6 +1,7 @@
 //! A simulated node: its roles with their mailboxes, its clock and its disk.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use drachma_protocol::durable::PersistToken;
 use drachma_protocol::ids::{DirectoryId, GroupId, NodeId, ReplicaId, Slot};
@@ -9,7 +10,8 @@ use drachma_protocol::message::Message;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Request;
 use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupFact};
-use drachma_protocol::placement::trust::Trust;
+use drachma_protocol::placement::keeper::Keeper;
+use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{Effects, Input, Role, Summary};
 use drachma_protocol::time::{Date, Time};
@@ -139,11 +141,7 @@ pub struct Node {
     /// Its process runs.
     up: bool,
     /// Its cluster map in memory. It acts only on the one on its disk.
-    pub cluster: ClusterMap,
-    /// What it has heard and does not believe.
-    pub trust: Trust,
-    /// The map is being saved.
-    pub is_saving: bool,
+    pub keeper: Keeper,
     /// The duty that the current sync completes.
     pub duty: Option<Duty>,
     /// It is paused.
@@ -208,9 +206,7 @@ impl Node {
             busy: false,
             role_slots: Vec::new(),
             up: false,
-            cluster: ClusterMap::default(),
-            trust: Trust::new(id),
-            is_saving: false,
+            keeper: Keeper::new(id, Arc::default(), 0),
             duty: None,
             paused: false,
             damaged: false,
@@ -272,7 +268,8 @@ impl Node {
         }
         self.boot += 1;
         self.clocks.start(now);
-        (self.up, self.told, self.cluster) = (true, Time(0), self.disk.map.clone());
+        (self.up, self.told) = (true, Time(0));
+        self.keeper = Keeper::new(self.id, Arc::new(self.disk.map.clone()), self.rng.clone().next_u64());
         inits.into_iter().for_each(|init| self.add_roles(init, assembly));
         Ok(found)
     }
@@ -311,6 +308,16 @@ impl Node {
                 role_slot.mailbox.push_back(Input::Groups(groups.to_vec()));
             }
         }
+        self.tell_owners(first, &self.keeper.draft().owners.clone());
+    }
+
+    /// Gives owners to its coordinators, from the role slot `first` on.
+    pub fn tell_owners(&mut self, first: usize, owners: &[Ownership]) {
+        for role_slot in self.role_slots[first..].iter_mut().filter(|_| !owners.is_empty()) {
+            if role_slot.address.role == RoleKind::Coordinator {
+                role_slot.mailbox.push_back(Input::Owners(owners.to_vec()));
+            }
+        }
     }
 
     /// Stops the roles of a group. Their slots stay, because events name slots by their numbers.
@@ -332,8 +339,7 @@ impl Node {
     /// Stops the process; everything in memory is lost.
     pub fn stop(&mut self) {
         self.role_slots.clear();
-        self.trust = Trust::new(self.id);
-        (self.up, self.is_saving, self.duty) = (false, false, None);
+        (self.up, self.duty) = (false, None);
         self.in_sync.clear();
         self.unsynced.clear();
         self.fetches.clear();
@@ -358,7 +364,7 @@ impl Node {
     pub fn receive(&mut self, address: Address, input: Input) {
         match &input {
             Input::Message { from, message: Message::Paxos(_) }
-                if !self.cluster.is_member(address.group, from.node) => {}
+                if !self.keeper.draft().is_member(address.group, from.node) => {}
             _ => drop(self.put(address, input)),
         }
     }

@@ -99,7 +99,7 @@ impl RealRoles {
     }
 
     fn txn(&self, me: Address, map: &ClusterMap, seed: u64) -> TxnConfig {
-        let routes = Routes::new(map.open_groups().map(|fact| (fact.group, fact.voters.clone())));
+        let routes = Routes::new(map.data_groups().map(|fact| (fact.group, fact.voters.clone())));
         let config = TxnConfig::new(me, routes, self.shape.map.clone(), seed);
         // As small as the shape's limits, but large enough for any batch.
         let limit = self.shape.limits.waiting.clamp(BATCH_ROOM, config.limit);
@@ -136,15 +136,18 @@ impl Assembly for RealRoles {
         let replica: Box<dyn Hosted> =
             if incarnation.is_witness() { Box::new(Witness(replica)) } else { Box::new(replica) };
         let me = |role| Address { node, group, role };
-        let coordinator = Coordinator::new(self.txn(me(RoleKind::Coordinator), &map, seed ^ 1));
-        let participant = Participant::new(self.txn(me(RoleKind::Participant), &map, seed ^ 2));
-        vec![
-            (RoleKind::Replica, replica),
-            (RoleKind::Leader, Box::new(leader)),
-            (RoleKind::Coordinator, Box::new(coordinator)),
-            (RoleKind::Participant, Box::new(participant)),
-            (RoleKind::Mover, Box::new(Mover::new(self.txn(me(RoleKind::Mover), &map, seed ^ 3)))),
-        ]
+        let txn = |role, salt: u64| self.txn(me(role), &map, seed ^ salt);
+        let mut roles: Vec<(_, Box<dyn Hosted>)> =
+            vec![(RoleKind::Replica, replica), (RoleKind::Leader, Box::new(leader))];
+        for kind in RoleKind::of(fact.kind).iter().copied() {
+            match kind {
+                RoleKind::Replica | RoleKind::Leader => {}
+                RoleKind::Coordinator => roles.push((kind, Box::new(Coordinator::new(txn(kind, 1))))),
+                RoleKind::Participant => roles.push((kind, Box::new(Participant::new(txn(kind, 2))))),
+                RoleKind::Mover => roles.push((kind, Box::new(Mover::new(txn(kind, 3))))),
+            }
+        }
+        roles
     }
 
     fn genesis(&self, group: GroupId) -> Option<Genesis> {

@@ -18,8 +18,10 @@ const STRIDE: u64 = 256;
 /// A cluster before its first start.
 #[derive(Clone, Debug)]
 pub struct Shape {
-    /// Every group with its nodes.
+    /// Every data group with its nodes.
     pub groups: Vec<(GroupId, Vec<NodeId>)>,
+    /// Whether it is founded with a placement group.
+    pub has_placement: bool,
     /// 1 if the last node of each group of three or more is a witness, otherwise 0.
     pub witnesses: usize,
     /// Nodes that begin without a replica. The last one must join first.
@@ -55,6 +57,7 @@ impl Shape {
         let heartbeat = between(rng, 30, 80);
         Shape {
             groups: (0..groups).map(|group| (GroupId(group + 1), members(group))).collect(),
+            has_placement: false,
             witnesses: 0,
             spares: Vec::new(),
             map: shard_map(rng, groups, accounts),
@@ -110,13 +113,14 @@ impl Shape {
             let full = nodes.len() - self.witnesses.min(nodes.len().saturating_sub(1) / 2);
             GroupFact::founding(*group, nodes.clone(), nodes[full..].to_vec())
         };
-        ClusterMap::founding(
+        let map = ClusterMap::founding(
             self.nodes()
                 .into_iter()
                 .filter(|node| Some(node) != self.spares.last())
                 .map(|node| (node, node.to_string())),
             self.groups.iter().map(founding),
-        )
+        );
+        if self.has_placement { map.with_placement_group() } else { map }
     }
 
     /// The replicas with which a node begins.

@@ -19,6 +19,7 @@ mod links;
 mod maps;
 pub mod past;
 mod repair;
+pub mod scale;
 mod scripted;
 mod shards;
 mod space;
@@ -120,7 +121,7 @@ pub struct World<'a> {
     // Pairs of nodes: the first has been told that it lost the second.
     lost: BTreeSet<(NodeId, NodeId)>,
     census: census::Census,
-    // The cluster with its open groups and their present voters.
+    // The cluster with its open data groups and their present voters.
     present: Shape,
     maps: maps::Maps,
     operator: growth::Operator,
@@ -435,9 +436,8 @@ impl<'a> World<'a> {
             Event::Order { group, order } => self.order(group, order),
             Event::MemberTurn => self.on_member_turn(),
             Event::FollowUp => self.follow_up(),
-            Event::MapSaved { node, boot } if self.is_current(node, boot) => self.on_map_saved(node),
-            Event::Map { node, from, map } => self.on_map(node, from, &map),
-            Event::Reports { node, from, facts } => self.on_reports(node, from, &facts),
+            Event::MapSaved { node, boot, map } if self.is_current(node, boot) => self.on_map_saved(node, &map),
+            Event::Map { node, from, message } => self.on_map(node, from, &message),
             Event::ExchangeMaps => self.exchange_maps(),
             Event::Repair => self.on_repair(),
             Event::PutBack { node } => self.put_back(node),

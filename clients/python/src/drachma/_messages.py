@@ -433,6 +433,7 @@ class MapDone(Growing):
     name: str
     closed: tuple[GroupId, ...] = ()
     removed: tuple[NodeId, ...] = ()
+    placement: GroupNodes | None = None
 
 
 class Why(Name):

@@ -20,7 +20,7 @@ pub(super) const PAUSE: Duration = Duration::from_millis(50);
 pub(super) fn is_founded(map: &ClusterMap, order: &GroupFact) -> Result<bool, Error> {
     let group = order.group;
     let free = (1..GroupId::NONE.0).map(GroupId).find(|group| map.group(*group).is_none());
-    if [GroupId(0), GroupId::NONE].contains(&group) {
+    if [GroupId(0), GroupId::NONE].contains(&group) || map.is_placement(group) {
         return Err(Error::GroupIdReserved { group, free });
     }
     let set = |nodes: &[NodeId]| BTreeSet::from_iter(nodes.iter().copied());

@@ -122,7 +122,7 @@ impl Addition {
         let mut targets = shard::even(&survey, &groups).unwrap_or_default();
         // Moves between other groups keep their rate, or stay paused.
         targets.retain(|shard, to| *to == group || survey.undecided(*shard).is_none());
-        let rebalance = Some(Rebalance::new(map.open_groups().chain([&order]), survey, targets));
+        let rebalance = Some(Rebalance::new(map.data_groups().chain([&order]), survey, targets));
         Ok(Addition { map, order, exists, rebalance })
     }
 
@@ -168,10 +168,10 @@ impl Removal {
     /// If it has never existed or is the only one, or a group has no leader.
     pub async fn plan(admin: &Admin, group: GroupId) -> Result<Removal, Error> {
         let map = admin.cluster_map().await?;
-        if map.group(group).is_some_and(|fact| fact.stage == GroupStage::Closed) {
+        if map.group(group).is_some_and(|fact| fact.stage == GroupStage::Closed && fact.is_data()) {
             return Ok(Removal::AlreadyRemoved);
         }
-        let fact = checks::group(&map, group)?;
+        let fact = checks::data_group(&map, group)?;
         let mut survey = Survey::take(admin).await;
         let mut groups = working(&map, &survey);
         if !groups.contains(&group) && survey.leader(group).is_none() {
@@ -184,14 +184,14 @@ impl Removal {
         // The shards of other groups stay, however they are spread.
         targets.retain(|shard, _| [survey.owner(*shard).owner, survey.heading(*shard)].contains(&group));
         let freed = fact.nodes().filter(|node| checks::hosted(&map, *node).all(|it| it == group)).collect();
-        Ok(Removal::Working { rebalance: Rebalance::new(map.open_groups(), survey, targets), freed })
+        Ok(Removal::Working { rebalance: Rebalance::new(map.data_groups(), survey, targets), freed })
     }
 }
 
 /// The groups that may get or give shards. Omits those that have no shards and have never had a leader.
 fn working(map: &ClusterMap, survey: &Survey) -> BTreeSet<GroupId> {
     let works = |fact: &&GroupFact| !fact.may_found() || survey.map().owners.contains(&fact.group);
-    map.open_groups().filter(works).map(|fact| fact.group).collect()
+    map.data_groups().filter(works).map(|fact| fact.group).collect()
 }
 
 /// Plans to move a group to other nodes. Its shards and read-only members stay.
@@ -224,7 +224,7 @@ impl LossAcceptance {
     /// If it does not exist or respond, if only another group is reported, or if it has lost moves of shards.
     pub async fn plan(admin: &Admin, lost: GroupId) -> Result<Option<LossAcceptance>, Error> {
         let map = admin.cluster_map().await?;
-        checks::group(&map, lost)?;
+        checks::data_group(&map, lost)?;
         let groups = replicas::of_all_groups(admin).await;
         let statuses = || groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.status.as_ref());
         let reported: BTreeSet<GroupId> = statuses().flatten().flat_map(|it| &it.went_back).copied().collect();
@@ -238,7 +238,7 @@ impl LossAcceptance {
         if !shards.is_empty() {
             return Err(Error::MovesLost { group: lost, shards });
         }
-        let others = map.open_groups().filter(|fact| fact.group != lost);
+        let others = map.data_groups().filter(|fact| fact.group != lost);
         let others = others.flat_map(|it| it.nodes().map(|node| (node, it.group))).collect();
         Ok(Some(LossAcceptance { lost, others }))
     }

@@ -1,7 +1,7 @@
 //! Readmits a node that has lost its disk.
 //!
 //! Call [`groups`] before you discard the old disk, start the node from an empty data directory, and then [`admit`] it to each
-//! of these groups.
+//! of these groups, and to its [`placement_group`].
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// How long a reachable node may take to contact its leader.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The groups in which the node votes. Its other replicas need no admission: they copy the state by themselves.
+/// The data groups in which the node votes. Its other replicas need no admission: they copy the state by themselves.
 ///
 /// # Errors
 /// If the node does not exist, or one of these groups has no leader and so may need the old disk.
@@ -27,7 +27,7 @@ pub async fn groups(admin: &Admin, node: NodeId) -> Result<Vec<GroupId>, Error> 
     let map = admin.cluster_map().await?;
     checks::nodes(&map, &[node])?;
     let mut groups: Vec<GroupId> =
-        map.open_groups().filter(|fact| fact.voters.contains(&node)).map(|fact| fact.group).collect();
+        map.data_groups().filter(|fact| fact.voters.contains(&node)).map(|fact| fact.group).collect();
     if groups.is_empty() {
         // The map may not have the last change of members yet.
         let all = replicas::of_all_groups(admin).await;
@@ -38,6 +38,11 @@ pub async fn groups(admin: &Admin, node: NodeId) -> Result<Vec<GroupId>, Error> 
         admin.elected(*group).await.ok_or(Error::DiskNeeded { node, group: *group })?;
     }
     Ok(groups)
+}
+
+/// The placement group, if the node votes in it. Admit the node there last: without a leader it must not hold up the data groups.
+pub fn placement_group(admin: &Admin, node: NodeId) -> Option<GroupId> {
+    admin.client.map().placement.filter(|known| known.nodes.contains(&node)).map(|known| known.group)
 }
 
 /// Admits the node's new disk to a group, and waits until it has copied the state and votes.

@@ -7,14 +7,15 @@ pub mod disk;
 mod execute;
 pub(crate) mod goal;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::placement::cluster::GROUPS_PER_NODE_LIMIT;
+use drachma_protocol::placement::cluster::{ClusterMap, GROUPS_PER_NODE_LIMIT};
 
 pub use crate::standing::in_progress;
 pub use execute::{Estimate, Plan, Stage, Step, cancel};
 
+use crate::replicas::LeaderView;
 use crate::{Admin, Error, Role, Standing, checks, replicas};
 use goal::Goal;
 
@@ -54,7 +55,8 @@ impl Plan {
     /// Plans to replace a node, dead or alive, in all its groups.
     ///
     /// # Errors
-    /// Those of [`Plan::add`]; also if `new` is in one of these groups.
+    /// Those of [`Plan::add`]; also if `new` is in one of these data groups. If it is in the placement group, that gets
+    /// another node.
     pub async fn replace(admin: &Admin, old: NodeId, new: NodeId) -> Result<Plan, Error> {
         let map = admin.cluster_map().await?;
         checks::nodes(&map, &[old, new])?;
@@ -62,6 +64,14 @@ impl Plan {
         for led in replicas::groups_of(admin, &map, &[old]).await? {
             let mut goal = Goal { roles: BTreeMap::from([(old, None)]), even: false };
             match Standing::of(&led.members, old) {
+                Some(Standing::Member(_))
+                    if led.members.nodes().any(|node| node == new) && map.is_placement(led.group) =>
+                {
+                    let mut others = checks::present(&map);
+                    others.remove(&old);
+                    let up = checks::responding(admin, &others).await;
+                    goal = leave_placement(&map, &led, &[old], &up)?;
+                }
                 Some(Standing::Member(_)) if led.members.nodes().any(|node| node == new) => {
                     return Err(Error::SuccessorIsMember { old, new, group: led.group });
                 }
@@ -90,6 +100,11 @@ impl Plan {
             up.iter().map(|node| (*node, checks::hosted(&map, *node).count())).collect();
         let mut changes = Vec::new();
         for led in replicas::groups_of(admin, &map, nodes).await? {
+            if map.is_placement(led.group) {
+                let goal = leave_placement(&map, &led, nodes, &up)?;
+                changes.push((led, goal));
+                continue;
+            }
             let mut goal = Goal { roles: nodes.iter().map(|node| (*node, None)).collect(), even: false };
             for old in nodes {
                 // A node that is leaving has its successor already.
@@ -102,6 +117,22 @@ impl Plan {
         }
         Plan::new(admin, &map, changes).await
     }
+}
+
+/// The goal that takes nodes out of the placement group, with successors among the nodes that are `up`. If the cluster has too few
+/// other nodes, the group shrinks.
+fn leave_placement(map: &ClusterMap, led: &LeaderView, old: &[NodeId], up: &BTreeSet<NodeId>) -> Result<Goal, Error> {
+    let future = |node: &NodeId| Standing::of(&led.members, *node).and_then(Standing::future);
+    let is_free = |node: &NodeId| Standing::of(&led.members, *node).is_none() && !old.contains(node);
+    let staying = Vec::from_iter(led.members.nodes().filter(|node| future(node).is_some() && !old.contains(node)));
+    let roles: Vec<Role> = old.iter().filter_map(future).collect();
+    let new = map.complete_placement(&staying, &Vec::from_iter(up.iter().copied().filter(is_free)), roles.len());
+    if new.len() < roles.len().min(checks::present(map).into_iter().filter(is_free).count()) {
+        return Err(Error::NoSuccessor { node: old[0], group: led.group });
+    }
+    let even = new.len() < roles.len();
+    let successors = new.into_iter().zip(roles.into_iter().map(Some));
+    Ok(Goal { roles: old.iter().map(|node| (*node, None)).chain(successors).collect(), even })
 }
 
 /// The free node with the fewest replicas, which gets one more.

@@ -344,6 +344,7 @@ pub(super) fn open(shards: &mut Shards, genesis: &Genesis) {
     let credits_posted = genesis.initial_balance;
     let model = Account { ledger: 1, code: 1, flags, credits_posted, ..Account::default() };
     match &genesis.map.layout {
+        Layout::Hash(_) if !genesis.map.owners.contains(&genesis.group) => {}
         Layout::Hash(_) => {
             for number in 1..=u128::from(genesis.accounts) {
                 let id = AccountId(number);

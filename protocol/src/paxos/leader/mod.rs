@@ -459,6 +459,7 @@ impl Role for Leader {
             | Input::Clock(_)
             | Input::Space(_)
             | Input::Groups(_)
+            | Input::Owners(_)
             | Input::SnapshotDue => {
                 effects.trace(Event::IgnoreMisdirected, || "disk".to_owned());
                 Next::Stay

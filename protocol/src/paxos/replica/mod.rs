@@ -391,6 +391,7 @@ impl Role for Replica {
                 self.report.on_groups(&groups, self.common.config.group);
                 self.memory.neighbours.on_groups(&groups, &mut self.common.with(effects));
             }
+            Input::Owners(_) => {}
             Input::Quarantine(slot) => self.executor.quarantine = slot,
             Input::Clock(date) => self.common.set_clock(date),
             Input::Space(disk) => self.common.space.disk = disk,

@@ -6,12 +6,15 @@
 //! has its entries again, or an operator accepts the loss. The alarm is on disk, too, and goes to the other replicas of this group:
 //! its leader may be too new to know better, or be cut off from the sender of the report.
 //!
+//! A leader whose log does not grow soon reports to only a few replicas at a time, so that an idle node's traffic does not depend on
+//! the size of the cluster. The placement group trades with no group, and takes no part.
+//!
 //! This is not in the replicated state, because groups that log each other's positions would never be idle. Reports name only
 //! applied entries, so a late one, or one of a deposed leader, contradicts nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{GroupId, NodeId};
+use crate::ids::{GroupId, NodeId, Slot};
 use crate::ledger::Ledger;
 use crate::message::address::{Address, RoleKind};
 use crate::message::txn::LogPosition;
@@ -27,6 +30,12 @@ use super::common::Context;
 
 /// Interval between two reports of a leader.
 const REPORT_EVERY: Span = Span::from_millis(1_000);
+/// The number of reports of the same position that go to all replicas.
+const REPEATS: usize = 3;
+/// The number of replicas that get each later report.
+const IDLE_RECEIVERS: usize = 8;
+/// The number of such reports after which the next replicas get their turn. High, because each may need a new connection.
+const IDLE_TURN: usize = 60;
 /// Minimum interval between two writes: short enough that no report waits for the next one of its group.
 const WRITE_AGAIN: Span = Span::from_millis(900);
 
@@ -42,6 +51,8 @@ pub(super) struct Neighbours {
     is_unwritten: bool,
     write_at: Time,
     report_at: Time,
+    // The last position, and how often it was reported.
+    reported: (Slot, usize),
 }
 
 impl Neighbours {
@@ -57,8 +68,9 @@ impl Neighbours {
 
     /// Handles the groups in the node's cluster map.
     pub(super) fn on_groups(&mut self, groups: &[GroupFact], cx: &mut Context<'_>) {
-        self.replicas.clear();
-        for fact in groups.iter().filter(|fact| fact.group != cx.common.config.group) {
+        let (own, before) = (cx.common.config.group, std::mem::take(&mut self.replicas));
+        let trades = groups.iter().all(|fact| fact.group != own || fact.is_data());
+        for fact in groups.iter().filter(|fact| trades && fact.is_data() && fact.group != own) {
             if fact.stage == GroupStage::Closed {
                 self.known.remove(&fact.group);
             } else if fact.stage == GroupStage::Open {
@@ -66,12 +78,15 @@ impl Neighbours {
                 self.replicas.extend(full.map(|node| (fact.group, node)));
             }
         }
+        if !self.replicas.is_subset(&before) {
+            self.reported.1 = 0;
+        }
         self.tell_roles(cx.effects);
     }
 
     /// Reports with the next turn, because the leader is new, or a node has returned.
     pub(super) fn hurry(&mut self) {
-        self.report_at = Time(0);
+        (self.report_at, self.reported.1) = (Time(0), 0);
     }
 
     /// Tells the other groups how far this one has come, if that is due. Only for the leader's replica, whose heartbeats give it
@@ -83,10 +98,24 @@ impl Neighbours {
         self.report_at = cx.common.now + REPORT_EVERY;
         let (group, lineage) = (cx.common.config.group, ledger.lineage().clone());
         let position = LogPosition { group, lineage, applied: ledger.applied(), date: ledger.date() };
-        for (group, node) in self.replicas.iter().copied() {
+        for (group, node) in self.next_receivers(group, ledger.applied()) {
             let to = Address { node, group, role: RoleKind::Replica };
             cx.effects.send_txn(to, TxnMessage::LogPosition(position.clone()));
         }
+    }
+
+    /// The replicas that get the next report of the group `own`.
+    fn next_receivers(&mut self, own: GroupId, applied: Slot) -> Vec<(GroupId, NodeId)> {
+        let repeats = if self.reported.0 == applied { self.reported.1 } else { 0 };
+        self.reported = (applied, repeats.saturating_add(1));
+        let mut all = Vec::from_iter(self.replicas.iter().copied());
+        if repeats >= REPEATS && all.len() > IDLE_RECEIVERS {
+            // Each group begins behind its own id, so that the receivers differ.
+            let first = all.partition_point(|(group, _)| *group < own) + repeats / IDLE_TURN * IDLE_RECEIVERS;
+            all.rotate_left(first % self.replicas.len());
+            all.truncate(IDLE_RECEIVERS);
+        }
+        all
     }
 
     /// Handles the report of another group, or the alarm of a voter of this one.
@@ -169,7 +198,7 @@ fn raise_alarm(Neighbour { group, mark, date, .. }: Neighbour, cx: &mut Context<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{Ballot, ReplicaId, Slot};
+    use crate::ids::{Ballot, ReplicaId};
     use crate::message::Message;
     use crate::paxos::Replica;
     use crate::paxos::testing::lone_replica;
@@ -259,5 +288,14 @@ mod tests {
         assert!(!distrusts([report(2, &[(1, 0)], 15, 50), report(2, &[(1, 0), (5, 20)], 25, 100)]));
         assert!(!distrusts([report(3, &[(1, 0), (2, 10)], 11, 200)]));
         assert!(!distrusts([report(2, &[(1, 0), (2, 10)], 11, 200), report(2, &[(1, 0), (5, 20), (6, 30)], 31, 300)]));
+    }
+
+    #[test]
+    fn an_idle_group_reports_to_few_replicas_at_a_time_and_to_all_in_turn() {
+        let replicas = (2..=21).map(|n| (GroupId(n), NodeId(n))).collect();
+        let mut neighbours = Neighbours { replicas, ..Neighbours::default() };
+        let mut next = |applied| neighbours.next_receivers(GroupId(1), Slot(applied));
+        assert_eq!([7, 7, 7, 7, 8, 8, 8, 8].map(|applied| next(applied).len()), [20, 20, 20, 8, 20, 20, 20, 8]);
+        assert_eq!((0..3 * IDLE_TURN).flat_map(|_| next(8)).collect::<BTreeSet<_>>().len(), 20);
     }
 }

@@ -24,6 +24,19 @@ pub fn even_out(owners: &[GroupId], groups: &BTreeSet<GroupId>) -> Option<Vec<Gr
     kept.into_iter().map(|owner| owner.or_else(|| free.next())).collect()
 }
 
+/// The number of shards per group below which one shard is too large a step for balancing.
+pub const SHARDS_PER_GROUP: usize = 8;
+
+/// The warning for a cluster with fewer than [`SHARDS_PER_GROUP`] shards per data group, unless it has only one group.
+pub fn too_few_shards(shards: usize, groups: usize) -> Option<String> {
+    (groups > 1 && shards < SHARDS_PER_GROUP * groups).then(|| {
+        format!(
+            "{shards} shards for {groups} groups are too few to balance the load: create a cluster with at least \
+             {SHARDS_PER_GROUP} for each group that it will ever have"
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

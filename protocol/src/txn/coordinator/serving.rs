@@ -713,7 +713,6 @@ impl Service for Serving {
             | TxnMessage::Bundle(_)
             | TxnMessage::BundleEnd(_)
             | TxnMessage::Move(_)
-            | TxnMessage::Owners(_)
             | TxnMessage::LogPosition(_)
             | TxnMessage::Ping(_)
             | TxnMessage::Relay(_) => unreachable!("these messages are handled elsewhere"),

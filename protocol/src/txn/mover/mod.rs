@@ -46,7 +46,7 @@
 //! G6). A late copy of a request is refused at the source, and finds its outcome at the target.
 //!
 //! **No wrong answers.** Only the group that has a shard when an entry is applied gives final answers; a copy is invisible
-//! (hazard G16). Maps are hints, which movers spread, and a wrong one costs a retry (hazard G42).
+//! (hazard G16). Maps are hints, which the nodes spread, and a wrong one costs a retry (hazard G42).
 //!
 //! # Why it terminates
 //!
@@ -63,7 +63,7 @@ use std::collections::BTreeMap;
 
 use super::role::{Context, GroupRole, Phase, Service, ignore, refused};
 use super::shown;
-use crate::ids::{Ballot, Epoch, GroupId, MoveId, NodeId, Origin, ShardId};
+use crate::ids::{Ballot, GroupId, MoveId, NodeId, Origin, ShardId};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, Request, Response, Why};
 use crate::message::command::Command;
@@ -75,16 +75,12 @@ use crate::message::moves::{
 };
 use crate::message::operator::{MoveDone, MoveStatus, MovesPage, OperatorAnswer, OperatorCall};
 use crate::message::output::TxnOutput;
-use crate::message::txn::Owners;
 use crate::message::{LocalMessage, TxnMessage};
 use crate::model::Grant;
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Summary};
-use crate::time::{Span, Time};
+use crate::time::Time;
 use source::Source;
-
-/// Interval at which a group repeats its moves to all other nodes, which may have missed them, or restarted.
-const ANNOUNCE_EVERY: Span = Span::from_millis(1_000);
 
 /// Maximum number of orders that wait for the log.
 const ORDERS_LIMIT: usize = 1024;
@@ -107,8 +103,6 @@ pub struct Serving {
     orders: BTreeMap<u64, Origin>,
     /// What the leader was last told.
     open: Vec<ShardId>,
-    /// The epoch that other nodes were last told, and when they are told again.
-    announced: (Epoch, Option<Time>),
     proposals: Vec<MoveCommand>,
     /// The bytes that copies may still take on the fullest disk of this group.
     room: u64,
@@ -185,20 +179,6 @@ impl Serving {
         self.sources.values_mut().filter(|source| is_lost(source.target())).for_each(|source| source.hurry(now));
     }
 
-    /// Tells the coordinators on the nodes of all other groups about this group's moves, if there is news, or it is time.
-    fn announce(&mut self, cx: &mut Context<'_>) {
-        let (epoch, again) = self.announced;
-        if epoch == cx.shared.map.epoch && again.is_none_or(|again| cx.now < again) {
-            return;
-        }
-        self.announced = (cx.shared.map.epoch, Some(cx.now + ANNOUNCE_EVERY));
-        let owners = Owners { group: cx.shared.me.group, shards: cx.shared.map.moved() };
-        let others: Vec<_> = cx.shared.leaders.all().filter(|(group, _)| *group != owners.group).collect();
-        for (group, node) in others {
-            cx.send_to(Address { node, group, role: RoleKind::Coordinator }, TxnMessage::Owners(owners.clone()));
-        }
-    }
-
     /// Tells the leader which shards take every write, before it gets the command that closes one (hazard G29).
     fn tell_open(&mut self, cx: &mut Context<'_>) {
         let mut open = cx.shared.map.shards_of(cx.shared.me.group);
@@ -223,7 +203,6 @@ impl Service for Serving {
             ended: BTreeMap::new(),
             orders: BTreeMap::new(),
             open: serve.map.shards_of(cx.shared.me.group),
-            announced: (Epoch(1), None),
             proposals: Vec::new(),
             room: u64::MAX,
         }
@@ -309,13 +288,7 @@ impl Service for Serving {
         self.hurry(|target| cx.shared.leaders.has_asked(target, node), cx.now);
     }
 
-    // New nodes have not heard the announcements.
-    fn on_groups(&mut self, cx: &mut Context<'_>) {
-        self.announced.1 = self.announced.1.map(|_| cx.now);
-    }
-
     fn on_timer(&mut self, cx: &mut Context<'_>) {
-        self.announce(cx);
         for source in self.sources.values_mut() {
             source.go_on(self.ballot, &mut self.proposals, cx);
         }
@@ -330,7 +303,7 @@ impl Service for Serving {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.sources.values().filter_map(Source::deadline).chain(self.announced.1).min()
+        self.sources.values().filter_map(Source::deadline).min()
     }
 
     fn shown(&self) -> Summary {

@@ -13,7 +13,7 @@ use crate::message::client::{Call, Request};
 use crate::message::command::{BundleEnd, ClientCommand, CommandKind, Prepare, Resolve, Verdict};
 use crate::message::local::{Follow, LocalMessage, Serve};
 use crate::message::output::{Coordinated, InDoubt, PreparedBundle, TxnOutput};
-use crate::message::txn::{Inquire, Owners, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind};
+use crate::message::txn::{Inquire, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind};
 use crate::model::{Action, Expire, Grant, Outcome, Reason, Transfer, TransferResult, UserRole};
 use crate::placement::Participant;
 use crate::placement::cluster::{GroupFact, GroupStage};
@@ -215,6 +215,9 @@ pub(super) fn input(me: Address, command: &str, records: &mut Records) -> Input 
         "timer" => Input::Timer,
         "link" => Input::Link { node: words.number(), up: words.next() == "up" },
         "group" => Input::Groups(vec![group(&mut words)]),
+        "owner" => {
+            Input::Owners(vec![Ownership { shard: words.number(), term: words.number(), owner: words.number() }])
+        }
         "request" => request(me, &mut words),
         verb @ ("serve" | "follow") => local(me, serving(verb, &words, records)),
         verb @ ("begun" | "void" | "denied" | "known" | "voted" | "decided" | "due" | "resolved") => {
@@ -366,10 +369,6 @@ fn message(me: Address, verb: &str, words: &mut Words<'_>) -> Input {
             })
         }
         "lacks" => TxnMessage::ProbeReply(ProbeReply { group, missing: words.attempts(), bundles: words.bundles() }),
-        "owner" => {
-            let owner = Ownership { shard: words.number(), term: words.number(), owner: words.number() };
-            TxnMessage::Owners(Owners { group, shards: vec![owner] })
-        }
         "redirect" => {
             TxnMessage::Redirect(Redirect { group, leader: words.key("leader"), no_quorum: words.flag("no_quorum") })
         }

@@ -11,8 +11,7 @@ use drachma_protocol::message::operator::{
     ShardsPage,
 };
 use drachma_protocol::message::txn::LogPosition;
-use drachma_protocol::message::txn::Owners;
-use drachma_protocol::placement::map::{Ownership, ShardMap};
+use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
 use proptest::option;
@@ -106,12 +105,10 @@ pub(super) fn message() -> BoxedStrategy<TxnMessage> {
         progress.prop_map(MoveMessage::Progress),
         (id(), group_id()).prop_map(MoveMessage::Ended),
     ];
-    let ownership = (shard(), term(), group_id()).prop_map(|(shard, term, owner)| Ownership { shard, term, owner });
-    let owners = (group_id(), vec(ownership, 0..4)).prop_map(|(group, shards)| Owners { group, shards });
     let position = (group_id(), super::group::lineage(), slot(), date()).prop_map(|(group, lineage, applied, date)| {
         TxnMessage::LogPosition(LogPosition { group, lineage, applied, date })
     });
-    prop_oneof![of_move.prop_map(TxnMessage::Move), owners.prop_map(TxnMessage::Owners), position].boxed()
+    prop_oneof![of_move.prop_map(TxnMessage::Move), position].boxed()
 }
 
 pub(super) fn call() -> BoxedStrategy<OperatorCall> {

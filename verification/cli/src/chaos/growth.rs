@@ -52,14 +52,14 @@ impl Growth {
         }
     }
 
-    /// The open groups.
+    /// The open data groups.
     pub(super) fn groups(&self) -> Vec<GroupFact> {
-        self.operator.map().open_groups().cloned().collect()
+        self.operator.map().data_groups().cloned().collect()
     }
 
-    /// The open groups that name a node.
+    /// The open groups that name a node, the placement group last.
     pub(super) fn groups_of(&self, node: NodeId) -> Vec<GroupId> {
-        self.groups().iter().filter(|fact| fact.nodes().any(|other| other == node)).map(|fact| fact.group).collect()
+        self.operator.map().groups_on(&[node]).map(|fact| fact.group).collect()
     }
 
     /// The number of changes that are not complete.
@@ -144,7 +144,7 @@ impl Operator {
     async fn remove_group(self, group: GroupId) {
         while self.open(group).is_some() {
             let others: Vec<GroupId> =
-                self.map().open_groups().map(|fact| fact.group).filter(|it| *it != group).collect();
+                self.map().data_groups().map(|fact| fact.group).filter(|it| *it != group).collect();
             if let Some(OperatorAnswer::Shards(page)) =
                 self.ask_leader(group, OperatorCall::Shards(NoArguments {})).await
             {

@@ -24,7 +24,7 @@ use drachma_config::Settings;
 use drachma_formats::text_file;
 use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, NodeId};
-use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_sim::script::{FOR_EVER, Script};
 use drachma_workload::play::Play;
 
@@ -82,13 +82,9 @@ struct Plan {
 }
 
 impl Plan {
-    /// The cluster's nodes and groups at its founding, without addresses.
+    /// The cluster's nodes and groups at its founding.
     fn cluster(&self) -> ClusterMap {
-        let nodes = self.settings.nodes().iter().map(|node| (node.id, String::new()));
-        ClusterMap::founding(
-            nodes,
-            self.groups().into_iter().map(|(id, nodes)| GroupFact::founding(id, nodes, Vec::new())),
-        )
+        self.settings.cluster_map().clone()
     }
 
     fn groups(&self) -> Vec<(GroupId, Vec<NodeId>)> {

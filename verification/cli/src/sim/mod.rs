@@ -18,10 +18,10 @@ use drachma_sim::roles::REAL;
 use drachma_sim::run::{Hunt, LINES, Progress};
 use drachma_sim::shrink::Limits;
 use drachma_sim::trace::Keep;
-use drachma_sim::world::Outcome as Run;
+use drachma_sim::world::{Outcome as Run, scale};
 
 use drachma::exit::{Exit, Failure, Outcome};
-use drachma::output::{self, Format};
+use drachma::output::{self, Cell, Format};
 use report::Totals;
 use watch::Watch;
 
@@ -65,6 +65,15 @@ pub(crate) struct SimArgs {
     /// Instead measure the downtime of a group that loses its leader, this many times
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["seed", "seeds", "with", "trace"])]
     pub failovers: Option<u64>,
+    /// Instead count the messages of idle clusters with this many groups, and of a shard's move, such as `3,30,100`
+    #[arg(
+        long,
+        value_name = "GROUPS",
+        value_delimiter = ',',
+        value_parser = clap::value_parser!(u16).range(2..=300),
+        conflicts_with_all = ["seed", "seeds", "with", "trace", "failovers"]
+    )]
+    pub scale: Vec<u16>,
     /// Check that planted bugs are found, these or all, one at a time; with `--seed` and one name, run that seed with it. Needs
     /// a build with the feature `planted`
     #[arg(long, value_name = "NAME", num_args = 0..)]
@@ -91,7 +100,7 @@ fn size(text: &str) -> Result<usize, String> {
 /// The default number of seeds.
 const SEEDS: u64 = 100;
 
-/// Runs one seed or many, or measures failovers.
+/// Runs one seed or many, or measures failovers or the cost of large clusters.
 ///
 /// # Errors
 /// If writing to standard output or to the trace's file fails.
@@ -105,12 +114,32 @@ pub(crate) fn sim(args: &SimArgs, format: Format) -> Outcome {
             }
         }
     }
+    if !args.scale.is_empty() {
+        return scale(args, format);
+    }
     let stop = watch::interruption()?;
     match (args.seed, args.failovers) {
         (Some(seed), _) => one(args, &Plan { seed, with: args.with.clone() }, format, &stop),
         (None, Some(count)) => failovers(args, count, format, &stop),
         (None, None) => hunt(args, format, &stop),
     }
+}
+
+fn scale(args: &SimArgs, format: Format) -> Outcome {
+    let mut rows = Vec::new();
+    for groups in args.scale.iter().copied() {
+        let found = scale::measure(&REAL, groups, args.from).map_err(Failure::failed)?;
+        for (name, spread) in [("announced", found.announced), ("lost", found.lost)] {
+            let numbers = [groups.into(), found.nodes, found.idle, found.links].map(Cell::number);
+            let of_move = [spread.messages, spread.maps, spread.all].map(Cell::number);
+            let time = spread.time.map_or(Cell::None, |time| Cell::number(time.div_ceil(1_000)));
+            rows.push(numbers.into_iter().chain([Cell::text(name)]).chain(of_move).chain([time]).collect());
+        }
+    }
+    let headers =
+        ["groups", "nodes", "idle_per_s", "links", "move", "map_messages", "whole_maps", "all_messages", "ms"];
+    output::print(format, &headers, &rows)?;
+    Ok(Exit::Done)
 }
 
 fn threads(args: &SimArgs) -> usize {

@@ -145,7 +145,7 @@ impl Checker for Bounds {
         self.greedy = swarm.is_greedy().then_some(swarm.client_count);
         self.heartbeat = shape.heartbeat.0;
         self.moves = swarm.moves;
-        self.replicas = shape.groups.iter().map(|(_, nodes)| nodes.len() as u64).max().unwrap_or(0);
+        self.replicas = shape.cluster().groups.iter().map(|fact| fact.voters.len() as u64).max().unwrap_or(0);
         if swarm.clients.changing {
             self.replicas = shape.nodes().len() as u64;
         }
@@ -212,9 +212,7 @@ impl Checker for Bounds {
                     return Err(format!("{} has {under_way} entries under way", sent.from.group));
                 }
             }
-            Message::Txn(TxnMessage::Owners(_) | TxnMessage::LogPosition(_) | TxnMessage::Ping(_)) => {
-                self.seen.by_time += 1
-            }
+            Message::Txn(TxnMessage::LogPosition(_) | TxnMessage::Ping(_)) => self.seen.by_time += 1,
             Message::Paxos(PaxosMessage::Accepted(_) | PaxosMessage::Commit(_)) | Message::Txn(_) => {
                 self.seen.messages += 1;
             }

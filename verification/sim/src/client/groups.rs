@@ -29,7 +29,7 @@ pub(super) struct Listed {
 impl Listed {
     /// The groups of a new cluster.
     pub(super) fn new(shape: &Shape) -> Listed {
-        let groups = shape.cluster().groups.iter().map(|fact| (fact.group, GroupNodes::from(fact))).collect();
+        let groups = shape.cluster().data_groups().map(|fact| (fact.group, GroupNodes::from(fact))).collect();
         Listed { groups, closed: BTreeSet::new(), next: 0 }
     }
 

@@ -192,7 +192,8 @@ impl Disk {
             Ok(())
         };
         commit().map_err(|error: DeviceError| Refusal::Failed(error.to_string()))?;
-        Ok(store.overdue(snapshot_every, |group| self.sizes.get(&group).copied().unwrap_or(0)))
+        let placement = self.map.placement_group().map(|fact| fact.group);
+        Ok(store.overdue(snapshot_every, |group| self.sizes.get(&group).copied().unwrap_or(0), placement))
     }
 
     /// Completes the commit.

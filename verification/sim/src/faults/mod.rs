@@ -436,6 +436,7 @@ impl Swarm {
         if swarm.members.is_some() && own.chance(40) {
             (swarm.witnesses, swarm.shape.witnesses) = (true, pick(&mut own, &[0, 1, 1]));
         }
+        swarm.shape.has_placement = own.chance(85);
         swarm
     }
 

@@ -43,6 +43,8 @@ pub fn swarm(script: &Script, shape: Shape, rng: &mut Rng) -> Swarm {
 pub fn shape(groups: Vec<(GroupId, Vec<NodeId>)>, genesis: &Genesis, heartbeat: Span, leader_timeout: Span) -> Shape {
     Shape {
         groups,
+        // Scripts choose their victims by the data groups alone.
+        has_placement: false,
         witnesses: 0,
         spares: Vec::new(),
         map: genesis.map.clone(),

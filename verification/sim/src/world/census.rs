@@ -64,6 +64,11 @@ impl Census {
         self.all().filter(|group| !group.is_closed)
     }
 
+    /// The open groups without the placement group.
+    pub(super) fn data(&self) -> impl Iterator<Item = &Group> {
+        self.open().filter(|group| group.founding.is_data())
+    }
+
     /// The members of a group, once it has begun.
     pub(super) fn members(&self, group: GroupId) -> Option<&Members> {
         self.get(group)?.members.as_ref()
@@ -87,7 +92,8 @@ impl Group {
 
     /// What a cluster map should say about it while it is open.
     pub(super) fn fact(&self) -> GroupFact {
-        let of = |members| GroupFact::of(self.id(), self.founding.founders.clone(), members);
+        let GroupFact { group, founders, kind, .. } = &self.founding;
+        let of = |members| GroupFact { kind: *kind, ..GroupFact::of(*group, founders.clone(), members) };
         self.members.as_ref().map_or_else(|| self.founding.clone(), of)
     }
 

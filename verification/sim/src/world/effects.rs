@@ -9,7 +9,6 @@ use drachma_protocol::message::faults::FailpointStep;
 use drachma_protocol::message::moves::{CopyState, MoveCommand, MoveMessage};
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
-use drachma_protocol::placement::cluster::Merged;
 use drachma_protocol::role::{self, Effect, Input, Trace};
 use drachma_protocol::wal::record::Record;
 
@@ -175,16 +174,14 @@ impl World<'_> {
                 self.check(found);
                 self.reply(from, to, &response);
             }
-            Effect::Owners(owners) => {
-                self.change_map(node, |map| Merged { is_new: map.learn_owners(owners), conflicts: Vec::new() });
-            }
+            Effect::Owners(owners) => self.with_keeper(node, |keeper, _| keeper.on_own_owners(owners)),
             Effect::Group(fact) => {
                 if let Some((group, replica)) =
                     self.census.get_mut(fact.group).zip(self.nodes[node].disk.incarnation(fact.group))
                 {
                     group.report(replica, fact.version);
                 }
-                self.hear(node, |trust, map, hosted| trust.on_own_report(map, hosted, &fact));
+                self.with_keeper(node, |keeper, hosted| keeper.on_own_report(hosted, &fact));
             }
             Effect::Continue => {
                 let at = self.now + between(&mut self.rng, 1, LONGEST_AGAIN);

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -10,7 +10,8 @@ use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::moves::MoveOrder;
-use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::role::Input;
 
 use crate::client::Alarm;
@@ -149,20 +150,15 @@ pub(super) enum Event {
     MapSaved {
         node: usize,
         boot: u32,
+        map: Arc<ClusterMap>,
     },
-    /// The cluster map of another node arrives.
+    /// A message of another node's keeper arrives.
     Map {
         node: usize,
         from: NodeId,
-        map: Rc<ClusterMap>,
+        message: MapMessage,
     },
-    /// The reports of another node's replicas arrive.
-    Reports {
-        node: usize,
-        from: NodeId,
-        facts: Vec<GroupFact>,
-    },
-    /// Each node exchanges its map with another one.
+    /// The keeper of each node begins a round.
     ExchangeMaps,
     /// An operator checks for lost disks.
     Repair,
@@ -217,7 +213,6 @@ impl Queue {
         Some((at, self.events[place].take()?))
     }
 
-    #[cfg(test)]
     pub(super) fn next_at(&self) -> Option<u64> {
         self.heap.peek().map(|Reverse((at, ..))| *at)
     }

@@ -356,8 +356,8 @@ impl World<'_> {
         for role_slot in &mut host.role_slots {
             role_slot.mailbox.push_back(Input::Link { node: peer, up });
         }
-        if let Some(peer) = self.index_of(peer).filter(|_| up) {
-            self.send_map(node, peer);
+        if up {
+            self.with_keeper(node, |keeper, _| keeper.on_link_up(peer));
         }
         let what = if up { "reaches" } else { "has lost" };
         self.trace.event(self.now, b"link", || TraceEvent::Node(id, what, peer.to_string()));

@@ -11,7 +11,7 @@ use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::members::{MembersCall, MembersResult};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{Member, Members};
-use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult, GroupFact, GroupStage, Merged};
+use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult, GroupFact, GroupStage};
 use drachma_protocol::rng::Rng;
 
 use super::World;
@@ -64,12 +64,14 @@ impl World<'_> {
         self.at(self.now + pause, Event::MemberTurn);
         let open: Vec<GroupId> = self.census.open().map(Group::id).collect();
         let group = pick(&mut self.operator.rng, &open);
+        let data: Vec<GroupId> = self.census.data().map(Group::id).collect();
         let has_groups = self.swarm.new_groups > 0 && self.swarm.shard_moves.is_some();
-        let founded = self.census.all().count() - self.swarm.shape.groups.len();
+        let founded =
+            self.census.all().filter(|group| group.founding.is_data()).count() - self.swarm.shape.groups.len();
         // About as many groups come and go in a run, however busy the operator is.
         match self.operator.rng.below((10_000_000 / mean).max(5)) {
             0 if has_groups && founded < self.swarm.new_groups => self.draw_group(),
-            1 if has_groups && open.len() > 2 => self.close_group(group),
+            1 if has_groups && data.len() > 2 && data.contains(&group) => self.close_group(group),
             _ => self.change_members(group),
         }
     }
@@ -201,9 +203,9 @@ impl World<'_> {
 
     /// Tells everything that aims at groups their present voters.
     fn follow_census(&mut self) {
-        self.present.groups = self.census.open().map(|group| (group.id(), group.voters())).collect();
+        self.present.groups = self.census.data().map(|group| (group.id(), group.voters())).collect();
         self.injector.follow(&self.present);
-        let targets = self.census.open().map(Group::id);
+        let targets = self.census.data().map(Group::id);
         self.newest.follow(targets.filter(|group| Some(*group) != self.operator.closing).collect(), &self.swarm.shape);
     }
 
@@ -211,7 +213,7 @@ impl World<'_> {
     fn draw_group(&mut self) {
         let nodes: Vec<NodeId> =
             self.nodes.iter().filter(|node| !node.damaged && self.is_inside(node.id)).map(|node| node.id).collect();
-        let reserved = self.nodes.iter().flat_map(|node| &node.cluster.groups).map(|fact| fact.group);
+        let reserved = self.nodes.iter().flat_map(|node| &node.keeper.draft().groups).map(|fact| fact.group);
         let group = GroupId(reserved.chain(self.census.all().map(Group::id)).max().map_or(1, |last| last.0 + 1));
         for _ in 0..if self.operator.rng.chance(20) { 2 } else { 1 } {
             if let Some((founders, witnesses)) = self.operator.changer.founders(&nodes) {
@@ -277,7 +279,7 @@ impl World<'_> {
         for (fact, mut agreed) in reservations {
             // A node responds when its map is saved, and one that has lost its disk has forgotten its response.
             let has = |map: Option<&GroupFact>| map.is_some_and(|known| known.founders == fact.founders);
-            agreed.retain(|node| !self.nodes[*node].damaged && has(self.nodes[*node].cluster.group(fact.group)));
+            agreed.retain(|node| !self.nodes[*node].damaged && has(self.nodes[*node].keeper.draft().group(fact.group)));
             let saved = agreed.iter().filter(|node| has(self.nodes[**node].disk.map.group(fact.group))).count();
             let is_bearable = self.is_within_budgets(&Group::new(fact.clone()))
                 && self.nodes.iter().all(|node| !node.damaged || !fact.founders.contains(&node.id));
@@ -313,15 +315,8 @@ impl World<'_> {
 
     /// Gives an order to a node's map; returns whether the node has carried it out.
     pub(super) fn order_cluster(&mut self, node: usize, order: ClusterOrder) -> bool {
-        let mut is_done = false;
-        if self.nodes[node].is_up() && !self.nodes[node].paused {
-            self.change_map(node, |map| {
-                let before = map.clone();
-                is_done = matches!(map.order(order), ClusterResult::Done(_));
-                Merged { is_new: *map != before, conflicts: Vec::new() }
-            });
-        }
-        is_done
+        let runs = self.nodes[node].is_up() && !self.nodes[node].paused;
+        runs && matches!(self.with_keeper(node, |keeper, _| keeper.order(order)), ClusterResult::Done(_))
     }
 
     /// Begins to empty and close a group, unless another one is being closed.
@@ -333,7 +328,7 @@ impl World<'_> {
     /// Orders shards out of the group that is being closed. It is also told to close too early, which it must refuse.
     fn go_on_closing(&mut self) {
         let Some(group) = self.operator.closing else { return };
-        let others: Vec<GroupId> = self.census.open().map(Group::id).filter(|other| *other != group).collect();
+        let others: Vec<GroupId> = self.census.data().map(Group::id).filter(|other| *other != group).collect();
         let shards = self.newest.map.shards_of(group).len();
         // Moves may take any time to end, for example while dates differ.
         let gives_up = self.healed && self.scripted.is_none() && shards > 0;

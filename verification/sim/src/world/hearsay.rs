@@ -8,6 +8,7 @@ use drachma_protocol::message::command::{Content, Entry, FORMAT};
 use drachma_protocol::message::paxos::ChosenEntries;
 use drachma_protocol::message::{Message, PaxosMessage};
 use drachma_protocol::placement::cluster::{ClusterOrder, Duty, GroupFact, GroupStage};
+use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::role::Input;
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::to_vec;
@@ -27,10 +28,10 @@ impl World<'_> {
         let rng = &mut self.maps.rng;
         let node = rng.below(self.nodes.len() as u64) as usize;
         let host = &self.nodes[node];
-        if !host.is_up() || host.cluster.groups.is_empty() {
+        if !host.is_up() || host.keeper.draft().groups.is_empty() {
             return;
         }
-        let (id, mut map) = (host.id, host.cluster.clone());
+        let (id, mut map) = (host.id, host.keeper.draft().clone());
         let place = rng.below(map.groups.len() as u64) as usize;
         let (group, member) = (map.groups[place].group, pick(rng, &map.groups[place].voters));
         let is_hosted = host.disk.hosted().contains_key(&group)
@@ -41,7 +42,12 @@ impl World<'_> {
             0 | 1 => fact.stage = GroupStage::Closed,
             2 => {
                 let alone = GroupFact::founding(group, vec![LIAR], Vec::new());
-                *fact = GroupFact { version: ReplicaId(1_000_000), founders: fact.founders.clone(), ..alone };
+                *fact = GroupFact {
+                    version: ReplicaId(1_000_000),
+                    founders: fact.founders.clone(),
+                    kind: fact.kind,
+                    ..alone
+                };
             }
             3 => map.nodes.iter_mut().for_each(|fact| fact.is_removed = true),
             _ => return self.forge_entry(node, Address { node: LIAR, group, role: RoleKind::Replica }),
@@ -49,7 +55,9 @@ impl World<'_> {
         // A member with a damaged map is believed by others, but no replica goes without the word of a log.
         let from = if choice == 0 && is_hosted { member } else { LIAR };
         self.count(Kind::Growth, "map forged");
-        self.on_map(node, from, &map);
+        let wrap =
+            pick(&mut self.maps.rng, &[MapMessage::Map as fn(_) -> _, MapMessage::News, MapMessage::Announcement]);
+        self.on_map(node, from, &wrap(map.into()));
     }
 
     fn forge_entry(&mut self, node: usize, from: Address) {
@@ -66,14 +74,14 @@ impl World<'_> {
     pub(super) fn vouch(&mut self, node: usize) {
         let runs = |it: &&Node| it.is_up() && !it.paused && (!self.healed || self.healthy.contains(&it.id));
         let running = || self.nodes.iter().filter(runs).filter(|it| self.is_inside(it.id));
-        let Some(own) = running().find(|it| it.id == self.nodes[node].id).map(|it| &it.cluster) else { return };
+        let Some(own) = running().find(|it| it.id == self.nodes[node].id).map(|it| it.keeper.draft()) else { return };
         let can_verify = |fact: &GroupFact| {
-            let has_news = |it: &Node| it.cluster.group(fact.group).is_some_and(|known| own.lacks(known));
+            let has_news = |it: &Node| it.keeper.draft().group(fact.group).is_some_and(|known| own.lacks(known));
             let id = self.nodes[node].id;
             // A replica of a closed group needs the report of one of its last voters. An empty one cannot make that itself.
             let needs_report = fact.stage == GroupStage::Closed
                 && self.nodes[node].disk.hosted().contains_key(&fact.group)
-                && self.nodes[node].trust.unverified().any(|(group, _)| group == fact.group);
+                && self.nodes[node].keeper.unverified().iter().any(|(group, _)| *group == fact.group);
             let can_report = |it: &Node| !needs_report || fact.has(it.id) && !fact.read_only.contains(&it.id);
             running().any(|it| own.believes(it.id, fact) && has_news(it) && can_report(it) && self.reaches(id, it.id))
         };

@@ -80,10 +80,10 @@ impl World<'_> {
     }
 
     /// Checks the nodes in a map that a node is about to save.
-    pub(super) fn judge_nodes(&mut self, node: usize) {
+    pub(super) fn judge_nodes(&mut self, node: usize, next: &ClusterMap) {
         let host = &self.nodes[node];
         let removed = |map: &ClusterMap| Vec::from_iter(map.nodes.iter().filter(|it| it.is_removed).map(|it| it.node));
-        let (before, after) = (removed(&host.disk.map), removed(&host.cluster));
+        let (before, after) = (removed(&host.disk.map), removed(next));
         if after.iter().any(|it| Some(*it) != self.outsiders.removed) || after.len() < before.len() {
             self.fail(
                 "members",

@@ -3,12 +3,11 @@
 //! A node acts only on a map that is on its disk. Creating or deleting a replica takes the place of a sync of the log, so a
 //! crash cuts it at any operation.
 
-use std::rc::Rc;
-
 use drachma_protocol::ids::{GroupId, Incarnation, NodeId};
 use drachma_protocol::message::client::{MapDone, Response};
-use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupFact, GroupStage, Merged};
-use drachma_protocol::placement::trust::{Hosted, Trust};
+use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupStage};
+use drachma_protocol::placement::keeper::{Keeper, MapMessage, Output, ROUND};
+use drachma_protocol::placement::trust::Hosted;
 use drachma_protocol::rng::Rng;
 
 use super::World;
@@ -16,13 +15,13 @@ use super::events::Event;
 use crate::checkers::{Class, Left};
 use crate::coverage::Kind;
 use crate::disk::Refusal;
-use crate::draw::{exponential, permille, pick};
+use crate::draw::{exponential, permille};
 use crate::faults::{FaultPoint, Point};
 use crate::network::Endpoint;
 use crate::trace_event::TraceEvent;
 
-/// Interval at which each node exchanges its map with a random other one, in microseconds.
-pub(super) const EXCHANGE_EVERY: u64 = 1_000_000;
+/// Interval between two rounds of the keepers, in microseconds.
+pub(super) const EXCHANGE_EVERY: u64 = ROUND.0;
 
 /// What the world keeps about maps.
 pub(super) struct Maps {
@@ -38,68 +37,64 @@ impl Maps {
 }
 
 impl World<'_> {
-    /// Changes the map in a node's memory, and saves it if that has added anything.
-    pub(super) fn change_map(&mut self, node: usize, change: impl FnOnce(&mut ClusterMap) -> Merged) {
-        self.hear(node, |_, map, _| change(map));
-    }
-
-    /// The same for what the node may or may not believe.
-    pub(super) fn hear(&mut self, node: usize, change: impl FnOnce(&mut Trust, &mut ClusterMap, &Hosted) -> Merged) {
+    /// Calls a node's keeper, and executes its outputs. Its roles may have inputs afterwards.
+    pub(super) fn with_keeper<T>(&mut self, node: usize, call: impl FnOnce(&mut Keeper, &Hosted) -> T) -> T {
         let host = &mut self.nodes[node];
-        let Merged { is_new, conflicts } = change(&mut host.trust, &mut host.cluster, host.disk.hosted());
-        let id = host.id;
-        if let Some(conflict) = conflicts.first() {
-            return self.fail("members", Class::Safety, format!("{id}: {conflict}"));
+        let (result, id, boot) = (call(&mut host.keeper, host.disk.hosted()), host.id, host.boot);
+        while let Some(output) = self.nodes[node].keeper.pop() {
+            match output {
+                Output::Send(peers, message) => peers.into_iter().for_each(|to| self.send_map(node, to, &message)),
+                Output::Owners(owners) => self.nodes[node].tell_owners(0, &owners),
+                Output::Save(map) => {
+                    let delay = exponential(&mut self.maps.rng, 2 * self.swarm.disk.mean_sync);
+                    self.at(self.now + 1 + delay, Event::MapSaved { node, boot, map });
+                }
+                Output::Conflict(conflict) => self.fail("members", Class::Safety, format!("{id}: {conflict}")),
+            }
         }
-        if is_new && !std::mem::replace(&mut host.is_saving, true) {
-            let (boot, delay) = (host.boot, exponential(&mut self.maps.rng, 2 * self.swarm.disk.mean_sync));
-            self.at(self.now + 1 + delay, Event::MapSaved { node, boot });
-        }
+        result
     }
 
-    pub(super) fn on_map_saved(&mut self, node: usize) {
+    pub(super) fn on_map_saved(&mut self, node: usize, map: &ClusterMap) {
         if self.is_trapped_at(node, Point::Before(FaultPoint::SaveMap)) && self.spring() {
             return;
         }
-        self.judge_nodes(node);
+        self.judge_nodes(node, map);
         let host = &mut self.nodes[node];
-        let has_new_groups = host.disk.map.groups != host.cluster.groups;
-        (host.disk.map, host.is_saving) = (host.cluster.clone(), false);
-        self.maps.known.merge(&host.cluster);
-        if let Err(text) = host.cluster.check() {
-            let text = format!("{} has saved an invalid map: {text}: {:?}", host.id, host.cluster);
-            return self.fail("members", Class::Safety, text);
+        let (id, boot, has_new_groups) = (host.id, host.boot, host.disk.map.groups != map.groups);
+        host.disk.map.clone_from(map);
+        self.maps.known.merge(map);
+        if let Err(text) = map.check() {
+            return self.fail("members", Class::Safety, format!("{id} has saved an invalid map: {text}: {map:?}"));
         }
         if has_new_groups {
             host.tell_groups(0);
-            self.trace.event(self.now, b"map", || TraceEvent::Node(host.id, "saves its map", shown(&host.cluster)));
+            self.trace.event(self.now, b"map", || TraceEvent::Node(id, "saves its map", shown(map)));
         }
         if self.is_trapped_at(node, Point::After(FaultPoint::SaveMap)) && self.spring() || self.stop_if_removed(node) {
             return;
         }
-        let boot = self.nodes[node].boot;
-        (0..self.nodes.len()).for_each(|peer| self.send_map(node, peer));
+        let down = self.unreachable_from(node);
+        self.with_keeper(node, |keeper, _| keeper.on_saved(|peer| !down.contains(&peer)));
         self.sync(node);
         if self.is_current(node, boot) {
             self.run_node(node);
         }
     }
 
-    /// Sends a node's map to another one. One that says nothing new is left out, since it could never have an effect.
-    pub(super) fn send_map(&mut self, from: usize, to: usize) {
-        let (sender, receiver) = (&self.nodes[from], &self.nodes[to]);
-        let is_linked =
-            [sender.id, receiver.id].iter().all(|it| sender.disk.map.node(*it).is_some_and(|it| !it.is_removed));
-        if is_linked && sender.disk.map != receiver.disk.map {
-            let event = Event::Map { node: to, from: sender.id, map: Rc::new(sender.disk.map.clone()) };
-            self.send_facts(from, to, event);
-        }
+    /// The peers to which a node's links are down. A real link notices that within seconds, because it keeps trying.
+    fn unreachable_from(&self, node: usize) -> Vec<NodeId> {
+        let own = Endpoint::Node(self.nodes[node].id);
+        let is_cut = |peer| self.network.is_cut((own, peer)) || self.network.is_cut((peer, own));
+        self.nodes.iter().filter(|peer| !peer.is_up() || is_cut(Endpoint::Node(peer.id))).map(|peer| peer.id).collect()
     }
 
-    fn send_facts(&mut self, from: usize, to: usize, event: Event) {
-        let (sender, receiver) = (&self.nodes[from], &self.nodes[to]);
-        let is_cut = self.network.is_cut((Endpoint::Node(sender.id), Endpoint::Node(receiver.id)));
-        if is_cut || sender.paused || !sender.is_up() || !receiver.is_up() {
+    fn send_map(&mut self, node: usize, to: NodeId, message: &MapMessage) {
+        let (sender, Some(peer)) = (&self.nodes[node], self.index_of(to)) else { return };
+        let from = sender.id;
+        let is_linked = [from, to].iter().all(|it| sender.disk.map.node(*it).is_some_and(|it| !it.is_removed));
+        let is_cut = self.network.is_cut((Endpoint::Node(from), Endpoint::Node(to)));
+        if !is_linked || is_cut || sender.paused || !self.nodes[peer].is_up() {
             return;
         }
         let (rng, options) = (&mut self.maps.rng, &self.swarm.network);
@@ -109,10 +104,10 @@ impl World<'_> {
         let straggles = !self.healed && permille(rng, options.straggler);
         let delay =
             if straggles { rng.below(options.straggler_delay + 1) } else { exponential(rng, options.mean_delay) };
-        self.at(self.now + 1 + delay, event);
+        self.at(self.now + 1 + delay, Event::Map { node: peer, from, message: message.clone() });
     }
 
-    pub(super) fn on_map(&mut self, node: usize, from: NodeId, map: &ClusterMap) {
+    pub(super) fn on_map(&mut self, node: usize, from: NodeId, message: &MapMessage) {
         let (host, peer) = (&self.nodes[node], self.index_of(from));
         if !host.is_up() || host.paused {
             return;
@@ -120,40 +115,37 @@ impl World<'_> {
         let id = host.id;
         if host.disk.map.node(from).is_some_and(|fact| fact.is_removed) {
             if let Some(peer) = peer.filter(|peer| self.nodes[*peer].is_up()) {
-                self.hear(peer, |trust, own, _| trust.on_removal(own, id));
+                self.with_keeper(peer, |keeper, _| keeper.on_removal(id));
             }
             return;
         }
-        self.hear(node, |trust, own, hosted| trust.on_map(own, hosted, from, map));
-        let facts = self.nodes[node].trust.reports_for(&self.nodes[node].disk.map, map);
-        if let Some(peer) = peer.filter(|_| !facts.is_empty()) {
-            self.send_facts(node, peer, Event::Reports { node: peer, from: id, facts });
-        }
+        self.with_keeper(node, |keeper, hosted| keeper.on_message(hosted, from, message));
+        self.run_node(node);
     }
 
-    pub(super) fn on_reports(&mut self, node: usize, from: NodeId, facts: &[GroupFact]) {
-        if self.nodes[node].is_up() && !self.nodes[node].paused {
-            self.hear(node, |trust, own, hosted| trust.on_reports(own, hosted, from, facts));
-        }
-    }
-
-    /// Every node exchanges its map with one that it can reach, and sends it to those that are behind or can verify a claim.
+    /// The keeper of every running node begins a round.
     pub(super) fn exchange_maps(&mut self) {
         self.at(self.now + EXCHANGE_EVERY, Event::ExchangeMaps);
         for node in 0..self.nodes.len() {
-            let (host, mut peers) = (&self.nodes[node], self.others(node));
-            peers.retain(|peer| self.reaches(host.id, self.nodes[*peer].id));
-            if host.is_up() && !host.paused && !peers.is_empty() {
-                let peer = pick(&mut self.maps.rng, &peers);
-                self.send_map(node, peer);
-                self.send_map(peer, node);
-                let host = &mut self.nodes[node];
-                for peer in host.trust.next_round(&host.cluster) {
-                    self.index_of(peer).into_iter().for_each(|peer| self.send_map(node, peer));
-                }
+            if self.nodes[node].is_up() && !self.nodes[node].paused {
+                let down = self.unreachable_from(node);
+                self.with_keeper(node, |keeper, _| keeper.next_round(|peer| !down.contains(&peer)));
             }
-            self.vouch(node);
+            // Only changes of members leave a node with facts that it cannot verify.
+            if self.swarm.clients.changing {
+                self.vouch(node);
+            }
         }
+    }
+
+    /// A healed node whose map lacks a move.
+    pub(super) fn unknown_owner(&self) -> Option<String> {
+        let newest = ClusterMap { owners: self.newest.map.moved(), ..ClusterMap::default() };
+        let mut healthy = self.nodes.iter().filter(|it| self.healthy.contains(&it.id) && self.is_inside(it.id));
+        healthy.find_map(|host| {
+            let lacking = newest.newer_than(&host.disk.map).owners.pop()?;
+            Some(format!("the map of {} lacks {lacking:?}", host.id))
+        })
     }
 
     /// Begins a node's next duty; returns whether there is one. It is complete with the next sync.
@@ -228,7 +220,9 @@ impl World<'_> {
 
     /// A node's response to a client's request for its map.
     pub(super) fn map_of(&self, node: usize) -> Response {
-        Response::Map(MapDone::of(&self.nodes[node].disk.map, self.swarm.shape.map.clone(), String::new()).into())
+        let mut shards = self.swarm.shape.map.clone();
+        shards.learn(self.nodes[node].keeper.draft().owners.iter().copied());
+        Response::Map(MapDone::of(&self.nodes[node].disk.map, shards, String::new()).into())
     }
 
     /// Whether a node has saved that a group is closed.

@@ -57,8 +57,12 @@ impl World<'_> {
             return drop(self.replace_disk(node));
         }
         let id = self.nodes[node].id;
-        let strange: Vec<GroupId> =
-            self.present.groups_on(id).into_iter().filter(|group| !self.admits(*group, id)).collect();
+        let strange: Vec<GroupId> = self
+            .census
+            .open()
+            .filter(|it| it.voters().contains(&id) && !self.admits(it.id(), id))
+            .map(|it| it.id())
+            .collect();
         if !strange.is_empty() {
             let group = pick(&mut self.rng, &strange);
             self.request_disk_replacement(id, group);

@@ -52,7 +52,7 @@ impl World<'_> {
         let are = |paused| move |node: &&Node| node.is_up() && node.paused == paused;
         let running: Vec<NodeId> = self.nodes.iter().filter(are(false)).map(|node| node.id).collect();
         let paused: Vec<NodeId> = self.nodes.iter().filter(are(true)).map(|node| node.id).collect();
-        let groups: Vec<GroupFact> = self.census.open().map(Group::fact).collect();
+        let groups: Vec<GroupFact> = self.census.data().map(Group::fact).collect();
         let Some(scripted) = &mut self.scripted else { return };
         let seen = Seen {
             groups: &groups,

@@ -246,6 +246,9 @@ impl World<'_> {
         if let Some(unsettled) = self.unsettled().filter(|_| self.swarm.clients.changing) {
             return Some(unsettled);
         }
+        if let Some(unknown) = self.unknown_owner() {
+            return Some(unknown);
+        }
         if self.now < self.since + self.swarm.safety + CLOCKS {
             return Some("the clocks were set right just now".to_owned());
         }

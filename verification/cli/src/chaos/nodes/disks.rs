@@ -11,8 +11,6 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplaceDiskCall};
 use drachma_protocol::rng::Rng;
 
-use crate::chaos::leaders::Leaders;
-
 /// Size of a moved block in bytes.
 const BLOCK: u64 = 512;
 /// Polling interval for a replica.
@@ -104,15 +102,15 @@ pub(super) fn truncate(directory: &Path, rng: &mut Rng) -> io::Result<Option<Str
 
 /// Repairs the replicas of a node until each is a member with all data. If its directory is new to its group, requests
 /// its admission.
-pub(super) async fn heal(client: Client, leaders: Leaders, node: NodeId, groups: Vec<GroupId>) -> NodeId {
+pub(super) async fn heal(client: Client, node: NodeId, groups: Vec<GroupId>) -> NodeId {
     for group in groups {
         loop {
             match client.operator(node, group, OperatorCall::ReplicaStatus(NoArguments {}), ANSWER).await {
                 Ok(OperatorAnswer::ReplicaStatus(status)) if status.foreign => {
-                    if let Some(leader) = leaders.known().get(&group) {
+                    if let Some((leader, _)) = client.leader(group, ANSWER).await {
                         let call = OperatorCall::ReplaceDisk(ReplaceDiskCall { node });
                         // The next poll shows whether it was admitted.
-                        drop(client.operator(*leader, group, call, ADMITS).await);
+                        drop(client.operator(leader, group, call, ADMITS).await);
                     }
                 }
                 Ok(OperatorAnswer::ReplicaStatus(status)) if !status.maybe_truncated && status.applied.0 > 0 => break,

@@ -113,7 +113,7 @@ impl Nodes {
             self.starting.remove(&node);
             if self.hurt.contains(&node) {
                 let (groups, life) = (self.growth.groups_of(node), self.life(node));
-                let healed = disks::heal(self.client.clone(), self.leaders.clone(), node, groups);
+                let healed = disks::heal(self.client.clone(), node, groups);
                 self.admissions.spawn(async move { (healed.await, life) });
             }
         }

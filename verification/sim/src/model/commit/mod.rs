@@ -83,6 +83,8 @@ struct Spent {
     drops: u8,
     timers: u8,
     orders: u8,
+    /// The other group's epoch that each node has heard of.
+    heard: [u8; 4],
     told_again: bool,
     /// A group has lost its leader while it held something for the other one.
     held_over: bool,
@@ -129,6 +131,8 @@ pub(super) enum Action {
     SubmitTo(u8, usize),
     /// An operator gives an order to the leader of a group.
     Order(usize, MoveOrder),
+    /// A node gets the other group's announcement of its moves.
+    Hear(usize),
     /// The replica of a group's leader makes the piece that was requested.
     Export(usize),
     /// The leader of a group proposes to cancel the id of the first transfer.
@@ -209,7 +213,6 @@ impl Commit {
         let group = &mut state.groups[index / 2];
         for one in said.iter() {
             match one {
-                Said::Send(letter) if self.is_superfluous(letter) => {}
                 Said::Send(letter) => state.network.add(letter.clone()),
                 Said::Propose(commands) if group.leader == index => group.pending.push(commands.clone()),
                 Said::Pull(pull) if group.leader == index => group.pull(*pull),
@@ -506,6 +509,7 @@ impl Model for Commit {
                 self.give(&mut state, leader, &Stimulus::Order(order));
             }
             Action::Export(group) => self.export(&mut state, group),
+            Action::Hear(node) => self.hear(&mut state, node),
             Action::Cancel(group) => {
                 state.spent.cancels += 1;
                 state.groups[group].pending.push(Shared::new(vec![cancel(0)]));

@@ -9,7 +9,6 @@ use stateright::Property;
 
 use drachma_protocol::ids::{AccountId, ShardId, Term, TxnId};
 use drachma_protocol::ledger::{Export, Ledger};
-use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::command::{Command, CommandKind, Submission};
 use drachma_protocol::message::moves::{
     CancelReason, CopyProgress, CopyState, Departure, DeparturePhase, Destination, MoveAction, MoveOrder, Pull, Pulled,
@@ -19,7 +18,7 @@ use drachma_protocol::model::{Grant, Outcome, Sides};
 use drachma_protocol::wire::codec::Nothing;
 
 use super::node::{Answer, BALANCE, GROUPS, Stimulus, submit, transfer};
-use super::{Action, Commit, Group, Letter, State, index_of, is_told};
+use super::{Action, Commit, Group, State, is_told};
 use crate::model::explore::Sometimes;
 use crate::model::shared::{Shared, digest};
 use crate::model::{Options, panic_text};
@@ -150,14 +149,19 @@ impl State {
 }
 
 impl Commit {
-    /// Whether a message would only multiply the states: an announcement of owners matters only to coordinators, and the
-    /// first node of a group leads unless there are elections.
-    pub(super) fn is_superfluous(&self, letter: &Letter) -> bool {
-        let is_idle = !self.setup.across || (index_of(letter) % 2 == 1 && self.options.elections == 0);
-        is_idle && matches!(letter.message, TxnMessage::Owners(_))
+    /// Gives a node the owners in the other group's log.
+    pub(super) fn hear(&self, state: &mut State, node: usize) {
+        let map = state.groups[1 - node / 2].books.ledger.view().map().clone();
+        state.spent.heard[node] = map.epoch.0 as u8;
+        self.give(state, node, &Stimulus::Announced(map.moved()));
     }
 
     pub(super) fn move_actions(&self, state: &State, actions: &mut Vec<Action>) {
+        // Announcements matter only to coordinators, and the first node of a group leads unless there are elections.
+        let listens = |node: &usize| self.setup.across && (node.is_multiple_of(2) || self.options.elections > 0);
+        let epoch = |node: usize| state.groups[1 - node / 2].books.ledger.view().map().epoch.0 as u8;
+        let is_behind = |node: &usize| epoch(*node) > state.spent.heard[*node].max(1);
+        actions.extend((0..state.nodes.len()).filter(listens).filter(is_behind).map(Action::Hear));
         for (index, group) in state.groups.iter().enumerate() {
             if group.is_pulled() {
                 actions.push(Action::Export(index));

@@ -139,6 +139,8 @@ pub(super) enum Stimulus {
     Follow(NodeId),
     Order(MoveOrder),
     Owners(Vec<Ownership>),
+    /// Owners from another group's announcement.
+    Announced(Vec<Ownership>),
     Pulled(Pulled),
     Timer,
 }
@@ -252,6 +254,7 @@ impl Node {
             Stimulus::Owners(owners) => [RoleKind::Coordinator, RoleKind::Mover]
                 .map(|role| local(role, LocalMessage::Owners(owners.clone())))
                 .into(),
+            Stimulus::Announced(owners) => VecDeque::from([(RoleKind::Coordinator, Input::Owners(owners.clone()))]),
             Stimulus::Pulled(pulled) => VecDeque::from([local(RoleKind::Mover, LocalMessage::Pulled(pulled.clone()))]),
             Stimulus::Timer => {
                 self.now = self.deadline().map_or(self.now, |at| at.max(self.now));

@@ -25,6 +25,7 @@ impl Describe for Commit {
             Action::Expire(group) => format!("what waits in {} expires", GROUPS[*group]),
             Action::SubmitTo(number, group) => format!("a client sends t{} to {}", number + 1, GROUPS[*group]),
             Action::Order(group, order) => format!("an operator tells {}: {}", GROUPS[*group], order.action.kind()),
+            Action::Hear(index) => format!("{} hears of the other group's moves", node_id(*index)),
             Action::Export(group) => format!("the leader of {} reads the next piece", GROUPS[*group]),
             Action::Cancel(group) => format!("a client tells {} to cancel t1", GROUPS[*group]),
             Action::CreateAccount => "the credit account of t1 is created".to_owned(),
@@ -114,9 +115,7 @@ fn show(message: &TxnMessage) -> String {
         TxnMessage::BundleEnd(m) => format!("BundleEnd {} {:?}", m.id, m.refused),
         TxnMessage::BundleEnded(m) => format!("BundleEnded {}", m.id),
         TxnMessage::Move(m) => m.kind().to_owned(),
-        TxnMessage::Owners(_) | TxnMessage::LogPosition(_) | TxnMessage::Ping(_) | TxnMessage::Relay(_) => {
-            message.kind().to_owned()
-        }
+        TxnMessage::LogPosition(_) | TxnMessage::Ping(_) | TxnMessage::Relay(_) => message.kind().to_owned(),
         TxnMessage::ProbeReply(m) => {
             let labels: Vec<String> = m.missing.iter().map(|(txn, of)| label(*txn, *of)).collect();
             format!("ProbeReply {}", labels.join(", "))

@@ -1,0 +1,41 @@
+//! The zones of nodes, and warnings about a cluster's layout.
+
+use drachma_protocol::placement::cluster::{ClusterMap, ZONE_LIMIT, is_zone_name};
+use drachma_protocol::placement::plan::balance::too_few_shards;
+
+use super::Settings;
+
+/// Checks the name of a zone.
+///
+/// # Errors
+/// What is allowed.
+pub fn zone(text: &str) -> Result<String, String> {
+    match is_zone_name(text) {
+        true => Ok(text.to_owned()),
+        false => Err(format!("a zone must have 1 to {ZONE_LIMIT} letters, digits, `-`, `_` and `.`")),
+    }
+}
+
+impl Settings {
+    /// Warnings about the groups of the [cluster map](Settings::cluster_map): a majority in one zone, or too few shards. The
+    /// configured zones count, because the nodes publish them with their next start.
+    pub fn layout_warnings(&self) -> Vec<String> {
+        let map = self.with_zones(self.present.clone());
+        let crowded = map.open_groups().filter_map(|fact| {
+            let (group, zone) = (fact.group, map.majority_zone(&fact.voters)?);
+            Some(format!("{group} has a majority of its voters in zone `{zone}`, so it stops if that zone fails"))
+        });
+        // A configuration with one range for each group does not mean to balance them.
+        let (shards, groups) = (self.map.owners.len(), self.groups.len());
+        let is_fixed = shards == self.founded.data_groups().count();
+        crowded.chain(too_few_shards(shards, groups).filter(|_| !is_fixed)).collect()
+    }
+
+    /// A map with the configured zones.
+    pub(super) fn with_zones(&self, mut map: ClusterMap) -> ClusterMap {
+        for fact in &mut map.nodes {
+            fact.zone = self.zones.get(&fact.node).cloned().or(fact.zone.take());
+        }
+        map
+    }
+}

@@ -1,0 +1,538 @@
+//! Keeps a node's cluster map, and decides what to exchange with its peers.
+//!
+//! Facts go into a draft. Peers and operators only see a map that is on disk, so no crash takes back what they have seen. Shard
+//! owners are the exception: they are hints from a committed log, and requests wait for them, so they are passed on at once.
+//!
+//! | when | the node sends | to |
+//! |---|---|---|
+//! | its own log has a fact that its map lacked | an *announcement* of that fact, which is not passed on | all nodes |
+//! | it starts, or executes an operator's order | *news* with the changed facts | its [neighbours] |
+//! | it learns a fact in any other way | news with that fact | four neighbours |
+//! | a link comes up | its map | that peer |
+//! | every second | a *digest* of its map | one neighbour |
+//! | a peer's digest differs from its own | its map | that peer |
+//! | a peer's map lacks facts | news with them, and the *reports* of its replicas | that peer |
+//!
+//! So a change costs a few small messages for each node, and an idle node sends one digest a second. For example, the leader that
+//! commits a move announces the new owner to all nodes. If it dies first, the next digest of any replica that has applied the move
+//! reveals it, and the news spreads from there.
+//!
+//! News and reports are never answered, so two maps that cannot be merged cost one exchange per digest. [`Trust`] decides what is
+//! believed.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use super::cluster::{ClusterMap, ClusterOrder, ClusterResult, GroupFact, Merged};
+use super::map::Ownership;
+use super::trust::{Hosted, Trust};
+use crate::ids::{GroupId, NodeId};
+use crate::rng::Rng;
+use crate::time::{Date, Span};
+use crate::wire::codec::{DecodeError, Encode, from_slice, to_vec};
+use crate::wire::frame::Kind;
+
+/// Interval between two [rounds](Keeper::next_round).
+pub const ROUND: Span = Span::from_millis(1_000);
+/// The number of neighbours that get a peer's news. With four it reaches 98 % of the nodes; digests find the rest.
+const FORWARDS: usize = 4;
+/// The distances of a node's neighbours, in both directions, when the nodes form a ring in the order of their ids.
+const DISTANCES: [usize; 8] = [1, 2, 4, 8, 16, 32, 64, 128];
+/// Percentage of the digests that go to any node, so that maps converge even if failures separate the neighbourhoods.
+const STRAY_PERCENT: u64 = 2;
+
+/// The nodes with which a node gossips: at most 16, so all others in a cluster of up to 17.
+pub fn neighbours(map: &ClusterMap, node: NodeId) -> BTreeSet<NodeId> {
+    let others: Vec<NodeId> = map.present_nodes().map(|fact| fact.node).filter(|other| *other != node).collect();
+    if others.len() <= 2 * DISTANCES.len() {
+        return others.into_iter().collect();
+    }
+    let (count, next) = (others.len(), others.partition_point(|other| *other < node));
+    let distances = DISTANCES.into_iter().filter(|distance| *distance <= count);
+    distances.flat_map(|distance| [next + distance - 1, next + count - distance]).map(|at| others[at % count]).collect()
+}
+
+/// The nodes to which a node stays connected even when it has nothing to send: its neighbours, and the members of its groups.
+pub fn kept_peers(map: &ClusterMap, node: NodeId) -> BTreeSet<NodeId> {
+    let members = map.open_groups().filter(|fact| fact.has(node)).flat_map(GroupFact::nodes);
+    members.filter(|other| *other != node).chain(neighbours(map, node)).collect()
+}
+
+/// A message between the keepers of two nodes.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum MapMessage {
+    /// The sender's whole map.
+    Map(Arc<ClusterMap>),
+    /// A hash of it.
+    Digest(u64),
+    /// Groups as the sender's own replicas have applied them.
+    Report(Arc<ClusterMap>),
+    /// Facts that the sender tells all nodes.
+    Announcement(Arc<ClusterMap>),
+    /// Facts that the receiver passes on if it lacked them.
+    News(Arc<ClusterMap>),
+}
+
+impl MapMessage {
+    /// The kind of its frame.
+    pub fn kind(&self) -> Kind {
+        match self {
+            MapMessage::Map(_) => Kind::Cluster,
+            MapMessage::Digest(_) => Kind::Digest,
+            MapMessage::Report(_) => Kind::Report,
+            MapMessage::Announcement(_) => Kind::Announcement,
+            MapMessage::News(_) => Kind::News,
+        }
+    }
+
+    /// Decodes the body of a frame.
+    ///
+    /// # Errors
+    /// If the frame has another kind, is malformed, or its map is not [valid](ClusterMap::check).
+    pub fn decode(kind: Kind, body: &[u8]) -> Result<MapMessage, DecodeError> {
+        let wrap = match kind {
+            Kind::Digest => return from_slice(body).map(MapMessage::Digest),
+            Kind::Cluster => MapMessage::Map,
+            Kind::Report => MapMessage::Report,
+            Kind::Announcement => MapMessage::Announcement,
+            Kind::News => MapMessage::News,
+            _ => return Err(DecodeError::Expected("a frame about the cluster map")),
+        };
+        let map: ClusterMap = from_slice(body)?;
+        map.check().map_err(|_| DecodeError::Expected("a valid cluster map"))?;
+        Ok(wrap(Arc::new(map)))
+    }
+}
+
+impl Encode for MapMessage {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            MapMessage::Digest(digest) => digest.encode(out),
+            MapMessage::Map(map) | MapMessage::Report(map) | MapMessage::Announcement(map) | MapMessage::News(map) => {
+                ClusterMap::encode(map, out);
+            }
+        }
+    }
+}
+
+/// Something that a keeper asks of its node.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Output {
+    /// Send a message to these nodes. It may be lost.
+    Send(Vec<NodeId>, MapMessage),
+    /// Give these new owners to the node's clients and coordinators.
+    Owners(Vec<Ownership>),
+    /// Write this map to disk, and then call [`Keeper::on_saved`]. At most one is being written.
+    Save(Arc<ClusterMap>),
+    /// Report a refused fact; see [`Merged::conflicts`].
+    Conflict(String),
+}
+
+/// Changed facts, by who gets them once they are on disk.
+#[derive(Clone, Debug, Default)]
+struct Unsent {
+    for_all: ClusterMap,
+    for_neighbours: ClusterMap,
+    for_some: ClusterMap,
+}
+
+/// The source of a change, which decides who is told.
+#[derive(Clone, Copy, Debug)]
+enum Source {
+    OwnLog,
+    Operator,
+    Gossip,
+    Announcement,
+}
+
+/// The owner of a node's cluster map. After each call, execute its [outputs](Keeper::pop).
+#[derive(Clone, Debug)]
+pub struct Keeper {
+    node: NodeId,
+    draft: ClusterMap,
+    saved: Arc<ClusterMap>,
+    // That of `saved`.
+    digest: u64,
+    trust: Trust,
+    // The changes since the last write began; `None` if there are none.
+    unsaved: Option<Unsent>,
+    saving: Option<(Arc<ClusterMap>, Unsent)>,
+    rng: Rng,
+    outputs: VecDeque<Output>,
+}
+
+fn digest(map: &ClusterMap) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&to_vec(map))
+}
+
+fn merged(is_new: bool) -> Merged {
+    Merged { is_new, conflicts: Vec::new() }
+}
+
+impl Keeper {
+    /// The keeper of a node that starts with this map on its disk.
+    pub fn new(node: NodeId, saved: Arc<ClusterMap>, seed: u64) -> Keeper {
+        Keeper {
+            node,
+            draft: ClusterMap::clone(&saved),
+            digest: digest(&saved),
+            saved,
+            trust: Trust::new(node),
+            unsaved: None,
+            saving: None,
+            rng: Rng::new(seed),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// The map with the facts that are not on disk yet. No replica may be created or deleted because of it.
+    pub fn draft(&self) -> &ClusterMap {
+        &self.draft
+    }
+
+    /// The number of writes after which the present draft is on disk: 0, 1 or 2.
+    pub fn writes_left(&self) -> u64 {
+        u64::from(self.saving.is_some()) + u64::from(self.unsaved.is_some())
+    }
+
+    /// See [`Trust::unverified`].
+    pub fn unverified(&self) -> Vec<(GroupId, NodeId)> {
+        self.trust.unverified().collect()
+    }
+
+    /// See [`Trust::take_confirmation`].
+    pub fn take_confirmation(&mut self, group: GroupId) -> bool {
+        self.trust.take_confirmation(group)
+    }
+
+    /// Removes and returns the next output.
+    pub fn pop(&mut self) -> Option<Output> {
+        self.outputs.pop_front().or_else(|| {
+            let unsent = self.unsaved.take_if(|_| self.saving.is_none())?;
+            let map = Arc::new(self.draft.clone());
+            self.saving = Some((map.clone(), unsent));
+            Some(Output::Save(map))
+        })
+    }
+
+    /// The map of the last [`Output::Save`] is on disk. `is_up` says whether a peer may be reachable.
+    pub fn on_saved(&mut self, is_up: impl Fn(NodeId) -> bool) {
+        let (map, Unsent { for_all, for_neighbours, for_some }) = self.saving.take().expect("a map is being written");
+        (self.digest, self.saved) = (digest(&map), map);
+        self.send_facts(self.others(), MapMessage::Announcement, for_all);
+        let mut peers = Vec::from_iter(neighbours(&self.saved, self.node));
+        self.send_facts(peers.clone(), MapMessage::News, for_neighbours);
+        peers.retain(|peer| is_up(*peer));
+        let some = self.choose(peers, FORWARDS);
+        self.send_facts(some, MapMessage::News, for_some);
+    }
+
+    /// Begins a round, every [`ROUND`].
+    pub fn next_round(&mut self, is_up: impl Fn(NodeId) -> bool) {
+        let verifiers = Vec::from_iter(self.trust.next_round(&self.draft));
+        self.send_map(verifiers);
+        let mut peers = Vec::from_iter(neighbours(&self.saved, self.node).into_iter().filter(|peer| is_up(*peer)));
+        if peers.is_empty() || self.rng.chance(STRAY_PERCENT) {
+            peers = self.others().into_iter().filter(|peer| is_up(*peer)).collect();
+        }
+        let one = self.choose(peers, 1);
+        self.send(one, MapMessage::Digest(self.digest));
+    }
+
+    /// The link to a peer has come up. A digest would not do: the peer may lack the address to which it must respond.
+    pub fn on_link_up(&mut self, peer: NodeId) {
+        self.send_map(vec![peer]);
+    }
+
+    /// Handles a peer's message. `hosted` are the replicas in the node's log.
+    pub fn on_message(&mut self, hosted: &Hosted, from: NodeId, message: &MapMessage) {
+        let mut hear = |source, facts: &ClusterMap| {
+            self.change(source, |trust, draft| trust.on_map(draft, hosted, from, facts));
+        };
+        match message {
+            MapMessage::News(facts) => hear(Source::Gossip, facts),
+            MapMessage::Announcement(facts) => {
+                hear(Source::Announcement, facts);
+                // A fact that takes a replica from this node needs a report, which the response to a map has.
+                if facts.groups.iter().any(|fact| self.draft.lacks(fact)) {
+                    self.send_map(vec![from]);
+                }
+            }
+            MapMessage::Map(theirs) => {
+                hear(Source::Gossip, theirs);
+                let groups = self.trust.reports_for(&self.saved, theirs);
+                self.send_facts(vec![from], MapMessage::News, self.saved.newer_than(theirs));
+                self.send_facts(vec![from], MapMessage::Report, ClusterMap { groups, ..ClusterMap::default() });
+            }
+            MapMessage::Report(facts) => {
+                self.change(Source::Gossip, |trust, draft| trust.on_reports(draft, hosted, from, &facts.groups));
+            }
+            MapMessage::Digest(theirs) => {
+                if *theirs != self.digest && (self.writes_left() == 0 || *theirs != digest(&self.draft)) {
+                    self.send_map(vec![from]);
+                }
+            }
+        }
+    }
+
+    /// Merges the nodes in the map of a caller without a certificate. Without TLS, any caller could let them join.
+    pub fn on_introduction(&mut self, map: &ClusterMap) {
+        let nodes = ClusterMap { nodes: map.present_nodes().cloned().collect(), ..ClusterMap::default() };
+        self.change(Source::Gossip, |_, draft| draft.merge(&nodes));
+    }
+
+    /// Handles a peer that says that this node was removed, in place of sending its map.
+    pub fn on_removal(&mut self, from: NodeId) {
+        self.change(Source::Announcement, |trust, draft| trust.on_removal(draft, from));
+    }
+
+    /// Merges the report of a replica of this node.
+    pub fn on_own_report(&mut self, hosted: &Hosted, fact: &GroupFact) {
+        self.change(Source::OwnLog, |trust, draft| trust.on_own_report(draft, hosted, fact));
+    }
+
+    /// Merges owners from the log of one of this node's groups.
+    pub fn on_own_owners(&mut self, mut owners: Vec<Ownership>) {
+        owners.retain(|owner| self.draft.learn_owners([*owner]));
+        if !owners.is_empty() {
+            owners.sort_by_key(|owner| owner.shard);
+            self.unsaved.get_or_insert_default();
+            self.outputs.push_back(Output::Owners(owners.clone()));
+            self.send_facts(self.others(), MapMessage::Announcement, ClusterMap { owners, ..ClusterMap::default() });
+        }
+    }
+
+    /// Records the address and zone with which the node starts; see [`ClusterMap::assert_address`].
+    pub fn on_start(&mut self, address: &str, zone: Option<&str>, now: Date) {
+        let node = self.node;
+        self.change(Source::Operator, |_, draft| merged(draft.assert_address(node, address, zone, now)));
+    }
+
+    /// Executes an operator's order. Respond only after [`Self::writes_left`] writes, also if it repeats an earlier one.
+    pub fn order(&mut self, order: ClusterOrder) -> ClusterResult {
+        let mut changed = self.draft.clone();
+        let result = changed.order(order);
+        if changed != self.draft {
+            self.change(Source::Operator, |_, draft| {
+                *draft = changed;
+                merged(true)
+            });
+        }
+        result
+    }
+
+    fn change(&mut self, source: Source, change: impl FnOnce(&mut Trust, &mut ClusterMap) -> Merged) {
+        let before = self.draft.clone();
+        let Merged { is_new, conflicts } = change(&mut self.trust, &mut self.draft);
+        self.outputs.extend(conflicts.into_iter().map(Output::Conflict));
+        if !is_new {
+            return;
+        }
+        let (facts, unsent) = (self.draft.newer_than(&before), self.unsaved.get_or_insert_default());
+        match source {
+            Source::OwnLog => drop(unsent.for_all.merge(&facts)),
+            Source::Operator => drop(unsent.for_neighbours.merge(&facts)),
+            Source::Gossip => drop(unsent.for_some.merge(&facts)),
+            Source::Announcement => {}
+        }
+        if !facts.owners.is_empty() {
+            self.outputs.push_back(Output::Owners(facts.owners));
+        }
+    }
+
+    fn others(&self) -> Vec<NodeId> {
+        self.saved.present_nodes().map(|fact| fact.node).filter(|node| *node != self.node).collect()
+    }
+
+    /// At most `count` of these peers, at random.
+    fn choose(&mut self, mut peers: Vec<NodeId>, count: usize) -> Vec<NodeId> {
+        let draw = |_| (!peers.is_empty()).then(|| peers.swap_remove(self.rng.below(peers.len() as u64) as usize));
+        (0..count).map_while(draw).collect()
+    }
+
+    fn send_map(&mut self, to: Vec<NodeId>) {
+        self.send(to, MapMessage::Map(self.saved.clone()));
+    }
+
+    fn send_facts(&mut self, to: Vec<NodeId>, wrap: fn(Arc<ClusterMap>) -> MapMessage, facts: ClusterMap) {
+        if facts != ClusterMap::default() {
+            self.send(to, wrap(Arc::new(facts)));
+        }
+    }
+
+    fn send(&mut self, to: Vec<NodeId>, message: MapMessage) {
+        if !to.is_empty() {
+            self.outputs.push_back(Output::Send(to, message));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::ids::{Incarnation, ReplicaId, ShardId, Term};
+    use crate::placement::cluster::Duty;
+
+    const G1: GroupId = GroupId(1);
+    const MOVED: Ownership = Ownership { shard: ShardId(0), term: Term(2), owner: GroupId(2) };
+
+    /// Groups of three.
+    fn map(nodes: u16) -> ClusterMap {
+        let group = |n| GroupFact::founding(GroupId(n), (3 * n - 2..=3 * n).map(NodeId).collect(), Vec::new());
+        ClusterMap::founding((1..=nodes).map(|n| (NodeId(n), format!("host:{n}"))), (1..=nodes / 3).map(group))
+    }
+
+    /// Keepers with instant disks and links.
+    struct Cluster {
+        keepers: Vec<Keeper>,
+        sent: BTreeMap<Kind, usize>,
+        is_lost: fn(NodeId, NodeId, Kind) -> bool,
+    }
+
+    impl Cluster {
+        fn new(nodes: u16) -> Cluster {
+            let map = Arc::new(map(nodes));
+            let keepers = (1..=nodes).map(|n| Keeper::new(NodeId(n), map.clone(), n.into())).collect();
+            Cluster { keepers, sent: BTreeMap::new(), is_lost: |_, _, _| false }
+        }
+
+        fn hosted(node: NodeId) -> Hosted {
+            Hosted::from([(GroupId(node.0.div_ceil(3)), Incarnation(2))])
+        }
+
+        /// Executes all outputs; returns the number of messages of each kind.
+        fn settle(&mut self) -> Vec<(Kind, usize)> {
+            while let Some((at, output)) =
+                self.keepers.iter_mut().enumerate().find_map(|(at, it)| Some((at, it.pop()?)))
+            {
+                let from = self.keepers[at].node;
+                match output {
+                    Output::Save(_) => self.keepers[at].on_saved(|_| true),
+                    Output::Send(to, message) => to.into_iter().for_each(|to| self.deliver(from, to, &message)),
+                    Output::Owners(_) | Output::Conflict(_) => {}
+                }
+            }
+            std::mem::take(&mut self.sent).into_iter().collect()
+        }
+
+        fn deliver(&mut self, from: NodeId, to: NodeId, message: &MapMessage) {
+            *self.sent.entry(message.kind()).or_default() += 1;
+            let read = MapMessage::decode(message.kind(), &to_vec(message)).unwrap();
+            if !(self.is_lost)(from, to, message.kind()) {
+                self.keepers[usize::from(to.0) - 1].on_message(&Cluster::hosted(to), from, &read);
+            }
+        }
+
+        fn round(&mut self) -> Vec<(Kind, usize)> {
+            self.keepers.iter_mut().for_each(|keeper| keeper.next_round(|_| true));
+            self.settle()
+        }
+
+        fn agrees(&self) -> bool {
+            self.keepers.iter().all(|keeper| keeper.saved == self.keepers[0].saved)
+        }
+    }
+
+    #[test]
+    fn a_move_is_announced_once_and_idle_nodes_send_one_digest_each() {
+        let mut cluster = Cluster::new(60);
+        cluster.keepers[0].on_own_owners(vec![MOVED]);
+        assert_eq!(cluster.settle(), [(Kind::Announcement, 59)]);
+        cluster.keepers[1].on_own_owners(vec![MOVED]);
+        assert_eq!(cluster.round(), [(Kind::Digest, 60)]);
+        assert!(cluster.agrees() && cluster.keepers[59].saved.owners == [MOVED]);
+    }
+
+    #[test]
+    fn owners_do_not_wait_for_the_disk_but_members_do() {
+        let mut keeper = Keeper::new(NodeId(1), Arc::new(map(6)), 1);
+        keeper.on_own_owners(vec![MOVED]);
+        keeper.on_own_report(&Hosted::new(), &GroupFact { version: ReplicaId(3), ..map(6).groups.remove(0) });
+        let outputs: Vec<Output> = std::iter::from_fn(|| keeper.pop()).collect();
+        let [Output::Owners(_), Output::Send(_, MapMessage::Announcement(first)), Output::Save(_)] = &outputs[..]
+        else {
+            panic!("{outputs:?}")
+        };
+        keeper.on_saved(|_| true);
+        let Some(Output::Send(_, MapMessage::Announcement(second))) = keeper.pop() else { panic!() };
+        assert_eq!([first, &second].map(|it| (it.owners.len(), it.groups.len())), [(1, 0), (0, 1)]);
+    }
+
+    #[test]
+    fn a_lost_announcement_is_made_up_for_in_three_rounds() {
+        let mut cluster = Cluster::new(90);
+        cluster.is_lost = |_, _, kind| kind == Kind::Announcement;
+        cluster.keepers[0].on_own_owners(vec![MOVED]);
+        cluster.settle();
+        let messages: usize = (0..3).flat_map(|_| cluster.round()).map(|(_, count)| count).sum();
+        assert!(cluster.agrees() && messages < 90 * (3 + FORWARDS + 1), "{messages}");
+    }
+
+    #[test]
+    fn a_node_without_a_link_to_the_announcer_verifies_new_members_with_the_others() {
+        let mut cluster = Cluster::new(30);
+        cluster.is_lost = |from, to, _| [(1, 20), (20, 1)].contains(&(from.0, to.0));
+        cluster.keepers[0]
+            .on_own_report(&Hosted::new(), &GroupFact { version: ReplicaId(3), ..map(3).groups.remove(0) });
+        cluster.settle();
+        assert!(!cluster.agrees());
+        (0..3).for_each(|_| drop(cluster.round()));
+        assert!(cluster.agrees());
+    }
+
+    #[test]
+    fn a_removed_member_gets_its_report_without_waiting_for_a_round() {
+        let mut cluster = Cluster::new(6);
+        let begun = GroupFact { version: ReplicaId(3), ..map(3).groups.remove(0) };
+        let without = GroupFact { version: ReplicaId(5), voters: vec![NodeId(1), NodeId(2)], ..begun.clone() };
+        for fact in [begun, without] {
+            cluster.keepers[0].on_own_report(&Cluster::hosted(NodeId(1)), &fact);
+            cluster.settle();
+        }
+        let third = &mut cluster.keepers[2];
+        assert_eq!(third.saved.duties(NodeId(3), Cluster::hosted(NodeId(3))), [Duty::Leave(G1)]);
+        assert!(third.take_confirmation(G1));
+    }
+
+    #[test]
+    fn a_node_without_a_group_announces_nothing_that_is_believed() {
+        let mut cluster = Cluster::new(7);
+        cluster.keepers[6].on_own_owners(vec![MOVED]);
+        for _ in 0..5 {
+            let messages: usize = cluster.round().into_iter().map(|(_, count)| count).sum();
+            assert!(messages <= 6 + 3 * 7, "maps that stay different cause no endless exchange");
+        }
+        assert!(cluster.keepers[..6].iter().all(|keeper| keeper.draft.owners.is_empty()));
+    }
+
+    #[test]
+    fn a_new_address_spreads_without_a_message_to_every_node() {
+        let mut cluster = Cluster::new(90);
+        cluster.keepers[0].on_start("new:1", Some("a"), Date(5));
+        let sent = cluster.settle();
+        assert!(matches!(sent[..], [(Kind::News, count)] if count <= 16 + 90 * FORWARDS), "{sent:?}");
+        (0..2).for_each(|_| drop(cluster.round()));
+        assert!(cluster.agrees());
+    }
+
+    #[test]
+    fn neighbours_are_few_and_mutual() {
+        for nodes in [1, 2, 17, 18, 100, 300] {
+            let map = map(nodes);
+            for node in (1..=nodes).step_by(7).map(NodeId) {
+                let own = neighbours(&map, node);
+                assert!(own.len() <= 16 && own.len() >= usize::from(nodes - 1).min(8) && !own.contains(&node));
+                assert!(own.iter().all(|other| neighbours(&map, *other).contains(&node)), "{node} of {nodes}");
+            }
+        }
+    }
+
+    #[test]
+    fn invalid_facts_are_refused() {
+        let twice = ClusterMap { owners: vec![MOVED; 2], ..ClusterMap::default() };
+        assert!(MapMessage::decode(Kind::News, &to_vec(&twice)).is_err());
+        assert!(MapMessage::decode(Kind::Digest, &to_vec(&twice)).is_err());
+    }
+}
