@@ -68,7 +68,8 @@ fn every_call_to_every_group_with_every_deadline_is_answered() {
             for deadline in [0, 1, 5_000_000, u64::MAX] {
                 for call in every_call(Span(deadline)) {
                     let response = line.answer(group, call.clone());
-                    let here = matches!(group, 1 | 2);
+                    // The placement group serves only operators.
+                    let here = matches!((group, &call), (1 | 2, _) | (0, Call::Operator(_)));
                     let own = matches!(
                         &call,
                         Call::Map(_) | Call::Operator(OperatorCall::NodeStatus(_) | OperatorCall::Performance(_))

@@ -40,8 +40,10 @@ impl Rig {
         rows.join(", ")
     }
 
+    /// The members of g1.
     fn roles(&self) -> String {
-        self.columns("member list", &["node", "role"])
+        let all = self.columns("member list", &["group", "node", "role"]);
+        all.split(", ").filter_map(|row| row.strip_prefix("g1 ")).collect::<Vec<_>>().join(", ")
     }
 
     /// Repeats a command until it says this.
@@ -81,14 +83,14 @@ fn a_live_leader_and_a_dead_node_are_replaced_under_load() {
     rig.await_leadership(NodeId(1));
     rig.expect(0, "member replace n1 n4 --dry-run", "nothing has changed");
     assert!(!rig.roles().contains("n4"));
-    assert_eq!(rig.columns("member replace n1 n4", &["group", "result"]), "g1 changed, g2 changed");
+    assert_eq!(rig.columns("member replace n1 n4", &["group", "result"]), "g0 changed, g1 changed, g2 changed");
     rig.expect(0, "member replace n1 n4", "Nothing to do");
     rig.says(0, "node remove n1");
 
     load.wait_committed(100);
     rig.cluster.kill(NodeId(2)).unwrap();
     rig.await_words("status", "`drachma member replace n2 n5`");
-    assert_eq!(rig.columns("node drain n2", &["group", "add", "remove"]), "g1 [n5] [n2], g2 [n5] [n2]");
+    assert_eq!(rig.columns("node drain n2", &["group", "add", "remove"]), "g0 [n5] [n2], g1 [n5] [n2], g2 [n5] [n2]");
     assert_eq!(rig.columns("group list", &["group", "shards"]), "g1 3, g2 3");
     assert_eq!(rig.columns("node list", &["node", "state"]), "n1 removed, n2 down, n3 up, n4 up, n5 up");
 

@@ -64,12 +64,13 @@ impl Batches {
     }
 }
 
-/// The complete snapshots of a node, by the slots in their names.
+/// The complete snapshots of a node's data groups, by the slots in their names.
 fn snapshots(rig: &Rig, node: NodeId) -> Vec<(u64, PathBuf)> {
     let directory = rig.cluster.data().join(format!("{node}/snapshots"));
     let names = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let slot = |path: &Path| path.file_name()?.to_str()?.strip_suffix(".snapshot")?.rsplit('-').next()?.parse().ok();
-    names.filter_map(|path| Some((slot(&path)?, path))).collect()
+    let is_of_data = |path: &PathBuf| !path.file_name().unwrap().to_string_lossy().starts_with("g0-");
+    names.filter(is_of_data).filter_map(|path| Some((slot(&path)?, path))).collect()
 }
 
 fn first_segment(rig: &Rig, node: NodeId) -> u32 {

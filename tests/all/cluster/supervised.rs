@@ -370,7 +370,8 @@ fn config_check_counts_the_warnings_that_it_prints() {
     for data in ["data", "none"] {
         let output = site.scratch.run(&["config", "check", "--output", "json", "--data", data]);
         assert_eq!(text(&output.stderr).matches("has 2 replicas").count(), 2, "{output:?}");
-        assert!(text(&output.stdout).contains("\"warnings\":2"), "{output:?}");
+        assert_eq!(text(&output.stderr).matches("4 shards for 2 groups are too few").count(), 1, "{output:?}");
+        assert!(text(&output.stdout).contains("\"warnings\":3"), "{output:?}");
     }
 }
 

@@ -93,9 +93,10 @@ fn a_node_that_is_no_member_is_not_believed() {
     ["n9", "n10"].iter().for_each(|node| assert!(rig.cli(&["cert", "join", node]).status.success()));
     rig.caller_as("n9", N1).answer(GroupId::NONE.0, join(9, 1));
     let before = saved_map(&rig);
+    // The first group is g0, and the second g1.
     let forgeries: [fn(&mut ClusterMap); 4] = [
-        |map| map.groups[0].stage = GroupStage::Closed,
-        |map| (map.groups[0].version, map.groups[0].voters) = (ReplicaId(1000), vec![N9]),
+        |map| map.groups[1].stage = GroupStage::Closed,
+        |map| (map.groups[1].version, map.groups[1].voters) = (ReplicaId(1000), vec![N9]),
         |map| map.groups.push(GroupFact::founding(GroupId(3), vec![N9], Vec::new())),
         |map| map.nodes[0].is_removed = true,
     ];
@@ -129,8 +130,8 @@ fn a_members_map_stops_no_replica_and_one_with_a_shard_is_never_deleted() {
     rig.cluster.kill(NodeId(3)).unwrap();
     let before = saved_map(&rig);
     let (mut closed, mut without) = (before.clone(), before.clone());
-    closed.groups[0].stage = GroupStage::Closed;
-    (without.groups[0].version, without.groups[0].voters) = (ReplicaId(1000), vec![NodeId(3)]);
+    closed.groups[1].stage = GroupStage::Closed;
+    (without.groups[1].version, without.groups[1].voters) = (ReplicaId(1000), vec![NodeId(3)]);
     for map in [&closed, &without] {
         tell(as_peer(&rig, NodeId(3)), Kind::Cluster, map);
         assert_eq!(saved_map(&rig).groups, before.groups);
