@@ -483,6 +483,7 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         lacks_space: 0,
         went_back: Vec::new(),
         quarantined: None,
+        history: Default::default(),
     };
     (leader, replica)
 }

@@ -249,6 +249,10 @@ bugs! {
     ExpiresWhileFrozen = "expires-while-frozen", Safety: "Pending transfers of a frozen shard expire (hazard G23).";
     DepartedRowsCount = "departed-rows-count", Safety:
         "Lists include the rows that stayed behind when a shard left (hazard G24).";
+    PassSkipsSlowExport = "pass-skips-slow-export", Safety:
+        "The shared pass over the history goes past a move that has no room for its rows.";
+    SweepDropsCredits = "sweep-drops-credits", Safety:
+        "The clean-up removes a transfer whose debit account has left, although its credit account is here.";
     SumsNotCarried = "sums-not-carried", Safety:
         "The money in an arriving shard does not count as sent or received (hazard G26).";
     MoveForgottenEarly = "move-forgotten-early", Liveness:

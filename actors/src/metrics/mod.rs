@@ -333,7 +333,7 @@ impl Snapshot {
 
     fn replicas(&self, writer: &mut Writer<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&ReplicaStatus) -> f64);
-        const ROWS: [Row; 9] = [
+        const ROWS: [Row; 12] = [
             ("accounts", "Accounts of the group", |it| it.used.accounts as f64),
             ("accounts_limit", "Maximum number of accounts of the group: [limits] accounts", |it| {
                 it.capacity.accounts as f64
@@ -341,6 +341,15 @@ impl Snapshot {
             ("key_bytes", "Bytes of the group's keys and values", |it| it.used.key_bytes as f64),
             ("key_bytes_limit", "Maximum size of the group's keys and values: [limits] key_bytes", |it| {
                 it.capacity.key_bytes as f64
+            }),
+            ("group_disk_bytes", "Bytes of the group's history, snapshot and log on this node", |it| {
+                it.history.disk_bytes as f64
+            }),
+            ("history_cleaning", "1 while this replica has yet to give back disk space after a move", |it| {
+                flag(it.history.is_cleaning)
+            }),
+            ("move_rows_read_total", "Rows of the history that this replica has read for moves", |it| {
+                it.history.rows_read as f64
             }),
             ("log_length_entries", "Entries of the group's log on this node", |it| it.length.0 as f64),
             ("chosen_entries", "Entries known to be chosen on this node", |it| it.chosen.0 as f64),

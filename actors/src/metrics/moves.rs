@@ -43,10 +43,11 @@ fn name(phase: MovePhase) -> &'static str {
 
 /// The shards that this node's replicas have.
 pub(super) fn shards(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'_>) -> fmt::Result {
-    const GAUGES: [Gauge<ShardStatus>; 3] = [
+    const GAUGES: [Gauge<ShardStatus>; 4] = [
         ("shard_term", "Term of a shard in this group: one more than the number of its moves", |it| it.term.0 as f64),
         ("shard_accounts", "Accounts in a shard", |it| it.accounts as f64),
         ("shard_key_bytes", "Bytes of keys and values in a shard", |it| it.key_bytes as f64),
+        ("shard_disk_bytes", "Estimated bytes of a shard on disk, with its history", |it| it.disk_bytes as f64),
     ];
     let rows = groups
         .iter()

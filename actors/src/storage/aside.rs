@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::wal::index::Position;
@@ -33,7 +33,7 @@ pub(super) fn link(
     folders.iter().try_for_each(|path| private::make_directory(path).map_err(StorageError::io(path)))?;
     let mut paths = vec![layout.identity(), layout.promise(group), layout.snapshot(group, log.start())];
     paths.extend(layout.segments()?.into_iter().filter(|it| *it <= end.segment).map(|it| layout.segment(it)));
-    paths.extend(entries(&linked)?);
+    paths.extend(files::entries(&linked)?);
     for path in paths {
         let to = aside.data.join(path.strip_prefix(&layout.data).unwrap_or(&path));
         match fs::hard_link(&path, &to) {
@@ -56,17 +56,9 @@ pub(super) fn end(layout: &Layout) -> Option<Position> {
 
 /// Deletes the replicas whose removal is confirmed.
 pub(super) fn delete_confirmed(layout: &Layout) -> Result<(), StorageError> {
-    let mut all = entries(&layout.aside())?.into_iter();
+    let mut all = files::entries(&layout.aside())?.into_iter();
     all.try_for_each(|path| match path.extension().is_some_and(|it| it == CONFIRMED) {
         true => files::remove_directory(&path),
         false => Ok(()),
     })
-}
-
-/// The contents of a directory, if it exists.
-fn entries(path: &Path) -> Result<Vec<PathBuf>, StorageError> {
-    match fs::read_dir(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        all => all.and_then(|all| all.map(|entry| Ok(entry?.path())).collect()).map_err(StorageError::io(path)),
-    }
 }

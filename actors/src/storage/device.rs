@@ -148,7 +148,7 @@ impl Device for Files {
     }
 
     fn remove_snapshot(&mut self, group: GroupId, slot: Slot) -> Result<(), StorageError> {
-        // The files that it links are removed when the next snapshot begins.
+        // The snapshot thread removes the files that it links.
         files::remove_large_file(&self.layout.snapshot(group, slot))
     }
 

@@ -1,7 +1,7 @@
 //! Paths in a data directory, and functions that make files durable.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -102,7 +102,7 @@ impl Layout {
             let linked = self.linked(group, slot);
             let path = linked.join(rows_file(number));
             match fs::rename(&path, linked.join(refused_file(number))) {
-                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(error) if error.kind() != ErrorKind::NotFound => {
                     return Err(StorageError::io(&path)(error));
                 }
                 _ => {}
@@ -140,7 +140,7 @@ impl Layout {
                 match entry.metadata() {
                     Ok(metadata) => found.push((group, slot, metadata.len())),
                     // The log deletes a snapshot when it has a newer one.
-                    Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
                     Err(error) => return Err(StorageError::io(&entry.path())(error)),
                 }
             }
@@ -171,6 +171,14 @@ pub(super) fn rows_file(number: u64) -> String {
 /// Its name after it was found to be damaged.
 pub(super) fn refused_file(number: u64) -> String {
     format!("{number:016x}.damaged")
+}
+
+/// The contents of a directory, if it exists.
+pub(super) fn entries(path: &Path) -> Result<Vec<PathBuf>, StorageError> {
+    match fs::read_dir(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        all => all.and_then(|all| all.map(|entry| Ok(entry?.path())).collect()).map_err(StorageError::io(path)),
+    }
 }
 
 /// Number of bytes written between two syncs.
@@ -263,7 +271,7 @@ pub(super) fn sync_directory(path: &Path) -> Result<(), StorageError> {
 /// Removes a directory with its contents, if it exists.
 pub(super) fn remove_directory(path: &Path) -> Result<(), StorageError> {
     match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(StorageError::io(path)(error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(StorageError::io(path)(error)),
         _ => Ok(()),
     }
 }
@@ -271,7 +279,7 @@ pub(super) fn remove_directory(path: &Path) -> Result<(), StorageError> {
 /// Removes a file if it exists.
 pub(super) fn remove_file(path: &Path) -> Result<(), StorageError> {
     match fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(StorageError::io(path)(error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(StorageError::io(path)(error)),
         _ => Ok(()),
     }
 }

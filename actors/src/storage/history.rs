@@ -187,7 +187,7 @@ type Work = Option<(GroupId, StorageTask)>;
 #[derive(Clone)]
 pub(super) struct HistoryHandle {
     /// One for each [`Priority`](drachma_protocol::lsm::Priority).
-    queues: [Sender<Work>; 3],
+    queues: [Sender<Work>; 4],
     closed: Arc<AtomicBool>,
     threads: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
@@ -249,6 +249,6 @@ pub(super) fn start(
         })?);
         Ok::<_, Error>(queue)
     };
-    let queues = [start("history-read")?, start("history")?, start("history-merge")?];
+    let queues = [start("history-read")?, start("history")?, start("history-merge")?, start("history-scan")?];
     Ok(HistoryHandle { queues, closed: files.closed.clone(), threads: Arc::new(Mutex::new(threads)) })
 }

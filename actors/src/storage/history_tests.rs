@@ -166,9 +166,28 @@ fn a_snapshot_links_files_that_are_opened_again_and_linked_by_the_next_one() {
         log.snapshot(G1, &mut ledger);
         assert_eq!(directory.files(&format!("snapshots/g1-{slot}.history")).len(), LINKED);
     }
-    let left = ["g1-2.history", "g1-3.history", "g1-3.snapshot"];
-    assert_eq!(directory.files("snapshots"), left, "the files linked by the first are deleted when the third begins");
+    let end = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    while directory.files("snapshots") != ["g1-3.history", "g1-3.snapshot"] {
+        assert!(
+            std::time::Instant::now() < end,
+            "the files of older snapshots stay: {:?}",
+            directory.files("snapshots")
+        );
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
     check(&ledger);
+}
+
+#[test]
+fn a_snapshot_of_the_same_slot_frees_the_files_that_it_no_longer_links() {
+    let directory = Directory::formatted();
+    let (mut log, _old) = with_snapshot(&directory);
+    // The same rows in other files, as after a sweep.
+    let mut rewritten = ledger();
+    log.run_task(&mut rewritten);
+    log.snapshot(G1, &mut rewritten);
+    assert_eq!(directory.files("snapshots/g1-1.history").len(), LINKED);
+    check(&load(&directory).unwrap());
 }
 
 #[test]

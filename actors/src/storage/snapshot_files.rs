@@ -6,7 +6,7 @@
 //! The directory beside it contains the files of the history that it links: additional names of files that the node
 //! already has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -34,13 +34,21 @@ pub(super) struct SnapshotFiles {
 struct Unfinished {
     file: File,
     steps: Steps,
-    /// The directory of the files that it links, if there are any.
-    linked: Option<PathBuf>,
+    /// The files that it links.
+    linked: BTreeSet<PathBuf>,
 }
 
 impl SnapshotFiles {
     pub(super) fn new(layout: Layout) -> SnapshotFiles {
         SnapshotFiles { layout, unfinished: BTreeMap::new(), reading: BTreeMap::new() }
+    }
+
+    /// Deletes the files that only deleted snapshots link: there may be thousands, which would delay the log. `writing` is an
+    /// unfinished snapshot. Returns whether the log has yet to delete a snapshot.
+    pub(super) fn tidy(&self, writing: Option<(GroupId, Slot)>) -> Result<bool, StorageError> {
+        let whole = self.layout.whole_snapshots()?;
+        self.layout.remove_orphans(writing)?;
+        Ok(whole.iter().map(|(group, ..)| group).collect::<BTreeSet<_>>().len() < whole.len())
     }
 
     /// Deletes all snapshots of a group, and the files that they link. `writing` is an unfinished one of another group.
@@ -64,24 +72,23 @@ impl SnapshotDevice for SnapshotFiles {
     type Error = StorageError;
 
     fn begin_snapshot(&mut self, group: GroupId) -> Result<(), StorageError> {
-        // Remove the linked files of deleted snapshots here: there may be thousands, which would delay the log.
-        self.layout.remove_orphans(None)?;
+        self.tidy(None)?;
         let path = self.layout.unfinished_snapshot(group);
         let open = private::options().write(true).create(true).truncate(true).open(&path);
         let file = open.map_err(StorageError::io(&path))?;
-        self.unfinished.insert(group, Unfinished { file, steps: Steps::default(), linked: None });
+        self.unfinished.insert(group, Unfinished { file, steps: Steps::default(), linked: BTreeSet::new() });
         Ok(())
     }
 
     fn link(&mut self, group: GroupId, slot: Slot, file: &dyn RowFile) -> Result<u64, StorageError> {
         let directory = self.layout.linked(group, slot);
         let unfinished = self.unfinished.get_mut(&group).expect("a snapshot is begun before it links anything");
-        if unfinished.linked.is_none() {
-            // There may be one from another snapshot of the same slot, with a damaged file.
+        if unfinished.linked.is_empty() {
+            // There may be one from another snapshot of the same slot.
             private::make_directory(&directory).map_err(StorageError::io(&directory))?;
-            unfinished.linked = Some(directory.clone());
         }
         let linked = directory.join(files::rows_file(file.number()));
+        unfinished.linked.insert(linked.clone());
         file.link(&linked).map_err(StorageError::io(&linked))
     }
 
@@ -111,12 +118,18 @@ impl SnapshotDevice for SnapshotFiles {
         let Unfinished { file, linked, .. } =
             self.unfinished.remove(&group).expect("a snapshot is begun before it is finished");
         let (from, to) = (self.layout.unfinished_snapshot(group), self.layout.snapshot(group, slot));
-        linked.iter().try_for_each(|linked| files::sync_directory(linked))?;
+        let directory = self.layout.linked(group, slot);
+        if !linked.is_empty() {
+            files::sync_directory(&directory)?;
+        }
         file.sync_all().map_err(StorageError::io(&from))?;
         fs::rename(&from, &to).map_err(StorageError::io(&to))?;
         // The previous snapshot will be deleted, and an open file would keep its disk space.
         self.reading.remove(&group);
-        files::sync_directory(&self.layout.snapshots())
+        files::sync_directory(&self.layout.snapshots())?;
+        // It may have replaced one of the same slot, from before a sweep.
+        let is_replaced = |path: &PathBuf| path.extension().is_some_and(|it| it == "rows") && !linked.contains(path);
+        files::entries(&directory)?.into_iter().filter(is_replaced).try_for_each(|path| files::remove_file(&path))
     }
 
     fn read_snapshot(

@@ -27,6 +27,9 @@ const RATE: u64 = 64 << 20;
 /// The niceness of the thread, so that threads serving clients have precedence when there are not enough cores.
 const NICE: i32 = 10;
 
+/// How long after a snapshot the files of the previous one are deleted. The log deletes that snapshot first.
+const TIDY_AFTER: Duration = Duration::from_millis(250);
+
 /// A request to the thread. There are few at once: a replica has one snapshot written, and a few pieces read.
 enum Work {
     Write(GroupId, Snapshot),
@@ -135,6 +138,7 @@ pub(super) fn start(
         waiting: VecDeque::new(),
         reads: VecDeque::new(),
         current: None,
+        tidy_at: None,
     };
     let thread = std::thread::Builder::new().name("snapshot".into()).spawn(move || {
         let _guard = AbortOnPanic;
@@ -168,6 +172,7 @@ struct SnapshotThread {
     waiting: VecDeque<(GroupId, Snapshot)>,
     reads: VecDeque<Read>,
     current: Option<Current>,
+    tidy_at: Option<Instant>,
 }
 
 impl SnapshotThread {
@@ -177,16 +182,20 @@ impl SnapshotThread {
                 self.read(&read)?;
             }
             self.write()?;
+            let writing = self.current.as_ref().map(|current| (current.group, current.slot));
+            if self.tidy_at.take_if(|at| *at <= Instant::now()).is_some() && self.files.tidy(writing)? {
+                self.tidy_at = Some(Instant::now() + TIDY_AFTER);
+            }
         }
         Ok(())
     }
 
     /// Takes all waiting requests, or waits for one if there is nothing to do. Returns false at the end.
     fn receive(&mut self) -> Result<bool, StorageError> {
-        let first = match &self.current {
-            Some(current) => self.work.recv_deadline(current.next),
-            None if self.waiting.is_empty() => self.work.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            None => self.work.recv_deadline(Instant::now()),
+        let writes = self.current.as_ref().map(|current| current.next);
+        let first = match writes.or((!self.waiting.is_empty()).then(Instant::now)).or(self.tidy_at) {
+            Some(deadline) => self.work.recv_deadline(deadline),
+            None => self.work.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
         let mut next = match first {
             Ok(work) => Some(work),
@@ -257,6 +266,7 @@ impl SnapshotThread {
     fn finish(&mut self) -> Result<(), StorageError> {
         let Some(Current { group, slot, begun, bytes, .. }) = self.current.take() else { return Ok(()) };
         self.files.finish_snapshot(group, slot)?;
+        self.tidy_at = Some(Instant::now() + TIDY_AFTER);
         let took = begun.elapsed();
         tracing::info!(%group, %slot, bytes, millis = took.as_millis() as u64, "snapshot written");
         self.note(group, |state| {

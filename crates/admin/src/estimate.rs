@@ -14,20 +14,16 @@ const ACCOUNT_BYTES: u64 = 25;
 /// The bytes of a posted transfer in a copy, with the outcome of its id.
 const POSTING_BYTES: u64 = 57;
 
-/// The bytes of a shard with this many rows of history.
-pub(crate) fn shard_bytes(shard: &ShardStatus, postings: u64) -> u64 {
+/// The bytes of a shard's copy.
+pub(crate) fn shard_bytes(shard: &ShardStatus) -> u64 {
     let accounts = shard.accounts.saturating_mul(ACCOUNT_BYTES);
-    accounts.saturating_add(shard.key_bytes).saturating_add(postings.saturating_mul(POSTING_BYTES))
+    accounts.saturating_add(shard.key_bytes).saturating_add(shard.rows.saturating_mul(POSTING_BYTES))
 }
 
 /// The bytes of a group's state, according to one of its nodes.
 pub(crate) async fn group_bytes(admin: &Admin, group: GroupId, node: NodeId) -> Result<u64, Error> {
-    let history = postings(admin, group, node, PageCall { from: 0, limit: 0 }).await?.total;
     match admin.ask(node, group, OperatorCall::Shards(NoArguments {})).await? {
-        OperatorAnswer::Shards(page) => {
-            let tables = page.shards.iter().map(|shard| shard_bytes(shard, 0));
-            Ok(tables.fold(history.saturating_mul(POSTING_BYTES), u64::saturating_add))
-        }
+        OperatorAnswer::Shards(page) => Ok(page.shards.iter().map(shard_bytes).fold(0, u64::saturating_add)),
         other => Err(Error::unexpected(&other)),
     }
 }

@@ -88,6 +88,11 @@ impl Group {
         statuses.filter(|(_, status)| status.phase == LeaderPhase::Serving).max_by_key(|(_, status)| status.ballot)
     }
 
+    /// The most bytes that it takes on the disk of a replica that responds.
+    pub fn disk_bytes(&self) -> Option<u64> {
+        self.replicas.iter().filter_map(|replica| Some(replica.status.as_ref()?.history.disk_bytes)).max()
+    }
+
     /// The number of chosen entries that a replica lacks, if the leader hears it.
     pub fn lag(&self, node: NodeId) -> Option<u64> {
         lag(&self.leader()?.1.followers, node)

@@ -168,7 +168,7 @@ impl<const BITS: u32> Index<BITS> {
     }
 
     /// The number of `key`. `is` checks whether the row with a given number has that key.
-    pub fn find<K: Hash>(&self, key: &K, is: impl Fn(u64) -> bool) -> Option<u64> {
+    pub fn find<K: Hash>(&self, key: &K, mut is: impl FnMut(u64) -> bool) -> Option<u64> {
         let (part, upper) = self.place(key);
         let part = &self.parts[part];
         for line in part.lines_of(upper) {
@@ -188,7 +188,7 @@ impl<const BITS: u32> Index<BITS> {
         None
     }
 
-    /// Adds a key that is not in the index yet.
+    /// Adds an entry. A key that is in the index already gets a second one.
     ///
     /// # Panics
     /// If `number` does not fit `BITS` bits, or is the greatest such number.

@@ -52,6 +52,7 @@ use crate::collections::table::PARTS;
 use crate::ids::{Slot, TxnId};
 use crate::lsm::StorageTask;
 use crate::lsm::file::reads;
+use crate::lsm::sweep::SweepStep;
 use crate::message::client::Why;
 use crate::message::output::Output;
 use crate::model::{Grant, Operation, Outcome, UserRole};
@@ -68,6 +69,8 @@ pub use commit::bundles::Bundles;
 pub use genesis::{Genesis, Limits};
 pub use history::outcomes::Known;
 pub use query::export::Export;
+pub(crate) use query::export::Unfinished;
+pub(crate) use query::pass::Pass;
 pub use query::read::{QueryState, ReadState};
 pub use query::totals::TotalsScan;
 pub(crate) use shards::evaluate::{replies_of, swapped_of};
@@ -264,10 +267,24 @@ impl Ledger {
         self.whole().snapshot()
     }
 
-    /// The rows in all logs of the history, which an [`Export`] has to examine.
+    /// The rows in all logs of the history, gaps included.
     pub fn history_rows(&self) -> u64 {
-        let end = self.state.history.end();
-        end.posted + end.outcomes + end.balances
+        self.state.history.len()
+    }
+
+    /// Whether rows of the history no longer count, and the clean-up has not finished with them.
+    pub fn needs_sweep(&self) -> bool {
+        self.state.history.needs_sweep()
+    }
+
+    /// Begins a sweep of the history if one is due, and none is in progress.
+    pub(crate) fn begin_sweep(&mut self) {
+        self.state.history.begin_sweep(self.state.history.end());
+    }
+
+    /// Continues the sweep; returns `None` if none is in progress. No file of more than `room` bytes is written.
+    pub(crate) fn sweep(&mut self, room: u64) -> Option<SweepStep> {
+        self.state.history.sweep(room)
     }
 
     /// Begins the next round of copying a shard, with its current state.
@@ -288,10 +305,15 @@ impl Ledger {
         &self.state.clock.lineage
     }
 
-    /// An estimate of the bytes that the history takes on a disk.
+    /// The bytes that the history takes on a disk: its files, and an estimate for the rows in memory.
     pub fn history_bytes(&self) -> u64 {
-        let rows = self.state.history.end();
-        (rows.posted + rows.outcomes + rows.balances) * 120
+        let (files, rows) = self.history_size();
+        files + rows * history::ROW_DISK_BYTES
+    }
+
+    /// The size of the history's files, and the number of rows that are not in files.
+    pub(crate) fn history_size(&self) -> (u64, u64) {
+        self.state.history.size()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Records of outgoing and incoming shards. [`txn::mover`](crate::txn::mover) explains the protocol.
 //!
 //! Rows of the history never change, so they are not moved but copied: the target appends them to its own logs, and the
-//! source keeps them. Which rows count is decided by position, see [`counted`](crate::ledger::shards::moves::counted).
+//! source [removes](crate::ledger::history::sweep) them later. Which rows count is decided by position, see [`Residents`].
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,8 @@ use crate::ids::{MoveId, ShardId, Slot, TxnId};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::outcomes::OutcomeRow;
+use crate::ledger::history::posted::PostedRow;
+use crate::ledger::history::residents::Residents;
 use crate::ledger::section::{Fault, Row};
 use crate::ledger::shards::Shards;
 use crate::ledger::shards::copy::{CopiesSnapshot, ShardCopy, TableRow};
@@ -17,7 +19,7 @@ use crate::ledger::users::UserNumber;
 use crate::lsm::StorageTask;
 use crate::message::command::Capacity;
 use crate::message::moves::{CopyProgress, Departure, DeparturePhase, HistoryCursor};
-use crate::model::{Posted, Reply, UserName};
+use crate::model::{Reply, UserName};
 use crate::wire::codec::{Nothing, wire_enum, wire_struct};
 
 /// A row of a piece. Users have their numbers in the source.
@@ -26,7 +28,7 @@ pub(crate) enum ShardRow {
     /// The name of a user in later rows of this piece.
     User((UserNumber, UserName)),
     /// A posted transfer, with its sides in the shard.
-    Posted((Posted, UserNumber)),
+    Posted(PostedRow),
     /// The outcome of an id whose first account is in the shard (hazard G6).
     Outcome((TxnId, OutcomeRow)),
     /// The balances of an account after a change.
@@ -102,6 +104,13 @@ impl Moves {
     /// Whether a shard is in this group, or arriving.
     pub(crate) fn has_shards(&self, shards: &Shards) -> bool {
         !shards.own().is_empty() || !self.arrivals.is_empty()
+    }
+
+    /// The shards that are here or arriving, for the history.
+    pub(crate) fn residents(&self, shards: &Shards) -> Residents {
+        let since = |shard| shards.own().since(shard).or_else(|| Some(self.arrivals.get(&shard)?.copy.since()));
+        let all = (0..).map(ShardId).take(shards.map().owners.len());
+        Residents::new(shards.map().layout.clone(), all.map(since).collect())
     }
 
     /// Drops the copy of a shard, if there is one.

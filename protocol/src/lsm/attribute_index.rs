@@ -63,7 +63,7 @@ pub(crate) trait Indexed {
         0
     }
 
-    /// The id whose outcome this row records, if any; no other row records it.
+    /// The id whose outcome this row records, if any.
     fn id(&self) -> Option<TxnId> {
         None
     }
@@ -147,8 +147,8 @@ impl AttributeIndex {
         AttributeIndex { hasher, run, flushed: Vec::new(), runs: VecDeque::new(), open: Vec::new(), dates: Vec::new() }
     }
 
-    /// Adds the row at `position`, which must be greater than all others.
-    pub(crate) fn enter(&mut self, position: u64, row: &impl Indexed) {
+    /// Adds the row at `position`, which must be greater than all others; `None` for a gap.
+    pub(crate) fn enter(&mut self, position: u64, row: Option<&impl Indexed>) {
         let (run, row_of_run) = (position as usize / self.run, position as usize % self.run);
         while self.flushed.len() * CHUNKS + self.runs.len() < run {
             let mut full = std::mem::take(&mut self.open);
@@ -157,11 +157,17 @@ impl AttributeIndex {
             self.runs.push_back(Arc::new(full));
         }
         self.dates.resize(run + 1, Dates::NONE);
+        let Some(row) = row else { return };
         self.dates[run].add(row.date());
         let rest = hash_of_ledger(row.ledger()) | row_of_run as u64;
         for of in row.attributes() {
             self.open.push(self.hash(&of) | rest);
         }
+    }
+
+    /// Removes the entries of the newest run, which is not full.
+    pub(super) fn drop_open_run(&mut self) {
+        self.open.clear();
     }
 
     /// The next runs to flush, if there are enough of them.
@@ -190,17 +196,22 @@ impl AttributeIndex {
         self.runs.drain(..CHUNKS);
     }
 
+    /// Replaces the file of a batch.
+    pub(super) fn replace_flushed(&mut self, batch: usize, attributes: Arc<FlushedAttributes>) {
+        self.flushed[batch] = attributes;
+    }
+
     fn hash(&self, of: &impl Hash) -> u64 {
         self.hasher.hash_one(of) & ATTRIBUTE
     }
 
     /// Finds rows. Stops when it has examined as many runs and rows as the budget `looks` allows, and reduces the
-    /// budget accordingly. `row` returns the row at a position.
+    /// budget accordingly. `row` returns the row at a position; `None` for a gap.
     pub(crate) fn find<T: Indexed>(
         &self,
         wanted: Wanted<T::Attribute>,
         looks: &mut usize,
-        row: impl Fn(u64) -> T,
+        row: impl Fn(u64) -> Option<T>,
     ) -> Found<T> {
         self.find_where(wanted, looks, row, |_| true)
     }
@@ -210,7 +221,7 @@ impl AttributeIndex {
         &self,
         wanted: Wanted<T::Attribute>,
         looks: &mut usize,
-        row: impl Fn(u64) -> T,
+        row: impl Fn(u64) -> Option<T>,
     ) -> Result<Option<T>, u64> {
         // A page without room stops at the first row that it would take.
         let is_found = Cell::new(false);
@@ -220,7 +231,7 @@ impl AttributeIndex {
         };
         match self.find_where(Wanted { limit: 0, ..wanted }, looks, &row, note).next {
             Some(position) if !is_found.get() => Err(position),
-            found => Ok(found.map(row)),
+            found => Ok(found.and_then(row)),
         }
     }
 
@@ -229,7 +240,7 @@ impl AttributeIndex {
         &self,
         wanted: Wanted<T::Attribute>,
         looks: &mut usize,
-        row: impl Fn(u64) -> T,
+        row: impl Fn(u64) -> Option<T>,
         is_wanted: impl Fn(&T) -> bool,
     ) -> Found<T> {
         let Wanted { of, ledgers, mut positions, dates, newest, limit } = wanted;
@@ -256,6 +267,7 @@ impl AttributeIndex {
             }
             for position in here.into_iter().map(|row| first + row).filter(|position| positions.contains(position)) {
                 let Some(found) = look(looks, || row(position)) else { return Found { rows, next: Some(position) } };
+                let Some(found) = found else { continue };
                 if !dates.contains(&found.date()) || found.attributes().all(|attribute| attribute != of) {
                     continue;
                 }
@@ -322,14 +334,40 @@ pub(super) struct FlushedAttributes {
 }
 
 impl FlushedAttributes {
-    /// Writes runs to a file.
-    pub(super) fn write<D: RowDevice>(runs: &FullRuns, device: &mut D) -> Result<FlushedAttributes, D::Error> {
+    /// Writes runs to a file. `is_kept` gets the number of a run and of a row in it.
+    pub(super) fn write<D: RowDevice>(
+        runs: &FullRuns,
+        is_kept: impl Fn(usize, usize) -> bool,
+        writer: PageWriter<'_, D>,
+    ) -> Result<FlushedAttributes, D::Error> {
         let mut attributes: Vec<u64> = Vec::with_capacity(runs.attributes.iter().map(|run| run.len()).sum());
         for (run, of_run) in runs.attributes.iter().enumerate() {
             attributes.extend(of_run.iter().map(|attribute| attribute | (run as u64 * FIRST_OF_RUN)));
         }
         attributes.sort(); // Fast, because each run is sorted already.
-        let mut writer = PageWriter::new(device)?;
+        FlushedAttributes::write_sorted(attributes, &runs.dates, is_kept, writer)
+    }
+
+    /// Writes a copy that has only the entries of some rows.
+    pub(super) fn rewrite<D: RowDevice>(
+        &self,
+        is_kept: impl Fn(usize, usize) -> bool,
+        writer: PageWriter<'_, D>,
+    ) -> Result<FlushedAttributes, D::Error> {
+        let mut attributes = Vec::with_capacity(self.fences.len() * PAGE);
+        for page in 0..self.fences.len() {
+            attributes.extend(self.pages.read_or_end(page).as_chunks().0.iter().copied().map(u64::from_be_bytes));
+        }
+        FlushedAttributes::write_sorted(attributes, &self.dates, is_kept, writer)
+    }
+
+    fn write_sorted<D: RowDevice>(
+        mut attributes: Vec<u64>,
+        dates: &[Dates],
+        is_kept: impl Fn(usize, usize) -> bool,
+        mut writer: PageWriter<'_, D>,
+    ) -> Result<FlushedAttributes, D::Error> {
+        attributes.retain(|entry| is_kept(((entry & !ATTRIBUTE) / FIRST_OF_RUN) as usize, (entry & ROW) as usize));
         let mut page = Vec::with_capacity(PAGE * size_of::<u64>());
         for attributes in attributes.chunks(PAGE) {
             page.clear();
@@ -337,8 +375,8 @@ impl FlushedAttributes {
             writer.push(&page)?;
         }
         let fences: Vec<u64> = attributes.chunks(PAGE).map(|attributes| attributes[0]).collect();
-        let pages = writer.finish(&(fences.clone(), runs.dates.clone()))?;
-        Ok(FlushedAttributes { pages, fences: fences.into(), dates: runs.dates.clone().into() })
+        let pages = writer.finish(&(fences.clone(), dates))?;
+        Ok(FlushedAttributes { pages, fences: fences.into(), dates: dates.into() })
     }
 
     /// Opens a file written earlier; returns `None` if it is damaged.
@@ -347,8 +385,8 @@ impl FlushedAttributes {
         Some(FlushedAttributes { pages, fences: fences.into(), dates: dates.into() })
     }
 
-    pub(super) fn file(&self) -> &Arc<dyn RowFile> {
-        self.pages.file()
+    pub(super) fn pages(&self) -> &Pages {
+        &self.pages
     }
 
     fn rows_with(&self, run: usize, entries: &RangeInclusive<u64>) -> Vec<u64> {
@@ -393,9 +431,13 @@ mod tests {
     const ROWS: u64 = 3 * RUN + 5;
     const ALL: RangeInclusive<Date> = Date(0)..=Date(u64::MAX);
 
+    fn row(position: u64) -> Option<Row> {
+        Some(Row(position))
+    }
+
     fn index() -> AttributeIndex {
         let mut index = AttributeIndex::new(3, RUN as usize);
-        (0..ROWS).for_each(|position| index.enter(position, &Row(position)));
+        (0..ROWS).for_each(|position| index.enter(position, Some(&Row(position))));
         index
     }
 
@@ -408,7 +450,7 @@ mod tests {
         let (mut found, mut left) = (Vec::new(), wanted.positions.clone());
         loop {
             let mut allowed = looks;
-            let page = index.find(Wanted { positions: left.clone(), ..wanted.clone() }, &mut allowed, Row);
+            let page = index.find(Wanted { positions: left.clone(), ..wanted.clone() }, &mut allowed, row);
             assert!(page.rows.len() <= limit && allowed <= looks);
             found.extend(page.rows.into_iter().map(|Row(position)| position));
             match page.next {
@@ -453,7 +495,7 @@ mod tests {
         index.find(
             Wanted { of: 3, ledgers: None, positions: 0..ROWS, dates, newest: false, limit: 3 },
             &mut looks,
-            Row,
+            row,
         );
         assert_eq!(looks, LOOKS, "no run has such a date");
     }
@@ -463,14 +505,14 @@ mod tests {
         let index = index();
         let absent = |newest| Wanted { of: 7, ledgers: None, positions: 0..ROWS, dates: ALL, newest, limit: 10 };
         let mut looks = 2;
-        let page = index.find(absent(false), &mut looks, Row);
+        let page = index.find(absent(false), &mut looks, row);
         assert_eq!((page, looks), (Found { rows: vec![], next: Some(2 * RUN) }, 0));
-        let page = index.find(absent(true), &mut 2, Row);
+        let page = index.find(absent(true), &mut 2, row);
         assert_eq!(page, Found { rows: vec![], next: Some(2 * RUN - 1) });
-        let page = index.find(absent(true), &mut LOOKS.clone(), Row);
+        let page = index.find(absent(true), &mut LOOKS.clone(), row);
         assert_eq!(page, Found { rows: vec![], next: None });
         // Budget for a run and two rows.
-        let page = index.find(Wanted { of: 3, ..absent(false) }, &mut 3, Row);
+        let page = index.find(Wanted { of: 3, ..absent(false) }, &mut 3, row);
         assert_eq!(page, Found { rows: vec![Row(2), Row(3)], next: Some(9) });
     }
 }

@@ -4,6 +4,9 @@
 //! process, like any other disk error. The last page, the *index*, contains the end of each other page and the data for
 //! finding their contents; the eight bytes after it say where it begins. So a file can be reopened given only its
 //! number.
+//!
+//! A *packed* file has its pages compressed with LZ4. Files with rows that a move has brought or left are packed, because that
+//! work is paced. Those of new rows are not: every transfer would pay for it.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -135,15 +138,15 @@ pub(crate) fn reads() -> usize {
     READS.get()
 }
 
-/// A page's content, shared.
+/// A page's content, shared: a buffer, and where the content begins in it.
 #[derive(Clone)]
-pub(super) struct Page(Arc<Vec<u8>>);
+pub(super) struct Page(Arc<Vec<u8>>, usize);
 
 impl std::ops::Deref for Page {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        &self.0[HEAD..]
+        &self.0[self.1..]
     }
 }
 
@@ -151,6 +154,8 @@ impl std::ops::Deref for Page {
 pub(super) struct Pages {
     ends: Box<[u64]>,
     file: Arc<dyn RowFile>,
+    bytes: u64,
+    is_packed: bool,
     at_hand: Mutex<PageCache>,
 }
 
@@ -173,7 +178,8 @@ impl PageCache {
 impl Pages {
     /// Opens a file written earlier, and returns the data from its index; `None` if either is damaged.
     pub(super) fn open<T: Decode>(file: Arc<dyn RowFile>) -> Option<(Pages, T)> {
-        let end = file.size().checked_sub(size_of::<u64>() as u64)?;
+        let size = file.size();
+        let end = size.checked_sub(size_of::<u64>() as u64)?;
         let mut start = [0; size_of::<u64>()];
         file.read(end, &mut start);
         let start = u64::from_be_bytes(start);
@@ -183,12 +189,21 @@ impl Pages {
         if head != checksum(&*file, INDEX, content) {
             return None;
         }
-        let (ends, leads): (Vec<u64>, T) = from_slice(content).ok()?;
-        Some((Pages { ends: ends.into(), file, at_hand: Mutex::default() }, leads))
+        let (ends, is_packed, leads): (Vec<u64>, bool, T) = from_slice(content).ok()?;
+        Some((Pages { ends: ends.into(), file, bytes: size, is_packed, at_hand: Mutex::default() }, leads))
     }
 
     pub(super) fn file(&self) -> &Arc<dyn RowFile> {
         &self.file
+    }
+
+    /// The size of the file.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn is_packed(&self) -> bool {
+        self.is_packed
     }
 
     /// The cached pages. Never locked during a disk read, because a snapshot's thread can wait and other threads
@@ -231,7 +246,8 @@ impl Pages {
         self.at_hand().ahead.remove(&number);
     }
 
-    fn read_or_end(&self, number: usize) -> Page {
+    /// Reads a page without the cache, for a thread that goes through the file. Ends the process if it is damaged.
+    pub(super) fn read_or_end(&self, number: usize) -> Page {
         // Retry once, because a disk error may be transient.
         self.read(number).or_else(|| self.read(number)).unwrap_or_else(|| self.file.refuse(number))
     }
@@ -251,7 +267,13 @@ impl Pages {
             return None;
         }
         let (head, content) = bytes.split_at(HEAD);
-        (head == checksum(&*self.file, number, content)).then(|| Page(Arc::new(bytes)))
+        if head != checksum(&*self.file, number, content) {
+            return None;
+        }
+        match self.is_packed {
+            true => Some(Page(Arc::new(lz4_flex::block::decompress_size_prepended(content).ok()?), 0)),
+            false => Some(Page(Arc::new(bytes), HEAD)),
+        }
     }
 }
 
@@ -266,17 +288,20 @@ pub(super) struct PageWriter<'a, D: RowDevice> {
     ends: Vec<u64>,
     written: u64,
     buffer: Vec<u8>,
+    is_packed: bool,
 }
 
 impl<'a, D: RowDevice> PageWriter<'a, D> {
     /// Creates the file.
-    pub(super) fn new(device: &'a mut D) -> Result<PageWriter<'a, D>, D::Error> {
+    pub(super) fn new(device: &'a mut D, is_packed: bool) -> Result<PageWriter<'a, D>, D::Error> {
         let file = device.create()?;
-        Ok(PageWriter { device, file, ends: Vec::new(), written: 0, buffer: Vec::new() })
+        Ok(PageWriter { device, file, ends: Vec::new(), written: 0, buffer: Vec::new(), is_packed })
     }
 
     /// Appends a page.
     pub(super) fn push(&mut self, content: &[u8]) -> Result<(), D::Error> {
+        let packed = self.is_packed.then(|| lz4_flex::block::compress_prepend_size(content));
+        let content = packed.as_deref().unwrap_or(content);
         self.buffer.extend_from_slice(&checksum(&self.file, self.ends.len(), content));
         self.buffer.extend_from_slice(content);
         self.ends.push(self.written + self.buffer.len() as u64);
@@ -294,15 +319,17 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
     pub(super) fn finish(mut self, leads: &impl Encode) -> Result<Pages, D::Error> {
         let start = self.written + self.buffer.len() as u64;
         let mut index = Vec::new();
-        encode_array_len(&mut index, 2);
+        encode_array_len(&mut index, 3);
         self.ends.encode(&mut index);
+        self.is_packed.encode(&mut index);
         leads.encode(&mut index);
         self.buffer.extend_from_slice(&checksum(&self.file, INDEX, &index));
         self.buffer.extend_from_slice(&index);
         self.buffer.extend_from_slice(&start.to_be_bytes());
         self.flush()?;
         self.device.finish(&mut self.file)?;
-        Ok(Pages { ends: self.ends.into(), file: Arc::new(self.file), at_hand: Mutex::default() })
+        let PageWriter { file, ends, written: bytes, is_packed, .. } = self;
+        Ok(Pages { ends: ends.into(), file: Arc::new(file), bytes, is_packed, at_hand: Mutex::default() })
     }
 }
 
@@ -310,9 +337,9 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
 mod tests {
     use super::*;
 
-    fn written(pages: &[&[u8]]) -> Pages {
+    fn written(pages: &[&[u8]], is_packed: bool) -> Pages {
         let mut device = MemoryDevice::default();
-        let mut writer = PageWriter::new(&mut device).unwrap();
+        let mut writer = PageWriter::new(&mut device, is_packed).unwrap();
         pages.iter().for_each(|page| writer.push(page).unwrap());
         writer.finish(&7u64).unwrap()
     }
@@ -320,18 +347,20 @@ mod tests {
     #[test]
     fn pages_are_read_as_they_were_written_and_after_the_file_was_opened_again() {
         let large = vec![7; WRITE + 1];
-        let pages = written(&[b"one", &large, b"", b"four"]);
-        let (again, leads) = Pages::open::<u64>(pages.file().clone()).unwrap();
-        assert_eq!(leads, 7);
-        for (number, content) in [(3, &b"four"[..]), (0, b"one"), (1, &large), (1, &large), (2, b"")] {
-            assert_eq!(&*pages.page(number), content, "page {number}");
-            assert_eq!(&*again.page(number), content, "page {number}");
+        for is_packed in [false, true] {
+            let pages = written(&[b"one", &large, b"", b"four"], is_packed);
+            let (again, leads) = Pages::open::<u64>(pages.file().clone()).unwrap();
+            assert_eq!((leads, again.bytes(), pages.bytes() < WRITE as u64), (7, pages.bytes(), is_packed));
+            for (number, content) in [(3, &b"four"[..]), (0, b"one"), (1, &large), (1, &large), (2, b"")] {
+                assert_eq!(&*pages.page(number), content, "page {number}");
+                assert_eq!(&*again.page(number), content, "page {number}");
+            }
         }
     }
 
     #[test]
     fn what_is_damaged_or_another_file_s_is_never_read() {
-        let pages = written(&[b"one", b"two"]);
+        let pages = written(&[b"one", b"two"], false);
         let mut bytes = vec![0; pages.file().size() as usize];
         pages.file().read(0, &mut bytes);
         let number = pages.file().number();

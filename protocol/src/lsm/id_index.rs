@@ -1,5 +1,4 @@
-//! Finds the row with an id's outcome. Ids are kept permanently, because an outcome is final however late a client
-//! asks.
+//! Finds the rows that record an id. Most ids have one; an id whose account has left and returned has a row for each stay.
 //!
 //! The newest ids are in hash tables. When several batches of rows have been flushed, their ids become a *run*: a file
 //! of sorted ids in pages, with the first id of each page and a [`Filter`] in memory. Overlapping runs of similar size
@@ -19,7 +18,8 @@ use smallvec::SmallVec;
 
 use super::bloom::Filter;
 use super::file::{PageWriter, Pages, RowDevice, RowFile};
-use super::{Job, Runnable, StorageTask, Work};
+use super::sweep::{Positions, is_worth_rewriting};
+use super::{Job, PageRef, Runnable, StorageTask, Work};
 use crate::collections::table::Index;
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::planted::{Bug, planted};
@@ -29,7 +29,7 @@ use crate::wire::codec::wire_struct;
 const RUNS: usize = 8;
 /// Number of runs of one size class that are merged even without overlap, if new ids must be looked up in them.
 const MANY: usize = 64;
-/// Ids per page: 10 KiB.
+/// Ids per page: 10 KiB. A page has more if the entries of an id would be split otherwise.
 const PAGE: usize = 256;
 /// Bytes per entry: an id and the position of its row.
 const ROW: usize = 40;
@@ -40,6 +40,9 @@ const ABSENT: usize = 512;
 
 /// An id, and the position of the row with its outcome.
 pub(super) type IdEntry = (TxnId, u64);
+
+/// The positions of the rows that may record an id.
+pub(super) type Candidates = SmallVec<[u64; 2]>;
 
 fn encode((TxnId { id, first }, position): &IdEntry, page: &mut Vec<u8>) {
     page.extend_from_slice(&id.0.to_be_bytes());
@@ -78,23 +81,22 @@ impl Run {
         ids: impl Iterator<Item = IdEntry>,
         room: usize,
         hasher: &FixedState,
-        device: &mut D,
+        mut writer: PageWriter<'_, D>,
     ) -> Result<Run, D::Error> {
-        let mut writer = PageWriter::new(device)?;
         let (mut filter, mut fences, mut page) = (Filter::with_room(room), Vec::new(), Vec::new());
         let (mut len, mut last) = (0, TxnId::default());
         for place in ids {
-            if len % PAGE == 0 {
+            if page.len() >= PAGE * ROW && place.0 != last {
+                writer.push(&page)?;
+                page.clear();
+            }
+            if page.is_empty() {
                 fences.push(place.0);
             }
             let hash = hasher.hash_one(place.0);
             planted!(Bug::FilterForgets => if !hash.is_multiple_of(16) { filter.add(hash) }, else filter.add(hash));
             encode(&place, &mut page);
             (len, last) = (len + 1, place.0);
-            if len % PAGE == 0 {
-                writer.push(&page)?;
-                page.clear();
-            }
         }
         if !page.is_empty() {
             writer.push(&page)?;
@@ -132,11 +134,12 @@ impl Run {
         Some(self.fences.partition_point(before).saturating_sub(1))
     }
 
-    fn find(&self, txn: TxnId, hash: u64) -> Option<u64> {
-        let page = self.pages.page(self.page_of(txn, hash)?);
+    /// Adds the positions of an id's entries in a page.
+    fn find(&self, txn: TxnId, page: usize, found: &mut Candidates) {
+        let page = self.pages.page(page);
         let ids = page.as_chunks().0;
-        let at = ids.binary_search_by_key(&txn, |place| decode(place).0).ok()?;
-        Some(decode(&ids[at]).1)
+        let from = ids[ids.partition_point(|place| decode(place).0 < txn)..].iter().map(decode);
+        found.extend(from.take_while(|place| place.0 == txn).map(|(_, position)| position));
     }
 
     /// The entries with this id, ordered by the account under which it was used.
@@ -155,17 +158,24 @@ impl Run {
         })
     }
 
+    pub(super) fn pages(&self) -> &Pages {
+        &self.pages
+    }
+
     /// The size class: the logarithm, to base [`RUNS`], of the length in multiples of `new`.
     fn size(&self, new: usize) -> u32 {
         (self.len / new).max(1).ilog(RUNS)
     }
 }
 
-/// Merges the ids of flushed batches, or several runs, into one run.
+/// Merges the ids of flushed batches, or several runs, into one run; or purges a run.
 pub(super) struct Compaction {
     hasher: FixedState,
     batches: Vec<Arc<Vec<IdEntry>>>,
     runs: Vec<Arc<Run>>,
+    /// For a purge: the rows whose entries are left out.
+    stale: Option<Arc<Positions>>,
+    is_packed: bool,
 }
 
 impl Compaction {
@@ -180,6 +190,14 @@ impl Runnable for Compaction {
     type Output = Option<Arc<Run>>;
 
     fn run<D: RowDevice>(&self, device: &mut D) -> Result<Option<Arc<Run>>, D::Error> {
+        if let (Some(stale), [run]) = (&self.stale, &self.runs[..]) {
+            let kept = || run.places_from(0).filter(|(_, position)| !stale.has(*position));
+            return match kept().count() {
+                0 => Ok(None),
+                ids if !is_worth_rewriting(run.len - ids, run.len) => Ok(Some(run.clone())),
+                ids => Ok(Some(Arc::new(Run::write(kept(), ids, &self.hasher, PageWriter::new(device, true)?)?))),
+            };
+        }
         let runs = planted!(Bug::RunLostInMerge => self.runs.get(1..).unwrap_or_default(), else self.runs.as_slice());
         let batches =
             self.batches.iter().map(|ids| -> Box<dyn Iterator<Item = IdEntry>> { Box::new(ids.iter().copied()) });
@@ -197,8 +215,10 @@ impl Runnable for Compaction {
             Some(place)
         });
         let ids = self.batches.iter().map(|ids| ids.len()).chain(self.runs.iter().map(|run| run.len)).sum();
-        let run = (ids > 0).then(|| Run::write(merged, ids, &self.hasher, device).map(Arc::new));
-        run.transpose()
+        if ids == 0 {
+            return Ok(None);
+        }
+        Ok(Some(Arc::new(Run::write(merged, ids, &self.hasher, PageWriter::new(device, self.is_packed)?)?)))
     }
 }
 
@@ -210,17 +230,7 @@ fn table(seed: u64, rows: usize) -> Table {
     Index::new(seed, (rows / 4096).max(1))
 }
 
-/// The result of looking up an id in the runs without reading the disk.
-pub(super) enum IdLookup {
-    /// No run contains it.
-    Absent,
-    /// This page must be read to find out.
-    In(Arc<Pages>, usize),
-    /// The row at this position has its outcome.
-    At(u64),
-}
-
-/// Finds the row with an id's outcome.
+/// Finds the rows that record an id.
 #[derive(Clone)]
 pub(super) struct IdIndex {
     seed: u64,
@@ -248,6 +258,8 @@ pub(super) struct IdIndex {
     jobs: [Option<Arc<Job<Compaction>>>; 2],
     /// Whether there is a new run since the last search for runs to merge.
     may_merge: bool,
+    /// Whether a batch of the next new run is packed.
+    packs_next: bool,
 }
 
 impl IdIndex {
@@ -267,6 +279,7 @@ impl IdIndex {
             absent: Vec::new(),
             jobs: [None, None],
             may_merge: false,
+            packs_next: false,
         }
     }
 
@@ -294,24 +307,35 @@ impl IdIndex {
         self.written
     }
 
-    /// The files of the runs.
-    pub(super) fn files(&self) -> impl Iterator<Item = &Arc<dyn RowFile>> {
-        self.runs.iter().map(|run| run.pages.file())
+    /// The runs.
+    pub(super) fn runs(&self) -> &[Arc<Run>] {
+        &self.runs
     }
 
-    /// The position of the row with an id's outcome. `is` checks whether the row at a position has the id.
-    pub(super) fn find(&self, txn: TxnId, is: impl Fn(u64) -> bool) -> Option<u64> {
-        for (after, index) in self.tables() {
-            let first = self.first_of(after);
-            if let Some(row) = index.find(&txn, |row| is(first + row)) {
-                return Some(first + row);
-            }
-        }
+    /// The positions of all rows that record an id, and possibly of others.
+    pub(super) fn find(&self, txn: TxnId) -> Candidates {
+        let mut found = self.find_in_tables(txn);
         if self.runs.is_empty() || txn > self.last {
-            return None;
+            return found;
         }
         let hash = self.hasher.hash_one(txn);
-        if self.absent[hash as usize % ABSENT] == Some(txn) { None } else { self.find_flushed(txn, hash) }
+        if self.absent[hash as usize % ABSENT] != Some(txn) {
+            for run in &self.runs {
+                run.page_of(txn, hash).into_iter().for_each(|page| run.find(txn, page, &mut found));
+            }
+        }
+        found
+    }
+
+    fn find_in_tables(&self, txn: TxnId) -> Candidates {
+        let mut found = Candidates::new();
+        for (after, table) in self.tables() {
+            table.find(&txn, |row| {
+                found.push(self.first_of(after) + row);
+                false
+            });
+        }
+        found
     }
 
     /// The positions, from `from` on, of flushed rows with this id under any account. Incomplete if very many accounts
@@ -345,23 +369,24 @@ impl IdIndex {
         }
     }
 
-    /// Looks up an id in the runs, as far as possible without reading the disk.
-    pub(super) fn prefetch(&mut self, txn: TxnId) -> IdLookup {
+    /// As [`find`](Self::find), without waiting for the disk. The error is a page that must be read first.
+    pub(super) fn prefetch(&mut self, txn: TxnId) -> Result<Candidates, PageRef> {
+        let mut found = self.find_in_tables(txn);
         if self.runs.is_empty() || txn > self.last {
-            return IdLookup::Absent;
+            return Ok(found);
         }
-        let hash = self.hasher.hash_one(txn);
-        for run in self.runs.iter().rev() {
+        let (hash, in_tables) = (self.hasher.hash_one(txn), found.len());
+        for run in &self.runs {
             let Some(page) = run.page_of(txn, hash) else { continue };
             if !run.pages.comes_at_once(page) {
-                return IdLookup::In(run.pages.clone(), page);
+                return Err(PageRef(run.pages.clone(), page));
             }
-            if let Some(position) = run.find(txn, hash) {
-                return IdLookup::At(position);
-            }
+            run.find(txn, page, &mut found);
         }
-        self.absent[hash as usize % ABSENT] = Some(txn);
-        IdLookup::Absent
+        if found.len() == in_tables {
+            self.absent[hash as usize % ABSENT] = Some(txn);
+        }
+        Ok(found)
     }
 
     /// The tables whose ids are not in runs, newest first, each with the number of tables after it.
@@ -370,23 +395,12 @@ impl IdIndex {
         self.open.iter().map(|open| (0, open)).chain(full)
     }
 
-    fn find_flushed(&self, txn: TxnId, hash: u64) -> Option<u64> {
-        self.runs.iter().rev().find_map(|run| run.find(txn, hash))
-    }
-
-    /// The position of one of the newest rows that may have an id.
-    pub(super) fn look_ahead(&self, txn: TxnId) -> Option<u64> {
-        // Look at all tables, so that the actual lookup finds them in the processor's cache.
-        let found = |(after, index): (usize, &Table)| Some(self.first_of(after) + index.find(&txn, |_| true)?);
-        self.tables().filter_map(found).last()
-    }
-
     /// The position of the first row of a table that has `after` tables after it.
     fn first_of(&self, after: usize) -> u64 {
         ((self.written + self.tables.len() - after) * self.together) as u64
     }
 
-    /// Adds a new id. `position` must be greater than all others.
+    /// Adds the id of the newest row.
     pub(super) fn insert(&mut self, txn: TxnId, position: u64) {
         let (table, row) = (position as usize / self.together, position as usize % self.together);
         while self.written + self.tables.len() < table {
@@ -398,8 +412,9 @@ impl IdIndex {
     }
 
     /// Adds the sorted ids of the next flushed batch.
-    pub(super) fn add_flushed(&mut self, ids: Arc<Vec<IdEntry>>) {
+    pub(super) fn add_flushed(&mut self, ids: Arc<Vec<IdEntry>>, is_packed: bool) {
         self.flushed.push_back(ids);
+        self.packs_next |= is_packed;
     }
 
     /// Starts writing a new run, or merging runs, unless one is in progress.
@@ -412,9 +427,26 @@ impl IdIndex {
         } else {
             return None;
         };
-        let job = Job::new(Compaction { hasher: self.hasher.clone(), batches, runs });
+        let is_packed = match runs.is_empty() {
+            true => std::mem::take(&mut self.packs_next),
+            false => runs.iter().any(|run| run.pages.is_packed()),
+        };
+        let job = Job::new(Compaction { hasher: self.hasher.clone(), batches, runs, stale: None, is_packed });
         self.jobs[usize::from(job.what.is_long())] = Some(job.clone());
         Some(StorageTask(Work::Compaction(job)))
+    }
+
+    /// Whether runs are being merged or purged.
+    pub(super) fn is_merging(&self) -> bool {
+        self.jobs[1].is_some()
+    }
+
+    /// Starts writing a run again, without the entries of some rows.
+    pub(super) fn purge(&mut self, run: Arc<Run>, stale: Arc<Positions>) -> Arc<Job<Compaction>> {
+        assert!(!self.is_merging(), "a run is replaced once");
+        let (hasher, stale) = (self.hasher.clone(), Some(stale));
+        let job = Job::new(Compaction { hasher, batches: Vec::new(), runs: vec![run], stale, is_packed: true });
+        self.jobs[1].insert(job).clone()
     }
 
     /// Runs to merge: enough of the newest run's size class that overlap with it.
@@ -475,10 +507,9 @@ mod tests {
         }
 
         fn find(&mut self, txn: TxnId) -> Option<u64> {
-            self.index.look_ahead(txn);
-            let find = |ids: &IdIndex| ids.find(txn, |position| self.ids[position as usize] == txn);
+            let find = |ids: &IdIndex| ids.find(txn).into_iter().find(|at| self.ids[*at as usize] == txn);
             let found = find(&self.index);
-            while let IdLookup::In(pages, page) = self.index.prefetch(txn) {
+            while let Err(PageRef(pages, page)) = self.index.prefetch(txn) {
                 pages.read_ahead(page);
             }
             assert_eq!(find(&self.index), found, "{txn:?} was prefetched");
@@ -499,7 +530,7 @@ mod tests {
                 let rows = self.ids[first..first + STRETCH].iter().zip(first as u64..);
                 let mut ids: Vec<IdEntry> = rows.map(|(txn, position)| (*txn, position)).collect();
                 ids.sort_unstable();
-                self.index.add_flushed(Arc::new(ids));
+                self.index.add_flushed(Arc::new(ids), self.flushed.is_multiple_of(5));
                 self.flushed += 1;
                 while let Some(job) = self.index.next_merge() {
                     job.carry_out(&mut MemoryDevice::default()).unwrap();
@@ -538,6 +569,23 @@ mod tests {
                     assert_eq!(world.index.flushed_with(txn.id, all[0] + 1), all[1..]);
                 }
             }
+        }
+    }
+
+    #[test]
+    fn all_rows_of_an_id_are_found_although_they_fill_more_than_a_page() {
+        let mut world = World::new(1);
+        let txn = |position: u64| TxnId { id: TransferId(u128::from(position % 3)), first: AccountId(1) };
+        for position in 0..STRETCH as u64 * 21 {
+            world.index.insert(txn(position), position);
+            world.ids.push(txn(position));
+            world.flush(0);
+        }
+        assert!(world.merged > 0);
+        for first in 0..3 {
+            let mut found = world.index.find(txn(first));
+            found.sort_unstable();
+            assert!(found.into_iter().eq((first..STRETCH as u64 * 21).step_by(3)));
         }
     }
 

@@ -1,4 +1,4 @@
-//! A small LSM tree over an append-only log of immutable, permanent rows.
+//! A small LSM tree over an append-only log of immutable rows.
 //!
 //! The newest rows are in memory. Older rows are flushed to files in the background ([`StorageTask`]), and memory keeps
 //! only a few bytes of index for each. Results do not depend on when rows are flushed, so replicas may differ in it.
@@ -7,7 +7,7 @@
 //!
 //! [`row_log`] stores the rows. [`attribute_index`] finds them by attribute, [`id_index`] by the id whose outcome they
 //! record, with a [`bloom`] filter for each file. [`mod@file`] reads and writes the files, and [`task`] has the work
-//! that runs in the background.
+//! that runs in the background. A [`sweep`] replaces rows that are no longer needed by gaps, so that positions stay.
 
 pub(crate) mod attribute_index;
 mod bloom;
@@ -15,6 +15,7 @@ pub mod file;
 pub(crate) mod id_index;
 mod job;
 pub(crate) mod row_log;
+pub(crate) mod sweep;
 mod task;
 
 pub use file::{MemoryDevice, MemoryFile, RowDevice, RowFile};

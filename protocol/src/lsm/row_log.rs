@@ -1,14 +1,19 @@
 //! An append-only log of rows, found by position.
 //!
 //! Rows are stored encoded, in a third of the memory: touching new memory costs more than encoding.
+//!
+//! A [sweep](super::sweep) replaces rows by *gaps*. One gap of each chunk carries the [`Sums`] of the chunk's removed rows, so the
+//! sums over whole chunks are the same before and after, and a snapshot with gaps can still be verified.
 
 use std::collections::VecDeque;
 use std::marker::PhantomData;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::attribute_index::{AttributeIndex, FlushedAttributes, FullRuns, Indexed, look};
-use super::file::{PageWriter, Pages, RowDevice, RowFile};
-use super::id_index::{IdEntry, IdIndex, IdLookup, Run};
+use super::file::{Page, PageWriter, Pages, RowDevice, RowFile};
+use super::id_index::{IdEntry, IdIndex, Run};
+use super::sweep::Sweep;
 use super::{
     BEHIND, CHUNKS, Job, PARTS_PER_RECENT_STRETCH, PARTS_PER_STRETCH_OF_A_RUN, PageRef, ROWS_PER_PART, Runnable,
     StorageTask, Work,
@@ -17,13 +22,41 @@ use crate::ids::{TransferId, TxnId};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, from_slice, to_vec, wire_struct};
 
 /// Rows per page of a file: a few thousand bytes.
-const PAGE: usize = 64;
+pub(super) const PAGE: usize = 64;
 /// Rows in memory that can be searched in the time of one examined row of a list.
 const ROWS_PER_LOOK: usize = 32;
 
+/// What a log has at a position. A gap is encoded as nil, followed by its sums or another nil.
+pub(crate) enum Stored<T> {
+    Row(T),
+    Gap(Option<Sums>),
+}
+
+impl<T: Decode> Decode for Stored<T> {
+    fn decode(reader: &mut Reader<'_>) -> Result<Stored<T>, DecodeError> {
+        Ok(match Option::decode(reader)? {
+            Some(row) => Stored::Row(row),
+            None => Stored::Gap(Option::decode(reader)?),
+        })
+    }
+}
+
+impl<T: Decode> Stored<T> {
+    pub(super) fn of(bytes: &[u8]) -> Stored<T> {
+        from_slice(bytes).expect("rows in the log decode")
+    }
+
+    fn row(self) -> Option<T> {
+        if let Stored::Row(row) = self { Some(row) } else { None }
+    }
+}
+
+/// MessagePack's nil.
+const NIL: u8 = 0xc0;
+
 /// Encoded rows, one after the other.
 #[derive(Clone, Default)]
-struct RowBlock {
+pub(super) struct RowBlock {
     bytes: Vec<u8>,
     ends: Vec<u32>,
 }
@@ -37,7 +70,33 @@ impl RowBlock {
 
     fn push(&mut self, row: &impl Encode) {
         row.encode(&mut self.bytes);
+        self.end_row();
+    }
+
+    pub(super) fn push_encoded(&mut self, row: &[u8]) {
+        self.bytes.extend_from_slice(row);
+        self.end_row();
+    }
+
+    pub(super) fn push_gap(&mut self, sums: Option<Sums>) {
+        self.bytes.push(NIL);
+        self.push(&sums);
+    }
+
+    fn end_row(&mut self) {
         self.ends.push(u32::try_from(self.bytes.len()).expect("a chunk has less than 2^32 bytes"));
+    }
+
+    pub(super) fn rows(&self) -> impl Iterator<Item = &[u8]> {
+        (0..self.ends.len()).map(|index| self.row(index))
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.len() as u64
+    }
+
+    pub(super) fn has_row(&self, index: usize) -> bool {
+        self.row(index)[0] != NIL
     }
 
     fn row(&self, index: usize) -> &[u8] {
@@ -50,34 +109,55 @@ impl RowBlock {
 fn encode_page<'a>(rows: impl Iterator<Item = &'a [u8]> + Clone, page: &mut Vec<u8>) {
     let mut end = 0;
     for row in rows.clone() {
-        end += row.len() as u32;
-        page.extend_from_slice(&end.to_be_bytes());
+        end += row.len();
+        page.extend_from_slice(&u16::try_from(end).expect("a row has a few hundred bytes at most").to_be_bytes());
     }
     rows.for_each(|row| page.extend_from_slice(row));
 }
 
+/// Writes the file of a batch whose first row is at position `first`.
+pub(super) fn write_rows<D: RowDevice>(
+    first: u64,
+    chunks: &[Arc<RowBlock>],
+    mut writer: PageWriter<'_, D>,
+) -> Result<Arc<Pages>, D::Error> {
+    let rows: Vec<&[u8]> = chunks.iter().flat_map(|chunk| chunk.rows()).collect();
+    let mut page = Vec::new();
+    for rows in rows.chunks(PAGE) {
+        page.clear();
+        encode_page(rows.iter().copied(), &mut page);
+        writer.push(&page)?;
+    }
+    Ok(Arc::new(writer.finish(&first)?))
+}
+
 /// Returns a row of a page that [`encode_page`] made from `rows` rows.
-fn row_of_page(page: &[u8], rows: usize, index: usize) -> &[u8] {
-    let (ends, bytes) = page.split_at(rows * size_of::<u32>());
-    let end = |index: usize| u32::from_be_bytes(ends.as_chunks().0[index]) as usize;
+pub(super) fn row_of_page(page: &[u8], rows: usize, index: usize) -> &[u8] {
+    let (ends, bytes) = page.split_at(rows * size_of::<u16>());
+    let end = |index: usize| u16::from_be_bytes(ends.as_chunks().0[index]) as usize;
     &bytes[index.checked_sub(1).map_or(0, end)..end(index)]
 }
 
-/// The rows of a log or of a snapshot.
+/// The rows of a log. A clone shares the files and the full chunks.
 #[derive(Clone)]
-struct StoredRows {
+pub(crate) struct StoredRows {
     /// Rows per chunk.
-    chunk: usize,
+    pub(super) chunk: usize,
     /// The flushed rows: one file per batch.
-    flushed: Vec<Arc<Pages>>,
+    pub(super) flushed: Vec<Arc<Pages>>,
     /// The full chunks after them.
-    full: VecDeque<Arc<RowBlock>>,
+    pub(super) full: VecDeque<Arc<RowBlock>>,
     last: RowBlock,
 }
 
 impl StoredRows {
     fn len(&self) -> usize {
         (self.flushed.len() * CHUNKS + self.full.len()) * self.chunk + self.last.ends.len()
+    }
+
+    /// The position of the first row in memory.
+    pub(crate) fn in_memory(&self) -> u64 {
+        (self.flushed.len() * CHUNKS * self.chunk) as u64
     }
 
     /// Calls `read` with the encoded row at a position, which must exist.
@@ -92,6 +172,46 @@ impl StoredRows {
     }
 }
 
+/// Reads rows in ascending order. It has its own page, and leaves the cache of lookups alone.
+pub(crate) struct Scan<'a, T> {
+    rows: &'a StoredRows,
+    page: Option<(usize, Page)>,
+    last: Option<(u64, Option<T>)>,
+    /// The bytes read from files so far.
+    pub(crate) bytes: u64,
+}
+
+impl<'a, T: Copy + Decode> Scan<'a, T> {
+    pub(crate) fn new(rows: &'a StoredRows) -> Scan<'a, T> {
+        Scan { rows, page: None, last: None, bytes: 0 }
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.rows.len() as u64
+    }
+
+    /// The row at a position, which must exist; `None` for a gap. Asking for the last position again costs nothing.
+    pub(crate) fn at(&mut self, position: u64) -> Option<T> {
+        if let Some((_, row)) = self.last.filter(|(last, _)| *last == position) {
+            return row;
+        }
+        let (at, batch) = (position as usize, self.rows.chunk * CHUNKS);
+        let stored = match self.rows.flushed.get(at / batch) {
+            None => self.rows.read(at, Stored::of),
+            Some(pages) => {
+                self.page.take_if(|(number, _)| *number != at / PAGE);
+                let (_, page) = self.page.get_or_insert_with(|| {
+                    let page = pages.read_or_end(at % batch / PAGE);
+                    self.bytes += page.len() as u64;
+                    (at / PAGE, page)
+                });
+                Stored::of(row_of_page(page, PAGE, at % PAGE))
+            }
+        };
+        self.last.insert((position, stored.row())).1
+    }
+}
+
 /// Rows to flush.
 pub(super) struct FlushBatch {
     first: u64,
@@ -99,6 +219,7 @@ pub(super) struct FlushBatch {
     attributes: FullRuns,
     /// Decodes the id whose outcome a row records, if any.
     id: fn(&[u8]) -> Option<TxnId>,
+    is_packed: bool,
 }
 
 /// A flushed batch, with its indexes.
@@ -114,20 +235,15 @@ impl Runnable for FlushBatch {
     type Output = FlushedRows;
 
     fn run<D: RowDevice>(&self, device: &mut D) -> Result<FlushedRows, D::Error> {
-        let attributes = Arc::new(FlushedAttributes::write(&self.attributes, device)?);
-        let mut writer = PageWriter::new(device)?;
-        let rows: Vec<&[u8]> = self.chunks.iter().flat_map(|c| (0..c.ends.len()).map(|row| c.row(row))).collect();
-        let mut page = Vec::new();
-        for rows in rows.chunks(PAGE) {
-            page.clear();
-            encode_page(rows.iter().copied(), &mut page);
-            writer.push(&page)?;
-        }
-        let pages = Arc::new(writer.finish(&self.first)?);
-        let ids = rows.iter().zip(self.first..).filter_map(|(row, position)| Some(((self.id)(row)?, position)));
+        // Only a packed batch has gaps.
+        let is_kept = |chunk: usize, row| !self.is_packed || self.chunks[chunk].has_row(row);
+        let attributes = FlushedAttributes::write(&self.attributes, is_kept, PageWriter::new(device, self.is_packed)?)?;
+        let pages = write_rows(self.first, &self.chunks, PageWriter::new(device, self.is_packed)?)?;
+        let rows = self.chunks.iter().flat_map(|chunk| chunk.rows());
+        let ids = rows.zip(self.first..).filter_map(|(row, position)| Some(((self.id)(row)?, position)));
         let mut ids: Vec<IdEntry> = ids.collect();
         ids.sort(); // Fast, because ids mostly arrive almost in order.
-        Ok(FlushedRows { rows: pages, attributes, ids: Arc::new(ids) })
+        Ok(FlushedRows { rows: pages, attributes: Arc::new(attributes), ids: Arc::new(ids) })
     }
 }
 
@@ -140,6 +256,12 @@ pub(crate) struct Sums {
     pub(crate) named: u64,
 }
 wire_struct!(Sums { digest, named });
+
+impl Sums {
+    pub(super) fn add(&mut self, other: Sums) {
+        (self.digest, self.named) = (self.digest.wrapping_add(other.digest), self.named.wrapping_add(other.named));
+    }
+}
 
 /// The files with the first rows of a log and their indexes. A snapshot has these links instead of the rows.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -195,15 +317,20 @@ pub(crate) struct Lost(pub(crate) u64);
 #[derive(Clone)]
 pub(crate) struct RowLog<T> {
     seed: u64,
-    kept: StoredRows,
-    index: AttributeIndex,
-    places: IdIndex,
+    pub(super) kept: StoredRows,
+    pub(super) index: AttributeIndex,
+    pub(super) places: IdIndex,
     sums: Sums,
+    /// The sums at the end of the last full chunk.
+    sums_of_chunks: Sums,
     /// The sums at the end of each table of ids that is not in a run yet.
     sums_at_ends: VecDeque<Sums>,
     /// The sums at the end of the last table that is.
     sums_of_runs: Sums,
-    flush: Option<Arc<Job<FlushBatch>>>,
+    pub(super) flush: Option<Arc<Job<FlushBatch>>>,
+    pub(super) sweep: Option<Sweep>,
+    /// Batches that begin before this position are packed when they are flushed.
+    pub(super) packed_until: u64,
     /// Number of full chunks that stay in memory.
     recent: usize,
     rows: PhantomData<fn() -> T>,
@@ -218,11 +345,14 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             seed,
             kept,
             sums: Sums::default(),
+            sums_of_chunks: Sums::default(),
             sums_at_ends: VecDeque::new(),
             sums_of_runs: Sums::default(),
             index: AttributeIndex::new(seed, chunk),
             places: IdIndex::new(seed, chunk * CHUNKS, (parts / PARTS_PER_STRETCH_OF_A_RUN).max(1)),
             flush: None,
+            sweep: None,
+            packed_until: 0,
             recent: parts / PARTS_PER_RECENT_STRETCH * CHUNKS,
             rows: PhantomData,
         }
@@ -243,7 +373,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         log.places.open(links.rows() as usize / log.places.together(), runs);
         log.index.open(attributes);
         log.kept.flushed = rows;
-        (log.sums, log.sums_of_runs) = (links.sums, links.sums);
+        (log.sums, log.sums_of_chunks, log.sums_of_runs) = (links.sums, links.sums, links.sums);
         Ok(log)
     }
 
@@ -265,22 +395,34 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         &self.index
     }
 
-    /// The row with an id's outcome.
-    pub(crate) fn find(&self, txn: TxnId) -> Option<T> {
-        self.position(txn).map(|position| self.at(position))
+    pub(crate) fn stored(&self) -> &StoredRows {
+        &self.kept
     }
 
-    /// The position of the row with an id's outcome.
-    pub(crate) fn position(&self, txn: TxnId) -> Option<u64> {
-        self.places.find(txn, |position| self.at(position).id() == Some(txn))
+    /// The size of its files.
+    pub(crate) fn file_bytes(&self) -> u64 {
+        let attributes = self.index.flushed().iter().map(|attributes| attributes.pages());
+        let runs = self.places.runs().iter().map(|run| run.pages());
+        self.kept.flushed.iter().map(|rows| &**rows).chain(attributes).chain(runs).map(Pages::bytes).sum()
+    }
+
+    /// The newest row that records an id and satisfies `is_valid`, which also gets its position.
+    pub(crate) fn find(&self, txn: TxnId, is_valid: impl Fn(u64, &T) -> bool) -> Option<T> {
+        let mut found = self.places.find(txn);
+        if found.is_empty() {
+            return None;
+        }
+        found.sort_unstable();
+        let row = |position| self.at(position).filter(|row| row.id() == Some(txn) && is_valid(position, row));
+        found.into_iter().rev().find_map(row)
     }
 
     /// Positions from `from` on of rows that may have an id, under any account, and where to continue if there may be
     /// more. Flushed rows are found by their sorted ids. Newer rows are scanned, because an index for them would cost
     /// every transfer. Stops after the first rows found, so that some of the budget remains to read them.
     pub(crate) fn with_id(&self, id: TransferId, from: u64, looks: &mut usize) -> (Vec<u64>, Option<u64>) {
-        let StoredRows { chunk, flushed, full, last } = &self.kept;
-        let in_memory = (flushed.len() * CHUNKS * chunk) as u64;
+        let StoredRows { chunk, full, last, .. } = &self.kept;
+        let in_memory = self.kept.in_memory();
         if from < in_memory {
             match look(looks, || self.places.flushed_with(id, from)) {
                 None => return (Vec::new(), Some(from)),
@@ -298,7 +440,8 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
                 Some(left) => *looks = left,
                 None => return (Vec::new(), Some(first + start as u64)),
             }
-            let with_id = (start..end).filter(|row| chunk_rows.row(*row)[T::BEFORE_ID..].starts_with(&id));
+            let has_id = |row: &usize| chunk_rows.row(*row).get(T::BEFORE_ID..).is_some_and(|it| it.starts_with(&id));
+            let with_id = (start..end).filter(has_id);
             let found: Vec<u64> = with_id.map(|row| first + row as u64).collect();
             if !found.is_empty() {
                 return (found, Some(first + end as u64));
@@ -315,51 +458,80 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     /// Prepares the lookup of an id. Returns the page that must be read first, if there is one: a page of ids, later a
     /// page of rows.
     pub(crate) fn prefetch(&mut self, txn: TxnId) -> Option<PageRef> {
-        let position = match self.places.look_ahead(txn) {
-            Some(position) => position,
-            None => match self.places.prefetch(txn) {
-                IdLookup::Absent => return None,
-                IdLookup::In(pages, page) => return Some(PageRef(pages, page)),
-                IdLookup::At(position) => position,
-            },
+        let found = match self.places.prefetch(txn) {
+            Ok(found) => found,
+            Err(page) => return Some(page),
         };
         let batch = self.kept.chunk * CHUNKS;
-        let (pages, page) = (self.kept.flushed.get(position as usize / batch)?, position as usize % batch / PAGE);
-        (!pages.comes_at_once(page)).then(|| PageRef(pages.clone(), page))
+        found.iter().find_map(|position| {
+            let (pages, page) = (self.kept.flushed.get(*position as usize / batch)?, *position as usize % batch / PAGE);
+            (!pages.comes_at_once(page)).then(|| PageRef(pages.clone(), page))
+        })
     }
 
-    /// Appends a row. `digest` covers the row and its position. No other row may have the same id.
+    /// Appends a row. `digest` covers the row and its position.
     pub(crate) fn push(&mut self, row: &T, digest: u128) {
         let position = self.len();
         self.sums.digest = self.sums.digest.wrapping_add(digest);
-        self.index.enter(position, row);
+        self.index.enter(position, Some(row));
         if let Some(txn) = row.id() {
-            self.sums.named += 1;
+            self.sums.named = self.sums.named.wrapping_add(1);
             self.places.insert(txn, position);
         }
-        if (position + 1).is_multiple_of(self.places.together() as u64) {
+        self.kept.last.push(row);
+        self.end_row();
+    }
+
+    /// Appends a gap of a snapshot.
+    pub(crate) fn push_gap(&mut self, sums: Option<Sums>) {
+        self.sums.add(sums.unwrap_or_default());
+        self.index.enter(self.len(), None::<&T>);
+        self.kept.last.push_gap(sums);
+        self.end_row();
+        self.pack();
+    }
+
+    fn end_row(&mut self) {
+        let StoredRows { chunk, full, last, .. } = &mut self.kept;
+        if last.ends.len() < *chunk {
+            return;
+        }
+        let next = last.room_like();
+        full.push_back(Arc::new(std::mem::replace(last, next)));
+        self.sums_of_chunks = self.sums;
+        if self.kept.len().is_multiple_of(self.places.together()) {
             self.sums_at_ends.push_back(self.sums);
         }
-        let StoredRows { chunk, full, last, .. } = &mut self.kept;
-        last.push(row);
-        if last.ends.len() == *chunk {
-            let next = last.room_like();
-            full.push_back(Arc::new(std::mem::replace(last, next)));
+    }
+
+    /// Has the rows that are in memory now compressed when they are flushed.
+    pub(crate) fn pack(&mut self) {
+        self.packed_until = self.len();
+    }
+
+    /// Prepares the log for being continued from another replica's snapshot. That one may have gaps in the last chunk, whose sums
+    /// are only known for the chunk as a whole, so the chunk is dropped. Its ids stay in the index; a lookup checks the row.
+    pub(crate) fn keep_full_chunks(&mut self) {
+        if !self.kept.last.ends.is_empty() {
+            self.kept.last = RowBlock::default();
+            self.index.drop_open_run();
         }
+        (self.sums, self.sweep) = (self.sums_of_chunks, None);
     }
 
     /// Skips a row of a snapshot.
     pub(crate) fn pass(&self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
-        T::decode(reader).map(drop)
+        Stored::<T>::decode(reader).map(drop)
     }
 
-    pub(crate) fn at(&self, position: u64) -> T {
-        self.kept.read(position as usize, |row| from_slice(row).expect("rows in the log decode"))
+    /// The row at a position, which must exist; `None` for a gap.
+    pub(crate) fn at(&self, position: u64) -> Option<T> {
+        self.kept.read(position as usize, Stored::of).row()
     }
 
-    /// The rows from a position on.
-    pub(crate) fn from(&self, position: u64) -> impl Iterator<Item = T> {
-        (position..self.len()).map(|position| self.at(position))
+    /// The rows in a range, each with its position.
+    pub(crate) fn rows(&self, positions: Range<u64>) -> impl Iterator<Item = (u64, T)> {
+        (positions.start..positions.end.min(self.len())).filter_map(|position| Some((position, self.at(position)?)))
     }
 
     /// Captures the current rows for a snapshot, which links the files of all rows whose ids are in runs.
@@ -370,15 +542,16 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             return RowsSnapshot { kept: self.kept.clone(), links: LinkedFiles::default(), files: Vec::new() };
         }
         let (rows, attributes) = (&self.kept.flushed[..linked], &self.index.flushed()[..linked]);
-        let batches = rows.iter().zip(attributes).map(|(rows, attributes)| (rows.file(), attributes.file()));
+        let batches = rows.iter().zip(attributes).map(|(rows, attributes)| (rows.file(), attributes.pages().file()));
+        let runs = self.places.runs().iter().map(|run| run.pages().file());
         let links = LinkedFiles {
             seed: self.seed,
             batch: batch as u64,
             batches: batches.clone().map(|(rows, attributes)| (rows.number(), attributes.number())).collect(),
-            runs: self.places.files().map(|file| file.number()).collect(),
+            runs: runs.clone().map(|file| file.number()).collect(),
             sums: self.sums_of_runs,
         };
-        let files = batches.flat_map(|(rows, attributes)| [rows, attributes]).chain(self.places.files()).cloned();
+        let files = batches.flat_map(|(rows, attributes)| [rows, attributes]).chain(runs).cloned();
         RowsSnapshot { files: files.collect(), links, kept: self.kept.clone() }
     }
 
@@ -388,15 +561,15 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     }
 
     fn next_stretch(&mut self) -> Option<StorageTask> {
-        let StoredRows { flushed, full, .. } = &self.kept;
+        let full = &self.kept.full;
         if self.flush.is_some() || full.len() < self.recent + CHUNKS {
             return None;
         }
         let attributes = self.index.full()?;
-        let first = (flushed.len() * CHUNKS * self.kept.chunk) as u64;
-        let id = |row: &[u8]| from_slice::<T>(row).expect("rows in the log decode").id();
+        let first = self.kept.in_memory();
+        let id = |row: &[u8]| Stored::<T>::of(row).row()?.id();
         let chunks = full.iter().take(CHUNKS).cloned().collect();
-        let job = Job::new(FlushBatch { first, chunks, attributes, id });
+        let job = Job::new(FlushBatch { first, chunks, attributes, id, is_packed: first < self.packed_until });
         self.flush = Some(job.clone());
         Some(StorageTask(Work::FlushBatch(job)))
     }
@@ -405,10 +578,10 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     pub(crate) fn collect_finished(&mut self) {
         if let Some(flushed) = self.flush.as_ref().and_then(|job| job.flushed.get()).cloned() {
             let FlushedRows { rows, attributes, ids } = flushed;
+            self.places.add_flushed(ids, rows.is_packed());
             self.kept.flushed.push(rows);
             self.kept.full.drain(..CHUNKS);
             self.index.add_flushed(attributes);
-            self.places.add_flushed(ids);
             self.flush = None;
         }
         let before = self.places.written();
@@ -479,7 +652,7 @@ mod tests {
 
     /// Checks that every row can be read, however many are flushed.
     fn check(log: &RowLog<Row>, rows: u64) {
-        assert!(log.from(0).eq((0..rows).map(row)), "{rows} rows");
+        assert!(log.rows(0..u64::MAX).map(|(_, row)| row).eq((0..rows).map(row)), "{rows} rows");
         for newest in [false, true] {
             let (of, dates) = (3, Date(0)..=Date(rows));
             let wanted = Wanted { of, ledgers: None, positions: 1..rows, dates, newest, limit: usize::MAX };

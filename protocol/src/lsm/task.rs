@@ -1,13 +1,14 @@
-//! Background tasks for a row log: prefetching pages, flushing rows, merging runs.
+//! Background tasks for a row log: prefetching pages, flushing rows, merging runs, sweeping and scanning.
 
 use std::any::Any;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use super::file::{Pages, RowDevice};
 use super::id_index::Compaction;
 use super::job::{Job, Runnable};
 use super::row_log::FlushBatch;
+use super::sweep::SweepBatch;
 
 /// A page to read before it is needed.
 #[derive(Clone)]
@@ -46,6 +47,8 @@ pub enum Priority {
     Normal,
     /// May involve all rows of the history.
     Background,
+    /// Reads rows for a shard move, which must neither delay flushing nor wait for a long merge.
+    Scan,
 }
 
 /// Work on the history of a ledger, to be done on a thread that may wait for a disk. The ledger continues meanwhile.
@@ -57,6 +60,8 @@ pub(super) enum Work {
     Read(Arc<Job<Reading>>),
     FlushBatch(Arc<Job<FlushBatch>>),
     Compaction(Arc<Job<Compaction>>),
+    Sweep(Arc<Job<SweepBatch>>),
+    Scan(Arc<dyn Fn() + Send + Sync>),
     /// Dropping the last reference frees the value and its files.
     NoUse {
         _value: Arc<dyn Any + Send + Sync>,
@@ -74,6 +79,18 @@ impl StorageTask {
         StorageTask(Work::Read(pages.clone()))
     }
 
+    /// A task that only reads, and the place in which it leaves its result.
+    pub(crate) fn scan<T: Send + Sync + 'static>(
+        work: impl Fn() -> T + Send + Sync + 'static,
+    ) -> (StorageTask, Arc<OnceLock<T>>) {
+        let result = Arc::new(OnceLock::new());
+        let place = result.clone();
+        let work = move || {
+            place.get_or_init(&work);
+        };
+        (StorageTask(Work::Scan(Arc::new(work))), result)
+    }
+
     /// Does the work. [`Ledger::collect_finished`](crate::ledger::Ledger::collect_finished) then uses the result.
     ///
     /// # Errors
@@ -83,6 +100,11 @@ impl StorageTask {
             Work::Read(job) => job.carry_out(device),
             Work::FlushBatch(job) => job.carry_out(device),
             Work::Compaction(job) => job.carry_out(device),
+            Work::Sweep(job) => job.carry_out(device),
+            Work::Scan(work) => {
+                work();
+                Ok(())
+            }
             Work::NoUse { .. } => Ok(()),
         }
     }
@@ -94,7 +116,8 @@ impl StorageTask {
             Work::FlushBatch(_) => Priority::Normal,
             Work::Compaction(job) if job.what.is_long() => Priority::Background,
             Work::Compaction(_) => Priority::Normal,
-            Work::NoUse { .. } => Priority::Background,
+            Work::Sweep(_) | Work::NoUse { .. } => Priority::Background,
+            Work::Scan(_) => Priority::Scan,
         }
     }
 }
@@ -105,6 +128,8 @@ impl fmt::Debug for StorageTask {
             Work::Read(_) => "StorageTask(pages)",
             Work::FlushBatch(_) => "StorageTask(rows)",
             Work::Compaction(_) => "StorageTask(ids)",
+            Work::Sweep(_) => "StorageTask(sweep)",
+            Work::Scan(_) => "StorageTask(scan)",
             Work::NoUse { .. } => "StorageTask(of no use)",
         })
     }

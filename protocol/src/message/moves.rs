@@ -10,7 +10,7 @@ use crate::time::{Date, Span};
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
 
 /// Maximum number of shards that a group copies to others at a time.
-pub const MOVES_LIMIT: usize = 8;
+pub const MOVES_LIMIT: usize = 64;
 
 /// An operator's order to the owner of a shard.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -41,7 +41,7 @@ wire_enum!(MoveAction { 1 => Start, 2 => Pause, 3 => Cancel });
 pub struct Destination {
     /// The group that gets it.
     pub target: GroupId,
-    /// Maximum rate of copying. It is exceeded while writes wait, and if the copy could not catch up otherwise.
+    /// Maximum rate of copying. All moves out of a group share the highest of their rates. It is exceeded while writes wait, and if the copy could not catch up otherwise.
     pub bytes_per_second: u64,
     /// The longest time for draining the shard in one attempt, and again for the last round of copying.
     pub longest_pause: Span,
@@ -202,6 +202,33 @@ pub struct HistoryCursor {
     pub balances: u64,
 }
 wire_struct!(HistoryCursor { posted, outcomes, balances });
+
+impl HistoryCursor {
+    fn zip(self, other: HistoryCursor, of: fn(u64, u64) -> u64) -> HistoryCursor {
+        let (posted, outcomes) = (of(self.posted, other.posted), of(self.outcomes, other.outcomes));
+        HistoryCursor { posted, outcomes, balances: of(self.balances, other.balances) }
+    }
+
+    /// The earlier position in each log.
+    pub(crate) fn earliest(self, other: HistoryCursor) -> HistoryCursor {
+        self.zip(other, u64::min)
+    }
+
+    /// The later position in each log.
+    pub(crate) fn latest(self, other: HistoryCursor) -> HistoryCursor {
+        self.zip(other, u64::max)
+    }
+
+    /// The number of rows before it.
+    pub(crate) fn rows(self) -> u64 {
+        self.posted.saturating_add(self.outcomes).saturating_add(self.balances)
+    }
+
+    /// The number of rows from here up to `end`.
+    pub(crate) fn rows_until(self, end: HistoryCursor) -> u64 {
+        end.zip(self, u64::saturating_sub).rows()
+    }
+}
 
 /// Begins a stream.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

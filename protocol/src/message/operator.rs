@@ -339,6 +339,21 @@ pub struct ReplicaStatus {
     /// The slot of an entry that panics, if the replica is quarantined: it accepts entries, but applies none from there on.
     #[serde(default)]
     pub quarantined: Option<Slot>,
+    /// Its disk space, and the work on its history.
+    #[serde(default)]
+    pub history: Box<HistoryStatus>,
+}
+
+/// A replica's disk space, and the work on its history.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct HistoryStatus {
+    /// The bytes of its history files, its snapshot, and its entries since. The snapshot's size is estimated until the replica has
+    /// written one since it started.
+    pub disk_bytes: u64,
+    /// The rows that it has read for moves since it started.
+    pub rows_read: u64,
+    /// Whether it has yet to give back disk space after a move.
+    pub is_cleaning: bool,
 }
 
 /// The status of a node.
@@ -437,10 +452,10 @@ pub struct PostedPage {
 /// A digest of a range of posted transfers.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct PostedDigest {
-    /// The digest of the rows in the range, in order.
+    /// The digest of the rows that count in the range, in order. Replicas with the same epoch have the same.
     #[serde(with = "strict")]
     pub digest: u128,
-    /// The number of rows in the range on this replica.
+    /// The number of positions in the range on this replica.
     pub rows: u64,
     /// The number of all posted transfers.
     pub total: u64,
@@ -504,7 +519,7 @@ pub struct Totals {
     pub keys: u64,
     /// The size of all keys and values in bytes.
     pub key_bytes: u64,
-    /// The number of ids with an outcome.
+    /// How often an id was recorded, or has arrived with its account.
     pub ids: u64,
     /// The number of transactions in doubt.
     pub in_doubt: u64,
@@ -703,6 +718,12 @@ pub struct ShardStatus {
     pub keys: u64,
     /// The size of all keys and values in bytes.
     pub key_bytes: u64,
+    /// An estimate of its rows in the history. Those of accounts that have left it still count.
+    #[serde(default)]
+    pub rows: u64,
+    /// An estimate of the bytes that it takes on the disk of each replica.
+    #[serde(default)]
+    pub disk_bytes: u64,
 }
 
 /// Starts, pauses or cancels the move of a shard. May be repeated.

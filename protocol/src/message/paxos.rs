@@ -403,8 +403,10 @@ pub struct FetchSnapshot {
     pub slot: Slot,
     /// The offset of the piece; see [`crate::ledger::snapshot::file`].
     pub offset: u64,
+    /// The version that was announced.
+    pub version: u64,
 }
-wire_struct!(FetchSnapshot { slot, offset });
+wire_struct!(FetchSnapshot { slot, offset, version });
 
 /// A piece of a snapshot.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -417,8 +419,10 @@ pub struct SnapshotPiece {
     pub piece: Bytes,
     /// In an announcement: the estimated size of the state and its history on a disk, in bytes.
     pub size: u64,
+    /// Distinguishes snapshots of the same slot, whose pieces must not be mixed: they differ in the rows that were swept.
+    pub version: u64,
 }
-wire_struct!(SnapshotPiece { slot, offset, piece, size });
+wire_struct!(SnapshotPiece { slot, offset, piece, size, version });
 
 /// Tells a witness where the sender's log begins, and how to recognise chosen entries in its own.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

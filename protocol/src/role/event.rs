@@ -119,6 +119,7 @@ Event {
     Relay = "relay",
     Restore = "restore",
     Restored = "restored",
+    Scan = "scan",
     SentAgain = "sent_again",
     Serve = "serve",
     Snapshot = "snapshot",
@@ -133,6 +134,8 @@ Event {
     StartElection = "start_election",
     StepDown = "step_down",
     Suspect = "suspect",
+    Sweep = "sweep",
+    Swept = "swept",
 });
 
 named!(

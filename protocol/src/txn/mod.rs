@@ -72,7 +72,8 @@
 //! serving leader has no record of, and has not begun itself, can never commit. The module `recovery` lists all cases
 //! in a table.
 //!
-//! **Exactly once.** Every group that took part in a transaction keeps its id and outcome. A second request finds the
+//! **Exactly once.** The owner of a transaction's first account, and every other participant, keeps its id and outcome.
+//! A second request finds the
 //! outcome (`Known`), and a second `Prepare` is answered from it, on the credit side, too (hazard S8). A request that
 //! arrives while its transaction is in progress gets the same response (hazard S16).
 //!

@@ -147,10 +147,11 @@ async fn list(context: &Context) -> Outcome {
         let mut row = vec![Cell::text(group.id), Cell::maybe(group.leader().map(|(node, _)| node))];
         row.extend([Role::Voter, Role::Witness, Role::ReadOnly].map(|role| Cell::list(group.nodes(role))));
         row.extend([Cell::number(shards.len()), accounts.map_or(Cell::None, Cell::number)]);
+        row.push(group.disk_bytes().map_or(Cell::None, Cell::number));
         row.push(Cell::maybe(group.members.as_ref().and_then(in_progress)));
         rows.push(row);
     }
-    let headers = ["group", "leader", "voters", "witnesses", "read_only", "shards", "accounts", "change"];
+    let headers = ["group", "leader", "voters", "witnesses", "read_only", "shards", "accounts", "disk_bytes", "change"];
     output::print(context.format, &headers, &rows)?;
     member::require_leaders(&groups)
 }

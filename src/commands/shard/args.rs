@@ -62,7 +62,7 @@ pub enum ShardCommand {
 /// How fast shards are moved.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Pace {
-    /// Maximum copy rate of each move per second, such as `500KiB` or `64MiB` [default: 4MiB]
+    /// Maximum copy rate of each source group per second, such as `500KiB` or `64MiB` [default: 4MiB]
     #[arg(long, value_name = "BYTES", value_parser = rate)]
     pub rate: Option<u64>,
     /// Time limit for each of the two steps of a handover, during which writes wait; the first attempt gets 45ms [default: 2s]

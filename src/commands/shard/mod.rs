@@ -134,11 +134,11 @@ pub(super) async fn execute(context: &Context, mut plan: Plan, options: &MoveOpt
 
 fn show(context: &Context, plan: &Plan) -> Outcome {
     let row = |step: &Step| {
-        let sizes = step.size.into_iter().flat_map(|size| [size.accounts, size.keys, size.key_bytes]);
+        let sizes = step.size.into_iter().flat_map(|size| [size.accounts, size.keys, size.key_bytes, size.disk_bytes]);
         route(step).chain(sizes.map(Cell::number)).collect()
     };
     let rows: Vec<Vec<Cell>> = plan.steps().iter().map(row).collect();
-    output::print(context.format, &["shard", "from", "to", "accounts", "keys", "key_bytes"], &rows)?;
+    output::print(context.format, &["shard", "from", "to", "accounts", "keys", "key_bytes", "disk_bytes"], &rows)?;
     output::remark(format!("Dry run: {} of {} shards would move", rows.len(), plan.survey().map().owners.len()));
     Ok(Exit::Done)
 }

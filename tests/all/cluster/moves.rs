@@ -212,7 +212,6 @@ fn a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled() {
     rig.expect(2, "shard move s0 g4", "there is no group g4; the groups are g1, g2, g3");
     rig.expect(2, "shard move s60-s66 g1", "there is no shard s66; the shards are s0 to s65");
     rig.expect(0, "shard move s0 g1", "Nothing to move");
-    rig.expect(1, "shard move s0-s8 g2 --detach", "9 shards would leave g1 at once");
     rig.expect(1, "shard cancel s0", "there is no move of s0 in progress");
     rig.expect(2, "shard balance --without g1,g2,g3", "leaves no group");
 
@@ -224,7 +223,6 @@ fn a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled() {
     rig.expect(3, "status", "s0 to g3: waiting (no response from g3; ");
     rig.expect(1, "shard move s0 g2", "s0 is already moving to g3");
     rig.says(0, "shard move s1-s7 g3 --detach");
-    rig.expect(1, "shard move s8 g2", "g1 is already moving 8 shards");
     // The moves of g3 are unknown.
     rig.expect(3, "shard pause all", "paused");
 

@@ -268,12 +268,16 @@ fn paxos_message(world: &World, draw: &mut Draw<'_>, node: NodeId, to: RoleKind)
             })
         }
         (false, 5) => PaxosMessage::FetchChosen(FetchChosen { from: slot, mark: None }),
-        (false, 6) => PaxosMessage::FetchSnapshot(FetchSnapshot { slot, offset: draw.number() }),
+        (false, 6) => {
+            // A snapshot's first version is the seed of its replica.
+            let version = 1 + chosen.0 % 3 + 1000 * (start.0 % 2);
+            PaxosMessage::FetchSnapshot(FetchSnapshot { slot, offset: draw.number(), version })
+        }
         (false, 7) => {
             // A snapshot offer, or arbitrary bytes.
             let piece = entries.into_iter().next().filter(|_| draw.once_in(2)).unwrap_or_default();
             let offset = if draw.once_in(2) { 64 } else { draw.number() };
-            PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece, size: 0 })
+            PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece, size: 0, version: 0 })
         }
         (false, _) => PaxosMessage::ChosenEntries(ChosenEntries { start: slot, entries, chosen }),
     }

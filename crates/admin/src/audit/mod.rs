@@ -10,7 +10,8 @@
 //!   digests of ranges. From the first different range on, the postings themselves are compared, and missing, duplicate
 //!   and different ones are reported. The accounts of a replica with a different digest are recomputed from its
 //!   postings.
-//! - Every transfer that was answered `committed` must be known as committed by every replica of both its groups.
+//! - Every transfer that was answered `committed` must be known as committed by every replica of its debit account's
+//!   group. So it must in its credit account's group, if no move has ever affected that: ids only move with the debit account.
 //! - If there are at most [`MATCH_LIMIT`] postings, or if the sums do not agree, the postings of all groups are
 //!   matched: nothing twice, and both sides of every transfer. With more postings, the counts and sums must suffice.
 //!
@@ -32,10 +33,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use drachma_client::Client;
-use drachma_protocol::ids::{GroupId, NodeId, TxnId};
+use drachma_protocol::ids::{Epoch, GroupId, NodeId, TxnId};
 use drachma_protocol::message::client::MapDone;
 use drachma_protocol::message::operator::Totals;
-use drachma_protocol::model::{Posted, Transfer};
+use drachma_protocol::model::{Outcome, Posted, Transfer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -81,14 +82,20 @@ pub async fn audit(
         if passes == PASSES {
             let mut judgement = Judgement::default();
             totals::judge(&round.groups, false, &mut judgement.report);
-            judgement.report.incomplete(format!("{group}: shards keep moving; `drachma shard list` shows the moves"));
+            judgement.report.incomplete(keeps_moving(group));
             break (round, judgement);
         }
         passes += 1;
     };
-    // A group keeps the outcomes of a shard that leaves, so later moves do not matter.
-    audit.look_for(&round, acknowledged, &mut judgement).await;
+    audit.look_for(round, acknowledged, settle, &mut judgement).await;
     judgement.finish()
+}
+
+/// A replica, the indices of some transfers in a batch, and their outcomes there.
+type Outcomes = (GroupId, NodeId, Vec<usize>, Result<Vec<Option<Outcome>>, Silent>);
+
+fn keeps_moving(group: GroupId) -> String {
+    format!("{group}: shards keep moving; `drachma shard list` shows the moves")
 }
 
 fn unseen(silent: &Silent) -> String {
@@ -240,6 +247,9 @@ impl Audit {
         totals: &Totals,
         expected: &Totals,
     ) -> Result<Option<u64>, Silent> {
+        if totals.applied != expected.applied && totals.epoch != expected.epoch {
+            return Ok(None); // A move lies between them, so other postings count.
+        }
         for (from, rows, digest) in ranges.iter().copied() {
             let end = from + u64::from(rows);
             if totals.posted < end && totals.applied < expected.applied {
@@ -331,23 +341,30 @@ impl Audit {
     /// Checks that every replica that must have an acknowledged transfer has it.
     async fn look_for(
         &self,
-        round: &Round,
+        mut round: Round,
         mut acknowledged: impl Iterator<Item = Transfer>,
+        settle: Duration,
         judgement: &mut Judgement,
     ) {
+        let mut passes = 1;
         loop {
             let batch: Vec<Transfer> = acknowledged.by_ref().take(ASKED).collect();
             if batch.is_empty() {
                 return;
             }
             judgement.report.acknowledged += batch.len() as u64;
-            let mut asked = JoinSet::new();
-            for (group, node, places) in self.askings(round, &batch) {
-                let ids = places.iter().map(|place| TxnId::from(&batch[*place])).collect();
-                let fetch = self.fetch.clone();
-                asked.spawn(async move { (group, node, places, fetch.outcomes(node, group, ids).await) });
-            }
-            while let Some(Ok((group, node, places, outcomes))) = asked.join_next().await {
+            let answers = loop {
+                let answers = self.outcomes(&round, &batch).await;
+                // A group forgets the ids of a shard that leaves.
+                let lacks = answers.iter().any(|(.., found)| found.as_ref().is_ok_and(|found| found.contains(&None)));
+                let moved = if lacks { self.moved_since(&round).await } else { None };
+                let Some(group) = moved else { break answers };
+                if passes == PASSES {
+                    return judgement.report.incomplete(keeps_moving(group));
+                }
+                (round, passes) = (self.settle(settle).await, passes + 1);
+            };
+            for (group, node, places, outcomes) in answers {
                 match outcomes {
                     Ok(outcomes) => {
                         let found = places.into_iter().zip(outcomes);
@@ -359,16 +376,33 @@ impl Audit {
         }
     }
 
+    /// Asks for the outcomes of a batch, all replicas in parallel.
+    async fn outcomes(&self, round: &Round, batch: &[Transfer]) -> Vec<Outcomes> {
+        let mut asked = JoinSet::new();
+        for (group, node, places) in self.askings(round, batch) {
+            let ids = places.iter().map(|place| TxnId::from(&batch[*place])).collect();
+            let fetch = self.fetch.clone();
+            asked.spawn(async move { (group, node, places, fetch.outcomes(node, group, ids).await) });
+        }
+        asked.join_all().await
+    }
+
     /// The requests for a batch: for every replica that responds, the indices of the transfers that its group must
     /// know.
     fn askings(&self, round: &Round, batch: &[Transfer]) -> Vec<(GroupId, NodeId, Vec<usize>)> {
         let mut places: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
-        for (place, transfer) in batch.iter().enumerate() {
-            let owners: BTreeSet<GroupId> = [transfer.debit, transfer.credit]
-                .iter()
-                .filter_map(|account| self.map.map.shard_of(*account))
+        let is_unmoved = |view: &&GroupView| view.seen().all(|(_, totals)| totals.epoch == Epoch(1));
+        let unmoved: BTreeSet<GroupId> = round.groups.iter().filter(is_unmoved).map(|view| view.group).collect();
+        let groups_of = |account| {
+            self.map
+                .map
+                .shard_of(account)
+                .into_iter()
                 .flat_map(|shard| round.placement.groups_of(shard).iter().copied())
-                .collect();
+        };
+        for (place, transfer) in batch.iter().enumerate() {
+            let of_credit = groups_of(transfer.credit).filter(|group| unmoved.contains(group));
+            let owners: BTreeSet<GroupId> = groups_of(transfer.debit).chain(of_credit).collect();
             owners.into_iter().for_each(|group| places.entry(group).or_default().push(place));
         }
         let seen = round.groups.iter().flat_map(|view| view.seen().map(|(node, _)| (view.group, node)));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{GroupId, ShardId};
-use drachma_protocol::message::operator::{PageCall, PostedPage};
+use drachma_protocol::message::operator::{PageCall, PostedPage, ShardStatus};
 use drachma_protocol::model::{Posted, Sides};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::plan::capacity::{COST_IN_BATCHES, COST_OF_SINGLES, Traffic};
@@ -23,7 +23,7 @@ const HANDOVER: f64 = 0.1;
 pub struct Forecast {
     /// The moves, by source and target.
     pub routes: BTreeMap<(GroupId, GroupId), Route>,
-    /// The duration of all moves. Sources work in parallel, each on one shard at a time.
+    /// The duration of all moves. Sources work in parallel; the moves of each share its rate.
     pub seconds: f64,
     /// The number of recent transfers that the figures below rest on; `None` if there were too few, so that they assume
     /// random accounts.
@@ -45,8 +45,10 @@ pub struct Route {
     pub shards: Vec<ShardId>,
     /// Their accounts.
     pub accounts: u64,
-    /// Their estimated size, with their history.
+    /// The estimated size of their copy, with their history.
     pub bytes: u64,
+    /// The estimated space that they take on the disk of each replica.
+    pub disk_bytes: u64,
     /// The estimated duration.
     pub seconds: f64,
 }
@@ -62,7 +64,7 @@ pub(super) async fn forecast(
         return Ok(None);
     }
     let newest = newest(admin, survey).await?;
-    let routes = routes(survey, &steps, &newest, pace);
+    let routes = routes(survey, &steps, pace);
     let of_source = |source| routes.iter().filter(|((from, _), _)| *from == source).map(|it| it.1.seconds).sum::<f64>();
     let seconds = routes.keys().map(|(from, _)| of_source(*from)).fold(0.0, f64::max);
     let owners: Vec<GroupId> =
@@ -93,23 +95,16 @@ async fn newest(admin: &Admin, survey: &Survey) -> Result<BTreeMap<GroupId, Post
     Ok(pages)
 }
 
-fn routes(
-    survey: &Survey,
-    steps: &[Step],
-    newest: &BTreeMap<GroupId, PostedPage>,
-    pace: Pace,
-) -> BTreeMap<(GroupId, GroupId), Route> {
+fn routes(survey: &Survey, steps: &[Step], pace: Pace) -> BTreeMap<(GroupId, GroupId), Route> {
     let mut routes: BTreeMap<_, Route> = BTreeMap::new();
     for Step { shard, from, to, .. } in steps.iter().copied() {
-        // A group does not count its history by shard.
-        let postings =
-            newest.get(&from).map_or(0, |page| page.total / survey.map().shards_of(from).len().max(1) as u64);
-        let (accounts, bytes) =
-            survey.size(shard).map_or((0, 0), |it| (it.accounts, estimate::shard_bytes(it, postings)));
+        let size = |it: &ShardStatus| (it.accounts, estimate::shard_bytes(it), it.disk_bytes);
+        let (accounts, bytes, disk_bytes) = survey.size(shard).map(size).unwrap_or_default();
         let route = routes.entry((from, to)).or_default();
         route.shards.push(shard);
         route.accounts = route.accounts.saturating_add(accounts);
         route.bytes = route.bytes.saturating_add(bytes);
+        route.disk_bytes = route.disk_bytes.saturating_add(disk_bytes);
         route.seconds += HANDOVER + bytes as f64 / pace.destination(to).bytes_per_second as f64;
     }
     routes

@@ -29,8 +29,8 @@ pub enum Event<'a> {
 }
 
 impl Plan {
-    /// Orders the moves, and waits until all have ended. Each group gives up one shard at a time, because each move reads its
-    /// whole history. Moves that are in progress or paused continue at the new pace.
+    /// Orders the moves, and waits until all have ended. Each group gives up to [`MOVES_LIMIT`] shards at once, which share one
+    /// pass over its history. Moves that are in progress or paused continue at the new pace.
     ///
     /// # Errors
     /// If a move is refused or cancelled, or a group does not confirm an order. No further move is started then.
@@ -100,15 +100,16 @@ impl Execution<'_> {
 
     /// Orders the moves whose turn has come. Those that are in progress already get the new pace at once.
     async fn order(&mut self) -> Result<(), Error> {
+        // A move that joins late makes the pass begin again, so the next moves of a group wait until all others have ended.
+        let is_busy = |step: &&Step| step.is_ordered() && step.status.is_some_and(|it| it.phase != MovePhase::Paused);
+        let busy: BTreeSet<GroupId> = self.plan.steps.iter().filter(is_busy).map(|step| step.from).collect();
         for is_running in [true, false] {
             for index in 0..self.plan.steps.len() {
                 let Step { shard, from, .. } = self.plan.steps[index];
-                let is_busy = |step: &Step| {
-                    step.is_ordered() && step.from == from && step.status.is_none_or(|it| it.phase != MovePhase::Paused)
-                };
+                let ordered = || self.plan.steps.iter().filter(|step| step.is_ordered() && step.from == from).count();
                 if self.plan.steps[index].stage == Stage::Planned
                     && self.plan.survey.undecided(shard).is_some() == is_running
-                    && (is_running || self.detach || !self.plan.steps.iter().any(is_busy))
+                    && (is_running || self.detach || !busy.contains(&from) && ordered() < MOVES_LIMIT)
                 {
                     self.start(index).await?;
                 }

@@ -30,7 +30,7 @@ pub type Targets = BTreeMap<ShardId, GroupId>;
 /// How fast shards move. The defaults are those of [`Destination::new`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pace {
-    /// Maximum copy rate of each move.
+    /// Maximum copy rate of each source group.
     pub bytes_per_second: Option<u64>,
     /// Time limit for each of the two steps of a handover, during which writes wait.
     pub longest_pause: Option<Span>,

@@ -1,12 +1,9 @@
 //! Applies move commands at the target: starts the copy, imports its pieces, and executes the decision.
 
-use std::collections::{BTreeMap, VecDeque};
-
-use smallvec::SmallVec;
+use std::collections::BTreeMap;
 
 use super::departure::output;
-use super::transfer::AHEAD;
-use crate::ids::{AccountId, MoveId, Term, TxnId};
+use crate::ids::{MoveId, Term};
 use crate::ledger::history::posted::PostedRow;
 use crate::ledger::moves::{Arrival, ShardRow, may_arrive};
 use crate::ledger::section::Fault;
@@ -73,8 +70,6 @@ pub(super) struct Importing {
     piece: Piece,
     /// The offset of the first row that is not decoded.
     at: usize,
-    /// Decoded rows, whose pages of the history are being read.
-    ahead: VecDeque<ShardRow>,
     /// This group's number for each of the source's.
     users: BTreeMap<UserNumber, UserNumber>,
 }
@@ -88,7 +83,7 @@ impl Importing {
             outputs.push(output(MoveOutput::Progress(progress)));
             return None;
         }
-        Some(Box::new(Importing { piece, at: 0, ahead: VecDeque::new(), users: BTreeMap::new() }))
+        Some(Box::new(Importing { piece, at: 0, users: BTreeMap::new() }))
     }
 
     /// Performs the next step; returns `None` after the last.
@@ -97,33 +92,20 @@ impl Importing {
         state: &mut LedgerState,
         outputs: &mut Vec<Output>,
     ) -> Option<Box<Importing>> {
-        let result = match self.ahead.pop_front() {
-            Some(row) => self.import(state, row),
-            None if self.at < self.piece.rows.len() => self.look_ahead(state),
-            None => return self.finish(state, true, outputs),
-        };
-        if result.is_ok() { Some(self) } else { self.finish(state, false, outputs) }
-    }
-
-    /// Decodes the next rows, and collects the pages for looking up their ids.
-    fn look_ahead(&mut self, state: &mut LedgerState) -> Result<(), Fault> {
-        let mut reader = Reader::new(&self.piece.rows[self.at..]);
-        while reader.remaining() > 0 && self.ahead.len() < AHEAD {
-            self.ahead.push_back(ShardRow::decode(&mut reader).map_err(|_| "a malformed row")?);
+        if self.at == self.piece.rows.len() {
+            return self.finish(state, true, outputs);
         }
+        let mut reader = Reader::new(&self.piece.rows[self.at..]);
+        let row = ShardRow::decode(&mut reader).map_err(|_| "a malformed row");
         self.at = self.piece.rows.len() - reader.remaining();
-        let id = |row: &ShardRow| match row {
-            ShardRow::Posted((posted, _)) if posted.transaction.is_none() => Some(TxnId::from(&posted.transfer)),
-            ShardRow::Outcome((txn, _)) => Some(*txn),
-            _ => None,
-        };
-        let is_foreign = |txn: &TxnId| !is_here(state, txn.first);
-        let ids: SmallVec<[TxnId; AHEAD]> = self.ahead.iter().filter_map(id).filter(is_foreign).collect();
-        state.history.forget_pages();
-        state.history.fetch(&ids);
-        Ok(())
+        if row.and_then(|row| self.import(state, row)).is_ok() {
+            Some(self)
+        } else {
+            self.finish(state, false, outputs)
+        }
     }
 
+    /// Appends a row. Nothing is looked up, because an id may have several rows (hazard G30).
     fn import(&mut self, state: &mut LedgerState, row: ShardRow) -> Result<(), Fault> {
         const FOREIGN: Fault = "a row of another shard";
         let shard = self.piece.stream.id.shard;
@@ -131,12 +113,9 @@ impl Importing {
         let user = |number| self.users.get(&number).copied().unwrap_or(UserNumber::NONE);
         match row {
             ShardRow::User((number, name)) => drop(self.users.insert(number, state.users.number(Some(&name)))),
-            ShardRow::Posted((posted, by)) => {
-                let (posted, txn) = (with_sides(posted, is_in).ok_or(FOREIGN)?, TxnId::from(&posted.transfer));
-                // If this group has taken part, it knows the id already.
-                let named =
-                    posted.transaction.is_none() && !is_here(state, txn.first) && state.history.outcome(txn).is_none();
-                state.history.push_posted(&PostedRow { posted, named, by: user(by) }, posted.transfer.checksum());
+            ShardRow::Posted(row) => {
+                let posted = with_sides(row.posted, is_in).ok_or(FOREIGN)?;
+                state.history.import_posted(PostedRow { posted, by: user(row.by), ..row });
             }
             ShardRow::Outcome((txn, mut row))
                 if is_in(txn.first) && row.outcome != Outcome::Rejected(Reason::IdConflict) =>
@@ -144,7 +123,7 @@ impl Importing {
                 row.by = user(row.by);
                 state.history.import_outcome(txn, row);
             }
-            ShardRow::Balances(row) if is_in(row.after.account) => state.history.push_balances(row),
+            ShardRow::Balances(row) if is_in(row.after.account) => state.history.import_balances(row),
             ShardRow::Replies((txn, replies)) if is_in(txn.first) => state.replies.import(txn, &replies),
             ShardRow::Outcome(_) | ShardRow::Balances(_) | ShardRow::Replies(_) => return Err(FOREIGN),
             ShardRow::Table(mut row) => {
@@ -187,10 +166,6 @@ impl Importing {
         );
         None
     }
-}
-
-fn is_here(state: &LedgerState, account: AccountId) -> bool {
-    state.shards.map().shard_of(account).is_some_and(|shard| state.shards.own().has(shard))
 }
 
 /// Carries out the source's decision, and acknowledges it. A commit without a complete copy is never acknowledged (hazard

@@ -329,10 +329,11 @@ impl Ending {
                 let Some(place) = it.place else { return };
                 let places = if is_home { (Some(place), None) } else { (None, Some(place)) };
                 let posting = Posting::new(*transfer, it.checksum, places).expect("one account is here");
-                // The outcome may have come first, with the shard of the debit account (hazard G3).
-                let is_new = is_home || state.view().outcome(txn).is_none();
-                let posting = if is_new { posting.named() } else { posting };
-                state.post_all(&[posting], Stamp { date: end.date.unwrap_or_default(), by }, None);
+                // Even if the outcome has come first, with the debit account, which may leave again (hazards G3, G7).
+                state.post_all(&[posting.named()], Stamp { date: end.date.unwrap_or_default(), by }, None);
+            }
+            Verdict::Reject(reason) if !is_home => {
+                state.history.pin(txn, Some(transfer.digest()), Outcome::Rejected(reason), state.clock.stamp(by));
             }
             Verdict::Reject(reason) => {
                 if state.view().outcome(txn).is_none() {

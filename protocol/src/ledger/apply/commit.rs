@@ -53,19 +53,6 @@ fn is_sound(shards: &Shards, Begin { txn, attempt, participants, .. }: &Begin, a
         && shards.closing(participants.shards_of(home).iter().copied()).is_none()
 }
 
-/// Records an outcome that another group has decided. It may have arrived before, with the shard of its id (hazard G3).
-fn record_decided(
-    state: &mut LedgerState,
-    txn: TxnId,
-    digest: Option<ContentDigest>,
-    outcome: Outcome,
-    by: UserNumber,
-) {
-    if state.view().outcome(txn).is_none() {
-        state.record(txn, digest, outcome, by);
-    }
-}
-
 /// Whether this group alone decides an operation in progress under the id. Another group that does so, too, is faulty.
 fn decides_now(state: &LedgerState, txn: TxnId) -> bool {
     state.commits.is_live(txn) || state.admission.queue().named(txn).is_some()
@@ -415,7 +402,7 @@ impl LedgerState {
             return self.record(held.txn, Some(held.digest), Outcome::Committed, held.by);
         }
         planted!(Bug::OutcomeForgotten => return, else {});
-        record_decided(self, held.txn, Some(held.digest), Outcome::Committed, held.by);
+        self.history.pin(held.txn, Some(held.digest), Outcome::Committed, self.clock.stamp(held.by));
     }
 
     /// Participant: applies the coordinator's decision.
@@ -455,7 +442,8 @@ impl LedgerState {
                 if let Verdict::Reject(reason) = verdict
                     && (reason == Reason::Cancelled || (has_content && reason != Reason::IdConflict))
                 {
-                    record_decided(self, txn, digest, Outcome::Rejected(reason), by.unwrap_or(UserNumber::NONE));
+                    let stamp = self.clock.stamp(by.unwrap_or(UserNumber::NONE));
+                    self.history.pin(txn, digest, Outcome::Rejected(reason), stamp);
                 }
             }
         }

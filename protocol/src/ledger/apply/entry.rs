@@ -371,6 +371,7 @@ impl LedgerState {
 }
 
 fn carry_out_move(state: &mut LedgerState, command: MoveCommand, outputs: &mut Vec<Output>) -> Option<Job> {
+    let may_change_residents = matches!(command, MoveCommand::Commit(_) | MoveCommand::Expect(_) | MoveCommand::End(_));
     match command {
         MoveCommand::Order((number, order)) => {
             let result = departure::order(state, order, outputs);
@@ -385,6 +386,9 @@ fn carry_out_move(state: &mut LedgerState, command: MoveCommand, outputs: &mut V
         MoveCommand::Import(piece) => return Importing::open(state, piece, outputs).map(Job::Importing),
         MoveCommand::End(end) => arrival::end(state, end, outputs),
         MoveCommand::Close(number) => outputs.push(departure::output(MoveOutput::Closed(number, close::close(state)))),
+    }
+    if may_change_residents {
+        state.history.set_residents(state.moves.residents(&state.shards));
     }
     None
 }

@@ -23,8 +23,12 @@ pub(super) fn lose_holds(state: &mut LedgerState, now: Date) {
 
 /// Posts the transfer with this id a second time.
 pub(super) fn post_again(state: &mut LedgerState, txn: TxnId) {
-    let transfer =
-        state.history.posted().from(0).map(|row| row.posted.transfer).find(|other| TxnId::from(other) == txn);
+    let transfer = state
+        .history
+        .posted()
+        .rows(0..u64::MAX)
+        .map(|(_, row)| row.posted.transfer)
+        .find(|other| TxnId::from(other) == txn);
     if let Some(transfer) = transfer
         && let Ok(effects) = effects_in(state, state.shards.scope(None), &transfer)
     {

@@ -177,6 +177,7 @@ impl LedgerState {
         for post in posts {
             let row = self.shards.post(post, stamp, transaction);
             self.history.push_posted(&row, post.checksum);
+            post.shards().for_each(|shard| self.history.count_row(shard));
             // A transaction writes the rows of all its operations together.
             if transaction.is_none() && post.places().any(|place| self.shards.row(place).flags.has(Flags::HISTORY)) {
                 let mut legs = Legs::default();

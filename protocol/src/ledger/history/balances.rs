@@ -1,10 +1,13 @@
 //! Account balance histories: one row per change, in posting order.
 
+use super::History;
 use super::attribute::Attribute;
+use super::linked::Log;
+use super::residents::Origin;
 use crate::lsm::attribute_index::Indexed;
 use crate::model::BalancesAt;
 use crate::time::Date;
-use crate::wire::codec::wire_struct;
+use crate::wire::codec::{to_vec, wire_struct};
 
 /// The four totals of an account.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -36,6 +39,32 @@ pub(crate) struct BalanceRow {
     pub(crate) change: BalanceChange,
 }
 wire_struct!(BalanceRow { after, change });
+
+impl BalanceRow {
+    pub(crate) fn origin(&self, position: u64) -> Origin {
+        Origin { log: Log::Balances, position }
+    }
+
+    pub(super) fn digest(&self, position: u64) -> u128 {
+        let mut bytes = to_vec(&(position, self));
+        bytes.push(b'b');
+        xxhash_rust::xxh3::xxh3_128(&bytes)
+    }
+}
+
+impl History {
+    /// Records the balances of an account after a change.
+    pub(crate) fn push_balances(&mut self, row: BalanceRow) {
+        self.count_row_of(row.after.account, row.origin(self.balances.len()));
+        self.balances.push(&row, row.digest(self.balances.len()));
+    }
+
+    /// Adds a row that arrives with its account.
+    pub(crate) fn import_balances(&mut self, row: BalanceRow) {
+        self.push_balances(row);
+        self.balances.pack();
+    }
+}
 
 // Totals saturate, because a statement takes them from the client's cursor.
 impl AccountTotals {

@@ -3,10 +3,14 @@
 use std::sync::Arc;
 
 use super::History;
-use crate::ledger::section::Rows;
+use super::balances::BalanceRow;
+use super::outcomes::{Named, hash};
+use super::posted::PostedRow;
+use crate::ledger::section::{Fault, Rows};
 use crate::lsm::RowFile;
 use crate::lsm::attribute_index::Indexed;
-use crate::lsm::row_log::{LinkedFiles, Lost, Opener, RowLog, RowsSnapshot};
+use crate::lsm::row_log::{LinkedFiles, Lost, Opener, RowLog, RowsSnapshot, Stored};
+use crate::model::{Outcome, Reason};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
 /// One of the logs of the history.
@@ -34,14 +38,16 @@ pub struct RowAt {
     pub position: u64,
 }
 
-/// The files of the history that a snapshot refers to.
+/// The files of the history that a snapshot refers to, and what else only its replica knows.
 #[derive(Clone, Debug)]
 pub(crate) struct Linked {
     ids: LinkedFiles,
     posted: LinkedFiles,
     balances: LinkedFiles,
+    rows_by_shard: Vec<u64>,
+    needs_sweep: bool,
 }
-wire_struct!(Linked { ids, posted, balances });
+wire_struct!(Linked { ids, posted, balances, rows_by_shard, needs_sweep });
 
 impl Linked {
     pub(crate) fn of(&self, log: Log) -> &LinkedFiles {
@@ -81,10 +87,16 @@ impl HistorySnapshot {
 impl History {
     /// Captures the current rows.
     pub(crate) fn snapshot(&self) -> HistorySnapshot {
-        // Prefetched pages only matter within an entry.
-        let History { posted, outcomes, balances, prefetch: _ } = self;
+        // Prefetched pages only matter within an entry, and the residents are derived.
+        let History { posted, outcomes, balances, prefetch: _, residents: _, rows_by_shard, is_stale: _ } = self;
         let (posted, ids, balances) = (posted.snapshot(), outcomes.snapshot(), balances.snapshot());
-        let linked = Linked { ids: ids.links.clone(), posted: posted.links.clone(), balances: balances.links.clone() };
+        let linked = Linked {
+            ids: ids.links.clone(),
+            posted: posted.links.clone(),
+            balances: balances.links.clone(),
+            rows_by_shard: rows_by_shard.clone(),
+            needs_sweep: self.needs_sweep(),
+        };
         HistorySnapshot { linked, posted, ids, balances }
     }
 
@@ -117,6 +129,40 @@ impl History {
             Log::Ids => self.outcomes.pass(reader),
             Log::Balances => self.balances.pass(reader),
         }
+    }
+
+    /// Loads the next posted transfer of a snapshot.
+    pub(crate) fn load_posted(&mut self, row: Stored<PostedRow>) {
+        match row {
+            Stored::Row(row) => self.push_posted(&row, row.posted.transfer.checksum()),
+            Stored::Gap(sums) => self.posted.push_gap(sums),
+        }
+    }
+
+    /// Loads the next outcome of a snapshot.
+    pub(crate) fn load_outcome(&mut self, row: Stored<Named>) -> Result<(), Fault> {
+        match row {
+            Stored::Row((_, row)) if row.outcome == Outcome::Rejected(Reason::IdConflict) => {
+                return Err("an id with a conflict as its outcome");
+            }
+            Stored::Row((txn, row)) => self.outcomes.push(&(txn, row), hash(txn, &row)),
+            Stored::Gap(sums) => self.outcomes.push_gap(sums),
+        }
+        Ok(())
+    }
+
+    /// Loads the next balances of a snapshot.
+    pub(crate) fn load_balances(&mut self, row: Stored<BalanceRow>) {
+        match row {
+            Stored::Row(row) => self.balances.push(&row, row.digest(self.balances.len())),
+            Stored::Gap(sums) => self.balances.push_gap(sums),
+        }
+    }
+
+    /// Takes over the estimates and the unfinished clean-up of a snapshot.
+    pub(crate) fn load_notes(&mut self, linked: &Linked) {
+        self.rows_by_shard.iter_mut().zip(&linked.rows_by_shard).for_each(|(own, rows)| *own = *rows);
+        self.is_stale |= linked.needs_sweep;
     }
 
     /// Whether linked files fit the parameters of these tables.

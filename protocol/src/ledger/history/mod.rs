@@ -1,7 +1,8 @@
-//! A group's history: immutable, permanent rows. Most of a group's data is here.
+//! A group's history: immutable rows. Most of a group's data is here.
 //!
 //! It consists of three logs ([`RowLog`]): the [posted transfers](posted), the [other outcomes](outcomes), and the
-//! [balances] of accounts that store them, in the order of the changes.
+//! [balances] of accounts that store them, in the order of the changes. [`residents`] decides which rows count after shards
+//! have moved, and the [clean-up](sweep) removes the others.
 
 pub(crate) mod attribute;
 pub(crate) mod balances;
@@ -9,17 +10,24 @@ pub(crate) mod linked;
 pub(crate) mod outcomes;
 pub(crate) mod posted;
 mod prefetch;
+pub(crate) mod residents;
+pub(crate) mod sweep;
 
-use crate::ids::TxnId;
+use std::sync::Arc;
+
+use crate::ids::{AccountId, ShardId, TxnId};
 use crate::ledger::section::Rows;
 use crate::lsm::StorageTask;
 use crate::lsm::row_log::{RowLog, RowsSnapshot};
 use crate::message::moves::HistoryCursor;
-use crate::wire::codec::to_vec;
 use balances::BalanceRow;
 use outcomes::OutcomeRow;
 use posted::PostedRow;
 use prefetch::Prefetch;
+use residents::{Origin, Residents};
+
+/// The bytes that a row takes in files, with its index entries.
+pub(crate) const ROW_DISK_BYTES: u64 = 120;
 
 /// The history of a group.
 #[derive(Clone)]
@@ -28,23 +36,69 @@ pub(crate) struct History {
     outcomes: RowLog<(TxnId, OutcomeRow)>,
     balances: RowLog<BalanceRow>,
     prefetch: Prefetch,
+    residents: Arc<Residents>,
+    /// The rows that each shard has got here, for estimates. Not part of the digest.
+    rows_by_shard: Vec<u64>,
+    /// Whether rows have stopped counting since the last sweep began. Replicas differ in it.
+    is_stale: bool,
 }
 
 impl History {
     /// An empty history. `seed` and `parts` are for the hash tables.
-    pub(crate) fn new(seed: u64, parts: usize) -> History {
+    pub(crate) fn new(seed: u64, parts: usize, residents: Residents) -> History {
         History {
             posted: RowLog::new(seed, parts),
             outcomes: RowLog::new(seed, parts),
             balances: RowLog::new(seed, parts),
             prefetch: Prefetch::default(),
+            rows_by_shard: vec![0; residents.shards()],
+            residents: Arc::new(residents),
+            is_stale: false,
         }
     }
 
-    /// A copy of the rows for another ledger. Shares files and full chunks.
-    pub(crate) fn rows(&self) -> History {
-        let History { posted, outcomes, balances, prefetch: _ } = self.clone();
-        History { posted, outcomes, balances, prefetch: Prefetch::default() }
+    /// The rows with which loading a later snapshot can begin.
+    pub(crate) fn into_known(mut self) -> History {
+        (self.is_stale, self.prefetch) = (self.needs_sweep(), Prefetch::default());
+        self.posted.keep_full_chunks();
+        self.outcomes.keep_full_chunks();
+        self.balances.keep_full_chunks();
+        self
+    }
+
+    /// Which rows count.
+    pub(crate) fn residents(&self) -> &Arc<Residents> {
+        &self.residents
+    }
+
+    /// Changes which rows count, after a move has begun or ended.
+    pub(crate) fn set_residents(&mut self, residents: Residents) {
+        self.is_stale |= self.residents.exceeds(&residents);
+        let rows = (0..).map(ShardId).zip(&mut self.rows_by_shard);
+        rows.filter(|(shard, _)| !residents.has(*shard)).for_each(|(_, rows)| *rows = 0);
+        self.residents = Arc::new(residents);
+    }
+
+    /// An estimate of the rows that a copy of a shard would have.
+    pub(crate) fn rows_of(&self, shard: ShardId) -> u64 {
+        self.rows_by_shard[usize::from(shard.0)]
+    }
+
+    /// Counts a new row of a shard.
+    pub(crate) fn count_row(&mut self, shard: ShardId) {
+        let rows = &mut self.rows_by_shard[usize::from(shard.0)];
+        *rows = rows.saturating_add(1);
+    }
+
+    fn count_row_of(&mut self, account: AccountId, origin: Origin) {
+        self.residents.shard_of(account, origin).into_iter().for_each(|shard| self.count_row(shard));
+    }
+
+    /// The size of its files, and the number of rows that are not in files.
+    pub(crate) fn size(&self) -> (u64, u64) {
+        let flushed = [self.posted.stored(), self.outcomes.stored(), self.balances.stored()].map(|it| it.in_memory());
+        let files = self.posted.file_bytes() + self.outcomes.file_bytes() + self.balances.file_bytes();
+        (files, self.len() - flushed.iter().sum::<u64>())
     }
 
     /// The posted transfers.
@@ -72,16 +126,9 @@ impl History {
         HistoryCursor { posted: self.posted.len(), outcomes: self.outcomes.len(), balances: self.balances.len() }
     }
 
-    /// The number of ids with an outcome.
+    /// How often an id was recorded or imported.
     pub(crate) fn ids(&self) -> u64 {
-        self.outcomes.len() + self.posted.sums().named
-    }
-
-    /// Records the balances of an account after a change.
-    pub(crate) fn push_balances(&mut self, row: BalanceRow) {
-        let mut bytes = to_vec(&(self.balances.len(), row));
-        bytes.push(b'b');
-        self.balances.push(&row, xxhash_rust::xxh3::xxh3_128(&bytes));
+        self.outcomes.len().wrapping_add(self.posted.sums().named)
     }
 
     /// The order-independent digest of all rows.

@@ -1,14 +1,19 @@
-//! The outcomes of ids, kept permanently.
+//! The outcomes of ids.
 //!
 //! A transfer posted on its own, by far the most frequent case, needs no separate record: its row in the
 //! [log](super::posted) is its outcome. Every other outcome has a row here.
+//!
+//! **A group knows an id** by a row that counts for the id's first account, or by a *pinned* row: one that it has written as a
+//! participant for another home. The first kind moves with the account (hazard G6). The second stays for ever, because a prepare or
+//! a decision may arrive again at any time (hazard G7). No other row is ever found, whether it is still on the disk or not.
 
 use super::History;
+use super::linked::Log;
 use super::posted::PostedRow;
+use super::residents::{Origin, Residents};
 use crate::ids::TxnId;
 use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
-use crate::ledger::section::Fault;
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::lsm::attribute_index::Indexed;
 use crate::model::{ContentDigest, Outcome, Reason, Transfer};
@@ -54,11 +59,24 @@ pub(crate) struct OutcomeRow {
     pub(crate) posted: u64,
     /// The user who asked for the operation, or cancelled it.
     pub(crate) by: UserNumber,
+    /// Whether the group has recorded it as a participant for another home.
+    pub(crate) is_pinned: bool,
 }
-wire_struct!(OutcomeRow { digest, any, outcome, at, posted, by });
+wire_struct!(OutcomeRow { digest, any, outcome, at, posted, by, is_pinned });
+
+impl OutcomeRow {
+    pub(crate) fn origin(&self, position: u64) -> Origin {
+        Origin { log: Log::Ids, position }
+    }
+
+    /// Whether the group knows an id by this row.
+    pub(crate) fn is_record(&self, txn: TxnId, position: u64, residents: &Residents) -> bool {
+        self.is_pinned || residents.needs(txn.first, self.origin(position))
+    }
+}
 
 /// An id with its outcome.
-type Named = (TxnId, OutcomeRow);
+pub(crate) type Named = (TxnId, OutcomeRow);
 
 impl Indexed for Named {
     type Attribute = Attribute;
@@ -87,13 +105,14 @@ enum Record {
 
 impl History {
     fn find(&self, txn: TxnId) -> Option<Record> {
-        self.posted.find(txn).map(Record::Posted).or_else(|| self.outcomes.find(txn).map(|(_, row)| Record::Row(row)))
+        let posted = self.posted.find(txn, |position, row| row.is_record(position, &self.residents));
+        let other = || self.outcomes.find(txn, |position, (_, row)| row.is_record(txn, position, &self.residents));
+        posted.map(Record::Posted).or_else(|| other().map(|(_, row)| Record::Row(row)))
     }
 
     /// The outcome of an id, whatever its content.
     pub(crate) fn outcome(&self, txn: TxnId) -> Option<Outcome> {
-        let posted = self.posted.position(txn).map(|_| Outcome::Committed);
-        posted.or_else(|| self.outcomes.find(txn).map(|(_, row)| row.outcome))
+        self.outcome_by(txn).map(|(outcome, _)| outcome)
     }
 
     /// The outcome of an id, and its user.
@@ -126,46 +145,43 @@ impl History {
         }
     }
 
-    /// Records an outcome. It must be the first one of the id.
-    pub(crate) fn record(
-        &mut self,
-        txn: TxnId,
-        digest: Option<ContentDigest>,
-        outcome: Outcome,
-        Stamp { date: at, by }: Stamp,
-    ) {
+    /// Records an outcome at the id's home. It must be the first one of the id.
+    pub(crate) fn record(&mut self, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, stamp: Stamp) {
+        assert!(self.find(txn).is_none(), "an outcome is final");
+        self.push_outcome(txn, self.new_row(digest, outcome, stamp));
+    }
+
+    /// Records an outcome that another group has decided. A commit always gets a row: the group may know the id already, but only
+    /// for as long as its first account is here (hazards G3, G7).
+    pub(crate) fn pin(&mut self, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, stamp: Stamp) {
+        if outcome == Outcome::Committed || self.find(txn).is_none() {
+            let row = OutcomeRow { is_pinned: true, ..self.new_row(digest, outcome, stamp) };
+            self.outcomes.push(&(txn, row), hash(txn, &row));
+        }
+    }
+
+    fn new_row(&self, digest: Option<ContentDigest>, outcome: Outcome, Stamp { date: at, by }: Stamp) -> OutcomeRow {
+        assert!(outcome != Outcome::Rejected(Reason::IdConflict), "a conflict is not recorded");
         // Outcomes of cancels apply to any content: either the id was unknown, or the cancel ended whatever was in
         // progress.
         let any = digest.is_none() || outcome == Outcome::Rejected(Reason::Cancelled);
-        let row = OutcomeRow { digest: digest.unwrap_or_default(), any, outcome, at, posted: self.posted.len(), by };
-        assert!(row.outcome != Outcome::Rejected(Reason::IdConflict), "a conflict is not recorded");
-        assert!(self.insert(txn, row), "an outcome is final");
+        let (digest, posted) = (digest.unwrap_or_default(), self.posted.len());
+        OutcomeRow { digest, any, outcome, at, posted, by, is_pinned: false }
     }
 
-    /// Adds a row; returns false if the id already has one.
-    fn insert(&mut self, txn: TxnId, row: OutcomeRow) -> bool {
-        if self.find(txn).is_some() {
-            return false;
-        }
+    fn push_outcome(&mut self, txn: TxnId, row: OutcomeRow) {
+        self.count_row_of(txn.first, row.origin(self.outcomes.len()));
         self.outcomes.push(&(txn, row), hash(txn, &row));
-        true
     }
 
-    /// Adds the outcome of an id that arrives with its shard, unless this group knows it from its own part.
+    /// Adds the outcome of an id that arrives with its first account.
     pub(crate) fn import_outcome(&mut self, txn: TxnId, row: OutcomeRow) {
-        self.insert(txn, OutcomeRow { posted: self.posted.len(), ..row });
-    }
-
-    /// Loads the next row of a snapshot.
-    pub(crate) fn load_outcome(&mut self, (txn, row): Named) -> Result<(), Fault> {
-        if row.outcome == Outcome::Rejected(Reason::IdConflict) || !self.insert(txn, row) {
-            return Err("an id twice, or with a conflict as its outcome");
-        }
-        Ok(())
+        self.push_outcome(txn, OutcomeRow { posted: self.posted.len(), is_pinned: false, ..row });
+        self.outcomes.pack();
     }
 }
 
-fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {
+pub(super) fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {
     let tag = match row.outcome {
         Outcome::Committed => 0,
         Outcome::Rejected(reason) => reason as u8 + 1,
@@ -174,7 +190,7 @@ fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {
         .put(&txn.id.0.to_be_bytes())
         .put(&txn.first.0.to_be_bytes())
         .put(&row.digest.checksum().to_be_bytes())
-        .put(&[tag, u8::from(row.any)])
+        .put(&[tag, u8::from(row.any) | u8::from(row.is_pinned) << 1])
         .put(&row.at.0.to_be_bytes())
         .put(&row.posted.to_be_bytes())
         .put(&row.by.0.to_be_bytes())

@@ -4,10 +4,11 @@
 //! ([`outcomes`](super::outcomes)).
 
 use super::History;
+use super::linked::Log;
+use super::residents::{Origin, Residents};
 use crate::ids::TxnId;
 use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
-use crate::ledger::section::Fault;
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::Indexed;
 use crate::model::{Posted, Sides};
@@ -47,32 +48,52 @@ impl Indexed for PostedRow {
     }
 }
 
-impl History {
-    /// Appends a posted transfer; `checksum` is that of the transfer.
-    pub(crate) fn push_posted(&mut self, row: &PostedRow, checksum: u128) {
-        let sides = match row.posted.sides {
+impl PostedRow {
+    pub(crate) fn origin(&self, position: u64) -> Origin {
+        Origin { log: Log::Posted, position }
+    }
+
+    /// Whether it is the record of a transfer that another group has coordinated. It answers late messages (hazard G7).
+    pub(super) fn is_pinned(&self) -> bool {
+        self.named && self.posted.sides == Sides::Credit
+    }
+
+    /// Whether the group knows the transfer's id by this row.
+    pub(crate) fn is_record(&self, position: u64, residents: &Residents) -> bool {
+        self.is_pinned() || self.named && residents.needs(self.posted.transfer.debit, self.origin(position))
+    }
+
+    /// `checksum` is that of the transfer.
+    pub(super) fn digest(&self, position: u64, checksum: u128) -> u128 {
+        let sides = match self.posted.sides {
             Sides::Debit => 1,
             Sides::Credit => 2,
             Sides::Both => 3,
         };
         // Most transfers have no transaction, and the fixed-size row has no room for it, so mix it into the checksum.
         let checksum =
-            row.posted.transaction.map_or(checksum, |txn| xxhash_rust::xxh3::xxh3_128(&to_vec(&(txn, checksum))));
-        let packer = RowHasher::new(b'p')
-            .put(&self.posted.len().to_be_bytes())
+            self.posted.transaction.map_or(checksum, |txn| xxhash_rust::xxh3::xxh3_128(&to_vec(&(txn, checksum))));
+        RowHasher::new(b'p')
+            .put(&position.to_be_bytes())
             .put(&checksum.to_be_bytes())
-            .put(&[sides | u8::from(row.named) << 2])
-            .put(&row.posted.posted_at.0.to_be_bytes())
-            .put(&row.by.0.to_be_bytes());
-        self.posted.push(row, packer.hash());
+            .put(&[sides | u8::from(self.named) << 2])
+            .put(&self.posted.posted_at.0.to_be_bytes())
+            .put(&self.by.0.to_be_bytes())
+            .hash()
+    }
+}
+
+impl History {
+    /// Appends a posted transfer; `checksum` is that of the transfer.
+    pub(crate) fn push_posted(&mut self, row: &PostedRow, checksum: u128) {
+        self.posted.push(row, row.digest(self.posted.len(), checksum));
     }
 
-    /// Loads the next row of a snapshot.
-    pub(crate) fn load_posted(&mut self, row: &PostedRow) -> Result<(), Fault> {
-        if row.named && self.outcome(TxnId::from(&row.posted.transfer)).is_some() {
-            return Err("an id twice");
-        }
-        self.push_posted(row, row.posted.transfer.checksum());
-        Ok(())
+    /// Adds a row that arrives with its accounts. An id moves with its debit account, so a credit side records none.
+    pub(crate) fn import_posted(&mut self, row: PostedRow) {
+        let (transfer, is_credit) = (row.posted.transfer, row.posted.sides == Sides::Credit);
+        self.count_row_of(if is_credit { transfer.credit } else { transfer.debit }, row.origin(self.posted.len()));
+        self.push_posted(&PostedRow { named: row.named && !is_credit, ..row }, transfer.checksum());
+        self.posted.pack();
     }
 }

@@ -94,8 +94,8 @@ pub(super) struct AccountRows<'a, T> {
 }
 
 impl<T: Encode + Decode + Indexed<Attribute = Attribute>> AccountRows<'_, T> {
-    pub(super) fn at(&self, position: u64) -> At<T> {
-        At { position, row: self.log.at(position) }
+    pub(super) fn at(&self, position: u64) -> Option<At<T>> {
+        Some(At { position, row: self.log.at(position)? })
     }
 
     /// A page of the rows that satisfy `is_wanted`, and the place of the next one.

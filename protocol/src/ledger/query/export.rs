@@ -1,22 +1,20 @@
 //! Exports a moving shard in rounds and pieces, while the ledger keeps applying entries.
 //!
 //! A round has the rows that the history has got since the last one, and the rows of the tables that have changed. So a
-//! round that begins while the shard is frozen completes the copy.
+//! round that begins while the shard is frozen completes the copy. The [pass](super::pass) reads the history for all exports.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
+use super::pass::{Backlog, Selection};
 use crate::collections::table::PARTS;
-use crate::ids::{AccountId, GroupId, TxnId};
-use crate::ledger::history::outcomes::OutcomeRow;
+use crate::ids::{AccountId, GroupId};
 use crate::ledger::moves::ShardRow;
 use crate::ledger::replies::Position;
 use crate::ledger::shards::copy::{Changes, TableRow};
-use crate::ledger::shards::moves::with_sides;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::UserNumber;
 use crate::message::moves::{DeparturePhase, HistoryCursor, Piece, Pull, Pulled, Seal, StreamId};
-use crate::model::OPERATIONS_LIMIT;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Span};
 use crate::wire::codec::Encode;
@@ -28,7 +26,7 @@ const PIECE_BYTES: usize = 32 * 1024;
 const SMALLEST_PIECE: usize = 1024;
 
 /// Rows after which a piece is sent even if it is not full, so that the target's log shows the progress.
-const EXAMINED_LIMIT: usize = 256 * 1024;
+const EXAMINED_LIMIT: u64 = 256 * 1024;
 
 /// What has been in doubt for this long may wait for a group that is down, so an attempt would stop writes in vain.
 const LONG_IN_DOUBT: Span = Span::from_millis(1_000);
@@ -40,16 +38,25 @@ pub struct Export {
     /// The number of the next piece.
     number: u64,
     piece_bytes: usize,
+    /// How far the history is in pieces.
     history: HistoryCursor,
-    /// The outcome at the cursor, once it is decoded.
-    outcome: Option<(TxnId, OutcomeRow)>,
+    backlog: Backlog,
     replies: Position,
     changes: Changes,
     round: Option<Round>,
     /// The rows of the next piece, the users that they have named, and the rows examined for it.
     rows: Vec<u8>,
     users: BTreeSet<UserNumber>,
-    examined: usize,
+    examined: u64,
+}
+
+/// Why a piece is not complete yet.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Unfinished {
+    /// It needs more steps.
+    Steps,
+    /// It waits for the pass.
+    Rows,
 }
 
 /// The state at which a round began.
@@ -66,12 +73,13 @@ struct Round {
 impl Export {
     /// An export for the first pull of a stream. `parts` is that of the ledger's tables.
     pub fn new(Pull { stream, history }: Pull, parts: usize) -> Export {
+        let piece_bytes = (PIECE_BYTES * parts / PARTS).max(SMALLEST_PIECE);
         Export {
             stream,
             number: 0,
-            piece_bytes: (PIECE_BYTES * parts / PARTS).max(SMALLEST_PIECE),
+            piece_bytes,
             history,
-            outcome: None,
+            backlog: Backlog::new(stream, Selection::Shard(stream.id.shard), piece_bytes, parts),
             replies: Position::default(),
             changes: Changes::default(),
             round: None,
@@ -84,6 +92,11 @@ impl Export {
     /// Its stream.
     pub fn stream(&self) -> StreamId {
         self.stream
+    }
+
+    /// Its rows of the history, for the pass.
+    pub(crate) fn backlog(&mut self) -> &mut Backlog {
+        &mut self.backlog
     }
 
     /// Whether a round has begun, and its last piece is not made yet.
@@ -100,14 +113,12 @@ impl Export {
         assert!(self.round.is_none() && self.is_wanted(state), "a round follows the last one, while the shard is here");
         let shard = self.stream.id.shard;
         self.changes.begin(&mut state.shards, shard);
-        // Older outcomes count, too: a group records an id only once, even if its shard comes twice.
-        let since = state.shards.own().since(shard).expect("the shard is here");
-        self.history.posted = self.history.posted.max(since.posted);
-        self.history.balances = self.history.balances.max(since.balances);
+        self.history = self.history.latest(state.shards.own().since(shard).expect("the shard is here"));
         let frozen = match state.moves.departures[&self.stream.id].phase {
             DeparturePhase::Frozen(attempt) => Some(attempt),
             _ => None,
         };
+        self.backlog.begin_round(self.history, state.history.end(), frozen.is_some());
         let date = state.clock.date;
         let oldest = state.commits.in_progress_at(&state.shards, shard).min();
         let waits_for = oldest.filter(|(since, _)| date.since(*since) > LONG_IN_DOUBT).map(|(_, group)| group);
@@ -115,19 +126,26 @@ impl Export {
             Some(Round { history: state.history.end(), replies: state.replies.end(), frozen, date, waits_for });
     }
 
-    /// Examines about `rows` more rows. Returns the next piece once it is complete. May be called within an entry.
+    /// Reads about `rows` more rows without a pass, on this thread. Returns the next piece once it is complete.
     ///
     /// # Panics
     /// If no round has begun.
     pub fn go_on(&mut self, state: &LedgerState, rows: usize) -> Option<Pulled> {
+        self.backlog.read_alone(&state.history, rows as u64);
+        self.next_piece(state, rows).ok()
+    }
+
+    /// Takes at most `steps` steps towards the next piece, and returns it once it is complete. May be called within an entry.
+    pub(crate) fn next_piece(&mut self, state: &LedgerState, mut steps: usize) -> Result<Pulled, Unfinished> {
         let round = self.round.expect("pieces belong to a round");
-        let until = self.examined + rows;
         let mut is_done = false;
         while !is_done && self.rows.len() < self.piece_bytes && self.examined < EXAMINED_LIMIT {
-            if self.examined >= until {
-                return None;
+            steps = steps.checked_sub(1).ok_or(Unfinished::Steps)?;
+            if self.history.rows_until(round.history) > 0 {
+                self.next_segment(state)?;
+            } else {
+                is_done = !self.step(state, &round);
             }
-            is_done = !self.step(state, &round);
         }
         let seal = round.frozen.filter(|_| is_done);
         let seal = seal.map(|attempt| Seal { attempt, date: round.date, summary: self.changes.summary() });
@@ -135,28 +153,24 @@ impl Export {
         let piece = Piece { stream: self.stream, number: self.number, rows, history: self.history, seal };
         (self.number, self.examined, self.round) = (self.number + 1, 0, Some(round).filter(|_| !is_done));
         self.users.clear();
-        let (at, end) = (self.history, round.history);
-        let history = [(at.posted, end.posted), (at.outcomes, end.outcomes), (at.balances, end.balances)];
-        let left: u64 = history.into_iter().map(|(at, end)| end.saturating_sub(at)).sum();
-        let rows_left = (left + self.changes.rows_left()).max(u64::from(!is_done));
-        Some(Pulled { piece, rows_left, waits_for: round.waits_for })
+        let rows_left = (self.history.rows_until(round.history) + self.changes.rows_left()).max(u64::from(!is_done));
+        Ok(Pulled { piece, rows_left, waits_for: round.waits_for })
     }
 
-    /// Examines the next row, or those of the next transaction. Returns false at the end of the round.
+    /// Adds the next rows of the history. They may be newer than the round, which does no harm: a frozen shard has none.
+    fn next_segment(&mut self, state: &LedgerState) -> Result<(), Unfinished> {
+        let segment = self.backlog.pop().ok_or(Unfinished::Rows)?;
+        segment.users.into_iter().for_each(|user| self.name(state, user));
+        self.rows.extend_from_slice(&segment.rows);
+        self.examined += self.history.rows_until(segment.end);
+        self.history = segment.end;
+        Ok(())
+    }
+
+    /// Examines the next stored reply, or row of the tables. Returns false at the end of the round.
     fn step(&mut self, state: &LedgerState, round: &Round) -> bool {
         self.examined += 1;
-        if self.next_outcome(state, round) {
-            return true;
-        }
-        if self.history.posted < round.history.posted {
-            self.next_postings(state, round);
-        } else if self.history.balances < round.history.balances {
-            let row = state.history.balances().at(self.history.balances);
-            self.history.balances += 1;
-            if self.has(state, row.after.account) {
-                ShardRow::Balances(row).encode(&mut self.rows);
-            }
-        } else if let Some((row, next)) = state.replies.next(self.replies).filter(|(_, next)| *next <= round.replies) {
+        if let Some((row, next)) = state.replies.next(self.replies).filter(|(_, next)| *next <= round.replies) {
             self.replies = next;
             if planted!(Bug::RepliesStay => false, else self.has(state, row.0.first)) {
                 ShardRow::Replies(row.clone()).encode(&mut self.rows);
@@ -170,45 +184,6 @@ impl Export {
             ShardRow::Table(row).encode(&mut self.rows);
         }
         true
-    }
-
-    /// Examines the next outcome, if it was recorded before the next posted transfer. Returns whether there was one.
-    fn next_outcome(&mut self, state: &LedgerState, round: &Round) -> bool {
-        if self.history.outcomes >= round.history.outcomes {
-            return false;
-        }
-        let (txn, row) = *self.outcome.get_or_insert_with(|| state.history.outcomes().at(self.history.outcomes));
-        if row.posted > self.history.posted {
-            return false;
-        }
-        (self.outcome, self.history.outcomes) = (None, self.history.outcomes + 1);
-        if planted!(Bug::OutcomesStay => false, else self.has(state, txn.first)) {
-            self.name(state, row.by);
-            ShardRow::Outcome((txn, row)).encode(&mut self.rows);
-        }
-        true
-    }
-
-    /// Examines the next posted transfer. Those of a transaction and their outcomes stay in one piece, because a search
-    /// for an id expects them side by side.
-    fn next_postings(&mut self, state: &LedgerState, round: &Round) {
-        let log = state.history.posted();
-        let mut row = log.at(self.history.posted);
-        let transaction = row.posted.transaction;
-        loop {
-            self.history.posted += 1;
-            if let Some(posted) = with_sides(row.posted, |account| self.has(state, account)) {
-                self.name(state, row.by);
-                ShardRow::Posted((posted, row.by)).encode(&mut self.rows);
-            }
-            if transaction.is_none() {
-                return;
-            }
-            let next = (self.history.posted < round.history.posted).then(|| log.at(self.history.posted));
-            let Some(next) = next.filter(|next| next.posted.transaction == transaction) else { break };
-            (row, self.examined) = (next, self.examined + 1);
-        }
-        self.examined += (0..=OPERATIONS_LIMIT).take_while(|_| self.next_outcome(state, round)).count();
     }
 
     fn has(&self, state: &LedgerState, account: AccountId) -> bool {
@@ -229,6 +204,6 @@ impl fmt::Debug for Export {
         let mut text = f.debug_struct("Export");
         text.field("stream", &self.stream).field("number", &self.number).field("history", &self.history);
         text.field("round", &self.round.map(|round| (round.history, round.frozen)));
-        text.field("examined", &self.examined).field("changes", &self.changes).finish()
+        text.field("backlog", &self.backlog).field("examined", &self.examined).field("changes", &self.changes).finish()
     }
 }

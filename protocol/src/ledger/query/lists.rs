@@ -62,8 +62,7 @@ fn of_account(
         // They keep their positions when they move.
         ListOf::Pending(_) => {
             let Some(all) = shards.scope(None).pending_at(account) else { return Ok(None) };
-            let found =
-                all.index().find(wanted(list, of, 0..all.len(), content(list)?), looks, |position| all.at(position));
+            let found = all.index().find(wanted(list, of, 0..all.len(), content(list)?), looks, |at| Some(all.at(at)));
             let (rows, users) = found.rows.iter().map(|row| (reserve::shown(shards, row), row.by)).unzip();
             (ListedRows::Pending(rows), found.next.as_ref().map(cursor), users)
         }
@@ -109,7 +108,7 @@ fn of_group(
         _ => Some(by.ledgers().filter(|_| by.has(UserRole::Reader)).unwrap_or_default().to_vec()),
     };
     let search = Wanted { ledgers, ..wanted(list, of, 0..log.len(), content(list)?) };
-    let row = |position| At { position, row: log.at(position) };
+    let row = |position| Some(At { position, row: log.at(position)? });
     let found = log.index().find_where(search, looks, row, |at| belongs(list, &at.row.posted.transfer));
     let counted = |at: &At<PostedRow>| Some((moves::counted(&state.shards, at.position, at.row.posted)?, at.row.by));
     let (rows, users) = found.rows.iter().filter_map(counted).unzip();

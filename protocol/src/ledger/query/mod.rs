@@ -4,6 +4,7 @@ mod cursor;
 pub(super) mod export;
 mod lists;
 mod pages;
+pub(super) mod pass;
 #[cfg(any(feature = "planted", debug_assertions))]
 mod planted;
 pub(super) mod read;
@@ -51,6 +52,11 @@ impl<'a> View<'a> {
     /// The moves of which this group is the source.
     pub fn departures(self) -> Vec<Departure> {
         self.state.moves.departures.values().copied().collect()
+    }
+
+    /// Whether the group is the source or the target of a move.
+    pub(crate) fn has_moves(self) -> bool {
+        !self.state.moves.departures.is_empty() || !self.state.moves.arrivals.is_empty()
     }
 
     /// The copies of shards that are arriving.

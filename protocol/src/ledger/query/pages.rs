@@ -5,13 +5,16 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::ids::{ShardId, TxnId};
 use crate::ledger::digest::DigestSum;
+use crate::ledger::history::ROW_DISK_BYTES;
 use crate::ledger::shards::{AccountRef, keys, moves};
 use crate::ledger::state::View;
+use crate::ledger::users::UserNumber;
+use crate::message::command::Capacity;
 use crate::message::operator::{
     AccountsCall, AccountsPage, InDoubtPage, InDoubtRow, KeysCall, KeysPage, OutcomesPage, PageCall, PostedDigest,
     PostedPage, ShardStatus, ShardsPage,
 };
-use crate::model::{BATCH_LIMIT, REPLIES_LIMIT, ROW_BYTES};
+use crate::model::{BATCH_LIMIT, Posted, REPLIES_LIMIT, ROW_BYTES};
 use crate::wire::codec::Encode;
 
 /// Maximum number of rows in a response, so that it fits a frame and takes a limited time.
@@ -48,15 +51,18 @@ impl View<'_> {
         page
     }
 
+    /// The postings that count among those at a page's positions, each with its position and user; and the next page's position.
+    fn postings(self, call: &PageCall) -> (impl Iterator<Item = (u64, Posted, UserNumber)>, u64) {
+        let (shards, log) = (&self.state.shards, self.state.history.posted());
+        let next = call.from.saturating_add(u64::from(call.limit).min(PAGE_LIMIT as u64)).min(log.len()).max(call.from);
+        let rows = log.rows(call.from..next);
+        (rows.filter_map(|(at, row)| Some((at, moves::counted(shards, at, row.posted)?, row.by))), next)
+    }
+
     /// A page of posted transfers, in order: at most [`BATCH_LIMIT`].
     pub fn posted_page(self, call: &PageCall) -> PostedPage {
-        let limit = (call.limit as usize).min(PAGE_LIMIT);
-        let (state, log) = (self.state, self.state.history.posted());
-        let rows = log.from(call.from).take(limit).zip(call.from..u64::MAX);
-        let counted =
-            rows.filter_map(|(row, position)| Some((moves::counted(&state.shards, position, row.posted)?, row.by)));
-        let (rows, by) = counted.map(|(posted, by)| (posted, state.users.name(by).cloned())).unzip();
-        let next = call.from.saturating_add(limit as u64).min(log.len()).max(call.from);
+        let (state, log, (counted, next)) = (self.state, self.state.history.posted(), self.postings(call));
+        let (rows, by) = counted.map(|(_, posted, by)| (posted, state.users.name(by).cloned())).unzip();
         PostedPage { rows, by, total: log.len(), applied: state.clock.applied, next, epoch: self.map().epoch }
     }
 
@@ -65,7 +71,10 @@ impl View<'_> {
         let (shards, map) = (&self.state.shards, self.map().clone());
         let status = |shard: ShardId| {
             let (term, (accounts, keys)) = (moves::term(shards, shard)?, shards.own().size(shard)?);
-            Some(ShardStatus { shard, term, accounts, keys: keys.len, key_bytes: keys.bytes })
+            let (rows, key_bytes) = (self.state.history.rows_of(shard), keys.bytes);
+            let disk_bytes =
+                Capacity { accounts, key_bytes }.disk_bytes().saturating_add(rows.saturating_mul(ROW_DISK_BYTES));
+            Some(ShardStatus { shard, term, accounts, keys: keys.len, key_bytes, rows, disk_bytes })
         };
         let shards = map.shards_of(shards.group()).into_iter().filter_map(status).collect();
         ShardsPage { map, shards, applied: self.state.clock.applied }
@@ -82,21 +91,17 @@ impl View<'_> {
         OutcomesPage { outcomes, applied: state.applied(), by }
     }
 
-    /// A digest of a range of at most [`BATCH_LIMIT`] posted transfers; `rows` is their actual number.
+    /// A digest of the postings that count in a range of at most [`BATCH_LIMIT`] positions; `rows` is the number of positions.
     pub fn posted_digest(self, call: &PageCall) -> PostedDigest {
-        let limit = (call.limit as usize).min(PAGE_LIMIT);
-        let mut hash = Xxh3::new();
-        let mut bytes = Vec::new();
-        let mut rows = 0;
-        for row in self.state.history.posted().from(call.from).take(limit) {
+        let (mut hash, mut bytes, (counted, next)) = (Xxh3::new(), Vec::new(), self.postings(call));
+        for (position, posted, _) in counted {
             bytes.clear();
-            row.posted.encode(&mut bytes);
+            (position, posted).encode(&mut bytes);
             hash.update(&bytes);
-            rows += 1;
         }
         PostedDigest {
             digest: hash.digest128(),
-            rows,
+            rows: next - call.from,
             total: self.state.history.posted().len(),
             applied: self.state.clock.applied,
         }

@@ -7,11 +7,11 @@ use super::cursor::cursor;
 use crate::ids::{TransferId, TxnId};
 use crate::ledger::access::Access;
 use crate::ledger::history::outcomes::OutcomeRow;
+use crate::ledger::shards::moves;
 use crate::ledger::state::View;
-
 use crate::lsm::attribute_index::{Indexed, LOOKS, look};
 use crate::lsm::row_log::RowLog;
-use crate::model::{Grant, LIST_LIMIT, Listed, ListedRows, Outcome, Posted, Recorded, UserRole};
+use crate::model::{Grant, LIST_LIMIT, Listed, ListedRows, OPERATIONS_LIMIT, Outcome, Posted, Recorded, UserRole};
 use crate::wire::codec::{Decode, Encode};
 
 /// A page being built.
@@ -26,22 +26,23 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    /// Adds records from a log, starting at a position. `tell` converts a row to records, and counts the rows
+    /// Adds records from a log, starting at a position. `tell` converts the row at a position to records, and counts the rows
     /// that it examines. Returns where to continue, if there may be more.
     fn add<T: Encode + Decode + Indexed>(
         &mut self,
         log: &RowLog<T>,
         mut from: u64,
-        tell: impl Fn(&T, &mut usize) -> Vec<Recorded>,
+        tell: impl Fn(u64, &T, &mut usize) -> Vec<Recorded>,
     ) -> Option<u64> {
         loop {
             let (found, next) = log.with_id(self.id, from, self.looks);
             for position in found {
                 // Only the row tells whose budget it takes.
                 let mut left = usize::MAX;
-                let row = look(&mut left, || log.at(position)).filter(|row| row.id().is_some());
-                let mut told = row.map(|row| tell(&row, &mut left)).unwrap_or_default();
-                told.retain(|record| self.access.sees(record));
+                let row = look(&mut left, || log.at(position)).flatten();
+                let mut told = row.map(|row| tell(position, &row, &mut left)).unwrap_or_default();
+                // An id may have a pinned row, and one that has arrived with its account.
+                told.retain(|record| self.access.sees(record) && !self.rows.contains(record));
                 let budget = if told.is_empty() { &mut self.hidden_looks } else { &mut *self.looks };
                 if *budget == 0 || !told.is_empty() && self.rows.len() >= self.limit {
                     return Some(position);
@@ -71,10 +72,12 @@ impl View<'_> {
         let (limit, access) = (limit.min(LIST_LIMIT) as usize, Access::whole(self.state, by));
         let hidden_looks = if *looks > 0 { LOOKS } else { 0 };
         let mut page = Page { id, limit, access, looks, hidden_looks, rows: Vec::new() };
-        let from = from.unwrap_or(0);
+        let (from, residents) = (from.unwrap_or(0), self.state.history.residents());
         let posted = if from.is_multiple_of(2) {
-            page.add(self.state.history.posted(), from / 2, |row, _| {
-                vec![recorded(TxnId::from(&row.posted.transfer), &row.posted)]
+            page.add(self.state.history.posted(), from / 2, |at, row, _| {
+                Vec::from_iter(
+                    row.is_record(at, residents).then(|| recorded(TxnId::from(&row.posted.transfer), &row.posted)),
+                )
             })
         } else {
             None
@@ -83,8 +86,9 @@ impl View<'_> {
             Some(position) => Some(position * 2),
             None => {
                 let from = if from.is_multiple_of(2) { 0 } else { from / 2 };
-                let next =
-                    page.add(self.state.history.outcomes(), from, |(txn, row), looks| told_by(self, *txn, row, looks));
+                let next = page.add(self.state.history.outcomes(), from, |at, (txn, row), looks| {
+                    if row.is_record(*txn, at, residents) { told_by(self, *txn, row, looks) } else { Vec::new() }
+                });
                 next.map(|position| position * 2 + 1)
             }
         };
@@ -107,9 +111,14 @@ fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> V
         return vec![Recorded { at: pending.made_at, transfer, state, ..alone }];
     }
     let mut told = Vec::new();
-    let mut transaction = None;
+    let (mut transaction, mut skipped) = (None, 0);
     for position in (0..row.posted.min(view.state.history.posted().len())).rev() {
-        let Some(posted) = look(looks, || view.state.history.posted().at(position).posted) else { break };
+        let Some(found) = look(looks, || view.state.history.posted().at(position)) else { break };
+        // A row that no longer counts may have been removed, so it must not matter what it was.
+        let Some(posted) = found.and_then(|row| moves::counted(&view.state.shards, position, row.posted)) else {
+            skipped += 1;
+            if skipped < OPERATIONS_LIMIT { continue } else { break }
+        };
         // Transfers posted together are adjacent, right before the position noted in their outcome.
         if transaction.is_some() && posted.transaction != transaction {
             break;

@@ -166,7 +166,7 @@ impl PendingTransfers {
         let before = self.by_id.insert(txn, position);
         assert!(before.is_none(), "a pending transfer is created only once");
         assert!(row.pending.posted <= row.pending.transfer.amount, "at most the reserved amount is posted");
-        self.index.enter(position, &row.pending);
+        self.index.enter(position, Some(&row.pending));
         self.rows.push(row);
     }
 

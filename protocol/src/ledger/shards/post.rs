@@ -3,7 +3,7 @@
 use super::AccountRef;
 use super::Shards;
 use super::accounts::{AccountRow, Balances, row_mut};
-use crate::ids::TxnId;
+use crate::ids::{ShardId, TxnId};
 use crate::ledger::history::posted::PostedRow;
 use crate::ledger::users::Stamp;
 use crate::model::{Flags, Posted, Sides, Transfer};
@@ -46,6 +46,12 @@ impl Posting {
     /// Makes the posted row the only record of the transfer's id.
     pub(crate) fn named(self) -> Posting {
         Posting { named: true, ..self }
+    }
+
+    /// The shards of its accounts in this group, each once.
+    pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+        let [debit, credit] = [self.debit, self.credit].map(|place| place.map(|place| place.shard));
+        debit.into_iter().chain(credit.filter(|_| credit != debit))
     }
 
     /// The accounts of this group.

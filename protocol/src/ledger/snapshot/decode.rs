@@ -19,7 +19,7 @@ use crate::ledger::shards::reserve::is_pending_what_is_held;
 use crate::ledger::shards::{Shards, accounts, flows, keys, reserve};
 use crate::ledger::state::{LedgerState, View};
 use crate::ledger::{Genesis, Ledger};
-use crate::lsm::row_log::Lost;
+use crate::lsm::row_log::{Lost, Stored};
 use crate::lsm::{RowFile, StorageTask};
 use crate::message::command::Bundle;
 use crate::message::txn::BundleVote;
@@ -109,7 +109,7 @@ impl View<'_> {
     /// The rows of its history. Fast, because files and full chunks are shared. Only the hash table of the newest ids
     /// is copied, up to 9 MB.
     pub fn known_rows(self) -> KnownRows {
-        KnownRows(self.state.history.rows())
+        KnownRows(self.state.history.clone().into_known())
     }
 }
 
@@ -263,7 +263,7 @@ impl SnapshotDecoder {
 
     /// Returns the history loaded so far, when the snapshot is abandoned.
     pub fn into_known(self) -> Option<KnownRows> {
-        let loading = self.loading.map(|(ledger, _)| KnownRows(ledger.history));
+        let loading = self.loading.map(|(ledger, _)| KnownRows(ledger.history.into_known()));
         loading.or(self.known)
     }
 
@@ -284,15 +284,11 @@ impl SnapshotDecoder {
                 return Err(SnapshotDecodeError::Fault("more rows than linked"));
             };
             let Some((ledger, _)) = &mut self.loading else { return Err(SnapshotDecodeError::Incomplete) };
-            let taken = match log {
-                Log::Posted => ledger.history.load_posted(&decode(&mut reader)?),
-                Log::Ids => ledger.history.load_outcome(decode(&mut reader)?),
-                Log::Balances => {
-                    ledger.history.push_balances(decode(&mut reader)?);
-                    Ok(())
-                }
-            };
-            taken.map_err(SnapshotDecodeError::Fault)?;
+            match log {
+                Log::Posted => ledger.history.load_posted(decode(&mut reader)?),
+                Log::Ids => ledger.history.load_outcome(decode(&mut reader)?).map_err(SnapshotDecodeError::Fault)?,
+                Log::Balances => ledger.history.load_balances(decode(&mut reader)?),
+            }
         }
         Ok(())
     }
@@ -323,12 +319,14 @@ impl SnapshotDecoder {
     /// # Errors
     /// If chunks are missing, or the state differs from what the snapshot says.
     pub fn finish(mut self) -> Result<Ledger, SnapshotDecodeError> {
-        let (Some((ledger, counts)), Some(expected)) = (self.loading, self.digest) else {
+        let (Some((mut ledger, counts)), Some(expected)) = (self.loading, self.digest) else {
             return Err(SnapshotDecodeError::Incomplete);
         };
         if self.refused || !self.buffer.is_empty() {
             return Err(SnapshotDecodeError::Incomplete);
         }
+        self.linked.iter().for_each(|linked| ledger.history.load_notes(linked));
+        ledger.history.set_residents(ledger.moves.residents(&ledger.shards));
         if Section::ALL.iter().any(|(section, _)| is_forgotten(*section)) {
             return Ok(ledger.into());
         }
@@ -418,7 +416,10 @@ impl SnapshotDecoder {
             Section::Keys => keys::load(&mut ledger.shards, decode(reader)?),
 
             Section::Ids => ledger.history.load_outcome(decode(reader)?),
-            Section::Posted => ledger.history.load_posted(&decode(reader)?),
+            Section::Posted => {
+                ledger.history.load_posted(decode(reader)?);
+                Ok(())
+            }
             Section::Pendings => reserve::load(&mut ledger.shards, decode(reader)?),
             Section::Balances => load_balances(ledger, decode(reader)?),
             Section::Flows => flows::load(&mut ledger.shards, decode(reader)?),
@@ -499,16 +500,16 @@ fn state_of(Tables { seed, parts }: Tables, head: &Head) -> LedgerState {
 }
 
 /// Adds the next row of the balance history.
-fn load_balances(state: &mut LedgerState, row: BalanceRow) -> Result<(), Fault> {
-    let kept = match state.shards.lookup(row.after.account) {
+fn load_balances(state: &mut LedgerState, row: Stored<BalanceRow>) -> Result<(), Fault> {
+    let keeps_history = |row: &BalanceRow| match state.shards.lookup(row.after.account) {
         Lookup::Local(place) => state.shards.row(place).flags.has(Flags::HISTORY),
         Lookup::Remote => true, // Its shard has left, or is arriving.
         Lookup::NotFound | Lookup::Unowned => false,
     };
-    if !kept {
+    if matches!(&row, Stored::Row(row) if !keeps_history(row)) {
         return Err("balances of an account that keeps no history");
     }
-    state.history.push_balances(row);
+    state.history.load_balances(row);
     Ok(())
 }
 

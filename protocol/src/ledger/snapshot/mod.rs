@@ -59,7 +59,7 @@ pub use decode::{KnownRows, LinkedRows, SnapshotDecodeError, SnapshotDecoder};
 pub use encode::SnapshotEncoder;
 
 /// The format version of snapshots written by this build.
-pub const SNAPSHOT_FORMAT: u8 = 10;
+pub const SNAPSHOT_FORMAT: u8 = 11;
 
 /// Maximum size of a chunk's rows in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -468,7 +468,7 @@ fn g28_a_cursor_continues_after_its_last_row_wherever_the_shard_is() {
 }
 
 #[test]
-fn g30_importing_unknown_ids_reads_hardly_any_page() {
+fn g30_importing_reads_no_page() {
     let mut g1 = World::new(G1);
     let mut g2 = World { ledger: Ledger::with_parts(7, &genesis(G2, Limits::default()), 1), time: 0, log: Vec::new() };
     g2.lead(1);
@@ -487,7 +487,7 @@ fn g30_importing_unknown_ids_reads_hardly_any_page() {
     let (pieces, before) = (moving.pieces(&mut g1), reads());
     pieces.into_iter().for_each(|piece| drop(g2.one(Command::Move(MoveCommand::Import(piece)))));
     assert_eq!(g2.ledger.view().totals().posted, 4_000);
-    assert!(reads() - before < 200, "{} pages for 2,000 rows", reads() - before);
+    assert_eq!(reads(), before);
 }
 
 #[test]

@@ -209,7 +209,9 @@ fn g3_a_bundle_ends_at_its_target_after_the_outcomes_have_come_there() {
     move_shard(S0, &mut g1, &mut g2);
     assert!(bundles::is_ended(&g2.one(end)));
     assert_eq!((g2.transfer(all[0]), g2.balance(1), g2.balance(11)), (Some(COMMITTED), 6, 14));
-    assert_eq!(reloaded(&mut g2).view().totals().ids, 1, "the id is recorded once");
+    move_shard(S0, &mut g2, &mut g1);
+    let known = reloaded(&mut g2).view().outcome(TxnId::from(&all[0]));
+    assert_eq!(known, Some(Outcome::Committed), "g2 has a record of its own (hazard G7)");
 }
 
 #[test]

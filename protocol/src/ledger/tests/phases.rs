@@ -107,8 +107,8 @@ fn a_pending_transfer_reserves_and_its_end_posts_or_releases() {
         .ledger
         .history
         .posted()
-        .from(0)
-        .map(|row| (row.posted.transfer.id.0, row.posted.transfer.amount))
+        .rows(0..u64::MAX)
+        .map(|(_, row)| (row.posted.transfer.id.0, row.posted.transfer.amount))
         .collect();
     assert_eq!(posted, [(11, 3), (12, 1)], "what is posted appears under the id of the posting");
 }
@@ -141,7 +141,7 @@ fn a_posting_says_what_it_is_or_what_the_pending_transfer_says() {
         }
         for world in [&g1, &g2] {
             let last = world.ledger.history.posted().len() - 1;
-            assert_eq!(world.ledger.history.posted().at(last).posted.transfer, posted);
+            assert_eq!(world.ledger.history.posted().at(last).unwrap().posted.transfer, posted);
         }
     }
 }

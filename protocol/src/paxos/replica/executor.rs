@@ -249,7 +249,7 @@ impl Replica {
             self.memory.neighbours.report(&self.executor.ledger, &mut self.common.with(effects));
         }
         if self.executor.has_dropped_copy(self.common.config.group) {
-            self.snapshots.on_copy_dropped(&self.common);
+            self.snapshots.on_move_ended(&self.common);
         }
         // Before the outputs, so that a client that gets `Moved` finds the new owner in this node's map.
         self.executor.tell_owners(effects);
@@ -259,12 +259,15 @@ impl Replica {
         run_tasks(|| self.executor.ledger.next_task(), effects);
         // Reads and snapshots use the newest state between two entries.
         self.reads.serve(&self.executor.ledger, &mut self.common.with(effects));
-        self.take_snapshot(effects);
         let is_restoring = self.is_restoring();
+        if !is_restoring {
+            self.snapshots.clean_up(&mut self.executor.ledger, &mut self.common.with(effects));
+        }
+        self.take_snapshot(effects);
         self.local_reads.serve(&self.executor.ledger, is_restoring, &mut self.common.with(effects));
         self.scans.go_on(&mut self.executor.ledger, self.common.config.parts, effects);
         // After the outputs, so that the mover knows of a freeze before it gets the seal.
-        self.exports.go_on(&mut self.executor.ledger, effects);
+        self.exports.go_on(&mut self.executor.ledger, &mut self.common.with(effects));
         // Applied entries are no longer needed in memory.
         self.acceptor.trim();
         // Report the progress last, so that it includes everything above.
@@ -365,6 +368,7 @@ pub(super) fn run_tasks(next: impl FnMut() -> Option<StorageTask>, effects: &mut
             Priority::Urgent => Event::Prefetch,
             Priority::Normal => Event::Flush,
             Priority::Background => Event::Compact,
+            Priority::Scan => Event::Scan,
         };
         effects.trace(event, String::new);
         effects.push(Effect::RunTask(task));

@@ -1,17 +1,21 @@
-//! Exports outgoing shards for the local mover: one slice per turn, and one piece per request.
+//! Exports outgoing shards for the local mover: one pass over the history for all of them, and one piece per request.
 
 use std::collections::BTreeMap;
 
 use crate::ids::MoveId;
-use crate::ledger::{Export, Ledger};
+use crate::ledger::{Export, Ledger, Pass, Unfinished};
 use crate::lsm::StorageTask;
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
 use crate::message::moves::Pull;
 use crate::role::{Effect, Effects};
+use crate::time::Time;
 
-/// Rows examined per turn, in addition to twice those that the history has got since the last turn. So an export outruns any
-/// load (hazard G22).
+use super::common::Context;
+use super::executor::run_tasks;
+
+/// Rows of tables that all exports together examine per turn, in addition to twice those that the history has got since the last
+/// turn. So an export outruns any load (hazard G22).
 const SLICE: u64 = 1024;
 
 /// The exports of this node, while it leads.
@@ -21,6 +25,9 @@ pub(super) struct Exports {
     all: BTreeMap<MoveId, (Export, bool)>,
     /// The rows of the history at the last turn.
     history_rows: u64,
+    pass: Pass,
+    /// When the pass goes on, if it waits.
+    wake: Option<Time>,
 }
 
 impl Exports {
@@ -57,20 +64,52 @@ impl Exports {
     }
 
     /// Works on the requested pieces, and hands over those that are complete.
-    pub(super) fn go_on(&mut self, ledger: &mut Ledger, effects: &mut Effects) {
+    pub(super) fn go_on(&mut self, ledger: &mut Ledger, cx: &mut Context<'_>) {
         let before = std::mem::replace(&mut self.history_rows, ledger.history_rows());
-        let slice = SLICE + 2 * self.history_rows.saturating_sub(before);
-        self.begin_rounds(ledger);
-        for (export, is_requested) in self.all.values_mut() {
-            if !*is_requested || !export.is_in_round() {
-                continue;
-            }
-            let Some(pulled) = export.go_on(ledger, slice as usize) else {
-                effects.push(Effect::Continue);
-                continue;
-            };
-            *is_requested = false;
-            effects.send_local(RoleKind::Mover, LocalMessage::Pulled(pulled));
+        self.wake = None;
+        if self.all.is_empty() && !self.pass.is_running() {
+            return;
         }
+        self.begin_rounds(ledger);
+        let grown = self.history_rows.saturating_sub(before);
+        self.pass.deal(ledger, self.all.values_mut().map(|(export, _)| export.backlog()), grown);
+        let is_waiting = |(export, is_requested): &(Export, bool)| *is_requested && export.is_in_round();
+        let waiting = self.all.values().filter(|it| is_waiting(it)).count() as u64;
+        let steps = (SLICE + 2 * grown).div_ceil(waiting.max(1)) as usize;
+        let mut has_more = false;
+        for (export, is_requested) in self.all.values_mut().filter(|it| is_waiting(it)) {
+            match export.next_piece(ledger, steps) {
+                Ok(pulled) => {
+                    *is_requested = false;
+                    cx.effects.send_local(RoleKind::Mover, LocalMessage::Pulled(pulled));
+                }
+                Err(why) => has_more |= why == Unfinished::Steps || export.backlog().is_near(ledger),
+            }
+        }
+        if has_more {
+            cx.effects.push(Effect::Continue);
+        }
+        let backlogs = self.all.values_mut().map(|(export, _)| export.backlog());
+        match self.pass.next_task(ledger, backlogs, cx.common.config.parts, cx.common.now) {
+            Ok(mut task) => run_tasks(|| task.take(), cx.effects),
+            Err(at) => self.wake = Some(at),
+        }
+    }
+
+    /// When the pass goes on, if it waits.
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.wake
+    }
+
+    /// Asks for a turn if the deadline has passed.
+    pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
+        if self.wake.take_if(|at| *at <= cx.common.now).is_some() {
+            cx.effects.push(Effect::Continue);
+        }
+    }
+
+    /// The rows of the history that this replica has read for moves.
+    pub(super) fn rows_read(&self) -> u64 {
+        self.pass.rows_read()
     }
 }

@@ -4,11 +4,12 @@
 //! chosen entries with other replicas. [`executor`] runs the ledger in slices. [`snapshots`] bounds the log, and
 //! [`snapshot_transfer`] writes and fetches snapshots. [`reads`] serves reads that the leader has confirmed,
 //! [`local_reads`] those at other consistency levels, and [`operator`] the command line. [`scans`] computes totals.
-//! [`restore`] rebuilds a lost state, [`exports`] reads shards that move away, and [`report`] tells others of the
+//! [`restore`] rebuilds a lost state, [`exports`] reads shards that move away, [`cleaner`] frees their space, and [`report`] tells others of the
 //! members. [`space`] keeps copies from filling the disk, and [`neighbours`] watches
 //! the other groups. A [`witness`] only has the parts that concern the log.
 
 mod acceptor;
+mod cleaner;
 mod common;
 mod executor;
 mod exports;
@@ -397,7 +398,10 @@ impl Role for Replica {
             Input::Space(disk) => self.common.space.disk = disk,
             Input::Timer => {
                 self.retry_catch_up(effects);
-                self.reads.on_timer(&mut self.common.with(effects));
+                let cx = &mut self.common.with(effects);
+                self.reads.on_timer(cx);
+                self.exports.on_timer(cx);
+                self.snapshots.cleaner.on_timer(cx);
             }
             Input::Turn => self.on_turn(effects),
         }
@@ -409,7 +413,8 @@ impl Role for Replica {
         // These are served between two entries, unless the current entry waits for the disk.
         let halfway = ledger.is_busy() && !ledger.view().awaits_disk();
         let local_reads = if halfway { None } else { self.local_reads.deadline() };
-        self.learner.deadline().into_iter().chain(self.reads.deadline()).chain(local_reads).min()
+        let storage = [self.exports.deadline(), self.snapshots.cleaner.deadline()];
+        [self.learner.deadline(), self.reads.deadline(), local_reads].into_iter().chain(storage).flatten().min()
     }
 
     fn last_state(&self) -> LastState {

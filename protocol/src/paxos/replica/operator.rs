@@ -64,6 +64,7 @@ impl Replica {
             went_back: self.memory.neighbours.went_back(),
             lacks_space: self.common.lacks_space(),
             quarantined: self.executor.quarantine,
+            history: self.snapshots.history_status(ledger, self.exports.rows_read()).into(),
         }
     }
 }

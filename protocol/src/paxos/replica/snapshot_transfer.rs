@@ -52,6 +52,7 @@ enum SnapshotTransfer {
 #[derive(Clone, Debug)]
 struct Fetching {
     loader: SnapshotReader,
+    version: u64,
     tries: u32,
 }
 
@@ -100,9 +101,12 @@ impl InTransit {
 
     /// Accepts another replica's offer of a snapshot, unless another transfer is in progress. `own` is the state that it
     /// will replace.
-    fn accept(&mut self, node: NodeId, slot: Slot, own: &Ledger, cx: &mut Context<'_>) {
+    fn accept(&mut self, node: NodeId, offer: &SnapshotPiece, own: &Ledger, cx: &mut Context<'_>) {
+        let SnapshotPiece { slot, version, .. } = *offer;
         match &self.state {
-            SnapshotTransfer::Fetching(fetching) if fetching.loader.slot() == slot => return,
+            SnapshotTransfer::Fetching(fetching) if (fetching.loader.slot(), fetching.version) == (slot, version) => {
+                return;
+            }
             SnapshotTransfer::Fetching(_) | SnapshotTransfer::Idle => {}
             _ => return,
         }
@@ -116,7 +120,7 @@ impl InTransit {
             let (own, fetched) = (own.view().known_rows(), fetched.map(|(_, rows)| rows));
             loader.know(fetched.filter(|rows| rows.len() > own.len()).unwrap_or(own));
         }
-        self.state = SnapshotTransfer::Fetching(Box::new(Fetching { loader, tries: 0 }));
+        self.state = SnapshotTransfer::Fetching(Box::new(Fetching { loader, version, tries: 0 }));
     }
 
     /// Handles the next piece of the snapshot that is being fetched. Returns the state once it is complete.
@@ -128,8 +132,8 @@ impl InTransit {
         cx: &mut Context<'_>,
     ) -> Option<Box<Ledger>> {
         let SnapshotTransfer::Fetching(fetching) = &mut self.state else { return None };
-        let Fetching { loader, tries } = &mut **fetching;
-        if (loader.slot(), loader.offset()) != (message.slot, message.offset) {
+        let Fetching { loader, version, tries } = &mut **fetching;
+        if (loader.slot(), loader.offset(), *version) != (message.slot, message.offset, message.version) {
             return None; // A duplicate.
         }
         *tries = 0;
@@ -181,7 +185,8 @@ impl InTransit {
     /// Requests the next piece of the snapshot that is being fetched.
     fn request_piece(&self, learner: &mut Learner, cx: &mut Context<'_>) {
         let SnapshotTransfer::Fetching(fetching) = &self.state else { return };
-        let fetch = FetchSnapshot { slot: fetching.loader.slot(), offset: fetching.loader.offset() };
+        let fetch =
+            FetchSnapshot { slot: fetching.loader.slot(), offset: fetching.loader.offset(), version: fetching.version };
         learner.request(PaxosMessage::FetchSnapshot(fetch), cx);
     }
 
@@ -271,7 +276,7 @@ impl Replica {
         if cx.common.space.wanted > 0 {
             self.transfer.drop_fetched();
         } else if message.piece.is_empty() {
-            self.transfer.accept(node, message.slot, &self.executor.ledger, cx);
+            self.transfer.accept(node, message, &self.executor.ledger, cx);
             self.transfer.request_piece(&mut self.learner, cx);
         } else if let Some(ledger) = self.transfer.take_piece(node, message, &mut self.learner, cx) {
             self.transfer.on_fetched(ledger, self.snapshots.start(), cx.effects);
@@ -332,7 +337,7 @@ mod tests {
             let piece = pieces.next().expect("more rows wait than may wait to be flushed");
             assert!(loader.push(piece).unwrap().is_none());
         }
-        let state = SnapshotTransfer::Fetching(Box::new(Fetching { loader, tries: 0 }));
+        let state = SnapshotTransfer::Fetching(Box::new(Fetching { loader, version: 0, tries: 0 }));
         let mut transfer = InTransit { state, ..InTransit::default() };
         let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
         transfer.collect_finished(&mut effects);

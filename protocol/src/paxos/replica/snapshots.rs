@@ -17,6 +17,7 @@ use bytes::Bytes;
 use crate::ids::{NodeId, Slot};
 use crate::ledger::Ledger;
 use crate::message::PaxosMessage;
+use crate::message::operator::HistoryStatus;
 use crate::message::paxos::{FetchSnapshot, SnapshotPiece};
 use crate::model::Members;
 use crate::planted::{Bug, planted};
@@ -26,6 +27,7 @@ use crate::wal::record::Record;
 
 use super::Replica;
 use super::acceptor::Acceptor;
+use super::cleaner::{Cleaner, Wish};
 use super::common::{Common, Context};
 
 /// A snapshot that was requested this recently is not replaced, unless the log gets very long.
@@ -33,8 +35,10 @@ const HOLD: Span = Span::from_millis(1_000);
 /// Maximum number of requests for pieces that wait for the disk.
 const READ_LIMIT: usize = 16;
 
-/// Minimum bytes of log and snapshot for which a dropped copy causes a snapshot.
+/// Minimum bytes for which a move or a sweep causes a snapshot.
 const WORTH_FREEING: u64 = 1 << 20;
+/// The bytes of a history row in a snapshot, about.
+const ROW_BYTES: u64 = 45;
 
 /// The snapshot at which the log begins, and whether the next one is due.
 #[derive(Clone, Debug, Default)]
@@ -51,8 +55,15 @@ pub(super) struct OwnSnapshots {
     asked: Option<Time>,
     // Whether it is unreadable, so that a new one must replace it as soon as possible.
     damaged: bool,
-    // The nodes for which pieces are being read.
-    readers: VecDeque<NodeId>,
+    // The nodes for which pieces are being read, with the versions that they asked for.
+    readers: VecDeque<(NodeId, u64)>,
+    // How often this process has begun to replace a snapshot by one of the same slot, and whether it is doing so.
+    rewrites: (u64, bool),
+    // Whether it has files that a sweep has replaced. The next one is then due, even at the same slot.
+    is_swept: bool,
+    // Whether one is due or being written that frees disk space after a move.
+    is_freeing: bool,
+    pub(super) cleaner: Cleaner,
 }
 
 impl OwnSnapshots {
@@ -84,7 +95,7 @@ impl OwnSnapshots {
 
     /// The state was replaced by that of a newer snapshot.
     pub(super) fn on_installed(&mut self) {
-        self.applied = 0;
+        (self.applied, self.is_swept, self.cleaner) = (0, false, Cleaner::default());
     }
 
     /// The node's log is long because this group, which is mostly idle, needs its oldest part.
@@ -93,9 +104,30 @@ impl OwnSnapshots {
         effects.trace(Event::SnapshotDue, || format!("{} bytes after the last", self.applied));
     }
 
-    /// The copy of a shard was dropped. The log and the last snapshot keep its disk space until the next snapshot.
-    pub(super) fn on_copy_dropped(&mut self, common: &Common) {
+    /// A move has ended. The log and the last snapshot keep the disk space of its rows until the next snapshot.
+    pub(super) fn on_move_ended(&mut self, common: &Common) {
         self.due |= self.applied.saturating_add(self.size) >= WORTH_FREEING.min(common.config.snapshot_every);
+    }
+
+    /// Continues the clean-up of the history, which may make a snapshot due.
+    pub(super) fn clean_up(&mut self, ledger: &mut Ledger, cx: &mut Context<'_>) {
+        let Some(wish) = self.cleaner.go_on(ledger, self.size, cx) else { return };
+        self.on_move_ended(cx.common);
+        self.is_swept |= match wish {
+            Wish::AfterMoves => false,
+            Wish::Swept(bytes) => bytes >= WORTH_FREEING.min(cx.common.config.snapshot_every),
+            Wish::Now => true,
+        };
+        self.is_freeing |= self.is_swept || self.due && ledger.applied() > self.start;
+    }
+
+    /// The replica's disk space and clean-up, for operators.
+    pub(super) fn history_status(&self, ledger: &Ledger, rows_read: u64) -> HistoryStatus {
+        let (files, rows) = ledger.history_size();
+        let is_unknown = self.size == 0 && self.start > Slot(0);
+        let snapshot = if is_unknown { ledger.view().used().disk_bytes() + rows * ROW_BYTES } else { self.size };
+        let is_cleaning = self.cleaner.is_busy() || self.is_freeing;
+        HistoryStatus { disk_bytes: files + snapshot + self.applied, rows_read, is_cleaning }
     }
 
     /// Whether the node's log has asked for that since the last call.
@@ -107,7 +139,7 @@ impl OwnSnapshots {
     fn is_due(&self, applied: Slot, common: &Common) -> bool {
         let patience = self.patience(common);
         let held = self.asked.is_some_and(|at| common.now < at + HOLD) && self.applied / 4 < patience;
-        self.damaged || !held && (self.applied >= patience || self.due) && applied > self.start
+        self.damaged || !held && (self.is_swept || (self.applied >= patience || self.due) && applied > self.start)
     }
 
     /// The number of bytes to apply between two snapshots. Replicas take turns, and the leader comes last.
@@ -131,17 +163,24 @@ impl OwnSnapshots {
         assert!(self.readers.len() <= READ_LIMIT, "the number of reads is limited");
     }
 
+    /// The version of the snapshot. It differs between replicas, and between the processes of one.
+    fn version(&self, common: &Common) -> u64 {
+        common.config.seed.wrapping_add(self.rewrites.0)
+    }
+
     /// Offers the snapshot to a replica that requests entries from before it.
     pub(super) fn offer(&mut self, node: NodeId, ledger: &Ledger, cx: &mut Context<'_>) {
         self.asked = Some(cx.common.now);
         let size = ledger.view().used().disk_bytes().max(self.size) + ledger.history_bytes();
-        let offer = SnapshotPiece { slot: self.start, offset: 0, piece: Bytes::new(), size };
+        let offer =
+            SnapshotPiece { slot: self.start, offset: 0, piece: Bytes::new(), size, version: self.version(cx.common) };
         cx.send(node, PaxosMessage::SnapshotPiece(offer));
     }
 
     /// Handles another replica's request for a piece of a snapshot.
     pub(super) fn on_fetch(&mut self, node: NodeId, fetch: &FetchSnapshot, cx: &mut Context<'_>) {
-        if fetch.slot != self.start || fetch.slot == Slot(0) {
+        let is_replaced = self.rewrites.1 || fetch.version != self.version(cx.common);
+        if fetch.slot != self.start || fetch.slot == Slot(0) || is_replaced {
             // The snapshot was deleted. If the replica still needs one, it requests entries again, and gets an offer of
             // the current one.
             cx.effects.trace(Event::SnapshotGone, || format!("{} for {node}", fetch.slot));
@@ -149,16 +188,16 @@ impl OwnSnapshots {
         }
         self.asked = Some(cx.common.now);
         if self.readers.len() < READ_LIMIT {
-            self.readers.push_back(node);
+            self.readers.push_back((node, fetch.version));
             cx.effects.push(Effect::ReadSnapshot { slot: fetch.slot, offset: fetch.offset });
         }
     }
 
     /// Sends a piece that was read from the disk to the replica that requested it.
     pub(super) fn on_read(&mut self, slot: Slot, offset: u64, piece: Option<Bytes>, cx: &mut Context<'_>) {
-        let node = self.readers.pop_front().expect("the shell only returns requested pieces");
+        let (node, version) = self.readers.pop_front().expect("the shell only returns requested pieces");
         if let Some(piece) = piece {
-            return cx.send(node, PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece, size: 0 }));
+            return cx.send(node, PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece, size: 0, version }));
         }
         cx.effects.note(Event::SnapshotGone, format!("{slot} at {offset} cannot be read, for {node}"));
         self.damaged |= slot == self.start;
@@ -175,6 +214,11 @@ impl Replica {
             return;
         }
         (self.snapshots.damaged, self.snapshots.applied, self.snapshots.due) = (false, 0, false);
+        self.snapshots.is_swept = false;
+        if slot == self.snapshots.start {
+            self.snapshots.rewrites = (self.snapshots.rewrites.0 + 1, true);
+        }
+        self.snapshots.cleaner.on_snapshot();
         self.transfer.begin_writing(slot);
         let snapshot = self.executor.ledger.snapshot();
         if snapshot.files().next().is_some() {
@@ -186,7 +230,9 @@ impl Replica {
 
     /// Handles a snapshot that has become durable: the log now begins there.
     pub(super) fn on_snapshotted(&mut self, slot: Slot, bytes: u64, effects: &mut Effects) {
-        (self.snapshots.size, self.snapshots.damaged) = (bytes, false);
+        (self.snapshots.size, self.snapshots.damaged, self.snapshots.rewrites.1) = (bytes, false, false);
+        self.snapshots.is_freeing &=
+            self.snapshots.is_swept || self.snapshots.due && self.executor.ledger.applied() > slot;
         self.snapshots.begin_log_at(slot, &mut self.acceptor, effects);
         effects.note(Event::Snapshot, format!("at {slot}: the log begins there"));
         if self.transfer.on_written(slot, self.executor.ledger.applied()) {

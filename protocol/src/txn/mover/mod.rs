@@ -17,6 +17,9 @@
 //! snapshots and digests need nothing new. A new leader of the source continues the history where the target is, and sends
 //! the tables again.
 //!
+//! **Several moves** of a group share one pass over its history, and its rate. They hand over one at a time, so that writes wait
+//! for one shard only.
+//!
 //! **Handing over** is a two-phase commit that the source decides. While the shard *drains*, it takes only writes that the
 //! group can carry out alone and at once; decisions always pass (hazard G8). When nothing in it is in doubt or waits, it is *frozen*:
 //! the source's yes vote. The last round ends with a seal, and the target's vote is that its copy matches the seal. Whatever
@@ -81,6 +84,7 @@ use crate::planted::{Bug, planted};
 use crate::role::{Event, Summary};
 use crate::time::Time;
 use source::Source;
+use stream::{GroupPace, gentle_window};
 
 /// Maximum number of orders that wait for the log.
 const ORDERS_LIMIT: usize = 1024;
@@ -106,6 +110,8 @@ pub struct Serving {
     proposals: Vec<MoveCommand>,
     /// The bytes that copies may still take on the fullest disk of this group.
     room: u64,
+    /// The pace of its moves, and when a piece that waits for it is due.
+    pace: (GroupPace, Option<Time>),
 }
 
 fn answer(origin: Origin, result: OrderResult, cx: &mut Context<'_>) {
@@ -174,6 +180,29 @@ impl Serving {
         }
     }
 
+    /// Sends the waiting pieces, oldest first, as far as the group's rate and the window of each target allow.
+    fn send_held(&mut self, cx: &mut Context<'_>) {
+        let rate = self.sources.values().map(Source::rate).max().unwrap_or(0);
+        self.pace.1 = None;
+        loop {
+            let in_flight = |target| -> u64 {
+                self.sources.values().filter(|source| source.target() == target).map(Source::in_flight).sum()
+            };
+            let held = self.sources.iter().filter_map(|(id, source)| {
+                let held =
+                    source.held().filter(|it| !it.is_gentle || in_flight(source.target()) < gentle_window(rate))?;
+                Some((held.since, *id, held.bytes))
+            });
+            let Some((_, id, bytes)) = held.min() else { return };
+            self.pace.1 = Some(self.pace.0.next(rate)).filter(|due| cx.now < *due);
+            if self.pace.1.is_some() {
+                return;
+            }
+            self.pace.0.add(bytes, rate, cx.now);
+            self.sources.get_mut(&id).into_iter().for_each(|source| source.send_held(cx));
+        }
+    }
+
     /// Messages to these targets may be lost: asks them at once.
     fn hurry(&mut self, is_lost: impl Fn(GroupId) -> bool, now: Time) {
         self.sources.values_mut().filter(|source| is_lost(source.target())).for_each(|source| source.hurry(now));
@@ -205,6 +234,7 @@ impl Service for Serving {
             open: serve.map.shards_of(cx.shared.me.group),
             proposals: Vec::new(),
             room: u64::MAX,
+            pace: Default::default(),
         }
     }
 
@@ -289,8 +319,11 @@ impl Service for Serving {
     }
 
     fn on_timer(&mut self, cx: &mut Context<'_>) {
+        self.send_held(cx);
+        let mut may_close = !self.sources.values().any(Source::is_closing);
         for source in self.sources.values_mut() {
-            source.go_on(self.ballot, &mut self.proposals, cx);
+            source.go_on(self.ballot, may_close, &mut self.proposals, cx);
+            may_close &= !source.is_closing();
         }
     }
 
@@ -303,7 +336,7 @@ impl Service for Serving {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.sources.values().filter_map(Source::deadline).min()
+        self.sources.values().filter_map(Source::deadline).chain(self.pace.1).min()
     }
 
     fn shown(&self) -> Summary {

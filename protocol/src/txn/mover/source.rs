@@ -1,6 +1,6 @@
 //! The source side of a move: copies the shard, attempts the handover, and sends the decision to the target.
 
-use super::stream::{Need, Repeat, Stream, URGENT};
+use super::stream::{Held, Need, Repeat, Stream, URGENT};
 use crate::ids::{Ballot, GroupId};
 use crate::message::address::RoleKind;
 use crate::message::moves::{
@@ -149,11 +149,37 @@ impl Source {
 
     /// Handles a piece from the replica.
     pub(super) fn on_pulled(&mut self, pulled: Pulled, cx: &mut Context<'_>) {
-        let (need, is_decided) = (self.need(), self.record.phase.is_decided());
+        let is_decided = self.record.phase.is_decided();
         if let Some(stream) = self.stream.as_mut().filter(|stream| stream.id() == pulled.piece.stream && !is_decided) {
             assert!(self.attempt.is_none_or(|attempt| !attempt.is_committing), "nothing follows the seal of a commit");
-            stream.on_pulled(pulled, &self.record, need, cx);
+            stream.on_pulled(pulled, cx.now);
         }
+    }
+
+    /// Its stream, until the move is decided.
+    fn copying(&self) -> Option<&Stream> {
+        self.stream.as_ref().filter(|_| !self.record.phase.is_decided())
+    }
+
+    /// The ordered rate in bytes per second; 0 unless it copies.
+    pub(super) fn rate(&self) -> u64 {
+        if self.copying().is_some() && self.need() != Need::Paused { self.record.to.bytes_per_second } else { 0 }
+    }
+
+    /// Its next piece, if that waits for the group's pace.
+    pub(super) fn held(&self) -> Option<Held> {
+        self.copying()?.held(self.need())
+    }
+
+    /// The pieces that the target is working on.
+    pub(super) fn in_flight(&self) -> u64 {
+        self.copying().map_or(0, Stream::in_flight)
+    }
+
+    /// Sends the piece that has waited.
+    pub(super) fn send_held(&mut self, cx: &mut Context<'_>) {
+        let need = self.need();
+        self.stream.iter_mut().for_each(|stream| stream.send(&self.record, need, cx));
     }
 
     /// Handles a report of the target.
@@ -193,8 +219,14 @@ impl Source {
         }
     }
 
-    /// Does everything that is due.
-    pub(super) fn go_on(&mut self, ballot: Ballot, proposals: &mut Vec<MoveCommand>, cx: &mut Context<'_>) {
+    /// Does everything that is due. An attempt begins only if it `may_close`.
+    pub(super) fn go_on(
+        &mut self,
+        ballot: Ballot,
+        may_close: bool,
+        proposals: &mut Vec<MoveCommand>,
+        cx: &mut Context<'_>,
+    ) {
         let Departure { id, phase, .. } = self.record;
         self.due = None;
         if phase.is_decided() {
@@ -205,7 +237,9 @@ impl Source {
         if cx.shared.leaders.is_closed(self.target()) {
             return proposals.extend(self.tell.take().map(|_| MoveCommand::GiveUp((id, CancelReason::TargetClosed))));
         }
-        self.advance_attempt(proposals, cx);
+        if may_close || self.attempt.is_some() {
+            self.advance_attempt(proposals, cx);
+        }
         // The attempt has failed, or belongs to an earlier service of this leader.
         if let Some(number) = phase.attempt().filter(|number| self.attempt.is_none_or(|own| own.number != *number))
             && planted!(Bug::FrozenForGood => self.attempts > 0, else true)

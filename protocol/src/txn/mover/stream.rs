@@ -63,6 +63,39 @@ impl Repeat {
     }
 }
 
+/// The window of a copy that keeps up.
+pub(super) fn gentle_window(bytes_per_second: u64) -> u64 {
+    (bytes_per_second / RATE_PER_PIECE).clamp(1, WINDOW)
+}
+
+/// The pace of all streams of a group together.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct GroupPace {
+    /// When the last piece was due, and its bytes.
+    last: (Time, u64),
+}
+
+impl GroupPace {
+    /// When the next piece is due.
+    pub(super) fn next(&self, bytes_per_second: u64) -> Time {
+        self.last.0 + Span(self.last.1.saturating_mul(1_000_000) / bytes_per_second.max(1))
+    }
+
+    /// Counts a piece that is sent now.
+    pub(super) fn add(&mut self, bytes: u64, bytes_per_second: u64, now: Time) {
+        self.last = (self.next(bytes_per_second).max(Time(now.0.saturating_sub(BETWEEN_ROUNDS.0))), bytes);
+    }
+}
+
+/// A piece that waits for the group's pace.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Held {
+    pub(super) since: Time,
+    pub(super) bytes: u64,
+    /// Whether it also waits for the target's window.
+    pub(super) is_gentle: bool,
+}
+
 /// The rounds of a stream. A round lasts from its first pull until the target has all of it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rounds {
@@ -152,7 +185,10 @@ pub(super) struct Stream {
     unacknowledged: VecDeque<Piece>,
     /// The pieces and bytes that the target has acknowledged.
     acknowledged: (u64, u64),
+    /// From the request for a piece until it is sent.
     is_pulling: bool,
+    /// The piece that the replica has made, and when.
+    held: Option<(Pulled, Time)>,
     /// The earliest time for the next pull, unless it is urgent.
     next_pull: Time,
     /// While a response is missing: when to ask.
@@ -172,6 +208,7 @@ impl Stream {
             unacknowledged: VecDeque::new(),
             acknowledged: (0, 0),
             is_pulling: false,
+            held: None,
             next_pull: now,
             probe: Some(Repeat::at(now)),
             is_probed: false,
@@ -214,9 +251,27 @@ impl Stream {
         if matches!(need, Need::Seal(_)) { URGENT } else { cx.shared.probe_after }
     }
 
-    /// Sends a piece that the replica has made.
-    pub(super) fn on_pulled(&mut self, pulled: Pulled, record: &Departure, need: Need, cx: &mut Context<'_>) {
-        let Pulled { piece, rows_left, waits_for } = pulled;
+    /// Keeps a piece that the replica has made until it is [sent](Stream::send).
+    pub(super) fn on_pulled(&mut self, pulled: Pulled, now: Time) {
+        assert!(self.held.replace((pulled, now)).is_none(), "the replica makes each piece once, on request");
+    }
+
+    /// Its next piece, if that waits for the group's pace. The end of a later round does not, so that rounds can become short.
+    pub(super) fn held(&self, need: Need) -> Option<Held> {
+        let (pulled, since) = self.held.as_ref()?;
+        let is_paced = need == Need::Paced && self.rounds.stalls < STALLS;
+        let held = Held { since: *since, bytes: pulled.piece.rows.len() as u64, is_gentle: self.rounds.stalls == 0 };
+        (is_paced && (pulled.rows_left > 0 || self.rounds.count == 0)).then_some(held)
+    }
+
+    /// The pieces that the target is working on, as far as is known.
+    pub(super) fn in_flight(&self) -> u64 {
+        if self.is_probed { 0 } else { self.unacknowledged.len() as u64 }
+    }
+
+    /// Sends the piece that the replica has made, if there is one.
+    pub(super) fn send(&mut self, record: &Departure, need: Need, cx: &mut Context<'_>) {
+        let Some((Pulled { piece, rows_left, waits_for }, _)) = self.held.take() else { return };
         let next = self.acknowledged.0 + self.unacknowledged.len() as u64;
         assert!(self.is_pulling && piece.number == next, "the replica makes each piece once, on request");
         let bytes = piece.rows.len() as u64;
@@ -259,6 +314,9 @@ impl Stream {
 
     /// Asks a silent target, and pulls the next piece if it may. Returns when it has to be called again.
     pub(super) fn go_on(&mut self, record: &Departure, need: Need, cx: &mut Context<'_>) -> Option<Time> {
+        if self.held(need).is_none() {
+            self.send(record, need, cx);
+        }
         let patience = Stream::patience(need, cx);
         if self.probe.as_mut().is_some_and(|probe| probe.is_due(patience, cx.now)) {
             cx.effects.timer(Timer::MoverResend);
@@ -268,7 +326,7 @@ impl Stream {
         }
         let probe = self.probe.map(|probe| probe.at);
         let is_gentle = need == Need::Paced && self.rounds.stalls == 0;
-        let window = if is_gentle { (record.to.bytes_per_second / RATE_PER_PIECE).clamp(1, WINDOW) } else { WINDOW };
+        let window = if is_gentle { gentle_window(record.to.bytes_per_second) } else { WINDOW };
         let Some(history) = self.start.filter(|_| !self.is_pulling && (self.unacknowledged.len() as u64) < window)
         else {
             return probe;

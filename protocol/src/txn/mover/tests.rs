@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! > move | pause | cancel [to=G] [rate=N]    an order for shard s0, which g1 owns at first
+//! > two                                      begins anew; g1 also has s2, and `move` and `write` take `shard=2`
 //! > wait MS                                  time passes
 //! > lose KIND                                the next message of this kind is lost
 //! > cut | heal                               all messages are lost, or none
@@ -80,17 +81,18 @@ struct World {
 }
 
 impl World {
-    fn new() -> World {
+    fn new(map: &ShardMap) -> World {
         let group = |index| {
             let routes = Routes::new([0, 1].map(|index| (address(index).group, vec![address(index).node])));
             let genesis = Genesis {
                 group: address(index).group,
-                map: map(),
-                accounts: 20,
+                map: map.clone(),
+                accounts: 30,
                 initial_balance: 10,
                 limits: Limits::default(),
             };
-            let mover = Mover::new(TxnConfig { ping_after: None, ..TxnConfig::new(address(index), routes, map(), 7) });
+            let mover =
+                Mover::new(TxnConfig { ping_after: None, ..TxnConfig::new(address(index), routes, map.clone(), 7) });
             Group { ledger: Ledger::with_parts(1, &genesis, 1), mover, exports: BTreeMap::new() }
         };
         let (inputs, network, lose, said) = (VecDeque::new(), VecDeque::new(), Vec::new(), Vec::new());
@@ -279,8 +281,8 @@ impl World {
         self.inputs.push_back((0, Input::Request { origin: Origin::default(), request, by: Grant::UNRESTRICTED }));
     }
 
-    fn order(&mut self, action: MoveAction) {
-        self.call(OperatorCall::Move(MoveCall { order: MoveOrder { shard: ShardId(0), term: Term(1), action } }));
+    fn order(&mut self, shard: u16, action: MoveAction) {
+        self.call(OperatorCall::Move(MoveCall { order: MoveOrder { shard: ShardId(shard), term: Term(1), action } }));
     }
 
     /// Prepares a transfer from g2 into the shard, or aborts it.
@@ -299,10 +301,12 @@ impl World {
         self.apply(0, Content::Commands(vec![command]));
     }
 
-    fn write(&mut self, count: u32) {
+    fn write(&mut self, shard: u16, count: u32) {
         let ids = self.written + 1..=self.written + u128::from(count);
+        let first = u128::from(shard) * 10;
         self.written = *ids.end();
-        let body = to_vec(&ids.map(|id| transfer(id, 2 + id % 2, 3 - id % 2)).collect::<Vec<_>>()).into();
+        let body =
+            to_vec(&ids.map(|id| transfer(id, first + 2 + id % 2, first + 3 - id % 2)).collect::<Vec<_>>()).into();
         let kind = CommandKind::Transfers;
         let command =
             ClientCommand { kind, session: None, sequence: 0, deadline: Span(1), epoch: Epoch(1), count, body };
@@ -312,7 +316,7 @@ impl World {
     fn load(&mut self, count: u32, span: Span) {
         let until = self.now + span;
         while self.now < until && self.groups[0].ledger.view().map().owners[0] == GroupId(1) {
-            self.write(count);
+            self.write(0, count);
             self.wait(Span::from_millis(5));
         }
     }
@@ -320,14 +324,20 @@ impl World {
     fn command(&mut self, line: &str) -> Vec<String> {
         let words: Vec<&str> = line.split(' ').collect();
         let key = |name: &str| words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
+        let shard = key("shard").map_or(0, |shard| shard.parse().unwrap());
         match words[0] {
+            "two" => {
+                let ranges =
+                    [1, 11, 21].map(|first| AccountRange { first: AccountId(first), last: AccountId(first + 9) });
+                *self = World::new(&ShardMap::new(Layout::Range(ranges.into()), [1, 2, 1].map(GroupId).into()));
+            }
             "move" => {
                 let mut to = Destination::new(key("to").map_or(GroupId(2), |to| to.parse().unwrap()));
                 to.bytes_per_second = key("rate").map_or(to.bytes_per_second, |rate| rate.parse().unwrap());
-                self.order(MoveAction::Start(to));
+                self.order(shard, MoveAction::Start(to));
             }
-            "pause" => self.order(MoveAction::Pause(Nothing {})),
-            "cancel" => self.order(MoveAction::Cancel(Nothing {})),
+            "pause" => self.order(shard, MoveAction::Pause(Nothing {})),
+            "cancel" => self.order(shard, MoveAction::Cancel(Nothing {})),
             "status" => self.call(OperatorCall::Moves(NoArguments {})),
             "close" => self.call(OperatorCall::Close(NoArguments {})),
             "closed" => {
@@ -344,7 +354,7 @@ impl World {
             "brief" => self.is_brief = true,
             "cut" | "heal" => self.is_cut = words[0] == "cut",
             "hold" | "release" => self.hold(words[0] == "hold"),
-            "write" => self.write(words[1].parse().unwrap()),
+            "write" => self.write(shard, words[1].parse().unwrap()),
             "load" => self.load(words[1].parse().unwrap(), Span::from_millis(words[2].parse().unwrap())),
             "lead" => self.lead(usize::from(words[1].parse::<GroupId>().unwrap().0) - 1),
             other => panic!("no command {other}"),
@@ -358,7 +368,7 @@ macro_rules! scripts {
     ($($name:ident),+ $(,)?) => {$(
         #[test]
         fn $name() {
-            let mut world = World::new();
+            let mut world = World::new(&map());
             crate::golden::script(concat!("txn/mover/scripts/", stringify!($name), ".txt"), |_, line| world.command(line));
         }
     )+};
@@ -372,6 +382,8 @@ scripts!(
     the_pace_is_kept_and_a_pause_stops_the_copy,
     a_resumed_move_catches_up_before_it_stops_writes,
     the_window_grows_with_the_rate,
+    two_moves_share_the_rate_of_their_group,
+    two_moves_hand_over_one_at_a_time,
     g10_a_new_leader_of_the_source_begins_a_new_stream,
     g11_the_seal_of_a_failed_attempt_does_not_count,
     g22_each_attempt_gets_twice_the_time,

@@ -313,7 +313,7 @@ prop_compose! {
         quarantined in option::of(slot()),
         (announced, read_only, start, witness) in (option::of(slot()), any::<bool>(), slot(), any::<bool>()),
     ) -> ReplicaStatus {
-        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity, used, announced, read_only, start, witness, quarantined, lacks_space: start.0, went_back: vec![GroupId(2)] }
+        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity, used, announced, read_only, start, witness, quarantined, lacks_space: start.0, went_back: vec![GroupId(2)], history: drachma_protocol::message::operator::HistoryStatus { disk_bytes: length.0, rows_read: chosen.0, is_cleaning: foreign }.into() }
     }
 }
 

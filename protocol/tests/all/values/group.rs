@@ -359,9 +359,19 @@ fn catching_up() -> impl Strategy<Value = PaxosMessage> {
         (slot(), entries(), slot()).prop_map(|(start, entries, chosen)| {
             PaxosMessage::ChosenEntries(ChosenEntries { start, entries, chosen })
         }),
-        (slot(), u64s()).prop_map(|(slot, offset)| PaxosMessage::FetchSnapshot(FetchSnapshot { slot, offset })),
+        (slot(), u64s()).prop_map(|(slot, offset)| PaxosMessage::FetchSnapshot(FetchSnapshot {
+            slot,
+            offset,
+            version: slot.0
+        })),
         (slot(), u64s(), any::<Vec<u8>>()).prop_map(|(slot, offset, piece)| {
-            PaxosMessage::SnapshotPiece(SnapshotPiece { slot, offset, piece: piece.into(), size: offset })
+            PaxosMessage::SnapshotPiece(SnapshotPiece {
+                slot,
+                offset,
+                piece: piece.into(),
+                size: offset,
+                version: slot.0,
+            })
         }),
     ]
 }

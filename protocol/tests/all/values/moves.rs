@@ -134,6 +134,8 @@ pub(super) fn answer(map: impl Strategy<Value = ShardMap> + 'static) -> BoxedStr
         accounts,
         keys,
         key_bytes,
+        rows: keys,
+        disk_bytes: accounts,
     });
     prop_oneof![
         (map, vec(size, 0..4), slot()).prop_map(|(map, shards, applied)| OperatorAnswer::Shards(ShardsPage {

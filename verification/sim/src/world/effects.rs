@@ -153,8 +153,8 @@ impl World<'_> {
             // A snapshot or another flush may complete before it.
             Effect::RunTask(task) => {
                 let is_slow = match task.priority() {
-                    // An entry waits for it, for as long as a disk hangs.
-                    Priority::Urgent => !self.healed && permille(&mut self.rng, self.swarm.disk.slow),
+                    // An entry or a move waits for it, for as long as a disk hangs.
+                    Priority::Urgent | Priority::Scan => !self.healed && permille(&mut self.rng, self.swarm.disk.slow),
                     // A good disk never hangs: see `Swarm::scripted`.
                     Priority::Normal | Priority::Background => self.rng.chance(10) && self.swarm.disk.slow > 0,
                 };

@@ -1,0 +1,68 @@
+//! The clean-up: gives back the disk space of rows that count for no account of the group any more.
+//!
+//! Each replica sweeps its own history, at its own time. That is safe because nothing reads such a row: lookups, lists, exports and
+//! the audit all ask [`Residents`] first, and its answer is final. The digest keeps covering removed rows, by the sums in their
+//! [gaps](crate::lsm::row_log).
+
+use super::History;
+use super::balances::BalanceRow;
+use super::outcomes::{Named, hash};
+use super::posted::PostedRow;
+use super::residents::Residents;
+use crate::lsm::sweep::{Fate, SweepStep};
+use crate::message::moves::HistoryCursor;
+use crate::model::Sides;
+use crate::planted::{Bug, planted};
+
+fn of_posted(residents: &Residents, position: u64, row: &PostedRow) -> Fate {
+    let (transfer, sides) = (&row.posted.transfer, row.posted.sides);
+    let counts = |account| residents.needs(account, row.origin(position));
+    let has_credit =
+        || planted!(Bug::SweepDropsCredits => false, else sides != Sides::Debit && counts(transfer.credit));
+    if row.is_pinned() || sides != Sides::Credit && counts(transfer.debit) {
+        Fate::Keep
+    } else if has_credit() {
+        Fate::KeepWithoutId
+    } else {
+        Fate::Remove(row.digest(position, transfer.checksum()))
+    }
+}
+
+fn of_outcome(residents: &Residents, position: u64, (txn, row): &Named) -> Fate {
+    if row.is_record(*txn, position, residents) { Fate::Keep } else { Fate::Remove(hash(*txn, row)) }
+}
+
+fn of_balances(residents: &Residents, position: u64, row: &BalanceRow) -> Fate {
+    let counts = residents.needs(row.after.account, row.origin(position));
+    if counts { Fate::Keep } else { Fate::Remove(row.digest(position)) }
+}
+
+impl History {
+    fn is_sweeping(&self) -> bool {
+        self.posted.is_sweeping() || self.outcomes.is_sweeping() || self.balances.is_sweeping()
+    }
+
+    /// Whether a sweep is due, or in progress.
+    pub(crate) fn needs_sweep(&self) -> bool {
+        self.is_stale || self.is_sweeping()
+    }
+
+    /// Begins a sweep of the rows before `end` if one is due, and none is in progress. A reader that needs rows by position although
+    /// they no longer count holds the clean-up back by this limit.
+    pub(crate) fn begin_sweep(&mut self, end: HistoryCursor) {
+        if !self.is_sweeping() && std::mem::take(&mut self.is_stale) {
+            self.posted.begin_sweep(end.posted);
+            self.outcomes.begin_sweep(end.outcomes);
+            self.balances.begin_sweep(end.balances);
+        }
+    }
+
+    /// Continues the sweep, one log after the other; returns `None` if none is in progress. No file of more than `room` bytes is
+    /// written.
+    pub(crate) fn sweep(&mut self, room: u64) -> Option<SweepStep> {
+        let [one, two, three] = [(); 3].map(|()| self.residents.clone());
+        (self.posted.sweep(room, move |position, row| of_posted(&one, position, row)))
+            .or_else(|| self.outcomes.sweep(room, move |position, row| of_outcome(&two, position, row)))
+            .or_else(|| self.balances.sweep(room, move |position, row| of_balances(&three, position, row)))
+    }
+}

@@ -1,0 +1,417 @@
+//! Reads the history once for all moves of a group, and deals its rows to their exports.
+//!
+//! Each export has a [`Backlog`] of rows that are dealt but not sent. A slice is read from the lowest cursor among the exports that
+//! wait for rows, and every export with room gets the rows from its own cursor on. So a move that begins later catches up with the
+//! others, and from then on they share each slice.
+//!
+//! - **Far from the end** of the history a storage task reads the slices, at most [`RATE`] bytes of files per second. The pass waits
+//!   for an export whose backlog is full, or the moves would drift apart. After [`PATIENCE`] it goes on without it: a slow or paused
+//!   move falls out, and gets a later pass.
+//! - **Near the end**, the thread that applies entries reads them from memory, so that the last round waits for no other thread.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use crate::collections::table::PARTS;
+use crate::ids::{AccountId, ShardId};
+use crate::ledger::history::History;
+use crate::ledger::history::balances::BalanceRow;
+use crate::ledger::history::outcomes::{Named, OutcomeRow};
+use crate::ledger::history::posted::PostedRow;
+use crate::ledger::history::residents::{Origin, Residents};
+use crate::ledger::moves::ShardRow;
+use crate::ledger::shards::moves::with_sides;
+use crate::ledger::state::LedgerState;
+use crate::ledger::users::UserNumber;
+use crate::lsm::StorageTask;
+use crate::lsm::row_log::{Scan, StoredRows};
+use crate::message::moves::{HistoryCursor, StreamId};
+use crate::model::OPERATIONS_LIMIT;
+use crate::planted::{Bug, planted};
+use crate::time::{Span, Time};
+use crate::wire::codec::Encode;
+
+/// Maximum bytes per second that a group reads from files for its moves. Twice the rows that it writes meanwhile are free, so
+/// that the pass outruns any load (hazard G22).
+const RATE: u64 = 64 << 20;
+/// Rows per task, with the default number of parts; and the least with fewer parts.
+const TASK_ROWS: usize = 16 * 1024;
+const SMALLEST_TASK: usize = 64;
+/// An export with at most this many rows to go is near the end, if they are in memory.
+const NEAR: u64 = 16 * 1024;
+/// Rows that are read near the end in one turn, in addition to twice those that the history has got since the last turn.
+const TURN_ROWS: u64 = 1024;
+/// The bytes at which a backlog is full, with the default number of parts. It has room again at half of that.
+const BACKLOG_BYTES: usize = 256 * 1024;
+/// How long the pass waits for a full backlog, in addition to twice the time that the group's rate needs for all backlogs.
+const PATIENCE: Span = Span::from_millis(2_000);
+
+/// The rows that belong to a move.
+#[derive(Clone)]
+pub(super) enum Selection {
+    Shard(ShardId),
+}
+
+impl Selection {
+    /// Whether a row belongs to the move that counts for `account` in `shard`.
+    fn has(&self, _account: AccountId, shard: ShardId) -> bool {
+        match self {
+            Selection::Shard(own) => *own == shard,
+        }
+    }
+}
+
+/// Encoded rows of one move. The postings and outcomes of a transaction are never split, because a search for its id expects them
+/// side by side.
+#[derive(Clone, Default)]
+pub(super) struct Segment {
+    pub(super) rows: Vec<u8>,
+    /// The users that the rows name.
+    pub(super) users: BTreeSet<UserNumber>,
+    /// How far the history is read with it.
+    pub(super) end: HistoryCursor,
+}
+
+/// The rows that an export has been dealt, and has not sent.
+#[derive(Clone)]
+pub(crate) struct Backlog {
+    stream: StreamId,
+    selection: Selection,
+    /// How far the history is read for it.
+    read: HistoryCursor,
+    /// How far its current round needs the history, and whether writes wait for that round; `None` before the first.
+    goal: Option<(HistoryCursor, bool)>,
+    segments: VecDeque<Segment>,
+    bytes: usize,
+    /// The bytes of a full backlog, and of a full segment.
+    limits: (usize, usize),
+    is_full: bool,
+    /// When the pass has first seen it full.
+    full_since: Option<Time>,
+}
+
+impl Backlog {
+    /// An empty backlog for pieces of `piece_bytes`. `parts` is that of the ledger's tables.
+    pub(super) fn new(stream: StreamId, selection: Selection, piece_bytes: usize, parts: usize) -> Backlog {
+        Backlog {
+            stream,
+            selection,
+            read: HistoryCursor::default(),
+            goal: None,
+            segments: VecDeque::new(),
+            bytes: 0,
+            limits: (BACKLOG_BYTES * parts / PARTS, piece_bytes / 8),
+            is_full: false,
+            full_since: None,
+        }
+    }
+
+    /// Begins a round that needs the rows from `from` up to `goal`.
+    pub(super) fn begin_round(&mut self, from: HistoryCursor, goal: HistoryCursor, is_urgent: bool) {
+        (self.read, self.goal) = (self.read.latest(from), Some((goal, is_urgent)));
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Segment> {
+        let segment = self.segments.pop_front()?;
+        self.bytes -= segment.rows.len();
+        if self.bytes <= self.limits.0 / 2 {
+            (self.is_full, self.full_since) = (false, None);
+        }
+        Some(segment)
+    }
+
+    fn has_room(&self) -> bool {
+        self.goal.is_some() && !self.is_full
+    }
+
+    fn lacks_rows(&self) -> bool {
+        self.has_room() && self.goal.is_some_and(|(goal, _)| self.read.rows_until(goal) > 0)
+    }
+
+    fn is_urgent(&self) -> bool {
+        self.lacks_rows() && self.goal.is_some_and(|(_, is_urgent)| is_urgent)
+    }
+
+    /// Whether the thread that applies entries reads its rows.
+    pub(crate) fn is_near(&self, LedgerState { history, .. }: &LedgerState) -> bool {
+        let [posted, outcomes, balances] = logs(history).map(StoredRows::in_memory);
+        self.read.rows_until(HistoryCursor { posted, outcomes, balances }) == 0
+            && self.read.rows_until(history.end()) <= NEAR
+    }
+
+    fn share(&self) -> Share {
+        let (stream, selection, from, segment_bytes) = (self.stream, self.selection.clone(), self.read, self.limits.1);
+        Share { stream, selection, from, segment_bytes, open: Segment::default(), segments: Vec::new() }
+    }
+
+    /// Adds its share of a slice, if there is one that continues its rows.
+    fn take(&mut self, shares: &[Share]) {
+        let Some(share) = shares.iter().find(|it| (it.stream, it.from) == (self.stream, self.read)) else { return };
+        for segment in &share.segments {
+            self.read = segment.end;
+            let is_empty = planted!(Bug::PassSkipsSlowExport => self.is_full, else false) || segment.rows.is_empty();
+            match self.segments.back_mut() {
+                Some(last) if is_empty => last.end = segment.end,
+                _ => {
+                    self.bytes += segment.rows.len();
+                    self.segments.push_back(segment.clone());
+                }
+            }
+        }
+        self.is_full |= self.bytes >= self.limits.0;
+    }
+
+    /// Reads about `rows` rows for this backlog alone, on this thread, if it lacks any.
+    pub(super) fn read_alone(&mut self, history: &History, rows: u64) {
+        if self.lacks_rows() {
+            let dealt = deal(logs(history), history.residents(), vec![self.share()], rows);
+            self.take(&dealt.shares);
+        }
+    }
+}
+
+/// Shows how far the history is read.
+impl fmt::Debug for Backlog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Backlog").field("read", &self.read).field("bytes", &self.bytes).finish()
+    }
+}
+
+/// What one export gets of a slice.
+#[derive(Clone)]
+struct Share {
+    stream: StreamId,
+    selection: Selection,
+    /// It has the rows before this cursor.
+    from: HistoryCursor,
+    segment_bytes: usize,
+    open: Segment,
+    segments: Vec<Segment>,
+}
+
+impl Share {
+    fn add(&mut self, row: &ShardRow) {
+        row.encode(&mut self.open.rows);
+        if let ShardRow::Posted(PostedRow { by, .. }) | ShardRow::Outcome((_, OutcomeRow { by, .. })) = row {
+            self.open.users.insert(*by);
+        }
+    }
+
+    fn end_segment(&mut self, at: HistoryCursor) {
+        self.segments.push(Segment { end: self.from.latest(at), ..std::mem::take(&mut self.open) });
+    }
+}
+
+/// A slice that has been dealt.
+struct Dealt {
+    shares: Vec<Share>,
+    /// The rows that were read, and their bytes in files.
+    rows: u64,
+    bytes: u64,
+}
+
+fn logs(history: &History) -> [&StoredRows; 3] {
+    [history.posted().stored(), history.outcomes().stored(), history.balances().stored()]
+}
+
+/// Reads about `rows` postings and outcomes, and as many balances, from the lowest cursor of the shares on.
+fn deal([posted, outcomes, balances]: [&StoredRows; 3], residents: &Residents, shares: Vec<Share>, rows: u64) -> Dealt {
+    let start = shares.iter().map(|share| share.from).reduce(HistoryCursor::earliest).unwrap_or_default();
+    let (posted, outcomes, balances) = (Scan::new(posted), Scan::new(outcomes), Scan::new(balances));
+    let mut dealer = Dealer { posted, outcomes, balances, residents, shares, at: start };
+    while start.rows_until(dealer.at) < rows && (dealer.next_outcome() || dealer.next_postings()) {
+        dealer.end_full_segments();
+    }
+    while dealer.at.balances - start.balances < rows && dealer.next_balances() {
+        dealer.end_full_segments();
+    }
+    let Dealer { posted, outcomes, balances, mut shares, at, .. } = dealer;
+    shares.iter_mut().for_each(|share| share.end_segment(at));
+    Dealt { shares, rows: start.rows_until(at), bytes: posted.bytes + outcomes.bytes + balances.bytes }
+}
+
+struct Dealer<'a> {
+    posted: Scan<'a, PostedRow>,
+    outcomes: Scan<'a, Named>,
+    balances: Scan<'a, BalanceRow>,
+    residents: &'a Residents,
+    shares: Vec<Share>,
+    at: HistoryCursor,
+}
+
+impl Dealer<'_> {
+    fn end_full_segments(&mut self) {
+        let full = self.shares.iter_mut().filter(|share| share.open.rows.len() >= share.segment_bytes);
+        full.for_each(|share| share.end_segment(self.at));
+    }
+
+    /// Deals a row of one account to the shares that lack it. `from` selects its log in a cursor.
+    fn give(&mut self, account: AccountId, origin: Origin, from: fn(HistoryCursor) -> u64, row: &ShardRow) {
+        let Some(shard) = self.residents.shard_of(account, origin) else { return };
+        let lacks = |share: &&mut Share| from(share.from) <= origin.position && share.selection.has(account, shard);
+        self.shares.iter_mut().filter(lacks).for_each(|share| share.add(row));
+    }
+
+    /// Deals the next outcome, if it was recorded before the next posted transfer. Returns whether there was one.
+    fn next_outcome(&mut self) -> bool {
+        let position = self.at.outcomes;
+        if position >= self.outcomes.len() {
+            return false;
+        }
+        let found = self.outcomes.at(position);
+        if found.is_some_and(|(_, row)| row.posted.min(self.posted.len()) > self.at.posted) {
+            return false;
+        }
+        self.at.outcomes += 1;
+        // A pinned row stays here. The owner of the id has a row of its own.
+        if let Some((txn, row)) = found.filter(|(_, row)| planted!(Bug::OutcomesStay => false, else !row.is_pinned)) {
+            self.give(txn.first, row.origin(position), |from| from.outcomes, &ShardRow::Outcome((txn, row)));
+        }
+        true
+    }
+
+    /// Deals the next posted transfer, the others of its transaction, and their outcomes. Returns whether there was one.
+    fn next_postings(&mut self) -> bool {
+        if self.at.posted >= self.posted.len() {
+            return false;
+        }
+        let transaction = self.next_posting().and_then(|row| row.posted.transaction);
+        let mut gaps = 0;
+        while transaction.is_some() && self.at.posted < self.posted.len() && gaps < OPERATIONS_LIMIT {
+            match self.posted.at(self.at.posted) {
+                Some(next) if next.posted.transaction != transaction => break,
+                next => gaps += usize::from(next.is_none()),
+            }
+            self.next_posting();
+        }
+        (0..=OPERATIONS_LIMIT).find(|_| !self.next_outcome());
+        true
+    }
+
+    fn next_posting(&mut self) -> Option<PostedRow> {
+        let position = self.at.posted;
+        self.at.posted += 1;
+        let row = self.posted.at(position)?;
+        let (debit, credit) = (row.posted.transfer.debit, row.posted.transfer.credit);
+        let shards = [debit, credit].map(|account| self.residents.shard_of(account, row.origin(position)));
+        for share in self.shares.iter_mut().filter(|share| share.from.posted <= position) {
+            let has =
+                |account| shards[usize::from(account != debit)].is_some_and(|it| share.selection.has(account, it));
+            if let Some(posted) = with_sides(row.posted, has) {
+                share.add(&ShardRow::Posted(PostedRow { posted, ..row }));
+            }
+        }
+        Some(row)
+    }
+
+    fn next_balances(&mut self) -> bool {
+        let position = self.at.balances;
+        if position >= self.balances.len() {
+            return false;
+        }
+        self.at.balances += 1;
+        if let Some(row) = self.balances.at(position) {
+            self.give(row.after.account, row.origin(position), |from| from.balances, &ShardRow::Balances(row));
+        }
+        true
+    }
+}
+
+/// The shares of the next slice, and where that begins; `None` if no export waits for rows. One for which writes wait comes first.
+fn next_shares(backlogs: &[&mut Backlog]) -> Option<(Vec<Share>, u64)> {
+    let lacking = backlogs.iter().filter(|backlog| backlog.lacks_rows());
+    let (_, front) = lacking.map(|backlog| (!backlog.is_urgent(), backlog.read.rows())).min()?;
+    let has_room = |it: &Backlog| planted!(Bug::PassSkipsSlowExport => it.goal.is_some(), else it.has_room());
+    let takers = backlogs.iter().filter(|backlog| has_room(backlog) && backlog.read.rows() >= front);
+    Some((takers.map(|backlog| backlog.share()).collect(), front))
+}
+
+/// The pass of a group's leader.
+#[derive(Clone, Default)]
+pub(crate) struct Pass {
+    /// The task in progress, and when it was started.
+    running: Option<(Arc<OnceLock<Dealt>>, Time)>,
+    /// The earliest time for the next task.
+    next: Time,
+    /// The rows that the history has got since the last task ended.
+    grown: u64,
+    rows_read: u64,
+}
+
+impl Pass {
+    /// The rows that this replica has read for moves since it started.
+    pub(crate) fn rows_read(&self) -> u64 {
+        self.rows_read
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Deals the slice of a finished task, and one near the end. The history has `grown` by these rows since the last call.
+    pub(crate) fn deal<'a>(
+        &mut self,
+        state: &LedgerState,
+        backlogs: impl Iterator<Item = &'a mut Backlog>,
+        grown: u64,
+    ) {
+        self.grown += grown;
+        let (history, mut backlogs) = (&state.history, backlogs.collect::<Vec<_>>());
+        if let Some((result, started)) = self.running.take_if(|(result, _)| result.get().is_some())
+            && let Some(dealt) = result.get()
+        {
+            backlogs.iter_mut().for_each(|backlog| backlog.take(&dealt.shares));
+            let free = 2 * std::mem::take(&mut self.grown);
+            let bytes = dealt.bytes * dealt.rows.saturating_sub(free) / dealt.rows.max(1);
+            self.next = started + Span(bytes * 1_000_000 / RATE);
+            self.rows_read += dealt.rows;
+        }
+        backlogs.retain(|backlog| backlog.is_near(state));
+        let Some((shares, _)) = next_shares(&backlogs) else { return };
+        let dealt = deal(logs(history), history.residents(), shares, TURN_ROWS + 2 * grown);
+        backlogs.iter_mut().for_each(|backlog| backlog.take(&dealt.shares));
+        self.rows_read += dealt.rows;
+    }
+
+    /// The task of reading the next slice far from the end, if one is wanted. The error is the time to ask again. `parts` is that
+    /// of the ledger's tables.
+    pub(crate) fn next_task<'a>(
+        &mut self,
+        state: &LedgerState,
+        backlogs: impl Iterator<Item = &'a mut Backlog>,
+        parts: usize,
+        now: Time,
+    ) -> Result<Option<StorageTask>, Time> {
+        let (history, rows) = (&state.history, (TASK_ROWS * parts / PARTS).max(SMALLEST_TASK) as u64);
+        let mut backlogs: Vec<_> = backlogs.filter(|backlog| !backlog.is_near(state)).collect();
+        for backlog in backlogs.iter_mut().filter(|backlog| backlog.is_full) {
+            backlog.full_since.get_or_insert(now);
+        }
+        let next = if self.running.is_none() { next_shares(&backlogs) } else { None };
+        let Some((shares, front)) = next else { return Ok(None) };
+        let mut at = self.next;
+        if !backlogs.iter().any(|backlog| backlog.is_urgent()) {
+            let rate = state.moves.undecided().map(|departure| departure.to.bytes_per_second).max().unwrap_or(0);
+            let bytes = backlogs.iter().map(|backlog| backlog.bytes as u64).sum::<u64>();
+            let patience = Span(PATIENCE.0 + 2 * bytes * 1_000_000 / rate.max(1));
+            let beside =
+                backlogs.iter().filter(|it| (front.saturating_sub(2 * rows)..=front).contains(&it.read.rows()));
+            at = beside.filter_map(|backlog| backlog.full_since).map(|since| since + patience).fold(at, Time::max);
+        }
+        if now < at {
+            return Err(at);
+        }
+        let (logs, residents) = (logs(history).map(StoredRows::clone), history.residents().clone());
+        let (task, result) = StorageTask::scan(move || deal(logs.each_ref(), &residents, shares.clone(), rows));
+        self.running = Some((result, now));
+        Ok(Some(task))
+    }
+}
+
+/// Shows whether a task is running.
+impl fmt::Debug for Pass {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pass").field("is_running", &self.running.is_some()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,92 @@
+//! Tests the pass that reads the history for all moves of a group.
+
+use super::keys::{of, pay};
+use super::moving::Moving;
+use super::*;
+use crate::ids::ShardId;
+use crate::ledger::{Export, Pass};
+use crate::lsm::MemoryDevice;
+use crate::message::moves::{Destination, MoveAction, MoveCommand, MoveOrder, Pull};
+use crate::rng::Rng;
+use crate::time::Time;
+
+const SHARDS: u16 = 4;
+const STEP: Span = Span::from_millis(1);
+
+/// A group with a history in files, whose shards are all ordered to move.
+fn source() -> World {
+    let map = ShardMap::new(Layout::hash(SHARDS), vec![G1; SHARDS.into()]);
+    let genesis = Genesis { map, accounts: 40, initial_balance: 10_000, ..genesis(G1, Limits::default()) };
+    let (mut world, mut rng) =
+        (World { ledger: Ledger::with_parts(7, &genesis, 1), time: 0, log: Vec::new() }, Rng::new(1));
+    world.lead(1);
+    for id in 1..=2_000 {
+        // Accounts with low ids have most of the transfers, so the shards differ in size.
+        let [debit, credit] = [10, 40].map(|accounts| u128::from(1 + rng.below(accounts)));
+        match id % 9 {
+            0 => drop(world.transact(&of(id, &[pay(debit, credit, 1), pay(credit, debit % 40 + 1, 1)]))),
+            _ => drop(world.transfer(move_money(id, debit, credit, 1))),
+        }
+    }
+    world.run_tasks();
+    for shard in (0..SHARDS).map(ShardId) {
+        let order = MoveOrder { shard, term: Term(1), action: MoveAction::Start(Destination::new(G2)) };
+        world.one(Command::Move(MoveCommand::Order((1, order))));
+    }
+    world
+}
+
+/// Copies the first round of all shards, and checks that each gets the rows that it would get alone. `takes` says whether a
+/// shard's target takes a piece at a millisecond. Returns the rows read, as a multiple of the history, and when each round ended.
+fn copy(takes: impl Fn(u16, u64) -> bool) -> (f64, Vec<u64>) {
+    let (mut world, mut pass, mut now) = (source(), Pass::default(), Time(0));
+    let alone = |world: &World, shard| Moving::offered(ShardId(shard), world, Default::default());
+    let export =
+        |shard| Export::new(Pull { stream: alone(&world, shard).offer.stream, history: Default::default() }, 1);
+    let mut exports: Vec<Export> = (0..SHARDS).map(export).collect();
+    let (mut rows, mut ended) = (vec![Vec::new(); exports.len()], vec![None; exports.len()]);
+    while ended.contains(&None) {
+        assert!(now.0 < 60_000_000, "it ends");
+        for (shard, export) in (0..).zip(&mut exports) {
+            let at = usize::from(shard);
+            if ended[at].is_none() && takes(shard, now.0 / 1_000) {
+                if !export.is_in_round() {
+                    world.ledger.begin_round(export);
+                }
+                let Ok(pulled) = export.next_piece(&world.ledger, usize::MAX) else { continue };
+                rows[at].extend_from_slice(&pulled.piece.rows);
+                ended[at] = (pulled.rows_left == 0).then_some(now.0 / 1_000);
+            }
+        }
+        pass.deal(&world.ledger, exports.iter_mut().map(Export::backlog), 0);
+        if let Ok(Some(task)) = pass.next_task(&world.ledger, exports.iter_mut().map(Export::backlog), 1, now) {
+            task.carry_out(&mut MemoryDevice::default()).unwrap();
+        }
+        now = now + STEP;
+    }
+    for (shard, rows) in (0..).zip(rows) {
+        let expected: Vec<u8> =
+            alone(&world, shard).pieces(&mut world).iter().flat_map(|it| it.rows.to_vec()).collect();
+        assert!(rows == expected && rows.len() > 5_000, "s{shard} has {} bytes, not {}", rows.len(), expected.len());
+    }
+    (pass.rows_read() as f64 / world.ledger.history_rows() as f64, ended.into_iter().flatten().collect())
+}
+
+#[test]
+fn the_history_is_read_once_although_targets_differ_in_speed() {
+    let (reads, _) = copy(|shard, at| at % (1 + 7 * u64::from(shard)) == 0);
+    assert!((1.0..1.05).contains(&reads), "{reads}");
+}
+
+#[test]
+fn a_later_move_catches_up_and_then_shares_the_pass() {
+    let (reads, _) = copy(|shard, at| at % 4 == 0 && (shard > 0 || at >= 20));
+    assert!((1.05..1.5).contains(&reads), "{reads}");
+}
+
+#[test]
+fn a_stalled_target_falls_out_and_gets_a_later_pass() {
+    let (reads, ended) = copy(|shard, at| shard > 0 || !(5..10_000).contains(&at));
+    assert!(ended[0] > 10_000 && ended[1..].iter().all(|at| (2_000..2_200).contains(at)), "{ended:?}");
+    assert!((1.5..2.0).contains(&reads), "{reads}");
+}

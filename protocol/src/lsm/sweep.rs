@@ -1,0 +1,436 @@
+//! Replaces rows that are no longer needed by gaps, and removes their index entries.
+//!
+//! A sweep goes through the batches of a log, and then through its runs of ids, with one background task at a time. A task writes
+//! new files; the old ones stay valid for the snapshots and tasks that share them. So a crash loses nothing but the work since the
+//! last snapshot.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::attribute_index::{FlushedAttributes, Indexed};
+use super::file::{PageWriter, Pages, RowDevice};
+use super::id_index::Compaction;
+use super::row_log::{PAGE, RowBlock, RowLog, Stored, Sums, row_of_page, write_rows};
+use super::{CHUNKS, Job, Runnable, StorageTask, Work};
+use crate::wire::codec::{Decode, Encode};
+
+/// Whether it pays to rewrite `all` rows or ids to remove some: from a sixteenth on. That bounds both the wasted space and the
+/// bytes written for each byte that is freed.
+pub(super) fn is_worth_rewriting(removed: usize, all: usize) -> bool {
+    removed > 0 && removed * 16 >= all
+}
+
+/// What a sweep does with a row.
+pub(crate) enum Fate {
+    Keep,
+    /// The row stays, but need not be found by its id.
+    KeepWithoutId,
+    /// The row, which has this digest, becomes a gap.
+    Remove(u128),
+}
+
+/// A set of positions, with one bit for each.
+#[derive(Clone, Default)]
+pub(super) struct Positions(Vec<u64>);
+
+impl Positions {
+    pub(super) fn has(&self, position: u64) -> bool {
+        self.0.get((position / 64) as usize).is_some_and(|word| word >> (position % 64) & 1 == 1)
+    }
+
+    fn add(&mut self, position: u64) {
+        let word = (position / 64) as usize;
+        self.0.resize(self.0.len().max(word + 1), 0);
+        self.0[word] |= 1 << (position % 64);
+    }
+}
+
+/// The work of a step, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Cost {
+    /// Read and written.
+    pub(crate) transferred: u64,
+    /// Of files and chunks that were replaced. They take disk space until the next snapshot.
+    pub(crate) replaced: u64,
+}
+
+/// What a sweep does next.
+pub(crate) enum SweepStep {
+    /// This task has to run.
+    Run(StorageTask),
+    /// It waits for a task that is running.
+    Wait,
+    /// A step has ended.
+    Ended(Cost),
+}
+
+/// The rows of a batch.
+#[derive(Clone)]
+enum Batch {
+    Files(Arc<Pages>, Arc<FlushedAttributes>),
+    /// Its full chunks. Their index entries are removed when they are flushed.
+    Memory(Vec<Arc<RowBlock>>),
+}
+
+impl Batch {
+    fn bytes(&self) -> u64 {
+        match self {
+            Batch::Files(rows, attributes) => rows.bytes() + attributes.pages().bytes(),
+            Batch::Memory(chunks) => chunks.iter().map(|chunk| chunk.bytes()).sum(),
+        }
+    }
+}
+
+/// Judges the encoded row at a position: returns its fate, and whether it has an id.
+type Judge = Box<dyn Fn(u64, &[u8]) -> Stored<(Fate, bool)> + Send + Sync>;
+
+/// Sweeps a batch.
+pub(super) struct SweepBatch {
+    first: u64,
+    /// Rows per chunk.
+    chunk: usize,
+    batch: Batch,
+    judge: Judge,
+}
+
+/// The result of sweeping a batch.
+#[derive(Default)]
+pub(super) struct Swept {
+    /// `None` if the batch stays as it is.
+    batch: Option<Batch>,
+    /// The rows whose ids need not be found, counted from the first one.
+    stale: Positions,
+    /// The number of rows that were no gaps, and of those that have become gaps.
+    rows: usize,
+    removed: usize,
+}
+
+impl SweepBatch {
+    fn chunks(&self) -> Vec<Arc<RowBlock>> {
+        let pages = match &self.batch {
+            Batch::Files(pages, _) => pages,
+            Batch::Memory(chunks) => return chunks.clone(),
+        };
+        let mut chunks = vec![RowBlock::default(); CHUNKS];
+        for first in (0..self.chunk * CHUNKS).step_by(PAGE) {
+            let page = pages.read_or_end(first / PAGE);
+            (0..PAGE).for_each(|row| chunks[(first + row) / self.chunk].push_encoded(row_of_page(&page, PAGE, row)));
+        }
+        chunks.into_iter().map(Arc::new).collect()
+    }
+
+    /// The chunk with this number after the sweep.
+    fn sweep(&self, number: usize, chunk: &RowBlock, swept: &mut Swept) -> Arc<RowBlock> {
+        let (mut sums, mut kept) = (Sums::default(), Vec::with_capacity(self.chunk));
+        for (row, at) in chunk.rows().zip((number * self.chunk) as u64..) {
+            let judged = (self.judge)(self.first + at, row);
+            swept.rows += usize::from(matches!(judged, Stored::Row(_)));
+            if !matches!(judged, Stored::Row((Fate::Keep, _) | (_, false))) {
+                swept.stale.add(at);
+            }
+            kept.push(matches!(judged, Stored::Row((Fate::Keep | Fate::KeepWithoutId, _))).then_some(row));
+            match judged {
+                Stored::Gap(carried) => sums.add(carried.unwrap_or_default()),
+                Stored::Row((Fate::Remove(digest), has_id)) => {
+                    sums.add(Sums { digest, named: has_id.into() });
+                    swept.removed += 1;
+                }
+                Stored::Row(_) => {}
+            }
+        }
+        let (mut block, mut sums) = (RowBlock::default(), Some(sums));
+        for row in kept {
+            match row {
+                Some(row) => block.push_encoded(row),
+                None => block.push_gap(sums.take()),
+            }
+        }
+        Arc::new(block)
+    }
+}
+
+impl Runnable for SweepBatch {
+    type Output = Swept;
+
+    fn run<D: RowDevice>(&self, device: &mut D) -> Result<Swept, D::Error> {
+        let mut swept = Swept::default();
+        let chunks: Vec<_> = self.chunks().iter().enumerate().map(|(at, it)| self.sweep(at, it, &mut swept)).collect();
+        swept.batch = match &self.batch {
+            _ if !is_worth_rewriting(swept.removed, swept.rows) => None,
+            Batch::Memory(_) => Some(Batch::Memory(chunks)),
+            Batch::Files(_, attributes) => {
+                let is_kept = |chunk: usize, row| chunks[chunk].has_row(row);
+                let attributes = Arc::new(attributes.rewrite(is_kept, PageWriter::new(device, true)?)?);
+                Some(Batch::Files(write_rows(self.first, &chunks, PageWriter::new(device, true)?)?, attributes))
+            }
+        };
+        Ok(swept)
+    }
+}
+
+#[derive(Clone)]
+enum Running {
+    Batch(Arc<Job<SweepBatch>>),
+    /// With the number and size of the run's file.
+    Purge(Arc<Job<Compaction>>, u64, u64),
+}
+
+/// A sweep in progress.
+#[derive(Clone)]
+pub(super) struct Sweep {
+    /// The next batch, and the position at which the sweep ends.
+    batch: usize,
+    end: u64,
+    stale: Arc<Positions>,
+    /// The file numbers of the runs that have been purged, or have resulted from that.
+    purged: BTreeSet<u64>,
+    running: Option<Running>,
+}
+
+impl<T: Encode + Decode + Indexed + 'static> RowLog<T> {
+    /// Begins to sweep the full chunks before position `end`.
+    pub(crate) fn begin_sweep(&mut self, end: u64) {
+        assert!(self.sweep.is_none(), "a log has one sweep at a time");
+        let end = end.min(self.len()) / self.kept.chunk as u64 * self.kept.chunk as u64;
+        self.sweep = Some(Sweep { batch: 0, end, stale: Arc::default(), purged: BTreeSet::new(), running: None });
+    }
+
+    /// Whether a sweep has begun, and not ended.
+    pub(crate) fn is_sweeping(&self) -> bool {
+        self.sweep.is_some()
+    }
+
+    /// Continues the sweep; returns `None` if there is none, or it has ended. `judge` must never want a row back that it has
+    /// given up. Runs of more than `room` bytes stay as they are.
+    pub(crate) fn sweep(
+        &mut self,
+        room: u64,
+        judge: impl Fn(u64, &T) -> Fate + Send + Sync + 'static,
+    ) -> Option<SweepStep> {
+        let mut sweep = self.sweep.take()?;
+        let step = match sweep.running.clone() {
+            Some(running) => self.end_step(&mut sweep, &running).map_or(SweepStep::Wait, SweepStep::Ended),
+            None if ((sweep.batch * CHUNKS * self.kept.chunk) as u64) < sweep.end => {
+                let judge = move |position, row: &[u8]| match Stored::<T>::of(row) {
+                    Stored::Row(row) => Stored::Row((judge(position, &row), row.id().is_some())),
+                    Stored::Gap(sums) => Stored::Gap(sums),
+                };
+                self.sweep_batch(&mut sweep, Box::new(judge))
+            }
+            None => self.purge_run(&mut sweep, room)?,
+        };
+        self.sweep = Some(sweep);
+        Some(step)
+    }
+
+    /// Where the chunks of a batch begin among those in memory; `None` if it is flushed, or being flushed.
+    fn first_chunk(&self, batch: usize) -> Option<usize> {
+        let after = batch.checked_sub(self.kept.flushed.len())?;
+        (after > 0 || self.flush.is_none()).then_some(after * CHUNKS)
+    }
+
+    fn sweep_batch(&self, sweep: &mut Sweep, judge: Judge) -> SweepStep {
+        let (chunk, number) = (self.kept.chunk, sweep.batch);
+        let first = (number * CHUNKS * chunk) as u64;
+        let batch = match (self.kept.flushed.get(number), self.first_chunk(number)) {
+            (Some(rows), _) => Batch::Files(rows.clone(), self.index.flushed()[number].clone()),
+            (None, Some(at)) => {
+                let chunks = ((sweep.end - first) as usize / chunk).min(CHUNKS);
+                Batch::Memory(self.kept.full.range(at..at + chunks).cloned().collect())
+            }
+            (None, None) => return SweepStep::Wait,
+        };
+        let end = sweep.end;
+        let judge = Box::new(move |position, row: &[u8]| match judge(position, row) {
+            Stored::Row((_, has_id)) if position >= end => Stored::Row((Fate::Keep, has_id)),
+            judged => judged,
+        });
+        let job = Job::new(SweepBatch { first, chunk, batch, judge });
+        sweep.running = Some(Running::Batch(job.clone()));
+        SweepStep::Run(StorageTask(Work::Sweep(job)))
+    }
+
+    /// Purges the next run; returns `None` after the last.
+    fn purge_run(&mut self, sweep: &mut Sweep, room: u64) -> Option<SweepStep> {
+        if sweep.stale.0.is_empty() {
+            return None;
+        }
+        if self.places.is_merging() {
+            return Some(SweepStep::Wait);
+        }
+        let is_next = |pages: &Pages| pages.bytes() <= room && !sweep.purged.contains(&pages.file().number());
+        let run = self.places.runs().iter().find(|run| is_next(run.pages()))?.clone();
+        let (number, bytes) = (run.pages().file().number(), run.pages().bytes());
+        let job = self.places.purge(run, sweep.stale.clone());
+        sweep.running = Some(Running::Purge(job.clone(), number, bytes));
+        Some(SweepStep::Run(StorageTask(Work::Compaction(job))))
+    }
+
+    /// Uses the result of a task, if it is done.
+    fn end_step(&mut self, sweep: &mut Sweep, running: &Running) -> Option<Cost> {
+        let (old, new) = match running {
+            Running::Batch(job) => {
+                let swept = job.flushed.get()?;
+                if self.replace_batch(sweep.batch, swept.batch.as_ref()) {
+                    if !swept.stale.0.is_empty() {
+                        let Positions(stale) = Arc::make_mut(&mut sweep.stale);
+                        stale.resize((job.what.first / 64) as usize, 0);
+                        stale.extend(&swept.stale.0);
+                    }
+                    sweep.batch += 1;
+                }
+                (job.what.batch.bytes(), swept.batch.as_ref().map(Batch::bytes))
+            }
+            Running::Purge(job, number, bytes) => {
+                let new = job.flushed.get()?.as_ref().map(|run| (run.pages().file().number(), run.pages().bytes()));
+                sweep.purged.extend(new.map(|(number, _)| number));
+                let is_same = new.is_some_and(|(new, _)| new == *number);
+                (*bytes, (!is_same).then(|| new.map_or(0, |(_, bytes)| bytes)))
+            }
+        };
+        sweep.running = None;
+        Some(Cost { transferred: old + new.unwrap_or(0), replaced: new.map_or(0, |_| old) })
+    }
+
+    /// Returns false if the batch has begun to be flushed meanwhile, so that it must be swept again.
+    fn replace_batch(&mut self, number: usize, batch: Option<&Batch>) -> bool {
+        match batch {
+            None => {}
+            Some(Batch::Files(rows, attributes)) => {
+                self.kept.flushed[number] = rows.clone();
+                self.index.replace_flushed(number, attributes.clone());
+            }
+            Some(Batch::Memory(chunks)) => {
+                let Some(first) = self.first_chunk(number) else { return false };
+                self.kept.full.range_mut(first..).zip(chunks).for_each(|(old, new)| *old = new.clone());
+                self.packed_until = self.packed_until.max((number * CHUNKS * self.kept.chunk) as u64 + 1);
+            }
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::attribute_index::Wanted;
+    use super::super::file::MemoryDevice;
+    use super::*;
+    use crate::ids::{AccountId, TransferId, TxnId};
+    use crate::rng::Rng;
+    use crate::time::Date;
+    use crate::wire::codec::{Reader, wire_struct};
+
+    #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+    struct Row {
+        position: u64,
+    }
+    wire_struct!(Row { position });
+
+    impl Indexed for Row {
+        type Attribute = u64;
+
+        fn attributes(&self) -> impl Iterator<Item = u64> {
+            [self.position % 5].into_iter()
+        }
+
+        fn date(&self) -> Date {
+            Date(self.position)
+        }
+
+        fn id(&self) -> Option<TxnId> {
+            Some(txn(self.position))
+        }
+    }
+
+    fn txn(position: u64) -> TxnId {
+        TxnId { id: TransferId(u128::from(position * 7_919 % 100_003)), first: AccountId(1) }
+    }
+
+    fn digest(position: u64) -> u128 {
+        u128::from(position + 1).wrapping_mul(u128::MAX / 7)
+    }
+
+    fn push(log: &mut RowLog<Row>) {
+        log.push(&Row { position: log.len() }, digest(log.len()));
+    }
+
+    /// Sweeps the rows that `is_removed` selects, while rows are added, flushed and merged in any order.
+    fn sweep(log: &mut RowLog<Row>, is_removed: fn(u64) -> bool, rng: &mut Rng, device: &mut MemoryDevice) {
+        let judge = move |at, _: &Row| if is_removed(at) { Fate::Remove(digest(at)) } else { Fate::Keep };
+        let mut tasks = Vec::new();
+        log.begin_sweep(u64::MAX);
+        while log.is_sweeping() || !tasks.is_empty() {
+            if let Some(SweepStep::Run(task)) = log.sweep(u64::MAX, judge) {
+                tasks.push(task);
+            }
+            (0..rng.below(3)).for_each(|_| push(log));
+            tasks.extend(log.next_task());
+            if !tasks.is_empty() && rng.chance(70) {
+                tasks.swap_remove(rng.below(tasks.len() as u64) as usize).carry_out(device).unwrap();
+                log.collect_finished();
+            }
+        }
+    }
+
+    /// Loads a snapshot of `log` into a log that has its first rows.
+    fn fetched(log: &RowLog<Row>, known: u64) -> RowLog<Row> {
+        let (mut other, snapshot) = (RowLog::new(2, 1), log.snapshot());
+        (0..known).for_each(|_| push(&mut other));
+        other.keep_full_chunks();
+        let mut open = |number| snapshot.files.iter().find(|file| file.number() == number).cloned();
+        while other.len() < log.len() {
+            let mut bytes = Vec::new();
+            match other.len().checked_sub(snapshot.links.rows()) {
+                None => snapshot.links.read(other.len(), 1, &mut open, &mut bytes).unwrap(),
+                Some(row) => snapshot.encode(row as usize, &mut bytes),
+            }
+            match Stored::<Row>::decode(&mut Reader::new(&bytes)).unwrap() {
+                Stored::Row(row) => other.push(&row, digest(row.position)),
+                Stored::Gap(sums) => other.push_gap(sums),
+            }
+        }
+        other
+    }
+
+    #[test]
+    fn a_sweep_removes_what_it_may_and_keeps_positions_indexes_and_sums() {
+        let rules: [fn(u64) -> bool; 2] = [|at| at % 3 == 1, |at| at % 3 != 0];
+        for seed in 0..6 {
+            let (mut log, mut rng, mut device) = (RowLog::new(1, 1), Rng::new(seed), MemoryDevice::default());
+            (0..300 + 150 * seed).for_each(|_| push(&mut log));
+            for is_removed in rules {
+                let end = log.len() / 4 * 4;
+                sweep(&mut log, is_removed, &mut rng, &mut device);
+                for position in 0..log.len() {
+                    let row = log.at(position);
+                    assert_eq!(log.find(txn(position), |_, _| true), row, "seed {seed}, at {position}");
+                    assert!(row == Some(Row { position }) || row.is_none() && is_removed(position));
+                }
+                // The last batch may have too few rows to be worth it.
+                assert!(log.rows(0..end / 64 * 64).all(|(position, _)| !is_removed(position)), "seed {seed}");
+                let (positions, dates) = (0..log.len(), Date(0)..=Date(u64::MAX));
+                let wanted = Wanted { of: 2, ledgers: None, positions, dates, newest: false, limit: usize::MAX };
+                let found = log.index().find(wanted, &mut usize::MAX.clone(), |at| log.at(at));
+                assert!(log.rows(0..u64::MAX).map(|(_, row)| row).filter(|row| row.position % 5 == 2).eq(found.rows));
+                for known in [0, 1, 66, 131, end - 1] {
+                    assert_eq!(fetched(&log, known).sums(), log.sums(), "seed {seed}, {known} rows known");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn files_shrink_with_their_indexes_unless_too_little_is_removed() {
+        let (mut log, mut rng, mut device) = (RowLog::new(1, 8), Rng::new(1), MemoryDevice::default());
+        (0..8_200).for_each(|_| push(&mut log));
+        while let Some(task) = log.next_task() {
+            task.carry_out(&mut device).unwrap();
+            log.collect_finished();
+        }
+        let before = log.file_bytes();
+        sweep(&mut log, |at| at % 50 == 0, &mut rng, &mut device);
+        assert_eq!(log.file_bytes(), before);
+        sweep(&mut log, |_| true, &mut rng, &mut device);
+        assert!(log.file_bytes() < before / 10, "{} of {before} bytes", log.file_bytes());
+    }
+}

@@ -1,0 +1,143 @@
+//! Decides when a replica [sweeps](crate::ledger::Ledger::needs_sweep) its history after moves, and how fast.
+//!
+//! A sweep reads the whole history, so it waits until the group's moves have ended. Its tasks take at most half of the time and
+//! [`RATE`] bytes per second. The files that they replace keep their space until a snapshot links the new ones, so the sweep asks for
+//! snapshots, and waits for them.
+
+use super::common::Context;
+use crate::ids::Epoch;
+use crate::ledger::Ledger;
+use crate::lsm::sweep::SweepStep;
+use crate::role::{Effect, Event};
+use crate::time::{Span, Time};
+
+/// Maximum bytes per second that a sweep reads and writes, on average.
+const RATE: u64 = 64 << 20;
+/// A sweep begins when the group has had no move for this long.
+const QUIET: Span = Span::from_millis(1_000);
+/// It begins anyway after this many times its own duration, at the latest after [`LONGEST_WAIT`], because a move may be paused.
+const WAIT_FACTOR: u64 = 100;
+const LONGEST_WAIT: Span = Span::from_millis(600_000);
+/// The replaced bytes at which a sweep waits for a snapshot, unless snapshots are larger or more frequent.
+const REPLACED_LIMIT: u64 = 256 << 20;
+/// Free space that is enough for the files of a batch.
+const BATCH_ROOM: u64 = 32 << 20;
+
+/// The clean-up of a replica.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Cleaner {
+    /// The epoch at the last turn.
+    epoch: Option<Epoch>,
+    /// Since when work has been due, and when the group last had a move; `None` if nothing waits to begin.
+    waiting: Option<(Time, Time)>,
+    is_sweeping: bool,
+    /// When the last task began, and the earliest time for the next.
+    pace: (Time, Time),
+    /// The bytes that were replaced since the last snapshot was taken.
+    replaced: u64,
+    wake: Option<Time>,
+}
+
+/// A snapshot that the clean-up asks for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Wish {
+    /// Moves have ended. The log and the last snapshot may have what has arrived or left.
+    AfterMoves,
+    /// The last snapshot has these bytes that were replaced, and the sweep has ended.
+    Swept(u64),
+    /// The sweep waits for it.
+    Now,
+}
+
+impl Cleaner {
+    /// Whether work is due or in progress.
+    pub(super) fn is_busy(&self) -> bool {
+        self.waiting.is_some() || self.is_sweeping
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.wake
+    }
+
+    /// Asks for a turn if the deadline has passed.
+    pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
+        if self.wake.take_if(|at| *at <= cx.common.now).is_some() {
+            cx.effects.push(Effect::Continue);
+        }
+    }
+
+    /// A snapshot has captured the present files.
+    pub(super) fn on_snapshot(&mut self) {
+        self.replaced = 0;
+    }
+
+    /// Does what is due. `snapshot` is the size of the last one.
+    pub(super) fn go_on(&mut self, ledger: &mut Ledger, snapshot: u64, cx: &mut Context<'_>) -> Option<Wish> {
+        let (now, epoch) = (cx.common.now, ledger.view().map().epoch);
+        let has_moved = self.epoch.replace(epoch).is_some_and(|before| before != epoch);
+        if has_moved || !self.is_busy() && ledger.needs_sweep() {
+            self.waiting.get_or_insert((now, now)).1 = now;
+        }
+        self.wake = None;
+        if !self.is_sweeping {
+            if !self.has_waited(ledger, now) {
+                return None;
+            }
+            if !ledger.needs_sweep() {
+                return Some(Wish::AfterMoves);
+            }
+            ledger.begin_sweep();
+            self.is_sweeping = true;
+        }
+        self.sweep(ledger, snapshot, cx)
+    }
+
+    /// Whether work was due, and may begin now.
+    fn has_waited(&mut self, ledger: &Ledger, now: Time) -> bool {
+        let Some((since, last_move)) = &mut self.waiting else { return false };
+        if ledger.view().has_moves() {
+            *last_move = now;
+        }
+        let duration = ledger.history_rows().saturating_mul(64 * 1_000_000) / RATE; // A row has about 64 bytes.
+        let at = (*last_move + QUIET).min(*since + Span(duration.saturating_mul(WAIT_FACTOR)).min(LONGEST_WAIT));
+        self.wake = Some(at).filter(|at| now < *at);
+        self.waiting.take_if(|_| at <= now).is_some()
+    }
+
+    fn sweep(&mut self, ledger: &mut Ledger, snapshot: u64, cx: &mut Context<'_>) -> Option<Wish> {
+        let (now, disk) = (cx.common.now, cx.common.space.disk);
+        // Half of the reserve, because the clean-up is what relieves a full disk.
+        let room = disk.free.saturating_sub(disk.reserve / 2);
+        let limit = cx.common.config.snapshot_every.min(REPLACED_LIMIT).max(snapshot);
+        loop {
+            if self.replaced >= limit || room < BATCH_ROOM {
+                return (self.replaced > 0).then_some(Wish::Now);
+            }
+            if now < self.pace.1 {
+                self.wake = Some(self.pace.1);
+                return None;
+            }
+            match ledger.sweep(room) {
+                Some(SweepStep::Wait) => return None,
+                Some(SweepStep::Run(task)) => {
+                    self.pace.0 = now;
+                    cx.effects.trace(Event::Sweep, String::new);
+                    cx.effects.push(Effect::RunTask(task));
+                    return None;
+                }
+                Some(SweepStep::Ended(cost)) => {
+                    self.replaced += cost.replaced;
+                    let by_rate = self.pace.0 + Span(cost.transferred.saturating_mul(1_000_000) / RATE);
+                    self.pace.1 = by_rate.max(now + now.since(self.pace.0));
+                }
+                None => {
+                    self.is_sweeping = false;
+                    cx.effects.note(Event::Swept, format!("the history has {} bytes", ledger.history_bytes()));
+                    // More rows may have stopped counting meanwhile.
+                    cx.effects.push(Effect::Continue);
+                    return Some(Wish::Swept(self.replaced));
+                }
+            }
+        }
+    }
+}
