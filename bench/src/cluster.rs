@@ -168,6 +168,11 @@ impl Cluster {
         }
     }
 
+    /// The data directory of a node.
+    pub(crate) fn directory(&mut self, node: NodeId) -> Result<PathBuf, Failure> {
+        Ok(self.local()?.data().join(node.to_string()))
+    }
+
     /// The initial balances of its accounts, if known.
     pub(crate) fn opening(&self) -> Option<Opening> {
         let settings = self.local.as_ref()?.settings();

@@ -3,7 +3,7 @@
 //! [`options`] determines what to measure, on a new [`cluster`] or a running one. The logical clients of a [`clients`]
 //! run a workload and record a [`stats`]; [`cost`] has the resources used by the processes. Together they are a
 //! [`result`], which [`page`] shows as diagrams. [`run`] makes one measurement, or one for each value of a sweep;
-//! [`figures`] makes all measurements that are published. [`moves`] measures the move of a shard under load,
+//! [`figures`] makes all measurements that are published. [`moves`] measures shard moves under load, [`reclaim`] their disk space,
 //! [`growth`] changes of nodes and groups, and [`costly`] the effect of one user on another; they use the clients of [`transfers`].
 //!
 //! The nodes of a new cluster run this same binary, so they are of the same build: `drachma-bench node` is `drachma
@@ -21,6 +21,7 @@ mod growth;
 mod moves;
 mod options;
 mod page;
+mod reclaim;
 mod result;
 mod run;
 mod stats;
@@ -41,13 +42,14 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     if std::env::args_os()
         .nth(1)
-        .is_some_and(|word| ["node", "leader", "member", "group"].iter().any(|command| word == *command))
+        .is_some_and(|word| ["node", "leader", "member", "group", "shard"].iter().any(|command| word == *command))
     {
         return drachma::cli::main();
     }
     let outcome = match drachma::cli::parse::<Cli>(std::env::args_os()).unwrap_or_else(|error| error.exit()).command {
         Command::Run(options) => run::main(&options),
         Command::Move(options) => on_one_thread(moves::measure(&options)),
+        Command::Reclaim(options) => on_one_thread(reclaim::measure(&options)),
         Command::Costly(options) => on_one_thread(costly::measure(&options)),
         Command::Replace(options) => on_one_thread(growth::replace(&options)),
         Command::Grow(options) => on_one_thread(growth::grow(&options)),

@@ -1,6 +1,6 @@
-//! `drachma-bench move`: moves a large shard from g1 to g2 under load.
+//! `drachma-bench move`: moves large shards from g1 to g2 under load.
 //!
-//! Three sets of clients send single transfers as fast as they are answered: within the shard that moves, within another
+//! Three sets of clients send single transfers as fast as they are answered: within the shards that move, within another
 //! shard of the source, and within a shard of the target. Each set is measured before, during and after the move.
 
 use std::cell::RefCell;
@@ -16,8 +16,10 @@ use drachma_client::Client;
 use drachma_config::TlsMode;
 use drachma_formats::units;
 use drachma_protocol::ids::{GroupId, ShardId, Term};
-use drachma_protocol::message::moves::{Destination, MoveAction, MoveOrder, OrderResult};
-use drachma_protocol::message::operator::{MoveCall, MovePhase, MoveStatus, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::moves::{Destination, MOVES_LIMIT, MoveAction, MoveOrder, OrderResult};
+use drachma_protocol::message::operator::{
+    MoveCall, MovePhase, MoveStatus, NoArguments, OperatorAnswer, OperatorCall, PageCall,
+};
 use tokio::task::JoinSet;
 
 use crate::cluster::{Cluster, configuration};
@@ -33,7 +35,7 @@ const OTHER_ACCOUNTS: u64 = 10_000;
 const LOOK: Duration = Duration::from_millis(20);
 const ANSWER: Duration = Duration::from_secs(20);
 
-const SETS: [&str; 3] = ["the shard that moves", "the source's other shard", "the target's own shard"];
+const SETS: [&str; 3] = ["the shards that move", "the source's other shard", "the target's own shard"];
 const PERIODS: [&str; 3] = ["before", "during", "after"];
 
 /// The options of `drachma-bench move`.
@@ -42,10 +44,13 @@ const PERIODS: [&str; 3] = ["before", "during", "after"];
     after_help = "Exit status: 0 done; 1 a transfer or the move failed, or the audit found an error; 2 wrong options."
 )]
 pub(crate) struct MoveOptions {
-    /// Accounts in the shard that moves.
-    #[arg(long, default_value_t = 1_000_000, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(2..=9_000_000))]
+    /// Shards that move together. Their transfers are between random accounts of all of them.
+    #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=MOVES_LIMIT as i64))]
+    shards: u16,
+    /// Accounts in these shards.
+    #[arg(long, default_value_t = 1_000_000, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(MOVES_LIMIT as u64..=9_000_000))]
     accounts: u64,
-    /// Transfers in its history before the load begins.
+    /// Transfers in their history before the load begins.
     #[arg(long, default_value_t = 10_000_000, value_name = "COUNT")]
     preload: u64,
     /// Replicas in each of the two groups.
@@ -74,29 +79,43 @@ async fn ask(client: &Client, call: OperatorCall) -> Result<OperatorAnswer, Fail
     client.operator(node, SOURCE, call, ANSWER).await.map_err(Failure::failed)
 }
 
-/// Moves the shard. Returns its last status, and the time until the first round was copied.
-async fn move_shard(client: &Client, rate: u64) -> Result<(MoveStatus, Duration), Failure> {
-    let action = MoveAction::Start(Destination { bytes_per_second: rate, ..Destination::new(TARGET) });
-    let order = MoveOrder { shard: ShardId(0), term: Term(1), action };
+/// Moves the first shards. Returns their last statuses, and the time until the first round of each was copied.
+async fn move_shards(client: &Client, options: &MoveOptions) -> Result<(Vec<MoveStatus>, Duration), Failure> {
+    let action = MoveAction::Start(Destination { bytes_per_second: options.rate, ..Destination::new(TARGET) });
     let (begun, mut copied) = (Instant::now(), None);
-    match ask(client, OperatorCall::Move(MoveCall { order })).await? {
-        OperatorAnswer::Move(done) if done.result == OrderResult::Accepted => {}
-        other => return Err(Failure::failed(format!("the order was not accepted: {other:?}"))),
+    for shard in (0..options.shards).map(ShardId) {
+        let order = MoveOrder { shard, term: Term(1), action };
+        match ask(client, OperatorCall::Move(MoveCall { order })).await? {
+            OperatorAnswer::Move(done) if done.result == OrderResult::Accepted => {}
+            other => return Err(Failure::failed(format!("the order was not accepted: {other:?}"))),
+        }
     }
     loop {
         tokio::time::sleep(LOOK).await;
         let OperatorAnswer::Moves(page) = ask(client, OperatorCall::Moves(NoArguments {})).await? else { continue };
-        let status = *page.moves.first().ok_or_else(|| Failure::failed("the source's leader has changed"))?;
-        if status.rounds > 0 {
+        if page.moves.len() < options.shards.into() {
+            return Err(Failure::failed("the source's leader has changed"));
+        }
+        if let Some(reason) = page.moves.iter().find_map(|status| status.cancelled) {
+            return Err(Failure::failed(format!("a move was cancelled: {reason:?}")));
+        }
+        if page.moves.iter().all(|status| status.rounds > 0) {
             copied.get_or_insert(begun.elapsed());
         }
-        match status.phase {
-            MovePhase::Done => return Ok((status, copied.unwrap_or_default())),
-            MovePhase::Cancelled => {
-                return Err(Failure::failed(format!("the move was cancelled: {:?}", status.cancelled)));
-            }
-            _ => {}
+        if page.moves.iter().all(|status| status.phase == MovePhase::Done) {
+            return Ok((page.moves, copied.unwrap_or_default()));
         }
+    }
+}
+
+/// The rows that the source's leader has read for moves, and the rows of its history.
+async fn rows_read(client: &Client) -> Result<(u64, u64), Failure> {
+    let status = ask(client, OperatorCall::ReplicaStatus(NoArguments {})).await?;
+    match (status, ask(client, OperatorCall::Posted(PageCall { from: 0, limit: 0 })).await?) {
+        (OperatorAnswer::ReplicaStatus(status), OperatorAnswer::Posted(page)) => {
+            Ok((status.history.rows_read, page.total))
+        }
+        other => Err(Failure::failed(format!("unexpected responses: {other:?}"))),
     }
 }
 
@@ -114,10 +133,12 @@ fn report(load: &Load, lengths: [Duration; 3]) -> std::io::Result<()> {
 pub(crate) async fn measure(options: &MoveOptions) -> Outcome {
     let ends = [0, 1, 2].map(|others| options.accounts + others * OTHER_ACCOUNTS);
     let ranges = [1..=ends[0], ends[0] + 1..=ends[1], ends[1] + 1..=ends[2]];
-    let range = |(range, group): (&RangeInclusive<u64>, GroupId)| {
+    let range = |(range, group): (RangeInclusive<u64>, GroupId)| {
         format!("{{ first = {}, last = {}, group = \"{group}\" }}", range.start(), range.end())
     };
-    let placement: Vec<String> = ranges.iter().zip([SOURCE, SOURCE, TARGET]).map(range).collect();
+    let bound = |shard: u16| options.accounts * u64::from(shard) / u64::from(options.shards);
+    let moving = (0..options.shards).map(|shard| (bound(shard) + 1..=bound(shard + 1), SOURCE));
+    let placement: Vec<String> = moving.chain(ranges[1..].iter().cloned().zip([SOURCE, TARGET])).map(range).collect();
     let text = configuration(2, options.replicas, ends[2], &format!("ranges = [{}]", placement.join(", ")));
     let cluster = Cluster::of(&text, options.data.clone(), TlsMode::Off).await?;
     let (operator, mut tasks) = (cluster.connect().await?, JoinSet::new());
@@ -135,19 +156,23 @@ pub(crate) async fn measure(options: &MoveOptions) -> Outcome {
     load.borrow_mut().begin_period();
     tokio::time::sleep(options.duration).await;
     let begun = load.borrow_mut().begin_period();
-    let (status, copied) = move_shard(&operator, options.rate).await?;
+    let (moves, copied) = move_shards(&operator, options).await?;
     let took = load.borrow_mut().begin_period() - begun;
+    let (read, rows) = rows_read(&operator).await?;
     tokio::time::sleep(options.duration).await;
     load.borrow_mut().end();
     while tasks.join_next().await.is_some() {}
 
-    let MoveStatus { bytes, rounds, attempts, pause, .. } = status;
+    let sum = |of: fn(&MoveStatus) -> u64| moves.iter().map(of).sum::<u64>();
+    let (bytes, rounds, attempts) = (sum(|it| it.bytes), sum(|it| it.rounds), sum(|it| it.attempts));
+    let pause = moves.iter().map(|status| status.pause).max().unwrap_or(0);
     let (megabytes, pause) = (bytes as f64 / 1e6, pause as f64 / 1e3);
     line(format!(
         "moved {megabytes:.0} MB in {took:.1?}, {:.1?} of it after the first round",
         took.saturating_sub(copied)
     ))?;
-    line(format!("{rounds} rounds, {attempts} attempts; the source kept writes out for {pause:.1} ms"))?;
+    line(format!("{rounds} rounds, {attempts} attempts; the source kept writes out for at most {pause:.1} ms"))?;
+    line(format!("read {read} rows of a history of {rows}: {:.2} times", read as f64 / rows.max(1) as f64))?;
     report(&load.borrow(), [options.duration, took, options.duration])?;
     verdict(&operator, &cluster, &load).await
 }

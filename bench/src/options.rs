@@ -26,8 +26,10 @@ pub(crate) enum Command {
     Page(PageOptions),
     /// Repeat the measurements of docs/reference/performance.md, and print its tables
     Figures(crate::figures::FiguresOptions),
-    /// Move a large shard under load, and measure the impact on clients
+    /// Move large shards under load, and measure the impact on clients
     Move(crate::moves::MoveOptions),
+    /// Move half of a group's shards away and back, and measure the disk space
+    Reclaim(crate::reclaim::ReclaimOptions),
     /// Send the costliest requests that the limits allow as one user, and time the transfers of another
     Costly(crate::costly::CostlyOptions),
     /// Replace nodes under load, and measure the impact on clients

@@ -25,7 +25,7 @@ const PRELOADING: usize = 4;
 /// The timeout of a batch.
 const ANSWER: Duration = Duration::from_secs(20);
 
-/// Makes transfers between random accounts of one shard, with ascending ids.
+/// Makes transfers between random accounts of a range, with ascending ids.
 struct Transfers {
     accounts: RangeInclusive<u64>,
     rng: Rng,
