@@ -12,15 +12,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler};
-use drachma_protocol::ids::{GroupId, NodeId, Origin};
+use drachma_protocol::message::moves::OrderResult;
+use drachma_protocol::placement::guests::Directory;
+
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, Origin};
 use drachma_protocol::message::Message;
 use drachma_protocol::message::address::{Address, RoleKind};
-use drachma_protocol::message::client::{Call, PingCall, PingDone, Request, Response, Why};
+use drachma_protocol::message::client::{Call, MapDone, PingCall, PingDone, Request, Response, Why};
 use drachma_protocol::message::faults::FaultsDone;
 use drachma_protocol::message::health::ProblemsPage;
 use drachma_protocol::message::members::{ClusterDone, ClusterPage};
 use drachma_protocol::message::operator::{
-    Counter, Founding, LeaderTransferCall, NoArguments, NodeStatus, OperatorAnswer, OperatorCall,
+    Counter, Founding, LeaderTransferCall, MoveDone, NoArguments, NodeStatus, OperatorAnswer, OperatorCall,
 };
 use drachma_protocol::model::Grant;
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult};
@@ -196,6 +199,8 @@ pub(crate) struct About {
     pub(crate) name: String,
     /// The owners of the shards. Only a hint for clients, so it learns of a move before the cluster map is on disk.
     pub(crate) shards: ShardMap,
+    /// The guests that the node's coordinators know.
+    pub(crate) guests: Directory,
     pub(crate) view: View,
     pub(crate) keeper: Rc<MapKeeper>,
     pub(crate) disk: Rc<DiskWatch>,
@@ -278,12 +283,16 @@ impl Responder {
                 | OperatorCall::LeaderTransfer(_)
                 | OperatorCall::ReplaceDisk(_)
                 | OperatorCall::ChangeMembers(_) => Responder::Role(RoleKind::Leader),
-                OperatorCall::Move(_) | OperatorCall::Moves(_) | OperatorCall::Close(_) => {
-                    Responder::Role(RoleKind::Mover)
-                }
+                OperatorCall::Move(_)
+                | OperatorCall::MoveAccounts(_)
+                | OperatorCall::Moves(_)
+                | OperatorCall::Close(_) => Responder::Role(RoleKind::Mover),
                 OperatorCall::ReplicaStatus(_)
                 | OperatorCall::AcceptLoss(_)
                 | OperatorCall::Shards(_)
+                | OperatorCall::AccountOrder(_)
+                | OperatorCall::Guests(_)
+                | OperatorCall::Whereabouts(_)
                 | OperatorCall::Accounts(_)
                 | OperatorCall::Keys(_)
                 | OperatorCall::Posted(_)
@@ -364,6 +373,11 @@ impl GatewayActor {
         {
             return self.answer(origin, &Response::refused(Why::Malformed));
         }
+        if matches!(&request.call, Call::Operator(OperatorCall::MoveAccounts(it)) if !it.order.fits(&self.about.shards))
+        {
+            let done = MoveDone { result: OrderResult::TooManyGuests };
+            return self.answer(origin, &Response::Operator(OperatorAnswer::MoveAccounts(done)));
+        }
         let is_of_operator = matches!(request.call, Call::Operator(_));
         let input = Input::Request { origin, request, by: by.clone() };
         match self.routed.iter_mut().find(|(g, r, _)| (*g, *r) == (group, role)) {
@@ -418,7 +432,7 @@ impl GatewayActor {
     fn own_answer(&mut self, origin: Origin, call: &Call, by: &Grant) -> Response {
         match call {
             Call::Grant(_) => Response::Grant(by.clone()),
-            Call::Map(_) => Response::Map(self.about.view.for_clients(&self.about.shards, &self.about.name).into()),
+            Call::Map(call) => self.map(&call.accounts),
             Call::Ping(PingCall { request }) => {
                 let client = self.clients.get(origin.connection);
                 let waiting = client.is_some_and(|client| client.waits_for(*request));
@@ -441,6 +455,17 @@ impl GatewayActor {
             })),
             _ => Response::Operator(OperatorAnswer::NodeStatus(self.status())),
         }
+    }
+
+    /// The map, with the guests among some accounts.
+    fn map(&self, accounts: &[AccountId]) -> Response {
+        let About { shards, guests, view, name, .. } = &self.about;
+        let has_coordinator = |group| self.registry.with(group, RoleKind::Coordinator, |mailbox| mailbox.is_some());
+        if !accounts.is_empty() && shards.guest_count() > 0 && !self.registry.groups().into_iter().any(has_coordinator)
+        {
+            return Response::refused(Why::WrongNode);
+        }
+        Response::Map(MapDone { located: guests.locate(accounts), ..view.for_clients(shards, name) }.into())
     }
 
     fn founding(&self, origin: Origin) -> Founding {
@@ -709,7 +734,12 @@ impl Handler<Learned> for GatewayActor {
         match learned {
             Learned::Owners(owners) => {
                 self.about.shards.learn(owners.iter().copied());
+                self.about.guests.follow(&self.about.shards);
                 self.about.keeper.with(|keeper, _| keeper.on_own_owners(owners));
+            }
+            Learned::Guests(list) => {
+                self.about.guests.learn(&self.about.shards, list);
+                self.about.guests.follow(&self.about.shards);
             }
             Learned::Group(fact) => self.about.keeper.with(|keeper, hosted| keeper.on_own_report(hosted, &fact)),
         }
@@ -825,7 +855,7 @@ mod tests {
             (Call::Write(WriteCall { level: Level::Any, command: command_of(CommandKind::Transfers) }), Role(Leader)),
             (Call::Position(PositionCall { everywhere: true, deadline: Span(1), epoch: Epoch(1) }), Role(Leader)),
             (Call::ReplicaRead(replica_read), Role(Replica)),
-            (Call::Map(MapCall { epoch: Epoch(0) }), Gateway),
+            (Call::Map(MapCall::default()), Gateway),
             (Call::Ping(PingCall { request: 1 }), Gateway),
             (Call::Operator(OperatorCall::LeaderStatus(NoArguments {})), Role(Leader)),
             (Call::Operator(OperatorCall::LeaderTransfer(LeaderTransferCall { target: None })), Role(Leader)),

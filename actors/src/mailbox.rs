@@ -18,6 +18,7 @@ use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::operator::ActorStatus;
 use drachma_protocol::placement::cluster::GroupFact;
+use drachma_protocol::placement::guests::GuestList;
 use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::role::Input;
 
@@ -63,6 +64,8 @@ pub(crate) enum Learned {
     Owners(Vec<Ownership>),
     /// The members of its group.
     Group(GroupFact),
+    /// The guests of a shard.
+    Guests(GuestList),
 }
 
 impl Message for Learned {

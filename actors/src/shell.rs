@@ -378,6 +378,7 @@ impl Shell {
             Effect::Reply { to, response } => self.replies.push((to, response)),
             Effect::Owners(owners) => self.wiring.registry.gateway().learn(Learned::Owners(owners)),
             Effect::Group(fact) => self.wiring.registry.gateway().learn(Learned::Group(fact)),
+            Effect::Guests(list) => self.wiring.registry.gateway().learn(Learned::Guests(list)),
             Effect::Continue => self.again = true,
             Effect::Trace(trace) => self.tell(&trace),
         }

@@ -45,9 +45,10 @@ number! {
     ReplicaId(u32) "r",
     /// The unit of placement: a part of the keyspace that one group owns at an epoch.
     ShardId(u16) "s",
-    /// A version of the shard map: one more than the number of moves that it knows.
+    /// A version of the shard map: one more than the sum by which its terms have grown.
     Epoch(u64) "e",
-    /// Counts the groups that have owned a shard, from 1: each move to another group raises it. Written `t1`.
+    /// The version of a shard's placement, from 1. It grows when the shard moves, and when accounts move to or from it. Written
+/// `t1`.
     Term(u64) "t",
     /// A position in a group's log, from 0. Also used as a length: the number of entries before it.
     Slot(u64) "",
@@ -67,6 +68,11 @@ impl GroupId {
     /// No group. Stands for the node itself in requests, and for the whole node in its log, status and metrics. Every
     /// other number can be a group's (hazard G45).
     pub const NONE: GroupId = GroupId(u16::MAX);
+}
+
+impl ShardId {
+    /// No shard. Stands for the accounts of an account move, which may come from many.
+    pub const NONE: ShardId = ShardId(u16::MAX);
 }
 
 impl Slot {
@@ -250,25 +256,37 @@ impl fmt::Display for BundleId {
     }
 }
 
-/// A move of a shard to another group.
+/// A move of a shard, or of some accounts, to another group.
 ///
 /// Only the owner of a shard begins a move, so the order of the ids is that in which the moves of a shard began.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct MoveId {
-    /// The shard.
+    /// The shard; [`ShardId::NONE`] for a move of accounts.
     pub shard: ShardId,
-    /// Its term before the move.
+    /// The shard's term before the move; 0 for a move of accounts.
     pub term: Term,
     /// The group that gives it away, and decides.
     pub source: GroupId,
     /// The slot of the order in that group's log.
     pub slot: Slot,
+    /// For a move of accounts: the number of its order; otherwise 0.
+    pub order: u64,
 }
-wire_struct!(MoveId { shard, term, source, slot });
+wire_struct!(MoveId { shard, term, source, slot, order });
+
+impl MoveId {
+    /// Whether it moves accounts, instead of a shard.
+    pub fn is_of_accounts(self) -> bool {
+        self.shard == ShardId::NONE
+    }
+}
 
 impl fmt::Display for MoveId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} of {}#{}", self.shard, self.term, self.source, self.slot)
+        match self.is_of_accounts() {
+            true => write!(f, "accounts of order {} of {}#{}", self.order, self.source, self.slot),
+            false => write!(f, "{} {} of {}#{}", self.shard, self.term, self.source, self.slot),
+        }
     }
 }
 

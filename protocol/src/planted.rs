@@ -255,6 +255,20 @@ bugs! {
         "The clean-up removes a transfer whose debit account has left, although its credit account is here.";
     SumsNotCarried = "sums-not-carried", Safety:
         "The money in an arriving shard does not count as sent or received (hazard G26).";
+    DepartedIsMissing = "departed-is-missing", Safety:
+        "The birth shard takes an account that has left for one that does not exist (rule M1).";
+    HostTermTooLow = "host-term-too-low", Safety: "A host's term need not exceed that of its guest's former shard (rule M2).";
+    AccountOutcomesStay = "account-outcomes-stay", Safety: "Rejections and cancelled ids do not move with their account (rule M3).";
+    AccountRepliesStay = "account-replies-stay", Safety: "The replies of transactions do not move with their account (rule M3).";
+    HoldsStay = "holds-stay", Safety: "The pending transfers that have ended do not move with their account (rule M3).";
+    HoldExpiresWhileFrozen = "hold-expires-while-frozen", Safety: "Pending transfers of a frozen account expire.";
+    RelocatedUnchecked = "relocated-unchecked", Safety:
+        "A group votes on an attempt that names an account's former shard (rule M4).";
+    StayIgnored = "stay-ignored", Safety: "The rows of a cancelled copy count, if they are late enough (rule M5).";
+    EndedMoveForgotten = "ended-move-forgotten", Liveness: "A late offer of an account move begins another copy (rule M6).";
+    HostMovesAway = "host-moves-away", Safety: "A shard may move while accounts move to or from it (rule M7).";
+    CrossingsIgnored = "crossings-ignored", Safety: "A read of all shards counts although it has one end of a move (rule M8).";
+    TokenNamesHost = "token-names-host", Safety: "Session tokens name an account by its present shard.";
     MoveForgottenEarly = "move-forgotten-early", Liveness:
         "The source deletes the record of a move before the target has acknowledged its end (hazard G31).";
     ClosedWithRecord = "closed-with-record", Safety:

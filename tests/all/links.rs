@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use drachma_client::{Client, Options, Status};
-use drachma_protocol::ids::{Epoch, GroupId, NodeId};
+use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::{Call, MapCall};
 use drachma_protocol::message::faults::{FaultsCall, LinkFaults};
 use drachma_protocol::message::hello::Refusal;
@@ -65,7 +65,7 @@ fn a_tunnel_needs_a_certificate_and_leads_only_to_another_node() {
         assert_eq!(ask_for_tunnel(rig.caller(N1), node).refusal(), Refusal::Unreachable, "{node}");
     }
     let mut used = rig.caller(N1);
-    used.answer(0, Call::Map(MapCall { epoch: Epoch(0) }));
+    used.answer(0, Call::Map(MapCall::default()));
     assert_eq!(ask_for_tunnel(used, N2).refusal(), Refusal::Malformed);
 
     let mut tunnel = ask_for_tunnel(rig.caller_as("gone", N1), N2);

@@ -127,11 +127,11 @@ fn coordinators_and_clients_get_announced_owners() {
         at(RoleKind::Coordinator, report)
     });
     let node = TestNode::start(config(1, &nodes()), NodeLimits::default(), Arc::new(factory));
-    let owners = vec![Ownership { shard: ShardId(0), term: Term(2), owner: GroupId(2) }];
+    let owners = vec![Ownership { shard: ShardId(0), term: Term(2), owner: GroupId(2), guests: Default::default() }];
     let mut peer = peer(&node, 2);
     peer.say(Kind::Announcement, 0, &ClusterMap { owners: owners.clone(), ..ClusterMap::default() });
     assert_eq!(told.recv().unwrap(), owners);
-    let Response::Map(done) = ask(&node, Call::Map(MapCall { epoch: Default::default() })) else { panic!() };
+    let Response::Map(done) = ask(&node, Call::Map(MapCall::default())) else { panic!() };
     assert_eq!(done.map.moved(), owners);
 }
 
@@ -168,7 +168,7 @@ fn a_node_is_admitted_when_it_has_joined_and_dismissed_when_it_is_removed() {
         line.hello(&peer_hello(3));
         line.refusal()
     };
-    let listed = || match ask(&node, Call::Map(MapCall { epoch: Default::default() })) {
+    let listed = || match ask(&node, Call::Map(MapCall::default())) {
         Response::Map(map) => map.nodes.len(),
         other => panic!("{other:?}"),
     };

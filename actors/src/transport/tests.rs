@@ -531,7 +531,7 @@ fn what_is_not_here_is_refused_and_the_nodes_own_is_answered() {
     assert_eq!(refused(&client.response().1), Some(Why::WrongNode));
     client.request(2, GroupId::NONE.0, read(1));
     assert_eq!(refused(&client.response().1), Some(Why::WrongNode));
-    client.request(3, GroupId::NONE.0, Call::Map(MapCall { epoch: Epoch(0) }));
+    client.request(3, GroupId::NONE.0, Call::Map(MapCall::default()));
     let (_, Response::Map(map)) = client.response() else { panic!("a map was asked for") };
     assert_eq!((map.map.epoch, map.groups.len(), map.nodes.len()), (Epoch(1), 1, 1));
     let status = client.status();

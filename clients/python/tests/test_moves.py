@@ -33,7 +33,7 @@ async def move(cluster: RealCluster, shard: int, group: int) -> None:
 
 def test_maps_are_merged_shard_by_shard() -> None:
     def done(owners: tuple[int, int], terms: tuple[int, int]) -> m.MapDone:
-        return m.MapDone(m.ShardMap(sum(terms) - 1, m.Hash(2, 0), owners, terms), (), (), "")
+        return m.MapDone(m.ShardMap(sum(terms) - 1, m.Hash(2, 0), owners, terms, (m.GuestTally(0, 0),) * 2), (), (), "")
 
     merged = Routes(done((3, 2), (2, 1))).merged(done((1, 3), (1, 2)))
     assert merged is not None

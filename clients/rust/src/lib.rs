@@ -644,7 +644,7 @@ async fn search(options: &Options, dialer: &Dialer, last: &mut ClientError) -> O
     let (mut backoff, mut patience) = (Backoff::of_requests(), FIRST_MAP);
     while !links.is_empty() {
         let asked = links.iter().map(|link| async move {
-            let asked = timeout(patience, router::fetch_map(link, MapCall { epoch: Epoch(0) })).await;
+            let asked = timeout(patience, router::fetch_map(link, MapCall::default())).await;
             asked.unwrap_or_else(|_| Err(ConnectionError::Silent(format!("{}: no response", link.address()))))
         });
         match race::race_ok(asked.collect(), Hedging::new().delay()).await {

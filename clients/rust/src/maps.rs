@@ -49,6 +49,7 @@ pub(crate) fn merged(known: &MapDone, other: MapDone, has_failed: impl Fn(NodeId
         name: other.name,
         closed: closed.into_iter().collect(),
         removed: removed.into_iter().collect(),
+        located: Vec::new(),
     }
 }
 
@@ -81,6 +82,7 @@ pub(crate) mod tests {
             closed: Vec::new(),
             removed: Vec::new(),
             placement: None,
+            located: Vec::new(),
         }
     }
 

@@ -444,7 +444,7 @@ impl Router {
 
 /// Gets the shard map of a node.
 async fn ask_map(link: &Link, epoch: Epoch, until: Instant) -> Result<MapDone, ConnectionError> {
-    timeout_at(until, fetch_map(link, MapCall { epoch }))
+    timeout_at(until, fetch_map(link, MapCall { epoch, accounts: Vec::new() }))
         .await
         .unwrap_or_else(|_| Err(ConnectionError::Silent(format!("{}: no response", link.address()))))
         .map(|(map, ..)| map)
@@ -492,7 +492,12 @@ mod tests {
         let router = Router::new(first.clone(), Dialer::new(hello(), None, &[]), NodeId(1), &[]);
         let after = |shard, owner| {
             let mut map = first.clone();
-            map.map.learn([Ownership { shard: ShardId(shard), term: Term(2), owner: GroupId(owner) }]);
+            map.map.learn([Ownership {
+                shard: ShardId(shard),
+                term: Term(2),
+                owner: GroupId(owner),
+                guests: Default::default(),
+            }]);
             map
         };
         [after(0, 2), after(1, 1), first.clone()].into_iter().for_each(|map| router.merge(map));

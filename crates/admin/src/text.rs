@@ -28,6 +28,7 @@ pub fn cancel_reason(status: &MoveStatus) -> String {
         Some(CancelReason::TargetDiskFull) => format!("a node of {target} has too little free disk space for it"),
         Some(CancelReason::CopyDiffers) => "the copy differed from the shard; run `drachma audit`".to_owned(),
         Some(CancelReason::TargetClosed) => format!("{target} is closed"),
+        Some(CancelReason::AllSkipped) => "all its accounts were skipped".to_owned(),
         _ => "by an operator".to_owned(),
     }
 }

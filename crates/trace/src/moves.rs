@@ -1,8 +1,9 @@
-//! Readable descriptions of the commands and messages that move shards.
+//! Readable descriptions of the commands and messages that move shards and accounts.
 
 use drachma_protocol::message::moves::{
-    CopyProgress, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOrder, MoveOutput, Piece,
+    AccountOrder, CopyProgress, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOrder, MoveOutput, Piece,
 };
+use drachma_protocol::placement::guests::GuestList;
 use drachma_protocol::placement::map::Ownership;
 
 pub(crate) fn command(command: &MoveCommand) -> String {
@@ -12,6 +13,12 @@ pub(crate) fn command(command: &MoveCommand) -> String {
             MoveAction::Pause(_) => format!("pause the move of {shard} {term}"),
             MoveAction::Cancel(_) => format!("cancel the move of {shard} {term}"),
         },
+        MoveCommand::OrderAccounts((_, AccountOrder { number, action, accounts })) => match action {
+            MoveAction::Start(to) => format!("order {number}: move {} accounts to {}", accounts.len(), to.target),
+            MoveAction::Pause(_) => format!("pause order {number}"),
+            MoveAction::Cancel(_) => format!("cancel order {number}"),
+        },
+        MoveCommand::Skip((id, it)) => format!("skip the accounts of {id} for {}: {:?}", it.host, it.why),
         MoveCommand::Drain(it) => format!("drain {}, attempt {}", it.id, it.number),
         MoveCommand::Reopen(it) => format!("reopen {}, attempt {}", it.id, it.number),
         MoveCommand::Commit((it, _)) => format!("give away {}, attempt {}", it.id, it.number),
@@ -36,7 +43,7 @@ pub(crate) fn message(message: &MoveMessage) -> String {
 
 pub(crate) fn output(output: &MoveOutput) -> String {
     match output {
-        MoveOutput::Ordered(_, result) => format!("order: {result:?}"),
+        MoveOutput::Ordered(_, result) | MoveOutput::AccountsOrdered(_, result) => format!("order: {result:?}"),
         MoveOutput::Changed(it) => format!("{} to {}: {}", it.id, it.to.target, it.phase.kind()),
         MoveOutput::Forgotten(id) => format!("forgotten {id}"),
         MoveOutput::Progress(it) => progress(it),
@@ -52,6 +59,12 @@ pub(crate) fn piece(piece: &Piece) -> String {
 
 pub(crate) fn owners(owners: &[Ownership]) -> String {
     let all: Vec<String> = owners.iter().map(|it| format!("{} {} at {}", it.shard, it.term, it.owner)).collect();
+    all.join(", ")
+}
+
+pub(crate) fn guests(lists: &[GuestList]) -> String {
+    let all: Vec<String> =
+        lists.iter().map(|it| format!("{} guests in {} {}", it.accounts.len(), it.of.shard, it.of.term)).collect();
     all.join(", ")
 }
 

@@ -335,6 +335,8 @@ fn of_txn(message: &TxnMessage) -> Words {
         TxnMessage::BundleEnded(m) => Words::new(format!("{} has ended bundle {}", m.id.target, m.id)),
         TxnMessage::Move(m) => Words::new(moves::message(m)),
         TxnMessage::LogPosition(m) => Words::new(format!("{} entries applied", m.applied)),
+        TxnMessage::AskGuests(m) => Words::new(format!("who are the guests of {} shards?", m.shards.len())),
+        TxnMessage::Guests(list) => Words::new(moves::guests(std::slice::from_ref(list))),
         TxnMessage::Ping(m) => Words::new(if m.is_response { "the path works" } else { "does the path work?" }),
         TxnMessage::Relay(m) => {
             let (kind, words) = m.open().map_or_else(Default::default, |message| (message.kind(), of_txn(&message)));
@@ -363,6 +365,7 @@ fn of_local(message: &LocalMessage) -> Words {
             answers.iter().for_each(|answer| words.part(format!("slot {}: {:?}", answer.command.slot, answer.result)));
         }
         LocalMessage::Owners(owners) => return Words::new(moves::owners(owners)),
+        LocalMessage::Guests(lists) => return Words::new(moves::guests(lists)),
         LocalMessage::Pull(pull) => return Words::new(pull.stream.id),
         LocalMessage::Pulled(pulled) => return Words::new(moves::piece(&pulled.piece)),
         LocalMessage::Release(id) => return Words::new(id),

@@ -128,7 +128,7 @@ impl Cluster {
                     self.inbox.push_back((to, Input::TaskDone));
                 }
                 Effect::Trace(_) => {}
-                Effect::Group(_) | Effect::Owners(_) => {} // No cluster map is kept here.
+                Effect::Group(_) | Effect::Owners(_) | Effect::Guests(_) => {} // No cluster map is kept here.
                 other => panic!("nothing is read back: {other:?}"),
             }
         }

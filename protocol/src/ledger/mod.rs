@@ -70,6 +70,7 @@ pub use genesis::{Genesis, Limits};
 pub use history::outcomes::Known;
 pub use query::export::Export;
 pub(crate) use query::export::Unfinished;
+pub use query::guests::Tenancy;
 pub(crate) use query::pass::Pass;
 pub use query::read::{QueryState, ReadState};
 pub use query::totals::TotalsScan;

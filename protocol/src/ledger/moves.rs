@@ -1,26 +1,32 @@
-//! Records of outgoing and incoming shards. [`txn::mover`](crate::txn::mover) explains the protocol.
+//! Records of outgoing and incoming shards and accounts. [`txn::mover`](crate::txn::mover) explains the protocol.
 //!
 //! Rows of the history never change, so they are not moved but copied: the target appends them to its own logs, and the
-//! source [removes](crate::ledger::history::sweep) them later. Which rows count is decided by position, see [`Residents`].
+//! source [removes](crate::ledger::history::sweep) them later. Which rows count is decided by their stays, see [`Residents`].
 
-use std::collections::BTreeMap;
+pub(crate) mod orders;
 
-use crate::ids::{MoveId, ShardId, Slot, TxnId};
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::ids::{AccountId, MoveId, ShardId, Slot, TxnId};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::outcomes::OutcomeRow;
 use crate::ledger::history::posted::PostedRow;
-use crate::ledger::history::residents::Residents;
+use crate::ledger::history::residents::{Residents, Stay};
+use crate::ledger::shards::{Shards, tenants};
+
 use crate::ledger::section::{Fault, Row};
-use crate::ledger::shards::Shards;
+use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::copy::{CopiesSnapshot, ShardCopy, TableRow};
-use crate::ledger::shards::moves::{self, Closing};
+use crate::ledger::shards::moves::{self, Cargo, Closing};
 use crate::ledger::users::UserNumber;
 use crate::lsm::StorageTask;
 use crate::message::command::Capacity;
-use crate::message::moves::{CopyProgress, Departure, DeparturePhase, HistoryCursor};
+use crate::message::moves::{CopyProgress, Departure, DeparturePhase, Skip};
 use crate::model::{Reply, UserName};
+use crate::planted::{Bug, planted};
 use crate::wire::codec::{Nothing, wire_enum, wire_struct};
+use orders::{Order, Orders};
 
 /// A row of a piece. Users have their numbers in the source.
 #[derive(Clone)]
@@ -40,7 +46,7 @@ pub(crate) enum ShardRow {
 }
 wire_enum!(ShardRow { 1 => User, 2 => Posted, 3 => Outcome, 4 => Balances, 5 => Replies, 6 => Table });
 
-/// A shard that is arriving.
+/// A shard, or some accounts, that are arriving.
 #[derive(Clone)]
 pub(crate) struct Arrival {
     pub(crate) progress: CopyProgress,
@@ -53,9 +59,9 @@ pub(crate) struct Arrival {
 pub(crate) struct ArrivalHead {
     progress: CopyProgress,
     size: Capacity,
-    since: HistoryCursor,
+    stay: Stay,
 }
-wire_struct!(ArrivalHead { progress, size, since });
+wire_struct!(ArrivalHead { progress, size, stay });
 
 /// A record in a snapshot.
 pub(crate) enum MoveRecord {
@@ -63,8 +69,11 @@ pub(crate) enum MoveRecord {
     Arrival(ArrivalHead),
     Cancelled(MoveId),
     Closed(Nothing),
+    Order(Order),
+    Ended(MoveId),
+    Stays(u64),
 }
-wire_enum!(MoveRecord { 1 => Departure, 2 => Arrival, 3 => Cancelled, 4 => Closed });
+wire_enum!(MoveRecord { 1 => Departure, 2 => Arrival, 3 => Cancelled, 4 => Closed, 5 => Order, 6 => Ended, 7 => Stays });
 
 /// [`Moves::sum`] covers the records.
 impl Row for MoveRecord {
@@ -76,14 +85,25 @@ impl Row for MoveRecord {
 pub(crate) struct Moves {
     /// As source. At most one of a shard is undecided (hazard G12).
     pub(crate) departures: BTreeMap<MoveId, Departure>,
-    /// As target.
-    pub(crate) arrivals: BTreeMap<ShardId, Arrival>,
+    /// As source: the accounts of the moves that have no shard.
+    pub(crate) orders: Orders,
+    /// As target, by the [`lane`] of their moves.
+    pub(crate) arrivals: BTreeMap<MoveId, Arrival>,
+    /// As target: the number of the last stay.
+    pub(crate) stays: u64,
+    /// As target: every move of accounts that has ended, so that a late offer begins no copy (rule M6).
+    pub(crate) ended: BTreeSet<MoveId>,
     /// As target: the last move of each shard that was cancelled, so that a late offer begins no copy.
     pub(crate) cancelled: BTreeMap<ShardId, MoveId>,
     /// Whether the group has ended, so that no shard arrives any more.
     pub(crate) is_closed: bool,
     /// Tasks that free shards and copies. Not part of the replicated state.
     pub(crate) garbage: Vec<StorageTask>,
+}
+
+/// What moves have in common if they replace each other at the target: their shard. Moves of accounts never do.
+pub(crate) fn lane(id: MoveId) -> MoveId {
+    if id.is_of_accounts() { id } else { MoveId { shard: id.shard, ..MoveId::default() } }
 }
 
 /// What a shard refuses in a phase of its move.
@@ -106,26 +126,64 @@ impl Moves {
         !shards.own().is_empty() || !self.arrivals.is_empty()
     }
 
-    /// The shards that are here or arriving, for the history.
+    /// The shards and accounts that are here or arriving, for the history.
     pub(crate) fn residents(&self, shards: &Shards) -> Residents {
-        let since = |shard| shards.own().since(shard).or_else(|| Some(self.arrivals.get(&shard)?.copy.since()));
-        let all = (0..).map(ShardId).take(shards.map().owners.len());
-        Residents::new(shards.map().layout.clone(), all.map(since).collect())
+        let copy = |(id, arrival): (&MoveId, &Arrival)| {
+            (arrival.copy.stay().number, (!id.is_of_accounts()).then_some(id.shard))
+        };
+        tenants::residents(shards, self.arrivals.iter().map(copy).collect())
     }
 
-    /// Drops the copy of a shard, if there is one.
-    pub(crate) fn drop_copy(&mut self, shard: ShardId) {
-        self.garbage.extend(self.arrivals.remove(&shard).map(StorageTask::free));
+    /// What an undecided move from this group takes along.
+    pub(crate) fn cargo(&self, id: MoveId) -> Cargo<'_> {
+        match id.is_of_accounts() {
+            true => Cargo::Accounts(self.orders.get(id.order).map_or(&[], |order| &order.accounts)),
+            false => Cargo::Shard(id.shard),
+        }
+    }
+
+    /// Whether a shard is in an undecided move.
+    pub(crate) fn is_leaving(&self, shard: ShardId) -> bool {
+        self.undecided().any(|departure| departure.id.shard == shard)
+    }
+
+    /// Why no order can take an account now, apart from its pending transfers.
+    pub(crate) fn obstacle(&self, shards: &Shards, account: AccountId) -> Option<Skip> {
+        match shards.lookup(account) {
+            _ if shards.is_reserved(account) => Some(Skip::Reserved),
+            Lookup::Local(place) => {
+                (self.is_leaving(place.shard) || self.orders.has_account(account)).then_some(Skip::Moving)
+            }
+            Lookup::NotFound | Lookup::Unowned => Some(Skip::Missing),
+            Lookup::Remote => Some(Skip::NotHere),
+        }
+    }
+
+    /// Whether accounts are moving to or from a shard, so that it has to stay (rule M7).
+    pub(crate) fn needs(&self, shard: ShardId) -> bool {
+        let mut hosts = self.arrivals.values().flat_map(|arrival| arrival.copy.hosts());
+        planted!(Bug::HostMovesAway => false, else self.orders.has_shard(shard) || hosts.any(|(_, host)| *host == shard))
+    }
+
+    /// Drops the copy in the lane of a move, if there is one.
+    pub(crate) fn drop_copy(&mut self, id: MoveId) {
+        self.garbage.extend(self.arrivals.remove(&lane(id)).map(StorageTask::free));
     }
 
     fn records(&self) -> Vec<MoveRecord> {
-        let Moves { departures, arrivals, cancelled, is_closed, garbage: _ } = self;
+        let Moves { departures, orders, arrivals, stays, ended, cancelled, is_closed, garbage: _ } = self;
         let head = |Arrival { progress, size, copy }: &Arrival| {
-            MoveRecord::Arrival(ArrivalHead { progress: *progress, size: *size, since: copy.since() })
+            MoveRecord::Arrival(ArrivalHead { progress: *progress, size: *size, stay: copy.stay() })
         };
         let departures = departures.values().copied().map(MoveRecord::Departure);
-        departures
+        orders
+            .iter()
+            .cloned()
+            .map(MoveRecord::Order)
+            .chain(departures)
+            .chain((*stays > 0).then_some(MoveRecord::Stays(*stays)))
             .chain(arrivals.values().map(head))
+            .chain(ended.iter().copied().map(MoveRecord::Ended))
             .chain(cancelled.values().copied().map(MoveRecord::Cancelled))
             .chain(is_closed.then_some(MoveRecord::Closed(Nothing {})))
             .collect()
@@ -156,42 +214,73 @@ impl Moves {
                 return Err("a closed group with a shard or a move");
             }
             MoveRecord::Closed(_) => !std::mem::replace(&mut self.is_closed, true),
-            MoveRecord::Departure(departure @ Departure { id, phase, .. }) => {
-                if !phase.is_decided() {
-                    let is_second = self.undecided().any(|other| other.id.shard == id.shard);
-                    if is_second || moves::term(shards, id.shard) != Some(id.term) {
-                        return Err("a move of a shard that is not here, or moves already");
-                    }
-                    moves::close(shards, id.shard, closing(phase));
-                }
-                self.departures.insert(id, departure).is_none()
-            }
-            MoveRecord::Arrival(ArrivalHead { progress, size, since }) => {
+            MoveRecord::Order(order) => self.load_order(shards, order)?,
+            MoveRecord::Departure(departure) => self.load_departure(shards, departure)?,
+            MoveRecord::Stays(stays) => std::mem::replace(&mut self.stays, stays) == 0,
+            MoveRecord::Arrival(ArrivalHead { progress, size, stay }) => {
                 let id = progress.stream.id;
                 if !may_arrive(shards, id) {
                     return Err("a copy of a shard that is here, or has been since");
                 }
-                let copy = ShardCopy::new(shards, id.shard, since);
-                self.arrivals.insert(id.shard, Arrival { progress, size, copy }).is_none()
+                let copy = ShardCopy::new(shards, id.shard, stay);
+                self.arrivals.insert(lane(id), Arrival { progress, size, copy }).is_none()
             }
+            MoveRecord::Ended(id) => self.ended.insert(id),
             MoveRecord::Cancelled(id) => self.cancelled.insert(id.shard, id).is_none(),
         };
         if is_new { Ok(()) } else { Err("the record of a move twice") }
     }
 
+    fn load_order(&mut self, shards: &Shards, order: Order) -> Result<bool, Fault> {
+        let is_free = |account, from| {
+            matches!(shards.lookup(account), Lookup::Local(place) if place.shard == from)
+                && !self.orders.has_account(account)
+        };
+        let is_sorted = order.accounts.is_sorted_by(|one, next| one.account < next.account);
+        if !order.id.is_of_accounts() || !is_sorted || !order.accounts.iter().all(|it| is_free(it.account, it.from)) {
+            return Err("a move of an account that is not here, or moves already");
+        }
+        let is_new = self.orders.get(order.id.order).is_none();
+        self.orders.push(order);
+        Ok(is_new)
+    }
+
+    fn load_departure(&mut self, shards: &mut Shards, departure: Departure) -> Result<bool, Fault> {
+        let Departure { id, phase, .. } = departure;
+        let is_possible = match id.is_of_accounts() {
+            true => self.orders.get(id.order).is_some_and(|it| it.id == id && it.end.is_none()),
+            false => {
+                phase.is_decided() || (!self.is_leaving(id.shard) && moves::term(shards, id.shard) == Some(id.term))
+            }
+        };
+        if !is_possible {
+            return Err("a move without its order, or of a shard that is not here, or moves already");
+        }
+        if !phase.is_decided() {
+            moves::close(shards, self.cargo(id), closing(phase));
+        }
+        Ok(self.departures.insert(id, departure).is_none())
+    }
+
     /// Loads the next row of a copy, from a snapshot taken before `slot`.
-    pub(crate) fn load_row(&mut self, shards: &mut Shards, row: (ShardId, TableRow), slot: Slot) -> Result<(), Fault> {
-        let arrival = self.arrivals.get_mut(&row.0).ok_or("a row of a shard that is not arriving")?;
+    pub(crate) fn load_row(&mut self, shards: &mut Shards, row: (u64, TableRow), slot: Slot) -> Result<(), Fault> {
+        let arrival = self.arrivals.values_mut().find(|arrival| arrival.copy.stay().number == row.0);
+        let arrival = arrival.ok_or("a row of a shard that is not arriving")?;
         arrival.copy.import(shards, row.1, slot)
     }
 
     /// Asserts the invariants that hold between two entries.
     pub(crate) fn check(&self, shards: &Shards) {
         for Departure { id, phase, .. } in self.undecided() {
+            if let Cargo::Accounts(all) = self.cargo(*id) {
+                let is_closed = all.iter().all(|it| shards.closing_at([it.account]) == closing(*phase));
+                assert!(!all.is_empty() && is_closed, "accounts are closed as their move says");
+                continue;
+            }
             assert_eq!(moves::term(shards, id.shard), Some(id.term), "a shard stays until its move is committed");
             assert_eq!(shards.closing([id.shard]), closing(*phase), "a shard is closed as its move says");
         }
-        assert!(self.arrivals.keys().all(|shard| !shards.own().has(*shard)), "a shard that is here does not arrive");
+        assert!(self.arrivals.keys().all(|id| !shards.own().has(id.shard)), "a shard that is here does not arrive");
         assert!(!self.is_closed || !self.has_shards(shards), "a closed group gets no shard");
     }
 }
@@ -199,6 +288,9 @@ impl Moves {
 /// Whether a move can bring a shard here, as far as the terms tell: one from before the shard's last stay cannot (hazard
 /// G13).
 pub(crate) fn may_arrive(shards: &Shards, id: MoveId) -> bool {
+    if id.is_of_accounts() {
+        return id.source != shards.group();
+    }
     let known = shards.map().ownership(id.shard);
     id.term.0 < u64::MAX && known.is_some_and(|known| known.owner != shards.group() && known.term <= id.term)
 }

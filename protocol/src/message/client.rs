@@ -8,6 +8,7 @@ use crate::model::{
     UserRole,
 };
 use crate::placement::cluster::{ClusterMap, GroupFact, GroupStage, NodeFact};
+use crate::placement::guests::Location;
 use crate::placement::map::ShardMap;
 use crate::time::Span;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
@@ -174,10 +175,15 @@ pub struct PingDone {
 wire_struct!(PingDone { request, waiting });
 
 /// Requests the shard map.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct MapCall {
     /// The client's current version.
     pub epoch: Epoch,
+    /// Accounts to locate: those of a request with the result `Moved`. The first
+    /// [`LOCATE_LIMIT`](crate::placement::guests::LOCATE_LIMIT) count. A node without a group of accounts knows no guests, and
+    /// refuses with [`Why::WrongNode`] if the cluster has any.
+    #[serde(default)]
+    pub accounts: Vec<AccountId>,
 }
 
 /// The response to a request.
@@ -335,6 +341,9 @@ pub struct MapDone {
     /// The open placement group. Only operators' requests go to it.
     #[serde(default)]
     pub placement: Option<GroupNodes>,
+    /// The guests among the accounts of the request. The others are in their birth shards, as far as the node knows.
+    #[serde(default, with = "strict")]
+    pub located: Vec<Location>,
 }
 
 impl MapDone {
@@ -351,6 +360,7 @@ impl MapDone {
             closed: closed.map(|fact| fact.group).collect(),
             removed: cluster.nodes.iter().filter(|fact| fact.is_removed).map(|fact| fact.node).collect(),
             placement: cluster.placement_group().map(GroupNodes::from),
+            located: Vec::new(),
         }
     }
 

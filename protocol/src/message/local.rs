@@ -8,6 +8,7 @@ use crate::ids::{AccountId, Ballot, GroupId, MoveId, NodeId, Origin, ReplicaId, 
 use crate::message::moves::{Departure, Pull, Pulled};
 use crate::message::output::{ClientOutput, Coordinated, InDoubt, PreparedBundle, TxnOutput};
 use crate::model::{Grant, Members, Operation};
+use crate::placement::guests::GuestList;
 use crate::placement::map::{Ownership, ShardMap};
 use crate::time::{Date, LogTime, Span};
 use crate::wal::lineage::Lineage;
@@ -44,6 +45,8 @@ pub enum LocalMessage {
     Lineage(Lineage),
     /// Replica to coordinator and mover: the owners of shards that have moved, according to the applied entries.
     Owners(Vec<Ownership>),
+    /// Replica to coordinator: the guests of the group's own shards, before the owners with their terms.
+    Guests(Vec<GuestList>),
     /// Replica to coordinator, participant and mover: all groups that have gone back in time.
     WentBack(Vec<GroupId>),
     /// Mover to leader: the shards that take every write from now on, sorted.
@@ -85,6 +88,7 @@ kinds!(
     Remembered,
     Lineage,
     Owners,
+    Guests,
     WentBack,
     OpenShards,
     Room,

@@ -1,4 +1,4 @@
-//! Shard moves: operator orders, the commands in the logs of source and target, and the messages between the
+//! Moves of shards and accounts: operator orders, the commands in the logs of source and target, and the messages between the
 //! two. [`txn::mover`](crate::txn::mover) explains the protocol.
 
 use bytes::Bytes;
@@ -6,11 +6,23 @@ use bytes::Bytes;
 use super::command::Capacity;
 use super::members::CloseResult;
 use crate::ids::{Ballot, GroupId, MoveId, ShardId, Term};
+use crate::placement::guests::CLUSTER_GUESTS_LIMIT;
+use crate::placement::map::ShardMap;
 use crate::time::{Date, Span};
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
 
+pub use crate::placement::guests::AccountMove;
+
 /// Maximum number of shards that a group copies to others at a time.
 pub const MOVES_LIMIT: usize = 64;
+
+/// Maximum number of accounts in a move.
+pub const MOVED_ACCOUNTS_LIMIT: usize = 512;
+/// Maximum number of pending transfers that the accounts of a move have together, including those that have ended. They are
+/// copied while the accounts are frozen. One between two of these accounts counts twice.
+pub const MOVED_HOLDS_LIMIT: usize = 2048;
+/// Number of finished account orders that a group remembers.
+pub const REMEMBERED_ORDERS: usize = 256;
 
 /// An operator's order to the owner of a shard.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -24,7 +36,70 @@ pub struct MoveOrder {
 }
 wire_struct!(MoveOrder { shard, term, action });
 
-/// What an operator wants of a shard.
+/// An operator's order to move accounts from one group to another.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct AccountOrder {
+    /// Identifies the order at the source; choose it at random. A group starts one move for each number: a repeated `Start`
+    /// resumes that move, and does nothing once it is committed or cancelled.
+    pub number: u64,
+    /// What to do.
+    pub action: MoveAction,
+    /// For the first `Start`: 1 to [`MOVED_ACCOUNTS_LIMIT`] different accounts. Ignored otherwise.
+    pub accounts: Vec<AccountMove>,
+}
+wire_struct!(AccountOrder { number, action, accounts });
+
+impl AccountOrder {
+    /// Whether the cluster of `map` has room for the guests that it adds.
+    pub fn fits(&self, map: &ShardMap) -> bool {
+        let is_new = |it: &&AccountMove| map.shard_of(it.account) == Some(it.from);
+        let new = self.accounts.iter().filter(is_new).count() as u64;
+        !matches!(self.action, MoveAction::Start(_))
+            || new == 0
+            || map.guest_count() + new <= CLUSTER_GUESTS_LIMIT as u64
+    }
+}
+
+/// Why an account of an order stays. The others move.
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub enum Skip {
+    /// It does not exist.
+    Missing,
+    /// It is not in this group, or not in the shard that the order names.
+    NotHere,
+    /// It is the reserved account of a shard.
+    Reserved,
+    /// It or its shard is in another move.
+    Moving,
+    /// It has more than [`MOVED_HOLDS_LIMIT`] pending transfers, so it never moves.
+    TooManyHolds,
+    /// The other accounts have left no room for its pending transfers. It fits another order.
+    OrderFull,
+    /// The target does not have its host.
+    NoHost,
+    /// Its host is leaving the target.
+    HostMoving,
+    /// Its host has [`GUESTS_LIMIT`](crate::placement::guests::GUESTS_LIMIT) guests.
+    HostFull,
+}
+wire_tags!(Skip {
+    1 => Missing, 2 => NotHere, 3 => Reserved, 4 => Moving, 5 => TooManyHolds, 6 => OrderFull, 7 => NoHost, 8 => HostMoving,
+    9 => HostFull,
+});
+
+/// Says that the target cannot take all accounts for a host.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct HostRefusal {
+    /// The host.
+    pub host: ShardId,
+    /// Why not.
+    pub why: Skip,
+    /// For [`Skip::HostFull`]: the number of guests that it still takes.
+    pub room: u32,
+}
+wire_struct!(HostRefusal { host, why, room });
+
+/// What an operator wants of a shard, or of the accounts of an order.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum MoveAction {
     /// Move it. If it is on its way to this group already, the move continues at the new pace, even if it was paused.
@@ -68,16 +143,23 @@ pub enum OrderResult {
     NoSuchGroup,
     /// The shard is on its way to another group.
     OtherTarget,
-    /// The group copies [`MOVES_LIMIT`] shards already.
+    /// The group has [`MOVES_LIMIT`] moves already, or accounts are moving to or from the shard (rule M7). Repeat the order later.
     TooMany,
     /// There is no move to pause or cancel.
     NotMoving,
+    /// The order has no accounts, too many, or one twice.
+    Invalid,
+    /// The source reaches no majority of the target. Only for accounts.
+    TargetDown,
+    /// The cluster would have more than [`CLUSTER_GUESTS_LIMIT`] guests.
+    TooManyGuests,
 }
 wire_tags!(OrderResult {
     1 => Accepted, 2 => Outdated, 3 => SameGroup, 4 => NoSuchGroup, 5 => OtherTarget, 6 => TooMany, 7 => NotMoving,
+    8 => Invalid, 9 => TargetDown, 10 => TooManyGuests,
 });
 
-/// A command of a move. The first six are for the log of the source, the next three for that of the target.
+/// A command of a move. `Expect`, `Import` and `End` are for the log of the target, the others for that of the source.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum MoveCommand {
     /// Carries out an order. The number identifies the request at the leader.
@@ -100,10 +182,14 @@ pub enum MoveCommand {
     End(MoveEnd),
     /// Ends a group that has nothing left (hazard G31). The number identifies the request at the leader.
     Close(u64),
+    /// Carries out an order for accounts. The number identifies the request at the leader.
+    OrderAccounts((u64, AccountOrder)),
+    /// Takes the accounts that the target refuses out of a move.
+    Skip((MoveId, HostRefusal)),
 }
 wire_enum!(MoveCommand {
     1 => Order, 2 => Drain, 3 => Reopen, 4 => Commit, 5 => GiveUp, 6 => Forget, 7 => Expect, 8 => Import, 9 => End,
-    10 => Close,
+    10 => Close, 11 => OrderAccounts, 12 => Skip,
 });
 
 /// One attempt to hand a shard over.
@@ -127,8 +213,10 @@ pub struct Departure {
     pub size: Capacity,
     /// How far it is.
     pub phase: DeparturePhase,
+    /// Once a move of accounts is committed: the greatest term of their former shards (rule M2). Otherwise 0.
+    pub term: Term,
 }
-wire_struct!(Departure { id, to, size, phase });
+wire_struct!(Departure { id, to, size, phase, term });
 
 /// How far a move is at its source.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -176,8 +264,12 @@ pub enum CancelReason {
     TargetClosed,
     /// A disk of the target has too little free space for the shard.
     TargetDiskFull,
+    /// Every account of the order was skipped.
+    AllSkipped,
 }
-wire_tags!(CancelReason { 1 => Ordered, 2 => TargetFull, 3 => CopyDiffers, 4 => TargetClosed, 5 => TargetDiskFull });
+wire_tags!(CancelReason {
+    1 => Ordered, 2 => TargetFull, 3 => CopyDiffers, 4 => TargetClosed, 5 => TargetDiskFull, 6 => AllSkipped,
+});
 
 /// The pieces that one leader of the source sends for a move. A stream with a greater id replaces the others.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -268,10 +360,10 @@ pub struct Seal {
 }
 wire_struct!(Seal { attempt, date, summary });
 
-/// Counts and sums over the accounts, keys and pending transfers of a shard.
+/// Counts and sums over the accounts, keys and pending transfers of a shard, or of the accounts of a move.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct ShardSummary {
-    /// The number of accounts, including the reserved one.
+    /// The number of account rows, including the reserved account and those that have left.
     pub accounts: u64,
     /// The number of keys.
     pub keys: u64,
@@ -298,8 +390,10 @@ pub struct CopyProgress {
     pub history: HistoryCursor,
     /// The state after the last of these pieces.
     pub state: CopyState,
+    /// A host that cannot take its accounts. The copy stays partial until the source has skipped them.
+    pub refusal: Option<HostRefusal>,
 }
-wire_struct!(CopyProgress { stream, target, pieces, history, state });
+wire_struct!(CopyProgress { stream, target, pieces, history, state, refusal });
 
 /// The state of a copy.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -326,8 +420,10 @@ pub struct MoveEnd {
     pub id: MoveId,
     /// The date of the commit; `None` if the move is cancelled.
     pub committed: Option<Date>,
+    /// See [`Departure::term`].
+    pub term: Term,
 }
-wire_struct!(MoveEnd { id, committed });
+wire_struct!(MoveEnd { id, committed, term });
 
 /// A message between the movers of two groups.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -361,6 +457,8 @@ impl MoveMessage {
 pub enum MoveOutput {
     /// Source: the result of the order with this number.
     Ordered(u64, OrderResult),
+    /// Source: the result of the order for accounts with this number.
+    AccountsOrdered(u64, OrderResult),
     /// Source: a record is new, or has changed.
     Changed(Departure),
     /// Source: a record is deleted.

@@ -3,16 +3,17 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot, Term, TxnId};
+use crate::ids::{AccountId, Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot, Term, TxnId};
 use crate::message::command::Capacity;
 use crate::message::faults::{FaultsCall, FaultsDone};
 use crate::message::health::ProblemsPage;
 use crate::message::members::{
     AcceptLossCall, CloseDone, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
 };
-use crate::message::moves::{CancelReason, MoveOrder, OrderResult};
+use crate::message::moves::{AccountOrder, CancelReason, DeparturePhase, MoveOrder, OrderResult, Skip};
 use crate::model::{Account, Key, Members, Outcome, Posted, UserName, Value};
 use crate::placement::cluster::ClusterOrder;
+use crate::placement::guests::GuestList;
 use crate::placement::map::ShardMap;
 use crate::time::Date;
 use crate::wire::codec::{wire_enum, wire_tags};
@@ -74,12 +75,21 @@ pub enum OperatorCall {
     AcceptLoss(AcceptLossCall),
     /// End the quarantine of this node's replica.
     Resume(NoArguments),
+    /// Start, pause or cancel a move of accounts. Only for the leader of their group.
+    MoveAccounts(MoveAccountsCall),
+    /// The state of an order for accounts, with those that were skipped, according to a replica of the source.
+    AccountOrder(AccountOrderCall),
+    /// A page of the guests of a group's shards.
+    Guests(GuestsCall),
+    /// Where some accounts are in a group, and whether they can move.
+    Whereabouts(WhereaboutsCall),
 }
 wire_enum!(OperatorCall {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
+    50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts,
 });
 
 impl OperatorCall {
@@ -96,6 +106,7 @@ impl OperatorCall {
                 | ChangeCluster(_)
                 | Close(_)
                 | OperatorCall::AcceptLoss(_)
+                | OperatorCall::MoveAccounts(_)
                 | Resume(_)
         )
     }
@@ -166,12 +177,21 @@ pub enum OperatorAnswer {
     AcceptLoss(NoArguments),
     /// To [`OperatorCall::Resume`].
     Resume(NoArguments),
+    /// To [`OperatorCall::MoveAccounts`].
+    MoveAccounts(MoveDone),
+    /// To [`OperatorCall::AccountOrder`].
+    AccountOrder(AccountOrderPage),
+    /// To [`OperatorCall::Guests`].
+    Guests(GuestsPage),
+    /// To [`OperatorCall::Whereabouts`].
+    Whereabouts(WhereaboutsPage),
 }
 wire_enum!(OperatorAnswer {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
+    50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts,
 });
 
 strict_field!(LeaderPhase, LeaderTransferEnd, ReplaceDiskEnd, MoveOrder, OrderResult, MovePhase, CancelReason);
@@ -179,6 +199,7 @@ tolerant! {
     NoArguments, AccountsCall, PageCall, OutcomesCall, LeaderTransferCall, KeysCall, ReplaceDiskCall, LeaderStatus,
     ReplicaStatus, NodeStatus, AccountsPage, PostedPage, PostedDigest, LogPage, InDoubtPage, Totals, OutcomesPage,
     Performance, LeaderTransferDone, KeysPage, ReplaceDiskDone, Founding, ShardsPage, MoveCall, MoveDone, MovesPage,
+    MoveAccountsCall, AccountOrderCall, AccountOrderPage, GuestsCall, GuestsPage, WhereaboutsCall, WhereaboutsPage,
 }
 
 /// The argument of calls that have none yet.
@@ -444,7 +465,7 @@ pub struct PostedPage {
     /// The position at which the next page begins.
     #[serde(default)]
     pub next: u64,
-    /// Changes whenever the group gets or loses a shard. Pages with different epochs do not belong together.
+    /// Changes whenever a shard or an account moves to or from the group. Pages with different epochs do not belong together.
     #[serde(default)]
     pub epoch: Epoch,
 }
@@ -529,7 +550,7 @@ pub struct Totals {
     pub waiting: u64,
     /// The sums of each ledger.
     pub ledgers: Vec<LedgerTotals>,
-    /// Changes whenever the group gets or loses a shard.
+    /// Changes whenever a shard or an account moves to or from the group.
     pub epoch: Epoch,
 }
 
@@ -745,6 +766,103 @@ pub struct MoveDone {
 pub struct MovesPage {
     /// Those in progress, and for each other shard the last one that has ended under this leader. Sorted by shard.
     pub moves: Vec<MoveStatus>,
+    /// The moves of accounts that are in progress. [`OperatorCall::AccountOrder`] also knows those that have ended.
+    #[serde(default)]
+    pub accounts: Vec<AccountMoveStatus>,
+}
+
+/// The progress of a move of accounts.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct AccountMoveStatus {
+    /// The number of its order.
+    pub order: u64,
+    /// The number of its accounts, without those that were skipped.
+    pub accounts: u64,
+    /// Its progress. The shard is [`ShardId::NONE`].
+    pub progress: MoveStatus,
+}
+
+/// Starts, pauses or cancels a move of accounts. May be repeated.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct MoveAccountsCall {
+    /// The order.
+    #[serde(with = "strict")]
+    pub order: AccountOrder,
+}
+
+/// Selects an order for accounts.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct AccountOrderCall {
+    /// See [`AccountOrder::number`].
+    pub number: u64,
+}
+
+/// The response to [`AccountOrderCall`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct AccountOrderPage {
+    /// `None` if the replica has not applied the order, or [many others](crate::message::moves::REMEMBERED_ORDERS) have finished since.
+    pub order: Option<AccountOrderStatus>,
+}
+
+/// The state of an order for accounts. It is replicated, so it survives a failover.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct AccountOrderStatus {
+    /// The group that gets the accounts.
+    pub target: GroupId,
+    /// The phase of its move; never `Waiting` or `DatesDiffer`, which only the leader knows.
+    pub phase: MovePhase,
+    /// In phase `Cancelled`: why.
+    pub cancelled: Option<CancelReason>,
+    /// The number of accounts that were not skipped. In phase `Done` they have moved.
+    pub accounts: u64,
+    /// The accounts that stay, each with the reason.
+    #[serde(with = "strict")]
+    pub skipped: Vec<(AccountId, Skip)>,
+}
+
+/// Selects a page of guests.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct GuestsCall {
+    /// The first shard.
+    pub from: ShardId,
+}
+
+/// A page of the guests of a group's shards.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct GuestsPage {
+    /// The lists of the shards that have guests, sorted by shard.
+    #[serde(with = "strict")]
+    pub lists: Vec<GuestList>,
+    /// The start of the next page; `None` at the end.
+    pub next: Option<ShardId>,
+    /// The epoch of the group's own map. Pages with different epochs do not belong together.
+    pub epoch: Epoch,
+}
+
+/// Selects accounts.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct WhereaboutsCall {
+    /// At most [`MOVED_ACCOUNTS_LIMIT`](crate::message::moves::MOVED_ACCOUNTS_LIMIT).
+    pub accounts: Vec<AccountId>,
+}
+
+/// The response to [`WhereaboutsCall`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct WhereaboutsPage {
+    /// One for each account, in the order of the request.
+    pub accounts: Vec<Whereabouts>,
+}
+
+/// An account, as one group knows it.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Whereabouts {
+    /// Its present shard, if it exists in this group.
+    pub shard: Option<ShardId>,
+    /// Its pending transfers, including those that have ended; counted up to one more than a move takes.
+    pub holds: u32,
+    /// Why an order would skip it now; `None` if this group would let it go.
+    #[serde(with = "strict")]
+    pub obstacle: Option<Skip>,
 }
 
 /// The progress of a move. The counts begin anew with each leader of the source.
@@ -802,3 +920,17 @@ wire_tags!(MovePhase {
     1 => Copying, 2 => Paused, 3 => Waiting, 4 => DatesDiffer, 5 => Draining, 6 => Frozen, 7 => Committed, 8 => Done,
     9 => Cancelled,
 });
+
+impl MovePhase {
+    /// The phase of a move with this record, and why it is cancelled if it is.
+    pub(crate) fn of(record: DeparturePhase) -> (MovePhase, Option<CancelReason>) {
+        match record {
+            DeparturePhase::Copying(_) => (MovePhase::Copying, None),
+            DeparturePhase::Paused(_) => (MovePhase::Paused, None),
+            DeparturePhase::Draining(_) => (MovePhase::Draining, None),
+            DeparturePhase::Frozen(_) => (MovePhase::Frozen, None),
+            DeparturePhase::Committed(_) => (MovePhase::Committed, None),
+            DeparturePhase::Cancelled(reason) => (MovePhase::Cancelled, Some(reason)),
+        }
+    }
+}

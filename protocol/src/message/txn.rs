@@ -6,10 +6,11 @@
 
 use bytes::Bytes;
 
-use crate::ids::{Attempt, BundleId, GroupId, NodeId, Slot, TxnId};
+use crate::ids::{Attempt, BundleId, GroupId, NodeId, ShardId, Slot, Term, TxnId};
 use crate::message::address::Address;
 use crate::message::moves::MoveMessage;
 use crate::model::{OperationReply, Outcome, Reason};
+use crate::placement::guests::GuestList;
 use crate::time::Date;
 use crate::wal::lineage::Lineage;
 use crate::wire::codec::{from_slice, to_vec, wire_enum, wire_struct};
@@ -51,11 +52,15 @@ pub enum TxnMessage {
     Relay(Relay),
     /// The leader's replica, to the replicas of all other groups: how far its log has come. Sent every second while it grows.
     LogPosition(LogPosition),
+    /// Coordinator, whether it leads or not, to another one: asks for the guests of shards. Repeated until they have arrived.
+    AskGuests(AskGuests),
+    /// Coordinator: the guests of a shard of its group.
+    Guests(GuestList),
 }
 wire_enum!(TxnMessage {
     1 => Prepare, 2 => Vote, 3 => Resolve, 4 => Resolved, 5 => Inquire, 6 => Redirect, 7 => Probe, 8 => ProbeReply,
     9 => Bundle, 10 => BundleVote, 11 => BundleEnd, 12 => BundleEnded, 13 => Move, 15 => Ping,
-    16 => Relay, 17 => LogPosition,
+    16 => Relay, 17 => LogPosition, 30 => AskGuests, 31 => Guests,
 });
 
 impl TxnMessage {
@@ -78,6 +83,8 @@ impl TxnMessage {
             TxnMessage::Ping(message) => message.group,
             TxnMessage::Relay(message) => message.from.group,
             TxnMessage::LogPosition(message) => message.group,
+            TxnMessage::AskGuests(message) => message.group,
+            TxnMessage::Guests(list) => list.of.owner,
         }
     }
 }
@@ -130,6 +137,19 @@ pub struct LogPosition {
     pub date: Date,
 }
 wire_struct!(LogPosition { group, lineage, applied, date });
+
+/// Maximum number of shards in an [`AskGuests`].
+pub const ASKED_LISTS_LIMIT: usize = 16;
+
+/// Asks a node of their owner for the guests of some shards.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct AskGuests {
+    /// The group that asks.
+    pub group: GroupId,
+    /// The shards, each with the least term that is of use.
+    pub shards: Vec<(ShardId, Term)>,
+}
+wire_struct!(AskGuests { group, shards });
 
 /// A vote on a `Prepare`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

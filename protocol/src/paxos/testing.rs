@@ -236,7 +236,7 @@ impl Group {
                 let line = format!("  {} {:?} {event}: {detail}", me.node, me.role);
                 self.say(&line);
             }
-            Effect::Trace(_) | Effect::Owners(_) => {}
+            Effect::Trace(_) | Effect::Owners(_) | Effect::Guests(_) => {}
         }
     }
 

@@ -576,7 +576,12 @@ mod tests {
         one.learn_group(&at(9, &[1, 2, 4]));
         two.learn_group(&at(4, &[1, 2, 3]));
         assert!(two.assert_address(NodeId(5), "new:5", None, Date(0)));
-        assert!(two.learn_owners([Ownership { shard: ShardId(3), term: Term(2), owner: G1 }]));
+        assert!(two.learn_owners([Ownership {
+            shard: ShardId(3),
+            term: Term(2),
+            owner: G1,
+            guests: Default::default()
+        }]));
         let before = one.clone();
         assert!(one.merge(&two).is_new && two.merge(&before).is_new && !one.merge(&founded()).is_new);
         assert_eq!((&one, one.check()), (&two, Ok(())));

@@ -374,9 +374,15 @@ mod tests {
     use super::*;
     use crate::ids::{Incarnation, ReplicaId, ShardId, Term};
     use crate::placement::cluster::Duty;
+    use crate::placement::map::GuestTally;
 
     const G1: GroupId = GroupId(1);
-    const MOVED: Ownership = Ownership { shard: ShardId(0), term: Term(2), owner: GroupId(2) };
+    const MOVED: Ownership = Ownership {
+        shard: ShardId(0),
+        term: Term(2),
+        owner: GroupId(2),
+        guests: GuestTally { count: 0, crossings: 0 },
+    };
 
     /// Groups of three.
     fn map(nodes: u16) -> ClusterMap {

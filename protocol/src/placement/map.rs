@@ -3,6 +3,7 @@
 use super::layout::Layout;
 use crate::ids::{AccountId, Epoch, GroupId, ShardId, Term};
 use crate::model::Key;
+use crate::planted::{Bug, planted};
 use crate::wire::codec::wire_struct;
 
 /// The owner of a shard in one term.
@@ -14,8 +15,20 @@ pub struct Ownership {
     pub term: Term,
     /// The group that owns it in this term.
     pub owner: GroupId,
+    /// What account moves have done to it.
+    pub guests: GuestTally,
 }
-wire_struct!(Ownership { shard, term, owner });
+wire_struct!(Ownership { shard, term, owner, guests });
+
+/// The sums over the accounts that have moved to or from a shard. They only change with its term.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct GuestTally {
+    /// The number of its [guests](super::guests).
+    pub count: u32,
+    /// A hash of move and account for each departure, less the same for each arrival, modulo 2^64 (rule M8).
+    pub crossings: u64,
+}
+wire_struct!(GuestTally { count, crossings });
 
 /// The assignment of shards to groups, as far as its holder knows.
 ///
@@ -31,8 +44,10 @@ pub struct ShardMap {
     pub owners: Vec<GroupId>,
     /// The term of each shard, indexed by shard id.
     pub terms: Vec<Term>,
+    /// The guests of each shard in that term, indexed by shard id.
+    pub guests: Vec<GuestTally>,
 }
-wire_struct!(ShardMap { epoch, layout, owners, terms });
+wire_struct!(ShardMap { epoch, layout, owners, terms, guests });
 
 impl ShardMap {
     /// The map at epoch 1.
@@ -40,7 +55,8 @@ impl ShardMap {
     /// # Panics
     /// If the layout is invalid, or there is not one owner for each shard.
     pub fn new(layout: Layout, owners: Vec<GroupId>) -> ShardMap {
-        let map = ShardMap { epoch: Epoch(1), layout, terms: vec![Term(1); owners.len()], owners };
+        let (terms, guests) = (vec![Term(1); owners.len()], vec![GuestTally::default(); owners.len()]);
+        let map = ShardMap { epoch: Epoch(1), layout, owners, terms, guests };
         assert_eq!(map.check(), Ok(()));
         map
     }
@@ -51,17 +67,17 @@ impl ShardMap {
     /// What is wrong. The other functions may then panic.
     pub fn check(&self) -> Result<(), &'static str> {
         self.layout.check()?;
-        let is_complete = self.owners.len() == self.layout.shards() && self.terms.len() == self.owners.len();
+        let is_complete = [self.owners.len(), self.terms.len(), self.guests.len()] == [self.layout.shards(); 3];
         if is_complete { Ok(()) } else { Err("there is not one owner for each shard") }
     }
 
     /// The owner and term of a shard; `None` if there is no such shard.
     pub fn ownership(&self, shard: ShardId) -> Option<Ownership> {
         let index = usize::from(shard.0);
-        Some(Ownership { shard, term: *self.terms.get(index)?, owner: self.owners[index] })
+        Some(Ownership { shard, term: *self.terms.get(index)?, owner: self.owners[index], guests: self.guests[index] })
     }
 
-    /// The owners of all shards that have moved.
+    /// The owners of all shards that have moved, or whose accounts have.
     pub fn moved(&self) -> Vec<Ownership> {
         let all = (0..self.owners.len()).filter_map(|index| self.ownership(ShardId(index as u16)));
         all.filter(|it| it.term > Term(1)).collect()
@@ -70,14 +86,26 @@ impl ShardMap {
     /// Takes in the owners with a greater term than this map knows. Returns whether there were any.
     pub fn learn(&mut self, owners: impl IntoIterator<Item = Ownership>) -> bool {
         let mut is_new = false;
-        for Ownership { shard, term, owner } in owners {
+        for Ownership { shard, term, owner, guests } in owners {
             let index = usize::from(shard.0);
             if let Some(known) = self.terms.get_mut(index).filter(|known| **known < term) {
                 self.epoch = Epoch(self.epoch.0.saturating_add(term.0 - known.0));
-                (*known, self.owners[index], is_new) = (term, owner, true);
+                (*known, self.owners[index], self.guests[index], is_new) = (term, owner, guests, true);
             }
         }
         is_new
+    }
+
+    /// Whether each account is in exactly one shard at the terms of this map (rule M8). If not, an account is on its way, or the
+    /// map knows only one end of its move. A read of all shards at these terms would then miss it, or see it twice.
+    pub fn has_each_account_once(&self) -> bool {
+        planted!(Bug::CrossingsIgnored => return true, else {});
+        self.guests.iter().fold(0, |sum: u64, it| sum.wrapping_add(it.crossings)) == 0
+    }
+
+    /// The number of guests in all shards.
+    pub fn guest_count(&self) -> u64 {
+        self.guests.iter().map(|it| u64::from(it.count)).sum()
     }
 
     /// The reserved account of a shard, which balances the opening balances of the others.
@@ -85,7 +113,8 @@ impl ShardMap {
         AccountId(u128::MAX - u128::from(shard.0))
     }
 
-    /// The shard of an account; `None` if the id is outside all ranges.
+    /// The birth shard of an account; `None` if the id is outside all ranges. For its present shard, see
+    /// [`Hosts`](super::guests::Hosts).
     pub fn shard_of(&self, account: AccountId) -> Option<ShardId> {
         self.layout.shard_of(account)
     }
@@ -105,9 +134,16 @@ impl ShardMap {
         self.owner(self.shard_of_key(key))
     }
 
-    /// The group that owns an account; `None` if the id is outside all ranges.
+    /// The group of an account's birth shard; `None` if the id is outside all ranges.
     pub fn owner_of(&self, account: AccountId) -> Option<GroupId> {
         self.shard_of(account).map(|shard| self.owner(shard))
+    }
+
+    /// The shards of a group to and from which no account has moved. Their accounts are those that the layout gives them.
+    pub fn plain_shards_of(&self, group: GroupId) -> Vec<ShardId> {
+        let mut shards = self.shards_of(group);
+        shards.retain(|shard| self.guests[usize::from(shard.0)] == GuestTally::default());
+        shards
     }
 
     /// The shards that a group owns.
@@ -140,7 +176,12 @@ mod tests {
     #[test]
     fn g42_maps_are_merged_shard_by_shard() {
         let founded = ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]);
-        let at = |shard, term, owner| Ownership { shard: ShardId(shard), term: Term(term), owner: GroupId(owner) };
+        let at = |shard, term, owner| Ownership {
+            shard: ShardId(shard),
+            term: Term(term),
+            owner: GroupId(owner),
+            guests: Default::default(),
+        };
         let (mut one, mut two) = (founded.clone(), founded);
         assert!(one.learn([at(0, 9, 2), at(1, 2, 2), at(7, 2, 2)]) && two.learn([at(1, 3, 3)]));
         assert!(one.epoch > two.epoch && one.clone().learn(two.moved()));

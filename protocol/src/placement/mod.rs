@@ -1,6 +1,7 @@
 //! Determines which group owns which data.
 
 pub mod cluster;
+pub mod guests;
 pub mod keeper;
 pub mod layout;
 pub mod map;
@@ -10,4 +11,4 @@ pub mod routes;
 pub mod trust;
 pub mod zones;
 
-pub use participants::{Participant, Participants};
+pub use participants::{Participant, Participants, Share};

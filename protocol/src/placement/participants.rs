@@ -8,6 +8,7 @@ use crate::ids::{AccountId, GroupId, ShardId, TxnId};
 use crate::model::{Action, Subject, Transaction};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, array_head_len, encode_array_len};
 
+use super::guests::Hosts;
 use super::map::ShardMap;
 
 /// A group that takes part in a transaction.
@@ -29,26 +30,49 @@ pub struct Participants {
     /// Each group, with the end of its shards in `shards`.
     groups: SmallVec<[(GroupId, u32); 4]>,
     shards: SmallVec<[ShardId; 8]>,
+    /// The accounts that the coordinator takes for guests, sorted, each with its host. All groups derive an account's shard from
+    /// this and the layout, so they agree on it even if the account moves (rule M4).
+    relocated: Vec<(AccountId, ShardId)>,
+}
+
+/// The part of an attempt that one group carries out.
+#[derive(Clone, Copy, Debug)]
+pub struct Share<'a> {
+    /// The shards that are listed for it.
+    pub shards: &'a [ShardId],
+    /// The accounts that the attempt takes for guests, in any group.
+    pub relocated: &'a [(AccountId, ShardId)],
+}
+
+impl Hosts for [(AccountId, ShardId)] {
+    /// The pairs must be sorted.
+    fn host(&self, account: AccountId) -> Option<ShardId> {
+        self.binary_search_by_key(&account, |(account, _)| *account).ok().map(|at| self[at].1)
+    }
 }
 
 impl Encode for Participants {
     fn encode(&self, out: &mut Vec<u8>) {
+        encode_array_len(out, 2);
         encode_array_len(out, self.groups.len());
         for (group, shards) in self.iter() {
             encode_array_len(out, 2);
             group.encode(out);
             shards.encode(out);
         }
+        self.relocated.encode(out);
     }
 
     fn encoded_len(&self) -> usize {
-        array_head_len(self.groups.len()) + self.iter().map(|listed| listed.encoded_len()).sum::<usize>()
+        let groups = self.iter().map(|listed| listed.encoded_len()).sum::<usize>();
+        array_head_len(2) + array_head_len(self.groups.len()) + groups + self.relocated.encoded_len()
     }
 }
 
 impl Decode for Participants {
     fn decode(reader: &mut Reader<'_>) -> Result<Participants, DecodeError> {
         let mut all = Participants::default();
+        reader.array_of(2)?;
         for _ in 0..reader.array_len()? {
             reader.array_of(2)?;
             let group = GroupId::decode(reader)?;
@@ -57,21 +81,24 @@ impl Decode for Participants {
             }
             all.groups.push((group, all.shards.len() as u32));
         }
+        all.relocated = Decode::decode(reader)?;
         Ok(all)
     }
 }
 
 impl fmt::Debug for Participants {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.iter()).finish()
+        f.debug_map().entries(self.iter()).entries(self.relocated.iter().copied()).finish()
     }
 }
 
 impl Participants {
     /// The participants of an action according to the map. Accounts outside all ranges are ignored.
-    fn of(action: &impl Sharded, map: &ShardMap) -> Participants {
-        let mut all: Vec<Participant> = Vec::with_capacity(2);
-        action.each_shard(map, &mut |shard| {
+    fn of<'a>(subjects: impl Iterator<Item = Subject<'a>>, map: &ShardMap, hosts: &impl Hosts) -> Participants {
+        let (mut all, mut relocated) = (Vec::<Participant>::with_capacity(2), Vec::new());
+        subjects.for_each(|subject| {
+            let Some(shard) = subject.shard(map, hosts) else { return };
+            relocated.extend(subject.account().and_then(|account| Some((account, hosts.host(account)?))));
             let group = map.owners[usize::from(shard.0)];
             match all.iter_mut().find(|participant| participant.group == group) {
                 None => all.push(Participant { group, shards: smallvec![shard] }),
@@ -82,7 +109,9 @@ impl Participants {
                 }
             }
         });
-        all.into()
+        relocated.sort_unstable();
+        relocated.dedup();
+        Participants { relocated, ..all.into() }
     }
 
     /// The groups with their shards.
@@ -97,20 +126,27 @@ impl Participants {
 
     /// Whether each shard of an action is listed, none for two groups, and that of the transaction's identity for `home`.
     pub fn are_complete(&self, home: GroupId, action: &Action, map: &ShardMap) -> bool {
-        let first = map.shard_of(action.txn(map).first);
+        let hosts = &self.relocated[..];
+        let first = hosts.shard_of(map, action.txn(map).first);
         if !first.is_some_and(|first| self.shards_of(home).contains(&first)) {
             return false;
         }
         let mut listed = self.shards.clone();
         listed.sort_unstable();
         let mut complete = listed.windows(2).all(|pair| pair[0] != pair[1]);
-        action.each_shard(map, &mut |shard| complete &= listed.binary_search(&shard).is_ok());
+        let shards = action.subjects().filter_map(|subject| subject.shard(map, hosts));
+        shards.for_each(|shard| complete &= listed.binary_search(&shard).is_ok());
         complete && self.groups().enumerate().all(|(at, group)| self.groups().take(at).all(|other| other != group))
     }
 
     /// The shards that a group answers for; none if it does not take part.
     pub fn shards_of(&self, group: GroupId) -> &[ShardId] {
         self.iter().find(|(other, _)| *other == group).map_or(&[], |(_, shards)| shards)
+    }
+
+    /// The part that a group carries out.
+    pub fn share(&self, group: GroupId) -> Share<'_> {
+        Share { shards: self.shards_of(group), relocated: &self.relocated }
     }
 
     /// The group that decides; `None` if the list is empty.
@@ -151,42 +187,27 @@ impl From<Vec<Participant>> for Participants {
 }
 
 impl Subject<'_> {
-    /// The shard of the account or key; `None` for an account outside all ranges.
-    fn shard(self, map: &ShardMap) -> Option<ShardId> {
+    /// The account, if it is one.
+    pub fn account(self) -> Option<AccountId> {
+        if let Subject::Account(account) = self { Some(account) } else { None }
+    }
+
+    /// The present shard of the account or key; `None` for an account outside all ranges.
+    fn shard(self, map: &ShardMap, hosts: &(impl Hosts + ?Sized)) -> Option<ShardId> {
         match self {
-            Subject::Account(account) => map.shard_of(account),
+            Subject::Account(account) => hosts.shard_of(map, account),
             Subject::Key(key) => Some(map.shard_of_key(key)),
         }
     }
 
-    /// The group that owns the account or key; `None` if no group does.
+    /// The group that owns the key, or the account's birth shard; `None` if no group does.
     pub fn owner(self, map: &ShardMap) -> Option<GroupId> {
-        self.shard(map).map(|shard| map.owners[usize::from(shard.0)])
+        self.owner_with(map, &())
     }
-}
 
-/// A transaction whose accounts and keys are in shards.
-trait Sharded {
-    /// Calls `each` with the shard of the transaction's first account or key, and then with those of all others. Shards
-    /// may repeat.
-    fn each_shard(&self, map: &ShardMap, each: &mut dyn FnMut(ShardId));
-}
-
-impl Sharded for Transaction {
-    fn each_shard(&self, map: &ShardMap, each: &mut dyn FnMut(ShardId)) {
-        map.shard_of(self.txn(map).first).into_iter().for_each(&mut *each);
-        self.shards(map).for_each(each);
-    }
-}
-
-impl Sharded for Action {
-    fn each_shard(&self, map: &ShardMap, each: &mut dyn FnMut(ShardId)) {
-        let accounts = match self {
-            Action::Transfer(transfer) => [transfer.debit, transfer.credit],
-            Action::Expire(expire) => [expire.debit, expire.credit],
-            Action::Transaction(transaction) => return transaction.each_shard(map, each),
-        };
-        accounts.into_iter().filter_map(|account| map.shard_of(account)).for_each(each);
+    /// As [`Subject::owner`], with guests in their hosts.
+    pub fn owner_with(self, map: &ShardMap, hosts: &impl Hosts) -> Option<GroupId> {
+        self.shard(map, hosts).map(|shard| map.owner(shard))
     }
 }
 
@@ -202,14 +223,28 @@ impl Transaction {
         TxnId { id: self.id, first }
     }
 
-    /// The shards of its accounts and keys; they may repeat.
+    /// The shards of its keys, and the birth shards of its accounts; they may repeat.
     pub fn shards<'a>(&'a self, map: &'a ShardMap) -> impl Iterator<Item = ShardId> + use<'a> {
-        self.subjects().filter_map(|subject| subject.shard(map))
+        self.shards_with(map, &())
     }
 
-    /// All participating groups, the coordinator first.
+    /// As [`Transaction::shards`], with guests in their hosts.
+    pub fn shards_with<'a, H: Hosts>(
+        &'a self,
+        map: &'a ShardMap,
+        hosts: &'a H,
+    ) -> impl Iterator<Item = ShardId> + use<'a, H> {
+        self.subjects().filter_map(|subject| subject.shard(map, hosts))
+    }
+
+    /// All participating groups if no account has moved, the coordinator first.
     pub fn participants(&self, map: &ShardMap) -> Participants {
-        Participants::of(self, map)
+        self.participants_with(map, &())
+    }
+
+    /// As [`Transaction::participants`], with guests in their hosts.
+    pub fn participants_with(&self, map: &ShardMap, hosts: &impl Hosts) -> Participants {
+        Participants::of(self.subjects(), map, hosts)
     }
 }
 
@@ -223,8 +258,24 @@ impl Action {
         }
     }
 
-    /// All participating groups, the coordinator first.
+    /// All accounts and keys that it uses; the first one gives it its identity.
+    pub fn subjects(&self) -> impl Iterator<Item = Subject<'_>> {
+        let pair = match self {
+            Action::Transfer(transfer) => Some([transfer.debit, transfer.credit]),
+            Action::Expire(expire) => Some([expire.debit, expire.credit]),
+            Action::Transaction(_) => None,
+        };
+        let others = self.transaction().into_iter().flat_map(Transaction::subjects);
+        pair.into_iter().flatten().map(Subject::Account).chain(others)
+    }
+
+    /// All participating groups if no account has moved, the coordinator first.
     pub fn participants(&self, map: &ShardMap) -> Participants {
-        Participants::of(self, map)
+        self.participants_with(map, &())
+    }
+
+    /// As [`Action::participants`], with guests in their hosts.
+    pub fn participants_with(&self, map: &ShardMap, hosts: &impl Hosts) -> Participants {
+        Participants::of(self.subjects(), map, hosts)
     }
 }

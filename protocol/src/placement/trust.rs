@@ -323,7 +323,9 @@ mod tests {
     fn a_node_without_a_group_is_only_believed_about_itself() {
         let forgeries: [fn(&mut ClusterMap); 5] = [
             |map| map.groups.push(GroupFact::founding(GroupId(3), ids(&[9]), Vec::new())),
-            |map| map.owners.push(Ownership { shard: ShardId(0), term: Term(9), owner: G1 }),
+            |map| {
+                map.owners.push(Ownership { shard: ShardId(0), term: Term(9), owner: G1, guests: Default::default() })
+            },
             |map| (map.nodes[0].version, map.nodes[0].address) = (9, "elsewhere:1".to_owned()),
             |map| map.nodes[7].is_removed = true,
             |map| _ = map.order(ClusterOrder::Join((NodeId(10), "new:1".to_owned(), DirectoryId(1)))),

@@ -10,6 +10,7 @@ use crate::message::address::{Address, RoleKind};
 use crate::message::client::Response;
 use crate::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
 use crate::placement::cluster::GroupFact;
+use crate::placement::guests::GuestList;
 use crate::placement::map::Ownership;
 use crate::wal::record::Record;
 
@@ -66,6 +67,8 @@ pub enum Effect {
     },
     /// The role has learned of moves: merge these owners into the node's cluster map, and announce the new ones.
     Owners(Vec<Ownership>),
+    /// The coordinator has learned the guests of a shard: add them to those that the node locates for clients.
+    Guests(GuestList),
     /// The replica has new members on its disk, or its group is closed: merge this into the node's cluster map.
     Group(GroupFact),
     /// More work is left: provide another [`Turn`](super::Input::Turn), after the inputs that have arrived meanwhile.

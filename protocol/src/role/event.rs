@@ -143,7 +143,8 @@ named!(
 Timer {
     CoordinatorDeadline = "coordinator/deadline",
     CoordinatorForget = "coordinator/forget",
-    CoordinatorProbe = "coordinator/probe",
+    CoordinatorGuests = "coordinator/guests",
+        CoordinatorProbe = "coordinator/probe",
     CoordinatorRetry = "coordinator/retry",
     LeaderAckDeadline = "leader/ack_deadline",
     LeaderCandidacyEnd = "leader/candidacy_end",

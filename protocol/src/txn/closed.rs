@@ -109,6 +109,8 @@ fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
         | TxnMessage::BundleEnded(_)
         | TxnMessage::Redirect(_)
         | TxnMessage::LogPosition(_)
+        | TxnMessage::AskGuests(_)
+        | TxnMessage::Guests(_)
         | TxnMessage::Ping(_)
         | TxnMessage::Relay(_)
         | TxnMessage::Move(_) => return None,

@@ -60,6 +60,9 @@
 //! (hazard G4). The outcome of an id moves with the shard of its first account (hazard G6), and may arrive before the
 //! decision for what a group still holds: what is held is judged first (hazard G3).
 //!
+//! **Accounts may move**, too. An attempt names the host of each account that its coordinator takes for a guest, and a group only
+//! votes yes if its accounts are where the attempt says (rule M4). A yes keeps them there until the decision.
+//!
 //! **Groups may close.** A group only closes when it holds nothing and all its decisions are acknowledged. From then on the
 //! others answer in its place (`closed.rs`, hazard G31).
 //!
@@ -118,6 +121,7 @@
 mod closed;
 mod coordinator;
 mod ends;
+mod guests;
 mod leaders;
 pub mod mover;
 mod participant;

@@ -100,7 +100,7 @@ impl Serving {
             }
             return;
         }
-        if self.attempts.len() >= cx.shared.limit {
+        if self.attempts.len() >= cx.shared.limits.in_progress {
             return ignore::<Serving>("a prepare beyond the limit", cx);
         }
         let entry = Entry::new(Some(from.node), cx);
@@ -307,6 +307,8 @@ impl Service for Serving {
             | TxnMessage::BundleEnded(_)
             | TxnMessage::Move(_)
             | TxnMessage::LogPosition(_)
+            | TxnMessage::AskGuests(_)
+            | TxnMessage::Guests(_)
             | TxnMessage::Ping(_)
             | TxnMessage::Relay(_) => unreachable!("these messages are for other roles"),
         }

@@ -4,9 +4,10 @@
 
 use super::TxnConfig;
 use super::closed::StandIn;
+use super::guests::Guests;
 use super::leaders::Leaders;
 use super::paths::Paths;
-use crate::ids::{GroupId, NodeId, Origin};
+use crate::ids::{AccountId, GroupId, NodeId, Origin};
 use crate::message::Message;
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Refused, Request, Why};
@@ -14,7 +15,9 @@ use crate::message::local::{Follow, LocalMessage, Serve};
 use crate::message::moves::Pulled;
 use crate::message::output::TxnOutput;
 use crate::message::txn::{Redirect, Relay, TxnMessage};
-use crate::model::Grant;
+use crate::model::{Action, Grant};
+use crate::placement::Participants;
+use crate::placement::guests::Hosts;
 use crate::placement::map::{Ownership, ShardMap};
 use crate::rng::Rng;
 use crate::role::{Effect, Effects, Event, Input, ReplyQueue, Role, Summary};
@@ -42,6 +45,8 @@ pub(super) struct Shared {
     pub(super) me: Address,
     /// The founding map, with the moves in this group's log; for the coordinator, also those in its node's cluster map.
     pub(super) map: ShardMap,
+    /// Only the coordinator knows any.
+    pub(super) guests: Guests,
     pub(super) leaders: Leaders,
     pub(super) stand_in: StandIn,
     pub(super) rng: Rng,
@@ -51,9 +56,27 @@ pub(super) struct Shared {
     pub(super) answers: ReplyQueue,
     pub(super) probe_after: Span,
     pub(super) inquire_after: Span,
-    pub(super) limit: usize,
-    pub(super) peer_limit: usize,
+    pub(super) limits: Limits,
+}
+
+/// The limits of [`TxnConfig`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    pub(super) in_progress: usize,
+    pub(super) per_peer: usize,
     pub(super) bundles: usize,
+}
+
+impl Shared {
+    /// The group that has an account, as far as this role knows.
+    pub(super) fn owner_of(&self, account: AccountId) -> Option<GroupId> {
+        self.guests.directory.owner_of(&self.map, account)
+    }
+
+    /// The groups that take part in an action, as far as this role knows.
+    pub(super) fn participants(&self, action: &Action) -> Participants {
+        action.participants_with(&self.map, &self.guests.directory)
+    }
 }
 
 /// Everything that a step may use besides the role's own state.
@@ -97,7 +120,9 @@ fn receiver(message: &TxnMessage) -> Option<RoleKind> {
         | TxnMessage::Inquire(_)
         | TxnMessage::ProbeReply(_)
         | TxnMessage::BundleVote(_)
-        | TxnMessage::BundleEnded(_) => Some(RoleKind::Coordinator),
+        | TxnMessage::BundleEnded(_)
+        | TxnMessage::AskGuests(_)
+        | TxnMessage::Guests(_) => Some(RoleKind::Coordinator),
         TxnMessage::Move(_) => Some(RoleKind::Mover),
         TxnMessage::LogPosition(_) => Some(RoleKind::Replica),
         TxnMessage::Redirect(_) | TxnMessage::Ping(_) | TxnMessage::Relay(_) => None,
@@ -153,6 +178,7 @@ pub(super) fn refused(follow: &Follow) -> Refused {
 fn learn(owners: Vec<Ownership>, cx: &mut Context<'_>) {
     if cx.shared.map.learn(owners) && cx.shared.me.role == RoleKind::Coordinator {
         cx.effects.push(Effect::Owners(cx.shared.map.moved()));
+        cx.follow_guests();
     }
 }
 
@@ -176,6 +202,7 @@ impl<S: Service> GroupRole<S> {
         let shared = Shared {
             me: Address { role: S::ROLE, ..me },
             map,
+            guests: Guests::default(),
             leaders: Leaders::new(routes, patience, Paths::new(ping_after)),
             stand_in: StandIn::default(),
             rng: Rng::new(seed),
@@ -183,9 +210,7 @@ impl<S: Service> GroupRole<S> {
             answers: ReplyQueue::default(),
             probe_after,
             inquire_after,
-            limit,
-            peer_limit,
-            bundles,
+            limits: Limits { in_progress: limit, per_peer: peer_limit, bundles },
         };
         GroupRole { shared, phase: Phase::Following(Follow { leader: None, no_quorum: false }) }
     }
@@ -214,6 +239,7 @@ impl<S: Service> GroupRole<S> {
             (LocalMessage::Room(room), Phase::Serving(serving)) => serving.on_room(room),
             (LocalMessage::Events(_) | LocalMessage::Pulled(_) | LocalMessage::Room(_), Phase::Following(_)) => {}
             (LocalMessage::Owners(owners), _) => learn(owners, &mut cx),
+            (LocalMessage::Guests(lists), _) => cx.learn_guests(lists),
             (LocalMessage::WentBack(groups), _) => cx.shared.leaders.went_back = groups,
             (other, _) => cx.effects.trace(S::IGNORED, || format!("{other:?}")),
         }
@@ -235,7 +261,8 @@ impl<S: Service> GroupRole<S> {
         now: Time,
         effects: &mut Effects,
     ) {
-        if from.group == self.shared.me.group {
+        let is_own = from.group == self.shared.me.group;
+        if is_own && !matches!(message, TxnMessage::AskGuests(_) | TxnMessage::Guests(_)) {
             return effects.trace(S::IGNORED, || format!("a message of {from:?}, of this group itself"));
         }
         if self.shared.leaders.is_closed(from.group) {
@@ -253,7 +280,7 @@ impl<S: Service> GroupRole<S> {
             return effects.trace(S::IGNORED, || format!("a {other}'s message from {from:?}"));
         }
         let mut cx = Context { now, shared: &mut self.shared, effects };
-        if !matches!(message, TxnMessage::Ping(_)) {
+        if !is_own && !matches!(message, TxnMessage::Ping(_)) {
             cx.on_arrival(from, relay);
         }
         if let TxnMessage::Redirect(Redirect { leader: Some(node), .. }) = message {
@@ -264,6 +291,12 @@ impl<S: Service> GroupRole<S> {
                 if let (true, Phase::Serving(serving)) = (cx.on_ping(from, relay, ping), phase) {
                     serving.on_link_lost(from.node, &mut cx);
                 }
+            }
+            (_, TxnMessage::AskGuests(ask)) => cx.on_ask_guests(from, &ask),
+            // A group is only believed about its own shards.
+            (_, TxnMessage::Guests(list)) => {
+                let is_owner = cx.shared.map.ownership(list.of.shard).is_some_and(|it| it.owner == from.group);
+                cx.learn_guests(is_owner.then_some(list));
             }
             (Phase::Serving(serving), message) => serving.on_message(from, message, &mut cx),
             (Phase::Following(_), TxnMessage::Redirect(_)) => {}
@@ -312,6 +345,9 @@ impl<S: Service> Role for GroupRole<S> {
             Input::Owners(owners) => learn_known(owners, &mut Context { now, shared: &mut self.shared, effects }),
             Input::Timer | Input::Turn => {
                 self.shared.answers.on_turn(effects);
+                if self.shared.guests.deadline().is_some_and(|due| due <= now) {
+                    Context { now, shared: &mut self.shared, effects }.ask_for_guests();
+                }
                 if let Phase::Serving(serving) = &mut self.phase {
                     let mut cx = Context { now, shared: &mut self.shared, effects };
                     for (from, message) in cx.shared.stand_in.take() {
@@ -345,9 +381,10 @@ impl<S: Service> Role for GroupRole<S> {
     }
 
     fn deadline(&self) -> Option<Time> {
-        match &self.phase {
+        let serving = match &self.phase {
             Phase::Following(_) => None,
             Phase::Serving(serving) => serving.deadline(),
-        }
+        };
+        self.shared.guests.deadline().map_or(serving, |due| Some(serving.map_or(due, |other| other.min(due))))
     }
 }

@@ -19,13 +19,17 @@ use drachma_protocol::message::members::{
     AcceptLossCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall,
     MembersDone, MembersResult,
 };
-use drachma_protocol::message::moves::{CancelReason, Destination, MoveAction, MoveOrder, OrderResult};
+use drachma_protocol::message::moves::{
+    AccountMove, AccountOrder, CancelReason, Destination, MoveAction, MoveOrder, OrderResult, Skip,
+};
 use drachma_protocol::message::operator::{
-    AccountsCall, AccountsPage, ActorStatus, ClockStatus, ClocksStatus, Counter, Founding, InDoubtPage, InDoubtRow,
+    AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, AccountsCall, AccountsPage, ActorStatus,
+    ClockStatus, ClocksStatus, Counter, Founding, GuestsCall, GuestsPage, HistoryStatus, InDoubtPage, InDoubtRow,
     KeysCall, KeysPage, KindPerformance, LeaderPhase, LeaderStatus, LeaderTransferCall, LeaderTransferDone,
-    LeaderTransferEnd, LedgerTotals, LogPage, MoveCall, MoveDone, MovePhase, MoveStatus, MovesPage, NoArguments,
-    NodeStatus, OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage, PageCall, Performance, PostedDigest,
-    PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd, ReplicaStatus, ShardStatus, ShardsPage, Totals,
+    LeaderTransferEnd, LedgerTotals, LogPage, MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovesPage,
+    NoArguments, NodeStatus, OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage, PageCall, Performance,
+    PostedDigest, PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd, ReplicaStatus, ShardStatus, ShardsPage,
+    Totals, Whereabouts, WhereaboutsCall, WhereaboutsPage,
 };
 use drachma_protocol::message::token::{GroupSlot, TokenBody};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
@@ -38,8 +42,9 @@ use drachma_protocol::model::{
 use drachma_protocol::placement::cluster::{
     ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupKind, GroupStage, NodeFact,
 };
+use drachma_protocol::placement::guests::{GuestList, Location};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout, SHARDS_LIMIT};
-use drachma_protocol::placement::map::{Ownership, ShardMap};
+use drachma_protocol::placement::map::{GuestTally, Ownership, ShardMap};
 use drachma_protocol::wire::codec::Nothing;
 use drachma_protocol::wire::frame::{Kind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
@@ -177,8 +182,8 @@ fn every_definition_is_the_codes() {
         Attempt, Transaction, KeyIs, BalanceIs, Balance, Put, Add, Swap, Scan, TransactionDone, TransactionsDone,
         TransactionItem, Rows, Swapped, QueryCall, QueryDone, Found, WriteCall, WriteDone, PositionCall, PositionDone,
         ReplicaReadCall, ReplicaReadDone, Pend, PostPending, VoidPending, List, Filter, Listed, PendingTransfer, BalancesAt,
-        Recorded, Capacity, PingCall, PingDone, MoveOrder, Destination, Members, Member, MemberChange, ClusterMap, NodeFact,
-        GroupFact, Ownership,
+        Recorded, Capacity, PingCall, PingDone, MoveOrder, Destination, Members, Member, MemberChange, ClusterMap, NodeFact, GroupFact, Ownership,
+        GuestTally, Location, GuestList, AccountOrder, AccountMove,
     );
     tolerant_records!(definitions, checked:
         NoArguments, Hello, Welcome, Goodbye, MapCall, MapDone, GroupNodes, NodeAddress, AccountsCall, PageCall, OutcomesCall,
@@ -186,11 +191,13 @@ fn every_definition_is_the_codes() {
         LogPage, InDoubtPage, InDoubtRow, Totals, LedgerTotals, OutcomesPage, Performance, KindPerformance, KeysCall,
         KeysPage, LeaderTransferCall, LeaderTransferDone, ReplaceDiskCall, ReplaceDiskDone, TokenBody, GroupSlot,
         FaultsCall, LinkFaults, Failpoint, FaultsDone, ClocksStatus, ClockStatus, Founding, ShardsPage, ShardStatus, MoveCall, MoveDone,
-        MovesPage, MoveStatus, FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
+        MovesPage, MoveStatus,
+        MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, GuestsCall, GuestsPage,
+        WhereaboutsCall, WhereaboutsPage, Whereabouts, HistoryStatus, FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
         ProblemsPage, Problem, AcceptLossCall,
     );
     choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult);
-    choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact);
+    choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, Skip, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact);
     // These two are encoded by hand; the test vectors have all their values.
     let results = [
         ("Committed", 0),
@@ -211,7 +218,8 @@ fn every_definition_is_the_codes() {
     assert_eq!(definitions["KeyPlace"], "[shard: ShardId, key: Key]");
     assert_eq!(definitions["SeenShard"], "[shard: ShardId, group: GroupId]");
     assert_eq!(definitions["NewNode"], "[node: NodeId, address: text, directory: DirectoryId]");
-    checked.extend(["Row", "KeyPlace", "SeenShard", "NewNode"].map(str::to_owned));
+    assert_eq!(definitions["Skipped"], "[account: AccountId, why: Skip]");
+    checked.extend(["Skipped", "Row", "KeyPlace", "SeenShard", "NewNode"].map(str::to_owned));
 
     let numbers = ["u8", "u16", "u32", "u64", "u128", "bytes"];
     let plain = |definition: &String| numbers.contains(&definition.as_str());

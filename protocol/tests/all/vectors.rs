@@ -397,7 +397,7 @@ fn requests() -> Vec<Value> {
         ("read an account", 2, Call::Read(ReadCall { account: AccountId(4_211), deadline, epoch: Epoch(1) })),
         ("cancel an id", 1, Call::Cancel(CancelCall { txn, deadline })),
         ("look an id up", 1, Call::Lookup(CancelCall { txn, deadline })),
-        ("ask for the map", GroupId::NONE.0, Call::Map(MapCall { epoch: Epoch(0) })),
+        ("ask for the map", GroupId::NONE.0, Call::Map(MapCall::default())),
         ("does a node still work on a request", GroupId::NONE.0, Call::Ping(PingCall { request: 7 })),
         ("who is the user", GroupId::NONE.0, Call::Grant(Nothing {})),
         ("ask a node for its status", GroupId::NONE.0, Call::Operator(OperatorCall::NodeStatus(NoArguments {}))),
@@ -441,6 +441,7 @@ fn map() -> MapDone {
         closed: vec![GroupId(3)],
         removed: vec![NodeId(8)],
         placement: Some(GroupNodes { group: GroupId(0), nodes: vec![NodeId(3)], ..GroupNodes::default() }),
+        located: vec![],
     }
 }
 
@@ -617,7 +618,7 @@ fn refused() -> Vec<Value> {
         frame::NEWEST,
         Kind::Request,
         8,
-        &Request { group: GroupId::NONE, call: Call::Map(MapCall { epoch: Epoch(0) }) },
+        &Request { group: GroupId::NONE, call: Call::Map(MapCall::default()) },
     );
     let damaged = |why: &str, change: fn(&mut Vec<u8>)| {
         let mut bytes = good.clone();

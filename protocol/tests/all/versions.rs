@@ -145,9 +145,10 @@ fn unknown_fields_need_no_stack_and_announced_ones_no_memory() {
     assert!(from_slice::<Welcome>(&deep).is_ok());
     assert_eq!(from_slice::<Welcome>(&deep[..deep.len() - 1]), Err(DecodeError::Truncated));
     // 2^32 - 1 nodes, and as many fields.
-    for bytes in
-        [&[0x94, 0x94, 1, 0x92, 2, 0x92, 1, 0, 0x90, 0x90, 0xdd, 255, 255, 255, 255][..], &[0xdd, 255, 255, 255, 255]]
-    {
+    for bytes in [
+        &[0x94, 0x95, 1, 0x92, 2, 0x92, 1, 0, 0x90, 0x90, 0x90, 0xdd, 255, 255, 255, 255][..],
+        &[0xdd, 255, 255, 255, 255],
+    ] {
         assert_eq!(from_slice::<MapDone>(bytes), Err(DecodeError::Truncated));
     }
 }
@@ -206,7 +207,7 @@ fn a_call_without_arguments_may_get_some() {
 #[test]
 fn records_in_lists_may_grow() {
     let address = |node, text: &str| NodeAddress { node: NodeId(node), address: text.to_owned() };
-    let map = [0x94, 1, 0x92, 2, 0x92, 1, 0, 0x90, 0x90];
+    let map = [0x95, 1, 0x92, 2, 0x92, 1, 0, 0x90, 0x90, 0x90];
     let nodes = [0x92, 0x93, 1, 0xa1, b'a', 0xc0, 0x92, 2, 0xa1, b'b'];
     let bytes = [&[0x94][..], &map, &[0x90], &nodes, &[0xa0]].concat();
     assert_eq!(from_slice::<MapDone>(&bytes).map(|map| map.nodes), Ok(vec![address(1, "a"), address(2, "b")]));

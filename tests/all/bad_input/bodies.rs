@@ -50,7 +50,7 @@ fn every_call(deadline: Span) -> Vec<Call> {
         Call::Cancel(CancelCall { txn: TxnId { first: AccountId(u128::MAX), ..txn }, deadline }),
         Call::Cancel(CancelCall { txn: TxnId { first: AccountId(1001), ..txn }, deadline }),
         Call::Lookup(CancelCall { txn, deadline }),
-        Call::Map(MapCall { epoch: Epoch(u64::MAX) }),
+        Call::Map(MapCall { epoch: Epoch(u64::MAX), accounts: Vec::new() }),
         with(CommandKind::Transfers, 1, no_account.clone()),
         with(CommandKind::Transact, 1, no_account),
         with(CommandKind::CreateAccounts, 1, to_vec(&new)),

@@ -69,7 +69,7 @@ fn a_frame_at_each_limit_passes_and_one_byte_more_is_too_large() {
 fn damaged_unknown_and_unexpected_frames_close_the_connection_with_a_word_and_are_counted() {
     let mut rig = Rig::small("frames");
     let before = rig.settled();
-    let map = to_vec(&Request { group: GroupId::NONE, call: Call::Map(MapCall { epoch: Default::default() }) });
+    let map = to_vec(&Request { group: GroupId::NONE, call: Call::Map(MapCall::default()) });
     let good = raw_frame(Kind::Request as u16, 1, &map);
     // Flips every bit of the checksum and of the bytes it covers, one at a time. The length has a separate check.
     for bit in 32..good.len() * 8 {

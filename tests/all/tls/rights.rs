@@ -43,7 +43,7 @@ fn calls() -> Vec<(&'static str, Call)> {
         Call::Write(WriteCall { level, command: raw_command(CommandKind::Transaction, 1, to_vec(&paying(8, 2))) })
     };
     let mut calls = vec![
-        ("rpmo", Call::Map(MapCall { epoch })),
+        ("rpmo", Call::Map(MapCall { epoch, accounts: Vec::new() })),
         ("rpmo", Call::Ping(PingCall { request: 0 })),
         ("rpmo", Call::Grant(Nothing {})),
         ("rpmo", Call::Read(ReadCall { account, deadline, epoch })),

@@ -1,14 +1,22 @@
 //! Generates move orders, commands and messages that often match each other.
 
+use std::collections::BTreeSet;
+
+use drachma_protocol::message::moves::{
+    AccountMove, AccountOrder, CancelReason, CopyProgress, CopyState, Destination, Handover, HistoryCursor,
+    HostRefusal, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOrder, Offer, Piece, Seal, ShardSummary, Skip,
+    StreamId,
+};
+use drachma_protocol::message::operator::{
+    AccountOrderCall, GuestsCall, MoveAccountsCall, MoveCall, OperatorCall, WhereaboutsCall,
+};
+use drachma_protocol::message::txn::{AskGuests, TxnMessage};
+use drachma_protocol::placement::guests::GuestList;
+
 use drachma_protocol::ids::{AccountId, Ballot, MoveId, ShardId, Slot, Term};
 use drachma_protocol::message::command::Capacity;
-use drachma_protocol::message::moves::{
-    CancelReason, CopyProgress, CopyState, Destination, Handover, HistoryCursor, MoveAction, MoveCommand, MoveEnd,
-    MoveMessage, MoveOrder, Offer, Piece, Seal, ShardSummary, StreamId,
-};
-use drachma_protocol::message::txn::TxnMessage;
 use drachma_protocol::model::{Account, Posted, Sides};
-use drachma_protocol::placement::map::Ownership;
+use drachma_protocol::placement::map::{GuestTally, Ownership};
 use drachma_protocol::time::Date;
 use drachma_protocol::wire::codec::{Encode, Nothing};
 
@@ -24,7 +32,21 @@ impl Draw<'_> {
     }
 
     fn move_id(&mut self) -> MoveId {
-        MoveId { shard: self.shard(), term: self.term(), source: self.group(), slot: Slot(self.below(4).into()) }
+        let (shard, term, order) = match self.once_in(2) {
+            true => (ShardId::NONE, Term(0), self.below(2).into()),
+            false => (self.shard(), self.term(), 0),
+        };
+        MoveId { shard, term, source: self.group(), slot: Slot(self.below(4).into()), order }
+    }
+
+    /// Up to three accounts, sorted.
+    pub(crate) fn few_accounts(&mut self) -> Vec<AccountId> {
+        let accounts: BTreeSet<AccountId> = (0..self.below(4)).map(|_| AccountId(self.below(14).into())).collect();
+        accounts.into_iter().collect()
+    }
+
+    fn refusal(&mut self) -> HostRefusal {
+        HostRefusal { host: self.shard(), why: self.pick(Skip::ALL).0, room: self.below(3).into() }
     }
 
     fn stream(&mut self) -> StreamId {
@@ -40,20 +62,28 @@ impl Draw<'_> {
         Offer { stream: self.stream(), size: Capacity { accounts: self.number(), key_bytes: self.number() } }
     }
 
-    /// A piece with accounts, posted transfers and any bytes; perhaps with the seal of an empty shard.
+    /// A piece with manifests, accounts, posted transfers and any bytes; perhaps with the seal of an empty shard.
     fn piece(&mut self) -> Piece {
         let mut rows = Vec::new();
         for _ in 0..self.below(4) {
-            match self.below(5) {
+            match self.below(6) {
+                5 => {
+                    let hosts: Vec<_> =
+                        self.few_accounts().into_iter().map(|account| (account, self.shard())).collect();
+                    (6u8, (4u8, (hosts, self.number()))).encode(&mut rows);
+                }
                 0 | 1 => {
                     let account = Account { id: AccountId(self.below(14).into()), ledger: 1, ..Account::default() };
-                    (6u8, (1u8, (self.below(3), account, false))).encode(&mut rows);
+                    (6u8, (1u8, (self.below(3), account, 1 + self.below(3)))).encode(&mut rows);
                 }
                 2 | 3 => {
                     let (sides, transaction) = (self.pick(Sides::ALL).0, self.once_in(4).then(|| self.txn()));
                     let posted =
                         Posted { transfer: self.transfer(), sides, posted_at: Date(self.number()), transaction };
-                    (2u8, (posted, self.below(3))).encode(&mut rows);
+                    rows.extend([0x92, 2, 0x94]); // The tag of the row, and the head of its four fields.
+                    posted.encode(&mut rows);
+                    self.once_in(2).encode(&mut rows);
+                    [self.below(3), self.below(3)].iter().for_each(|number| number.encode(&mut rows));
                 }
                 _ => rows.extend(self.bytes()),
             }
@@ -63,21 +93,43 @@ impl Draw<'_> {
     }
 
     fn move_end(&mut self) -> MoveEnd {
-        MoveEnd { id: self.move_id(), committed: self.once_in(2).then(|| Date(self.number())) }
+        MoveEnd { id: self.move_id(), committed: self.once_in(2).then(|| Date(self.number())), term: self.term() }
     }
 
-    /// An operator's order.
-    pub(crate) fn order(&mut self) -> MoveOrder {
+    fn move_action(&mut self) -> MoveAction {
         let to = Destination { target: self.group(), bytes_per_second: self.number(), longest_pause: self.span() };
         let start = MoveAction::Start(to);
-        let action = self.pick(&[start, start, MoveAction::Pause(Nothing {}), MoveAction::Cancel(Nothing {})]);
-        MoveOrder { shard: self.shard(), term: self.term(), action }
+        self.pick(&[start, start, MoveAction::Pause(Nothing {}), MoveAction::Cancel(Nothing {})])
+    }
+
+    fn order(&mut self) -> MoveOrder {
+        MoveOrder { action: self.move_action(), shard: self.shard(), term: self.term() }
+    }
+
+    fn account_order(&mut self) -> AccountOrder {
+        let accounts = self
+            .few_accounts()
+            .into_iter()
+            .map(|account| AccountMove { account, from: self.shard(), host: self.shard() })
+            .collect();
+        AccountOrder { number: self.below(2).into(), action: self.move_action(), accounts }
+    }
+
+    /// An operator's order, or a question about accounts that move.
+    pub(crate) fn move_call(&mut self) -> OperatorCall {
+        match self.below(7) {
+            0 | 1 => OperatorCall::Move(MoveCall { order: self.order() }),
+            2 | 3 => OperatorCall::MoveAccounts(MoveAccountsCall { order: self.account_order() }),
+            4 => OperatorCall::AccountOrder(AccountOrderCall { number: self.below(2).into() }),
+            5 => OperatorCall::Guests(GuestsCall { from: self.shard() }),
+            _ => OperatorCall::Whereabouts(WhereaboutsCall { accounts: self.few_accounts() }),
+        }
     }
 
     /// A command that a mover may write to the log, except for a commit, which needs a real copy.
     pub(crate) fn move_command(&mut self) -> MoveCommand {
         let handover = Handover { id: self.move_id(), number: self.below(2).into() };
-        match self.below(9) {
+        match self.below(11) {
             0 => MoveCommand::Order((0, self.order())),
             1 => MoveCommand::Drain(handover),
             2 => MoveCommand::Reopen(handover),
@@ -85,28 +137,39 @@ impl Draw<'_> {
             4 => MoveCommand::Forget(handover.id),
             5 => MoveCommand::Expect(self.offer()),
             6 | 7 => MoveCommand::Import(self.piece()),
+            8 => MoveCommand::OrderAccounts((0, self.account_order())),
+            9 => MoveCommand::Skip((handover.id, self.refusal())),
             _ => MoveCommand::End(self.move_end()),
         }
     }
 
     /// The owner of a shard in a node's map.
     pub(crate) fn ownership(&mut self) -> Ownership {
-        Ownership { shard: self.shard(), term: Term(self.number()), owner: self.group() }
+        let guests = GuestTally { count: self.below(3).into(), crossings: self.number() };
+        Ownership { shard: self.shard(), term: Term(self.number()), owner: self.group(), guests }
     }
 
     /// A message of another group's mover.
     pub(crate) fn move_message(&mut self) -> TxnMessage {
-        TxnMessage::Move(match self.below(5) {
+        TxnMessage::Move(match self.below(7) {
             0 => MoveMessage::Offer(self.offer()),
             1 => MoveMessage::Piece(self.piece()),
             2 => MoveMessage::End(self.move_end()),
             3 => MoveMessage::Ended((self.move_id(), self.group())),
+            4 => {
+                return TxnMessage::AskGuests(AskGuests {
+                    group: self.group(),
+                    shards: vec![(self.shard(), self.term())],
+                });
+            }
+            5 => return TxnMessage::Guests(GuestList { of: self.ownership(), accounts: self.few_accounts().into() }),
             _ => MoveMessage::Progress(CopyProgress {
                 stream: self.stream(),
                 target: self.group(),
                 pieces: self.below(3).into(),
                 history: self.history(),
                 state: self.pick(CopyState::ALL).0,
+                refusal: self.once_in(4).then(|| self.refusal()),
             }),
         })
     }

@@ -103,7 +103,9 @@ fn request(world: &mut World, draw: &mut Draw<'_>) {
         Call::Command(command) if command.kind.is_coordinated() => RoleKind::Coordinator,
         Call::Query(query) if !query.confirmed => RoleKind::Replica,
         Call::Lookup(_) | Call::ReplicaRead(_) => RoleKind::Replica,
-        Call::Operator(OperatorCall::Move(_) | OperatorCall::Moves(_)) => RoleKind::Mover,
+        Call::Operator(OperatorCall::Move(_) | OperatorCall::MoveAccounts(_) | OperatorCall::Moves(_)) => {
+            RoleKind::Mover
+        }
         Call::Operator(_) => draw.pick(&[RoleKind::Replica, RoleKind::Leader]),
         _ => RoleKind::Leader,
     };

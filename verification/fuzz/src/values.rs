@@ -15,7 +15,7 @@ use drachma_protocol::message::command::{
 };
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
 use drachma_protocol::message::operator::{
-    AccountsCall, LeaderTransferCall, MoveCall, NoArguments, OperatorCall, OutcomesCall, PageCall, ReplaceDiskCall,
+    AccountsCall, LeaderTransferCall, NoArguments, OperatorCall, OutcomesCall, PageCall, ReplaceDiskCall,
 };
 use drachma_protocol::message::txn::{
     BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Redirect, Refusal, Resolved, TxnMessage, Vote, VoteKind,
@@ -227,7 +227,7 @@ impl Draw<'_> {
             10 => Call::Cancel(CancelCall { txn: self.txn(), deadline: self.span() }),
             11 => Call::Lookup(CancelCall { txn: self.txn(), deadline: self.span() }),
             12 if self.once_in(2) => Call::Ping(PingCall { request: self.number() }),
-            12 => Call::Map(MapCall { epoch: Epoch(self.number()) }),
+            12 => Call::Map(MapCall { epoch: Epoch(self.number()), accounts: self.few_accounts() }),
             13 => Call::Operator(OperatorCall::Accounts(AccountsCall {
                 from: self.number(),
                 limit: self.number() as u32,
@@ -252,7 +252,7 @@ impl Draw<'_> {
                 })
             }
             19 => Call::Operator(self.pick(&[OperatorCall::LeaderStatus, OperatorCall::ReplicaStatus])(nothing)),
-            _ if self.once_in(2) => Call::Operator(OperatorCall::Move(MoveCall { order: self.order() })),
+            _ if self.once_in(2) => Call::Operator(self.move_call()),
             _ => Call::Operator(self.pick(&[InDoubt, Totals, Shards, Moves])(nothing)),
         }
     }

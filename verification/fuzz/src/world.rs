@@ -324,7 +324,7 @@ impl World {
                 over_the_wire::<drachma_protocol::message::client::Response>(&response);
             }
             // Every run ends with a turn.
-            Effect::Continue | Effect::Trace(_) | Effect::Owners(_) => {}
+            Effect::Continue | Effect::Trace(_) | Effect::Owners(_) | Effect::Guests(_) => {}
         }
     }
 
@@ -353,7 +353,12 @@ impl World {
             TxnMessage::Redirect(_) | TxnMessage::Probe(_) | TxnMessage::ProbeReply(_) => return,
             TxnMessage::Bundle(_) | TxnMessage::BundleVote(_) => return,
             TxnMessage::BundleEnd(_) | TxnMessage::BundleEnded(_) => return,
-            TxnMessage::Move(_) | TxnMessage::LogPosition(_) | TxnMessage::Ping(_) | TxnMessage::Relay(_) => return,
+            TxnMessage::Move(_)
+            | TxnMessage::LogPosition(_)
+            | TxnMessage::Ping(_)
+            | TxnMessage::AskGuests(_)
+            | TxnMessage::Guests(_)
+            | TxnMessage::Relay(_) => return,
         };
         if !self.known.contains(&attempt) && self.known.len() < 64 {
             self.known.push(attempt);

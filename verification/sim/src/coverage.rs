@@ -40,7 +40,7 @@ names! {
     VOTES, vote of VoteKind: { Yes, No(_), Die, Expired, AlreadyCommitted, Moved, Denied }
     LEADER_TRANSFERS, leader_transfer of LeaderTransferEnd: { Moved, Already, NotMember, Down, Lagging, NotTaken, Busy }
     ADMISSIONS, admission of ReplaceDiskEnd: { Admitted, Already, NotMember, Down, NoQuorum, Busy }
-    ORDERS, order of OrderResult: { Accepted, Outdated, SameGroup, NoSuchGroup, OtherTarget, TooMany, NotMoving }
+    ORDERS, order of OrderResult: { Accepted, Outdated, SameGroup, NoSuchGroup, OtherTarget, TooMany, NotMoving, Invalid, TargetDown, TooManyGuests }
     MEMBER_ORDERS, member_order of MembersResult: {
         Ordered, Outdated, Busy, AlreadyMember, NotMember, Invalid, TooMany, Even, NoState, NoQuorum,
     }
@@ -134,6 +134,7 @@ const GROWTH: &[&str] = &[
     "map forged",
     "entry forged",
     "map adopted",
+    "accounts moved",
 ];
 
 /// A group of counts.
@@ -171,7 +172,7 @@ pub enum Kind {
     LeaderTransfer,
     /// Results of replacing lost disks.
     Admission,
-    /// Results of orders to move shards.
+    /// Results of orders to move shards or accounts.
     Order,
     /// The commands of moves that leaders propose. `Drain` begins an attempt, and `Reopen` gives it up.
     MoveCommand,
@@ -311,6 +312,7 @@ pub const EXCUSED: &[(Kind, &str, &str)] = &[
     (Kind::Event, "ignore_non_member", "no role sends to another group's replicas, or in the name of another node"),
     (Kind::Event, "ignore_short_sync", "every leader's log begins with what is chosen"),
     (Kind::Copy, "Differs", "a copy equals its shard, which the checker `moves` demands"),
+    (Kind::Order, "TooManyGuests", "the gateway's, which is no role"),
     (Kind::Copy, "NoRoom", "no run comes near the capacity of a group"),
     (Kind::Event, "no_ballot_left", "rounds begin at 0, and each candidacy takes the next one: there are 2^64"),
     (Kind::Event, "ignore_snapshot", "a piece is checked where it is read and on the wire, and a slot has one state"),

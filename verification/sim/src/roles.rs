@@ -163,7 +163,9 @@ impl Assembly for RealRoles {
                 | OperatorCall::ReplaceDisk(_)
                 | OperatorCall::ChangeMembers(_),
             ) => RoleKind::Leader,
-            Call::Operator(OperatorCall::Move(_) | OperatorCall::Moves(_) | OperatorCall::Close(_)) => RoleKind::Mover,
+            Call::Operator(
+                OperatorCall::Move(_) | OperatorCall::MoveAccounts(_) | OperatorCall::Moves(_) | OperatorCall::Close(_),
+            ) => RoleKind::Mover,
             Call::Query(query) if !query.confirmed => RoleKind::Replica,
             Call::Lookup(_) | Call::ReplicaRead(_) | Call::Operator(_) => RoleKind::Replica,
             _ => RoleKind::Leader,

@@ -1,8 +1,12 @@
 //! Simulates an operator who keeps moving shards during the run: away and back, towards each other, all out of a group, at
-//! any pace. It also pauses, resumes and cancels, and gives orders that contradict each other or are out of date.
+//! any pace. It also pauses, resumes and cancels, and gives orders that contradict each other or are out of date. It moves
+//! accounts, too ([`accounts`]).
 
-use drachma_protocol::ids::{AccountId, GroupId, ShardId, Term};
-use drachma_protocol::message::moves::{Departure, DeparturePhase, Destination, MoveAction, MoveOrder};
+pub mod accounts;
+
+use drachma_protocol::ids::{AccountId, GroupId, MoveId, ShardId, Term};
+use drachma_protocol::message::moves::{AccountOrder, Departure, DeparturePhase, Destination, MoveAction, MoveOrder};
+use drachma_protocol::message::operator::{MoveCall, OperatorCall};
 use drachma_protocol::model::Key;
 use drachma_protocol::placement::map::{Ownership, ShardMap};
 use drachma_protocol::rng::Rng;
@@ -13,16 +17,17 @@ use crate::client::key_ranges::KeyRanges;
 use crate::client::pending_accounts::PendingAccounts;
 use crate::draw::{exponential, pick};
 use crate::faults::Swarm;
+use accounts::Accounts;
 
 /// An order, the group that gets it, and the time until it is sent, in microseconds.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Order {
     /// The delay.
     pub after: u64,
     /// The group.
     pub group: GroupId,
     /// The order.
-    pub order: MoveOrder,
+    pub call: OperatorCall,
 }
 
 /// See the module.
@@ -37,6 +42,8 @@ pub struct ShardMover {
     duration: u64,
     /// The group that it empties, and for how many more turns.
     emptied: Option<(GroupId, u32)>,
+    /// What it knows about accounts.
+    pub accounts: Accounts,
 }
 
 impl ShardMover {
@@ -53,6 +60,7 @@ impl ShardMover {
             busy: parts.map(|part| shape.map.shard_of_key(&part)).chain(accounts).collect(),
             duration: 20 * (swarm.network.mean_delay + swarm.disk.mean_sync),
             emptied: None,
+            accounts: Accounts::new(swarm),
         }
     }
 
@@ -85,6 +93,7 @@ impl ShardMover {
         } else {
             orders.extend(self.new_orders(map));
         }
+        orders.extend(self.account_orders(map));
         orders
     }
 
@@ -98,7 +107,10 @@ impl ShardMover {
             // Back at once, with a few tries.
             40..55 => {
                 let back = order(Ownership { term: Term(shard.term.0 + 1), owner: target, ..shard }, self.start(first));
-                [start].into_iter().chain([1, 2, 4].map(|times| Order { after: times * soon, ..back })).collect()
+                [start]
+                    .into_iter()
+                    .chain([1, 2, 4].map(|times| Order { after: times * soon, ..back.clone() }))
+                    .collect()
             }
             // In opposite directions (hazard G8).
             55..65 => {
@@ -168,11 +180,16 @@ impl ShardMover {
     }
 }
 
-fn order(Ownership { shard, term, owner }: Ownership, action: MoveAction) -> Order {
-    Order { after: 0, group: owner, order: MoveOrder { shard, term, action } }
+/// An order for a shard.
+pub fn order(Ownership { shard, term, owner, .. }: Ownership, action: MoveAction) -> Order {
+    Order { after: 0, group: owner, call: OperatorCall::Move(MoveCall { order: MoveOrder { shard, term, action } }) }
 }
 
 /// An order for a move in progress.
 pub fn about(record: &Departure, action: MoveAction) -> Order {
-    order(Ownership { shard: record.id.shard, term: record.id.term, owner: record.id.source }, action)
+    let MoveId { shard, term, source: owner, order: number, .. } = record.id;
+    match record.id.is_of_accounts() {
+        true => accounts::order(owner, AccountOrder { number, action, accounts: Vec::new() }),
+        false => order(Ownership { shard, term, owner, guests: Default::default() }, action),
+    }
 }

@@ -206,9 +206,18 @@ impl Search<'_> {
         less("batch", &[1]);
         steps.extend(self.shorter(&swarm).map(Step::Safety));
         steps.extend(self.calmer(&swarm));
-        for trouble in
-            ["members", "new-groups", "witnesses", "shard-moves", "loss", "duplicate", "straggler", "slow", "torn"]
-        {
+        for trouble in [
+            "members",
+            "new-groups",
+            "witnesses",
+            "account-moves",
+            "shard-moves",
+            "loss",
+            "duplicate",
+            "straggler",
+            "slow",
+            "torn",
+        ] {
             if has(trouble) > 0 {
                 steps.push(Step::Number(trouble, 0));
             }

@@ -433,7 +433,7 @@ impl<'a> World<'a> {
             Event::Strange => self.on_strange(),
             Event::Move => self.on_move(),
             Event::ShardTurn => self.on_shard_turn(),
-            Event::Order { group, order } => self.order(group, order),
+            Event::Order { group, call } => self.order(group, call),
             Event::MemberTurn => self.on_member_turn(),
             Event::FollowUp => self.follow_up(),
             Event::MapSaved { node, boot, map } if self.is_current(node, boot) => self.on_map_saved(node, &map),

@@ -360,9 +360,10 @@ class PingDone(Record):
 
 @dataclass(frozen=True, slots=True)
 class MapCall(Growing):
-    """Requests the map; has the client's version."""
+    """Requests the map; has the client's version, and the accounts to locate."""
 
     epoch: Epoch
+    accounts: tuple[AccountId, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -395,6 +396,14 @@ Layout = Annotated[
 
 
 @dataclass(frozen=True, slots=True)
+class GuestTally(Record):
+    """The number of a shard's guests, and the sum over the accounts that have moved to or from it."""
+
+    count: U32
+    crossings: U64
+
+
+@dataclass(frozen=True, slots=True)
 class ShardMap(Record):
     """The group of every shard, and its term, which each move raises."""
 
@@ -402,6 +411,7 @@ class ShardMap(Record):
     layout: Layout
     owners: tuple[GroupId, ...]
     terms: tuple[U64, ...]
+    guests: tuple[GuestTally, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -424,6 +434,15 @@ class NodeAddress(Growing):
 
 
 @dataclass(frozen=True, slots=True)
+class Location(Record):
+    """Says that an account was a guest of a shard in one of its terms."""
+
+    account: AccountId
+    shard: U16
+    term: U64
+
+
+@dataclass(frozen=True, slots=True)
 class MapDone(Growing):
     """The response with the map."""
 
@@ -434,6 +453,7 @@ class MapDone(Growing):
     closed: tuple[GroupId, ...] = ()
     removed: tuple[NodeId, ...] = ()
     placement: GroupNodes | None = None
+    located: tuple[Location, ...] = ()
 
 
 class Why(Name):

@@ -52,12 +52,10 @@ class Routes:
         the greater version. Nodes may know each other by different addresses: only those of `failed` are replaced.
         """
         known, other = self.map, done.map
-        if other.layout != known.layout or not len(other.owners) == len(other.terms) == self.shards:
+        if other.layout != known.layout or not len(other.owners) == len(other.terms) == len(other.guests) == self.shards:
             return None
-        pairs = zip(
-            zip(known.terms, known.owners, strict=True), zip(other.terms, other.owners, strict=True), strict=True
-        )
-        terms, owners = zip(*(its if its[0] > mine[0] else mine for mine, its in pairs), strict=True)
+        pairs = zip(*(zip(one.terms, one.owners, one.guests, strict=True) for one in (known, other)), strict=True)
+        terms, owners, guests = zip(*(its if its[0] > mine[0] else mine for mine, its in pairs), strict=True)
         moves = sum(terms) - sum(known.terms)
         closed = tuple(sorted({*self._done.closed, *done.closed}))
         removed = tuple(sorted({*self._done.removed, *done.removed}))
@@ -70,7 +68,7 @@ class Routes:
             one.node: one.address for one in done.nodes if one.node not in self.addresses or one.node in failed
         }
         merged = MapDone(
-            ShardMap(known.epoch + moves, known.layout, owners, terms),
+            ShardMap(known.epoch + moves, known.layout, owners, terms, guests),
             tuple(one for group, one in members.items() if group not in closed),
             tuple(NodeAddress(node, address) for node, address in addresses.items() if node not in removed),
             done.name,

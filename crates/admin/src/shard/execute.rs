@@ -137,7 +137,7 @@ impl Execution<'_> {
             // The news of a group that was just founded is still spreading.
             OrderResult::NoSuchGroup if self.last_order.elapsed() < self.admin.timeout => return Ok(()),
             OrderResult::NoSuchGroup => return Err(Error::UnknownTarget { from, to }),
-            result @ (OrderResult::SameGroup | OrderResult::NotMoving) => {
+            result => {
                 return Err(Error::MoveRefused { shard, from, result });
             }
         }

@@ -3,18 +3,23 @@
 use std::collections::BTreeMap;
 
 use super::departure::output;
-use crate::ids::{MoveId, Term};
-use crate::ledger::history::posted::PostedRow;
-use crate::ledger::moves::{Arrival, ShardRow, may_arrive};
+use crate::ids::{MoveId, ShardId, Term};
+use crate::ledger::history::balances::BalanceRow;
+use crate::ledger::history::posted::{PostedRow, with_sides};
+use crate::ledger::history::residents::Stay;
+use crate::ledger::moves::{Arrival, Moves, ShardRow, lane, may_arrive};
 use crate::ledger::section::Fault;
 use crate::ledger::shards::copy::{ShardCopy, TableRow};
-use crate::ledger::shards::moves::{self, with_sides};
+use crate::ledger::shards::{moves, tenants};
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::UserNumber;
 use crate::message::command::Capacity;
-use crate::message::moves::{CopyProgress, CopyState, HistoryCursor, MoveEnd, MoveOutput, Offer, Piece, Seal};
+use crate::message::moves::{
+    CopyProgress, CopyState, HistoryCursor, HostRefusal, MOVES_LIMIT, MoveEnd, MoveOutput, Offer, Piece, Seal, Skip,
+};
 use crate::message::output::Output;
 use crate::model::{Outcome, Reason};
+use crate::placement::guests::GUESTS_LIMIT;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Span};
 use crate::wire::codec::{Decode, Reader};
@@ -28,32 +33,42 @@ pub(super) fn expect(state: &mut LedgerState, Offer { stream, size }: Offer, out
     if state.moves.is_closed {
         return; // The source cancels the move once it knows.
     }
-    let (id, shard) = (stream.id, stream.id.shard);
-    let is_cancelled = state.moves.cancelled.get(&shard).is_some_and(|cancelled| id <= *cancelled);
-    let before = state.moves.arrivals.get(&shard).map(|arrival| (arrival.progress, arrival.copy.since()));
-    if !may_arrive(&state.shards, id) || is_cancelled || before.is_some_and(|(before, _)| stream < before.stream) {
+    let (id, Moves { arrivals, cancelled, ended, .. }) = (stream.id, &state.moves);
+    let is_cancelled = cancelled.get(&id.shard).is_some_and(|cancelled| id <= *cancelled);
+    let has_ended = planted!(Bug::EndedMoveForgotten => false, else ended.contains(&id));
+    let before = arrivals.get(&lane(id)).map(|arrival| (arrival.progress, arrival.copy.stay()));
+    // Only a faulty source has so many moves of accounts.
+    let is_flood = before.is_none()
+        && arrivals.keys().filter(|it| it.is_of_accounts() && it.source == id.source).count() > 2 * MOVES_LIMIT;
+    if !may_arrive(&state.shards, id)
+        || is_cancelled
+        || has_ended
+        || is_flood
+        || before.is_some_and(|(before, _)| stream < before.stream)
+    {
         return;
     }
     let (target, history) = (state.shards.group(), HistoryCursor::default());
-    let fresh = CopyProgress { stream, target, pieces: 0, history, state: CopyState::Partial };
-    let (progress, since) = match before {
+    let fresh = CopyProgress { stream, target, pieces: 0, history, state: CopyState::Partial, refusal: None };
+    let (progress, stay) = match before {
         Some((before, _))
             if before.stream == stream || (before.stream.id == id && before.state == CopyState::Differs) =>
         {
             return outputs.push(output(MoveOutput::Progress(CopyProgress { stream, ..before })));
         }
         // The new leader has no image of what was sent, so the tables are copied again. The history is the same.
-        Some((before, since)) if before.stream.id == id => (CopyProgress { history: before.history, ..fresh }, since),
+        Some((before, stay)) if before.stream.id == id => (CopyProgress { history: before.history, ..fresh }, stay),
         // A later move shows that the one before was cancelled.
-        _ => (fresh, state.history.end()),
+        _ => (fresh, Stay { number: state.moves.stays + 1, since: state.history.end() }),
     };
     let is_new = before.is_none_or(|(before, _)| before.stream.id != id);
-    state.moves.drop_copy(shard);
+    state.moves.drop_copy(id);
     if is_new && !has_room(state, size) {
         return outputs.push(output(MoveOutput::Progress(CopyProgress { state: CopyState::NoRoom, ..fresh })));
     }
-    let copy = ShardCopy::new(&state.shards, shard, since);
-    state.moves.arrivals.insert(shard, Arrival { progress, size, copy });
+    state.moves.stays = state.moves.stays.max(stay.number);
+    let copy = ShardCopy::new(&state.shards, id.shard, stay);
+    state.moves.arrivals.insert(lane(id), Arrival { progress, size, copy });
     outputs.push(output(MoveOutput::Progress(progress)));
 }
 
@@ -62,6 +77,27 @@ fn has_room(state: &LedgerState, size: Capacity) -> bool {
     let all = || state.moves.arrivals.values().map(|arrival| arrival.size).chain([size, state.view().used()]);
     all().map(|size| size.accounts).fold(0, u64::saturating_add) <= state.capacity.accounts
         && all().map(|size| size.key_bytes).fold(0, u64::saturating_add) <= state.capacity.key_bytes
+}
+
+/// The first host that cannot take the accounts of a copy, which is not among the arrivals.
+fn refusal(state: &LedgerState, copy: &ShardCopy) -> Option<HostRefusal> {
+    let (map, mut guests) = (state.shards.map(), BTreeMap::<ShardId, usize>::new());
+    for (account, host) in copy.hosts() {
+        *guests.entry(*host).or_default() += usize::from(map.shard_of(*account) != Some(*host));
+    }
+    // A yes cannot be taken back, so its accounts have their places.
+    let complete = || state.moves.arrivals.values().filter(|arrival| arrival.progress.state == CopyState::Complete);
+    guests.into_iter().find_map(|(host, new)| {
+        let Some(list) = tenants::guests(&state.shards, host) else {
+            return Some(HostRefusal { host, why: Skip::NoHost, room: 0 });
+        };
+        let promised = complete().flat_map(|arrival| arrival.copy.hosts()).filter(|(_, other)| *other == host);
+        let room = GUESTS_LIMIT.saturating_sub(list.accounts.len() + promised.count());
+        match state.moves.is_leaving(host) {
+            true => Some(HostRefusal { host, why: Skip::HostMoving, room: 0 }),
+            false => (new > room).then_some(HostRefusal { host, why: Skip::HostFull, room: room as u32 }),
+        }
+    })
 }
 
 /// A piece that is being imported.
@@ -77,7 +113,7 @@ pub(super) struct Importing {
 impl Importing {
     /// Begins to import a piece if it is the next one; otherwise repeats the progress.
     pub(super) fn open(state: &LedgerState, piece: Piece, outputs: &mut Vec<Output>) -> Option<Box<Importing>> {
-        let progress = state.moves.arrivals.get(&piece.stream.id.shard)?.progress;
+        let progress = state.moves.arrivals.get(&lane(piece.stream.id))?.progress;
         let is_next = planted!(Bug::ImportWithoutCursor => true, else (piece.stream, piece.number) == (progress.stream, progress.pieces));
         if !is_next || progress.state == CopyState::Differs {
             outputs.push(output(MoveOutput::Progress(progress)));
@@ -107,31 +143,35 @@ impl Importing {
 
     /// Appends a row. Nothing is looked up, because an id may have several rows (hazard G30).
     fn import(&mut self, state: &mut LedgerState, row: ShardRow) -> Result<(), Fault> {
-        const FOREIGN: Fault = "a row of another shard";
-        let shard = self.piece.stream.id.shard;
-        let is_in = |account| state.shards.map().shard_of(account) == Some(shard);
+        let id = self.piece.stream.id;
+        // Rows of an account may have been read before it was skipped.
+        let foreign = if id.is_of_accounts() { Ok(()) } else { Err("a row of another shard") };
+        let copy = &mut state.moves.arrivals.get_mut(&lane(id)).expect("a piece is imported into a copy").copy;
+        let (stay, is_in) = (copy.stay().number, |account| copy.covers(state.shards.map(), account));
         let user = |number| self.users.get(&number).copied().unwrap_or(UserNumber::NONE);
         match row {
             ShardRow::User((number, name)) => drop(self.users.insert(number, state.users.number(Some(&name)))),
             ShardRow::Posted(row) => {
-                let posted = with_sides(row.posted, is_in).ok_or(FOREIGN)?;
-                state.history.import_posted(PostedRow { posted, by: user(row.by), ..row });
+                let Some(posted) = with_sides(row.posted, is_in) else { return foreign };
+                state.history.import_posted(PostedRow { posted, by: user(row.by), stay, ..row });
             }
             ShardRow::Outcome((txn, mut row))
                 if is_in(txn.first) && row.outcome != Outcome::Rejected(Reason::IdConflict) =>
             {
-                row.by = user(row.by);
+                planted!(Bug::AccountOutcomesStay => if id.is_of_accounts() { return Ok(()) }, else {});
+                (row.by, row.stay) = (user(row.by), stay);
                 state.history.import_outcome(txn, row);
             }
-            ShardRow::Balances(row) if is_in(row.after.account) => state.history.import_balances(row),
+            ShardRow::Balances(row) if is_in(row.after.account) => {
+                state.history.import_balances(BalanceRow { stay, ..row })
+            }
             ShardRow::Replies((txn, replies)) if is_in(txn.first) => state.replies.import(txn, &replies),
-            ShardRow::Outcome(_) | ShardRow::Balances(_) | ShardRow::Replies(_) => return Err(FOREIGN),
+            ShardRow::Outcome(_) | ShardRow::Balances(_) | ShardRow::Replies(_) => return foreign,
             ShardRow::Table(mut row) => {
                 if let TableRow::Pending((_, row)) = &mut row {
                     row.by = user(row.by);
                 }
-                let arrival = state.moves.arrivals.get_mut(&shard).expect("a piece is imported into a copy");
-                arrival.copy.import(&mut state.shards, row, state.clock.applied)?;
+                copy.import(&mut state.shards, row, state.clock.applied)?;
             }
         }
         Ok(())
@@ -140,14 +180,21 @@ impl Importing {
     /// Counts the piece, and compares the copy with its seal, if it has one.
     fn finish(&self, state: &mut LedgerState, is_sound: bool, outputs: &mut Vec<Output>) -> Option<Box<Importing>> {
         let Piece { stream, history, seal, .. } = &self.piece;
-        let shard = stream.id.shard;
-        let mut arrival = state.moves.arrivals.remove(&shard).expect("a piece is imported into a copy");
+        let (id, is_of_accounts) = (stream.id, stream.id.is_of_accounts());
+        let mut arrival = state.moves.arrivals.remove(&lane(id)).expect("a piece is imported into a copy");
         let Arrival { progress, copy, .. } = &mut arrival;
         let differs = |seal: &Seal| planted!(Bug::UnequalCopyAccepted => false, else copy.summary() != seal.summary);
+        progress.refusal = if is_of_accounts { refusal(state, copy) } else { None };
+        // If an account is here already, the move was cancelled long ago.
+        let is_possible = |copy: &ShardCopy| match is_of_accounts {
+            true => tenants::may_admit(&state.shards, copy),
+            false => copy.hosts().iter().all(|(guest, _)| state.shards.locate(*guest).is_none()),
+        };
         progress.state = match seal {
             _ if !is_sound => CopyState::Differs,
             None => CopyState::Partial,
             Some(seal) if differs(seal) => CopyState::Differs,
+            Some(_) if progress.refusal.is_some() || !is_possible(copy) => CopyState::Partial,
             // The shard and this group may both have grown since the offer.
             Some(_) if !has_room(state, copy.size()) || !state.shards.has_room_for(copy.ledgers()) => CopyState::NoRoom,
             Some(seal) if seal.date > state.clock.date + DATES_WITHIN => CopyState::DatesDiffer,
@@ -158,10 +205,10 @@ impl Importing {
         }
         (progress.pieces, progress.history) = (progress.pieces + 1, *history);
         let progress = *progress;
-        state.moves.arrivals.insert(shard, arrival);
+        state.moves.arrivals.insert(lane(id), arrival);
         outputs.push(output(MoveOutput::Progress(progress)));
         planted!(
-            Bug::ServesUndecided => if progress.state == CopyState::Complete { arrive(state, stream.id, Date(0)) },
+            Bug::ServesUndecided => if progress.state == CopyState::Complete { arrive(state, id, Date(0), Term(0)) },
             else {}
         );
         None
@@ -170,17 +217,26 @@ impl Importing {
 
 /// Carries out the source's decision, and acknowledges it. A commit without a complete copy is never acknowledged (hazard
 /// S11).
-pub(super) fn end(state: &mut LedgerState, MoveEnd { id, committed }: MoveEnd, outputs: &mut Vec<Output>) {
-    let Some(known) = state.shards.map().ownership(id.shard) else { return };
-    let copy = state.moves.arrivals.get(&id.shard).map(|arrival| (arrival.progress.stream.id, arrival.progress.state));
+pub(super) fn end(state: &mut LedgerState, MoveEnd { id, committed, term }: MoveEnd, outputs: &mut Vec<Output>) {
+    let known = state.shards.map().ownership(id.shard);
+    if known.is_none() && !id.is_of_accounts() {
+        return;
+    }
+    let arrival = state.moves.arrivals.get(&lane(id));
+    let copy = arrival.map(|arrival| (arrival.progress.stream.id, arrival.progress.state));
+    let is_possible = || !id.is_of_accounts() || arrival.is_some_and(|it| tenants::may_admit(&state.shards, &it.copy));
     match committed {
-        Some(date) if copy == Some((id, CopyState::Complete)) => arrive(state, id, date),
+        Some(date) if copy == Some((id, CopyState::Complete)) && is_possible() => arrive(state, id, date, term),
         // Only this group's own moves raise a term in its map, so it has had the shard since.
-        Some(_) if known.term > id.term => {}
+        Some(_) if known.is_some_and(|known| known.term > id.term) || state.moves.ended.contains(&id) => {}
         Some(_) => return,
+        None if id.is_of_accounts() => {
+            state.moves.drop_copy(id);
+            state.moves.ended.insert(id);
+        }
         None => {
             if copy.is_some_and(|(copied, _)| copied <= id) {
-                state.moves.drop_copy(id.shard);
+                state.moves.drop_copy(id);
             }
             let last = state.moves.cancelled.entry(id.shard).or_insert(id);
             *last = id.max(*last);
@@ -189,10 +245,16 @@ pub(super) fn end(state: &mut LedgerState, MoveEnd { id, committed }: MoveEnd, o
     outputs.push(output(MoveOutput::Ended(id)));
 }
 
-fn arrive(state: &mut LedgerState, id: MoveId, date: Date) {
-    let arrival = state.moves.arrivals.remove(&id.shard).expect("only a copy becomes a shard");
+/// `left` is the greatest term of the shards that its accounts have left.
+fn arrive(state: &mut LedgerState, id: MoveId, date: Date, left: Term) {
+    let arrival = state.moves.arrivals.remove(&lane(id)).expect("only a copy becomes a shard");
     assert_eq!(arrival.progress.state, CopyState::Complete, "only a complete copy becomes a shard");
-    moves::put(&mut state.shards, arrival.copy, Term(id.term.0 + 1));
-    state.moves.cancelled.remove(&id.shard);
+    if id.is_of_accounts() {
+        tenants::admit(&mut state.shards, id, &arrival.copy, left, state.clock.applied);
+        state.moves.ended.insert(id);
+    } else {
+        moves::put(&mut state.shards, arrival.copy, Term(id.term.0 + 1));
+        state.moves.cancelled.remove(&id.shard);
+    }
     state.clock.date = state.clock.date.max(date);
 }

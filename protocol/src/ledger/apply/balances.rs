@@ -76,7 +76,7 @@ impl Legs {
             for Leg { transfer, change, .. } in legs {
                 totals = totals.with(change);
                 let after = totals.in_row(BalancesAt { transfer: *transfer, ..last });
-                state.history.push_balances(BalanceRow { after, change: *change });
+                state.history.push_balances(BalanceRow { after, change: *change, stay: 0 });
             }
             assert_eq!(totals, AccountTotals::of(&last), "an account's rows add up to its totals");
         }

@@ -20,6 +20,7 @@ use crate::ledger::shards::evaluate::{
 };
 use crate::ledger::shards::moves::{self, Closing};
 use crate::ledger::shards::reserve::check_action;
+use crate::ledger::shards::scope::has_share;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::message::client::Why;
@@ -30,6 +31,7 @@ use crate::model::{
     Action, ContentDigest, Grant, NewAccount, OperationReply, Outcome, Reason, Reply, Transaction, TransferResult,
     UserRole,
 };
+use crate::placement::guests::Hosts;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, LogTime};
 
@@ -42,15 +44,17 @@ fn refusal(error: &OperationError) -> VoteKind {
     }
 }
 
-/// Whether a `Begin` is for this group, its content matches its id and its lists (hazard G1), its home shard is here at
-/// the attempt's term (hazard G5), and none of its shards is about to leave (hazard G8).
+/// Whether a `Begin` is for this group, its content matches its id and its lists (hazard G1), its first account is here in the
+/// shard that it names, at the attempt's term (hazard G5), and none of its data is about to leave (hazard G8).
 fn is_sound(shards: &Shards, Begin { txn, attempt, participants, .. }: &Begin, action: &Action) -> bool {
     let (map, home) = (shards.map(), shards.group());
+    let named = participants.share(home).relocated.shard_of(map, txn.first);
     attempt.home == home
-        && map.shard_of(txn.first).and_then(|shard| moves::term(shards, shard)) == Some(attempt.term)
+        && named.filter(|_| named == shards.locate(txn.first)).and_then(|shard| moves::term(shards, shard))
+            == Some(attempt.term)
         && action.txn(map) == *txn
         && participants.are_complete(home, action, map)
-        && shards.closing(participants.shards_of(home).iter().copied()).is_none()
+        && moves::closing_for(shards, participants.share(home), action).is_none()
 }
 
 /// Whether this group alone decides an operation in progress under the id. Another group that does so, too, is faulty.
@@ -203,10 +207,10 @@ impl LedgerState {
     /// Votes on a new attempt; returns `None` if it waits.
     fn evaluate_prepare(&mut self, mut held: Participation, deadline: LogTime) -> Option<VoteKind> {
         let listed = held.listed(&self.shards);
-        if listed.is_empty() || !listed.iter().all(|shard| self.shards.own().has(*shard)) {
-            return Some(VoteKind::Moved); // No other group would lock the rest (hazard G1).
+        if !has_share(&self.shards, listed, &held.action) {
+            return Some(VoteKind::Moved); // No other group would lock the rest (hazards G1, P1).
         }
-        if self.shards.closing(listed.iter().copied()).is_some() {
+        if moves::closing_for(&self.shards, listed, &held.action).is_some() {
             return Some(VoteKind::Expired); // It must not wait, or shards that move towards each other never drain (hazard G8).
         }
         let needs = match LockSetBuilder::of_action(self, &held.action, Some(listed)) {
@@ -280,8 +284,10 @@ impl LedgerState {
     pub(crate) fn reconsider_prepare(&mut self, txn: TxnId, turn: QueuePosition, outputs: &mut Vec<Output>) {
         let held = self.commits.held(txn).expect("a waiting prepare is held");
         let (txn_age, attempt, by) = (held.txn_age, held.attempt, held.by);
-        // The ids of its transfers may have been used meanwhile.
-        let needs = match LockSetBuilder::of_action(self, &held.action, Some(held.listed(&self.shards))) {
+        // The ids of its transfers may have been used meanwhile, and accounts may have arrived.
+        let listed = Some(held.listed(&self.shards)).filter(|listed| has_share(&self.shards, *listed, &held.action));
+        let listed = listed.ok_or(OperationError::Moved);
+        let needs = match listed.and_then(|listed| LockSetBuilder::of_action(self, &held.action, Some(listed))) {
             Ok(needs) => needs,
             Err(error) => {
                 self.admission.dequeue(&mut self.shards, turn);

@@ -1,22 +1,27 @@
 //! Applies move commands at the source: orders, handover attempts, and the decision.
 
 use super::entry::Job;
-use crate::ids::{MoveId, ShardId};
+use crate::ids::{MoveId, ShardId, Term};
 use crate::ledger::admission::order::QueuePosition;
 use crate::ledger::admission::queue::{QueuedKind, QueuedOperation};
 use crate::ledger::moves::closing;
-use crate::ledger::shards::moves;
+use crate::ledger::moves::orders::Order;
+use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::shards::moves::{self, Cargo};
+use crate::ledger::shards::tenants;
 use crate::ledger::state::LedgerState;
 use crate::message::command::Capacity;
 use crate::message::moves::{
-    CancelReason, Departure, DeparturePhase, Destination, Handover, MOVES_LIMIT, MoveAction, MoveOrder, MoveOutput,
-    OrderResult, ShardSummary,
+    AccountMove, AccountOrder, CancelReason, Departure, DeparturePhase, Destination, Handover, HostRefusal,
+    MOVED_ACCOUNTS_LIMIT, MOVED_HOLDS_LIMIT, MOVES_LIMIT, MoveAction, MoveOrder, MoveOutput, OrderResult, ShardSummary,
+    Skip,
 };
 use crate::message::output::{Output, TxnOutput};
 use crate::planted::{Bug, planted};
 use crate::wire::codec::Nothing;
 
 const COPYING: DeparturePhase = DeparturePhase::Copying(Nothing {});
+const ALL_SKIPPED: DeparturePhase = DeparturePhase::Cancelled(CancelReason::AllSkipped);
 
 /// An output for the mover.
 pub(super) fn output(output: MoveOutput) -> Output {
@@ -27,15 +32,18 @@ fn phase_of(state: &LedgerState, id: MoveId) -> Option<DeparturePhase> {
     state.moves.departures.get(&id).map(|departure| departure.phase)
 }
 
-/// Changes the phase of an undecided move, and closes or opens its shard accordingly.
+/// Changes the phase of an undecided move, and closes or opens its shard or accounts accordingly.
 fn enter(state: &mut LedgerState, id: MoveId, phase: DeparturePhase, outputs: &mut Vec<Output>) {
     let departure = state.moves.departures.get_mut(&id).expect("only a move with a record has a phase");
     assert!(!departure.phase.is_decided(), "a move is decided once");
     departure.phase = phase;
-    if !matches!(phase, DeparturePhase::Committed(_)) {
-        moves::close(&mut state.shards, id.shard, closing(phase));
-    }
     outputs.push(output(MoveOutput::Changed(*departure)));
+    if !matches!(phase, DeparturePhase::Committed(_)) {
+        moves::close(&mut state.shards, state.moves.cargo(id), closing(phase));
+    }
+    if id.is_of_accounts() && phase.is_decided() {
+        state.moves.orders.of(id).accounts = Vec::new();
+    }
 }
 
 /// Carries out an operator's order.
@@ -44,9 +52,34 @@ pub(super) fn order(state: &mut LedgerState, order: MoveOrder, outputs: &mut Vec
         return OrderResult::Outdated;
     }
     let current = state.moves.undecided().find(|departure| departure.id.shard == order.shard).copied();
-    let (id, phase) = match (order.action, current) {
-        (MoveAction::Start(to), _) if to.target == state.shards.group() => return OrderResult::SameGroup,
-        (MoveAction::Start(to), None) => return start(state, order, to, outputs),
+    match (order.action, current) {
+        (MoveAction::Start(to), _) if to.target == state.shards.group() => OrderResult::SameGroup,
+        (MoveAction::Start(to), None) => start(state, order, to, outputs),
+        (action, current) => steer(state, action, current, outputs),
+    }
+}
+
+/// Carries out an operator's order for accounts.
+pub(super) fn order_accounts(state: &mut LedgerState, order: AccountOrder, outputs: &mut Vec<Output>) -> OrderResult {
+    let known = state.moves.orders.get(order.number).map(|known| (known.id, known.target));
+    let current = known.and_then(|(id, _)| state.moves.undecided().find(|departure| departure.id == id)).copied();
+    match (order.action, known) {
+        (MoveAction::Start(to), _) if to.target == state.shards.group() => OrderResult::SameGroup,
+        (MoveAction::Start(to), None) => start_accounts(state, order, to, outputs),
+        (MoveAction::Start(to), Some((_, target))) if to.target != target => OrderResult::OtherTarget,
+        (MoveAction::Start(_), Some(_)) if current.is_none() => OrderResult::Accepted,
+        (action, _) => steer(state, action, current, outputs),
+    }
+}
+
+/// Resumes, pauses or cancels an undecided move.
+fn steer(
+    state: &mut LedgerState,
+    action: MoveAction,
+    current: Option<Departure>,
+    outputs: &mut Vec<Output>,
+) -> OrderResult {
+    let (id, phase) = match (action, current) {
         (MoveAction::Start(to), Some(current)) if to.target != current.to.target => return OrderResult::OtherTarget,
         (MoveAction::Start(to), Some(current @ Departure { id, phase, .. })) => {
             state.moves.departures.insert(id, Departure { to, ..current });
@@ -54,16 +87,25 @@ pub(super) fn order(state: &mut LedgerState, order: MoveOrder, outputs: &mut Vec
         }
         (MoveAction::Pause(_), Some(current)) => (current.id, DeparturePhase::Paused(Nothing {})),
         (MoveAction::Cancel(_), Some(current)) => (current.id, DeparturePhase::Cancelled(CancelReason::Ordered)),
-        (MoveAction::Pause(_) | MoveAction::Cancel(_), None) => return OrderResult::NotMoving,
+        (_, None) => return OrderResult::NotMoving,
     };
     enter(state, id, phase, outputs);
     OrderResult::Accepted
 }
 
 fn start(state: &mut LedgerState, order: MoveOrder, to: Destination, outputs: &mut Vec<Output>) -> OrderResult {
-    let id = MoveId { shard: order.shard, term: order.term, source: state.shards.group(), slot: state.clock.applied };
+    let id = MoveId {
+        shard: order.shard,
+        term: order.term,
+        source: state.shards.group(),
+        slot: state.clock.applied,
+        order: 0,
+    };
     // A record with the same id was cancelled in this very entry.
-    if state.moves.undecided().count() >= MOVES_LIMIT || state.moves.departures.contains_key(&id) {
+    if state.moves.undecided().count() >= MOVES_LIMIT
+        || state.moves.departures.contains_key(&id)
+        || state.moves.needs(id.shard)
+    {
         return OrderResult::TooMany;
     }
     // The new move replaces a cancelled one at the target, too. So a target that is down costs one record.
@@ -74,9 +116,91 @@ fn start(state: &mut LedgerState, order: MoveOrder, to: Destination, outputs: &m
     outputs.extend(replaced.map(|(id, _)| output(MoveOutput::Forgotten(id))));
     let (accounts, keys) = state.shards.own().size(id.shard).expect("the shard has its term here");
     let size = Capacity { accounts, key_bytes: keys.bytes };
-    state.moves.departures.insert(id, Departure { id, to, size, phase: COPYING });
+    state.moves.departures.insert(id, Departure { id, to, size, phase: COPYING, term: Term(0) });
     enter(state, id, COPYING, outputs);
     OrderResult::Accepted
+}
+
+fn start_accounts(
+    state: &mut LedgerState,
+    order: AccountOrder,
+    to: Destination,
+    outputs: &mut Vec<Output>,
+) -> OrderResult {
+    let AccountOrder { number, mut accounts, .. } = order;
+    accounts.sort_unstable_by_key(|it| it.account);
+    if !(1..=MOVED_ACCOUNTS_LIMIT).contains(&accounts.len())
+        || !accounts.is_sorted_by(|one, next| one.account < next.account)
+    {
+        return OrderResult::Invalid;
+    }
+    // No later move replaces a cancelled one, so the records that wait for a target that is down have a limit, too.
+    let records = state.moves.departures.keys().filter(|id| id.is_of_accounts()).count();
+    if state.moves.undecided().count() >= MOVES_LIMIT || records >= 2 * MOVES_LIMIT {
+        return OrderResult::TooMany;
+    }
+    let (source, slot) = (state.shards.group(), state.clock.applied);
+    let id = MoveId { shard: ShardId::NONE, term: Term(0), source, slot, order: number };
+    let mut order = Order { id, target: to.target, accounts, count: 0, skipped: Vec::new(), end: None };
+    let mut room = MOVED_HOLDS_LIMIT;
+    order.skip(|it| {
+        let is_elsewhere = matches!(state.shards.lookup(it.account), Lookup::Local(place) if place.shard != it.from);
+        let wrong = if is_elsewhere { Some(Skip::NotHere) } else { state.moves.obstacle(&state.shards, it.account) };
+        let no_host = || state.shards.map().ownership(it.host).is_none().then_some(Skip::NoHost);
+        wrong.or_else(no_host).or_else(|| take_holds(state, it, &mut room))
+    });
+    let size = Capacity { accounts: order.count, key_bytes: 0 };
+    state.moves.orders.push(Order { end: order.accounts.is_empty().then_some(ALL_SKIPPED), ..order });
+    if size.accounts > 0 {
+        state.moves.departures.insert(id, Departure { id, to, size, phase: COPYING, term: Term(0) });
+        enter(state, id, COPYING, outputs);
+    }
+    OrderResult::Accepted
+}
+
+/// Takes the pending transfers of an account from the room of its move, or says why they do not fit.
+fn take_holds(state: &LedgerState, it: &AccountMove, room: &mut usize) -> Option<Skip> {
+    let holds = tenants::holds(&state.shards, it.account, MOVED_HOLDS_LIMIT + 1).len();
+    match room.checked_sub(holds) {
+        Some(rest) => *room = rest,
+        None => return Some(if holds > MOVED_HOLDS_LIMIT { Skip::TooManyHolds } else { Skip::OrderFull }),
+    }
+    None
+}
+
+/// Takes accounts out of an undecided move, which then enters `phase`, or is cancelled if none is left. Returns whether there
+/// were any.
+fn skip(
+    state: &mut LedgerState,
+    (id, phase): (MoveId, DeparturePhase),
+    mut why: impl FnMut(&LedgerState, &AccountMove) -> Option<Skip>,
+    outputs: &mut Vec<Output>,
+) -> bool {
+    let mut order = state.moves.orders.of(id).clone();
+    if !order.skip(|it| why(state, it)) {
+        return false;
+    }
+    moves::close(&mut state.shards, state.moves.cargo(id), None);
+    let count = order.count;
+    *state.moves.orders.of(id) = order;
+    state.moves.departures.entry(id).and_modify(|departure| departure.size.accounts = count);
+    enter(state, id, if count == 0 { ALL_SKIPPED } else { phase }, outputs);
+    true
+}
+
+/// Skips the accounts that the target refuses. That ends an attempt, whose seal would name them.
+pub(super) fn skip_refused(state: &mut LedgerState, id: MoveId, refusal: HostRefusal, outputs: &mut Vec<Output>) {
+    let Some(phase) = phase_of(state, id).filter(|phase| id.is_of_accounts() && !phase.is_decided()) else { return };
+    let HostRefusal { host, why, mut room } = refusal;
+    let why = |state: &LedgerState, it: &AccountMove| {
+        // An account that returns to its birth shard is no guest.
+        let returns = why == Skip::HostFull && state.shards.map().shard_of(it.account) == Some(host);
+        if it.host != host || returns {
+            return None;
+        }
+        room.checked_sub(1).map(|rest| room = rest).is_none().then_some(why)
+    };
+    skip(state, (id, if phase.attempt().is_some() { COPYING } else { phase }), why, outputs);
 }
 
 /// Begins an attempt. Returns the job of sending away the prepares and reads that wait in the shard.
@@ -93,7 +217,7 @@ pub(super) fn drain(
     Some(Job::Drain(waiting.into_iter()))
 }
 
-/// Refuses a waiting prepare or read if it uses a shard that is about to leave. Writes within the group keep their
+/// Refuses a waiting prepare or read if it uses a shard or an account that is about to leave. Writes within the group keep their
 /// place, because they may have been acknowledged at level `any` (hazard G29).
 pub(super) fn send_away(state: &mut LedgerState, turn: QueuePosition, outputs: &mut Vec<Output>) {
     let (Some(waiter), shards) = (state.admission.queue().get(turn), &state.shards) else { return };
@@ -102,7 +226,7 @@ pub(super) fn send_away(state: &mut LedgerState, turn: QueuePosition, outputs: &
         QueuedKind::Read(account, _) => shards.closing_at([*account]),
         QueuedKind::Prepare(txn) => {
             let held = state.commits.held(*txn).expect("a waiting prepare is held");
-            shards.closing(held.listed(shards).iter().copied())
+            moves::closing_for(shards, held.listed(shards), &held.action)
         }
     };
     if closing.is_some() {
@@ -110,30 +234,35 @@ pub(super) fn send_away(state: &mut LedgerState, turn: QueuePosition, outputs: &
     }
 }
 
-/// Whether nothing is in doubt in a shard, and no write waits for it.
-fn is_drained(state: &LedgerState, shard: ShardId) -> bool {
+/// Whether nothing is in doubt in a shard or at some accounts, and no write waits for them.
+fn is_drained(state: &LedgerState, cargo: Cargo<'_>) -> bool {
     planted!(Bug::FrozenInDoubt => return true, else {});
-    let map = state.shards.map();
-    let is_in = |account| map.shard_of(account) == Some(shard);
+    let is_in = |account| cargo.has(&state.shards, account);
     let waits = |(_, waiter): (_, &QueuedOperation)| match &waiter.what {
         QueuedKind::Transfer(it) => is_in(it.transfer.debit) || is_in(it.transfer.credit),
-        QueuedKind::Transaction(it) => it.transaction.shards(map).any(|other| other == shard),
+        QueuedKind::Transaction(it) => it.transaction.subjects().any(|it| cargo.has_subject(&state.shards, it)),
         QueuedKind::Prepare(_) | QueuedKind::Read(..) => false,
     };
-    state.commits.in_progress_at(&state.shards, shard).next().is_none() && !state.admission.queue().iter().any(waits)
+    state.commits.in_progress_at(&state.shards, cargo).next().is_none() && !state.admission.queue().iter().any(waits)
 }
 
-/// Freezes the shards that have drained. Called at the end of each entry.
+/// Freezes the shards and accounts that have drained. Called at the end of each entry.
 pub(super) fn freeze_drained(state: &mut LedgerState, outputs: &mut Vec<Output>) {
     if state.moves.departures.is_empty() {
         return;
     }
     let drained = state.moves.departures.values().filter_map(|departure| match departure.phase {
-        DeparturePhase::Draining(number) if is_drained(state, departure.id.shard) => Some((departure.id, number)),
+        DeparturePhase::Draining(number) if is_drained(state, state.moves.cargo(departure.id)) => {
+            Some((departure.id, number))
+        }
         _ => None,
     });
     for (id, number) in drained.collect::<Vec<_>>() {
-        enter(state, id, DeparturePhase::Frozen(number), outputs);
+        // Accounts may have got more pending transfers since the order.
+        let (frozen, mut room) = (DeparturePhase::Frozen(number), MOVED_HOLDS_LIMIT);
+        if !id.is_of_accounts() || !skip(state, (id, frozen), |state, it| take_holds(state, it, &mut room), outputs) {
+            enter(state, id, frozen, outputs);
+        }
     }
 }
 
@@ -153,17 +282,24 @@ pub(super) fn reopen_all(state: &mut LedgerState) {
     }
 }
 
-/// Gives a shard away if it is still frozen in this attempt (hazard G11).
+/// Gives a shard or accounts away if they are still frozen in this attempt (hazard G11).
 pub(super) fn commit(state: &mut LedgerState, handover: Handover, summary: &ShardSummary, outputs: &mut Vec<Output>) {
     let Handover { id, number } = handover;
     if phase_of(state, id) != Some(DeparturePhase::Frozen(number)) {
         return;
     }
     let target = state.moves.departures[&id].to.target;
-    let Some(garbage) = moves::take(&mut state.shards, id.shard, target, summary) else {
+    let term = match state.moves.cargo(id) {
+        Cargo::Accounts(accounts) => tenants::release(&mut state.shards, id, accounts, summary),
+        Cargo::Shard(shard) => moves::take(&mut state.shards, shard, target, summary).map(|garbage| {
+            state.moves.garbage.push(garbage);
+            Term(0)
+        }),
+    };
+    let Some(term) = term else {
         return enter(state, id, DeparturePhase::Cancelled(CancelReason::CopyDiffers), outputs);
     };
-    state.moves.garbage.push(garbage);
+    state.moves.departures.entry(id).and_modify(|departure| departure.term = term);
     enter(state, id, DeparturePhase::Committed(state.clock.date), outputs);
 }
 
@@ -176,8 +312,11 @@ pub(super) fn give_up(state: &mut LedgerState, id: MoveId, reason: CancelReason,
 
 /// Deletes the record of a decided move.
 pub(super) fn forget(state: &mut LedgerState, id: MoveId, outputs: &mut Vec<Output>) {
-    if phase_of(state, id).is_some_and(DeparturePhase::is_decided) {
+    if let Some(end) = phase_of(state, id).filter(|phase| phase.is_decided()) {
         state.moves.departures.remove(&id);
+        if id.is_of_accounts() {
+            state.moves.orders.end(id, end);
+        }
         outputs.push(output(MoveOutput::Forgotten(id)));
     }
 }

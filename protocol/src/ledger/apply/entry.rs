@@ -377,6 +377,11 @@ fn carry_out_move(state: &mut LedgerState, command: MoveCommand, outputs: &mut V
             let result = departure::order(state, order, outputs);
             outputs.push(departure::output(MoveOutput::Ordered(number, result)));
         }
+        MoveCommand::OrderAccounts((number, order)) => {
+            let result = departure::order_accounts(state, order, outputs);
+            outputs.push(departure::output(MoveOutput::AccountsOrdered(number, result)));
+        }
+        MoveCommand::Skip((id, refusal)) => departure::skip_refused(state, id, refusal, outputs),
         MoveCommand::Drain(handover) => return departure::drain(state, handover, outputs),
         MoveCommand::Reopen(handover) => departure::reopen(state, handover, outputs),
         MoveCommand::Commit((handover, summary)) => departure::commit(state, handover, &summary, outputs),

@@ -2,7 +2,7 @@
 
 use super::balances::Legs;
 use crate::collections::small_map::SmallMap;
-use crate::ids::{ShardId, TransferId, TxnId};
+use crate::ids::{TransferId, TxnId};
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::{nested, swapped};
 use crate::ledger::shards::post::Posting;
@@ -12,6 +12,7 @@ use crate::ledger::users::Stamp;
 use crate::model::{
     Key, Operation, OperationReply, Outcome, PendingState, Subject, Swap, Transaction, Transfer, Value,
 };
+use crate::placement::Share;
 use crate::planted::{Bug, planted};
 use crate::wire::codec::to_vec;
 
@@ -22,7 +23,7 @@ impl LedgerState {
         &mut self,
         txn: TxnId,
         transaction: &Transaction,
-        listed: Option<&[ShardId]>,
+        listed: Option<Share<'_>>,
         mut writes: SmallMap<Key, Option<Value>>,
         values: &[OperationReply],
         stamp: Stamp,
@@ -69,7 +70,7 @@ impl LedgerState {
     }
 
     /// Executes an operation on a pending transfer, or one that closes or opens an account.
-    fn carry_out_on_pending(&mut self, operation: &Operation, listed: Option<&[ShardId]>, stamp: Stamp) {
+    fn carry_out_on_pending(&mut self, operation: &Operation, listed: Option<Share<'_>>, stamp: Stamp) {
         match operation {
             Operation::Pend(pend) => self.begin_pending(pend, listed, stamp),
             Operation::Post(post) => {

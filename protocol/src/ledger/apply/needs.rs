@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use crate::collections::small_map::SmallMap;
-use crate::ids::{AccountId, ShardId, Slot, TxnId};
+use crate::ids::{AccountId, Slot, TxnId};
 use crate::ledger::admission::in_doubt::refusal;
 use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet};
 use crate::ledger::admission::locks::Lock;
@@ -16,6 +16,7 @@ use crate::ledger::shards::pending::PendingRow;
 use crate::ledger::shards::scope::Scope;
 use crate::ledger::state::LedgerState;
 use crate::model::{Action, Key, NewAccount, Operation, PendingRef, Reason, Scan, Subject, Transaction, Transfer};
+use crate::placement::Share;
 use crate::planted::{Bug, planted};
 
 /// Collects the needs of a transaction.
@@ -76,7 +77,7 @@ impl<'a> LockSetBuilder<'a> {
     pub(super) fn of_action(
         state: &'a LedgerState,
         action: &Action,
-        listed: Option<&'a [ShardId]>,
+        listed: Option<Share<'a>>,
     ) -> Result<LockSet, OperationError> {
         let scope = state.shards.scope(listed);
         match action {
@@ -101,7 +102,7 @@ impl<'a> LockSetBuilder<'a> {
     pub(super) fn of_transaction(
         state: &'a LedgerState,
         transaction: &Transaction,
-        listed: Option<&'a [ShardId]>,
+        listed: Option<Share<'a>>,
     ) -> Result<LockSet, OperationError> {
         let mut needs = LockSetBuilder::new(state, state.shards.scope(listed));
         transaction.creations().try_for_each(|new| needs.creation(new))?;

@@ -1,7 +1,7 @@
 //! Creates, posts, voids and expires pending transfers.
 
 use super::balances::Legs;
-use crate::ids::{ShardId, TransferId, TxnId};
+use crate::ids::{TransferId, TxnId};
 use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::WaitPoint;
 use crate::ledger::admission::order::Ahead;
@@ -14,6 +14,7 @@ use crate::ledger::state::LedgerState;
 use crate::ledger::users::Stamp;
 use crate::message::output::{Output, TxnOutput};
 use crate::model::{Action, Expire, Pend, PendingRef, PendingState, PendingTransfer, Transfer};
+use crate::placement::Share;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Span};
 use crate::wire::codec::to_vec;
@@ -26,7 +27,7 @@ const TELL_AGAIN_AT_LAST: Span = Span::from_millis(10_000);
 
 impl LedgerState {
     /// Reserves the amount of a pending transfer that has passed all checks, on the `listed` shards.
-    pub(crate) fn begin_pending(&mut self, pend: &Pend, listed: Option<&[ShardId]>, stamp: Stamp) {
+    pub(crate) fn begin_pending(&mut self, pend: &Pend, listed: Option<Share<'_>>, stamp: Stamp) {
         let places = self.shards.scope(listed).places(pend.transfer.debit, pend.transfer.credit);
         let places = self.shards.begin_pending(pend, places, stamp, self.clock.date);
         self.changed(places);
@@ -37,7 +38,7 @@ impl LedgerState {
     pub(crate) fn end_pending(
         &mut self,
         named: PendingRef,
-        listed: Option<&[ShardId]>,
+        listed: Option<Share<'_>>,
         end: (PendingState, u128),
         date: Date,
     ) {
@@ -46,7 +47,7 @@ impl LedgerState {
     }
 
     /// Releases the amount of an expired pending transfer on the `listed` shards.
-    pub(crate) fn end_expired(&mut self, named: PendingRef, listed: Option<&[ShardId]>, date: Date) {
+    pub(crate) fn end_expired(&mut self, named: PendingRef, listed: Option<Share<'_>>, date: Date) {
         let mut legs = Legs::default();
         legs.end(self.shards.scope(listed), named, None);
         self.end_pending(named, listed, (PendingState::Expired, 0), date);
@@ -87,9 +88,12 @@ impl LedgerState {
             Ok(needs) => self.admission.judge(&self.shards, &needs, Ahead::All) == Fit::Now,
             Err(_) => false,
         };
-        if free
-            && planted!(Bug::ExpiresWhileFrozen => true, else self.shards.closing_at([credit]) != Some(Closing::Frozen))
-        {
+        let closing = planted!(
+        Bug::ExpiresWhileFrozen => None,
+        Bug::HoldExpiresWhileFrozen => self.shards.closing(self.shards.locate(credit)),
+        else self.shards.closing_at([debit, credit])
+        );
+        if free && closing != Some(Closing::Frozen) {
             self.end_expired(expire.named(), None, now);
         } else {
             look_again(&mut self.shards, &due, now + LOOK_AGAIN);

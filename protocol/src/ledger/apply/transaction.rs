@@ -11,7 +11,7 @@ use crate::ledger::admission::queue::{QueuedKind, QueuedTransaction, Requester};
 use crate::ledger::apply::needs::LockSetBuilder;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::{Evaluation, evaluate_new, replies_of};
-use crate::ledger::shards::moves::Closing;
+use crate::ledger::shards::moves::{Closing, closing_of};
 use crate::ledger::shards::reserve::check_pending_transfers;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Author;
@@ -52,7 +52,7 @@ impl LedgerState {
             Some(_) => return Some(TransferResult::Retry.into()),
             None => {}
         }
-        let closing = self.shards.closing(transaction.shards(self.shards.map()));
+        let closing = closing_of(&self.shards, transaction.subjects());
         if closing == Some(Closing::Frozen) {
             return Some(TransferResult::Retry.into());
         }

@@ -300,7 +300,7 @@ impl LedgerState {
             outputs.push(Output::Read(account, Some(self.shards.row(place).account())));
         } else if let Some(key) = self.admission.queue().read(account) {
             self.admission.extend(key, deadline);
-        } else if self.admission.queue().is_full() || self.shards.closing([place.shard]).is_some() {
+        } else if self.admission.queue().is_full() || self.shards.closing_at([account]).is_some() {
             outputs.push(Output::ReadExpired(account));
         } else {
             self.clock.ages = self.clock.ages.saturating_add(1);

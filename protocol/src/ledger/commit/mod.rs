@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::collections::table::Table;
-use crate::ids::{Attempt, GroupId, ShardId, TransferId, TxnId};
+use crate::ids::{Attempt, GroupId, TransferId, TxnId};
 use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{QueuePosition, TxnAge};
 use crate::ledger::admission::queue::{Queue, Requester};
@@ -23,13 +23,14 @@ use crate::ledger::digest::DigestSum;
 use crate::ledger::section::{Fault, Row};
 use crate::ledger::shards::Shards;
 use crate::ledger::shards::evaluate::nested_ids;
+use crate::ledger::shards::moves::Cargo;
 use crate::ledger::shards::scope::Scope;
 use crate::ledger::users::UserNumber;
 use crate::message::command::Verdict;
 use crate::message::output::{Coordinated, InDoubt};
 use crate::message::txn::VoteKind;
 use crate::model::{Action, ContentDigest, Operation, OperationReply, REQUESTERS_LIMIT};
-use crate::placement::Participants;
+use crate::placement::{Participants, Share};
 use crate::time::Date;
 use crate::wire::codec::{Encode, wire_struct};
 use bundles::{BundledTransfer, Bundles};
@@ -56,8 +57,8 @@ wire_struct!(Participation { txn, attempt, participants, txn_age, action, digest
 impl Participation {
     /// The shards on which this group carries out the attempt: those that the attempt lists for it, whatever it owns by
     /// then (hazard G2).
-    pub(crate) fn listed(&self, shards: &Shards) -> &[ShardId] {
-        self.participants.shards_of(shards.group())
+    pub(crate) fn listed(&self, shards: &Shards) -> Share<'_> {
+        self.participants.share(shards.group())
     }
 
     /// The data on which this group carries out the attempt.
@@ -158,24 +159,26 @@ impl CommitRecords {
         self.participations.unsorted().any(|held| held.waiting.is_none() && in_time(held) && is(held))
     }
 
-    /// Everything that keeps a shard from leaving: what is held or waits there, and undecided operations under its ids.
+    /// Everything that keeps a shard or some accounts from leaving: what is held or waits there, and undecided operations under its ids.
     /// Yields the group whose response each awaits, and since when.
     pub(crate) fn in_progress_at<'a>(
         &'a self,
         shards: &'a Shards,
-        shard: ShardId,
+        cargo: Cargo<'a>,
     ) -> impl Iterator<Item = (Date, GroupId)> + use<'a> {
         let here = shards.group();
-        let is_in = move |txn: TxnId| shards.map().shard_of(txn.first) == Some(shard);
+        let is_in = move |txn: TxnId| cargo.has(shards, txn.first);
         let awaited = move |all: &Participants| all.groups().find(|group| *group != here).unwrap_or(here);
-        let held = self.participations.unsorted().filter(move |held| held.listed(shards).contains(&shard));
+        let held =
+            self.participations.unsorted().filter(move |held| cargo.is_used_by(held.listed(shards), &held.action));
         let held = held.map(move |held| (held.since, awaited(&held.participants)));
         // After its own refusal, a record holds nothing, but may still give the id an outcome.
         let records = self.coordinated.unsorted().map(|coordination| &coordination.record);
         let live = records.filter(move |record| record.verdict.is_none() && is_in(record.txn));
         let live = live.map(move |record| (Date(u64::MAX), awaited(&record.participants)));
         let uses = move |it: &BundledTransfer| {
-            it.place.is_some_and(|place| place.shard == shard) || (it.in_progress && is_in(TxnId::from(&it.transfer)))
+            it.place.is_some_and(|place| cargo.has(shards, shards.row(place).id))
+                || (it.in_progress && is_in(TxnId::from(&it.transfer)))
         };
         let bundles = self.bundles.all_open().filter(move |open| open.transfers.iter().any(uses));
         let bundles = bundles.map(move |open| {

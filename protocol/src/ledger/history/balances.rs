@@ -37,12 +37,14 @@ wire_struct!(BalanceChange { is_debit, reserved, released, posted });
 pub(crate) struct BalanceRow {
     pub(crate) after: BalancesAt,
     pub(crate) change: BalanceChange,
+    /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
+    pub(crate) stay: u64,
 }
-wire_struct!(BalanceRow { after, change });
+wire_struct!(BalanceRow { after, change, stay });
 
 impl BalanceRow {
     pub(crate) fn origin(&self, position: u64) -> Origin {
-        Origin { log: Log::Balances, position }
+        Origin { log: Log::Balances, position, stay: self.stay }
     }
 
     pub(super) fn digest(&self, position: u64) -> u128 {

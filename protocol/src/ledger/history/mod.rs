@@ -2,7 +2,7 @@
 //!
 //! It consists of three logs ([`RowLog`]): the [posted transfers](posted), the [other outcomes](outcomes), and the
 //! [balances] of accounts that store them, in the order of the changes. [`residents`] decides which rows count after shards
-//! have moved, and the [clean-up](sweep) removes the others.
+//! or accounts have moved, and the [clean-up](sweep) removes the others.
 
 pub(crate) mod attribute;
 pub(crate) mod balances;
@@ -11,6 +11,7 @@ pub(crate) mod outcomes;
 pub(crate) mod posted;
 mod prefetch;
 pub(crate) mod residents;
+
 pub(crate) mod sweep;
 
 use std::sync::Arc;
@@ -51,7 +52,7 @@ impl History {
             outcomes: RowLog::new(seed, parts),
             balances: RowLog::new(seed, parts),
             prefetch: Prefetch::default(),
-            rows_by_shard: vec![0; residents.shards()],
+            rows_by_shard: vec![0; residents.shards.len()],
             residents: Arc::new(residents),
             is_stale: false,
         }
@@ -91,7 +92,8 @@ impl History {
     }
 
     fn count_row_of(&mut self, account: AccountId, origin: Origin) {
-        self.residents.shard_of(account, origin).into_iter().for_each(|shard| self.count_row(shard));
+        let copied = || self.residents.copies.get(&origin.stay).copied().flatten();
+        self.residents.shard_of(account, origin).or_else(copied).into_iter().for_each(|shard| self.count_row(shard));
     }
 
     /// The size of its files, and the number of rows that are not in files.

@@ -61,12 +61,14 @@ pub(crate) struct OutcomeRow {
     pub(crate) by: UserNumber,
     /// Whether the group has recorded it as a participant for another home.
     pub(crate) is_pinned: bool,
+    /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
+    pub(crate) stay: u64,
 }
-wire_struct!(OutcomeRow { digest, any, outcome, at, posted, by, is_pinned });
+wire_struct!(OutcomeRow { digest, any, outcome, at, posted, by, is_pinned, stay });
 
 impl OutcomeRow {
     pub(crate) fn origin(&self, position: u64) -> Origin {
-        Origin { log: Log::Ids, position }
+        Origin { log: Log::Ids, position, stay: self.stay }
     }
 
     /// Whether the group knows an id by this row.
@@ -166,7 +168,7 @@ impl History {
         // progress.
         let any = digest.is_none() || outcome == Outcome::Rejected(Reason::Cancelled);
         let (digest, posted) = (digest.unwrap_or_default(), self.posted.len());
-        OutcomeRow { digest, any, outcome, at, posted, by, is_pinned: false }
+        OutcomeRow { digest, any, outcome, at, posted, by, is_pinned: false, stay: 0 }
     }
 
     fn push_outcome(&mut self, txn: TxnId, row: OutcomeRow) {
@@ -189,7 +191,7 @@ pub(super) fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {
     RowHasher::new(b'i')
         .put(&txn.id.0.to_be_bytes())
         .put(&txn.first.0.to_be_bytes())
-        .put(&row.digest.checksum().to_be_bytes())
+        .put(&(row.digest.checksum() ^ u128::from(row.stay)).to_be_bytes())
         .put(&[tag, u8::from(row.any) | u8::from(row.is_pinned) << 1])
         .put(&row.at.0.to_be_bytes())
         .put(&row.posted.to_be_bytes())

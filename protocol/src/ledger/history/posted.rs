@@ -6,12 +6,14 @@
 use super::History;
 use super::linked::Log;
 use super::residents::{Origin, Residents};
-use crate::ids::TxnId;
+use crate::ids::{AccountId, TxnId};
 use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
+
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::Indexed;
 use crate::model::{Posted, Sides};
+use crate::planted::{Bug, planted};
 use crate::time::Date;
 use crate::wire::codec::{to_vec, wire_struct};
 
@@ -23,8 +25,10 @@ pub(crate) struct PostedRow {
     pub(crate) named: bool,
     /// The user who asked for it.
     pub(crate) by: UserNumber,
+    /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
+    pub(crate) stay: u64,
 }
-wire_struct!(PostedRow { posted, named, by });
+wire_struct!(PostedRow { posted, named, by, stay });
 
 impl Indexed for PostedRow {
     type Attribute = Attribute;
@@ -50,7 +54,14 @@ impl Indexed for PostedRow {
 
 impl PostedRow {
     pub(crate) fn origin(&self, position: u64) -> Origin {
-        Origin { log: Log::Posted, position }
+        Origin { log: Log::Posted, position, stay: self.stay }
+    }
+
+    /// The transfer with those of its sides that count: their accounts are here, and the row is not left from an earlier stay or a
+    /// cancelled move (hazard G24).
+    pub(crate) fn counted(&self, position: u64, residents: &Residents) -> Option<Posted> {
+        planted!(Bug::DepartedRowsCount => return Some(self.posted), else {});
+        with_sides(self.posted, |account| residents.shard_of(account, self.origin(position)).is_some())
     }
 
     /// Whether it is the record of a transfer that another group has coordinated. It answers late messages (hazard G7).
@@ -79,6 +90,7 @@ impl PostedRow {
             .put(&[sides | u8::from(self.named) << 2])
             .put(&self.posted.posted_at.0.to_be_bytes())
             .put(&self.by.0.to_be_bytes())
+            .put(&self.stay.to_be_bytes())
             .hash()
     }
 }
@@ -96,4 +108,17 @@ impl History {
         self.push_posted(&PostedRow { named: row.named && !is_credit, ..row }, transfer.checksum());
         self.posted.pack();
     }
+}
+
+/// A posted transfer with only those of its sides whose accounts satisfy `counts`; `None` if there are none.
+pub(crate) fn with_sides(posted: Posted, counts: impl Fn(AccountId) -> bool) -> Option<Posted> {
+    let debit = posted.sides != Sides::Credit && counts(posted.transfer.debit);
+    let credit = posted.sides != Sides::Debit && counts(posted.transfer.credit);
+    let sides = match (debit, credit) {
+        (true, true) => Sides::Both,
+        (true, false) => Sides::Debit,
+        (false, true) => Sides::Credit,
+        (false, false) => return None,
+    };
+    Some(Posted { sides, ..posted })
 }

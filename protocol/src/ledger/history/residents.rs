@@ -1,63 +1,105 @@
-//! Decides which rows of the history count for an account, on any thread.
+//! Decides which rows of the history count for an account, on any thread (rule M5).
 //!
-//! **A row that has stopped counting never counts again**: a shard that returns begins at a later position. So the answer for
-//! an existing row may come from an older copy of [`Residents`], and the [clean-up](super::sweep) needs no entry in the log.
+//! **A row that has stopped counting never counts again**: a shard or an account that returns begins a new [`Stay`]. So the answer
+//! for an existing row may come from an older copy of [`Residents`], and the [clean-up](super::sweep) needs no entry in the log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::linked::Log;
 use crate::ids::{AccountId, ShardId};
 use crate::message::moves::HistoryCursor;
 use crate::placement::layout::Layout;
+use crate::planted::{Bug, planted};
+use crate::wire::codec::wire_struct;
 
 /// What decides whether a row counts for an account.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
     pub(crate) log: Log,
     pub(crate) position: u64,
+    /// The number of the stay whose copy has brought it; 0 if it was written here.
+    pub(crate) stay: u64,
 }
 
-/// The shards whose rows a group needs: those that it has, and those that are arriving. Derived from the replicated state.
+/// The time that a shard or an account spends in a group, from the beginning of its copy on.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Stay {
+    /// The number of its copy in this group, which the imported rows carry; 0 for what the group has had since its founding.
+    pub(crate) number: u64,
+    /// The end of the history when the copy began.
+    pub(crate) since: HistoryCursor,
+}
+wire_struct!(Stay { number, since });
+
+impl Stay {
+    /// Whether a row belongs to it. The position alone does not tell: the pieces of a cancelled copy may still come after the
+    /// account has arrived by another move (hazard P3).
+    pub(crate) fn has(self, at: Origin) -> bool {
+        let since = match at.log {
+            Log::Posted => self.since.posted,
+            Log::Ids => self.since.outcomes,
+            Log::Balances => self.since.balances,
+        };
+        since <= at.position && planted!(Bug::StayIgnored => true, else at.stay == 0 || at.stay == self.number)
+    }
+}
+
+/// The guests of a group's shards, and the accounts that have returned to their birth shards, each with its shard and stay. All
+/// other accounts have the stay of their birth shard.
+pub(crate) type Arrived = BTreeMap<AccountId, (ShardId, Stay)>;
+
+/// The stay of a shard, and the accounts that were born in it and have left.
+pub(crate) type Resident = (Stay, Arc<BTreeSet<AccountId>>);
+
+/// The shards and accounts whose rows a group needs: those that it has, and those that are arriving. Derived from the replicated
+/// state.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Residents {
-    layout: Layout,
-    /// Where the rows of each shard begin; `None` for shards that are elsewhere.
-    since: Vec<Option<HistoryCursor>>,
+    pub(crate) layout: Layout,
+    /// An item for each shard of the layout; `None` for those that are not here.
+    pub(crate) shards: Vec<Option<Resident>>,
+    pub(crate) arrived: Arc<Arrived>,
+    /// The copies in progress by the numbers of their stays, each with its shard unless it is one of accounts.
+    pub(crate) copies: BTreeMap<u64, Option<ShardId>>,
 }
 
 impl Residents {
-    /// `since` has an item for each shard of the layout.
-    pub(crate) fn new(layout: Layout, since: Vec<Option<HistoryCursor>>) -> Residents {
-        Residents { layout, since }
-    }
-
-    /// The number of shards in the cluster.
-    pub(crate) fn shards(&self) -> usize {
-        self.since.len()
-    }
-
-    /// The shard in which a row counts for an account, or will when its copy has arrived.
+    /// The shard of this group in which a row counts for an account.
     pub(crate) fn shard_of(&self, account: AccountId, at: Origin) -> Option<ShardId> {
-        let shard = self.layout.shard_of(account)?;
-        let since = self.since[usize::from(shard.0)]?;
-        let since = match at.log {
-            Log::Posted => since.posted,
-            Log::Ids => since.outcomes,
-            Log::Balances => since.balances,
-        };
-        (since <= at.position).then_some(shard)
+        let (shard, stay) = self.arrived.get(&account).copied().or_else(|| {
+            let shard = self.layout.shard_of(account)?;
+            let (stay, away) = self.shards[usize::from(shard.0)].as_ref()?;
+            (!away.contains(&account)).then_some((shard, *stay))
+        })?;
+        stay.has(at).then_some(shard)
     }
 
-    /// Whether a row counts for an account, or will. An id outside all ranges never moves, so its outcomes stay.
+    /// Whether a row counts for an account, or may once its copy has arrived. An id outside all ranges never moves, so its outcomes
+    /// stay.
     pub(crate) fn needs(&self, account: AccountId, at: Origin) -> bool {
-        self.shard_of(account, at).is_some() || self.layout.shard_of(account).is_none()
+        self.shard_of(account, at).is_some()
+            || self.copies.contains_key(&at.stay)
+            || self.layout.shard_of(account).is_none()
     }
 
     /// Whether a shard is here or arriving.
     pub(crate) fn has(&self, shard: ShardId) -> bool {
-        self.since[usize::from(shard.0)].is_some()
+        self.shards[usize::from(shard.0)].is_some() || self.copies.values().any(|copied| *copied == Some(shard))
     }
 
-    /// Whether some rows may count here that do not in `newer`.
+    /// Whether some rows may be needed here that are not in `newer`.
     pub(crate) fn exceeds(&self, newer: &Residents) -> bool {
-        self.since.iter().zip(&newer.since).any(|(old, new)| old.is_some() && old != new)
+        let has_lost = |(old, new): (&Option<Resident>, &Option<Resident>)| match (old, new) {
+            (Some(old), Some(new)) => old.0 != new.0 || (!Arc::ptr_eq(&old.1, &new.1) && !new.1.is_subset(&old.1)),
+            (old, _) => old.is_some(),
+        };
+        let has_left = |(account, stay): (&AccountId, &(ShardId, Stay))| newer.arrived.get(account) != Some(stay);
+        let stays = || newer.shards.iter().flatten().map(|it| it.0).chain(newer.arrived.values().map(|it| it.1));
+        let is_dropped =
+            |number: &u64| !newer.copies.contains_key(number) && stays().all(|stay| stay.number != *number);
+        self.shards.iter().zip(&newer.shards).any(has_lost)
+            || (!Arc::ptr_eq(&self.arrived, &newer.arrived) && self.arrived.iter().any(has_left))
+            || self.copies.keys().any(is_dropped)
     }
 }

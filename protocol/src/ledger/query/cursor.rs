@@ -1,4 +1,4 @@
-//! Pages of an account's history, with cursors that stay valid when its shard moves (hazard G28).
+//! Pages of an account's history, with cursors that stay valid when it or its shard moves (hazard G28).
 //!
 //! A position only means something in one group. So a cursor also names the shard's term, and has a fingerprint of the last
 //! row that was returned. In another term, the list is searched for that row, and continues after it: a move keeps the order
@@ -10,8 +10,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ids::Term;
 use crate::ledger::history::attribute::Attribute;
-use crate::lsm::attribute_index::{Indexed, Wanted};
-use crate::lsm::row_log::RowLog;
+use crate::lsm::attribute_index::{AttributeIndex, Indexed, Wanted};
+
 use crate::model::{Cursor, LIST_LIMIT, List};
 use crate::time::Date;
 use crate::wire::codec::{Decode, Encode, from_slice, to_vec, wire_struct};
@@ -82,20 +82,22 @@ pub(super) fn wanted(list: &List, of: Attribute, all: Range<u64>, from: Option<u
     Wanted { of, ledgers: None, positions, dates, newest: list.newest, limit: list.limit.min(LIST_LIMIT) as usize }
 }
 
-/// The rows of an account in a log.
+/// The rows of an account in a log, or among the pending transfers of its shard.
 pub(super) struct AccountRows<'a, T> {
-    pub(super) log: &'a RowLog<T>,
+    pub(super) index: &'a AttributeIndex,
+    /// The positions at which it may have rows.
+    pub(super) all: Range<u64>,
+    /// The row at a position, unless it is from another stay.
+    pub(super) row: &'a dyn Fn(u64) -> Option<T>,
     pub(super) of: Attribute,
-    /// The term at which the account's shard is here.
+    /// The term of the account's shard. It grows with each move of the account (rule M2).
     pub(super) term: Term,
-    /// The position at which the shard's rows begin.
-    pub(super) since: u64,
     pub(super) fingerprint: fn(&T) -> u64,
 }
 
-impl<T: Encode + Decode + Indexed<Attribute = Attribute>> AccountRows<'_, T> {
+impl<T: Indexed<Attribute = Attribute>> AccountRows<'_, T> {
     pub(super) fn at(&self, position: u64) -> Option<At<T>> {
-        Some(At { position, row: self.log.at(position)? })
+        Some(At { position, row: (self.row)(position)? })
     }
 
     /// A page of the rows that satisfy `is_wanted`, and the place of the next one.
@@ -106,20 +108,20 @@ impl<T: Encode + Decode + Indexed<Attribute = Attribute>> AccountRows<'_, T> {
         is_wanted: impl Fn(&T) -> bool,
         looks: &mut usize,
     ) -> (Vec<T>, Option<Place>) {
-        let AccountRows { log, of, term, since, fingerprint } = *self;
+        let AccountRows { index, of, term, fingerprint, .. } = *self;
         let (own, last) = (from.filter(|from| from.term == term), from.map_or(0, |from| from.last));
-        let mut search = wanted(list, of, since..log.len(), own.map(|own| own.position));
+        let mut search = wanted(list, of, self.all.clone(), own.map(|own| own.position));
         let row = |position| self.at(position);
         let next = |position, is_seeking, last| Place { term, position, is_seeking, last };
         if last != 0 && own.is_none_or(|own| own.is_seeking) {
-            let found = log.index().find(Wanted { limit: LIST_LIMIT as usize, ..search.clone() }, looks, row);
+            let found = index.find(Wanted { limit: LIST_LIMIT as usize, ..search.clone() }, looks, row);
             match found.rows.iter().find(|at| fingerprint(&at.row) == last) {
                 Some(last) if list.newest => search.positions.end = last.position,
                 Some(last) => search.positions.start = last.position + 1,
                 None => return (Vec::new(), found.next.map(|position| next(position, true, last))),
             }
         }
-        let found = log.index().find_where(search, looks, row, |at| is_wanted(&at.row));
+        let found = index.find_where(search, looks, row, |at| is_wanted(&at.row));
         let last = found.rows.last().map_or(last, |at| fingerprint(&at.row));
         (found.rows.into_iter().map(|at| at.row).collect(), found.next.map(|position| next(position, false, last)))
     }

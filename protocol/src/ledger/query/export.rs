@@ -1,4 +1,4 @@
-//! Exports a moving shard in rounds and pieces, while the ledger keeps applying entries.
+//! Exports a moving shard, or moving accounts, in rounds and pieces, while the ledger keeps applying entries.
 //!
 //! A round has the rows that the history has got since the last one, and the rows of the tables that have changed. So a
 //! round that begins while the shard is frozen completes the copy. The [pass](super::pass) reads the history for all exports.
@@ -12,6 +12,8 @@ use crate::ids::{AccountId, GroupId};
 use crate::ledger::moves::ShardRow;
 use crate::ledger::replies::Position;
 use crate::ledger::shards::copy::{Changes, TableRow};
+use crate::ledger::shards::moves::Cargo;
+use crate::ledger::shards::tenants;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::UserNumber;
 use crate::message::moves::{DeparturePhase, HistoryCursor, Piece, Pull, Pulled, Seal, StreamId};
@@ -111,16 +113,21 @@ impl Export {
 
     pub(crate) fn begin_round(&mut self, state: &mut LedgerState) {
         assert!(self.round.is_none() && self.is_wanted(state), "a round follows the last one, while the shard is here");
-        let shard = self.stream.id.shard;
-        self.changes.begin(&mut state.shards, shard);
-        self.history = self.history.latest(state.shards.own().since(shard).expect("the shard is here"));
+        let cargo = state.moves.cargo(self.stream.id);
+        if let Cargo::Accounts(all) = cargo {
+            self.backlog.select(all.iter().map(|it| it.account));
+        }
+        self.history = self.history.latest(tenants::since(&state.shards, cargo));
         let frozen = match state.moves.departures[&self.stream.id].phase {
             DeparturePhase::Frozen(attempt) => Some(attempt),
             _ => None,
         };
+        if let Some(manifest) = self.changes.begin(&mut state.shards, cargo, frozen.is_some()) {
+            ShardRow::Table(manifest).encode(&mut self.rows);
+        }
         self.backlog.begin_round(self.history, state.history.end(), frozen.is_some());
         let date = state.clock.date;
-        let oldest = state.commits.in_progress_at(&state.shards, shard).min();
+        let oldest = state.commits.in_progress_at(&state.shards, cargo).min();
         let waits_for = oldest.filter(|(since, _)| date.since(*since) > LONG_IN_DOUBT).map(|(_, group)| group);
         self.round =
             Some(Round { history: state.history.end(), replies: state.replies.end(), frozen, date, waits_for });
@@ -187,7 +194,8 @@ impl Export {
     }
 
     fn has(&self, state: &LedgerState, account: AccountId) -> bool {
-        state.shards.map().shard_of(account) == Some(self.stream.id.shard)
+        planted!(Bug::AccountRepliesStay => if self.stream.id.is_of_accounts() { return false }, else {});
+        state.moves.cargo(self.stream.id).has(&state.shards, account)
     }
 
     /// Adds the name of a user to the piece, unless it has it.

@@ -9,7 +9,8 @@ use crate::ledger::history::attribute::Attribute;
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::posted::PostedRow;
 use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::{moves, reserve};
+use crate::ledger::shards::pending::{PendingRow, Side};
+use crate::ledger::shards::{moves, reserve, tenants};
 use crate::ledger::state::{LedgerState, View};
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::{Indexed, Wanted};
@@ -48,7 +49,7 @@ fn belongs(list: &List, transfer: &Transfer) -> bool {
 /// The rows of a page, the cursor of the next one, and the user of each row.
 type Page = (ListedRows, Option<Cursor>, Vec<UserNumber>);
 
-/// A page of the list of an account; `None` if its shard is not here.
+/// A page of the list of an account; `None` if it belongs to another group.
 fn of_account(
     state: &LedgerState,
     list: &List,
@@ -56,19 +57,30 @@ fn of_account(
     looks: &mut usize,
 ) -> Result<Option<Page>, ForeignCursor> {
     let (shards, of) = (&state.shards, Attribute::Account(account));
-    let here = |shard| moves::term(shards, shard).zip(shards.own().since(shard));
-    let Some((term, since)) = shards.map().shard_of(account).and_then(here) else { return Ok(None) };
+    let here = |(shard, stay)| Some((moves::term(shards, shard)?, stay));
+    let Some((term, stay)) = tenants::stay_of(shards, account).and_then(here) else { return Ok(None) };
     Ok(Some(match list.of {
-        // They keep their positions when they move.
         ListOf::Pending(_) => {
-            let Some(all) = shards.scope(None).pending_at(account) else { return Ok(None) };
-            let found = all.index().find(wanted(list, of, 0..all.len(), content(list)?), looks, |at| Some(all.at(at)));
-            let (rows, users) = found.rows.iter().map(|row| (reserve::shown(shards, row), row.by)).unzip();
-            (ListedRows::Pending(rows), found.next.as_ref().map(cursor), users)
+            let Some(rows) = shards.scope(None).pending_at(account) else { return Ok(None) };
+            let fingerprint = |row: &&PendingRow| fingerprint(&TxnId::from(&row.pending.transfer));
+            let all = AccountRows {
+                index: rows.index(),
+                all: 0..rows.len(),
+                row: &|at| Some(rows.at(at)),
+                of,
+                term,
+                fingerprint,
+            };
+            let (rows, next) = all.page(list, content(list)?, |_| true, looks);
+            let (rows, users) = rows.iter().map(|row| (reserve::shown(shards, row), row.by)).unzip();
+            (ListedRows::Pending(rows), next.as_ref().map(cursor), users)
         }
         ListOf::Balances(_) => {
-            let fingerprint = |row: &BalanceRow| fingerprint(row);
-            let all = AccountRows { log: state.history.balances(), of, term, since: since.balances, fingerprint };
+            let fingerprint = |row: &BalanceRow| fingerprint(&(row.after, row.change));
+            let log = state.history.balances();
+            let row = &|at| log.at(at).filter(|row| stay.has(row.origin(at)));
+            let all =
+                AccountRows { index: log.index(), all: stay.since.balances..log.len(), row, of, term, fingerprint };
             let (rows, next) = if list.since.is_some() || list.until.is_some() {
                 let (rows, next) = statement::page(&all, list, content(list)?, looks);
                 (rows, next.as_ref().map(cursor))
@@ -82,8 +94,10 @@ fn of_account(
             // Not the sides, which a move changes.
             let fingerprint =
                 |row: &PostedRow| fingerprint(&(row.posted.transfer, row.posted.posted_at, row.posted.transaction));
-            let since = planted!(Bug::DepartedRowsCount => 0, else since.posted);
-            let all = AccountRows { log: state.history.posted(), of, term, since, fingerprint };
+            let (log, stay) = (state.history.posted(), planted!(Bug::DepartedRowsCount => None, else Some(stay)));
+            let row = &|at| log.at(at).filter(|row| stay.is_none_or(|stay| stay.has(row.origin(at))));
+            let all = stay.map_or(0, |stay| stay.since.posted)..log.len();
+            let all = AccountRows { index: log.index(), all, row, of, term, fingerprint };
             let (rows, next) = all.page(list, content(list)?, |row| belongs(list, &row.posted.transfer), looks);
             let (rows, users) = rows.iter().map(|row| (row.posted, row.by)).unzip();
             (ListedRows::Posted(rows), next.as_ref().map(cursor), users)
@@ -110,7 +124,7 @@ fn of_group(
     let search = Wanted { ledgers, ..wanted(list, of, 0..log.len(), content(list)?) };
     let row = |position| Some(At { position, row: log.at(position)? });
     let found = log.index().find_where(search, looks, row, |at| belongs(list, &at.row.posted.transfer));
-    let counted = |at: &At<PostedRow>| Some((moves::counted(&state.shards, at.position, at.row.posted)?, at.row.by));
+    let counted = |at: &At<PostedRow>| Some((at.row.counted(at.position, state.history.residents())?, at.row.by));
     let (rows, users) = found.rows.iter().filter_map(counted).unzip();
     Ok((ListedRows::Posted(rows), found.next.as_ref().map(cursor), users))
 }
@@ -120,8 +134,8 @@ impl View<'_> {
     pub fn pending(self, txn: TxnId) -> Option<PendingTransfer> {
         let shards = &self.state.shards;
         let row = match shards.scope(None).pending_at(txn.first) {
-            Some(rows) => rows.get(txn),
-            None => shards.own().pending().find_map(|rows| rows.get(txn)),
+            Some(rows) => rows.get(txn, Side::Debit),
+            None => shards.own().pending().find_map(|rows| rows.any(txn)),
         };
         row.map(|row| reserve::shown(shards, row))
     }
@@ -129,7 +143,12 @@ impl View<'_> {
     /// All pending transfers, shard by shard, in the order of their creation. For tests and checkers.
     pub fn pending_transfers(self) -> Vec<PendingTransfer> {
         let shards = &self.state.shards;
-        let rows = shards.own().pending().flat_map(|rows| rows.from(0)).map(|row| (row, reserve::shown(shards, row)));
+        let rows = shards
+            .own()
+            .pending()
+            .flat_map(|rows| rows.from(0))
+            .filter(|row| !row.is_gone)
+            .map(|row| (row, reserve::shown(shards, row)));
         rows.filter(|(row, shown)| row.pending.sides != Sides::Credit || shown.sides == Sides::Credit)
             .map(|(_, it)| it)
             .collect()

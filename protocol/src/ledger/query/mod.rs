@@ -2,6 +2,7 @@
 
 mod cursor;
 pub(super) mod export;
+pub(super) mod guests;
 mod lists;
 mod pages;
 pub(super) mod pass;
@@ -44,7 +45,7 @@ impl<'a> View<'a> {
     }
 
     /// The shard map according to the log: exact for the shards of this group. Its epoch changes whenever the group gets
-    /// or loses a shard.
+    /// or loses a shard or an account.
     pub fn map(self) -> &'a ShardMap {
         self.state.shards.map()
     }

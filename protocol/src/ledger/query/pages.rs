@@ -6,6 +6,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::ids::{ShardId, TxnId};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::history::ROW_DISK_BYTES;
+use crate::ledger::shards::accounts::Residence;
 use crate::ledger::shards::{AccountRef, keys, moves};
 use crate::ledger::state::View;
 use crate::ledger::users::UserNumber;
@@ -44,7 +45,8 @@ impl View<'_> {
                 break;
             }
             let reserved = self.state.shards.is_reserved(row.id);
-            if (row.has_posted || !call.changed) && (call.reserved || !reserved) {
+            if row.residence != Residence::Departed && (row.has_posted || !call.changed) && (call.reserved || !reserved)
+            {
                 page.accounts.push(row.account());
             }
         }
@@ -53,10 +55,10 @@ impl View<'_> {
 
     /// The postings that count among those at a page's positions, each with its position and user; and the next page's position.
     fn postings(self, call: &PageCall) -> (impl Iterator<Item = (u64, Posted, UserNumber)>, u64) {
-        let (shards, log) = (&self.state.shards, self.state.history.posted());
+        let log = self.state.history.posted();
         let next = call.from.saturating_add(u64::from(call.limit).min(PAGE_LIMIT as u64)).min(log.len()).max(call.from);
         let rows = log.rows(call.from..next);
-        (rows.filter_map(|(at, row)| Some((at, moves::counted(shards, at, row.posted)?, row.by))), next)
+        (rows.filter_map(|(at, row)| Some((at, row.counted(at, self.state.history.residents())?, row.by))), next)
     }
 
     /// A page of posted transfers, in order: at most [`BATCH_LIMIT`].

@@ -18,10 +18,10 @@ use crate::ids::{AccountId, ShardId};
 use crate::ledger::history::History;
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::outcomes::{Named, OutcomeRow};
-use crate::ledger::history::posted::PostedRow;
+use crate::ledger::history::posted::{PostedRow, with_sides};
 use crate::ledger::history::residents::{Origin, Residents};
 use crate::ledger::moves::ShardRow;
-use crate::ledger::shards::moves::with_sides;
+
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::UserNumber;
 use crate::lsm::StorageTask;
@@ -51,13 +51,16 @@ const PATIENCE: Span = Span::from_millis(2_000);
 #[derive(Clone)]
 pub(super) enum Selection {
     Shard(ShardId),
+    /// Sorted. Rows that were dealt before an account was skipped are ignored by the target.
+    Accounts(Arc<[AccountId]>),
 }
 
 impl Selection {
     /// Whether a row belongs to the move that counts for `account` in `shard`.
-    fn has(&self, _account: AccountId, shard: ShardId) -> bool {
+    fn has(&self, account: AccountId, shard: ShardId) -> bool {
         match self {
             Selection::Shard(own) => *own == shard,
+            Selection::Accounts(all) => all.binary_search(&account).is_ok(),
         }
     }
 }
@@ -110,6 +113,11 @@ impl Backlog {
     /// Begins a round that needs the rows from `from` up to `goal`.
     pub(super) fn begin_round(&mut self, from: HistoryCursor, goal: HistoryCursor, is_urgent: bool) {
         (self.read, self.goal) = (self.read.latest(from), Some((goal, is_urgent)));
+    }
+
+    /// Selects the accounts of its move, which its stream does not name.
+    pub(super) fn select(&mut self, accounts: impl Iterator<Item = AccountId>) {
+        self.selection = Selection::Accounts(accounts.collect());
     }
 
     pub(super) fn pop(&mut self) -> Option<Segment> {

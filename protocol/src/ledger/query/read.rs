@@ -6,7 +6,7 @@ use crate::ledger::commit::bundles::Bundles;
 use crate::ledger::history::outcomes::Known;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::replies_to;
-use crate::ledger::shards::{AccountRef, keys};
+use crate::ledger::shards::{AccountRef, Shards, keys};
 use crate::ledger::state::{LedgerState, View};
 use crate::lsm::attribute_index::LOOKS;
 use crate::message::client::Found;
@@ -15,7 +15,7 @@ use crate::message::txn::VoteKind;
 use crate::model::{
     Account, ContentDigest, Flags, Grant, List, ListOf, Operation, Outcome, REPLIES_LIMIT, Reply, Scan,
 };
-use crate::placement::map::ShardMap;
+
 use crate::planted::{Bug, planted};
 use crate::time::Date;
 use crate::wire::codec::Nothing;
@@ -103,7 +103,7 @@ impl View<'_> {
             if bytes > REPLIES_LIMIT {
                 return QueryState::InDoubt;
             }
-            found.push(in_term(one, operation, self.map()));
+            found.push(in_term(one, operation, &self.state.shards));
         }
         QueryState::Ready(found)
     }
@@ -122,7 +122,7 @@ impl View<'_> {
     pub fn coordinated(self) -> Vec<Coordinated> {
         let values = |record: &Coordinated| match (record.vote, record.verdict) {
             (Some(VoteKind::Yes), None) => {
-                let listed = record.participants.shards_of(self.state.shards.group());
+                let listed = record.participants.share(self.state.shards.group());
                 replies_to(self.state.shards.scope(Some(listed)), &record.action)
             }
             _ => Vec::new(),
@@ -191,14 +191,15 @@ fn page(
 }
 
 /// Adds the term of the shard to a version, in its upper 16 bits, because two groups may have the same slots (hazard G15).
-fn in_term(found: Found, operation: &Operation, map: &ShardMap) -> Found {
+fn in_term(found: Found, operation: &Operation, shards: &Shards) -> Found {
+    let map = shards.map();
     if map.epoch == Epoch(1) {
         return found;
     }
     let shard = match operation {
         Operation::Get(key) | Operation::Scan(Scan { from: key, .. }) => Some(map.shard_of_key(key)),
-        Operation::Read(account) => map.shard_of(*account),
-        Operation::List(list) => list.of.account().and_then(|account| map.shard_of(account)),
+        Operation::Read(account) => shards.locate(*account),
+        Operation::List(list) => list.of.account().and_then(|account| shards.locate(account)),
         _ => None,
     };
     let moves = shard.and_then(|shard| map.ownership(shard)).map_or(0, |it| it.term.0 - 1);

@@ -7,7 +7,7 @@ use super::cursor::cursor;
 use crate::ids::{TransferId, TxnId};
 use crate::ledger::access::Access;
 use crate::ledger::history::outcomes::OutcomeRow;
-use crate::ledger::shards::moves;
+
 use crate::ledger::state::View;
 use crate::lsm::attribute_index::{Indexed, LOOKS, look};
 use crate::lsm::row_log::RowLog;
@@ -115,7 +115,7 @@ fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> V
     for position in (0..row.posted.min(view.state.history.posted().len())).rev() {
         let Some(found) = look(looks, || view.state.history.posted().at(position)) else { break };
         // A row that no longer counts may have been removed, so it must not matter what it was.
-        let Some(posted) = found.and_then(|row| moves::counted(&view.state.shards, position, row.posted)) else {
+        let Some(posted) = found.and_then(|row| row.counted(position, view.state.history.residents())) else {
             skipped += 1;
             if skipped < OPERATIONS_LIMIT { continue } else { break }
         };

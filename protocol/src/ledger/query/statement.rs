@@ -46,7 +46,7 @@ pub(super) fn page(
     from: Option<Progress>,
     looks: &mut usize,
 ) -> (Vec<BalancesAt>, Option<Progress>) {
-    let start = Place { term: rows.term, position: rows.since, is_seeking: false, last: 0 };
+    let start = Place { term: rows.term, position: rows.all.start, is_seeking: false, last: 0 };
     let start = Progress { step: Step::FindFirst, place: start, totals: AccountTotals::default() };
     // Before the first row was returned, a move makes the statement begin again.
     let mut progress = from.filter(|from| from.place.term == rows.term || from.place.last != 0).unwrap_or(start);
@@ -71,7 +71,7 @@ pub(super) fn page(
 /// Continues to compute the balance at the date where the list begins. Stays at its step if the budget ends; returns
 /// `None` if the period has no rows.
 fn search(rows: &AccountRows<'_, BalanceRow>, list: &List, from: Progress, looks: &mut usize) -> Option<Progress> {
-    let (all, position) = (rows.since..rows.log.len(), from.place.position);
+    let (all, position) = (rows.all.clone(), from.place.position);
     let date = if list.newest { list.until.unwrap_or(Date(u64::MAX)) } else { list.since.unwrap_or_default() };
     let (since, until, newest) = match from.step {
         Step::FindFirst => (Some(date), None, false),
@@ -82,7 +82,7 @@ fn search(rows: &AccountRows<'_, BalanceRow>, list: &List, from: Progress, looks
     let search = Wanted { limit: usize::MAX, ..wanted(&among, rows.of, all.clone(), Some(position)) };
     let at = |step, position, totals| Some(Progress { step, place: Place { position, ..from.place }, totals });
     if from.step == Step::AddLate {
-        let found = rows.log.index().find(search, looks, |position| rows.at(position));
+        let found = rows.index.find(search, looks, |position| rows.at(position));
         let totals = found.rows.iter().fold(from.totals, |totals, late| totals.with(&late.row.change));
         return match found.next {
             Some(next) => at(Step::AddLate, next, totals),
@@ -90,7 +90,7 @@ fn search(rows: &AccountRows<'_, BalanceRow>, list: &List, from: Progress, looks
             None => at(Step::List, if list.newest { all.end.checked_sub(1)? } else { all.start }, totals),
         };
     }
-    match (rows.log.index().first(search, looks, |position| rows.at(position)), from.step) {
+    match (rows.index.first(search, looks, |position| rows.at(position)), from.step) {
         (Err(next), step) => at(step, next, from.totals),
         (Ok(Some(first)), Step::FindFirst) => {
             at(Step::AddLate, first.position, AccountTotals::of(&first.row.after).without(&first.row.change))

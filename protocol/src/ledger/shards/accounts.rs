@@ -14,7 +14,8 @@ use crate::ledger::section::{Fault, Rows};
 use crate::model::{Account, Flags};
 use crate::placement::layout::Layout;
 use crate::placement::map::ShardMap;
-use crate::wire::codec::{Encode, wire_struct};
+use crate::planted::{Bug, planted};
+use crate::wire::codec::{Encode, wire_struct, wire_tags};
 
 /// The result of looking up an account id.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -23,7 +24,7 @@ pub(crate) enum Lookup {
     Local(AccountRef),
     /// The id belongs to this group, but there is no such account.
     NotFound,
-    /// The id belongs to another group.
+    /// The id belongs to another group: its birth shard does, or the account has left it (rule M1).
     Remote,
     /// The id is outside all ranges, so the account can never exist.
     Unowned,
@@ -78,6 +79,29 @@ pub(crate) struct Balances {
     pub(crate) credits_posted: u128,
 }
 
+/// How a row belongs to its shard.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Residence {
+    /// The account is in its birth shard.
+    Native,
+    /// It has moved here from another shard.
+    Guest,
+    /// It has left. The row has no balances, and keeps its position in case the account returns.
+    Departed,
+}
+
+/// What snapshots and copies say about a row besides its account.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Standing {
+    /// No transfer was posted to the account.
+    Unused,
+    /// Some transfer was.
+    Posted,
+    /// The account has left.
+    Departed,
+}
+wire_tags!(Standing { 1 => Unused, 2 => Posted, 3 => Departed });
+
 /// An account with the data that the group stores with it. It fits two cache lines.
 #[derive(Clone)]
 #[repr(align(64))]
@@ -94,6 +118,7 @@ pub(crate) struct AccountRow {
     pub(crate) busy: bool,
     /// Whether any transfer was posted here since the account was opened.
     pub(crate) has_posted: bool,
+    pub(crate) residence: Residence,
     /// The slot of the last change ([`versions`](super::versions)). Not part of the replicated state.
     pub(crate) version: Slot,
 }
@@ -116,8 +141,53 @@ impl AccountRow {
             flags,
             busy: false,
             has_posted: false,
+            residence: Residence::Native,
             version,
         }
+    }
+
+    /// The row of a snapshot or a copy in `shard`.
+    pub(super) fn stored(
+        map: &ShardMap,
+        shard: ShardId,
+        (account, standing): (Account, Standing),
+        version: Slot,
+    ) -> AccountRow {
+        let residence = match standing {
+            Standing::Departed => Residence::Departed,
+            _ if map.shard_of(account.id) == Some(shard) => Residence::Native,
+            _ => Residence::Guest,
+        };
+        AccountRow { has_posted: standing == Standing::Posted, residence, ..AccountRow::new(account, version) }
+    }
+
+    /// The row that the account leaves behind.
+    pub(super) fn departed(&self) -> AccountRow {
+        let account = Account { id: self.id, ledger: self.ledger, ..Account::default() };
+        AccountRow { residence: Residence::Departed, ..AccountRow::new(account, self.version) }
+    }
+
+    pub(super) fn standing(&self) -> Standing {
+        match self.residence {
+            Residence::Departed => Standing::Departed,
+            _ if self.has_posted => Standing::Posted,
+            _ => Standing::Unused,
+        }
+    }
+
+    /// Whether a row from outside can be in a shard: only ordinary accounts move, and they take their money along.
+    pub(super) fn is_possible(&self, map: &ShardMap) -> bool {
+        let can_move = || map.shard_of(self.id).is_some() && !map.layout.is_reserved(self.id);
+        match self.residence {
+            Residence::Native => true,
+            Residence::Guest => can_move(),
+            Residence::Departed => can_move() && self.balances == Balances::default(),
+        }
+    }
+
+    /// Whether it is the row of this account, and the account is here.
+    fn is_live(&self, account: AccountId) -> bool {
+        self.id == account && self.residence != Residence::Departed
     }
 
     /// The account, as clients see it.
@@ -146,7 +216,7 @@ impl AccountRow {
 
     /// Adds the row to a digest, except for derived data.
     pub(crate) fn digest(&self, shard: ShardId, position: u32, sum: &mut DigestSum) {
-        sum.row(b'a', &[&self.account(), &shard, &position, &self.has_posted]);
+        sum.row(b'a', &[&self.account(), &shard, &position, &self.standing()]);
     }
 }
 
@@ -155,28 +225,11 @@ impl AccountRow {
 pub(super) const CHUNK: usize = 32;
 
 impl Shards {
-    fn insert(&mut self, id: ShardId, account: Account, version: Slot) -> AccountRef {
-        assert!(!has_id(self, id, account.id), "an account is created only once");
-        let is_reserved = self.is_reserved(account.id);
-        let shard = self.own.get_mut(id).expect("accounts are created in the shards of this group");
-        let position = shard.accounts.push(AccountRow::new(account, version));
-        let position = u32::try_from(position).expect("a shard has fewer than 2^32 accounts");
-        shard.is_opened |= is_reserved;
-        self.accounts += 1;
-        let place = AccountRef { shard: id, position };
-        if is_reserved {
-            self.reserved += 1;
-        } else {
-            self.index.insert(&account.id, place.number());
-        }
-        place
-    }
-
     /// Creates an account whose id is [`NotFound`](Lookup::NotFound), in the entry at `slot`.
     pub(crate) fn create(&mut self, account: Account, slot: Slot) {
         let shard = self.map.shard_of(account.id).expect("an id that was not found belongs to a shard of this group");
         self.add_ledger(account.ledger);
-        self.insert(shard, account, slot.next());
+        insert(self, shard, account, slot.next());
     }
 
     /// Looks up pairs of accounts. Makes memory fetch the data for all of them at the same time.
@@ -189,17 +242,17 @@ impl Shards {
         let ends = |row: &AccountRow| row.balances.debits_pending as u64 | u64::from(row.busy); // One in each cache line.
         black_box(likely.iter().flatten().fold(0, |all, place| all | ends(self.row(*place))));
         let lookup = |at: usize| match likely[at] {
-            Some(place) if self.row(place).id == accounts[at] => Lookup::Local(place),
+            Some(place) if self.row(place).is_live(accounts[at]) => Lookup::Local(place),
             _ => self.lookup(accounts[at]),
         };
         found.extend((0..pairs.len()).map(|pair| [lookup(2 * pair), lookup(2 * pair + 1)]));
     }
 
     pub(super) fn place(&self, account: AccountId) -> Option<AccountRef> {
-        // The index also has the accounts of shards that have left, or are arriving.
+        // The index also has departed rows, and the accounts of shards that have left, or are arriving.
         let is = |number| {
             let place = AccountRef::of_number(number);
-            self.own.get(place.shard).is_some_and(|shard| shard.has_at(place.position, account))
+            self.own.get(place.shard).and_then(|shard| shard.at(place.position)).is_some_and(|row| row.is_live(account))
         };
         self.index.find(&account, is).map(AccountRef::of_number)
     }
@@ -209,8 +262,10 @@ impl Shards {
         if let Some(place) = self.place(account) {
             return Lookup::Local(place);
         }
-        match self.map.shard_of(account) {
-            Some(shard) if self.own.has(shard) => Lookup::NotFound,
+        let has_left =
+            |shard: &Shard| planted!(Bug::DepartedIsMissing => false, else shard.tenants.away.contains(&account));
+        match self.map.shard_of(account).map(|shard| self.own.get(shard)) {
+            Some(Some(shard)) if !has_left(shard) => Lookup::NotFound,
             Some(_) => Lookup::Remote,
             None => Lookup::Unowned,
         }
@@ -234,17 +289,17 @@ impl Shards {
         self.row_mut(place).version = slot.next();
     }
 
-    /// The number of accounts, including reserved ones.
+    /// The number of accounts, including reserved ones, but not those that have left.
     pub(crate) fn accounts(&self) -> usize {
-        self.accounts
+        self.accounts.all
     }
 
     /// The number of accounts that clients can use.
     pub(crate) fn opened(&self) -> u64 {
-        (self.accounts - self.reserved) as u64
+        self.accounts.opened as u64
     }
 
-    /// All accounts from `place` on, shard by shard, in the order of creation.
+    /// All rows from `place` on, including departed ones, shard by shard, in the order of creation.
     pub(crate) fn accounts_from(&self, place: AccountRef) -> impl Iterator<Item = (AccountRef, &AccountRow)> {
         self.own.iter().skip_while(move |(id, _)| *id < place.shard).flat_map(move |(id, shard)| {
             let start = if id == place.shard { place.position } else { 0 };
@@ -254,15 +309,56 @@ impl Shards {
     }
 }
 
+fn insert(shards: &mut Shards, id: ShardId, account: Account, version: Slot) {
+    assert!(!has_id(shards, id, account.id), "an account is created only once");
+    push(shards, id, AccountRow::new(account, version));
+}
+
+/// Appends a row to a shard that has none of its account.
+pub(super) fn push(shards: &mut Shards, id: ShardId, row: AccountRow) -> AccountRef {
+    let (account, is_reserved) = (row.id, shards.is_reserved(row.id));
+    let shard = shards.own.get_mut(id).expect("accounts are created in the shards of this group");
+    let is_live = row.residence != Residence::Departed;
+    shards.accounts.all += usize::from(is_live);
+    shards.accounts.opened += usize::from(is_live && !is_reserved);
+    shard.tenants.add(&shards.map, id, &row);
+    let position = u32::try_from(shard.accounts.push(row)).expect("a shard has fewer than 2^32 accounts");
+    shard.is_opened |= is_reserved;
+    let place = AccountRef { shard: id, position };
+    if !is_reserved {
+        shards.index.insert(&account, place.number());
+    }
+    place
+}
+
+/// The row of an account in a shard of this group, even if the account has left.
+pub(super) fn row_in(shards: &Shards, id: ShardId, account: AccountId) -> Option<AccountRef> {
+    let shard = shards.own.get(id)?;
+    let is = |number| {
+        let place = AccountRef::of_number(number);
+        place.shard == id && shard.has_at(place.position, account)
+    };
+    shards.index.find(&account, is).map(AccountRef::of_number)
+}
+
 impl Shard {
     /// Its accounts, without the reserved one.
     pub(super) fn opened(&self) -> u64 {
-        (self.accounts.len() - usize::from(self.is_opened)) as u64
+        (self.live() - usize::from(self.is_opened)) as u64
     }
 
-    /// Whether an account is at this position.
+    /// Its accounts, with the reserved one.
+    pub(super) fn live(&self) -> usize {
+        self.accounts.len() - self.tenants.departed
+    }
+
+    fn at(&self, position: u32) -> Option<&AccountRow> {
+        ((position as usize) < self.accounts.len()).then(|| self.accounts.at(position as usize))
+    }
+
+    /// Whether the row at this position is that of an account, even if it has left.
     pub(super) fn has_at(&self, position: u32, account: AccountId) -> bool {
-        (position as usize) < self.accounts.len() && self.accounts.at(position as usize).id == account
+        self.at(position).is_some_and(|row| row.id == account)
     }
 }
 
@@ -306,9 +402,9 @@ impl AccountsSnapshot {
     }
 }
 
-/// A row of a snapshot: the shard, the account, and whether any transfer was posted there. Within a shard, rows are in
+/// A row of a snapshot: the shard, the account, and its standing. Within a shard, rows are in
 /// the order of creation.
-pub(crate) type SnapshotRow = (ShardId, Account, bool);
+pub(crate) type SnapshotRow = (ShardId, Account, Standing);
 
 impl Rows for AccountsSnapshot {
     fn parts(&self) -> usize {
@@ -322,7 +418,7 @@ impl Rows for AccountsSnapshot {
     fn encode(&self, part: usize, row: usize, out: &mut Vec<u8>) {
         let (shard, rows) = &self.shards[part];
         let row = rows.at(row);
-        (*shard, row.account(), row.has_posted).encode(out);
+        (*shard, row.account(), row.standing()).encode(out);
     }
 
     fn digest(&self, part: usize, row: usize, sum: &mut DigestSum) {
@@ -350,7 +446,7 @@ pub(super) fn open(shards: &mut Shards, genesis: &Genesis) {
                 let id = AccountId(number);
                 let shard = genesis.map.shard_of(id).expect("in hash mode every id has a shard");
                 if shards.own().has(shard) {
-                    shards.insert(shard, Account { id, ..model }, Slot(0));
+                    insert(shards, shard, Account { id, ..model }, Slot(0));
                 }
             }
         }
@@ -359,7 +455,7 @@ pub(super) fn open(shards: &mut Shards, genesis: &Genesis) {
                 // In range mode there is one range per shard. Configuration loading checks that they are disjoint.
                 let range = ranges[usize::from(shard.0)];
                 for number in range.first.0.max(1)..=range.last.0.min(u128::from(genesis.accounts)) {
-                    shards.insert(shard, Account { id: AccountId(number), ..model }, Slot(0));
+                    insert(shards, shard, Account { id: AccountId(number), ..model }, Slot(0));
                 }
             }
         }
@@ -369,22 +465,22 @@ pub(super) fn open(shards: &mut Shards, genesis: &Genesis) {
         let accounts = shards.own.get(shard).map_or(0, |shard| shard.accounts.len()) as u128;
         let debits = accounts.checked_mul(genesis.initial_balance);
         let debits_posted = debits.expect("the opening balances of a shard fit 128 bits");
-        shards.insert(shard, Account { id, ledger: 1, code: 1, debits_posted, ..Account::default() }, Slot(0));
+        insert(shards, shard, Account { id, ledger: 1, code: 1, debits_posted, ..Account::default() }, Slot(0));
     }
 }
 
 /// Loads the next row of a snapshot, taken before `slot`, and adds it to a digest.
 pub(crate) fn load(shards: &mut Shards, row: SnapshotRow, slot: Slot, sum: &mut DigestSum) -> Result<(), Fault> {
-    let (shard, account, has_posted) = row;
+    let (shard, account, standing) = row;
     if !shards.own().has(shard) {
         return Err("an account in a shard of another group");
     }
-    if shards.map.shard_of(account.id) != Some(shard) || has_id(shards, shard, account.id) {
-        return Err("an account in another shard than its own, or twice");
+    let row = AccountRow::stored(&shards.map, shard, (account, standing), slot);
+    let is_twice = standing != Standing::Departed && has_id(shards, shard, account.id);
+    if !row.is_possible(&shards.map) || is_twice || row_in(shards, shard, account.id).is_some() {
+        return Err("an account in a shard that cannot have it, or twice");
     }
-    let place = shards.insert(shard, account, slot);
-    let row = shards.row_mut(place);
-    row.has_posted = has_posted;
-    row.digest(shard, place.position, sum);
+    let place = push(shards, shard, row);
+    shards.row(place).digest(shard, place.position, sum);
     Ok(())
 }

@@ -4,25 +4,33 @@
 //! Machines", 2005). For each round it takes an [`Image`], which shares its chunks with the shard. What has changed since the
 //! round before is in the chunks that the two images do not share. So finding it takes a comparison of pointers, and
 //! requests only pay for copying a chunk at its first change (hazard G21).
+//!
+//! The accounts of an account move, with their pending transfers, are few. They are gathered into a shard of their own once they
+//! are frozen, which is then copied in the same way.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use super::accounts::{self, AccountRow};
+use super::accounts::{self, AccountRow, Residence, Standing};
 use super::keys::KeySums;
+use super::moves::Cargo;
 use super::pending::{self, PendingRow};
 use super::sorted::{self, Cursor, Piece};
+use super::tenants;
 use super::{AccountRef, Shard, Shards};
 use crate::collections::arena::Frozen;
-use crate::ids::{ShardId, Slot};
+use crate::ids::{AccountId, ShardId, Slot};
 use crate::ledger::digest::DigestSum;
+use crate::ledger::history::residents::Stay;
 use crate::ledger::section::{Fault, Rows};
 use crate::message::command::Capacity;
-use crate::message::moves::{HistoryCursor, ShardSummary};
-use crate::model::{Account, Key, Value};
+use crate::message::moves::{AccountMove, MOVED_ACCOUNTS_LIMIT, MOVED_HOLDS_LIMIT, ShardSummary};
+use crate::model::{Account, Key, Sides, Value};
+use crate::placement::guests::{GUESTS_LIMIT, Hosts};
+use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
-use crate::wire::codec::{Encode, wire_enum};
+use crate::wire::codec::{Encode, wire_enum, wire_struct};
 
 /// Shared chunks that are skipped in one step.
 const SKIP: usize = 64;
@@ -30,18 +38,59 @@ const SKIP: usize = 64;
 /// The new state of a row.
 #[derive(Clone)]
 pub(crate) enum TableRow {
-    /// The position of an account, the account, and whether any transfer was posted there.
-    Account((u32, Account, bool)),
+    /// The position of an account, the account, and its standing.
+    Account((u32, Account, Standing)),
     /// A key, and its value unless it is deleted.
     Key((Key, Option<Value>)),
     /// The position of a pending transfer, and its row.
     Pending((u64, PendingRow)),
+    /// Comes before all other rows, including those of the history. In a move of accounts it may come again, and empties the tables.
+    Manifest(Manifest),
 }
-wire_enum!(TableRow { 1 => Account, 2 => Key, 3 => Pending });
+wire_enum!(TableRow { 1 => Account, 2 => Key, 3 => Pending, 4 => Manifest });
+
+/// What the layout does not tell about the contents of a move. It is not sent for a shard without moved accounts.
+#[derive(Clone, Default, Eq, PartialEq)]
+pub(crate) struct Manifest {
+    /// The accounts of an account move, or the guests of a shard; sorted, each with its shard at the target.
+    hosts: Vec<(AccountId, ShardId)>,
+    /// The crossings of a shard.
+    pub(super) crossings: u64,
+}
+wire_struct!(Manifest { hosts, crossings });
+
+impl Manifest {
+    fn of(shards: &Shards, cargo: Cargo<'_>) -> Manifest {
+        match cargo {
+            Cargo::Shard(id) => {
+                let list = tenants::guests(shards, id).expect("only the group of a shard copies it");
+                Manifest {
+                    hosts: list.accounts.iter().map(|guest| (*guest, id)).collect(),
+                    crossings: list.of.guests.crossings,
+                }
+            }
+            Cargo::Accounts(all) => {
+                Manifest { hosts: all.iter().map(|it| (it.account, it.host)).collect(), crossings: 0 }
+            }
+        }
+    }
+
+    /// Whether it can be that of the copy of shard `id`, or of accounts.
+    fn is_possible(&self, map: &ShardMap, id: ShardId) -> bool {
+        let is_of_accounts = id == ShardId::NONE;
+        let can_move = |(account, host): &(AccountId, ShardId)| {
+            let is_host = |birth| is_of_accounts || (*host == id && birth != id);
+            map.shard_of(*account).is_some_and(is_host) && !map.layout.is_reserved(*account)
+        };
+        self.hosts.len() <= if is_of_accounts { MOVED_ACCOUNTS_LIMIT } else { GUESTS_LIMIT }
+            && self.hosts.is_sorted_by(|one, next| one.0 < next.0)
+            && self.hosts.iter().all(can_move)
+    }
+}
 
 impl TableRow {
     fn account(position: usize, row: &AccountRow) -> TableRow {
-        TableRow::Account((position as u32, row.account(), row.has_posted))
+        TableRow::Account((position as u32, row.account(), row.standing()))
     }
 }
 
@@ -68,12 +117,14 @@ impl Sums {
 
     /// Leaves out the user, whose number differs between groups.
     fn replace_pending(&mut self, position: u64, old: Option<&PendingRow>, new: &PendingRow) {
-        old.into_iter().for_each(|old| self.removed.row(b'u', &[&position, &old.pending, &old.look_at]));
-        self.added.row(b'u', &[&position, &new.pending, &new.look_at]);
+        old.into_iter().for_each(|old| self.removed.row(b'u', &[&position, &old.pending, &old.look_at, &old.is_gone]));
+        self.added.row(b'u', &[&position, &new.pending, &new.look_at, &new.is_gone]);
     }
 
-    fn summary(&self, accounts: usize, keys: KeySums, pending: u64) -> ShardSummary {
-        let digest = self.added.total().wrapping_sub(self.removed.total()).wrapping_add(keys.digest);
+    fn summary(&self, manifest: &Manifest, accounts: usize, keys: KeySums, pending: u64) -> ShardSummary {
+        let mut added = self.added.clone();
+        added.row(b'M', &[manifest]);
+        let digest = added.total().wrapping_sub(self.removed.total()).wrapping_add(keys.digest);
         let differences = self.differences.iter().filter(|(_, sum)| **sum != 0).map(|(ledger, sum)| (*ledger, *sum));
         ShardSummary { accounts: accounts as u64, keys: keys.len, pending, digest, differences: differences.collect() }
     }
@@ -90,7 +141,7 @@ struct Image {
 
 impl Image {
     fn of(shard: &mut Shard) -> Image {
-        let Shard { accounts, is_opened: _, keys, key_sums, pending, since: _ } = shard;
+        let Shard { accounts, is_opened: _, keys, key_sums, pending, tenants: _, stay: _ } = shard;
         Image {
             accounts: accounts.freeze(),
             pending: pending.freeze(),
@@ -105,6 +156,7 @@ impl Image {
 #[derive(Clone, Default)]
 pub(crate) struct Changes {
     id: ShardId,
+    manifest: Manifest,
     old: Image,
     new: Image,
     accounts: usize,
@@ -114,15 +166,27 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// Begins a round with an image of a shard.
+    /// Begins a round with an image of a shard, or of accounts if they are frozen. Returns the manifest, if the target needs it.
     ///
     /// # Panics
-    /// If the shard belongs to another group, or the last round is unfinished.
-    pub(crate) fn begin(&mut self, shards: &mut Shards, id: ShardId) {
+    /// If the cargo belongs to another group, or the last round is unfinished.
+    pub(crate) fn begin(&mut self, shards: &mut Shards, cargo: Cargo<'_>, is_frozen: bool) -> Option<TableRow> {
         assert_eq!(self.rows_left(), 0, "a round is sent completely before the next one");
-        let new = Image::of(shards.own.get_mut(id).expect("only the group of a shard copies it"));
-        self.old = std::mem::replace(&mut self.new, new);
-        (self.id, self.accounts, self.pending, self.keys) = (id, 0, 0, Default::default());
+        let manifest = Manifest::of(shards, cargo);
+        let mut is_needed = manifest != self.manifest;
+        (self.id, self.old, self.new) = match cargo {
+            Cargo::Shard(id) => {
+                let new = Image::of(shards.own.get_mut(id).expect("only the group of a shard copies it"));
+                (id, std::mem::take(&mut self.new), new)
+            }
+            Cargo::Accounts(all) => {
+                (self.sums, is_needed) = (Sums::default(), is_needed || is_frozen);
+                let new = is_frozen.then(|| Image::of(&mut ShardCopy::gather(shards, all).shard));
+                (ShardId::NONE, Image::default(), new.unwrap_or_default())
+            }
+        };
+        (self.manifest, self.accounts, self.pending, self.keys) = (manifest, 0, 0, Default::default());
+        is_needed.then(|| TableRow::Manifest(self.manifest.clone()))
     }
 
     /// An estimate of the rows that this round has yet to examine; 0 exactly at its end.
@@ -152,7 +216,7 @@ impl Changes {
         let (old, new) = (&self.old.accounts, &self.new.accounts);
         let position = advance(old, new, &mut self.accounts)?;
         let (old, new) = ((position < old.len()).then(|| old.at(position)), new.at(position));
-        let is_same = |old: &AccountRow| (old.account(), old.has_posted) == (new.account(), new.has_posted);
+        let is_same = |old: &AccountRow| (old.account(), old.standing()) == (new.account(), new.standing());
         if planted!(Bug::ChangesLeftOut => old.is_some(), else old.is_some_and(is_same)) {
             return None;
         }
@@ -177,14 +241,14 @@ impl Changes {
     /// If the round is unfinished.
     pub(crate) fn summary(&self) -> ShardSummary {
         assert_eq!(self.rows_left(), 0, "the sums are those of the image at the end of its round");
-        self.sums.summary(self.new.accounts.len(), self.new.key_sums, self.new.pending.len() as u64)
+        self.sums.summary(&self.manifest, self.new.accounts.len(), self.new.key_sums, self.new.pending.len() as u64)
     }
 }
 
 /// Shows what has been sent.
 impl fmt::Debug for Changes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let digest = self.sums.summary(0, self.new.key_sums, 0).digest;
+        let digest = self.sums.summary(&self.manifest, 0, self.new.key_sums, 0).digest;
         f.debug_struct("Changes").field("rows_left", &self.rows_left()).field("digest", &digest).finish()
     }
 }
@@ -200,23 +264,60 @@ fn advance<T, const CHUNK: usize>(old: &Frozen<T, CHUNK>, new: &Frozen<T, CHUNK>
     Some(position)
 }
 
-/// The target's side: the tables of a shard that is arriving. No operation finds them (hazard G16).
+/// The target's side: the tables of a shard, or of accounts, that are arriving. No operation finds them (hazard G16).
 #[derive(Clone)]
 pub(crate) struct ShardCopy {
+    /// [`ShardId::NONE`] for accounts.
     pub(super) id: ShardId,
+    pub(super) manifest: Manifest,
     pub(super) shard: Shard,
     sums: Sums,
 }
 
 impl ShardCopy {
-    /// An empty copy, whose rows of the history begin at `since`.
-    pub(crate) fn new(shards: &Shards, id: ShardId, since: HistoryCursor) -> ShardCopy {
-        ShardCopy { id, shard: Shard::new(shards.seed, &shards.map, since), sums: Sums::default() }
+    /// An empty copy, whose rows of the history have this stay.
+    pub(crate) fn new(shards: &Shards, id: ShardId, stay: Stay) -> ShardCopy {
+        ShardCopy {
+            id,
+            manifest: Manifest::default(),
+            shard: Shard::new(shards.seed, &shards.map, stay),
+            sums: Sums::default(),
+        }
     }
 
-    /// Where its rows begin in this group's history.
-    pub(crate) fn since(&self) -> HistoryCursor {
-        self.shard.since
+    /// The copy that the target gets of some accounts of this group.
+    ///
+    /// # Panics
+    /// If one of them is not here.
+    pub(super) fn gather(shards: &Shards, accounts: &[AccountMove]) -> ShardCopy {
+        let mut copy = ShardCopy::new(shards, ShardId::NONE, Stay::default());
+        copy.manifest = Manifest::of(shards, Cargo::Accounts(accounts));
+        for (position, AccountMove { account, .. }) in (0..).zip(accounts) {
+            let row = shards.row(shards.place(*account).expect("an account stays until its move is committed"));
+            copy.sums.replace_account(ShardId::NONE, position, None, row);
+            copy.shard.accounts.push(row.clone());
+            for row in tenants::holds(shards, *account, usize::MAX).into_iter().map(|row| row.taken_by(*account)) {
+                planted!(Bug::HoldsStay => if !row.is_open() { continue }, else {});
+                copy.sums.replace_pending(copy.shard.pending.len(), None, &row);
+                copy.shard.pending.insert(row);
+            }
+        }
+        copy
+    }
+
+    /// The stay of its rows in this group's history.
+    pub(crate) fn stay(&self) -> Stay {
+        self.shard.stay
+    }
+
+    /// The accounts of an account move, or the guests of a shard; sorted, each with its shard.
+    pub(crate) fn hosts(&self) -> &[(AccountId, ShardId)] {
+        &self.manifest.hosts
+    }
+
+    /// Whether the rows of an account may come with it.
+    pub(crate) fn covers(&self, map: &ShardMap, account: AccountId) -> bool {
+        map.shard_of(account) == Some(self.id) || self.hosts().host(account).is_some()
     }
 
     /// Takes in a row, in the entry at `slot`.
@@ -225,10 +326,21 @@ impl ShardCopy {
     /// If it belongs to another shard, or does not fit the rows before.
     pub(crate) fn import(&mut self, shards: &mut Shards, row: TableRow, slot: Slot) -> Result<(), Fault> {
         match row {
-            TableRow::Account((position, account, has_posted)) => {
-                let mut row = AccountRow::new(account, slot.next());
-                row.has_posted = has_posted;
+            TableRow::Manifest(manifest) => {
+                let is_empty =
+                    self.shard.accounts.len() == 0 && self.shard.key_sums.len == 0 && self.shard.pending.len() == 0;
+                if !manifest.is_possible(&shards.map, self.id) || !(is_empty || self.id == ShardId::NONE) {
+                    return Err("a manifest that is impossible, or late");
+                }
+                *self = ShardCopy { manifest, ..ShardCopy::new(shards, self.id, self.stay()) };
+                Ok(())
+            }
+            TableRow::Account((position, account, standing)) => {
+                let row = AccountRow::stored(&shards.map, self.id, (account, standing), slot.next());
                 self.import_account(shards, position, row)
+            }
+            TableRow::Pending((position, row)) if self.id == ShardId::NONE && !self.takes_hold(position, &row) => {
+                Err("a pending transfer of another account, or too many")
             }
             TableRow::Key((key, _)) if shards.map.shard_of_key(&key) != self.id => Err("a key of another shard"),
             TableRow::Key((key, value)) => {
@@ -246,10 +358,28 @@ impl ShardCopy {
         }
     }
 
+    /// Whether a row can be one that an account of this copy takes along.
+    fn takes_hold(&self, position: u64, row: &PendingRow) -> bool {
+        let is_own = row.sides().any(|(_, account)| self.hosts().host(account).is_some());
+        is_own && row.pending.sides != Sides::Both && position < MOVED_HOLDS_LIMIT as u64
+    }
+
     fn import_account(&mut self, shards: &mut Shards, position: u32, row: AccountRow) -> Result<(), Fault> {
-        let (shard, id) = (&mut self.shard, row.id);
+        let (shard, id, hosts) = (&mut self.shard, row.id, &self.manifest.hosts);
+        let is_announced = match self.id {
+            ShardId::NONE => {
+                row.residence == Residence::Guest && hosts.get(position as usize).is_some_and(|it| it.0 == id)
+            }
+            _ => (row.residence == Residence::Guest) == hosts.host(id).is_some(),
+        };
+        if !is_announced || !row.is_possible(&shards.map) {
+            return Err("an account that does not belong to the copy");
+        }
         if shard.has_at(position, id) {
             let old = shard.accounts.at_mut(position as usize);
+            if old.residence != row.residence {
+                return Err("an account that has moved while its shard did");
+            }
             self.sums.replace_account(self.id, position, Some(old), &row);
             *old = row;
             return Ok(());
@@ -260,15 +390,17 @@ impl ShardCopy {
             place.shard == self.id && shard.has_at(place.position, id)
         };
         let is_twice = if is_reserved { shard.is_opened } else { shards.index.find(&id, is_copied).is_some() };
-        if is_twice || position as usize != shard.accounts.len() || shards.map.shard_of(id) != Some(self.id) {
-            return Err("an account of another shard, twice, or out of order");
+        if is_twice || position as usize != shard.accounts.len() {
+            return Err("an account twice, or out of order");
         }
         // An account that was here before still has its entry, because its position never changes.
         let number = AccountRef { shard: self.id, position }.number();
-        if !is_reserved && shards.index.find(&id, |known| known == number).is_none() {
+        let is_indexed = !is_reserved && self.id != ShardId::NONE;
+        if is_indexed && shards.index.find(&id, |known| known == number).is_none() {
             shards.index.insert(&id, number);
         }
         shard.is_opened |= is_reserved;
+        shard.tenants.add(&shards.map, self.id, &row);
         self.sums.replace_account(self.id, position, None, &row);
         shard.accounts.push(row);
         Ok(())
@@ -286,7 +418,7 @@ impl ShardCopy {
 
     /// What it contains.
     pub(crate) fn summary(&self) -> ShardSummary {
-        self.sums.summary(self.shard.accounts.len(), self.shard.key_sums, self.shard.pending.len())
+        self.sums.summary(&self.manifest, self.shard.accounts.len(), self.shard.key_sums, self.shard.pending.len())
     }
 
     /// Adds all its rows to a digest.
@@ -295,11 +427,12 @@ impl ShardCopy {
     }
 }
 
-/// The copies in a snapshot. A row is the shard, and a [`TableRow`].
+/// The copies in a snapshot. A row is the number of the stay, and a [`TableRow`].
 #[derive(Default)]
-pub(crate) struct CopiesSnapshot(Vec<(ShardId, Part)>);
+pub(crate) struct CopiesSnapshot(Vec<(u64, Part)>);
 
 enum Part {
+    Manifest(Manifest),
     Accounts(Frozen<AccountRow, { accounts::CHUNK }>),
     Pending(Frozen<PendingRow, { pending::CHUNK }>),
     Keys(Arc<Piece>),
@@ -309,9 +442,10 @@ impl CopiesSnapshot {
     /// Adds the current rows of a copy.
     pub(crate) fn add(&mut self, copy: &mut ShardCopy) {
         let Image { accounts, pending, keys, key_sums: _ } = Image::of(&mut copy.shard);
-        let parts =
-            [Part::Accounts(accounts), Part::Pending(pending)].into_iter().chain(keys.into_iter().map(Part::Keys));
-        self.0.extend(parts.map(|part| (copy.id, part)));
+        let parts = [Part::Manifest(copy.manifest.clone()), Part::Accounts(accounts), Part::Pending(pending)]
+            .into_iter()
+            .chain(keys.into_iter().map(Part::Keys));
+        self.0.extend(parts.map(|part| (copy.stay().number, part)));
     }
 }
 
@@ -322,6 +456,7 @@ impl Rows for CopiesSnapshot {
 
     fn len(&self, part: usize) -> usize {
         match &self.0[part].1 {
+            Part::Manifest(_) => 1,
             Part::Accounts(rows) => rows.len(),
             Part::Pending(rows) => rows.len(),
             Part::Keys(rows) => rows.len(),
@@ -329,12 +464,13 @@ impl Rows for CopiesSnapshot {
     }
 
     fn encode(&self, part: usize, row: usize, out: &mut Vec<u8>) {
-        let (shard, rows) = &self.0[part];
+        let (stay, rows) = &self.0[part];
         let row = match rows {
+            Part::Manifest(manifest) => TableRow::Manifest(manifest.clone()),
             Part::Accounts(rows) => TableRow::account(row, rows.at(row)),
             Part::Pending(rows) => TableRow::Pending((row as u64, rows.at(row).clone())),
             Part::Keys(rows) => TableRow::Key((rows[row].key.clone(), Some(rows[row].value.clone()))),
         };
-        (shard, row).encode(out);
+        (stay, row).encode(out);
     }
 }

@@ -18,6 +18,7 @@ pub(crate) mod post;
 pub(crate) mod reserve;
 pub(crate) mod scope;
 mod sorted;
+pub(crate) mod tenants;
 pub(crate) mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,8 +28,8 @@ use crate::collections::table::Index;
 use crate::ids::{GroupId, ShardId, Slot};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::genesis::Genesis;
+use crate::ledger::history::residents::Stay;
 use crate::ledger::section::Row;
-use crate::message::moves::HistoryCursor;
 use crate::placement::layout::SHARDS_LIMIT;
 use crate::placement::map::ShardMap;
 use crate::time::Date;
@@ -36,10 +37,11 @@ use crate::wire::codec::wire_struct;
 use accounts::{AccountRow, AccountsSnapshot, CHUNK};
 use flows::Flow;
 use keys::{KeySums, KeysSnapshot};
-use moves::Closing;
+use moves::{Closing, Leaving};
 use own::OwnShards;
 use pending::{PendingSnapshot, PendingTransfers};
 use sorted::Sorted;
+use tenants::{StayRow, Stays, Tenants};
 use versions::Versions;
 
 /// A reference to an account of this group.
@@ -47,7 +49,7 @@ use versions::Versions;
 pub(crate) struct AccountRef {
     /// Its shard.
     pub(crate) shard: ShardId,
-    /// Its position in the shard, in the order of creation. It never changes.
+    /// Its position in the shard, in the order of creation or arrival. It never changes.
     pub(crate) position: u32,
 }
 wire_struct!(AccountRef { shard, position });
@@ -74,17 +76,19 @@ struct Shard {
     keys: Sorted,
     key_sums: KeySums,
     pending: PendingTransfers,
-    /// Where its rows begin in this group's history. Earlier ones are left from an earlier stay, or a cancelled move.
-    since: HistoryCursor,
+    /// Derived from the accounts.
+    tenants: Tenants,
+    /// Which rows of this group's history are its own. Others are left from an earlier stay, or a cancelled move.
+    stay: Stay,
 }
 
 impl Shard {
     /// An empty shard of a cluster with `map`. `seed` is for the hash tables.
-    fn new(seed: u64, map: &ShardMap, since: HistoryCursor) -> Shard {
+    fn new(seed: u64, map: &ShardMap, stay: Stay) -> Shard {
         // The fewer shards, the larger each may get.
         let parts = (PENDING_PARTS / map.owners.len()).next_power_of_two();
         let (keys, key_sums, pending) = (Sorted::default(), KeySums::default(), PendingTransfers::new(seed, parts));
-        Shard { accounts: Arena::new(), is_opened: false, keys, key_sums, pending, since }
+        Shard { accounts: Arena::new(), is_opened: false, keys, key_sums, pending, tenants: Tenants::default(), stay }
     }
 }
 
@@ -101,12 +105,10 @@ pub(crate) struct Shards {
     /// Exact for the shards of this group. For the others, it has the founding and this group's own moves.
     map: ShardMap,
     own: OwnShards,
-    /// The number of accounts, including reserved ones.
-    accounts: usize,
-    /// The number of reserved accounts.
-    reserved: usize,
-    /// The shards that are about to leave.
-    closing: BTreeMap<ShardId, Closing>,
+    accounts: AccountCounts,
+    /// The shards and accounts that are about to leave.
+    closing: BTreeMap<Leaving, Closing>,
+    stays: Stays,
     /// Maps account ids to [`AccountRef`]s.
     index: Index<{ AccountRef::BITS }>,
     keys: KeySums,
@@ -119,9 +121,19 @@ pub(crate) struct Shards {
     seed: u64,
 }
 
+/// The numbers of a group's accounts, without those that have left.
+#[derive(Clone, Copy, Default)]
+struct AccountCounts {
+    /// Including the reserved ones.
+    all: usize,
+    /// Those that clients can use.
+    opened: usize,
+}
+
 /// The data of a group in a snapshot.
 pub(crate) struct ShardsSnapshot {
     pub(crate) accounts: AccountsSnapshot,
+    pub(crate) stays: Vec<StayRow>,
     pub(crate) keys: KeysSnapshot,
 
     pub(crate) pendings: PendingSnapshot,
@@ -140,27 +152,27 @@ impl Shards {
         shards
     }
 
-    /// The shards that the map gives to a group, empty. `arrived` says where the history of those begins that have moved
+    /// The shards that the map gives to a group, empty. `arrived` has the stays of those that have moved
     /// here. All versions are `since`, as if everything had changed right before that slot.
     pub(crate) fn empty(
         seed: u64,
         group: GroupId,
         map: ShardMap,
-        arrived: &[(ShardId, HistoryCursor)],
+        arrived: &[(ShardId, Stay)],
         since: Slot,
         parts: usize,
     ) -> Shards {
-        let shard = |owner: &GroupId| (*owner == group).then(|| Shard::new(seed, &map, HistoryCursor::default()));
+        let shard = |owner: &GroupId| (*owner == group).then(|| Shard::new(seed, &map, Stay::default()));
         let mut own = OwnShards(map.owners.iter().map(shard).collect());
-        for (id, since) in arrived {
-            own.get_mut(*id).into_iter().for_each(|shard| shard.since = *since);
+        for (id, stay) in arrived {
+            own.get_mut(*id).into_iter().for_each(|shard| shard.stay = *stay);
         }
         Shards {
             group,
             own,
-            accounts: 0,
-            reserved: 0,
+            accounts: AccountCounts::default(),
             closing: BTreeMap::new(),
+            stays: Stays::default(),
             map,
             index: Index::new(seed, parts),
             keys: KeySums::default(),
@@ -194,6 +206,7 @@ impl Shards {
         let mut sum = DigestSum::default();
         sum.row(b't', &[&self.map.moved(), &self.own.arrived()]);
         sum.add(self.keys.digest);
+        sum.add(self.stays.sum);
         self.own.pending().for_each(|pending| sum.add(pending.sum()));
         sum.total()
     }
@@ -213,8 +226,8 @@ impl Shards {
             map: _,
             own: OwnShards(own),
             accounts: _,
-            reserved: _,
             closing: _,
+            stays,
             index: _,
             keys: _,
             due: _,
@@ -224,6 +237,7 @@ impl Shards {
         } = self;
         ShardsSnapshot {
             accounts: AccountsSnapshot::new(own),
+            stays: stays.snapshot(),
             keys: KeysSnapshot::new(own),
             pendings: PendingSnapshot::new(own),
             flows: flows.iter().map(|(ledger, flow)| (*ledger, *flow)).collect(),
@@ -237,12 +251,13 @@ impl Shards {
 
     /// Asserts the invariants that hold between two entries.
     pub(crate) fn check(&self) {
-        assert!(
-            self.reserved <= self.accounts && self.reserved <= self.own.0.len(),
-            "a shard has one reserved account"
-        );
+        assert!(self.accounts.opened <= self.accounts.all, "reserved accounts count, too");
         self.flows.values().for_each(Flow::check);
         assert!(self.due.len() <= self.own.0.len(), "each shard has at most one next date");
-        assert!(self.closing.keys().all(|shard| self.own.has(*shard)), "only a shard that is here can leave");
+        let is_here = |leaving: &Leaving| match *leaving {
+            Leaving::Shard(shard) => self.own.has(shard),
+            Leaving::Account(account) => self.place(account).is_some(),
+        };
+        assert!(self.closing.keys().all(is_here), "only what is here can leave");
     }
 }

@@ -1,15 +1,61 @@
-//! Closes a moving shard, detaches it from the source, and attaches its copy to the target.
+//! Closes a moving shard or account, detaches a shard from the source, and attaches its copy to the target.
 
 use super::copy::ShardCopy;
 use super::{Shard, Shards};
 use crate::ids::{AccountId, GroupId, ShardId, Term};
 use crate::lsm::StorageTask;
-use crate::message::moves::ShardSummary;
-use crate::model::{Posted, Sides};
-use crate::placement::map::Ownership;
+use crate::message::moves::{AccountMove, ShardSummary};
+use crate::model::{Action, Subject};
+use crate::placement::Share;
+use crate::placement::map::{GuestTally, Ownership};
 use crate::planted::{Bug, planted};
 
-/// What a shard refuses while it is about to leave. Refused requests may be retried.
+/// What a move takes along.
+#[derive(Clone, Copy)]
+pub(crate) enum Cargo<'a> {
+    /// A shard, with its guests.
+    Shard(ShardId),
+    /// Single accounts, sorted.
+    Accounts(&'a [AccountMove]),
+}
+
+impl Cargo<'_> {
+    /// Whether it has an account of this group, or the ids under one that does not exist.
+    pub(crate) fn has(self, shards: &Shards, account: AccountId) -> bool {
+        match self {
+            Cargo::Shard(shard) => shards.locate(account) == Some(shard),
+            Cargo::Accounts(all) => all.binary_search_by_key(&account, |it| it.account).is_ok(),
+        }
+    }
+
+    /// Whether it has an account or a key.
+    pub(crate) fn has_subject(self, shards: &Shards, subject: Subject<'_>) -> bool {
+        match subject {
+            Subject::Account(account) => self.has(shards, account),
+            Subject::Key(key) => matches!(self, Cargo::Shard(shard) if shards.map.shard_of_key(key) == shard),
+        }
+    }
+
+    /// Whether an attempt may use it. It does so even without an effect on an account: it may have found that it exists.
+    pub(crate) fn is_used_by(self, listed: Share<'_>, action: &Action) -> bool {
+        match self {
+            Cargo::Shard(shard) => listed.shards.contains(&shard),
+            Cargo::Accounts(all) => {
+                let mut accounts = action.subjects().filter_map(Subject::account);
+                accounts.any(|account| all.binary_search_by_key(&account, |it| it.account).is_ok())
+            }
+        }
+    }
+}
+
+/// What can be closed.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Leaving {
+    Shard(ShardId),
+    Account(AccountId),
+}
+
+/// What a shard or an account refuses while it is about to leave. Refused requests may be retried.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Closing {
     /// Whatever would wait or come into doubt there.
@@ -24,13 +70,38 @@ impl Shards {
         if self.closing.is_empty() {
             return None;
         }
-        shards.into_iter().filter_map(|shard| self.closing.get(&shard).copied()).max()
+        shards.into_iter().filter_map(|shard| self.closing.get(&Leaving::Shard(shard)).copied()).max()
     }
 
-    /// As [`Shards::closing`], for the shards of accounts.
+    /// As [`closing_of`], for accounts.
+    #[inline]
     pub(crate) fn closing_at<const N: usize>(&self, accounts: [AccountId; N]) -> Option<Closing> {
-        self.closing(accounts.into_iter().filter_map(|account| self.map.shard_of(account)))
+        if self.closing.is_empty() { None } else { closing_of(self, accounts.map(Subject::Account)) }
     }
+}
+
+/// As [`Shards::closing`], for accounts and keys, and their shards.
+pub(crate) fn closing_of<'a>(shards: &Shards, subjects: impl IntoIterator<Item = Subject<'a>>) -> Option<Closing> {
+    if shards.closing.is_empty() {
+        return None;
+    }
+    let closing = |subject| match subject {
+        Subject::Account(account) => {
+            shards.closing.get(&Leaving::Account(account)).copied().or_else(|| shards.closing(shards.locate(account)))
+        }
+        Subject::Key(key) => shards.closing([shards.map.shard_of_key(key)]),
+    };
+    subjects.into_iter().filter_map(closing).max()
+}
+
+/// As [`Shards::closing`], for everything that an attempt [may use](Cargo::is_used_by).
+pub(crate) fn closing_for(shards: &Shards, listed: Share<'_>, action: &Action) -> Option<Closing> {
+    if shards.closing.is_empty() {
+        return None;
+    }
+    let accounts = action.subjects().filter_map(Subject::account);
+    let own = accounts.filter_map(|account| shards.closing.get(&Leaving::Account(account)).copied()).max();
+    own.max(shards.closing(listed.shards.iter().copied()))
 }
 
 /// The term of a shard, if it is in this group.
@@ -38,16 +109,21 @@ pub(crate) fn term(shards: &Shards, shard: ShardId) -> Option<Term> {
     shards.map.ownership(shard).filter(|it| it.owner == shards.group).map(|it| it.term)
 }
 
-/// Closes or opens a shard. Nothing expires in a frozen one (hazard G23).
+/// Closes or opens a shard, or accounts. Nothing expires in a frozen shard (hazard G23).
 ///
 /// # Panics
 /// If the shard belongs to another group.
-pub(crate) fn close(shards: &mut Shards, shard: ShardId, closing: Option<Closing>) {
-    let due = shards.own.get(shard).expect("only the group of a shard closes it").pending.next_due();
-    match closing {
-        Some(closing) => shards.closing.insert(shard, closing),
-        None => shards.closing.remove(&shard),
+pub(crate) fn close(shards: &mut Shards, cargo: Cargo<'_>, closing: Option<Closing>) {
+    let mut set = |leaving| match closing {
+        Some(closing) => shards.closing.insert(leaving, closing),
+        None => shards.closing.remove(&leaving),
     };
+    let shard = match cargo {
+        Cargo::Shard(shard) => shard,
+        Cargo::Accounts(all) => return all.iter().for_each(|it| _ = set(Leaving::Account(it.account))),
+    };
+    set(Leaving::Shard(shard));
+    let due = shards.own.get(shard).expect("only the group of a shard closes it").pending.next_due();
     let Some(due) = due else { return };
     if planted!(Bug::ExpiresWhileFrozen => false, else closing == Some(Closing::Frozen)) {
         shards.due.remove(&(due, shard));
@@ -62,61 +138,60 @@ pub(crate) fn close(shards: &mut Shards, shard: ShardId, closing: Option<Closing
 /// # Panics
 /// If the shard is not frozen.
 pub(crate) fn take(shards: &mut Shards, id: ShardId, target: GroupId, summary: &ShardSummary) -> Option<StorageTask> {
-    let term = Term(term(shards, id).expect("only the group of a shard gives it away").0 + 1);
+    let own = shards
+        .map
+        .ownership(id)
+        .filter(|it| it.owner == shards.group)
+        .expect("only the group of a shard gives it away");
     let counts = (summary.accounts, summary.keys, summary.pending);
     let fits = |shard: &mut Shard| (shard.accounts.len() as u64, shard.key_sums.len, shard.pending.len()) == counts;
     let shard = shards.own.0[usize::from(id.0)].take_if(fits)?;
-    assert_eq!(shards.closing.remove(&id), Some(Closing::Frozen), "only a frozen shard leaves");
-    shards.map.learn([Ownership { shard: id, term, owner: target }]);
+    assert_eq!(shards.closing.remove(&Leaving::Shard(id)), Some(Closing::Frozen), "only a frozen shard leaves");
+    shards.map.learn([Ownership { term: Term(own.term.0.saturating_add(1)), owner: target, ..own }]);
     shard.pending.next_due().map(|due| shards.due.remove(&(due, id)));
-    shards.accounts -= shard.accounts.len();
-    shards.reserved -= usize::from(shard.is_opened);
+    shards.accounts.all -= shard.live();
+    shards.accounts.opened -= shard.opened() as usize;
     shards.keys.sub(shard.key_sums);
+    shards.stays.remove_shard(id);
+    carry_out(shards, summary);
+    Some(StorageTask::free(shard))
+}
+
+/// Takes the money of what has left out of the sums (hazard G26).
+pub(super) fn carry_out(shards: &mut Shards, summary: &ShardSummary) {
     for (ledger, difference) in &summary.differences {
         let flow = shards.flows.entry(*ledger).or_default();
         flow.difference = flow.difference.wrapping_sub(*difference);
         flow.received = flow.received.wrapping_add(*difference);
     }
-    Some(StorageTask::free(shard))
 }
 
-/// Makes a complete copy a shard of this group, at `term`, in a time that does not depend on its size.
+/// Adds the money of what has arrived to the sums.
+pub(super) fn carry_in(shards: &mut Shards, summary: &ShardSummary) {
+    for (ledger, difference) in &summary.differences {
+        let flow = shards.flows.entry(*ledger).or_default();
+        planted!(Bug::SumsNotCarried => continue, else {});
+        flow.difference = flow.difference.wrapping_add(*difference);
+        flow.sent = flow.sent.wrapping_add(*difference);
+    }
+}
+
+/// Makes a complete copy a shard of this group, at `term`, in a time that only depends on its guests.
 ///
 /// # Panics
 /// If the shard is here already, or was at this term or a later one.
 pub(crate) fn put(shards: &mut Shards, copy: ShardCopy, term: Term) {
-    for (ledger, difference) in copy.summary().differences {
-        let flow = shards.flows.entry(ledger).or_default();
-        planted!(Bug::SumsNotCarried => continue, else {});
-        flow.difference = flow.difference.wrapping_add(difference);
-        flow.sent = flow.sent.wrapping_add(difference);
-    }
-    let ShardCopy { id, shard, .. } = copy;
-    assert!(shards.map.learn([Ownership { shard: id, term, owner: shards.group }]), "each move raises the term");
+    carry_in(shards, &copy.summary());
+    let ShardCopy { id, shard, manifest, .. } = copy;
+    let guests = GuestTally { count: shard.tenants.guests.len() as u32, crossings: manifest.crossings };
+    assert!(
+        shards.map.learn([Ownership { shard: id, term, owner: shards.group, guests }]),
+        "each move raises the term"
+    );
+    shard.tenants.guests.iter().for_each(|guest| shards.stays.set(*guest, Some((id, shard.stay))));
     shards.due.extend(shard.pending.next_due().map(|due| (due, id)));
-    shards.accounts += shard.accounts.len();
-    shards.reserved += usize::from(shard.is_opened);
+    shards.accounts.all += shard.live();
+    shards.accounts.opened += shard.opened() as usize;
     shards.keys.add(shard.key_sums);
     assert!(shards.own.0[usize::from(id.0)].replace(shard).is_none(), "a shard belongs to one group");
-}
-
-/// A posted transfer with only those of its sides whose accounts satisfy `counts`; `None` if there are none.
-pub(crate) fn with_sides(posted: Posted, counts: impl Fn(AccountId) -> bool) -> Option<Posted> {
-    let debit = posted.sides != Sides::Credit && counts(posted.transfer.debit);
-    let credit = posted.sides != Sides::Debit && counts(posted.transfer.credit);
-    let sides = match (debit, credit) {
-        (true, true) => Sides::Both,
-        (true, false) => Sides::Debit,
-        (false, true) => Sides::Credit,
-        (false, false) => return None,
-    };
-    Some(Posted { sides, ..posted })
-}
-
-/// The row at `position` of the posted transfers, as far as it counts: a side does if its shard is here, and the row is not
-/// left from an earlier stay or a cancelled move (hazard G24).
-pub(crate) fn counted(shards: &Shards, position: u64, posted: Posted) -> Option<Posted> {
-    planted!(Bug::DepartedRowsCount => return Some(posted), else {});
-    let since = |account| shards.own.since(shards.map.shard_of(account)?);
-    with_sides(posted, |account| since(account).is_some_and(|since| since.posted <= position))
 }

@@ -4,7 +4,7 @@ use super::Shard;
 use super::keys::KeySums;
 use super::pending::PendingTransfers;
 use crate::ids::ShardId;
-use crate::message::moves::HistoryCursor;
+use crate::ledger::history::residents::Stay;
 
 /// The shards by id; `None` for those of other groups.
 #[derive(Clone)]
@@ -21,15 +21,15 @@ impl OwnShards {
         self.iter().next().is_none()
     }
 
-    /// Where the rows of a shard begin in the history, if it is in this group.
-    pub(crate) fn since(&self, shard: ShardId) -> Option<HistoryCursor> {
-        self.get(shard).map(|shard| shard.since)
+    /// The stay of a shard, if it is in this group.
+    pub(crate) fn stay(&self, shard: ShardId) -> Option<Stay> {
+        self.get(shard).map(|shard| shard.stay)
     }
 
-    /// The shards whose rows do not begin with the history, with their beginnings.
-    pub(crate) fn arrived(&self) -> Vec<(ShardId, HistoryCursor)> {
-        let all = self.iter().map(|(id, shard)| (id, shard.since));
-        all.filter(|(_, since)| *since != HistoryCursor::default()).collect()
+    /// The shards that have come by a move, with their stays.
+    pub(crate) fn arrived(&self) -> Vec<(ShardId, Stay)> {
+        let all = self.iter().map(|(id, shard)| (id, shard.stay));
+        all.filter(|(_, stay)| *stay != Stay::default()).collect()
     }
 
     /// The accounts that clients can use in a shard of this group, and the sums over its keys.

@@ -3,6 +3,9 @@
 //! A pending transfer has a permanent row in the shard of each of its accounts (hazard G25), so that a second attempt to end
 //! it learns how it ended. Beginning or ending one locks it, so both rows change by one decision.
 //!
+//! Two accounts of one shard share a row. An account that moves takes its side along, and its host appends a row for it. So a
+//! row is found by its id and side, and a shard may have two rows of a pending transfer.
+//!
 //! **Expiry** is decided only by the date of the debit account's group. If this group owns both accounts, the row ends
 //! at the beginning of an entry, like everything else that expires. Otherwise the group's coordinator begins a separate
 //! transaction ([`Expire`](crate::model::Expire)) that ends both rows. The amount stays reserved until that is decided,
@@ -15,18 +18,25 @@ use super::Shard;
 use super::accounts::SideChange;
 use crate::collections::arena::{Arena, Frozen};
 use crate::collections::table::Table;
-use crate::ids::{ShardId, TxnId};
+use crate::ids::{AccountId, ShardId, TxnId};
 use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::section::{Fault, Rows};
 use crate::ledger::users::UserNumber;
-use crate::lsm::attribute_index::{AttributeIndex, Indexed, RUN};
+use crate::lsm::attribute_index::{AttributeIndex, Indexed, RUN, Wanted};
 use crate::model::{PendingState, PendingTransfer, Sides, Transfer};
 use crate::time::Date;
 use crate::wire::codec::{Encode, to_vec, wire_struct};
 
 /// Rows per chunk, the unit of allocation and of copying after a snapshot.
 pub(super) const CHUNK: usize = 64;
+
+/// One of the two accounts of a pending transfer.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Side {
+    Debit,
+    Credit,
+}
 
 /// A pending transfer with the group's additional data.
 #[derive(Clone, Eq, PartialEq)]
@@ -37,14 +47,16 @@ pub(crate) struct PendingRow {
     pub(crate) look_at: Option<Date>,
     /// The user who reserved the amount.
     pub(crate) by: UserNumber,
+    /// Whether its accounts have left the shard. Then it only keeps its position.
+    pub(crate) is_gone: bool,
 }
-wire_struct!(PendingRow { pending, look_at, by });
+wire_struct!(PendingRow { pending, look_at, by, is_gone });
 
 impl Indexed for &PendingRow {
     type Attribute = Attribute;
 
     fn attributes(&self) -> impl Iterator<Item = Attribute> {
-        self.pending.attributes()
+        self.pending.attributes().filter(|_| !self.is_gone)
     }
 
     fn date(&self) -> Date {
@@ -55,7 +67,29 @@ impl Indexed for &PendingRow {
 impl PendingRow {
     /// Whether the amount is still reserved.
     pub(crate) fn is_open(&self) -> bool {
-        self.pending.state == PendingState::Open
+        self.pending.state == PendingState::Open && !self.is_gone
+    }
+
+    /// Its sides in this shard, each with its account.
+    pub(crate) fn sides(&self) -> impl Iterator<Item = (Side, AccountId)> + use<> {
+        let PendingTransfer { transfer, sides, .. } = self.pending;
+        let debit = (!self.is_gone && sides != Sides::Credit).then_some((Side::Debit, transfer.debit));
+        debit.into_iter().chain((!self.is_gone && sides != Sides::Debit).then_some((Side::Credit, transfer.credit)))
+    }
+
+    /// The row with only one of its sides. The debit side alone expires.
+    fn only(&self, side: Side) -> PendingRow {
+        let (sides, expires_at, look_at) = match side {
+            Side::Debit => (Sides::Debit, self.pending.expires_at, self.look_at),
+            Side::Credit => (Sides::Credit, None, None),
+        };
+        PendingRow { pending: PendingTransfer { sides, expires_at, ..self.pending }, look_at, ..*self }
+    }
+
+    /// The row that an account takes along. It does not change while the account is frozen, although its expiry is postponed.
+    pub(super) fn taken_by(&self, account: AccountId) -> PendingRow {
+        let row = self.only(if self.pending.transfer.debit == account { Side::Debit } else { Side::Credit });
+        PendingRow { look_at: row.look_at.and(row.pending.expires_at), ..row }
     }
 
     /// How ending it changes each side. `amount` is `None` for a release, otherwise the amount to post, or `Some(None)`
@@ -78,19 +112,22 @@ impl PendingRow {
         RowHasher::new(b'u')
             .put(&position.to_be_bytes())
             .put(&content.to_be_bytes())
-            .put(&[*sides as u8, *state as u8])
+            .put(&[*sides as u8, *state as u8, u8::from(self.is_gone)])
             .put(&times.to_be_bytes())
             .put(&self.by.0.to_be_bytes())
             .hash()
     }
 }
 
-/// The pending transfers of a shard, in the order of their creation.
+const ABSENT: u32 = u32::MAX;
+
+/// The pending transfers of a shard, in the order of their creation or arrival.
 #[derive(Clone)]
 pub(crate) struct PendingTransfers {
     rows: Arena<PendingRow, CHUNK>,
     // The remaining fields are derived from the rows.
-    by_id: Table<TxnId, u64>,
+    /// The positions of the debit side and the credit side; [`ABSENT`] for one in another shard.
+    by_id: Table<TxnId, [u32; 2]>,
     index: AttributeIndex,
     due: BTreeSet<(Date, u64)>,
     /// The amounts reserved by open pending transfers, by ledger: debits and credits, modulo 2^128.
@@ -111,9 +148,53 @@ impl PendingTransfers {
         }
     }
 
-    /// The pending transfer with this identity.
-    pub(crate) fn get(&self, txn: TxnId) -> Option<&PendingRow> {
-        if self.by_id.is_empty() { None } else { self.by_id.get(&txn).map(|position| self.rows.at(*position as usize)) }
+    /// The row with one side of the pending transfer with this identity.
+    pub(crate) fn get(&self, txn: TxnId, side: Side) -> Option<&PendingRow> {
+        self.position(txn, side).map(|position| self.at(position))
+    }
+
+    /// A row of the pending transfer with this identity, that of the debit side first.
+    pub(crate) fn any(&self, txn: TxnId) -> Option<&PendingRow> {
+        self.get(txn, Side::Debit).or_else(|| self.get(txn, Side::Credit))
+    }
+
+    fn position(&self, txn: TxnId, side: Side) -> Option<u64> {
+        let positions = if self.by_id.is_empty() { None } else { self.by_id.get(&txn) };
+        Some(positions?[side as usize]).filter(|position| *position != ABSENT).map(u64::from)
+    }
+
+    fn set_position(&mut self, txn: TxnId, side: Side, position: u32) -> u32 {
+        let mut positions = self.by_id.get(&txn).copied().unwrap_or([ABSENT; 2]);
+        let before = std::mem::replace(&mut positions[side as usize], position);
+        if positions == [ABSENT; 2] {
+            self.by_id.remove(&txn)
+        } else {
+            self.by_id.insert(txn, positions)
+        };
+        before
+    }
+
+    /// The first `limit` rows of an account, in order.
+    pub(crate) fn of_account(&self, account: AccountId, limit: usize) -> Vec<&PendingRow> {
+        let (of, positions, dates) = (Attribute::Account(account), 0..self.len(), Date(0)..=Date(u64::MAX));
+        let wanted = Wanted { of, ledgers: None, positions, dates, newest: false, limit };
+        let mut looks = usize::MAX;
+        self.index.find(wanted, &mut looks, |position| Some(self.at(position))).rows
+    }
+
+    /// Takes the side of an account that leaves out of all its rows.
+    pub(super) fn remove_account(&mut self, account: AccountId) {
+        let side = |row: &PendingRow| if row.pending.transfer.debit == account { Side::Debit } else { Side::Credit };
+        let rows = self.of_account(account, usize::MAX).into_iter();
+        for (txn, side) in rows.map(|row| (TxnId::from(&row.pending.transfer), side(row))).collect::<Vec<_>>() {
+            let position = self.set_position(txn, side, ABSENT);
+            self.change(position.into(), |row| {
+                *row = match row.sides().find(|(other, _)| *other != side) {
+                    Some((other, _)) => row.only(other),
+                    None => PendingRow { look_at: None, is_gone: true, ..*row },
+                };
+            });
+        }
     }
 
     /// The rows from a position on.
@@ -130,7 +211,7 @@ impl PendingTransfers {
         &self.index
     }
 
-    /// The number of all pending transfers, including those that have ended.
+    /// The number of all rows, including those that have ended or are gone.
     pub(crate) fn len(&self) -> u64 {
         self.rows.len() as u64
     }
@@ -163,10 +244,12 @@ impl PendingTransfers {
         if row.is_open() {
             self.hold(&row.pending, true); // Rows of a snapshot may have ended already.
         }
-        let before = self.by_id.insert(txn, position);
-        assert!(before.is_none(), "a pending transfer is created only once");
+        let short = u32::try_from(position).expect("a shard has fewer than 2^32 pending transfers");
+        for (side, _) in row.sides() {
+            assert_eq!(self.set_position(txn, side, short), ABSENT, "a pending transfer is created only once");
+        }
         assert!(row.pending.posted <= row.pending.transfer.amount, "at most the reserved amount is posted");
-        self.index.enter(position, Some(&row.pending));
+        self.index.enter(position, Some(&&row));
         self.rows.push(row);
     }
 
@@ -193,21 +276,26 @@ impl PendingTransfers {
             self.due.remove(&(time, position));
         }
         self.due.extend(after.look_at.map(|time| (time, position)));
-        if before.is_open() && !after.is_open() {
-            self.hold(&after.pending, false);
+        if before.is_open() {
+            self.hold(&before.pending, false);
+        }
+        if after.is_open() {
+            self.hold(&after.pending, true);
         }
     }
 
-    pub(super) fn end(&mut self, txn: TxnId, state: PendingState, posted: u128, date: Date) {
+    /// Ends the row with this side. Returns whether it has both.
+    pub(super) fn end(&mut self, (txn, side): (TxnId, Side), state: PendingState, posted: u128, date: Date) -> bool {
         assert!(state != PendingState::Open, "a pending transfer ends in another state");
         assert!(posted == 0 || state == PendingState::Posted, "only posting it posts an amount");
-        let position = *self.by_id.get(&txn).expect("only an open pending transfer can end");
+        let position = self.position(txn, side).expect("only an open pending transfer can end");
         self.change(position, |row| {
             assert!(row.is_open(), "a pending transfer ends only once");
             assert!(posted <= row.pending.transfer.amount, "at most the reserved amount is posted");
             row.pending = PendingTransfer { state, posted, ended_at: Some(date), ..row.pending };
             row.look_at = None;
         });
+        self.at(position).pending.sides == Sides::Both
     }
 
     pub(super) fn look_at(&mut self, position: u64, date: Date) {
@@ -224,20 +312,23 @@ impl PendingTransfers {
         if look_at.is_some() != (row.is_open() && pending.expires_at.is_some()) {
             return Err("a pending transfer that is to be looked at and does not end by itself, or the reverse");
         }
-        if row.is_open() != pending.ended_at.is_none() {
+        if (pending.state == PendingState::Open) != pending.ended_at.is_none() {
             return Err("a pending transfer that has ended and is open, or the reverse");
         }
-        if pending.posted > pending.transfer.amount {
-            return Err("a pending transfer of which more was posted than reserved");
+        if pending.posted > pending.transfer.amount || pending.transfer.debit == pending.transfer.credit {
+            return Err("a pending transfer of which more was posted than reserved, or with one account");
         }
         let is_same = |old: &PendingRow| {
             let PendingTransfer { state, posted, ended_at, .. } = pending;
-            old.is_open() && PendingTransfer { state, posted, ended_at, ..old.pending } == pending
+            old.is_open() && !row.is_gone && PendingTransfer { state, posted, ended_at, ..old.pending } == pending
         };
-        match self.by_id.get(&TxnId::from(&pending.transfer)) {
-            None if position == self.len() => self.insert(row),
-            Some(known) if *known == position && is_same(self.at(position)) => self.change(position, |old| *old = row),
-            _ => return Err("a pending transfer twice, or out of order"),
+        let is_new = row.sides().all(|(side, _)| self.position(TxnId::from(&pending.transfer), side).is_none());
+        if is_new && position == self.len() {
+            self.insert(row);
+        } else if position < self.len() && is_same(self.at(position)) {
+            self.change(position, |old| *old = row);
+        } else {
+            return Err("a pending transfer twice, or out of order");
         }
         Ok(())
     }

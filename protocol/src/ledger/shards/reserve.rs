@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::pending::{PendingRow, PendingTransfers, SnapshotRow};
-use super::post::sides;
+use super::accounts::{Lookup, Residence};
+use super::pending::{PendingRow, PendingTransfers, Side, SnapshotRow};
 use super::scope::Scope;
 use super::{AccountRef, Shards};
 use crate::ids::{AccountId, ShardId, TxnId};
@@ -12,6 +12,7 @@ use crate::ledger::users::Stamp;
 use crate::model::{
     Action, Flags, Operation, Pend, PendingRef, PendingState, PendingTransfer, Reason, Sides, Transaction, Transfer,
 };
+use crate::placement::Share;
 use crate::planted::{Bug, planted};
 use crate::time::Date;
 
@@ -46,7 +47,7 @@ impl Shards {
             let (expires_at, ended_at) =
                 (timeout.filter(|_| sides != Sides::Credit).map(|timeout| begun + timeout), None);
             let pending = PendingTransfer { transfer, sides, made_at, timeout, expires_at, state, ended_at, posted: 0 };
-            change(self, shard, |rows| rows.insert(PendingRow { pending, look_at: expires_at, by }));
+            change(self, shard, |rows| rows.insert(PendingRow { pending, look_at: expires_at, by, is_gone: false }));
         }
         [debit, credit]
     }
@@ -59,7 +60,7 @@ impl Shards {
     pub(crate) fn end_pending(
         &mut self,
         named: PendingRef,
-        listed: Option<&[ShardId]>,
+        listed: Option<Share<'_>>,
         (state, posted): (PendingState, u128),
         date: Date,
     ) -> [Option<AccountRef>; 2] {
@@ -77,8 +78,11 @@ impl Shards {
             let account = self.row_mut(place);
             account.balances.credits_pending = account.balances.credits_pending.checked_sub(amount).expect(HELD);
         }
-        for (shard, _) in rows(debit, credit) {
-            change(self, shard, |rows| rows.end(named.txn, state, posted, date));
+        for (place, side) in [(debit, Side::Debit), (credit, Side::Credit)] {
+            let end = |rows: &mut PendingTransfers| rows.end((named.txn, side), state, posted, date);
+            if place.is_some_and(|place| change(self, place.shard, end)) {
+                break; // The accounts share a row.
+            }
         }
         [debit, credit]
     }
@@ -100,7 +104,7 @@ fn rows(debit: Option<AccountRef>, credit: Option<AccountRef>) -> impl Iterator<
 }
 
 /// Changes the pending transfers of a shard, and with them the date at which it is due.
-fn change<R>(shards: &mut Shards, shard: ShardId, change: impl FnOnce(&mut PendingTransfers) -> R) -> R {
+pub(super) fn change<R>(shards: &mut Shards, shard: ShardId, change: impl FnOnce(&mut PendingTransfers) -> R) -> R {
     let rows = &mut shards.own.get_mut(shard).expect("only pending transfers of this group change").pending;
     let before = rows.next_due();
     let result = change(rows);
@@ -141,8 +145,8 @@ pub(crate) fn look_again(shards: &mut Shards, due: &Due, date: Date) {
 /// A pending transfer as clients see it: with all its sides in this group, and its expiry if the debit account is here.
 pub(crate) fn shown(shards: &Shards, row: &PendingRow) -> PendingTransfer {
     let (transfer, scope) = (row.pending.transfer, shards.scope(None));
-    let of = |account| scope.pending_at(account)?.get(TxnId::from(&transfer)).map(|row| row.pending);
-    match (of(transfer.debit), of(transfer.credit)) {
+    let of = |account, side| scope.pending_at(account)?.get(TxnId::from(&transfer), side).map(|row| row.pending);
+    match (of(transfer.debit, Side::Debit), of(transfer.credit, Side::Credit)) {
         // They differ after one has arrived, while the other still awaits a decision.
         (Some(debit), Some(credit)) if debit.state == credit.state => PendingTransfer { sides: Sides::Both, ..debit },
         _ => row.pending,
@@ -155,10 +159,10 @@ pub(crate) fn check_pending_transfers(scope: Scope<'_>, transaction: &Transactio
     transaction.operations.iter().try_for_each(|operation| match operation {
         Operation::Post(post) => check_ending(scope, post.named(), post.amount, Some(today)),
         Operation::Void(void) => check_ending(scope, void.named(), None, Some(today)),
-        // The debit account's group decides about the id; in any case a shard has only one row for it. A row of another
+        // The debit account's group decides about the id; in any case a shard has no second one under it. A row of another
         // ledger at the credit account must not show: the debit account has that ledger, too, so its group votes no.
         Operation::Pend(Pend { transfer, .. }) => {
-            let row = |account| scope.pending_at(account)?.get(TxnId::from(transfer));
+            let row = |account| scope.pending_at(account)?.any(TxnId::from(transfer));
             let at_credit = row(transfer.credit).filter(|row| row.pending.transfer.ledger == transfer.ledger);
             if row(transfer.debit).or(at_credit).is_some() { Err(Reason::IdConflict) } else { Ok(()) }
         }
@@ -208,11 +212,9 @@ fn check_ending(scope: Scope<'_>, named: PendingRef, amount: Option<u128>, now: 
 
 /// Loads the next row of a snapshot.
 pub(crate) fn load(shards: &mut Shards, (shard, row): SnapshotRow) -> Result<(), Fault> {
-    let transfer = row.pending.transfer;
-    let (debit, credit) = shards.scope(Some(&[shard])).places(transfer.debit, transfer.credit);
-    let mut here = [debit, credit].into_iter().flatten();
-    let same_ledger = here.all(|place| shards.row(place).ledger == transfer.ledger);
-    if sides(debit, credit) != Some(row.pending.sides) || !same_ledger {
+    let fits = |place: AccountRef| place.shard == shard && shards.row(place).ledger == row.pending.transfer.ledger;
+    let is_here = |(_, account)| matches!(shards.lookup(account), Lookup::Local(place) if fits(place));
+    if !shards.own.has(shard) || !row.sides().all(is_here) {
         return Err("a pending transfer of accounts that are not here, or of another ledger");
     }
     change(shards, shard, |rows| rows.load(rows.len(), row))
@@ -235,6 +237,7 @@ pub(crate) fn is_pending_what_is_held(shards: &Shards) -> bool {
         }
     }
     let accounts = shards.accounts_from(AccountRef::default()).map(|(_, row)| row);
+    let accounts = accounts.filter(|row| row.residence != Residence::Departed);
     let pending = |(debits, credits): &(u128, u128)| *debits > 0 || *credits > 0;
     let mut amounts =
         accounts.map(|account| (account.id, (account.balances.debits_pending, account.balances.credits_pending)));

@@ -1,38 +1,68 @@
 //! The data that an operation uses in this group.
 
-use super::accounts::{AccountRow, Lookup};
-use super::pending::{PendingRow, PendingTransfers};
+use super::accounts::{AccountRow, Lookup, Residence};
+use super::pending::{PendingRow, PendingTransfers, Side};
 use super::{AccountRef, Shards};
 use crate::ids::{AccountId, ShardId};
-use crate::model::{Key, PendingRef, Value};
+use crate::model::{Action, Key, PendingRef, Subject, Value};
+use crate::placement::Share;
+use crate::placement::guests::Hosts;
+use crate::planted::{Bug, planted};
 
 /// The shards of this group on which an operation is carried out: all, or those that an attempt lists for this group.
 ///
-/// If more shards of a transaction have arrived since, another group carries out their part (hazard G2).
+/// If more shards or accounts of a transaction have arrived since, another group carries out their part (hazard G2). So an
+/// account is only in the scope of an attempt if it is in the shard that the attempt names for it (rule M4).
 #[derive(Clone, Copy)]
 pub(crate) struct Scope<'a> {
     pub(crate) shards: &'a Shards,
-    listed: Option<&'a [ShardId]>,
+    listed: Option<Share<'a>>,
 }
 
 impl Shards {
     /// The data of the `listed` shards, or of all.
-    pub(crate) fn scope<'a>(&'a self, listed: Option<&'a [ShardId]>) -> Scope<'a> {
+    pub(crate) fn scope<'a>(&'a self, listed: Option<Share<'a>>) -> Scope<'a> {
         Scope { shards: self, listed }
     }
 }
 
+/// Whether this group has the shards of its share, and these have exactly the accounts of an action that the attempt names
+/// for them. Otherwise no group might carry out an account's part (hazards G1, P1).
+pub(crate) fn has_share(shards: &Shards, share: Share<'_>, action: &Action) -> bool {
+    let is_plain = |shard: &ShardId| shards.own.get(*shard).is_some_and(|shard| shard.tenants.is_plain());
+    if share.relocated.is_empty() && share.shards.iter().all(is_plain) {
+        return !share.shards.is_empty();
+    }
+    let listed = |shard: Option<ShardId>| shard.filter(|shard| share.shards.contains(shard));
+    let is_placed = |account| listed(shards.locate(account)) == listed(share.relocated.shard_of(&shards.map, account));
+    let mut accounts = action.subjects().filter_map(Subject::account);
+    !share.shards.is_empty()
+        && share.shards.iter().all(|shard| shards.own.has(*shard))
+        && planted!(Bug::RelocatedUnchecked => true, else accounts.all(is_placed))
+}
+
 impl<'a> Scope<'a> {
     fn has(self, shard: ShardId) -> bool {
-        self.listed.is_none_or(|listed| listed.contains(&shard))
+        self.listed.is_none_or(|listed| listed.shards.contains(&shard))
+    }
+
+    /// The shard in which an account is, or would be created, if that is in the scope.
+    fn shard_of(self, account: AccountId) -> Option<ShardId> {
+        let shard = self.shards.locate(account).filter(|shard| self.has(*shard));
+        shard.filter(|_| self.listed.is_none_or(|it| it.relocated.shard_of(&self.shards.map, account) == shard))
     }
 
     /// Looks up an id. Accounts in other shards are [`Remote`](Lookup::Remote).
     pub(crate) fn lookup(self, account: AccountId) -> Lookup {
         let found = self.shards.lookup(account);
+        let Some(listed) = self.listed else { return found };
         let is_in = match found {
-            Lookup::Local(place) => self.has(place.shard),
-            Lookup::NotFound => self.shards.map.shard_of(account).is_some_and(|shard| self.has(shard)),
+            Lookup::Local(place) => {
+                let is_native = || self.row(place).residence == Residence::Native;
+                self.has(place.shard)
+                    && listed.relocated.host(account).map_or_else(is_native, |host| host == place.shard)
+            }
+            Lookup::NotFound => self.shard_of(account).is_some(),
             Lookup::Remote | Lookup::Unowned => true,
         };
         if is_in { found } else { Lookup::Remote }
@@ -53,13 +83,15 @@ impl<'a> Scope<'a> {
 
     /// The pending transfers in the shard of an account, if that is here.
     pub(crate) fn pending_at(self, account: AccountId) -> Option<&'a PendingTransfers> {
-        let shard = self.shards.map.shard_of(account).filter(|shard| self.has(*shard))?;
-        self.shards.own.get(shard).map(|shard| &shard.pending)
+        self.shards.own.get(self.shard_of(account)?).map(|shard| &shard.pending)
     }
 
     /// The row of a pending transfer in the shard of its debit account; if that is not here, in that of its credit account.
     pub(crate) fn pending(self, named: PendingRef) -> Option<&'a PendingRow> {
-        self.pending_at(named.txn.first).or_else(|| self.pending_at(named.credit))?.get(named.txn)
+        match self.pending_at(named.txn.first) {
+            Some(rows) => rows.get(named.txn, Side::Debit),
+            None => self.pending_at(named.credit)?.get(named.txn, Side::Credit),
+        }
     }
 
     /// Whether a key is here.

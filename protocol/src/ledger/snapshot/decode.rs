@@ -16,7 +16,7 @@ use crate::ledger::history::linked::{Linked, Log, RowAt};
 use crate::ledger::section::Fault;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::reserve::is_pending_what_is_held;
-use crate::ledger::shards::{Shards, accounts, flows, keys, reserve};
+use crate::ledger::shards::{Shards, accounts, flows, keys, reserve, tenants};
 use crate::ledger::state::{LedgerState, View};
 use crate::ledger::{Genesis, Ledger};
 use crate::lsm::row_log::{Lost, Stored};
@@ -341,6 +341,9 @@ impl SnapshotDecoder {
                 "accounts with other pending amounts than the pending transfers hold",
             ));
         }
+        if !tenants::are_guests_listed(&ledger.shards) {
+            return Err(SnapshotDecodeError::Fault("other guests than the map and the stays say"));
+        }
         ledger.view().digest_all_but_accounts(&mut self.sum);
         let found = self.sum.total();
         if found == expected { Ok(ledger.into()) } else { Err(SnapshotDecodeError::Digest { expected, found }) }
@@ -413,6 +416,7 @@ impl SnapshotDecoder {
             Section::Accounts => {
                 accounts::load(&mut ledger.shards, decode(reader)?, ledger.clock.applied, &mut self.sum)
             }
+            Section::Stays => tenants::load(&mut ledger.shards, decode(reader)?),
             Section::Keys => keys::load(&mut ledger.shards, decode(reader)?),
 
             Section::Ids => ledger.history.load_outcome(decode(reader)?),
@@ -455,7 +459,7 @@ impl SnapshotDecoder {
             return Err(SnapshotDecodeError::Shape("limits"));
         }
         let (map, own) = (&head.map, &genesis.map);
-        // An account or key never changes its shard, and a shard changes its group only with its term.
+        // The layout never changes, and a shard changes its group only with its term.
         let mut expected = own.clone();
         if map.check().is_ok() {
             expected.learn(map.moved());

@@ -41,6 +41,7 @@ use super::section::Rows;
 use super::sessions::SessionsSnapshot;
 use crate::ids::{Ballot, Epoch, GroupId, ShardId, Slot};
 use crate::ledger::genesis::Limits;
+use crate::ledger::history::residents::Stay;
 use crate::ledger::moves::MoveRecord;
 use crate::ledger::shards::ShardsSnapshot;
 use crate::ledger::shards::copy::CopiesSnapshot;
@@ -48,7 +49,6 @@ use crate::ledger::state::{Clock, LedgerState};
 use crate::ledger::users::UserNumber;
 use crate::lsm::RowFile;
 use crate::message::command::{BundleEnd, Capacity};
-use crate::message::moves::HistoryCursor;
 use crate::model::{Members, UserName};
 use crate::placement::map::ShardMap;
 use crate::time::LogTime;
@@ -77,6 +77,7 @@ enum Section {
     Linked,
     Users,
     Accounts,
+    Stays,
     Keys,
     Ids,
     Posted,
@@ -95,7 +96,7 @@ enum Section {
     End,
 }
 wire_tags!(Section {
-    1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 3 => Keys,  4 => Ids, 5 => Posted, 13 => Pendings,
+    1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Stays, 3 => Keys,  4 => Ids, 5 => Posted, 13 => Pendings,
     14 => Balances, 6 => Flows, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 10 => Queue,
     11 => Replies, 16 => Moves, 20 => Copies, 12 => End,
 });
@@ -110,8 +111,8 @@ struct Head {
     clock: Clock,
     arrivals: u64,
     map: ShardMap,
-    /// The group's shards whose rows do not begin with its history, with their beginnings.
-    shards: Vec<(ShardId, HistoryCursor)>,
+    /// The group's shards that have come by a move, with their stays.
+    shards: Vec<(ShardId, Stay)>,
     counts: Counts,
 }
 
@@ -252,6 +253,7 @@ impl Parts {
             Section::Linked => &self.history.linked,
             Section::Users => &self.users,
             Section::Accounts => &self.shards.accounts,
+            Section::Stays => &self.shards.stays,
             Section::Keys => &self.shards.keys,
 
             Section::Ids => &self.history.ids,

@@ -117,7 +117,7 @@ fn finish(mut moving: Moving, from: &mut Pair, to: &mut Pair) {
     from.step(&MoveCommand::Drain(moving.attempt(1)));
     moving.pieces(&mut from.swept).into_iter().for_each(|piece| drop(to.step(&MoveCommand::Import(piece))));
     from.step(&MoveCommand::Commit((moving.attempt(1), moving.summary.clone())));
-    let end = MoveCommand::End(MoveEnd { id: moving.id, committed: Some(Date(0)) });
+    let end = MoveCommand::End(MoveEnd { id: moving.id, committed: Some(Date(0)), term: Term(0) });
     assert_eq!(to.step(&end), [MoveOutput::Ended(moving.id)]);
     from.step(&MoveCommand::Forget(moving.id));
 }
@@ -183,7 +183,7 @@ fn a_cancelled_copy_is_removed_and_one_in_progress_is_not() {
     let (cancelled, running) = (copy(S2, &mut g1, &mut g2), copy(S0, &mut g1, &mut g2));
     let before = g2.file_bytes();
     g1.order(S2, MoveAction::Cancel(Nothing {}));
-    g2.step(&MoveCommand::End(MoveEnd { id: cancelled.id, committed: None }));
+    g2.step(&MoveCommand::End(MoveEnd { id: cancelled.id, committed: None, term: Term(0) }));
     assert!(g2.file_bytes() < before / 2, "{} of {before} bytes stay", g2.file_bytes());
     let list = |pair: &Pair| listed(&pair.swept, List { of: ListOf::Account(AccountId(2)), ..ALL }).unwrap().rows.len();
     let rows = list(&g1);

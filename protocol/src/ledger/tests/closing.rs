@@ -38,7 +38,7 @@ fn g31_a_group_with_a_shard_or_a_copy_does_not_close() {
     assert_eq!(close(&mut g2), CloseResult::HasShards);
     let moving = Moving::start(S1, &mut g2, &mut g3);
     assert_eq!(close(&mut g3), CloseResult::HasShards);
-    g3.step(MoveCommand::End(MoveEnd { id: moving.id, committed: None }));
+    g3.step(MoveCommand::End(MoveEnd { id: moving.id, committed: None, term: Term(0) }));
     assert_eq!(close(&mut g3), CloseResult::Closed);
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the ledger: rules, hazards by their numbers, and random histories compared with models.
 
+mod account_moves;
 mod batches;
 mod bounds;
 mod bundles;

@@ -87,9 +87,11 @@ impl Moving {
         Moving::offered(shard, from, progress.history)
     }
 
-    /// A stream of the present leader, for a target that has this much of the history.
+    /// A stream of the present leader for the latest move of a shard, or of accounts, for a target that has this much of the history.
     pub(super) fn offered(shard: ShardId, from: &World, history: HistoryCursor) -> Moving {
-        let record = *from.ledger.moves.undecided().find(|record| record.id.shard == shard).expect("a move");
+        let record =
+            from.ledger.moves.undecided().filter(|record| record.id.shard == shard).max_by_key(|it| it.id.slot);
+        let record = *record.expect("a move");
         let stream = StreamId { id: record.id, ballot: from.ledger.view().leader(), number: 1 };
         let (offer, export) = (Offer { stream, size: record.size }, Export::new(Pull { stream, history }, 1));
         Moving { id: record.id, offer, export, summary: ShardSummary::default() }
@@ -140,7 +142,7 @@ impl Moving {
     pub(super) fn commit(&self, from: &mut World, number: u64) -> Option<MoveEnd> {
         from.step(MoveCommand::Commit((self.attempt(number), self.summary.clone())));
         let DeparturePhase::Committed(date) = self.phase(from) else { return None };
-        Some(MoveEnd { id: self.id, committed: Some(date) })
+        Some(MoveEnd { id: self.id, committed: Some(date), term: from.ledger.moves.departures[&self.id].term })
     }
 
     /// Does everything from the freeze on.

@@ -8,7 +8,7 @@ use super::Replica;
 use super::acceptor::Acceptor;
 use super::common::Context;
 use super::reads::Reads;
-use crate::ids::{Ballot, Epoch, GroupId, Slot};
+use crate::ids::{Ballot, Epoch, GroupId, ShardId, Slot};
 use crate::ledger::Ledger;
 use crate::lsm::{Priority, StorageTask};
 use crate::message::LocalMessage;
@@ -138,10 +138,14 @@ impl Executor {
         effects.send_local(RoleKind::Mover, LocalMessage::Serve(departures));
     }
 
-    /// Tells the coordinator and the mover if the group has got or lost a shard, whether this node leads or not.
+    /// Tells the coordinator and the mover if the group has got or lost a shard or accounts, whether this node leads or not.
     fn tell_owners(&mut self, effects: &mut Effects) {
         let map = self.ledger.view().map();
         if std::mem::replace(&mut self.epoch, map.epoch) != map.epoch {
+            let lists: Vec<_> = self.ledger.tenancy().guest_lists(ShardId(0)).collect();
+            if !lists.is_empty() {
+                effects.send_local(RoleKind::Coordinator, LocalMessage::Guests(lists));
+            }
             for role in [RoleKind::Coordinator, RoleKind::Mover] {
                 effects.send_local(role, LocalMessage::Owners(map.moved()));
             }

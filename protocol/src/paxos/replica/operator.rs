@@ -2,6 +2,7 @@
 
 use crate::ids::Origin;
 use crate::message::client::{Response, Why};
+use crate::message::moves::MOVED_ACCOUNTS_LIMIT;
 use crate::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
 use crate::model::BATCH_LIMIT;
 use crate::role::Effects;
@@ -28,6 +29,11 @@ impl Replica {
             OperatorCall::Posted(call) => OperatorAnswer::Posted(ledger.view().posted_page(&call)),
             OperatorCall::PostedDigest(call) => OperatorAnswer::PostedDigest(ledger.view().posted_digest(&call)),
             OperatorCall::Shards(_) => OperatorAnswer::Shards(ledger.view().shards_page()),
+            OperatorCall::Guests(call) => OperatorAnswer::Guests(ledger.tenancy().guests_page(call)),
+            OperatorCall::AccountOrder(call) => OperatorAnswer::AccountOrder(ledger.tenancy().account_order(call)),
+            OperatorCall::Whereabouts(call) if call.accounts.len() <= MOVED_ACCOUNTS_LIMIT => {
+                OperatorAnswer::Whereabouts(ledger.tenancy().whereabouts(&call.accounts))
+            }
             OperatorCall::InDoubt(_) => OperatorAnswer::InDoubt(ledger.view().pending_page()),
             OperatorCall::Totals(_) => {
                 let (ledger, parts) = (&mut self.executor.ledger, self.common.config.parts);

@@ -167,7 +167,7 @@ impl Bundles {
                 let with = || self.progress.iter().filter(|(id, _)| id.target == *target);
                 let voting = with().filter(|(_, progress)| matches!(progress, Progress::Voting(_))).count();
                 let room = BUNDLES_PER_TARGET.saturating_sub(with().count());
-                for _ in 0..cx.shared.bundles.saturating_sub(voting).min(room) {
+                for _ in 0..cx.shared.limits.bundles.saturating_sub(voting).min(room) {
                     if gathered.items.is_empty() {
                         break;
                     }

@@ -18,10 +18,13 @@ pub(super) const TRIES: u32 = 10;
 impl Serving {
     /// Handles an expired pending transfer, which a separate transaction of the coordinator has to end.
     pub(super) fn on_due(&mut self, expire: Expire, cx: &Context<'_>) {
-        let participants = Action::from(expire).participants(&cx.shared.map);
+        let participants = cx.shared.participants(&Action::from(expire));
         let (Some(own), Some(other)) = (participants.coordinator(), participants.others().next()) else { return };
         let is_mine = own == cx.shared.me.group;
-        if is_mine && self.queues.expiring.len() < cx.shared.limit && self.queues.expiring.insert(expire.named().txn) {
+        if is_mine
+            && self.queues.expiring.len() < cx.shared.limits.in_progress
+            && self.queues.expiring.insert(expire.named().txn)
+        {
             self.queues.push_expiry(other, expire);
         }
     }
@@ -35,7 +38,7 @@ impl Serving {
             return;
         }
         cx.effects.trace(Event::Expiry, || format!("{} {}", expire.named().txn, id.id));
-        let participants = action.participants(&cx.shared.map);
+        let participants = cx.shared.participants(&action);
         self.open(id, (action, participants), Vec::new(), cx);
     }
 }

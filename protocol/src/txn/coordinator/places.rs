@@ -67,7 +67,7 @@ impl Serving {
         for group in self.queues.queues.keys().copied().collect::<Vec<_>>() {
             let responds = cx.shared.leaders.responds(group, cx.now);
             while left > 0 {
-                let has_place = self.peers.full([group].into_iter(), cx.shared.peer_limit).is_none();
+                let has_place = self.peers.full([group].into_iter(), cx.shared.limits.per_peer).is_none();
                 match self.queues.next(group, has_place, responds) {
                     Some(Queued::Request(waiter, action)) => self.start(waiter, action, cx),
                     Some(Queued::Expiry(expire)) => self.expire(expire, cx),

@@ -25,6 +25,7 @@ use crate::model::{
     Reason, Reply, Transaction, Transfer, TransferResult, is_within_share,
 };
 use crate::placement::Participants;
+use crate::placement::guests::Hosts;
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Event, Summary, Timer};
@@ -217,7 +218,7 @@ impl Serving {
         let Some(asked) = Asked::of(command) else {
             return cx.effects.reply(origin, Response::refused(Why::Malformed));
         };
-        let free = cx.shared.limit.saturating_sub(self.requests.waiting().max(self.txns.len()));
+        let free = cx.shared.limits.in_progress.saturating_sub(self.requests.waiting().max(self.txns.len()));
         let memory = match &asked {
             Asked::Transaction(transaction) => transaction.memory(),
             Asked::Transfers(_) => 0,
@@ -250,9 +251,9 @@ impl Serving {
         };
         for (item, transfer) in self.requests.open(origin, by, give_up, command).zip(transfers) {
             let txn = TxnId::from(&transfer);
-            let is_bundled = cx.shared.bundles > 0;
+            let is_bundled = cx.shared.limits.bundles > 0;
             let is_known = self.txns.contains_key(&txn) || self.decisions.has(txn);
-            let (home, target) = (cx.shared.map.owner_of(transfer.debit), cx.shared.map.owner_of(transfer.credit));
+            let (home, target) = (cx.shared.owner_of(transfer.debit), cx.shared.owner_of(transfer.credit));
             match target {
                 Some(target) if home == Some(cx.shared.me.group) && home != Some(target) && is_bundled && !is_known => {
                     self.bundles.gather(target, item, transfer);
@@ -273,8 +274,12 @@ impl Serving {
             return self.requests.finish(waiter, &TransferResult::Unknown.into(), cx.effects);
         }
         let own = cx.shared.me.group;
-        let within = |transfer: &Transfer| cx.shared.map.owner_of(transfer.credit) == Some(own);
-        if term_of(id, cx).is_none() || matches!(&action, Action::Transfer(it) if within(it)) {
+        let within = |transfer: &Transfer| cx.shared.owner_of(transfer.credit) == Some(own);
+        // An account without an owner does not exist. Any participant rejects the transaction and records that.
+        let participants = cx.shared.participants(&action);
+        // Only `Moved` tells a client that guests have brought its accounts together.
+        let is_together = !participants.are_several() && !participants.share(own).relocated.is_empty();
+        if term_of(id, cx).is_none() || if let Action::Transfer(it) = &action { within(it) } else { is_together } {
             return self.requests.finish(waiter, &TransferResult::Moved.into(), cx.effects);
         }
         match self.attach(id, waiter, &action) {
@@ -282,9 +287,8 @@ impl Serving {
             Attached::Waiting => return self.requests.defer(waiter, cx.effects),
             Attached::Decided(done) => return self.requests.finish(waiter, &done, cx.effects),
         }
-        // An account without an owner does not exist. Any participant rejects the transaction and records that.
-        let participants = action.participants(&cx.shared.map);
-        if let Some(group) = self.peers.full(participants.others(), cx.shared.peer_limit) {
+
+        if let Some(group) = self.peers.full(participants.others(), cx.shared.limits.per_peer) {
             return self.queue_request(group, waiter, action, cx);
         }
         self.open(id, (action, participants), vec![waiter], cx);
@@ -341,10 +345,10 @@ impl Serving {
         };
         let Some(txn) = self.txns.get_mut(&id) else { return };
         assert!(txn.current.is_none(), "a retry begins only when the previous attempt has ended (hazard S7)");
-        // Shards may have moved since the last attempt.
+        // Shards and accounts may have moved since the last attempt.
         if txn.tries > 0 && cx.shared.map.epoch > Epoch(1) {
             self.peers.sub(txn.others());
-            txn.participants = txn.action.participants(&cx.shared.map);
+            txn.participants = cx.shared.participants(&txn.action);
             self.peers.add(txn.others(), cx.now + cx.shared.probe_after);
         }
         let own = matches!(txn.action, Action::Expire(_)).then_some(cx.now + PATIENCE);
@@ -714,6 +718,8 @@ impl Service for Serving {
             | TxnMessage::BundleEnd(_)
             | TxnMessage::Move(_)
             | TxnMessage::LogPosition(_)
+            | TxnMessage::AskGuests(_)
+            | TxnMessage::Guests(_)
             | TxnMessage::Ping(_)
             | TxnMessage::Relay(_) => unreachable!("these messages are handled elsewhere"),
         }
@@ -810,7 +816,7 @@ fn undecided((txn, open): (&TxnId, &Txn)) -> String {
 
 /// The term of a transaction's home shard; `None` if the shard is not in this group.
 pub(super) fn term_of(id: TxnId, cx: &Context<'_>) -> Option<Term> {
-    let home = cx.shared.map.ownership(cx.shared.map.shard_of(id.first)?)?;
+    let home = cx.shared.map.ownership(cx.shared.guests.directory.shard_of(&cx.shared.map, id.first)?)?;
     (home.owner == cx.shared.me.group).then_some(home.term)
 }
 

@@ -1,4 +1,4 @@
-//! The mover: transfers shards between groups while both keep serving.
+//! The mover: transfers shards and accounts between groups while both keep serving.
 //!
 //! ```text
 //! operator   source                                                 target
@@ -25,6 +25,10 @@
 //! the source's yes vote. The last round ends with a seal, and the target's vote is that its copy matches the seal. Whatever
 //! the shard refuses is retried by its sender, and nothing waits for a move, so there is no deadlock. If either step takes too
 //! long, the shard is opened again, and the next attempt gets twice the time (hazard G22).
+//!
+//! **Accounts** move by the same steps, up to 512 at a time, each into a shard of the target, its *host*. Only they drain and freeze.
+//! Their history goes in rounds; their rows and pending transfers go once, in the last one. `docs/internals/account-moves.md` has the
+//! rules M1 to M8 that this adds.
 //!
 //! **Disk space.** The target's leader knows the free space of its voters from their responses to heartbeats. It refuses an offer
 //! that the fullest disk cannot hold, and a piece once that disk is down to its reserve, because the size of a shard's history is
@@ -73,8 +77,8 @@ use crate::message::command::Command;
 use crate::message::local::{Follow, Serve};
 use crate::message::members::CloseDone;
 use crate::message::moves::{
-    CopyProgress, CopyState, HistoryCursor, MoveAction, MoveCommand, MoveMessage, MoveOrder, MoveOutput, OrderResult,
-    Pulled, StreamId,
+    AccountOrder, CopyProgress, CopyState, HistoryCursor, MOVED_ACCOUNTS_LIMIT, MoveAction, MoveCommand, MoveMessage,
+    MoveOrder, MoveOutput, OrderResult, Pulled, StreamId,
 };
 use crate::message::operator::{MoveDone, MoveStatus, MovesPage, OperatorAnswer, OperatorCall};
 use crate::message::output::TxnOutput;
@@ -118,10 +122,14 @@ fn answer(origin: Origin, result: OrderResult, cx: &mut Context<'_>) {
     cx.effects.reply(origin, Response::Operator(OperatorAnswer::Move(MoveDone { result })));
 }
 
+fn answer_for_accounts(origin: Origin, result: OrderResult, cx: &mut Context<'_>) {
+    cx.effects.reply(origin, Response::Operator(OperatorAnswer::MoveAccounts(MoveDone { result })));
+}
+
 /// Tells the source of a stream that a disk has no room for it.
 fn refuse(stream: StreamId, cx: &mut Context<'_>) {
     let (target, history) = (cx.shared.me.group, HistoryCursor::default());
-    let progress = CopyProgress { stream, target, pieces: 0, history, state: CopyState::DiskFull };
+    let progress = CopyProgress { stream, target, pieces: 0, history, state: CopyState::DiskFull, refusal: None };
     cx.send(stream.id.source, None, TxnMessage::Move(MoveMessage::Progress(progress)));
 }
 
@@ -138,6 +146,17 @@ impl Serving {
         self.propose_order(origin, |number| MoveCommand::Order((number, order)), cx);
     }
 
+    fn on_account_order(&mut self, origin: Origin, order: AccountOrder, cx: &mut Context<'_>) {
+        let is_new = !self.sources.keys().any(|id| id.is_of_accounts() && id.order == order.number);
+        let refusal = match order.action {
+            _ if order.accounts.len() > MOVED_ACCOUNTS_LIMIT => OrderResult::Invalid,
+            MoveAction::Start(to) if !cx.shared.leaders.has(to.target) => OrderResult::NoSuchGroup,
+            MoveAction::Start(to) if is_new && cx.shared.leaders.unavailable(to.target) => OrderResult::TargetDown,
+            _ => return self.propose_order(origin, |number| MoveCommand::OrderAccounts((number, order)), cx),
+        };
+        answer_for_accounts(origin, refusal, cx);
+    }
+
     /// Proposes the command for an order. The operator gets its result when it is applied.
     fn propose_order(&mut self, origin: Origin, command: impl FnOnce(u64) -> MoveCommand, cx: &mut Context<'_>) {
         if self.orders.len() >= ORDERS_LIMIT {
@@ -150,8 +169,10 @@ impl Serving {
 
     fn page(&self, cx: &Context<'_>) -> MovesPage {
         let mut moves = self.ended.clone();
-        moves.extend(self.sources.iter().map(|(id, source)| (id.shard, source.status(cx))));
-        MovesPage { moves: moves.into_values().collect() }
+        let (accounts, shards): (Vec<_>, Vec<_>) = self.sources.iter().partition(|(id, _)| id.is_of_accounts());
+        moves.extend(shards.into_iter().map(|(id, source)| (id.shard, source.status(cx))));
+        let accounts = accounts.into_iter().map(|(_, source)| source.account_status(cx)).collect();
+        MovesPage { moves: moves.into_values().collect(), accounts }
     }
 
     fn on_move(&mut self, from: Address, message: MoveMessage, cx: &mut Context<'_>) {
@@ -210,9 +231,9 @@ impl Serving {
 
     /// Tells the leader which shards take every write, before it gets the command that closes one (hazard G29).
     fn tell_open(&mut self, cx: &mut Context<'_>) {
-        let mut open = cx.shared.map.shards_of(cx.shared.me.group);
+        let mut open = cx.shared.map.plain_shards_of(cx.shared.me.group);
         for (id, _) in self.sources.iter().filter(|(_, source)| source.is_closing()) {
-            open.retain(|shard| *shard != id.shard);
+            open.retain(|shard| *shard != id.shard && !id.is_of_accounts()); // Accounts may be in any shard.
         }
         if open != self.open {
             self.open.clone_from(&open);
@@ -231,7 +252,7 @@ impl Service for Serving {
             sources: serve.departures.into_iter().map(|record| (record.id, Source::new(record, cx.now))).collect(),
             ended: BTreeMap::new(),
             orders: BTreeMap::new(),
-            open: serve.map.shards_of(cx.shared.me.group),
+            open: serve.map.plain_shards_of(cx.shared.me.group),
             proposals: Vec::new(),
             room: u64::MAX,
             pace: Default::default(),
@@ -252,6 +273,9 @@ impl Service for Serving {
             MoveOutput::Ordered(number, result) => {
                 self.orders.remove(&number).into_iter().for_each(|origin| answer(origin, result, cx));
             }
+            MoveOutput::AccountsOrdered(number, result) => {
+                self.orders.remove(&number).into_iter().for_each(|origin| answer_for_accounts(origin, result, cx));
+            }
             MoveOutput::Closed(number, result) => {
                 if let Some(origin) = self.orders.remove(&number) {
                     cx.effects.reply(origin, Response::Operator(OperatorAnswer::Close(CloseDone { result })));
@@ -262,7 +286,8 @@ impl Service for Serving {
                 source.on_record(record, cx);
             }
             MoveOutput::Forgotten(id) => {
-                self.ended.extend(self.sources.remove(&id).map(|source| (id.shard, source.last_status(cx))));
+                let of_shard = self.sources.remove(&id).filter(|_| !id.is_of_accounts());
+                self.ended.extend(of_shard.map(|source| (id.shard, source.last_status(cx))));
             }
             MoveOutput::Progress(it) if it.stream.id.source != here => {
                 cx.send(it.stream.id.source, None, TxnMessage::Move(MoveMessage::Progress(it)));
@@ -302,6 +327,9 @@ impl Service for Serving {
             (Phase::Following(follow), _) => Response::Refused(refused(follow)),
             (Phase::Serving(serving), Call::Operator(OperatorCall::Move(call))) => {
                 return serving.on_order(origin, call.order, cx);
+            }
+            (Phase::Serving(serving), Call::Operator(OperatorCall::MoveAccounts(call))) => {
+                return serving.on_account_order(origin, call.order, cx);
             }
             (Phase::Serving(serving), Call::Operator(OperatorCall::Close(_))) => {
                 return serving.propose_order(origin, MoveCommand::Close, cx);

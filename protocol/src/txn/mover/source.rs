@@ -7,7 +7,7 @@ use crate::message::moves::{
     CancelReason, CopyProgress, CopyState, Departure, DeparturePhase, Handover, MoveCommand, MoveEnd, MoveMessage,
     Pulled, StreamId,
 };
-use crate::message::operator::{MovePhase, MoveStatus};
+use crate::message::operator::{AccountMoveStatus, MovePhase, MoveStatus};
 use crate::message::{LocalMessage, TxnMessage};
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Timer};
@@ -193,6 +193,8 @@ impl Source {
         let Some(stream) = self.stream.as_mut().filter(|stream| stream.id() == progress.stream && !is_decided) else {
             return;
         };
+        // A refusal is repeated with each piece, until the source has applied it.
+        proposals.extend(progress.refusal.map(|refusal| MoveCommand::Skip((self.record.id, refusal))));
         let reason = match progress.state {
             CopyState::NoRoom => CancelReason::TargetFull,
             CopyState::DiskFull => CancelReason::TargetDiskFull,
@@ -291,7 +293,7 @@ impl Source {
         let Some(tell) = &mut self.tell else { return };
         if tell.is_due(URGENT, cx.now) {
             let committed = if let DeparturePhase::Committed(date) = self.record.phase { Some(date) } else { None };
-            let end = MoveEnd { id: self.record.id, committed };
+            let end = MoveEnd { id: self.record.id, committed, term: self.record.term };
             cx.send(self.record.to.target, None, TxnMessage::Move(MoveMessage::End(end)));
         }
         self.due = Some(tell.at);
@@ -304,15 +306,10 @@ impl Source {
         let is_silent =
             self.stream.as_ref().is_some_and(Stream::awaits_target) && !cx.shared.leaders.responds(to.target, cx.now);
         let waits_for = is_silent.then_some(to.target).or(rounds.and_then(|rounds| rounds.waits_for));
-        let (phase, waits_for, cancelled) = match phase {
-            DeparturePhase::Copying(_) if waits_for.is_some() => (MovePhase::Waiting, waits_for, None),
-            DeparturePhase::Copying(_) if self.dates_differ => (MovePhase::DatesDiffer, None, None),
-            DeparturePhase::Copying(_) => (MovePhase::Copying, None, None),
-            DeparturePhase::Paused(_) => (MovePhase::Paused, None, None),
-            DeparturePhase::Draining(_) => (MovePhase::Draining, None, None),
-            DeparturePhase::Frozen(_) => (MovePhase::Frozen, None, None),
-            DeparturePhase::Committed(_) => (MovePhase::Committed, None, None),
-            DeparturePhase::Cancelled(reason) => (MovePhase::Cancelled, None, Some(reason)),
+        let (phase, waits_for, cancelled) = match MovePhase::of(phase) {
+            (MovePhase::Copying, _) if waits_for.is_some() => (MovePhase::Waiting, waits_for, None),
+            (MovePhase::Copying, _) if self.dates_differ => (MovePhase::DatesDiffer, None, None),
+            (phase, cancelled) => (phase, None, cancelled),
         };
         MoveStatus {
             shard: id.shard,
@@ -327,6 +324,15 @@ impl Source {
             pause: self.pause.0,
             waits_for,
             cancelled,
+        }
+    }
+
+    /// What operators see of a move of accounts.
+    pub(super) fn account_status(&self, cx: &Context<'_>) -> AccountMoveStatus {
+        AccountMoveStatus {
+            order: self.record.id.order,
+            accounts: self.record.size.accounts,
+            progress: self.status(cx),
         }
     }
 

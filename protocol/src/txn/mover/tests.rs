@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! > move | pause | cancel [to=G] [rate=N]    an order for shard s0, which g1 owns at first
+//! > accounts NUMBER [host=S]                 an order to move accounts 1, 2 and 11 from s0 to a shard of g2
 //! > two                                      begins anew; g1 also has s2, and `move` and `write` take `shard=2`
 //! > wait MS                                  time passes
 //! > lose KIND                                the next message of this kind is lost
@@ -32,8 +33,10 @@ use crate::message::command::{
     Capacity, ClientCommand, Command, CommandKind, Content, Entry, FORMAT, LeaderStart, Prepare, Resolve, Verdict,
 };
 use crate::message::local::Serve;
-use crate::message::moves::{Destination, MoveAction, MoveCommand, MoveMessage, MoveOrder, MoveOutput, Pull};
-use crate::message::operator::{MoveCall, NoArguments, OperatorAnswer, OperatorCall};
+use crate::message::moves::{
+    AccountMove, AccountOrder, Destination, MoveAction, MoveCommand, MoveMessage, MoveOrder, MoveOutput, Pull,
+};
+use crate::message::operator::{MoveAccountsCall, MoveCall, NoArguments, OperatorAnswer, OperatorCall};
 use crate::message::output::{Output, TxnOutput};
 use crate::message::{LocalMessage, Message, TxnMessage};
 use crate::model::{Action, Grant, Transfer};
@@ -218,6 +221,12 @@ impl World {
                 self.apply(group, Content::Commands(commands));
             }
             Effect::Reply { response: Response::Operator(OperatorAnswer::Moves(page)), .. } => {
+                for it in page.accounts {
+                    self.say(
+                        group,
+                        &format!("shows order {}: {} accounts, {:?}", it.order, it.accounts, it.progress.phase),
+                    );
+                }
                 for it in page.moves {
                     let waits = it.waits_for.map_or(String::new(), |group| format!(" for {group}"));
                     self.say(
@@ -229,7 +238,10 @@ impl World {
                     );
                 }
             }
-            Effect::Reply { response: Response::Operator(OperatorAnswer::Move(done)), .. } => {
+            Effect::Reply {
+                response: Response::Operator(OperatorAnswer::Move(done) | OperatorAnswer::MoveAccounts(done)),
+                ..
+            } => {
                 self.say(group, &format!("answers {:?}", done.result));
             }
             Effect::Reply { response: Response::Operator(OperatorAnswer::Close(done)), .. } => {
@@ -285,6 +297,12 @@ impl World {
         self.call(OperatorCall::Move(MoveCall { order: MoveOrder { shard: ShardId(shard), term: Term(1), action } }));
     }
 
+    fn order_accounts(&mut self, number: u64, host: ShardId) {
+        let accounts = [1, 2, 11].map(|id| AccountMove { account: AccountId(id), from: ShardId(0), host }).into();
+        let order = AccountOrder { number, action: MoveAction::Start(Destination::new(GroupId(2))), accounts };
+        self.call(OperatorCall::MoveAccounts(MoveAccountsCall { order }));
+    }
+
     /// Prepares a transfer from g2 into the shard, or aborts it.
     fn hold(&mut self, is_held: bool) {
         let action = Action::from(transfer(1, 11, 1));
@@ -336,6 +354,10 @@ impl World {
                 to.bytes_per_second = key("rate").map_or(to.bytes_per_second, |rate| rate.parse().unwrap());
                 self.order(shard, MoveAction::Start(to));
             }
+            "accounts" => self.order_accounts(
+                words[1].parse().unwrap(),
+                ShardId(key("host").map_or(1, |host| host.parse().unwrap())),
+            ),
             "pause" => self.order(shard, MoveAction::Pause(Nothing {})),
             "cancel" => self.order(shard, MoveAction::Cancel(Nothing {})),
             "status" => self.call(OperatorCall::Moves(NoArguments {})),
@@ -378,6 +400,7 @@ scripts!(
     a_copy_is_given_up_when_the_disk_of_the_target_runs_out,
     a_shard_that_the_disk_of_the_target_cannot_hold_is_refused,
     a_shard_is_copied_frozen_and_handed_over,
+    accounts_are_handed_over_or_skipped_if_the_target_lacks_their_host,
     lost_pieces_are_sent_again_when_the_target_lacks_them,
     the_pace_is_kept_and_a_pause_stops_the_copy,
     a_resumed_move_catches_up_before_it_stops_writes,

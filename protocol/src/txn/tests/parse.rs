@@ -215,9 +215,12 @@ pub(super) fn input(me: Address, command: &str, records: &mut Records) -> Input 
         "timer" => Input::Timer,
         "link" => Input::Link { node: words.number(), up: words.next() == "up" },
         "group" => Input::Groups(vec![group(&mut words)]),
-        "owner" => {
-            Input::Owners(vec![Ownership { shard: words.number(), term: words.number(), owner: words.number() }])
-        }
+        "owner" => Input::Owners(vec![Ownership {
+            shard: words.number(),
+            term: words.number(),
+            owner: words.number(),
+            guests: Default::default(),
+        }]),
         "request" => request(me, &mut words),
         verb @ ("serve" | "follow") => local(me, serving(verb, &words, records)),
         verb @ ("begun" | "void" | "denied" | "known" | "voted" | "decided" | "due" | "resolved") => {

@@ -120,9 +120,12 @@ fn txn_message(message: &TxnMessage) -> String {
         TxnMessage::BundleVote(v) => bundles::show_vote(v),
         TxnMessage::BundleEnd(e) => bundles::show_end(e),
         TxnMessage::BundleEnded(e) => format!("BundleEnded {}", e.id),
-        TxnMessage::Move(_) | TxnMessage::LogPosition(_) | TxnMessage::Ping(_) | TxnMessage::Relay(_) => {
-            message.kind().to_owned()
-        }
+        TxnMessage::Move(_)
+        | TxnMessage::LogPosition(_)
+        | TxnMessage::Ping(_)
+        | TxnMessage::AskGuests(_)
+        | TxnMessage::Guests(_)
+        | TxnMessage::Relay(_) => message.kind().to_owned(),
         TxnMessage::Redirect(r) => {
             let leader = r.leader.map_or("nobody".to_owned(), |node| node.to_string());
             format!("Redirect {} to {leader}{}", r.group, if r.no_quorum { ", no quorum" } else { "" })

@@ -46,7 +46,7 @@ fn call() -> impl Strategy<Value = Call> {
         })),
         cancel_call().prop_map(Call::Cancel),
         cancel_call().prop_map(Call::Lookup),
-        epoch().prop_map(|epoch| Call::Map(MapCall { epoch })),
+        (epoch(), vec(account_id(), 0..3)).prop_map(|(epoch, accounts)| Call::Map(MapCall { epoch, accounts })),
         u64s().prop_map(|request| Call::Ping(PingCall { request })),
         Just(Call::Grant(Nothing {})),
         operator_call().prop_map(Call::Operator),
@@ -217,17 +217,19 @@ pub(crate) fn map_done() -> impl Strategy<Value = MapDone> {
     let hash = (any::<u16>(), any::<u8>())
         .prop_map(|(shards, locality_bits)| Layout::Hash(HashLayout { shards, locality_bits }));
     let layout = prop_oneof![vec(range, 0..20).prop_map(Layout::Range), hash];
-    let map = (epoch(), layout, vec(group_id(), 0..20), vec(u64s().prop_map(Term), 0..20))
-        .prop_map(|(epoch, layout, owners, terms)| ShardMap { epoch, layout, owners, terms });
+    let map =
+        (epoch(), layout, vec(group_id(), 0..20), vec(u64s().prop_map(Term), 0..20), vec(super::moves::tally(), 0..20))
+            .prop_map(|(epoch, layout, owners, terms, guests)| ShardMap { epoch, layout, owners, terms, guests });
     let some = || vec(node(), 0..7);
     let groups = (group_id(), some(), some(), some(), any::<u32>().prop_map(ReplicaId)).prop_map(
         |(group, nodes, witnesses, read_only, version)| GroupNodes { group, nodes, witnesses, read_only, version },
     );
     let nodes = (node(), text()).prop_map(|(node, address)| NodeAddress { node, address });
-    (map, vec(groups, 0..5), vec(nodes, 0..5), text(), vec(group_id(), 0..3), some(), any::<bool>()).prop_map(
-        |(map, mut groups, nodes, name, closed, removed, has_placement)| {
+    let located = vec(super::moves::location(), 0..3);
+    (map, vec(groups, 0..5), vec(nodes, 0..5), text(), vec(group_id(), 0..3), some(), any::<bool>(), located).prop_map(
+        |(map, mut groups, nodes, name, closed, removed, has_placement, located)| {
             let placement = groups.pop_if(|_| has_placement);
-            MapDone { map, groups, nodes, name, closed, removed, placement }
+            MapDone { map, groups, nodes, name, closed, removed, placement, located }
         },
     )
 }

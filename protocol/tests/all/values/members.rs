@@ -1,6 +1,6 @@
 //! Arbitrary members, cluster maps and related operator messages.
 
-use drachma_protocol::ids::{NodeId, Term};
+use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::health::{Impact, Problem, ProblemsPage};
 use drachma_protocol::message::members::{
     AcceptLossCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall,
@@ -11,13 +11,12 @@ use drachma_protocol::model::{Member, MemberChange, Members};
 use drachma_protocol::placement::cluster::{
     ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupKind, GroupStage, NodeFact,
 };
-use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::{BoxedStrategy, Just, Strategy, any, prop_oneof};
 
-use super::{directory, group_id, incarnation, node, one_of, replica, shard, text, u64s};
+use super::{directory, group_id, incarnation, node, one_of, replica, text, u64s};
 
 fn nodes() -> BoxedStrategy<Vec<NodeId>> {
     vec(node(), 0..4).boxed()
@@ -68,8 +67,7 @@ fn map() -> impl Strategy<Value = ClusterMap> {
             zone,
         },
     );
-    let owner =
-        (shard(), u64s(), group_id()).prop_map(|(shard, term, owner)| Ownership { shard, term: Term(term), owner });
+    let owner = super::moves::ownership();
     (vec(node, 0..3), vec(group(), 0..3), vec(owner, 0..3)).prop_map(|(nodes, groups, owners)| ClusterMap {
         nodes,
         groups,

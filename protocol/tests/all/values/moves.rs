@@ -3,36 +3,71 @@
 use drachma_protocol::ids::{MoveId, Term};
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::moves::{
-    CancelReason, CopyProgress, CopyState, Destination, Handover, HistoryCursor, MoveAction, MoveCommand, MoveEnd,
-    MoveMessage, MoveOrder, Offer, OrderResult, Piece, Seal, ShardSummary, StreamId,
+    AccountMove, AccountOrder, CancelReason, CopyProgress, CopyState, Destination, Handover, HistoryCursor,
+    HostRefusal, MoveAction, MoveCommand, MoveEnd, MoveMessage, MoveOrder, Offer, OrderResult, Piece, Seal,
+    ShardSummary, Skip, StreamId,
 };
 use drachma_protocol::message::operator::{
-    MoveCall, MoveDone, MovePhase, MoveStatus, MovesPage, NoArguments, OperatorAnswer, OperatorCall, ShardStatus,
-    ShardsPage,
+    AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, GuestsCall, GuestsPage,
+    MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovesPage, NoArguments, OperatorAnswer, OperatorCall,
+    ShardStatus, ShardsPage, Whereabouts, WhereaboutsCall, WhereaboutsPage,
 };
-use drachma_protocol::message::txn::LogPosition;
-use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::message::txn::{AskGuests, LogPosition};
+use drachma_protocol::placement::guests::{GuestList, Location};
+use drachma_protocol::placement::map::{GuestTally, Ownership, ShardMap};
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
-use super::{ballot, bytes, capacity, date, group_id, one_of, shard, slot, span, u32s, u64s, u128s};
+use super::{account_id, ballot, bytes, capacity, date, epoch, group_id, one_of, shard, slot, span, u32s, u64s, u128s};
 
 fn term() -> impl Strategy<Value = Term> {
     u64s().prop_map(Term)
 }
 
-fn id() -> impl Strategy<Value = MoveId> {
-    (shard(), term(), group_id(), slot()).prop_map(|(shard, term, source, slot)| MoveId { shard, term, source, slot })
+fn id() -> BoxedStrategy<MoveId> {
+    (shard(), term(), group_id(), slot(), u64s())
+        .prop_map(|(shard, term, source, slot, order)| MoveId { shard, term, source, slot, order })
+        .boxed()
 }
 
-fn order() -> impl Strategy<Value = MoveOrder> {
+pub(super) fn tally() -> impl Strategy<Value = GuestTally> {
+    (u32s(), u64s()).prop_map(|(count, crossings)| GuestTally { count, crossings })
+}
+
+pub(super) fn ownership() -> BoxedStrategy<Ownership> {
+    (shard(), term(), group_id(), tally())
+        .prop_map(|(shard, term, owner, guests)| Ownership { shard, term, owner, guests })
+        .boxed()
+}
+
+pub(super) fn location() -> impl Strategy<Value = Location> {
+    (account_id(), shard(), term()).prop_map(|(account, shard, term)| Location { account, shard, term })
+}
+
+fn guests() -> impl Strategy<Value = GuestList> {
+    (ownership(), vec(account_id(), 0..4)).prop_map(|(of, accounts)| GuestList { of, accounts: accounts.into() })
+}
+
+fn refusal() -> impl Strategy<Value = HostRefusal> {
+    (shard(), one_of(Skip::ALL), u32s()).prop_map(|(host, why, room)| HostRefusal { host, why, room })
+}
+
+fn account_order() -> BoxedStrategy<AccountOrder> {
+    let account =
+        (account_id(), shard(), shard()).prop_map(|(account, from, host)| AccountMove { account, from, host });
+    (u64s(), order(), vec(account, 0..4))
+        .prop_map(|(number, order, accounts)| AccountOrder { number, action: order.action, accounts })
+        .boxed()
+}
+
+fn order() -> BoxedStrategy<MoveOrder> {
     let start = (group_id(), u64s(), span()).prop_map(|(target, bytes_per_second, longest_pause)| {
         MoveAction::Start(Destination { target, bytes_per_second, longest_pause })
     });
     let action = prop_oneof![start, Just(MoveAction::Pause(Nothing {})), Just(MoveAction::Cancel(Nothing {}))];
-    (shard(), term(), action).prop_map(|(shard, term, action)| MoveOrder { shard, term, action })
+    (shard(), term(), action).prop_map(|(shard, term, action)| MoveOrder { shard, term, action }).boxed()
 }
 
 fn handover() -> impl Strategy<Value = Handover> {
@@ -70,7 +105,7 @@ fn piece() -> BoxedStrategy<Piece> {
 }
 
 fn end() -> impl Strategy<Value = MoveEnd> {
-    (id(), option::of(date())).prop_map(|(id, committed)| MoveEnd { id, committed })
+    (id(), option::of(date()), term()).prop_map(|(id, committed, term)| MoveEnd { id, committed, term })
 }
 
 pub(super) fn command() -> BoxedStrategy<MoveCommand> {
@@ -85,18 +120,21 @@ pub(super) fn command() -> BoxedStrategy<MoveCommand> {
         piece().prop_map(MoveCommand::Import),
         end().prop_map(MoveCommand::End),
         u64s().prop_map(MoveCommand::Close),
+        (u64s(), account_order()).prop_map(MoveCommand::OrderAccounts),
+        (id(), refusal()).prop_map(MoveCommand::Skip),
     ]
     .boxed()
 }
 
 pub(super) fn message() -> BoxedStrategy<TxnMessage> {
-    let progress = (stream(), group_id(), u64s(), history(), one_of(CopyState::ALL));
-    let progress = progress.prop_map(|(stream, target, pieces, history, state)| CopyProgress {
+    let progress = (stream(), group_id(), u64s(), history(), one_of(CopyState::ALL), option::of(refusal()));
+    let progress = progress.prop_map(|(stream, target, pieces, history, state, refusal)| CopyProgress {
         stream,
         target,
         pieces,
         history,
         state,
+        refusal,
     });
     let of_move = prop_oneof![
         offer().prop_map(MoveMessage::Offer),
@@ -105,15 +143,26 @@ pub(super) fn message() -> BoxedStrategy<TxnMessage> {
         progress.prop_map(MoveMessage::Progress),
         (id(), group_id()).prop_map(MoveMessage::Ended),
     ];
+    let ask = (group_id(), vec((shard(), term()), 0..4))
+        .prop_map(|(group, shards)| TxnMessage::AskGuests(AskGuests { group, shards }));
     let position = (group_id(), super::group::lineage(), slot(), date()).prop_map(|(group, lineage, applied, date)| {
         TxnMessage::LogPosition(LogPosition { group, lineage, applied, date })
     });
-    prop_oneof![of_move.prop_map(TxnMessage::Move), position].boxed()
+    prop_oneof![of_move.prop_map(TxnMessage::Move), position, ask, guests().prop_map(TxnMessage::Guests)].boxed()
 }
 
 pub(super) fn call() -> BoxedStrategy<OperatorCall> {
     let order = order().prop_map(|order| OperatorCall::Move(MoveCall { order }));
-    prop_oneof![Just(OperatorCall::Shards(NoArguments {})), order, Just(OperatorCall::Moves(NoArguments {}))].boxed()
+    prop_oneof![
+        Just(OperatorCall::Shards(NoArguments {})),
+        order,
+        Just(OperatorCall::Moves(NoArguments {})),
+        account_order().prop_map(|order| OperatorCall::MoveAccounts(MoveAccountsCall { order })),
+        u64s().prop_map(|number| OperatorCall::AccountOrder(AccountOrderCall { number })),
+        shard().prop_map(|from| OperatorCall::Guests(GuestsCall { from })),
+        vec(account_id(), 0..4).prop_map(|accounts| OperatorCall::Whereabouts(WhereaboutsCall { accounts })),
+    ]
+    .boxed()
 }
 
 prop_compose! {
@@ -127,6 +176,11 @@ prop_compose! {
 }
 
 pub(super) fn answer(map: impl Strategy<Value = ShardMap> + 'static) -> BoxedStrategy<OperatorAnswer> {
+    let of_accounts = (u64s(), u64s(), status()).prop_map(|(order, accounts, progress)| AccountMoveStatus {
+        order,
+        accounts,
+        progress,
+    });
     let size = (shard(), term(), u64s(), u64s(), u64s());
     let size = size.prop_map(|(shard, term, accounts, keys, key_bytes)| ShardStatus {
         shard,
@@ -144,7 +198,34 @@ pub(super) fn answer(map: impl Strategy<Value = ShardMap> + 'static) -> BoxedStr
             applied
         })),
         one_of(OrderResult::ALL).prop_map(|result| OperatorAnswer::Move(MoveDone { result })),
-        vec(status(), 0..3).prop_map(|moves| OperatorAnswer::Moves(MovesPage { moves })),
+        (vec(status(), 0..3), vec(of_accounts, 0..3))
+            .prop_map(|(moves, accounts)| OperatorAnswer::Moves(MovesPage { moves, accounts })),
+        account_answer(),
+    ]
+    .boxed()
+}
+
+fn account_answer() -> BoxedStrategy<OperatorAnswer> {
+    let order = (status(), u64s(), vec((account_id(), one_of(Skip::ALL)), 0..3));
+    let order = order.prop_map(|(MoveStatus { target, phase, cancelled, .. }, accounts, skipped)| AccountOrderStatus {
+        target,
+        phase,
+        cancelled,
+        accounts,
+        skipped,
+    });
+    let found = (option::of(shard()), u32s(), option::of(one_of(Skip::ALL)));
+    let found = found.prop_map(|(shard, holds, obstacle)| Whereabouts { shard, holds, obstacle });
+    let page = (vec(guests(), 0..3), option::of(shard()), epoch()).prop_map(|(lists, next, epoch)| GuestsPage {
+        lists,
+        next,
+        epoch,
+    });
+    prop_oneof![
+        one_of(OrderResult::ALL).prop_map(|result| OperatorAnswer::MoveAccounts(MoveDone { result })),
+        option::of(order).prop_map(|order| OperatorAnswer::AccountOrder(AccountOrderPage { order })),
+        page.prop_map(OperatorAnswer::Guests),
+        vec(found, 0..3).prop_map(|accounts| OperatorAnswer::Whereabouts(WhereaboutsPage { accounts })),
     ]
     .boxed()
 }

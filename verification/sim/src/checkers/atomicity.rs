@@ -235,7 +235,7 @@ impl Checker for Atomicity {
         for (group, rows) in posted {
             for (txn, row) in rows {
                 for (account, opposite) in [(row.transfer.debit, Sides::Credit), (row.transfer.credit, Sides::Debit)] {
-                    let Some(other) = end.map.owner_of(account) else { continue };
+                    let Some(other) = end.owner_of(account) else { continue };
                     let side = posted.get(&other).and_then(|rows| rows.get(txn));
                     if !side.is_some_and(|side| side.sides != opposite && side.transfer == row.transfer) {
                         return Err(format!("{group} posted {:?}, and {other} did not", row.transfer));

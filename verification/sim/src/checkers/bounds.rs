@@ -178,8 +178,12 @@ impl Checker for Bounds {
             let replies = if command.kind.is_coordinated() { REPLIES_LIMIT } else { 0 };
             self.seen.add_request(1, true, (command.body.len() + replies) as u64);
         }
-        if let Call::Operator(OperatorCall::Move(_) | OperatorCall::ChangeMembers(_) | OperatorCall::Close(_)) =
-            request.call
+        if let Call::Operator(
+            OperatorCall::Move(_)
+            | OperatorCall::MoveAccounts(_)
+            | OperatorCall::ChangeMembers(_)
+            | OperatorCall::Close(_),
+        ) = request.call
         {
             self.seen.add_request(0, false, 0);
         }
@@ -212,7 +216,9 @@ impl Checker for Bounds {
                     return Err(format!("{} has {under_way} entries under way", sent.from.group));
                 }
             }
-            Message::Txn(TxnMessage::LogPosition(_) | TxnMessage::Ping(_)) => self.seen.by_time += 1,
+            Message::Txn(
+                TxnMessage::LogPosition(_) | TxnMessage::Ping(_) | TxnMessage::AskGuests(_) | TxnMessage::Guests(_),
+            ) => self.seen.by_time += 1,
             Message::Paxos(PaxosMessage::Accepted(_) | PaxosMessage::Commit(_)) | Message::Txn(_) => {
                 self.seen.messages += 1;
             }

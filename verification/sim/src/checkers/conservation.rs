@@ -2,13 +2,14 @@
 //! amount sent to other groups less the amount received. At the end, each account has its opening balance plus its
 //! postings, the amounts sent and received match the postings with one account elsewhere, and the sum over all groups
 //! is zero if transfers posted by only one group are counted in both (hazard A1). A shard that moves takes the difference of its
-//! debits and credits along (hazard G26), so after a move only the difference of sent and received matches the postings.
+//! debits and credits along (hazard G26), so after a move only the difference of sent and received matches the postings. An
+//! account that moves alone also takes its opening balance away from the reserved account that has paid it.
 
 use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{AccountId, Epoch, TxnId};
 use drachma_protocol::message::operator::Totals;
-use drachma_protocol::model::Sides;
+use drachma_protocol::model::{Account, Sides};
 
 use super::{Applied, Checker, End, ReplicaView, Verdict};
 use crate::shape::Shape;
@@ -38,7 +39,10 @@ impl Checker for Conservation {
             for totals in &replica.totals.ledgers {
                 let (sent, received) = posted.get(&totals.ledger).copied().unwrap_or_default();
                 let carried = if replica.totals.epoch == Epoch(1) { 0 } else { totals.sent.wrapping_sub(sent) };
-                if (sent.wrapping_add(carried), received.wrapping_add(carried)) != (totals.sent, totals.received) {
+                let opened = if totals.ledger == 1 { foreign_openings(end, replica) } else { 0 };
+                if (sent.wrapping_add(carried), received.wrapping_add(carried).wrapping_add(opened))
+                    != (totals.sent, totals.received)
+                {
                     return Err(format!("{group} posted {sent} sent and {received} received, and counts {totals:?}"));
                 }
                 let sum = sums.entry(totals.ledger).or_default();
@@ -66,6 +70,18 @@ fn balanced(totals: &Totals) -> Verdict {
         }
     }
     Ok(())
+}
+
+/// The opening balances of a group's accounts, less what its reserved accounts have paid for opening balances.
+fn foreign_openings(end: &End<'_>, replica: &ReplicaView) -> u128 {
+    let shape = end.shape;
+    let opening = |account: &Account| match account.id.0 {
+        _ if shape.map.layout.is_reserved(account.id) => account.debits_posted.wrapping_neg(),
+        id if (1..=u128::from(shape.accounts)).contains(&id) => shape.initial_balance,
+        _ => 0,
+    };
+    let has_guests = end.map.guests.iter().any(|it| it.count > 0);
+    replica.accounts.iter().filter(|_| has_guests).map(opening).fold(0, u128::wrapping_add)
 }
 
 /// The postings with only one side.

@@ -79,7 +79,7 @@ fn posted_as_answered(end: &End<'_>, txn: TxnId, outcome: Option<(Transfer, Outc
     let Some((transfer, outcome)) = outcome else { return Ok(()) };
     for (group, rows) in end.posted() {
         let row = rows.get(&txn);
-        let owns = |account| end.map.owner_of(account) == Some(*group);
+        let owns = |account| end.owner_of(account) == Some(*group);
         let touches = owns(transfer.debit) || owns(transfer.credit);
         match row {
             Some(row) if outcome != Outcome::Committed || row.transfer != transfer => {

@@ -90,7 +90,7 @@ fn no_doubles(group: GroupId, posted: &[Posted]) -> Verdict {
 fn answered_as_posted(end: &End<'_>, posted: &PostedById, txn: &TxnId, record: &TransferRecord) -> Verdict {
     let Some(outcome) = record.outcome() else { return Ok(()) };
     // Whether the other group did the same is another property.
-    let Some(group) = end.map.owner_of(record.transfer.debit) else { return Ok(()) };
+    let Some(group) = end.owner_of(record.transfer.debit) else { return Ok(()) };
     let is_posted = posted.get(&group).is_some_and(|rows| rows.contains_key(txn));
     if is_posted != (outcome == Outcome::Committed) {
         let what = if is_posted { "posted" } else { "did not post" };

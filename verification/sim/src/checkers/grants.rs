@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{AccountId, Origin, ShardId, TxnId};
+use drachma_protocol::ids::{AccountId, Origin, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall, Found, Request, Response, TransactionDone};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{WriteCall, WriteResult};
@@ -43,9 +43,9 @@ struct Arrival {
     rights: Rights,
     /// For each transfer, transaction, new account or id of the request. Of a query, for its keys together.
     items: Vec<Allowed>,
-    /// The items with forbidden accounts that were in the group of their first one, with the shards of all of them. Once one of
+    /// The items with forbidden accounts that were in the group of their first one, with all their accounts. Once one of
     /// these has moved, the accounts may be in another group.
-    may_part: Vec<(usize, Vec<ShardId>)>,
+    may_part: Vec<(usize, Vec<AccountId>)>,
 }
 
 /// How much of an operation its user may do.
@@ -222,8 +222,11 @@ impl Checker for Grants {
                 let allowed: Vec<Allowed> =
                     items.iter().map(|item| self.allowed(rights, (item, map), ShardMap::owner_of)).collect();
                 for (index, item) in items.iter().enumerate() {
-                    if allowed[index] < self.allowed(rights, (item, map), ShardMap::shard_of) {
-                        may_part.push((index, item.shards(map).collect()));
+                    if allowed[index] < self.allowed(rights, (item, map), |_, account| account) {
+                        may_part.push((
+                            index,
+                            item.subjects().filter_map(Subject::account).chain([item.txn(map).first]).collect(),
+                        ));
                     }
                 }
                 let asked = items.iter().zip(&allowed).filter(|(_, allowed)| **allowed == Allowed::All);
@@ -247,7 +250,8 @@ impl Checker for Grants {
     fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
         let (Some(arrivals), Some(owners)) = (self.arrivals.get_mut(&reply.to), &self.owners) else { return Ok(()) };
         for Arrival { items, may_part, .. } in arrivals.iter_mut() {
-            let parted = may_part.iter().filter(|(_, shards)| shards.iter().any(|shard| owners.has_moved(*shard)));
+            let parted =
+                may_part.iter().filter(|(_, accounts)| accounts.iter().any(|account| owners.has_moved(*account)));
             parted.for_each(|(index, _)| items[*index] = Allowed::AtHome);
         }
         // A session repeats its stored response, whatever the rights are by then. New accounts are checked at the end.

@@ -26,6 +26,7 @@
 //! | 9 | no operation ends a pending transfer after it has expired | [`expiry`] |
 //! | 10 | every account has one owner, and only that group posts to it | [`ownership`] |
 //! | 11 | a shard has one owner at a time, and moves only as ordered and decided; it does not change while frozen; no copy differs | [`moves`] |
+//! | 11 | an account is in one shard, or in one committed move; its term grows; crossings cancel only if it is seen once | [`guests`] |
 //! | 11 | the pages of an account's list have no gaps or repetitions, even across moves | [`lists`] |
 //! | 12 | reads of a client or session never go back, and include its own writes | [`levels`] |
 //! | 12 | reads from replicas meet their consistency level, and are not older than reported | [`replicas`] |
@@ -56,6 +57,7 @@ pub mod expiry;
 pub mod freshness;
 pub mod grants;
 pub mod graph;
+pub mod guests;
 pub mod keys;
 pub mod levels;
 pub mod limits;
@@ -88,7 +90,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use drachma_protocol::durable::PersistToken;
-use drachma_protocol::ids::{AccountId, Ballot, GroupId, Incarnation, NodeId, Origin, Slot, TxnId};
+use drachma_protocol::ids::{AccountId, Ballot, GroupId, Incarnation, MoveId, NodeId, Origin, ShardId, Slot, TxnId};
 use drachma_protocol::message::Message;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::client::{Request, Response};
@@ -97,6 +99,7 @@ use drachma_protocol::message::moves::{Departure, MoveCommand};
 use drachma_protocol::message::operator::Totals;
 use drachma_protocol::model::{Account, Key, Member, PendingTransfer, Posted, Sides, UserName, Value};
 use drachma_protocol::placement::cluster::GroupFact;
+use drachma_protocol::placement::guests::Hosts;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::time::{Date, LogTime, Time};
 use drachma_protocol::wal::record::{Record, Recovered};
@@ -267,8 +270,10 @@ pub struct Shards<'a> {
     pub map: &'a ShardMap,
     /// The moves of which it is the source.
     pub departures: &'a [Departure],
-    /// The accounts of its frozen shards.
-    pub frozen: &'a [Account],
+    /// Its frozen accounts, with their moves.
+    pub frozen: &'a [(MoveId, Account)],
+    /// Each account that an order has named so far, with its shard if it belongs to this group.
+    pub named: &'a BTreeMap<AccountId, Option<ShardId>>,
     /// The ballot of the last leader in its log.
     pub leader: Ballot,
     /// The simulated time in microseconds.
@@ -285,6 +290,8 @@ pub struct Sample<'a> {
     pub accounts: &'a [Account],
     /// The map according to the entries that it has applied.
     pub map: &'a ShardMap,
+    /// The guests of its shards, with their hosts.
+    pub guests: &'a BTreeMap<AccountId, ShardId>,
 }
 
 /// A client has received a final answer, the last one in `record`.
@@ -320,6 +327,8 @@ pub struct End<'a> {
     pub shape: &'a Shape,
     /// The map after all moves.
     pub map: &'a ShardMap,
+    /// The final shards of the accounts that may have moved.
+    pub hosts: BTreeMap<AccountId, ShardId>,
     /// The transfers that one group has posted as a whole. A move may have parted their sides since.
     pub whole: Option<&'a BTreeSet<TxnId>>,
     /// The requests and responses of the clients.
@@ -350,7 +359,24 @@ impl<'a> End<'a> {
     ) -> End<'a> {
         let (posted, versions) = (OnceCell::new(), OnceCell::new());
         let facts = shape.cluster().groups;
-        End { shape, map: &shape.map, whole: None, history, groups, facts, stuck, dates: Vec::new(), posted, versions }
+        End {
+            shape,
+            map: &shape.map,
+            hosts: BTreeMap::new(),
+            whole: None,
+            history,
+            groups,
+            facts,
+            stuck,
+            dates: Vec::new(),
+            posted,
+            versions,
+        }
+    }
+
+    /// The group that has an account after all moves.
+    pub fn owner_of(&self, account: AccountId) -> Option<GroupId> {
+        self.hosts.owner_of(self.map, account)
     }
 
     /// For each group, the replica that has applied the most.
@@ -513,6 +539,7 @@ impl Checkers {
             Box::new(grants::Grants::default()),
             Box::new(liveness::Liveness),
             Box::new(moves::Moves::default()),
+            Box::new(guests::Guests::default()),
             Box::new(ownership::Ownership::default()),
             Box::new(limits::Limits::default()),
             Box::new(exactly_once::ExactlyOnce::default()),

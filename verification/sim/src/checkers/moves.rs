@@ -26,7 +26,7 @@ pub struct Moves {
     terms: BTreeMap<(ShardId, Term), GroupId>,
     /// Every move, with its decision once it has one.
     records: BTreeMap<MoveId, Departure>,
-    /// The accounts of the shard in each attempt that has frozen it.
+    /// The accounts in each attempt that has frozen them.
     frozen: BTreeMap<(MoveId, Ballot, u64), Vec<Account>>,
     /// By client and number of the request.
     orders: BTreeMap<(u64, u64), MoveOrder>,
@@ -36,11 +36,11 @@ impl Moves {
     fn see_frozen(&mut self, shards: &Shards<'_>) -> Verdict {
         for Departure { id, phase, .. } in shards.departures {
             let DeparturePhase::Frozen(attempt) = *phase else { continue };
-            let now = || shards.frozen.iter().filter(|account| shards.map.shard_of(account.id) == Some(id.shard));
+            let now = || shards.frozen.iter().filter(|(of, _)| of == id).map(|(_, account)| account);
             let first = self.frozen.entry((*id, shards.leader, attempt)).or_insert_with(|| now().copied().collect());
             if !now().eq(first.iter()) {
                 let changed = now().find(|account| !first.contains(account));
-                return Err(format!("the shard of {id} is frozen, and changes: {changed:?}"));
+                return Err(format!("{id} is frozen, and an account changes: {changed:?}"));
             }
         }
         Ok(())
@@ -59,7 +59,7 @@ impl Moves {
             return Ok(()); // A replica in the middle of the entry with the decision.
         }
         *known = record;
-        if let DeparturePhase::Committed(_) = phase {
+        if matches!(phase, DeparturePhase::Committed(_)) && !id.is_of_accounts() {
             let owner = *self.terms.entry((id.shard, Term(id.term.0 + 1))).or_insert(to.target);
             if owner != to.target {
                 return Err(format!("{id} is committed to {}, and another move of this term to {owner}", to.target));
@@ -83,7 +83,18 @@ impl Checker for Moves {
         self.see_frozen(shards)?;
         let Some(owners) = &mut self.owners else { return Ok(()) };
         owners.see(shards);
-        for Ownership { shard, term, owner } in shards.map.moved() {
+        let is_party = |it: &Departure| [it.id.source, it.to.target].contains(&shards.group);
+        let has_moved_accounts = self
+            .records
+            .values()
+            .any(|it| it.id.is_of_accounts() && matches!(it.phase, DeparturePhase::Committed(_)) && is_party(it));
+        for Ownership { shard, term, owner, .. } in shards.map.moved() {
+            // A move of accounts begins a term with the same owner.
+            let before = self.terms.range((shard, Term(0))..(shard, term)).next_back().map(|(_, owner)| *owner);
+            if has_moved_accounts && owner == shards.group && before.unwrap_or(owners.founding().owner(shard)) == owner
+            {
+                self.terms.entry((shard, term)).or_insert(owner);
+            }
             let decided = self.terms.get(&(shard, term));
             if decided != Some(&owner) {
                 let group = shards.group;

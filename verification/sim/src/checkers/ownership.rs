@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::model::Posted;
+use drachma_protocol::placement::guests::Hosts;
 use drachma_protocol::placement::map::ShardMap;
 
 use super::owners::Owners;
@@ -55,7 +56,8 @@ impl Checker for Ownership {
 
     fn on_sample(&mut self, sample: &Sample<'_>) -> Verdict {
         let ids = sample.accounts.iter().map(|account| account.id);
-        owns(sample.map, sample.group, ids).map_err(|text| format!("{} on {} {text}", sample.group, sample.node))
+        owns((sample.map, sample.guests), sample.group, ids)
+            .map_err(|text| format!("{} on {} {text}", sample.group, sample.node))
     }
 
     fn at_end(&mut self, end: &End<'_>) -> Verdict {
@@ -64,9 +66,10 @@ impl Checker for Ownership {
         for (group, replica) in end.furthest() {
             seen.insert(group);
             let sides = replica.posted.iter().flat_map(sides_of).map(|(account, _)| account);
-            owns(end.map, group, sides).map_err(|text| format!("{group} counts a posting as if it {text}"))?;
+            owns((end.map, &end.hosts), group, sides)
+                .map_err(|text| format!("{group} counts a posting as if it {text}"))?;
             let ids = replica.accounts.iter().map(|account| account.id);
-            owns(end.map, group, ids).map_err(|text| format!("{group} {text}"))?;
+            owns((end.map, &end.hosts), group, ids).map_err(|text| format!("{group} {text}"))?;
             for account in &replica.accounts {
                 if let Some(other) = holders.insert(account.id, group) {
                     return Err(format!("account {} is in {other} and in {group}, or twice in one", account.id));
@@ -74,7 +77,7 @@ impl Checker for Ownership {
             }
         }
         for account in (1..=end.shape.accounts).map(|id| AccountId(u128::from(id))) {
-            let owner = end.map.owner_of(account).filter(|owner| seen.contains(owner));
+            let owner = end.owner_of(account).filter(|owner| seen.contains(owner));
             if owner.is_some() && !holders.contains_key(&account) {
                 return Err(format!("account {account} is nowhere"));
             }
@@ -83,9 +86,13 @@ impl Checker for Ownership {
     }
 }
 
-fn owns(map: &ShardMap, group: GroupId, mut accounts: impl Iterator<Item = AccountId>) -> Verdict {
-    match accounts.find(|account| map.owner_of(*account) != Some(group)) {
-        Some(account) => Err(format!("holds account {account}, which belongs to {:?}", map.owner_of(account))),
+fn owns(
+    (map, hosts): (&ShardMap, &impl Hosts),
+    group: GroupId,
+    mut accounts: impl Iterator<Item = AccountId>,
+) -> Verdict {
+    match accounts.find(|account| hosts.owner_of(map, *account) != Some(group)) {
+        Some(account) => Err(format!("holds account {account}, which belongs to {:?}", hosts.owner_of(map, account))),
         None => Ok(()),
     }
 }

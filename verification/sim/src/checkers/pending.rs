@@ -123,7 +123,7 @@ fn partners(end: &End<'_>) -> Verdict {
 
 impl Found<'_> {
     fn owners(&self, transfer: &Transfer) -> BTreeSet<GroupId> {
-        [transfer.debit, transfer.credit].iter().filter_map(|id| self.end.map.owner_of(*id)).collect()
+        [transfer.debit, transfer.credit].iter().filter_map(|id| self.end.owner_of(*id)).collect()
     }
 
     /// Checks that the groups of both accounts have the same record.

@@ -6,7 +6,7 @@ use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, Session, SessionI
 use drachma_protocol::message::client::{Call, CancelCall, QueryCall, ReadCall, Request, TransfersDone};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
-use drachma_protocol::model::{List, NewAccount, Operation, Outcome, Transaction, Transfer, TransferResult};
+use drachma_protocol::model::{List, NewAccount, Operation, Outcome, Subject, Transaction, Transfer, TransferResult};
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::to_vec;
 
@@ -160,6 +160,23 @@ impl Exchange {
                 asked.iter().filter(|(_, transaction)| transaction.writes()).map(|(txn, _)| *txn).collect()
             }
             _ => Vec::new(),
+        }
+    }
+
+    /// The accounts that decide where the request goes.
+    pub(super) fn accounts(&self) -> Vec<AccountId> {
+        let of = |transaction: &Transaction| transaction.subjects().filter_map(Subject::account).collect::<Vec<_>>();
+        match &self.ask {
+            Ask::Transfers { transfers, .. } => transfers.iter().flat_map(|it| [it.debit, it.credit]).collect(),
+            Ask::Create { accounts, .. } => accounts.iter().map(|new| new.id).collect(),
+            Ask::Read { account } | Ask::Page { account, .. } | Ask::Look { look: Look { account, .. }, .. } => {
+                vec![*account]
+            }
+            Ask::Transaction { transaction, .. } => of(transaction),
+            Ask::Transactions { asked, .. } => asked.iter().flat_map(|(_, transaction)| of(transaction)).collect(),
+            Ask::Query { operations, .. } => operations.iter().filter_map(|it| it.subjects()[0]?.account()).collect(),
+            Ask::Cancel { txn } | Ask::Lookup { txn } => vec![txn.first],
+            Ask::Register { .. } | Ask::Position { .. } | Ask::Later { .. } | Ask::Bad { .. } => Vec::new(),
         }
     }
 

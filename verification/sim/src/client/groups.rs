@@ -50,7 +50,10 @@ impl Client {
     pub(super) fn ask_for_groups(&mut self, now: u64) {
         if self.options.changing && now >= self.listed.next {
             self.listed.next = now + ASK_EVERY;
-            let request = Request { group: GroupId::NONE, call: Call::Map(MapCall { epoch: self.map.epoch }) };
+            let request = Request {
+                group: GroupId::NONE,
+                call: Call::Map(MapCall { epoch: self.map.epoch, accounts: Vec::new() }),
+            };
             let node = pick(&mut self.rng, &self.shape.nodes());
             self.wishes.push(ClientAction::Send { node, correlation: MAP, request });
         }

@@ -308,7 +308,7 @@ impl Client {
     /// Sends a transaction with a new id.
     pub(super) fn submit(&mut self, now: u64, transaction: Transaction, history: &mut History) {
         self.await_transaction(&transaction);
-        let across = transaction.participants(&self.map).are_several();
+        let across = self.map.participants(&transaction).are_several();
         // A transaction within one group may be coordinated, too.
         let kind = if across || self.rng.chance(5) { CommandKind::TransactOver } else { CommandKind::Transaction };
         let txn = transaction.txn(&self.shape.map);
@@ -448,7 +448,7 @@ impl Client {
         let place = self.rng.below(self.key_ranges.parts.len() as u64) as usize;
         let key = self.list(now, &[place]);
         transaction.operations.push(Operation::Append(Put { key, value: self.token() }));
-        let across = transaction.participants(&self.map).are_several();
+        let across = self.map.participants(&transaction).are_several();
         let kind = if across { CommandKind::TransactOver } else { kind };
         let group = self.group_of(txn.first);
         let call = self.command(kind, None, 1, to_vec(&transaction));

@@ -80,7 +80,7 @@ impl Client {
     /// Reads an account. A session that has used its shard in another group first gets the position of this one (hazard G13).
     pub(super) fn look_at(&mut self, now: u64, account: AccountId, level: Level) {
         let (group, token) = (self.group_of(account), &self.known_slots.token);
-        let has_moved = self.map.shard_of(account).is_some_and(|shard| token.needs_position(shard, group));
+        let has_moved = self.map.in_token(account).is_some_and(|shard| token.needs_position(shard, group));
         let before = (level == Level::Session && has_moved).then(|| token.clone());
         let look = Look { account, level, invoked: now, before };
         match look.before {
@@ -211,7 +211,7 @@ impl Client {
     /// Records that the session now sees these changes, because it has a later position of the group.
     fn learn_own(&mut self, now: u64, group: GroupId, changes: &[Change], history: &mut History) {
         for (account, debit, credit) in changes.iter().copied() {
-            self.map.shard_of(account).into_iter().for_each(|shard| self.known_slots.token.see_shard(shard, group));
+            self.map.in_token(account).into_iter().for_each(|shard| self.known_slots.token.see_shard(shard, group));
             let session = (self.number, self.known_slots.number);
             history.session_known.push(SessionKnown { session, at: now, account, debit, credit });
         }
@@ -234,7 +234,7 @@ impl Client {
         };
         let token = &mut self.known_slots.token;
         token.see(group, done.slot);
-        match (self.map.shard_of(account), before) {
+        match (self.map.in_token(account), before) {
             (Some(shard), Some(before)) => token.settle(shard, group, &before),
             (Some(shard), None) => token.see_shard(shard, group),
             (None, _) => {}

@@ -6,7 +6,7 @@
 //! without a response it goes to the next node. Every retry has the same id and body. Sometimes a second copy is sent
 //! to another node at once, or arrives long after. Sometimes the client abandons a request, or restarts and only knows
 //! its ids. It then retries, looks up or cancels them, and at the end of the run it settles all of them. If
-//! shards move, it follows them (`owners`).
+//! shards or accounts move, it follows them (`owners`).
 
 mod adversarial;
 pub mod client_accounts;
@@ -29,7 +29,7 @@ use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, ShardId, TxnId};
 use drachma_protocol::message::client::{Refused, Request, Response, TransactionItem, TransfersDone, Why};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{ItemResult, Key, Outcome, Transaction, Transfer, TransferResult, Value};
-use drachma_protocol::placement::map::ShardMap;
+
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::Span;
@@ -48,6 +48,7 @@ use key_ranges::KeyRanges;
 use keys::Gather;
 use levels::Known;
 pub use options::ClientOptions;
+use owners::Whereabouts;
 use pending_accounts::{PendingAccounts, Reserved};
 use playing::Playing;
 use sessions::Sessions;
@@ -109,7 +110,7 @@ pub struct Client {
     options: ClientOptions,
     shape: Shape,
     // The owners, as far as it knows. Operations are drawn by the map of the shape.
-    map: ShardMap,
+    map: Whereabouts,
     client_accounts: ClientAccounts,
     key_ranges: KeyRanges,
     pending_accounts: PendingAccounts,
@@ -181,7 +182,7 @@ impl Client {
             routes: groups::Listed::new(shape).routes(),
             listed: groups::Listed::new(shape),
             shape: shape.clone(),
-            map: shape.map.clone(),
+            map: Whereabouts::new(&shape.map),
             sessions: Sessions::new(&mut rng, options.sessions),
             rng,
             exchanges: Vec::new(),
@@ -557,7 +558,7 @@ impl Client {
         self.gathers.clear();
         self.together.clear();
         self.known.clear();
-        self.map = self.shape.map.clone();
+        self.map = Whereabouts::new(&self.shape.map);
         self.open = 0;
         self.sessions = Sessions::new(&mut self.rng, self.options.sessions);
         self.generators = generators(&self.client_accounts, &mut self.rng);
@@ -574,7 +575,7 @@ impl Client {
         response: &Response,
         history: &mut History,
     ) -> Vec<(TxnId, Outcome)> {
-        self.learn_owners(from, response);
+        self.learn_owners(from, correlation, response);
         let number = (correlation / COPIES) as usize;
         if number < self.forgotten || number >= self.exchanges.len() {
             return Vec::new();

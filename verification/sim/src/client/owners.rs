@@ -1,29 +1,73 @@
-//! Follows shards that move. Like the client library, a client that gets `Moved` asks that node for its map, and retries
+//! Follows shards and accounts that move. Like the client library, a client that gets `Moved` asks that node for its map, and retries
 //! wherever the merged map says (hazard G17). Copies of the request may still be on their way to the earlier owner.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardId, Term};
 use drachma_protocol::message::client::{Call, MapCall, Request, Response, Why};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::level::{Level, WriteResult};
-use drachma_protocol::model::{CreateResult, NewAccount, Operation, Transfer, TransferResult};
+use drachma_protocol::model::{CreateResult, NewAccount, Operation, Transaction, Transfer, TransferResult};
+use drachma_protocol::placement::Participants;
+use drachma_protocol::placement::guests::{Hosts, Locations};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::planted::{Bug, is_planted};
 use drachma_protocol::time::Span;
 
-use super::exchange::{Ask, Part};
+use super::exchange::{Ask, Exchange, Part};
 use super::jobs::PartEnd;
 use super::sessions::Pending;
 use super::{COPIES, Client, ClientAction};
 use crate::draw::pick;
 use crate::history::History;
 
-/// The correlation id of all requests for a map. They are not repeated: the next `Moved` leads to another one.
+/// The correlation id of requests for a map, less one more than the number of the request whose accounts they name, if any. They are
+/// not repeated: the next `Moved` leads to another one.
 pub(super) const MAP: u64 = u64::MAX;
 /// Mean pause before a retry after `Moved`, in microseconds.
 const MOVED_PAUSE: u64 = 10_000;
 
 /// How often an operation is drawn to find one in a given shard.
 pub(super) const DRAWS: usize = 8;
+
+/// Where a client believes shards and accounts to be.
+pub(super) struct Whereabouts {
+    shards: ShardMap,
+    guests: Locations,
+}
+
+/// For the layout, and the owners of shards.
+impl Deref for Whereabouts {
+    type Target = ShardMap;
+
+    fn deref(&self) -> &ShardMap {
+        &self.shards
+    }
+}
+
+impl Whereabouts {
+    pub(super) fn new(founding: &ShardMap) -> Whereabouts {
+        Whereabouts { shards: founding.clone(), guests: Locations::default() }
+    }
+
+    pub(super) fn shard_of(&self, account: AccountId) -> Option<ShardId> {
+        self.guests.shard_of(&self.shards, account)
+    }
+
+    pub(super) fn owner_of(&self, account: AccountId) -> Option<GroupId> {
+        self.guests.owner_of(&self.shards, account)
+    }
+
+    pub(super) fn participants(&self, transaction: &Transaction) -> Participants {
+        transaction.participants_with(&self.shards, &self.guests)
+    }
+
+    /// The shard by which a session token names an account: that of its birth, which never changes.
+    pub(super) fn in_token(&self, account: AccountId) -> Option<ShardId> {
+        if is_planted(Bug::TokenNamesHost) { self.shard_of(account) } else { self.shards.shard_of(account) }
+    }
+}
 
 /// Whether a response says that something is in another group.
 fn says_moved(response: &Response) -> bool {
@@ -43,14 +87,20 @@ fn says_moved(response: &Response) -> bool {
 
 impl Client {
     /// Takes in a node's map, or asks for it if a response calls for that.
-    pub(super) fn learn_owners(&mut self, from: NodeId, response: &Response) {
+    pub(super) fn learn_owners(&mut self, from: NodeId, correlation: u64, response: &Response) {
+        let accounts = |number: u64| self.exchanges.get(number as usize).map_or_else(Vec::new, Exchange::accounts);
         if let Response::Map(done) = response {
             let shards = (0..done.map.owners.len() as u16).map(ShardId);
-            self.map.learn(shards.filter_map(|shard| done.map.ownership(shard)));
+            self.map.shards.learn(shards.filter_map(|shard| done.map.ownership(shard)));
+            self.map.guests.learn(&accounts((MAP - correlation).wrapping_sub(1)), &done.map, &done.located);
             self.learn_groups(done);
         } else if self.options.moving && says_moved(response) {
-            let request = Request { group: GroupId::NONE, call: Call::Map(MapCall { epoch: self.map.epoch }) };
-            self.wishes.push(ClientAction::Send { node: from, correlation: MAP, request });
+            let number = correlation / COPIES;
+            let request = Request {
+                group: GroupId::NONE,
+                call: Call::Map(MapCall { epoch: self.map.epoch, accounts: accounts(number) }),
+            };
+            self.wishes.push(ClientAction::Send { node: from, correlation: MAP - 1 - number, request });
         }
     }
 
@@ -58,7 +108,7 @@ impl Client {
     pub(super) fn mistake_owner(&mut self) {
         let Some(shard) = self.map.shard_of(self.transfers.account()) else { return };
         let shard = usize::from(shard.0);
-        (self.map.owners[shard], self.map.terms[shard]) = (pick(&mut self.rng, &self.groups), Term(0));
+        (self.map.shards.owners[shard], self.map.shards.terms[shard]) = (pick(&mut self.rng, &self.groups), Term(0));
     }
 
     /// Uses a shard while it moves. Its last rounds are so short that other operations rarely meet them.
@@ -103,7 +153,9 @@ impl Client {
 
     /// The group that gets an operation of a query.
     pub(super) fn group_for(&self, operation: &Operation) -> GroupId {
-        operation.subjects()[0].and_then(|subject| subject.owner(&self.map)).unwrap_or(self.groups[0])
+        operation.subjects()[0]
+            .and_then(|subject| subject.owner_with(&self.map, &self.map.guests))
+            .unwrap_or(self.groups[0])
     }
 
     /// Replaces a request that is about to be retried, if the map now says something else. Returns whether it did.
@@ -119,8 +171,13 @@ impl Client {
                 self.split_transfers(now, number, (&transfers, level), history);
             }
             Ask::Transaction { kind, txn, transaction, .. } => {
-                let is_parted = !kind.is_coordinated() && transaction.participants(&self.map).are_several();
-                if !is_parted && elsewhere(txn.first).is_none() {
+                let participants = self.map.participants(&transaction);
+                let is_parted = !kind.is_coordinated() && participants.are_several();
+                let is_joined = kind.is_coordinated()
+                    && !participants.are_several()
+                    && !participants.share(group).relocated.is_empty();
+                let kind = if is_joined { CommandKind::Transaction } else { kind };
+                if !is_parted && !is_joined && elsewhere(txn.first).is_none() {
                     return false;
                 }
                 if is_parted {

@@ -276,7 +276,7 @@ impl Client {
         let id = id.unwrap_or_else(|| TransferId(self.rng.next_u128()));
         let transaction = Transaction { id, conditions, operations };
         assert_eq!(transaction.fault(), None, "clients draw valid operations");
-        let across = transaction.participants(&self.map).are_several();
+        let across = self.map.participants(&transaction).are_several();
         let kind = if across || self.rng.chance(5) { CommandKind::TransactOver } else { CommandKind::Transaction };
         let txn = transaction.txn(&self.shape.map);
         history.transact_pending(now, txn, &transaction, kind == CommandKind::TransactOver);

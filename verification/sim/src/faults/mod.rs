@@ -352,6 +352,8 @@ pub struct Swarm {
     pub moves: Option<u64>,
     /// Mean time between two turns of an operator who moves shards, in microseconds, if there is one.
     pub shard_moves: Option<u64>,
+    /// In how many percent of its turns that operator also moves accounts.
+    pub account_moves: u64,
     /// Mean time between two turns of an operator who changes members, in microseconds, if there is one.
     pub members: Option<u64>,
     /// This operator uses witnesses.
@@ -375,7 +377,7 @@ impl Swarm {
         let (moves, repairs, wrong_majority) = (moves(rng), repairs(rng), wrong_majority(rng));
         let (rights, shard_moves) = (rights(rng), shard_moves(rng));
         let mut own = Rng::new(rng.clone().next_u64() ^ 0x006d_656d_6265_7273);
-        let broken_links = broken_links(rng);
+        let (broken_links, account_moves) = (broken_links(rng), account_moves(rng));
         let groups = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 3]);
         let shape = Shape::draw(rng, groups);
         let mut mean_gaps = [300_000, 1_000_000, 3_000_000];
@@ -419,6 +421,7 @@ impl Swarm {
             wrong_majority,
             moves,
             shard_moves: None,
+            account_moves,
             members: None,
             witnesses: false,
             new_groups: pick(&mut own, &[1, 1, 3]),
@@ -537,6 +540,12 @@ fn moves(rng: &Rng) -> Option<u64> {
 fn shard_moves(rng: &Rng) -> Option<u64> {
     let mut own = Rng::new(rng.clone().next_u64() ^ 0x7368_6172_6473);
     pick(&mut own, &[None, Some(5_000_000), Some(2_000_000), Some(1_000_000), Some(400_000)])
+}
+
+/// Drawn from a separate stream, like [`moves`].
+fn account_moves(rng: &Rng) -> u64 {
+    let mut own = Rng::new(rng.clone().next_u64() ^ 0x6775_6573_7473);
+    pick(&mut own, &[0, 30, 60, 100, 100])
 }
 
 /// Drawn from a separate stream, like [`moves`].

@@ -175,6 +175,7 @@ impl World<'_> {
                 self.reply(from, to, &response);
             }
             Effect::Owners(owners) => self.with_keeper(node, |keeper, _| keeper.on_own_owners(owners)),
+            Effect::Guests(list) => self.newest.learn_guests((node, self.nodes[node].boot), list),
             Effect::Group(fact) => {
                 if let Some((group, replica)) =
                     self.census.get_mut(fact.group).zip(self.nodes[node].disk.incarnation(fact.group))

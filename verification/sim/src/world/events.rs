@@ -9,7 +9,7 @@ use bytes::Bytes;
 use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::lsm::StorageTask;
 use drachma_protocol::message::address::Address;
-use drachma_protocol::message::moves::MoveOrder;
+use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::role::Input;
@@ -140,7 +140,7 @@ pub(super) enum Event {
     /// It sends an order.
     Order {
         group: GroupId,
-        order: MoveOrder,
+        call: OperatorCall,
     },
     /// An operator decides how to change members or groups.
     MemberTurn,

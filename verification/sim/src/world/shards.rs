@@ -1,17 +1,18 @@
-//! Shards that move: the operator's orders, the maps that nodes give to clients, and what the checkers see of both.
+//! Shards and accounts that move: the operator's orders, the maps that nodes give to clients, and what the checkers see of both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{Epoch, GroupId, TxnId};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, MoveId, ShardId, TxnId};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::LocalMessage;
-use drachma_protocol::message::client::{Call, Request};
+use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::Command;
-use drachma_protocol::message::moves::{Departure, DeparturePhase, Destination, MoveAction, MoveOrder, MoveOutput};
-use drachma_protocol::message::operator::{MoveCall, OperatorCall, PageCall};
+use drachma_protocol::message::moves::{Departure, DeparturePhase, Destination, MoveAction, MoveOutput};
+use drachma_protocol::message::operator::{OperatorCall, PageCall};
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::model::{Account, Posted, Sides};
-use drachma_protocol::placement::map::{Ownership, ShardMap};
+use drachma_protocol::placement::guests::{Directory, GuestList};
+use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wire::codec::Nothing;
@@ -26,7 +27,7 @@ use crate::coverage::{self, Kind};
 use crate::draw::{exponential, pick};
 use crate::faults::Swarm;
 use crate::shape::Shape;
-use crate::shard_mover::{Order, ShardMover, about};
+use crate::shard_mover::{Order, ShardMover, about, order};
 
 /// Interval at which the operator looks after the remaining moves once the cluster is healed, in microseconds.
 const FINISH_EVERY: u64 = 300_000;
@@ -41,6 +42,8 @@ pub(super) struct Newest {
     pub(super) whole: BTreeSet<TxnId>,
     groups: BTreeMap<GroupId, Group>,
     operator: ShardMover,
+    /// The guests that each node knows, by its index and start.
+    directories: BTreeMap<(usize, u32), Directory>,
     rng: Rng,
     asked: u64,
 }
@@ -48,15 +51,17 @@ pub(super) struct Newest {
 struct Group {
     epoch: Epoch,
     departures: Vec<Departure>,
-    /// The accounts of its frozen shards.
-    frozen: Vec<Account>,
+    /// Its frozen accounts, with their moves.
+    frozen: Vec<(MoveId, Account)>,
+    /// Where it has the accounts that orders have named.
+    named: BTreeMap<AccountId, Option<ShardId>>,
     /// The number of rows in its log of posted transfers.
     rows: u64,
 }
 
 impl Group {
     fn new(shape: &Shape) -> Group {
-        Group { epoch: shape.map.epoch, departures: Vec::new(), frozen: Vec::new(), rows: 0 }
+        Group { epoch: shape.map.epoch, departures: Vec::new(), frozen: Vec::new(), named: BTreeMap::new(), rows: 0 }
     }
 }
 
@@ -67,6 +72,7 @@ impl Newest {
             whole: BTreeSet::new(),
             groups: swarm.shape.groups.iter().map(|(id, _)| (*id, Group::new(&swarm.shape))).collect(),
             operator: ShardMover::new(swarm, rng.fork()),
+            directories: BTreeMap::new(),
             rng,
             asked: 0,
         }
@@ -90,11 +96,15 @@ impl Newest {
         }
         (known.epoch, known.departures, known.frozen) = (map.epoch, departures, frozen);
         self.map.learn(map.moved());
+        let named = &mut self.operator.accounts.named;
+        known.named = named.keys().map(|account| (*account, ledger.tenancy().shard_of(*account))).collect();
+        named.extend(known.named.iter().filter_map(|(account, shard)| Some((*account, (*shard)?))));
         Some(Shards {
             group,
             map,
             departures: &known.departures,
             frozen: &known.frozen,
+            named: &known.named,
             leader: ledger.view().leader(),
             at,
         })
@@ -113,17 +123,38 @@ impl Newest {
         posted
     }
 
+    /// The present shard of each account that an order has named.
+    pub(super) fn hosts(&self) -> &BTreeMap<AccountId, ShardId> {
+        &self.operator.accounts.named
+    }
+
+    /// Takes in a list that a coordinator has passed to its node, as the gateway does.
+    pub(super) fn learn_guests(&mut self, node: (usize, u32), list: GuestList) {
+        self.directories.retain(|other, _| other.0 != node.0 || *other == node);
+        self.directories.entry(node).or_default().learn(&self.map, list);
+    }
+
+    /// Adds to a node's response with its map the guests among some accounts.
+    pub(super) fn locate(&mut self, node: (usize, u32), mut response: Response, accounts: &[AccountId]) -> Response {
+        if let (Response::Map(done), Some(directory)) = (&mut response, self.directories.get_mut(&node)) {
+            directory.follow(&done.map);
+            done.located = directory.locate(accounts);
+        }
+        response
+    }
+
     fn undecided(&self) -> Vec<Departure> {
         let all = self.groups.values().flat_map(|group| &group.departures);
         all.filter(|record| !record.phase.is_decided()).copied().collect()
     }
 }
 
-fn frozen_accounts(ledger: &Ledger, departures: &[Departure]) -> Vec<Account> {
-    let frozen = || departures.iter().filter(|it| matches!(it.phase, DeparturePhase::Frozen(_))).map(|it| it.id.shard);
-    let mut accounts = if frozen().next().is_some() { all_accounts(ledger) } else { Vec::new() };
-    accounts.retain(|account| frozen().any(|shard| ledger.view().map().shard_of(account.id) == Some(shard)));
-    accounts
+fn frozen_accounts(ledger: &Ledger, departures: &[Departure]) -> Vec<(MoveId, Account)> {
+    let frozen = || departures.iter().filter(|it| matches!(it.phase, DeparturePhase::Frozen(_))).map(|it| it.id);
+    let accounts = if frozen().next().is_some() { all_accounts(ledger) } else { Vec::new() };
+    let with_move =
+        |account: Account| Some((frozen().find(|id| ledger.tenancy().is_moving(*id, account.id))?, account));
+    accounts.into_iter().filter_map(with_move).collect()
 }
 
 impl World<'_> {
@@ -137,8 +168,8 @@ impl World<'_> {
             let Newest { operator, map, .. } = &mut self.newest;
             (operator.orders(map, &open), operator.pause(mean))
         };
-        for Order { after, group, order } in orders {
-            self.at(self.now + after, Event::Order { group, order });
+        for Order { after, group, call } in orders {
+            self.at(self.now + after, Event::Order { group, call });
         }
         self.at(self.now + pause.min(self.until_healing()), Event::ShardTurn);
     }
@@ -162,18 +193,18 @@ impl World<'_> {
     pub(super) fn move_shard(&mut self, source: GroupId, target: GroupId, number: usize) {
         let shards = self.newest.map.shards_of(source);
         let shard = number.checked_rem(shards.len()).and_then(|place| self.newest.map.ownership(shards[place]));
-        if let Some(Ownership { shard, term, .. }) = shard {
-            self.order(source, MoveOrder { shard, term, action: MoveAction::Start(Destination::new(target)) });
+        if let Some(shard) = shard {
+            self.order(source, order(shard, MoveAction::Start(Destination::new(target))).call);
         }
     }
 
     /// Sends an order, mostly to the leader.
-    pub(super) fn order(&mut self, group: GroupId, order: MoveOrder) {
+    pub(super) fn order(&mut self, group: GroupId, call: OperatorCall) {
         let Newest { rng, asked, .. } = &mut self.newest;
         let leader = self.leaders.get(&group).copied().filter(|_| self.scripted.is_some() || rng.chance(90));
         let node = leader.unwrap_or_else(|| pick(rng, &self.census.voters(group)));
         *asked += 1;
-        let (correlation, call) = (*asked, Call::Operator(OperatorCall::Move(MoveCall { order })));
+        let (correlation, call) = (*asked, Call::Operator(call));
         self.ask(self.swarm.client_count + 2, node, correlation, &Request { group, call });
     }
 
@@ -183,7 +214,14 @@ impl World<'_> {
         if swarm.client_count > 0 && rng.chance(40) {
             let client = rng.below(swarm.client_count.into()) as u32;
             let at = self.now + exponential(rng, swarm.network.mean_delay + swarm.disk.mean_sync);
-            self.at(at, Event::Alarm { client, alarm: Alarm::Moving(record.id.shard) });
+            let of_accounts = self
+                .newest
+                .operator
+                .accounts
+                .orders
+                .get(record.id.order as usize)
+                .filter(|_| record.id.is_of_accounts());
+            self.at(at, Event::Alarm { client, alarm: Alarm::Moving(of_accounts.copied().unwrap_or(record.id.shard)) });
         }
     }
 
@@ -202,6 +240,9 @@ impl World<'_> {
                     match event {
                         TxnOutput::Move(MoveOutput::Changed(it)) => {
                             self.count(Kind::MovePhase, it.phase.kind());
+                            if it.id.is_of_accounts() && matches!(it.phase, DeparturePhase::Committed(_)) {
+                                self.count(Kind::Growth, "accounts moved");
+                            }
                             self.disturb(it);
                             self.close_too_soon(it.id.source);
                         }

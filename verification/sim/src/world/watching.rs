@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{GroupId, NodeId, Slot};
+use drachma_protocol::ids::{GroupId, NodeId, ShardId, Slot};
 use drachma_protocol::ledger::commit::table::Row;
 use drachma_protocol::ledger::{Ledger, QueryState};
 use drachma_protocol::message::address::RoleKind;
@@ -134,7 +134,11 @@ impl World<'_> {
         let mut found = Ok(());
         for (node, ledger, group) in self.replicas() {
             let accounts = all_accounts(ledger);
-            let sample = Sample { node: node.id, group, accounts: &accounts, map: ledger.view().map() };
+            let lists: Vec<_> = ledger.tenancy().guest_lists(ShardId(0)).collect();
+            let guests =
+                lists.iter().flat_map(|list| list.accounts.iter().map(|guest| (*guest, list.of.shard))).collect();
+            let sample =
+                Sample { node: node.id, group, accounts: &accounts, map: ledger.view().map(), guests: &guests };
             found = found.and_then(|()| checkers.ask(|checker| checker.on_sample(&sample)));
         }
         self.checkers = checkers;
@@ -160,6 +164,7 @@ impl World<'_> {
         }
         let mut end = End::new(&self.swarm.shape, &self.history, &groups, stuck.as_deref());
         (end.map, end.whole, end.dates) = (&self.newest.map, Some(&self.newest.whole), self.dates());
+        end.hosts = self.newest.hosts().clone();
         end.facts = self.census.open().map(Group::fact).collect();
         let found = self.checkers.ask(|checker| checker.at_end(&end));
         self.check(found);

@@ -127,7 +127,7 @@ impl World<'_> {
         if let Response::Operator(OperatorAnswer::LeaderTransfer(done)) = response {
             self.count(coverage::Kind::LeaderTransfer, coverage::leader_transfer(done.end));
         }
-        if let Response::Operator(OperatorAnswer::Move(done)) = response {
+        if let Response::Operator(OperatorAnswer::Move(done) | OperatorAnswer::MoveAccounts(done)) = response {
             self.count(coverage::Kind::Order, coverage::order(done.result));
         }
         if to.connection == u64::from(self.swarm.client_count + 3) {
@@ -330,9 +330,17 @@ impl World<'_> {
                 let Some(node) = self.index_of(node) else { return };
                 match &request.call {
                     Call::Map(_) if self.nodes[node].paused => return,
-                    Call::Map(_) => return self.reply(to, origin, &self.map_of(node)),
+                    Call::Map(call) => {
+                        let response = self.map_of(node);
+                        let response = self.newest.locate((node, self.nodes[node].boot), response, &call.accounts);
+                        return self.reply(to, origin, &response);
+                    }
                     // A late order could move the state that was altered on purpose.
-                    Call::Operator(OperatorCall::Move(_) | OperatorCall::Close(_)) if self.altered.is_some() => return,
+                    Call::Operator(OperatorCall::Move(_) | OperatorCall::MoveAccounts(_) | OperatorCall::Close(_))
+                        if self.altered.is_some() =>
+                    {
+                        return;
+                    }
                     Call::Operator(OperatorCall::ChangeMembers(it))
                         if !self.lets_through(to.group, correlation, it) =>
                     {

@@ -147,6 +147,7 @@ impl Fake {
             closed: Vec::new(),
             removed: Vec::new(),
             placement: None,
+            located: Vec::new(),
         };
         let mut fake = Fake {
             map: Arc::new(Mutex::new(map)),
@@ -171,7 +172,7 @@ impl Fake {
     pub(crate) fn move_shard(&self, shard: u16, group: u16) {
         let map = &mut self.map.lock().unwrap().map;
         let term = Term(map.terms[usize::from(shard)].0 + 1);
-        map.learn([Ownership { shard: ShardId(shard), term, owner: GroupId(group) }]);
+        map.learn([Ownership { shard: ShardId(shard), term, owner: GroupId(group), guests: Default::default() }]);
     }
 
     fn serve(&mut self, node: u16, listener: TcpListener, handler: Arc<Handler>) {

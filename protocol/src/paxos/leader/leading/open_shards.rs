@@ -12,9 +12,9 @@ use crate::wire::codec::{Decode, Reader, from_slice};
 pub(super) struct OpenShards(Option<(ShardMap, Vec<ShardId>)>);
 
 impl OpenShards {
-    /// All shards of the group.
+    /// The shards of the group from which no account can have left. The leader does not know where single accounts are.
     pub(super) fn new(map: &ShardMap, group: GroupId) -> OpenShards {
-        OpenShards(Some((map.clone(), map.shards_of(group))))
+        OpenShards(Some((map.clone(), map.plain_shards_of(group))))
     }
 
     /// These shards, which are sorted.

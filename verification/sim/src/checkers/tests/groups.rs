@@ -266,7 +266,13 @@ fn an_account_beyond_its_limit_is_found_in_a_sample_and_between_two_postings() {
         let mut story = Story::new();
         let map = story.swarm.shape.map.clone();
         story.happens(move |checker| {
-            checker.on_sample(&Sample { node: NodeId(1), group: G1, accounts: &[account], map: &map })
+            checker.on_sample(&Sample {
+                node: NodeId(1),
+                group: G1,
+                accounts: &[account],
+                map: &map,
+                guests: &BTreeMap::new(),
+            })
         });
         story.found()
     };

@@ -2,7 +2,7 @@
 
 use drachma_protocol::ids::{MoveId, ShardId, Term};
 use drachma_protocol::message::moves::{CancelReason, DeparturePhase, Destination};
-use drachma_protocol::placement::map::Ownership;
+use drachma_protocol::placement::map::{GuestTally, Ownership};
 
 use super::*;
 use crate::history::{ListRecord, PageRecord};
@@ -13,7 +13,12 @@ const COMMITTED: DeparturePhase = DeparturePhase::Committed(Date(0));
 /// The founding map, or that after the first shard has moved to the second group.
 fn map(has_moved: bool) -> ShardMap {
     let mut map = swarm().shape.map;
-    map.learn(has_moved.then_some(Ownership { shard: ShardId(0), term: Term(2), owner: G2 }));
+    map.learn(has_moved.then_some(Ownership {
+        shard: ShardId(0),
+        term: Term(2),
+        owner: G2,
+        guests: Default::default(),
+    }));
     map
 }
 
@@ -31,8 +36,15 @@ impl Story {
         phase: Option<DeparturePhase>,
         frozen: Vec<Account>,
     ) -> &mut Story {
-        let id = MoveId { shard: ShardId(0), term: Term(1), source: G1, slot: Slot(1) };
-        let record = phase.map(|phase| Departure { id, to: Destination::new(G2), size: Default::default(), phase });
+        let id = MoveId { shard: ShardId(0), term: Term(1), source: G1, slot: Slot(1), order: 0 };
+        let frozen: Vec<_> = frozen.into_iter().map(|account| (id, account)).collect();
+        let record = phase.map(|phase| Departure {
+            id,
+            to: Destination::new(G2),
+            size: Default::default(),
+            phase,
+            term: Term(0),
+        });
         let map = map(has_moved);
         self.happens(move |checker| {
             checker.on_shards(&Shards {
@@ -40,6 +52,7 @@ impl Story {
                 map: &map,
                 departures: record.as_slice(),
                 frozen: &frozen,
+                named: &BTreeMap::new(),
                 leader: Ballot::default(),
                 at: 50,
             })
@@ -155,4 +168,44 @@ fn pages_with_a_gap_or_a_repetition_or_without_the_newest_row_are_found() {
     assert_eq!(listed(true, &[&[2], &[1]], true), ["lists"]);
     assert_eq!(listed(true, &[&[3], &[2]], true), ["lists"]);
     assert_eq!(listed(true, &[&[4]], false), ["lists"]);
+}
+
+#[test]
+fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_term_is_found() {
+    let (account, id) =
+        (account(AccountId(1), 0, 10), MoveId { shard: ShardId::NONE, source: G1, ..MoveId::default() });
+    let see = |checker: &mut guests::Guests, (group, shard, term), phase: Option<DeparturePhase>, is_here: bool| {
+        let (mut map, shard) = (map(false), ShardId(shard));
+        let guests = GuestTally { count: 0, crossings: (term > 1).into() };
+        map.learn([Ownership { shard, term: Term(term), owner: group, guests }]);
+        let record = phase.map(|phase| Departure {
+            id,
+            to: Destination::new(G2),
+            size: Default::default(),
+            phase,
+            term: Term(0),
+        });
+        let frozen = Vec::from_iter((phase == Some(DeparturePhase::Frozen(1))).then_some((id, account)));
+        let (named, leader) = (&[(account.id, is_here.then_some(shard))].into(), Ballot::default());
+        checker.on_shards(&Shards {
+            group,
+            map: &map,
+            departures: record.as_slice(),
+            frozen: &frozen,
+            named,
+            leader,
+            at: 50,
+        })
+    };
+    let moved = |phase, has_left: bool, term| {
+        let mut checker = guests::Guests::default();
+        checker.on_begin(&swarm());
+        see(&mut checker, (G1, 0, 2), Some(DeparturePhase::Frozen(1)), true)?;
+        see(&mut checker, (G1, 0, 3), phase, !has_left)?;
+        see(&mut checker, (G2, 1, term), None, true)
+    };
+    assert_eq!(moved(Some(COMMITTED), true, 4), Ok(()));
+    assert!(moved(Some(COMMITTED), false, 4).unwrap_err().contains("and in"));
+    assert!(moved(None, true, 4).unwrap_err().contains("without a committed move"));
+    assert!(moved(Some(COMMITTED), true, 2).unwrap_err().contains("has had"));
 }

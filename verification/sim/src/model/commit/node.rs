@@ -289,6 +289,7 @@ impl Node {
                 Effect::Continue => again = true,
                 Effect::Send { .. }
                 | Effect::Owners(_)
+                | Effect::Guests(_)
                 | Effect::Persist { .. }
                 | Effect::Fetch { .. }
                 | Effect::Snapshot(_)

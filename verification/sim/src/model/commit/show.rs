@@ -115,7 +115,11 @@ fn show(message: &TxnMessage) -> String {
         TxnMessage::BundleEnd(m) => format!("BundleEnd {} {:?}", m.id, m.refused),
         TxnMessage::BundleEnded(m) => format!("BundleEnded {}", m.id),
         TxnMessage::Move(m) => m.kind().to_owned(),
-        TxnMessage::LogPosition(_) | TxnMessage::Ping(_) | TxnMessage::Relay(_) => message.kind().to_owned(),
+        TxnMessage::AskGuests(_)
+        | TxnMessage::Guests(_)
+        | TxnMessage::LogPosition(_)
+        | TxnMessage::Ping(_)
+        | TxnMessage::Relay(_) => message.kind().to_owned(),
         TxnMessage::ProbeReply(m) => {
             let labels: Vec<String> = m.missing.iter().map(|(txn, of)| label(*txn, *of)).collect();
             format!("ProbeReply {}", labels.join(", "))

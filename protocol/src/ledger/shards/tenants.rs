@@ -1,0 +1,268 @@
+//! Locates the accounts that have moved, and moves them into and out of shards.
+//!
+//! An account that leaves keeps a *departed* row, so that its birth shard never takes it for one that does not exist (rule M1).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::accounts::{self, AccountRow, Residence};
+use super::copy::ShardCopy;
+use super::moves::{self, Cargo};
+use super::pending::PendingRow;
+use super::{Shard, Shards, reserve};
+use crate::ids::{AccountId, MoveId, ShardId, Slot, Term, TxnId};
+use crate::ledger::digest::DigestSum;
+use crate::ledger::history::residents::{Arrived, Residents, Stay};
+use crate::ledger::section::{Fault, Row};
+use crate::message::moves::{AccountMove, HistoryCursor, ShardSummary};
+use crate::placement::guests::{GuestList, Hosts};
+use crate::placement::map::{GuestTally, Ownership, ShardMap};
+use crate::planted::{Bug, planted};
+use crate::wire::codec::to_vec;
+
+/// What the rows of a shard say about accounts that have moved.
+#[derive(Clone, Default)]
+pub(super) struct Tenants {
+    /// Its guests, sorted.
+    pub(super) guests: Arc<Vec<AccountId>>,
+    /// The accounts that were born here, and have left.
+    pub(super) away: Arc<BTreeSet<AccountId>>,
+    /// The number of departed rows, including those of former guests.
+    pub(super) departed: usize,
+}
+
+impl Tenants {
+    /// Whether the shard has exactly the accounts that the layout gives it.
+    pub(super) fn is_plain(&self) -> bool {
+        self.guests.is_empty() && self.away.is_empty()
+    }
+
+    /// Counts a row of the shard `id`.
+    pub(super) fn add(&mut self, map: &ShardMap, id: ShardId, row: &AccountRow) {
+        match row.residence {
+            Residence::Native => {}
+            Residence::Guest => {
+                let at = self.guests.partition_point(|guest| *guest < row.id);
+                Arc::make_mut(&mut self.guests).insert(at, row.id);
+            }
+            Residence::Departed => {
+                self.departed += 1;
+                if map.shard_of(row.id) == Some(id) {
+                    Arc::make_mut(&mut self.away).insert(row.id);
+                }
+            }
+        }
+    }
+
+    fn remove(&mut self, row: &AccountRow) {
+        if let Ok(at) = self.guests.binary_search(&row.id) {
+            Arc::make_mut(&mut self.guests).remove(at);
+        }
+        if self.away.contains(&row.id) {
+            Arc::make_mut(&mut self.away).remove(&row.id);
+        }
+        self.departed -= usize::from(row.residence == Residence::Departed);
+    }
+}
+
+/// The accounts of a group that are guests, or have stays of their own.
+#[derive(Clone, Default)]
+pub(super) struct Stays {
+    pub(super) all: Arc<Arrived>,
+    pub(super) sum: u128,
+}
+
+/// A row of a snapshot.
+pub(crate) type StayRow = (AccountId, ShardId, Stay);
+
+/// [`Shards::sum`] covers the rows.
+impl Row for StayRow {
+    fn digest(&self, _sum: &mut DigestSum) {}
+}
+
+impl Stays {
+    /// Sets or removes the shard and stay of an account.
+    pub(super) fn set(&mut self, account: AccountId, new: Option<(ShardId, Stay)>) {
+        let hash =
+            |it: Option<(ShardId, Stay)>| it.map_or(0, |it| xxhash_rust::xxh3::xxh3_128(&to_vec(&(account, it))));
+        let all = Arc::make_mut(&mut self.all);
+        let old = match new {
+            Some(new) => all.insert(account, new),
+            None => all.remove(&account),
+        };
+        self.sum = self.sum.wrapping_sub(hash(old)).wrapping_add(hash(new));
+    }
+
+    /// Removes the accounts of a shard that leaves.
+    pub(super) fn remove_shard(&mut self, shard: ShardId) {
+        let gone = self.all.iter().filter(|(_, (of, _))| *of == shard).map(|(account, _)| *account);
+        gone.collect::<Vec<_>>().into_iter().for_each(|account| self.set(account, None));
+    }
+
+    pub(super) fn snapshot(&self) -> Vec<StayRow> {
+        self.all.iter().map(|(account, (shard, stay))| (*account, *shard, *stay)).collect()
+    }
+}
+
+impl Shards {
+    /// The shard of this group in which an account is, or would be created.
+    pub(crate) fn locate(&self, account: AccountId) -> Option<ShardId> {
+        stay_of(self, account).map(|(shard, _)| shard)
+    }
+}
+
+/// The shard of this group in which an account is, or would be created, and its stay.
+pub(crate) fn stay_of(shards: &Shards, account: AccountId) -> Option<(ShardId, Stay)> {
+    shards.stays.all.get(&account).copied().or_else(|| {
+        let id = shards.map.shard_of(account)?;
+        let has =
+            |shard: &&Shard| planted!(Bug::DepartedIsMissing => true, else !shard.tenants.away.contains(&account));
+        shards.own.get(id).filter(has).map(|shard| (id, shard.stay))
+    })
+}
+
+/// The shards and accounts of this group, and these [copies](Residents::copies). Shares the large parts.
+pub(crate) fn residents(shards: &Shards, copies: BTreeMap<u64, Option<ShardId>>) -> Residents {
+    let own = shards.own.0.iter().map(|shard| shard.as_ref().map(|shard| (shard.stay, shard.tenants.away.clone())));
+    Residents { layout: shards.map.layout.clone(), shards: own.collect(), arrived: shards.stays.all.clone(), copies }
+}
+
+/// The position before which the history has no rows of a cargo of this group.
+pub(crate) fn since(shards: &Shards, cargo: Cargo<'_>) -> HistoryCursor {
+    let stays: Vec<Stay> = match cargo {
+        Cargo::Shard(id) => {
+            let arrived = shards.stays.all.values().filter(|(shard, _)| *shard == id);
+            arrived.map(|(_, stay)| *stay).chain(shards.own.stay(id)).collect()
+        }
+        Cargo::Accounts(all) => all.iter().filter_map(|it| Some(stay_of(shards, it.account)?.1)).collect(),
+    };
+    stays.iter().map(|stay| stay.since).reduce(HistoryCursor::earliest).unwrap_or_default()
+}
+
+/// The guests of a shard of this group.
+pub(crate) fn guests(shards: &Shards, shard: ShardId) -> Option<GuestList> {
+    Some(GuestList { of: shards.map.ownership(shard)?, accounts: shards.own.get(shard)?.tenants.guests.clone() })
+}
+
+/// The first `limit` pending transfers of an account of this group.
+pub(crate) fn holds(shards: &Shards, account: AccountId, limit: usize) -> Vec<&PendingRow> {
+    shards.scope(None).pending_at(account).map_or_else(Vec::new, |rows| rows.of_account(account, limit))
+}
+
+/// What an account that moves adds to the crossings of its former shard, and takes from those of its host (rule M8).
+fn crossing(id: MoveId, account: AccountId) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&to_vec(&(id, account)))
+}
+
+/// Begins a term above `least` in each of some shards, and adds to their crossings. Returns the greatest new term.
+fn next_terms(shards: &mut Shards, crossings: BTreeMap<ShardId, u64>, least: Term) -> Term {
+    let mut greatest = Term(0);
+    for (shard, more) in crossings {
+        let GuestList { of, accounts } =
+            guests(shards, shard).expect("accounts move between shards that stay (rule M7)");
+        let guests = GuestTally { count: accounts.len() as u32, crossings: of.guests.crossings.wrapping_add(more) };
+        let term = Term(of.term.max(least).0.saturating_add(1));
+        shards.map.learn([Ownership { term, guests, ..of }]);
+        greatest = greatest.max(term);
+    }
+    greatest
+}
+
+/// Takes out frozen accounts with this summary. Returns the greatest term of their shards afterwards; `None` if they have
+/// another summary, and so stay.
+pub(crate) fn release(
+    shards: &mut Shards,
+    id: MoveId,
+    accounts: &[AccountMove],
+    summary: &ShardSummary,
+) -> Option<Term> {
+    if ShardCopy::gather(shards, accounts).summary() != *summary {
+        return None;
+    }
+    moves::close(shards, Cargo::Accounts(accounts), None);
+    let mut crossings: BTreeMap<ShardId, u64> = BTreeMap::new();
+    for AccountMove { account, from, .. } in accounts.iter().copied() {
+        let place = shards.place(account).expect("an account stays until its move is committed");
+        assert!(place.shard == from && !shards.row(place).busy, "nothing refers to an account that leaves");
+        reserve::change(shards, from, |rows| rows.remove_account(account));
+        let departed = shards.row(place).departed();
+        replace(shards, from, place.position, departed);
+        shards.stays.set(account, None);
+        shards.accounts.all -= 1;
+        shards.accounts.opened -= 1;
+        let sum = crossings.entry(from).or_default();
+        *sum = sum.wrapping_add(crossing(id, account));
+    }
+    moves::carry_out(shards, summary);
+    Some(next_terms(shards, crossings, Term(0)))
+}
+
+fn replace(shards: &mut Shards, id: ShardId, position: u32, row: AccountRow) {
+    let Shard { accounts, tenants, .. } = shards.own.get_mut(id).expect("only rows of this group change");
+    let old = accounts.at_mut(position as usize);
+    tenants.remove(old);
+    tenants.add(&shards.map, id, &row);
+    *old = row;
+}
+
+/// Whether the accounts of a copy can become this group's: it has a row for each, their hosts are here, and they are not.
+/// Otherwise the move was cancelled long ago, or its source is faulty.
+pub(crate) fn may_admit(shards: &Shards, copy: &ShardCopy) -> bool {
+    let hosts = copy.hosts();
+    let is_new = |row: &PendingRow| {
+        row.sides().all(|(side, account)| {
+            let host = hosts.host(account).and_then(|host| shards.own.get(host));
+            host.is_some_and(|host| host.pending.get(TxnId::from(&row.pending.transfer), side).is_none())
+        })
+    };
+    copy.shard.accounts.len() == hosts.len()
+        && hosts.iter().all(|(account, host)| shards.own.has(*host) && shards.locate(*account).is_none())
+        && copy.shard.pending.from(0).all(is_new)
+}
+
+/// Gives the accounts of a complete copy to their hosts, in the entry at `slot`. `left` is the greatest term of their former
+/// shards (rule M2).
+///
+/// # Panics
+/// Unless [`may_admit`].
+pub(crate) fn admit(shards: &mut Shards, id: MoveId, copy: &ShardCopy, left: Term, slot: Slot) {
+    let (hosts, mut crossings) = (copy.hosts(), BTreeMap::<ShardId, u64>::new());
+    for (row, (account, host)) in copy.shard.accounts.from(0).zip(hosts.iter().copied()) {
+        let row = AccountRow::stored(&shards.map, host, (row.account(), row.standing()), slot.next());
+        match accounts::row_in(shards, host, account) {
+            Some(place) => {
+                assert_eq!(shards.row(place).residence, Residence::Departed, "an account is in one shard");
+                replace(shards, host, place.position, row);
+                shards.accounts.all += 1;
+                shards.accounts.opened += 1;
+            }
+            None => _ = accounts::push(shards, host, row),
+        }
+        shards.stays.set(account, Some((host, copy.stay())));
+        let sum = crossings.entry(host).or_default();
+        *sum = sum.wrapping_sub(crossing(id, account));
+    }
+    for row in copy.shard.pending.from(0) {
+        let host = row.sides().find_map(|(_, account)| hosts.host(account)).expect("its account has a host");
+        reserve::change(shards, host, |rows| rows.insert(row.clone()));
+    }
+    moves::carry_in(shards, &copy.summary());
+    next_terms(shards, crossings, planted!(Bug::HostTermTooLow => Term(0), else left));
+}
+
+/// Loads the next row of a snapshot.
+pub(crate) fn load(shards: &mut Shards, (account, shard, stay): StayRow) -> Result<(), Fault> {
+    if shards.place(account).is_none_or(|place| place.shard != shard) || shards.stays.all.contains_key(&account) {
+        return Err("the stay of an account that is not here, or twice");
+    }
+    shards.stays.set(account, Some((shard, stay)));
+    Ok(())
+}
+
+/// Whether each guest of a snapshot has a stay, and the map counts them right.
+pub(crate) fn are_guests_listed(shards: &Shards) -> bool {
+    shards.own.iter().all(|(id, Shard { tenants, .. })| {
+        shards.map.ownership(id).is_some_and(|it| it.guests.count as usize == tenants.guests.len())
+            && tenants.guests.iter().all(|guest| shards.stays.all.contains_key(guest))
+    })
+}

@@ -1,0 +1,499 @@
+//! Tests moves of accounts: the rules M1 to M8, their hazards, and orders.
+
+use super::keys::{Over, of, pay};
+use super::lists::{ALL, ids, listed};
+use super::moving::{Moving, S0, move_shard, moves, progress, reloaded};
+use super::phases::{pend, post, void};
+use super::*;
+use crate::ids::ShardId;
+use crate::ledger::QueryState;
+use crate::ledger::shards::tenants;
+use crate::message::client::Why;
+use crate::message::moves::{
+    AccountMove, AccountOrder, CancelReason, CopyState, DeparturePhase, Destination, HostRefusal, MOVED_ACCOUNTS_LIMIT,
+    MOVED_HOLDS_LIMIT, MoveAction, MoveCommand, MoveEnd, MoveOutput, OrderResult, REMEMBERED_ORDERS, Skip,
+};
+use crate::message::operator::{AccountOrderCall, AccountOrderStatus, GuestsCall, MovePhase, PageCall};
+use crate::message::txn::Refusal;
+use crate::model::{Cursor, Flags, List, ListOf, ListedRows, Operation, PendingState, Sides};
+use crate::placement::guests::{CLUSTER_GUESTS_LIMIT, GUESTS_LIMIT};
+use crate::wire::codec::Nothing;
+
+const G3: GroupId = GroupId(3);
+const S1: ShardId = ShardId(1);
+const S2: ShardId = ShardId(2);
+const CANCEL: MoveAction = MoveAction::Cancel(Nothing {});
+const MOVED: Option<TransferResult> = Some(TransferResult::Moved);
+const RETRY: Option<TransferResult> = Some(TransferResult::Retry);
+
+fn to(group: GroupId) -> MoveAction {
+    MoveAction::Start(Destination::new(group))
+}
+
+fn pair() -> (World, World) {
+    (World::new(G1), World::new(G2))
+}
+
+fn account(id: u128, flags: Flags) -> NewAccount {
+    NewAccount { id: AccountId(id), ledger: 1, code: 1, flags, ..NewAccount::default() }
+}
+
+impl World {
+    /// Gives an order for accounts, each from the shard in which this group has it.
+    fn order_accounts(&mut self, number: u64, action: MoveAction, accounts: &[u128], host: ShardId) -> OrderResult {
+        let from = |account| self.ledger.tenancy().shard_of(account).unwrap_or(S0);
+        let accounts = accounts.iter().map(|id| AccountId(*id));
+        let accounts = accounts.map(|account| AccountMove { account, from: from(account), host }).collect();
+        match moves(self.step(MoveCommand::OrderAccounts((1, AccountOrder { number, action, accounts })))).pop() {
+            Some(MoveOutput::AccountsOrdered(1, result)) => result,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn status(&self, number: u64) -> Option<AccountOrderStatus> {
+        self.ledger.tenancy().account_order(AccountOrderCall { number }).order
+    }
+
+    fn skipped(&self, number: u64) -> Vec<(u128, Skip)> {
+        self.status(number).expect("an order").skipped.iter().map(|(account, why)| (account.0, *why)).collect()
+    }
+
+    fn term(&self, shard: ShardId) -> u64 {
+        self.ledger.view().map().terms[usize::from(shard.0)].0
+    }
+
+    fn postings(&self, account: u128) -> Vec<u128> {
+        ids(self, List { of: ListOf::Account(AccountId(account)), ..ALL }).0
+    }
+
+    fn sides(&self) -> Vec<(u128, Sides)> {
+        let page = self.ledger.view().posted_page(&PageCall { from: 0, limit: 100 });
+        page.rows.iter().map(|row| (row.transfer.id.0, row.sides)).collect()
+    }
+}
+
+/// Orders a move, and offers its first stream.
+fn start(accounts: &[u128], host: ShardId, from: &mut World, target: &mut World) -> Moving {
+    let (number, action) = (from.ledger.applied().0, to(target.ledger.shards.group()));
+    assert_eq!(from.order_accounts(number, action, accounts, host), OrderResult::Accepted);
+    Moving::resume(ShardId::NONE, from, target)
+}
+
+fn move_accounts(accounts: &[u128], host: ShardId, from: &mut World, to: &mut World) -> MoveEnd {
+    let mut moving = start(accounts, host, from, to);
+    assert_eq!(moving.round(from, to), CopyState::Partial);
+    moving.finish(from, to)
+}
+
+/// The participants of a transfer for a coordinator that takes these accounts for guests.
+fn with_guests(transfer: Transfer, guests: &[(u128, ShardId)]) -> Participants {
+    let hosts: std::collections::BTreeMap<_, _> = guests.iter().map(|(id, host)| (AccountId(*id), *host)).collect();
+    Action::from(transfer).participants_with(&genesis(G1, Limits::default()).map, &hosts)
+}
+
+fn prepare_with(transfer: Transfer, guests: &[(u128, ShardId)]) -> Command {
+    let Command::Prepare(it) = prepare(transfer, 1, 1) else { panic!("a prepare") };
+    Command::Prepare(Prepare { participants: with_guests(transfer, guests), ..it })
+}
+
+#[test]
+fn an_account_takes_along_its_money_history_outcomes_and_replies() {
+    let (mut g1, mut g2) = pair();
+    g1.create(&[account(101, Flags::HISTORY)]);
+    let (paid, failed, read) =
+        (move_money(1, 1, 101, 4), move_money(2, 1, 2, 99), of(3, &[Operation::Read(AccountId(1)), pay(2, 1, 1)]));
+    let results = [g1.transfer(paid), g1.transfer(failed)];
+    let replies = g1.transact(&read).expect("it does not wait").replies;
+    move_accounts(&[1, 101], S1, &mut g1, &mut g2);
+    assert_eq!([g2.transfer(paid), g2.transfer(failed)], results);
+    assert_eq!(g2.transfer(Transfer { amount: 1, ..failed }), Some(rejected(Reason::IdConflict)));
+    assert_eq!((g2.balance(1), g2.balance(101), g2.postings(1).len()), (7, 4, 2));
+    assert_eq!(listed(&g2, List { of: ListOf::Balances(AccountId(101)), ..ALL }).unwrap().rows.len(), 1);
+    assert_eq!((g1.sides().len(), g1.sides()[0].1, g2.sides()[0]), (1, Sides::Debit, (1, Sides::Both)));
+    let flow = |world: &World| {
+        let ledger = world.ledger.view().totals().ledgers[0];
+        assert_eq!(ledger.sent.wrapping_sub(ledger.received), ledger.debits.wrapping_sub(ledger.credits));
+        ledger.debits.wrapping_sub(ledger.credits)
+    };
+    assert_eq!((flow(&g1), flow(&g2)), (11, 11u128.wrapping_neg()));
+    move_accounts(&[2], S1, &mut g1, &mut g2);
+    assert_eq!(g2.transact(&read).map(|done| done.replies), Some(replies));
+    assert_eq!((g2.transfer(move_money(4, 1, 11, 1)), g2.balance(1)), (Some(COMMITTED), 6));
+}
+
+#[test]
+fn p2_an_account_that_has_left_is_never_taken_for_missing() {
+    let (mut g1, mut g2) = pair();
+    let session = g1.register(5);
+    move_accounts(&[1], S1, &mut g1, &mut g2);
+    let mut g3 = World::new(G3);
+    move_shard(S0, &mut g1.clone(), &mut g3);
+    for home in [&mut g1, &mut g3] {
+        home.ledger = reloaded(home);
+        assert_eq!([home.transfer(move_money(1, 1, 2, 1)), home.transfer(move_money(2, 2, 1, 1))], [MOVED; 2]);
+        assert_eq!(home.ledger.query(&[Operation::Read(AccountId(1))], &Grant::UNRESTRICTED), QueryState::Moved);
+        assert_eq!(
+            home.ledger.outcome_for(TxnId::from(&move_money(1, 1, 2, 1)), &Grant::UNRESTRICTED),
+            Err(Why::Moved)
+        );
+    }
+    let outputs = g1.one(create(session, 1, &[account(1, Flags::default())]));
+    let moved = CommandResult::Created(vec![crate::model::CreateResult::Moved]);
+    assert!(matches!(&outputs[..], [Output::Client(it)] if it.result == moved), "{outputs:?}");
+    let votes = bundles::refusals(&g1.one(bundles::bundle(bundles::id(1, 1), &[move_money(1, 1, 11, 0)])));
+    assert_eq!(votes, Some(vec![(0, Refusal::Moved)]));
+}
+
+#[test]
+fn p1_a_group_votes_moved_unless_each_account_is_in_the_shard_that_the_attempt_names() {
+    let (mut g1, mut g2) = pair();
+    move_accounts(&[12], S2, &mut g2, &mut g1);
+    move_accounts(&[2], S1, &mut g1, &mut g2);
+    let vote = |transfer, guests| votes(&g2.clone().one(prepare_with(transfer, guests)));
+    assert_eq!(vote(move_money(1, 1, 12, 4), &[]), [VoteKind::Moved], "nobody would post the credit");
+    assert_eq!(vote(move_money(1, 1, 3, 4), &[(3, S1)]), [VoteKind::Moved], "no guest");
+    assert_eq!(vote(move_money(1, 1, 2, 4), &[(2, S1)]), [VoteKind::Yes]);
+}
+
+#[test]
+fn p1_an_account_that_arrives_after_the_vote_is_not_posted_again() {
+    let (mut g1, mut g2) = pair();
+    let transfer = move_money(1, 1, 11, 4);
+    g1.begin(transfer, 1, 1);
+    g2.prepare(transfer, 1, 1);
+    g1.decide(transfer, 1, Verdict::Commit);
+    move_accounts(&[1], S1, &mut g1, &mut g2);
+    assert!(is_resolved(&g2.resolve(transfer, 1, Verdict::Commit)));
+    assert_eq!((g2.balance(1), g2.balance(11), g2.postings(1)), (6, 14, vec![1]));
+    move_accounts(&[1], S0, &mut g2, &mut g1);
+    assert_eq!(g2.prepare(transfer, 1, 1), [VoteKind::AlreadyCommitted], "G7");
+}
+
+#[test]
+fn p5_the_term_of_an_account_grows_with_each_move() {
+    let (mut g1, mut g2) = pair();
+    for _ in 0..2 {
+        move_shard(S0, &mut g1, &mut g2);
+        move_shard(S0, &mut g2, &mut g1);
+    }
+    let version = |world: &World| match world.ledger.query(&[Operation::Read(AccountId(1))], &Grant::UNRESTRICTED) {
+        QueryState::Ready(found) => found[0].version,
+        other => panic!("{other:?}"),
+    };
+    let before = version(&g1);
+    move_accounts(&[1], S1, &mut g1, &mut g2);
+    assert_eq!((g1.term(S0), g2.term(S1)), (6, 7));
+    move_accounts(&[1], S0, &mut g2, &mut g1);
+    assert_eq!((g1.term(S0), g2.term(S1)), (9, 8));
+    assert_ne!(version(&g1), before);
+    assert!(matches!(g1.one(begin(move_money(1, 1, 11, 4), 1, 1))[..], [Output::Txn(TxnOutput::Void { .. })]));
+}
+
+#[test]
+fn m3_only_the_accounts_of_a_move_drain_and_freeze() {
+    let (mut g1, mut g2) = pair();
+    let (own, other) = (move_money(1, 1, 11, 4), move_money(2, 2, 12, 4));
+    assert_eq!([g1.begin(own, 1, 1), g1.begin(other, 2, 2)], [[VoteKind::Yes]; 2]);
+    let mut moving = start(&[1], S1, &mut g1, &mut g2);
+    g1.step(MoveCommand::Drain(moving.attempt(1)));
+    assert_eq!(moving.phase(&g1), DeparturePhase::Draining(1));
+    assert_eq!(
+        [g1.prepare(move_money(3, 13, 1, 1), 1, 3), g1.prepare(move_money(4, 13, 3, 1), 2, 4)],
+        [[VoteKind::Expired], [VoteKind::Yes]]
+    );
+    g1.decide(own, 1, Verdict::Commit);
+    assert_eq!(moving.phase(&g1), DeparturePhase::Frozen(1));
+    assert_eq!([g1.transfer(move_money(5, 4, 1, 1)), g1.transfer(move_money(6, 1, 4, 0))], [RETRY; 2]);
+    assert_eq!(g1.transfer(move_money(7, 4, 5, 1)), Some(COMMITTED));
+    assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Complete);
+    assert_eq!(g2.transfer(move_money(8, 1, 11, 1)), MOVED, "a copy serves nothing");
+    g2.step(MoveCommand::End(moving.commit(&mut g1, 1).unwrap()));
+    assert_eq!(decided(&g1.decide(other, 2, Verdict::Commit)), Some(Verdict::Commit), "the new term ends no attempt");
+    assert_eq!((g2.balance(1), g1.balance(2)), (6, 6));
+}
+
+#[test]
+fn p3_rows_of_a_cancelled_copy_and_of_an_earlier_stay_do_not_count() {
+    let (mut g1, mut g2) = pair();
+    g1.transfer(move_money(1, 1, 2, 1));
+    let mut cancelled = start(&[1], S1, &mut g1, &mut g2);
+    let late = cancelled.pieces(&mut g1);
+    assert_eq!(g1.order_accounts(cancelled.id.order, CANCEL, &[], S1), OrderResult::Accepted);
+    move_accounts(&[1], S1, &mut g1, &mut g2);
+    late.into_iter().for_each(|piece| assert!(progress(g2.step(MoveCommand::Import(piece))).is_some()));
+    assert_eq!((g2.postings(1), g2.sides()), (vec![1], vec![(1, Sides::Debit)]));
+    g2.transfer(move_money(2, 1, 11, 1));
+    move_accounts(&[1], S0, &mut g2, &mut g1);
+    assert_eq!((g1.postings(1), g1.postings(2), g2.sides()), (vec![1, 2], vec![1], vec![(2, Sides::Credit)]));
+    assert_eq!(g1.ledger.tenancy().guests_page(GuestsCall { from: S0 }).lists, [], "it is no guest in its birth shard");
+    move_shard(S0, &mut g1, &mut g2);
+    assert_eq!((g2.postings(1), g2.balance(1)), (vec![1, 2], 8));
+}
+
+#[test]
+fn p4_late_messages_of_a_move_that_has_ended_are_acknowledged_and_change_nothing() {
+    let (mut g1, mut g2) = pair();
+    let moving = start(&[1], S1, &mut g1, &mut g2);
+    let offer = moving.offer;
+    let end = moving.finish(&mut g1, &mut g2);
+    move_accounts(&[1], S0, &mut g2, &mut g1);
+    assert_eq!((moves(g2.step(MoveCommand::Expect(offer))), g2.ledger.view().arrivals()), (vec![], vec![]));
+    assert_eq!(moves(g2.step(MoveCommand::End(end))), [MoveOutput::Ended(end.id)]);
+    assert_eq!(g2.transfer(move_money(1, 1, 11, 1)), MOVED);
+    let moving = start(&[2], S1, &mut g1, &mut g2);
+    assert_eq!(moves(g2.step(MoveCommand::End(MoveEnd { id: moving.id, ..end }))), [], "no commit without a copy");
+}
+
+#[test]
+fn m7_a_shard_stays_while_accounts_move_to_or_from_it() {
+    let (mut g1, mut g2) = pair();
+    let mut moving = start(&[1], S1, &mut g1, &mut g2);
+    moving.round(&mut g1, &mut g2);
+    assert_eq!([g1.order(S0, to(G3)), g2.order(S1, to(G3))], [OrderResult::TooMany; 2]);
+    g1.transfer(move_money(1, 1, 2, 4));
+    moving.finish(&mut g1, &mut g2);
+    let mut g3 = World::new(G3);
+    let leaving = Moving::start(S1, &mut g2, &mut g3);
+    g2.order_accounts(7, to(G1), &[1], S0);
+    assert_eq!(g2.skipped(7), [(1, Skip::Moving)]);
+    let mut refused = start(&[2], S1, &mut g1, &mut g2);
+    refused.freeze(&mut g1, 1);
+    assert_eq!(refused.round(&mut g1, &mut g2), CopyState::Partial);
+    assert_eq!(g2.ledger.view().arrivals()[0].refusal, Some(HostRefusal { host: S1, why: Skip::HostMoving, room: 0 }));
+    leaving.finish(&mut g2, &mut g3);
+    assert_eq!(
+        (g3.balance(1), g3.postings(1), g3.transfer(move_money(1, 1, 11, 1))),
+        (6, vec![1], Some(rejected(Reason::IdConflict)))
+    );
+    assert_eq!(*g3.ledger.tenancy().guests_page(GuestsCall { from: S0 }).lists[0].accounts, [AccountId(1)]);
+}
+
+#[test]
+fn p7_crossings_cancel_only_if_both_ends_of_each_move_are_seen() {
+    let (mut g1, mut g2) = pair();
+    let seen = |one: &World, two: &World| {
+        let mut map = one.ledger.view().map().clone();
+        map.learn(two.ledger.view().map().moved());
+        map.has_each_account_once()
+    };
+    let (old1, old2) = (g1.clone(), g2.clone());
+    move_accounts(&[1], S1, &mut g1, &mut g2);
+    assert_eq!([seen(&g1, &g2), seen(&old1, &g2), seen(&g1, &old2)], [true, false, false]);
+    // One account each way: the counts would cancel.
+    let middle2 = g2.clone();
+    move_accounts(&[11], S0, &mut g2, &mut g1);
+    assert_eq!([seen(&g1, &g2), seen(&g1, &old2), seen(&g1, &middle2)], [true, false, false]);
+    move_shard(S1, &mut g2, &mut g1);
+    assert!(seen(&g1, &g2), "they move with their shard");
+}
+
+#[test]
+fn holds_part_and_meet_with_their_accounts() {
+    let (mut g1, mut g2) = pair();
+    for id in 1..=3 {
+        g1.committed(&pend(id, 1, 2, 2, (id == 3).then_some(Span(500))));
+    }
+    g1.committed(&void(4, (2, 1, 2)));
+    move_accounts(&[2], S1, &mut g1, &mut g2);
+    let state = |world: &World, id| {
+        world.ledger.view().pending(TxnId::from(&move_money(id, 1, 2, 2))).map(|it| (it.sides, it.state))
+    };
+    assert_eq!([state(&g1, 1), state(&g2, 1)], [Sides::Debit, Sides::Credit].map(|it| Some((it, PendingState::Open))));
+    move_accounts(&[1], S1, &mut g1, &mut g2);
+    assert_eq!((state(&g1, 1), g1.ledger.view().pending_transfers()), (None, vec![]));
+    g2.time = 600;
+    g2.committed(&post(5, (1, 1, 2), Some(1)));
+    assert_eq!(
+        [2, 3].map(|id| state(&g2, id)),
+        [PendingState::Voided, PendingState::Expired].map(|it| Some((Sides::Both, it)))
+    );
+    assert_eq!(
+        g2.transact(&post(6, (2, 1, 2), None)).map(|it| it.result),
+        PendingState::Voided.refusal().map(rejected)
+    );
+    assert_eq!((g2.totals_of(1), g2.totals_of(2)), ([0, 1, 0, 10], [0, 0, 0, 11]));
+    move_accounts(&[1, 2], S0, &mut g2, &mut g1);
+    assert_eq!(g1.ledger.view().pending_transfers().len(), 3);
+}
+
+#[test]
+fn the_side_of_a_hold_arrives_ended_while_the_other_awaits_the_decision() {
+    let (mut g1, mut g2) = pair();
+    let begun = Over::new(pend(1, 1, 11, 4, None), 1);
+    let replies = begun.prepare_both(&mut g1, &mut g2);
+    begun.commit(&mut g1, &mut g2, replies);
+    let posted = Over::new(post(2, (1, 1, 11), None), 2);
+    let replies = posted.prepare_both(&mut g1, &mut g2);
+    g1.one(posted.decide(Verdict::Commit, replies));
+    move_accounts(&[1], S1, &mut g1, &mut g2);
+    assert!(is_resolved(&g2.one(posted.resolve(Verdict::Commit, Vec::new()))));
+    assert_eq!((g2.totals_of(1), g2.totals_of(11)), ([0, 4, 0, 10], [0, 0, 0, 14]));
+    assert_eq!(reloaded(&mut g2).view().totals(), g2.ledger.view().totals());
+}
+
+#[test]
+fn no_hold_expires_while_one_of_its_accounts_is_frozen() {
+    let (mut g1, mut g2) = pair();
+    g1.committed(&pend(1, 1, 2, 4, Span(500)));
+    g1.committed(&pend(2, 3, 1, 3, Span(500)));
+    g1.committed(&pend(3, 3, 4, 1, Span(500)));
+    let mut moving = start(&[1], S1, &mut g1, &mut g2);
+    moving.freeze(&mut g1, 1);
+    assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Complete);
+    g1.time = 600;
+    g1.run([]);
+    assert_eq!((g1.totals_of(1), g1.totals_of(4)), ([4, 0, 3, 10], [0, 0, 0, 10]));
+    let outputs = [g2.step(MoveCommand::End(moving.commit(&mut g1, 1).unwrap())), g2.run([])].concat();
+    assert!(outputs.iter().any(|it| matches!(it, Output::Txn(TxnOutput::Due(due)) if due.pending == TransferId(1))));
+}
+
+#[test]
+fn cursors_of_postings_balances_and_holds_survive_a_move() {
+    let (mut g1, mut g2) = pair();
+    g1.create(&[account(101, Flags::HISTORY)]);
+    g2.committed(&pend(9, 11, 12, 1, None));
+    for id in 1..=3 {
+        g1.transfer(move_money(id, 1, 101, 1));
+        g1.committed(&pend(10 + id, 2, 101, 1, None));
+    }
+    let page = |world: &World, of, from: Option<Cursor>| listed(world, List { of, from, limit: 2, ..ALL }).unwrap();
+    let lists = [ListOf::Account, ListOf::Balances, ListOf::Pending].map(|of| of(AccountId(101)));
+    let cursors = lists.map(|of| (of, page(&g1, of, None).next));
+    let rest = |world: &World| {
+        cursors.clone().map(|(of, from)| match page(world, of, from).rows {
+            ListedRows::Posted(rows) => rows.iter().map(|row| row.transfer.id.0).collect::<Vec<_>>(),
+            ListedRows::Balances(rows) => rows.iter().map(|row| row.transfer.0).collect(),
+            ListedRows::Pending(rows) => rows.iter().map(|row| row.transfer.id.0).collect(),
+            other => panic!("{other:?}"),
+        })
+    };
+    move_accounts(&[101], S1, &mut g1, &mut g2);
+    assert_eq!(rest(&g2), [vec![3], vec![2, 12], vec![13]]);
+    move_accounts(&[101], S2, &mut g2, &mut g1);
+    assert_eq!(rest(&g1), [vec![3], vec![2, 12], vec![13]]);
+}
+
+#[test]
+fn accounts_that_cannot_move_are_skipped_by_name_and_the_others_move() {
+    let (mut g1, mut g2) = pair();
+    let reserved = ShardMap::reserved(S0).0;
+    g1.order_accounts(1, to(G2), &[2], S1);
+    assert_eq!(g1.order_accounts(2, to(G2), &[1, 2, 11, 101, reserved], S1), OrderResult::Accepted);
+    Moving::resume(ShardId::NONE, &g1, &mut g2).finish(&mut g1, &mut g2);
+    assert_eq!(
+        g1.skipped(2),
+        [(2, Skip::Moving), (11, Skip::NotHere), (101, Skip::Missing), (reserved, Skip::Reserved)]
+    );
+    assert_eq!(g1.status(2).map(|it| (it.phase, it.accounts)), Some((MovePhase::Done, 1)));
+    g1.order_accounts(3, to(G2), &[3], ShardId(77));
+    assert_eq!(
+        (g1.skipped(3), g1.status(3).unwrap().cancelled),
+        (vec![(3, Skip::NoHost)], Some(CancelReason::AllSkipped))
+    );
+    let many: Vec<u128> = (0..=MOVED_ACCOUNTS_LIMIT as u128).collect();
+    assert_eq!([&[][..], &[3, 3], &many].map(|all| g1.order_accounts(4, to(G2), all, S1)), [OrderResult::Invalid; 3]);
+}
+
+#[test]
+fn orders_can_be_repeated_paused_and_cancelled() {
+    let (mut g1, mut g2) = pair();
+    let moving = start(&[1], S1, &mut g1, &mut g2);
+    let order = |g1: &mut World, action| {
+        (g1.order_accounts(moving.id.order, action, &[1], S1), g1.status(moving.id.order).unwrap().phase)
+    };
+    moving.freeze(&mut g1, 1);
+    assert_eq!(order(&mut g1, MoveAction::Pause(Nothing {})), (OrderResult::Accepted, MovePhase::Paused));
+    assert_eq!(
+        (g1.transfer(move_money(1, 1, 2, 1)), order(&mut g1, to(G3)).0),
+        (Some(COMMITTED), OrderResult::OtherTarget)
+    );
+    assert_eq!(order(&mut g1, to(G2)), (OrderResult::Accepted, MovePhase::Copying));
+    assert_eq!(order(&mut g1, CANCEL), (OrderResult::Accepted, MovePhase::Cancelled));
+    g1.step(MoveCommand::Forget(moving.id));
+    assert_eq!(order(&mut g1, to(G2)), (OrderResult::Accepted, MovePhase::Cancelled), "a late copy starts nothing");
+    for number in 0..REMEMBERED_ORDERS as u64 {
+        let accounts = vec![AccountMove { account: AccountId(11), from: S1, host: S1 }];
+        g1.one(Command::Move(MoveCommand::OrderAccounts((
+            1,
+            AccountOrder { number: 1000 + number, action: to(G2), accounts },
+        ))));
+    }
+    assert_eq!((g1.status(moving.id.order), g1.status(1000).is_some()), (None, true));
+}
+
+#[test]
+fn the_holds_of_a_move_are_limited_even_if_they_grow_after_the_order() {
+    let (mut g1, mut g2) = pair();
+    g1.create(&[101, 102, 103, 104].map(|id| account(id, Flags::default())));
+    let hold = |g1: &mut World, first: u128, count: usize, credit| {
+        (first..).take(count).for_each(|id| drop(g1.committed(&pend(id, 101, credit, 1, None))));
+    };
+    hold(&mut g1, 1, MOVED_HOLDS_LIMIT / 2, 102);
+    hold(&mut g1, 10_000, MOVED_HOLDS_LIMIT / 2, 103);
+    hold(&mut g1, 20_000, 1, 104);
+    let moving = start(&[101, 102, 103], S1, &mut g1, &mut g2);
+    let number = moving.id.order;
+    assert_eq!(g1.skipped(number), [(101, Skip::TooManyHolds)]);
+    hold(&mut g1, 30_000, 1, 102);
+    moving.freeze(&mut g1, 1);
+    assert_eq!(g1.skipped(number), [(101, Skip::TooManyHolds), (103, Skip::OrderFull)]);
+    assert_eq!([103, 102].map(|id| g1.transfer(move_money(id, 1, id, 1))), [Some(COMMITTED), RETRY]);
+}
+
+#[test]
+fn a_full_host_takes_only_as_many_guests_as_fit() {
+    let large = |group| {
+        let map = ShardMap::new(Layout::hash(2), vec![G1, G2]);
+        World {
+            ledger: Ledger::new(7, &Genesis { map, accounts: 9_000, ..genesis(group, Limits::default()) }),
+            time: 0,
+            log: Vec::new(),
+        }
+    };
+    let (mut g1, mut g2) = (large(G1), large(G2));
+    let run = |world: &mut World, command| world.one(Command::Move(command));
+    let own = (1..).map(AccountId).filter(|id| g1.ledger.shards.lookup(*id).is_own()).take(GUESTS_LIMIT + 1);
+    let all: Vec<_> = own.map(|account| AccountMove { account, from: S0, host: S1 }).collect();
+    for (number, accounts) in (0..).zip(all.chunks(500)) {
+        run(
+            &mut g1,
+            MoveCommand::OrderAccounts((1, AccountOrder { number, action: to(G2), accounts: accounts.to_vec() })),
+        );
+        let mut moving = Moving::offered(ShardId::NONE, &g1, Default::default());
+        run(&mut g2, MoveCommand::Expect(moving.offer));
+        for is_frozen in [false, true] {
+            is_frozen.then(|| run(&mut g1, MoveCommand::Drain(moving.attempt(1))));
+            for piece in moving.pieces(&mut g1) {
+                let refusal = progress(run(&mut g2, MoveCommand::Import(piece))).unwrap().refusal;
+                refusal.map(|refusal| run(&mut g1, MoveCommand::Skip((moving.id, refusal))));
+            }
+        }
+        run(&mut g1, MoveCommand::Commit((moving.attempt(1), moving.summary.clone())));
+        run(&mut g2, MoveCommand::End(MoveEnd { id: moving.id, committed: Some(Date(0)), term: Term(g1.term(S0)) }));
+    }
+    assert_eq!(tenants::guests(&g2.ledger.shards, S1).unwrap().accounts.len(), GUESTS_LIMIT);
+    assert_eq!(g1.skipped(8), [(all[GUESTS_LIMIT].account.0, Skip::HostFull)]);
+}
+
+#[test]
+fn a_full_target_refuses_accounts() {
+    let (mut g1, mut g2) = pair();
+    g2.lead_with(2, Capacity { accounts: 11, ..Capacity::default() });
+    let moving = start(&[1, 2], S1, &mut g1, &mut g2);
+    assert_eq!(progress(g2.step(MoveCommand::Expect(moving.offer))).map(|it| it.state), Some(CopyState::NoRoom));
+}
+
+#[test]
+fn a_full_cluster_only_takes_orders_that_add_no_guests() {
+    let mut map = genesis(G1, Limits::default()).map;
+    map.guests[1].count = CLUSTER_GUESTS_LIMIT as u32;
+    let order = |action, from, host| AccountOrder {
+        number: 1,
+        action,
+        accounts: vec![AccountMove { account: AccountId(1), from, host }],
+    };
+    assert_eq!(
+        [order(to(G2), S0, S1), order(to(G1), S1, S0), order(CANCEL, S0, S1)].map(|it| it.fits(&map)),
+        [false, true, true]
+    );
+}

@@ -1,0 +1,294 @@
+//! Locates accounts that have moved.
+//!
+//! The layout gives each account its *birth shard*. An account that has moved to another shard is a *guest* there, and that
+//! shard is its *host*. Nodes know the guests of every shard ([`Directory`]); clients cache those that they use
+//! ([`Locations`]). Both are hints, like the shard map: a group that lacks an account says so.
+//!
+//! An account's term is that of its present shard, and only grows (rule M2). So if two hosts are named for an account, the one
+//! with the greater term is the later one.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use super::map::{Ownership, ShardMap};
+use crate::ids::{AccountId, GroupId, ShardId, Term};
+use crate::wire::codec::wire_struct;
+
+/// Maximum number of guests in a shard.
+pub const GUESTS_LIMIT: usize = 4096;
+/// Number of guests in a cluster from which no further move is ordered. Moves in progress may exceed it.
+pub const CLUSTER_GUESTS_LIMIT: usize = 262_144;
+/// Maximum number of accounts that a client locates with one request: both accounts of a full batch.
+pub const LOCATE_LIMIT: usize = 16_384;
+/// Maximum number of guests that a client remembers.
+pub const CACHED_LOCATIONS: usize = 65_536;
+
+/// Knows the hosts of guests. `()` knows none.
+pub trait Hosts {
+    /// The host of an account, if it is known to be a guest. It is a shard of the cluster.
+    fn host(&self, account: AccountId) -> Option<ShardId>;
+
+    /// The present shard of an account: its host, or its birth shard. `None` if the id is outside all ranges.
+    fn shard_of(&self, map: &ShardMap, account: AccountId) -> Option<ShardId> {
+        self.host(account).or_else(|| map.shard_of(account))
+    }
+
+    /// The group of an account's present shard; `None` if the id is outside all ranges.
+    fn owner_of(&self, map: &ShardMap, account: AccountId) -> Option<GroupId> {
+        self.shard_of(map, account).map(|shard| map.owner(shard))
+    }
+}
+
+impl Hosts for () {
+    fn host(&self, _: AccountId) -> Option<ShardId> {
+        None
+    }
+}
+
+impl Hosts for BTreeMap<AccountId, ShardId> {
+    fn host(&self, account: AccountId) -> Option<ShardId> {
+        self.get(&account).copied()
+    }
+}
+
+/// Says that an account was a guest of a shard in one of its terms.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Location {
+    /// The account.
+    pub account: AccountId,
+    /// Its host.
+    pub shard: ShardId,
+    /// The host's term.
+    pub term: Term,
+}
+wire_struct!(Location { account, shard, term });
+
+/// One account of an order to move accounts.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct AccountMove {
+    /// The account.
+    pub account: AccountId,
+    /// Its present shard, as the operator saw it.
+    pub from: ShardId,
+    /// The shard of the target that gets it. With its birth shard, the account is no guest any more.
+    pub host: ShardId,
+}
+wire_struct!(AccountMove { account, from, host });
+
+/// The guests of a shard. They do not change within a term.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct GuestList {
+    /// The shard, the term, and the owner in that term.
+    pub of: Ownership,
+    /// The guests, sorted; at most [`GUESTS_LIMIT`].
+    pub accounts: Arc<Vec<AccountId>>,
+}
+wire_struct!(GuestList { of, accounts });
+
+/// The guests of all shards, as far as a node knows them. About 50 bytes for each guest.
+#[derive(Clone, Debug, Default)]
+pub struct Directory {
+    lists: BTreeMap<ShardId, GuestList>,
+    hosts: BTreeMap<AccountId, ShardId>,
+}
+
+impl Hosts for Directory {
+    fn host(&self, account: AccountId) -> Option<ShardId> {
+        self.hosts.host(account)
+    }
+}
+
+impl Directory {
+    /// Takes in a list, unless a later one of its shard is known, or it is invalid for the cluster of `map`. Returns whether it
+    /// was taken.
+    pub fn learn(&mut self, map: &ShardMap, list: GuestList) -> bool {
+        let Ownership { shard, term, .. } = list.of;
+        if map.ownership(shard).is_none() || list.accounts.len() > GUESTS_LIMIT || term <= self.term(shard) {
+            return false;
+        }
+        let accounts = list.accounts.clone();
+        for account in self.lists.insert(shard, list).iter().flat_map(|old| old.accounts.iter()) {
+            if self.host(*account) == Some(shard) && accounts.binary_search(account).is_err() {
+                self.hosts.remove(account);
+            }
+        }
+        for account in accounts.iter() {
+            if self.host(*account).is_none_or(|other| self.term(other) < term) {
+                self.hosts.insert(*account, shard);
+            }
+        }
+        true
+    }
+
+    /// Empties the lists of the shards that have no guests according to a map. Returns the owners of the shards whose lists
+    /// have to be fetched.
+    pub fn follow(&mut self, map: &ShardMap) -> Vec<Ownership> {
+        let mut lacking = map.moved();
+        lacking.retain(|of| {
+            if of.guests.count == 0 && self.lists.contains_key(&of.shard) {
+                self.learn(map, GuestList { of: *of, accounts: Arc::default() });
+            }
+            of.guests.count > 0 && self.term(of.shard) < of.term
+        });
+        lacking
+    }
+
+    /// The latest list of a shard.
+    pub fn list(&self, shard: ShardId) -> Option<&GuestList> {
+        self.lists.get(&shard)
+    }
+
+    /// The guests among the first [`LOCATE_LIMIT`] of some accounts.
+    pub fn locate(&self, accounts: &[AccountId]) -> Vec<Location> {
+        let locate = |account: &AccountId| {
+            self.host(*account).map(|shard| Location { account: *account, shard, term: self.term(shard) })
+        };
+        accounts.iter().take(LOCATE_LIMIT).filter_map(locate).collect()
+    }
+
+    /// The number of guests.
+    pub fn guests(&self) -> usize {
+        self.hosts.len()
+    }
+
+    fn term(&self, shard: ShardId) -> Term {
+        self.lists.get(&shard).map_or(Term(0), |list| list.of.term)
+    }
+}
+
+/// A client's cache of guests. It holds [`CACHED_LOCATIONS`], and forgets the oldest first.
+///
+/// After the result `Moved`, a client names the request's accounts in a `MapCall`, and passes the response to
+/// [`Locations::learn`]. Session tokens name accounts by their birth shards, and never use this cache.
+#[derive(Clone, Debug, Default)]
+pub struct Locations {
+    /// `None` for a guest that has left its host since; it keeps its place in `order`.
+    known: BTreeMap<AccountId, Option<(ShardId, Term)>>,
+    order: VecDeque<AccountId>,
+}
+
+impl Hosts for Locations {
+    fn host(&self, account: AccountId) -> Option<ShardId> {
+        self.known.get(&account).copied().flatten().map(|(shard, _)| shard)
+    }
+}
+
+impl Locations {
+    /// Takes in a node's response about the accounts `asked`: its shard map, which must be of this cluster, and the guests that
+    /// it has `found` among them. Returns whether an account's shard has changed.
+    ///
+    /// A node that does not name an account may just lack a list. So that is remembered under no term, and never keeps a later
+    /// response from naming a host.
+    pub fn learn(&mut self, asked: &[AccountId], map: &ShardMap, found: &[Location]) -> bool {
+        let found = found.iter().take(LOCATE_LIMIT).filter(|it| map.ownership(it.shard).is_some());
+        let found: BTreeMap<AccountId, (ShardId, Term)> = found.map(|it| (it.account, (it.shard, it.term))).collect();
+        let mut has_changed = false;
+        for account in asked.iter().take(LOCATE_LIMIT) {
+            let (old, new) = (self.known.get(account).copied().flatten(), found.get(account).copied());
+            let is_later = match (old, new) {
+                (None, new) => new.is_some(),
+                (Some((_, old)), Some((_, new))) if new > old => true,
+                // A departure raises the host's term. Only a node that knows of that can contradict.
+                (Some((host, term)), _) => map.ownership(host).is_none_or(|now| now.term > term),
+            };
+            if is_later {
+                has_changed |= old.map(|(shard, _)| shard) != new.map(|(shard, _)| shard);
+                self.set(*account, new);
+            }
+        }
+        has_changed
+    }
+
+    fn set(&mut self, account: AccountId, location: Option<(ShardId, Term)>) {
+        if self.known.insert(account, location).is_none() {
+            self.order.push_back(account);
+        }
+        if self.order.len() > CACHED_LOCATIONS {
+            self.order.pop_front().and_then(|oldest| self.known.remove(&oldest));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::placement::layout::Layout;
+    use crate::placement::map::GuestTally;
+
+    const A: AccountId = AccountId(7);
+
+    fn of(shard: u16, term: u64, count: usize) -> Ownership {
+        let guests = GuestTally { count: count as u32, crossings: 0 };
+        Ownership { shard: ShardId(shard), term: Term(term), owner: GroupId(shard), guests }
+    }
+
+    fn map(owners: &[Ownership]) -> ShardMap {
+        let mut map = ShardMap::new(Layout::hash(4), (0..4).map(GroupId).collect());
+        map.learn(owners.iter().copied());
+        map
+    }
+
+    fn list(shard: u16, term: u64, accounts: &[AccountId]) -> GuestList {
+        GuestList { of: of(shard, term, accounts.len()), accounts: Arc::new(accounts.to_vec()) }
+    }
+
+    fn at(shard: u16, term: u64) -> [Location; 1] {
+        [Location { account: A, shard: ShardId(shard), term: Term(term) }]
+    }
+
+    #[test]
+    fn the_last_host_wins_in_any_order_of_lists() {
+        // From s1 to s2, and back.
+        let lists = [list(1, 3, &[A]), list(1, 4, &[]), list(2, 5, &[A]), list(2, 6, &[]), list(1, 7, &[A])];
+        for mut order in 0..120 {
+            let (mut left, mut directory) = (lists.to_vec(), Directory::default());
+            while !left.is_empty() {
+                let count = left.len();
+                directory.learn(&map(&[]), left.remove(order % count));
+                order /= count;
+            }
+            assert_eq!(directory.locate(&[AccountId(8), A]), at(1, 7));
+        }
+    }
+
+    #[test]
+    fn only_lists_with_guests_are_fetched() {
+        let mut directory = Directory::default();
+        assert_eq!(directory.follow(&map(&[of(0, 2, 0), of(1, 3, 1)])), [of(1, 3, 1)]);
+        assert!(directory.learn(&map(&[]), list(1, 3, &[A])));
+        assert_eq!((directory.follow(&map(&[of(1, 3, 1)])), directory.guests()), (vec![], 1));
+        assert_eq!((directory.follow(&map(&[of(1, 4, 0)])), directory.guests()), (vec![], 0));
+    }
+
+    #[test]
+    fn invalid_lists_and_locations_are_ignored() {
+        let many: Vec<AccountId> = (0..=GUESTS_LIMIT as u128).map(AccountId).collect();
+        assert!(!Directory::default().learn(&map(&[]), list(1, 2, &many)));
+        assert!(Directory::default().learn(&map(&[]), list(1, 2, &many[1..])));
+        assert!(!Directory::default().learn(&map(&[]), list(4, 2, &[A])));
+        assert!(!Locations::default().learn(&[A], &map(&[]), &at(4, 2)));
+        assert!(!Locations::default().learn(&[AccountId(8)], &map(&[]), &at(1, 2)));
+    }
+
+    #[test]
+    fn a_client_follows_an_account_there_and_back() {
+        let mut cache = Locations::default();
+        assert!(cache.learn(&[A], &map(&[of(2, 5, 1)]), &at(2, 5)));
+        assert!(!cache.learn(&[A], &map(&[of(1, 3, 1)]), &at(1, 3)), "this node is behind");
+        assert!(!cache.learn(&[A], &map(&[of(2, 5, 1)]), &[]), "this one lacks the list");
+        assert_eq!(cache.owner_of(&map(&[]), A), Some(GroupId(2)));
+        assert!(cache.learn(&[A], &map(&[of(2, 6, 0)]), &[]));
+        assert_eq!(cache.shard_of(&map(&[]), A), map(&[]).shard_of(A));
+        assert!(cache.learn(&[A], &map(&[]), &at(2, 5)), "a return is remembered under no term");
+    }
+
+    #[test]
+    fn the_cache_forgets_the_oldest_location() {
+        let (mut cache, map) = (Locations::default(), map(&[]));
+        for account in (0..=CACHED_LOCATIONS as u128).map(AccountId) {
+            cache.learn(&[account], &map, &[Location { account, ..at(1, 2)[0] }]);
+        }
+        assert_eq!((cache.host(AccountId(0)), cache.host(AccountId(1))), (None, Some(ShardId(1))));
+        assert_eq!((cache.known.len(), cache.order.len()), (CACHED_LOCATIONS, CACHED_LOCATIONS));
+    }
+}

@@ -1,0 +1,124 @@
+//! Property 11 for accounts that move: an account is in one shard, or in one committed move (rule M1). It arrives at that move's
+//! target, at a term above all that it has had (M2). Among any states of the groups that have each shard once, crossings cancel only
+//! if each account is in exactly one of them (M8); at the end they do.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use drachma_protocol::ids::{AccountId, GroupId, MoveId, ShardId, Term};
+use drachma_protocol::message::moves::DeparturePhase;
+use drachma_protocol::placement::map::ShardMap;
+
+use super::{Checker, End, Shards, Verdict};
+use crate::faults::Swarm;
+
+/// The number of each group's last states that are combined.
+const STATES: usize = 4;
+
+/// See the module.
+#[derive(Default)]
+pub struct Guests {
+    states: BTreeMap<GroupId, VecDeque<State>>,
+    /// The last move that has frozen each account.
+    frozen: BTreeMap<AccountId, MoveId>,
+    /// The targets of the committed moves.
+    committed: BTreeMap<MoveId, GroupId>,
+    /// The last term of each account.
+    terms: BTreeMap<AccountId, Term>,
+}
+
+/// A state of a group.
+#[derive(Clone)]
+struct State {
+    map: ShardMap,
+    named: BTreeMap<AccountId, Option<ShardId>>,
+}
+
+impl State {
+    fn has(&self, group: GroupId, account: AccountId) -> bool {
+        self.named.get(&account).map_or(self.map.owner_of(account) == Some(group), Option::is_some)
+    }
+}
+
+impl Guests {
+    fn see_account(&mut self, shards: &Shards<'_>, account: AccountId, shard: Option<ShardId>) -> Verdict {
+        let group = shards.group;
+        let has =
+            |(group, states): (&GroupId, &VecDeque<State>)| states.back().is_some_and(|it| it.has(*group, account));
+        let holders: Vec<GroupId> = self.states.iter().filter(|it| has(*it)).map(|(group, _)| *group).collect();
+        if shard.is_some() && holders.iter().any(|other| *other != group) {
+            return Err(format!("account {account} is in {group}, and in {holders:?}"));
+        }
+        let term = shard.map(|shard| shards.map.terms[usize::from(shard.0)]);
+        let before = term.and_then(|term| self.terms.insert(account, term));
+        if holders.contains(&group) == shard.is_some() {
+            return Ok(());
+        }
+        // One that does not exist is never frozen. It is wherever its birth shard is.
+        let is_with_birth = shard == shards.map.shard_of(account).filter(|birth| shards.map.owner(*birth) == group);
+        let is_moved = self.frozen.get(&account).map_or(is_with_birth, |id| {
+            self.committed.get(id).is_some_and(|target| group == if shard.is_some() { *target } else { id.source })
+        });
+        if !is_moved {
+            return Err(format!("{group} has account {account} in {shard:?} now, without a committed move"));
+        }
+        match term.is_some() && term <= before {
+            true => Err(format!("account {account} arrives in {group} at {term:?}, and has had {before:?}")),
+            false => Ok(()),
+        }
+    }
+
+    /// Judges the newest states, but with `old` for one group.
+    fn judge_cut(&self, (other, old): (GroupId, &State), accounts: impl Iterator<Item = AccountId>) -> Verdict {
+        let newest = self.states.iter().filter_map(|(group, states)| Some((*group, states.back()?)));
+        let cut: Vec<_> = newest.map(|(group, state)| (group, if group == other { old } else { state })).collect();
+        let (mut map, mut owners) = (old.map.clone(), vec![0; old.map.owners.len()]);
+        for (group, state) in &cut {
+            for shard in state.map.shards_of(*group).into_iter().map(|shard| usize::from(shard.0)) {
+                (map.guests[shard], owners[shard]) = (state.map.guests[shard], owners[shard] + 1);
+            }
+        }
+        if owners.iter().any(|count| *count != 1) || !map.has_each_account_once() {
+            return Ok(());
+        }
+        let mut counts =
+            accounts.map(|account| (account, cut.iter().filter(|(group, it)| it.has(*group, account)).count()));
+        match counts.find(|(account, count)| *count != 1 && map.shard_of(*account).is_some()) {
+            Some((account, count)) => Err(format!("the crossings cancel, and {count} groups have account {account}")),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Checker for Guests {
+    fn name(&self) -> &'static str {
+        "guests"
+    }
+
+    fn on_begin(&mut self, swarm: &Swarm) {
+        let founding = State { map: swarm.shape.map.clone(), named: BTreeMap::new() };
+        self.states = founding.map.owners.iter().map(|group| (*group, [founding.clone()].into())).collect();
+    }
+
+    fn on_shards(&mut self, shards: &Shards<'_>) -> Verdict {
+        let committed = shards.departures.iter().filter(|it| matches!(it.phase, DeparturePhase::Committed(_)));
+        self.committed.extend(committed.map(|it| (it.id, it.to.target)));
+        shards.named.iter().try_for_each(|(account, shard)| self.see_account(shards, *account, *shard))?;
+        self.frozen.extend(shards.frozen.iter().map(|(id, account)| (account.id, *id)));
+        let states = self.states.entry(shards.group).or_default();
+        if states.back().is_some_and(|last| last.map == *shards.map && last.named == *shards.named) {
+            return Ok(());
+        }
+        states.push_back(State { map: shards.map.clone(), named: shards.named.clone() });
+        states.drain(..states.len().saturating_sub(STATES));
+        let mut all = self.states.iter().flat_map(|(group, states)| states.iter().map(|state| (*group, state)));
+        all.try_for_each(|old| self.judge_cut(old, shards.named.keys().copied()))
+    }
+
+    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+        if end.map.has_each_account_once() {
+            Ok(())
+        } else {
+            Err(format!("the crossings do not cancel: {:?}", end.map.guests))
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The operator's orders for accounts: on to other hosts, back to their birth shards, past each other, together with their hosts, and
+//! cancelled and ordered again while the first copy is on its way.
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{AccountId, GroupId, ShardId};
+use drachma_protocol::message::moves::{AccountMove, AccountOrder, MoveAction};
+use drachma_protocol::message::operator::{MoveAccountsCall, OperatorCall};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::wire::codec::Nothing;
+
+use super::{Order, ShardMover};
+use crate::client::client_accounts::ClientAccounts;
+use crate::client::pending_accounts::PendingAccounts;
+use crate::draw::{exponential, pick};
+use crate::faults::Swarm;
+
+/// The accounts that the operator moves.
+pub struct Accounts {
+    /// Each account that it has ever named, with the shard that has it, or had it last.
+    pub named: BTreeMap<AccountId, ShardId>,
+    /// The shard of the first account of each order, by its number.
+    pub orders: Vec<ShardId>,
+    /// Those that clients use most, or may create. Some never exist.
+    busy: Vec<AccountId>,
+    percent: u64,
+}
+
+impl Accounts {
+    pub(super) fn new(swarm: &Swarm) -> Accounts {
+        let (shape, created) = (&swarm.shape, ClientAccounts::of(&swarm.shape));
+        let mut busy: Vec<AccountId> = (1..=shape.accounts.min(12)).map(|id| AccountId(id.into())).collect();
+        busy.extend(created.special.iter().take(2).flat_map(|it| [it.source.id, it.closed.id, it.debtor.id]));
+        if swarm.clients.pending_accounts > 0 {
+            busy.extend(PendingAccounts::of(shape).accounts().map(|new| new.id));
+        }
+        Accounts { named: BTreeMap::new(), orders: Vec::new(), busy, percent: swarm.account_moves }
+    }
+
+    fn shard_of(&self, map: &ShardMap, account: AccountId) -> ShardId {
+        self.named.get(&account).copied().or(map.shard_of(account)).unwrap_or_default()
+    }
+}
+
+impl ShardMover {
+    /// The new orders for accounts in a turn.
+    pub(super) fn account_orders(&mut self, map: &ShardMap) -> Vec<Order> {
+        if !self.rng.chance(self.accounts.percent) {
+            return Vec::new();
+        }
+        let (source, target, accounts) = self.draw_accounts(map);
+        let start = self.start_accounts(source, target, accounts.clone());
+        let number = self.accounts.orders.len() as u64 - 1;
+        let stop = |action| order(source, AccountOrder { number, action, accounts: Vec::new() });
+        let soon = exponential(&mut self.rng, self.duration);
+        let more = match self.rng.below(100) {
+            0..30 => Vec::new(),
+            // Back at once, with a few tries.
+            30..45 => {
+                let back: Vec<_> =
+                    accounts.iter().map(|it| AccountMove { from: it.host, host: it.from, ..*it }).collect();
+                [1, 2, 4]
+                    .map(|times| Order { after: times * soon, ..self.start_accounts(target, source, back.clone()) })
+                    .to_vec()
+            }
+            // Others at the same time, perhaps in the opposite direction.
+            45..60 => {
+                let (source, target, others) = self.draw_accounts(map);
+                vec![self.start_accounts(source, target, others)]
+            }
+            // Their host or their shard is to leave, too (rule M7).
+            60..72 => {
+                let shard = map.ownership(pick(&mut self.rng, &[accounts[0].host, accounts[0].from]));
+                Vec::from_iter(shard.map(|shard| Order { after: soon, ..self.away(shard) }))
+            }
+            // Messages of the cancelled move are still on their way (hazard P3).
+            72..87 => {
+                let again = Order { after: soon + soon / 4, ..self.start_accounts(source, target, accounts) };
+                vec![Order { after: soon, ..stop(MoveAction::Cancel(Nothing {})) }, again]
+            }
+            87..94 => vec![Order { after: soon, ..stop(self.stop()) }, Order { after: 4 * soon, ..start.clone() }],
+            _ => vec![self.wrong_accounts(source, target, accounts)],
+        };
+        // Not always just when the shards of this turn move.
+        let delay = pick(&mut self.rng, &[0, 4 * self.duration, 8 * self.duration]);
+        [start].into_iter().chain(more).map(|it| Order { after: it.after + delay, ..it }).collect()
+    }
+
+    /// A source, a target, and some accounts of the source with their hosts.
+    fn draw_accounts(&mut self, map: &ShardMap) -> (GroupId, GroupId, Vec<AccountMove>) {
+        let first = pick(&mut self.rng, &self.accounts.busy);
+        let source = map.owner(self.accounts.shard_of(map, first));
+        let birth = map.owner_of(first).filter(|birth| *birth != source && self.rng.chance(50));
+        let target = birth.unwrap_or_else(|| self.other(source));
+        let (hosts, count) = (map.shards_of(target), pick(&mut self.rng, &[0, 0, 3, 12]));
+        let mut all: Vec<AccountId> =
+            (0..count).map(|_| pick(&mut self.rng, &self.accounts.busy)).chain([first]).collect();
+        all.sort_unstable();
+        all.dedup();
+        all.retain(|account| map.owner(self.accounts.shard_of(map, *account)) == source);
+        let host = |account: AccountId| {
+            let birth = map.shard_of(account).filter(|birth| hosts.contains(birth) && self.rng.chance(80));
+            let host = birth.unwrap_or_else(|| if hosts.is_empty() { ShardId(0) } else { pick(&mut self.rng, &hosts) });
+            AccountMove { account, from: self.accounts.shard_of(map, account), host }
+        };
+        (source, target, all.into_iter().map(host).collect())
+    }
+
+    fn start_accounts(&mut self, source: GroupId, target: GroupId, accounts: Vec<AccountMove>) -> Order {
+        let Accounts { named, orders, .. } = &mut self.accounts;
+        accounts.iter().for_each(|it| _ = named.entry(it.account).or_insert(it.from));
+        orders.push(accounts[0].from);
+        order(source, AccountOrder { number: orders.len() as u64 - 1, action: self.start(target), accounts })
+    }
+
+    /// An order that is invalid, or whose first account must be skipped.
+    fn wrong_accounts(&mut self, source: GroupId, target: GroupId, mut accounts: Vec<AccountMove>) -> Order {
+        match self.rng.below(4) {
+            0 => accounts.push(accounts[0]),
+            1 => accounts[0].host = accounts[0].from,
+            2 => accounts[0].account = ShardMap::reserved(accounts[0].from),
+            _ => return self.start_accounts(target, source, accounts),
+        }
+        self.start_accounts(source, target, accounts)
+    }
+}
+
+pub(super) fn order(group: GroupId, order: AccountOrder) -> Order {
+    Order { after: 0, group, call: OperatorCall::MoveAccounts(MoveAccountsCall { order }) }
+}
