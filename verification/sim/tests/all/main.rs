@@ -2,4 +2,5 @@
 
 mod flips;
 mod model;
+mod scale;
 mod seeds;
