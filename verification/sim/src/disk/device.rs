@@ -486,8 +486,11 @@ impl SnapshotDevice for Device {
         file.read(0, &mut bytes);
         self.linked.insert(file.number(), xxh3_64(&bytes));
         let (file, size) = (File::Linked(group, slot, file.number()), bytes.len());
-        self.note_beside(group, Op::Create { file, size });
-        self.note_beside(group, Op::Write { file, offset: 0, bytes });
+        // An earlier snapshot of the same slot may refer to the file. A real link never writes it again.
+        if !self.seen(file).is_ok_and(|content| content.durable == bytes && content.cache == bytes) {
+            self.note_beside(group, Op::Create { file, size });
+            self.note_beside(group, Op::Write { file, offset: 0, bytes });
+        }
         let (op, fails) = self.next_sync(file);
         self.note_beside(group, op);
         if fails { Err(self.fail(DeviceError::Sync)) } else { Ok(size as u64) }
