@@ -275,17 +275,23 @@ impl Ledger {
 
     /// Whether rows of the history no longer count, and the clean-up has not finished with them.
     pub fn needs_sweep(&self) -> bool {
-        self.state.history.needs_sweep()
+        history::sweep::is_needed(&self.state.history)
+    }
+
+    /// Whether the group is the source or the target of a move.
+    pub(crate) fn has_moves(&self) -> bool {
+        !self.state.moves.departures.is_empty() || !self.state.moves.arrivals.is_empty()
     }
 
     /// Begins a sweep of the history if one is due, and none is in progress.
     pub(crate) fn begin_sweep(&mut self) {
-        self.state.history.begin_sweep(self.state.history.end());
+        let end = self.state.history.end();
+        history::sweep::begin(&mut self.state.history, end);
     }
 
     /// Continues the sweep; returns `None` if none is in progress. No file of more than `room` bytes is written.
     pub(crate) fn sweep(&mut self, room: u64) -> Option<SweepStep> {
-        self.state.history.sweep(room)
+        history::sweep::step(&mut self.state.history, room)
     }
 
     /// Begins the next round of copying a shard, with its current state.

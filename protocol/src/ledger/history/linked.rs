@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::History;
 use super::balances::BalanceRow;
 use super::outcomes::{Named, hash};
 use super::posted::PostedRow;
+use super::{History, sweep};
 use crate::ledger::section::{Fault, Rows};
 use crate::lsm::RowFile;
 use crate::lsm::attribute_index::Indexed;
@@ -27,6 +27,26 @@ pub enum Log {
 impl Log {
     /// All logs, in the order in which their rows are fetched.
     const ALL: [Log; 3] = [Log::Posted, Log::Ids, Log::Balances];
+
+    fn len_in(self, history: &History) -> u64 {
+        match self {
+            Log::Posted => history.posted.len(),
+            Log::Ids => history.outcomes.len(),
+            Log::Balances => history.balances.len(),
+        }
+    }
+
+    /// Skips a row of a snapshot that this replica already has.
+    ///
+    /// # Errors
+    /// If there is no row.
+    pub(crate) fn pass(self, history: &History, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+        match self {
+            Log::Posted => history.posted.pass(reader),
+            Log::Ids => history.outcomes.pass(reader),
+            Log::Balances => history.balances.pass(reader),
+        }
+    }
 }
 
 /// The position of a row.
@@ -56,6 +76,38 @@ impl Linked {
             Log::Ids => &self.ids,
             Log::Balances => &self.balances,
         }
+    }
+
+    /// The first row in linked files that this replica does not have.
+    pub(crate) fn lacks(&self, history: &History) -> Option<RowAt> {
+        let rows = |log| RowAt { log, position: log.len_in(history) };
+        Log::ALL.into_iter().map(rows).find(|at| at.position < self.of(at.log).rows())
+    }
+
+    /// How many rows of a log this replica has after those in linked files.
+    pub(crate) fn known_after(&self, history: &History, log: Log) -> u64 {
+        log.len_in(history).saturating_sub(self.of(log).rows())
+    }
+
+    /// Whether linked files fit the parameters of these tables.
+    pub(crate) fn fits(&self, history: &History) -> bool {
+        history.posted.fits(&self.posted) && history.outcomes.fits(&self.ids) && history.balances.fits(&self.balances)
+    }
+
+    /// Opens linked files instead of loading their rows.
+    ///
+    /// # Errors
+    /// If one is missing or damaged.
+    pub(crate) fn open(&self, history: &mut History, parts: usize, open: Opener<'_>) -> Result<(), Lost> {
+        open_log(&mut history.posted, &self.posted, parts, open)?;
+        open_log(&mut history.outcomes, &self.ids, parts, open)?;
+        open_log(&mut history.balances, &self.balances, parts, open)
+    }
+
+    /// Passes the estimates and the unfinished clean-up on to a loaded history.
+    pub(crate) fn restore_notes(&self, history: &mut History) {
+        history.rows_by_shard.iter_mut().zip(&self.rows_by_shard).for_each(|(own, rows)| *own = *rows);
+        history.is_stale |= self.needs_sweep;
     }
 }
 
@@ -95,89 +147,37 @@ impl History {
             posted: posted.links.clone(),
             balances: balances.links.clone(),
             rows_by_shard: rows_by_shard.clone(),
-            needs_sweep: self.needs_sweep(),
+            needs_sweep: sweep::is_needed(self),
         };
         HistorySnapshot { linked, posted, ids, balances }
     }
+}
 
-    fn len_of(&self, log: Log) -> u64 {
-        match log {
-            Log::Posted => self.posted.len(),
-            Log::Ids => self.outcomes.len(),
-            Log::Balances => self.balances.len(),
+/// Loads the next posted transfer of a snapshot.
+pub(crate) fn load_posted(history: &mut History, row: Stored<PostedRow>) {
+    match row {
+        Stored::Row(row) => history.push_posted(&row, row.posted.transfer.checksum()),
+        Stored::Gap(sums) => history.posted.push_gap(sums),
+    }
+}
+
+/// Loads the next outcome of a snapshot.
+pub(crate) fn load_outcome(history: &mut History, row: Stored<Named>) -> Result<(), Fault> {
+    match row {
+        Stored::Row((_, row)) if row.outcome == Outcome::Rejected(Reason::IdConflict) => {
+            return Err("an id with a conflict as its outcome");
         }
+        Stored::Row((txn, row)) => history.outcomes.push(&(txn, row), hash(txn, &row)),
+        Stored::Gap(sums) => history.outcomes.push_gap(sums),
     }
+    Ok(())
+}
 
-    /// The first row in linked files that this replica does not have.
-    pub(crate) fn lacks(&self, linked: &Linked) -> Option<RowAt> {
-        let rows = |log| RowAt { log, position: self.len_of(log) };
-        Log::ALL.into_iter().map(rows).find(|at| at.position < linked.of(at.log).rows())
-    }
-
-    /// How many rows of a log this replica has after those in linked files.
-    pub(crate) fn known_after(&self, linked: &Linked, log: Log) -> u64 {
-        self.len_of(log).saturating_sub(linked.of(log).rows())
-    }
-
-    /// Skips a row of a snapshot that this replica already has.
-    ///
-    /// # Errors
-    /// If there is no row.
-    pub(crate) fn pass(&self, log: Log, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
-        match log {
-            Log::Posted => self.posted.pass(reader),
-            Log::Ids => self.outcomes.pass(reader),
-            Log::Balances => self.balances.pass(reader),
-        }
-    }
-
-    /// Loads the next posted transfer of a snapshot.
-    pub(crate) fn load_posted(&mut self, row: Stored<PostedRow>) {
-        match row {
-            Stored::Row(row) => self.push_posted(&row, row.posted.transfer.checksum()),
-            Stored::Gap(sums) => self.posted.push_gap(sums),
-        }
-    }
-
-    /// Loads the next outcome of a snapshot.
-    pub(crate) fn load_outcome(&mut self, row: Stored<Named>) -> Result<(), Fault> {
-        match row {
-            Stored::Row((_, row)) if row.outcome == Outcome::Rejected(Reason::IdConflict) => {
-                return Err("an id with a conflict as its outcome");
-            }
-            Stored::Row((txn, row)) => self.outcomes.push(&(txn, row), hash(txn, &row)),
-            Stored::Gap(sums) => self.outcomes.push_gap(sums),
-        }
-        Ok(())
-    }
-
-    /// Loads the next balances of a snapshot.
-    pub(crate) fn load_balances(&mut self, row: Stored<BalanceRow>) {
-        match row {
-            Stored::Row(row) => self.balances.push(&row, row.digest(self.balances.len())),
-            Stored::Gap(sums) => self.balances.push_gap(sums),
-        }
-    }
-
-    /// Takes over the estimates and the unfinished clean-up of a snapshot.
-    pub(crate) fn load_notes(&mut self, linked: &Linked) {
-        self.rows_by_shard.iter_mut().zip(&linked.rows_by_shard).for_each(|(own, rows)| *own = *rows);
-        self.is_stale |= linked.needs_sweep;
-    }
-
-    /// Whether linked files fit the parameters of these tables.
-    pub(crate) fn fits(&self, linked: &Linked) -> bool {
-        self.posted.fits(&linked.posted) && self.outcomes.fits(&linked.ids) && self.balances.fits(&linked.balances)
-    }
-
-    /// Opens linked files instead of loading their rows.
-    ///
-    /// # Errors
-    /// If one is missing or damaged.
-    pub(crate) fn open(&mut self, linked: &Linked, parts: usize, open: Opener<'_>) -> Result<(), Lost> {
-        open_log(&mut self.posted, &linked.posted, parts, open)?;
-        open_log(&mut self.outcomes, &linked.ids, parts, open)?;
-        open_log(&mut self.balances, &linked.balances, parts, open)
+/// Loads the next balances of a snapshot.
+pub(crate) fn load_balances(history: &mut History, row: Stored<BalanceRow>) {
+    match row {
+        Stored::Row(row) => history.balances.push(&row, row.digest(history.balances.len())),
+        Stored::Gap(sums) => history.balances.push_gap(sums),
     }
 }
 

@@ -11,7 +11,6 @@ pub(crate) mod outcomes;
 pub(crate) mod posted;
 mod prefetch;
 pub(crate) mod residents;
-
 pub(crate) mod sweep;
 
 use std::sync::Arc;
@@ -60,7 +59,7 @@ impl History {
 
     /// The rows with which loading a later snapshot can begin.
     pub(crate) fn into_known(mut self) -> History {
-        (self.is_stale, self.prefetch) = (self.needs_sweep(), Prefetch::default());
+        (self.is_stale, self.prefetch) = (sweep::is_needed(&self), Prefetch::default());
         self.posted.keep_full_chunks();
         self.outcomes.keep_full_chunks();
         self.balances.keep_full_chunks();

@@ -150,37 +150,44 @@ impl History {
     /// Records an outcome at the id's home. It must be the first one of the id.
     pub(crate) fn record(&mut self, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, stamp: Stamp) {
         assert!(self.find(txn).is_none(), "an outcome is final");
-        self.push_outcome(txn, self.new_row(digest, outcome, stamp));
+        let row = new_row(self, digest, outcome, stamp);
+        push(self, txn, row);
     }
 
     /// Records an outcome that another group has decided. A commit always gets a row: the group may know the id already, but only
     /// for as long as its first account is here (hazards G3, G7).
     pub(crate) fn pin(&mut self, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, stamp: Stamp) {
         if outcome == Outcome::Committed || self.find(txn).is_none() {
-            let row = OutcomeRow { is_pinned: true, ..self.new_row(digest, outcome, stamp) };
+            let row = OutcomeRow { is_pinned: true, ..new_row(self, digest, outcome, stamp) };
             self.outcomes.push(&(txn, row), hash(txn, &row));
         }
     }
 
-    fn new_row(&self, digest: Option<ContentDigest>, outcome: Outcome, Stamp { date: at, by }: Stamp) -> OutcomeRow {
-        assert!(outcome != Outcome::Rejected(Reason::IdConflict), "a conflict is not recorded");
-        // Outcomes of cancels apply to any content: either the id was unknown, or the cancel ended whatever was in
-        // progress.
-        let any = digest.is_none() || outcome == Outcome::Rejected(Reason::Cancelled);
-        let (digest, posted) = (digest.unwrap_or_default(), self.posted.len());
-        OutcomeRow { digest, any, outcome, at, posted, by, is_pinned: false, stay: 0 }
-    }
-
-    fn push_outcome(&mut self, txn: TxnId, row: OutcomeRow) {
-        self.count_row_of(txn.first, row.origin(self.outcomes.len()));
-        self.outcomes.push(&(txn, row), hash(txn, &row));
-    }
-
     /// Adds the outcome of an id that arrives with its first account.
     pub(crate) fn import_outcome(&mut self, txn: TxnId, row: OutcomeRow) {
-        self.push_outcome(txn, OutcomeRow { posted: self.posted.len(), is_pinned: false, ..row });
+        let row = OutcomeRow { posted: self.posted.len(), is_pinned: false, ..row };
+        push(self, txn, row);
         self.outcomes.pack();
     }
+}
+
+fn new_row(
+    history: &History,
+    digest: Option<ContentDigest>,
+    outcome: Outcome,
+    Stamp { date: at, by }: Stamp,
+) -> OutcomeRow {
+    assert!(outcome != Outcome::Rejected(Reason::IdConflict), "a conflict is not recorded");
+    // Outcomes of cancels apply to any content: either the id was unknown, or the cancel ended whatever was in
+    // progress.
+    let any = digest.is_none() || outcome == Outcome::Rejected(Reason::Cancelled);
+    let (digest, posted) = (digest.unwrap_or_default(), history.posted.len());
+    OutcomeRow { digest, any, outcome, at, posted, by, is_pinned: false, stay: 0 }
+}
+
+fn push(history: &mut History, txn: TxnId, row: OutcomeRow) {
+    history.count_row_of(txn.first, row.origin(history.outcomes.len()));
+    history.outcomes.push(&(txn, row), hash(txn, &row));
 }
 
 pub(super) fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {

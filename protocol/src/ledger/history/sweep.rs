@@ -37,32 +37,30 @@ fn of_balances(residents: &Residents, position: u64, row: &BalanceRow) -> Fate {
     if counts { Fate::Keep } else { Fate::Remove(row.digest(position)) }
 }
 
-impl History {
-    fn is_sweeping(&self) -> bool {
-        self.posted.is_sweeping() || self.outcomes.is_sweeping() || self.balances.is_sweeping()
-    }
+fn is_sweeping(history: &History) -> bool {
+    history.posted.is_sweeping() || history.outcomes.is_sweeping() || history.balances.is_sweeping()
+}
 
-    /// Whether a sweep is due, or in progress.
-    pub(crate) fn needs_sweep(&self) -> bool {
-        self.is_stale || self.is_sweeping()
-    }
+/// Whether a sweep is due, or in progress.
+pub(crate) fn is_needed(history: &History) -> bool {
+    history.is_stale || is_sweeping(history)
+}
 
-    /// Begins a sweep of the rows before `end` if one is due, and none is in progress. A reader that needs rows by position although
-    /// they no longer count holds the clean-up back by this limit.
-    pub(crate) fn begin_sweep(&mut self, end: HistoryCursor) {
-        if !self.is_sweeping() && std::mem::take(&mut self.is_stale) {
-            self.posted.begin_sweep(end.posted);
-            self.outcomes.begin_sweep(end.outcomes);
-            self.balances.begin_sweep(end.balances);
-        }
+/// Begins a sweep of the rows before `end` if one is due, and none is in progress. A reader that needs rows by position although
+/// they no longer count holds the clean-up back by this limit.
+pub(crate) fn begin(history: &mut History, end: HistoryCursor) {
+    if !is_sweeping(history) && std::mem::take(&mut history.is_stale) {
+        history.posted.begin_sweep(end.posted);
+        history.outcomes.begin_sweep(end.outcomes);
+        history.balances.begin_sweep(end.balances);
     }
+}
 
-    /// Continues the sweep, one log after the other; returns `None` if none is in progress. No file of more than `room` bytes is
-    /// written.
-    pub(crate) fn sweep(&mut self, room: u64) -> Option<SweepStep> {
-        let [one, two, three] = [(); 3].map(|()| self.residents.clone());
-        (self.posted.sweep(room, move |position, row| of_posted(&one, position, row)))
-            .or_else(|| self.outcomes.sweep(room, move |position, row| of_outcome(&two, position, row)))
-            .or_else(|| self.balances.sweep(room, move |position, row| of_balances(&three, position, row)))
-    }
+/// Continues the sweep, one log after the other; returns `None` if none is in progress. No file of more than `room` bytes is
+/// written.
+pub(crate) fn step(history: &mut History, room: u64) -> Option<SweepStep> {
+    let [one, two, three] = [(); 3].map(|()| history.residents.clone());
+    (history.posted.sweep(room, move |position, row| of_posted(&one, position, row)))
+        .or_else(|| history.outcomes.sweep(room, move |position, row| of_outcome(&two, position, row)))
+        .or_else(|| history.balances.sweep(room, move |position, row| of_balances(&three, position, row)))
 }

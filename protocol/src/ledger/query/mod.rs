@@ -55,11 +55,6 @@ impl<'a> View<'a> {
         self.state.moves.departures.values().copied().collect()
     }
 
-    /// Whether the group is the source or the target of a move.
-    pub(crate) fn has_moves(self) -> bool {
-        !self.state.moves.departures.is_empty() || !self.state.moves.arrivals.is_empty()
-    }
-
     /// The copies of shards that are arriving.
     pub fn arrivals(self) -> Vec<CopyProgress> {
         self.state.moves.arrivals.values().map(|arrival| arrival.progress).collect()

@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::ids::{ShardId, TxnId};
 use crate::ledger::digest::DigestSum;
-use crate::ledger::history::ROW_DISK_BYTES;
+use crate::ledger::history::{History, ROW_DISK_BYTES};
 use crate::ledger::shards::accounts::Residence;
 use crate::ledger::shards::{AccountRef, keys, moves};
 use crate::ledger::state::View;
@@ -30,6 +30,14 @@ const PENDING_LIMIT: usize = 1000;
 /// A position of an account has its shard in the upper bits, and the position within the shard below.
 const SHARD_SHIFT: u32 = 32;
 
+/// The postings that count among those at a page's positions, each with its position and user; and the next page's position.
+fn postings(history: &History, call: &PageCall) -> (impl Iterator<Item = (u64, Posted, UserNumber)>, u64) {
+    let log = history.posted();
+    let next = call.from.saturating_add(u64::from(call.limit).min(PAGE_LIMIT as u64)).min(log.len()).max(call.from);
+    let rows = log.rows(call.from..next);
+    (rows.filter_map(|(at, row)| Some((at, row.counted(at, history.residents())?, row.by))), next)
+}
+
 impl View<'_> {
     /// A page of accounts, shard by shard, in the order of creation. Positions contain the shard in their upper 32
     /// bits, so always continue at `next`. A page may be shorter than the limit, or even empty, and still have a next
@@ -53,17 +61,10 @@ impl View<'_> {
         page
     }
 
-    /// The postings that count among those at a page's positions, each with its position and user; and the next page's position.
-    fn postings(self, call: &PageCall) -> (impl Iterator<Item = (u64, Posted, UserNumber)>, u64) {
-        let log = self.state.history.posted();
-        let next = call.from.saturating_add(u64::from(call.limit).min(PAGE_LIMIT as u64)).min(log.len()).max(call.from);
-        let rows = log.rows(call.from..next);
-        (rows.filter_map(|(at, row)| Some((at, row.counted(at, self.state.history.residents())?, row.by))), next)
-    }
-
     /// A page of posted transfers, in order: at most [`BATCH_LIMIT`].
     pub fn posted_page(self, call: &PageCall) -> PostedPage {
-        let (state, log, (counted, next)) = (self.state, self.state.history.posted(), self.postings(call));
+        let (state, log, (counted, next)) =
+            (self.state, self.state.history.posted(), postings(&self.state.history, call));
         let (rows, by) = counted.map(|(_, posted, by)| (posted, state.users.name(by).cloned())).unzip();
         PostedPage { rows, by, total: log.len(), applied: state.clock.applied, next, epoch: self.map().epoch }
     }
@@ -95,7 +96,7 @@ impl View<'_> {
 
     /// A digest of the postings that count in a range of at most [`BATCH_LIMIT`] positions; `rows` is the number of positions.
     pub fn posted_digest(self, call: &PageCall) -> PostedDigest {
-        let (mut hash, mut bytes, (counted, next)) = (Xxh3::new(), Vec::new(), self.postings(call));
+        let (mut hash, mut bytes, (counted, next)) = (Xxh3::new(), Vec::new(), postings(&self.state.history, call));
         for (position, posted, _) in counted {
             bytes.clear();
             (position, posted).encode(&mut bytes);

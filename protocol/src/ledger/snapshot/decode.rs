@@ -12,7 +12,7 @@ use crate::ledger::commit::bundles::{OpenBundle, effect, is_recorded, transfers_
 use crate::ledger::digest::DigestSum;
 use crate::ledger::history::History;
 use crate::ledger::history::balances::BalanceRow;
-use crate::ledger::history::linked::{Linked, Log, RowAt};
+use crate::ledger::history::linked::{self, Linked, Log, RowAt};
 use crate::ledger::section::Fault;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::reserve::is_pending_what_is_held;
@@ -270,7 +270,7 @@ impl SnapshotDecoder {
     /// The next row that is needed before the next chunk, because the snapshot only links its file.
     pub fn lacks(&self) -> Option<RowAt> {
         let ((ledger, _), linked) = (self.loading.as_ref()?, self.linked.as_ref()?);
-        ledger.history.lacks(linked)
+        linked.lacks(&ledger.history)
     }
 
     /// Loads the rows from there on, as returned by [`LinkedRows::read`].
@@ -285,9 +285,10 @@ impl SnapshotDecoder {
             };
             let Some((ledger, _)) = &mut self.loading else { return Err(SnapshotDecodeError::Incomplete) };
             match log {
-                Log::Posted => ledger.history.load_posted(decode(&mut reader)?),
-                Log::Ids => ledger.history.load_outcome(decode(&mut reader)?).map_err(SnapshotDecodeError::Fault)?,
-                Log::Balances => ledger.history.load_balances(decode(&mut reader)?),
+                Log::Posted => linked::load_posted(&mut ledger.history, decode(&mut reader)?),
+                Log::Ids => linked::load_outcome(&mut ledger.history, decode(&mut reader)?)
+                    .map_err(SnapshotDecodeError::Fault)?,
+                Log::Balances => linked::load_balances(&mut ledger.history, decode(&mut reader)?),
             }
         }
         Ok(())
@@ -305,12 +306,11 @@ impl SnapshotDecoder {
             return Ok(());
         }
         let (Some((ledger, _)), Some(linked)) = (&mut self.loading, &self.linked) else { return Ok(()) };
-        if !ledger.history.fits(linked) {
+        if !linked.fits(&ledger.history) {
             return Err(SnapshotDecodeError::Shape("tables"));
         }
-        ledger
-            .history
-            .open(linked, self.tables.parts, open)
+        linked
+            .open(&mut ledger.history, self.tables.parts, open)
             .map_err(|Lost(number)| SnapshotDecodeError::History(number))
     }
 
@@ -325,7 +325,7 @@ impl SnapshotDecoder {
         if self.refused || !self.buffer.is_empty() {
             return Err(SnapshotDecodeError::Incomplete);
         }
-        self.linked.iter().for_each(|linked| ledger.history.load_notes(linked));
+        self.linked.iter().for_each(|linked| linked.restore_notes(&mut ledger.history));
         ledger.history.set_residents(ledger.moves.residents(&ledger.shards));
         if Section::ALL.iter().any(|(section, _)| is_forgotten(*section)) {
             return Ok(ledger.into());
@@ -385,7 +385,7 @@ impl SnapshotDecoder {
     /// The number of a section's first rows that the history already has.
     fn known_rows_of(&self, section: Section) -> u64 {
         let (Some((ledger, _)), Some(linked)) = (&self.loading, &self.linked) else { return 0 };
-        log_of(section).map_or(0, |log| ledger.history.known_after(linked, log))
+        log_of(section).map_or(0, |log| linked.known_after(&ledger.history, log))
     }
 
     fn take_row(&mut self, reader: &mut Reader<'_>) -> Result<(), SnapshotDecodeError> {
@@ -395,7 +395,7 @@ impl SnapshotDecoder {
         }
         let (ledger, counts) = self.loading.as_mut().ok_or(SnapshotDecodeError::Fault("rows before the head"))?;
         if let Some(log) = log_of(self.section).filter(|_| self.known_rows > 0) {
-            ledger.history.pass(log, reader).map_err(SnapshotDecodeError::Row)?;
+            log.pass(&ledger.history, reader).map_err(SnapshotDecodeError::Row)?;
             self.known_rows -= 1;
             return Ok(());
         }
@@ -419,9 +419,9 @@ impl SnapshotDecoder {
             Section::Stays => tenants::load(&mut ledger.shards, decode(reader)?),
             Section::Keys => keys::load(&mut ledger.shards, decode(reader)?),
 
-            Section::Ids => ledger.history.load_outcome(decode(reader)?),
+            Section::Ids => linked::load_outcome(&mut ledger.history, decode(reader)?),
             Section::Posted => {
-                ledger.history.load_posted(decode(reader)?);
+                linked::load_posted(&mut ledger.history, decode(reader)?);
                 Ok(())
             }
             Section::Pendings => reserve::load(&mut ledger.shards, decode(reader)?),
@@ -513,7 +513,7 @@ fn load_balances(state: &mut LedgerState, row: Stored<BalanceRow>) -> Result<(),
     if matches!(&row, Stored::Row(row) if !keeps_history(row)) {
         return Err("balances of an account that keeps no history");
     }
-    state.history.load_balances(row);
+    linked::load_balances(&mut state.history, row);
     Ok(())
 }
 

@@ -95,7 +95,7 @@ impl Cleaner {
     /// Whether work was due, and may begin now.
     fn has_waited(&mut self, ledger: &Ledger, now: Time) -> bool {
         let Some((since, last_move)) = &mut self.waiting else { return false };
-        if ledger.view().has_moves() {
+        if ledger.has_moves() {
             *last_move = now;
         }
         let duration = ledger.history_rows().saturating_mul(64 * 1_000_000) / RATE; // A row has about 64 bytes.
