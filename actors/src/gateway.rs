@@ -574,7 +574,9 @@ impl GatewayActor {
             Response::Operator(OperatorAnswer::ReplicaStatus(status)) => view.replica = Some(status.clone()),
             Response::Operator(OperatorAnswer::InDoubt(page)) => view.pending = Some(page.clone()),
             Response::Operator(OperatorAnswer::Shards(page)) => view.shards.clone_from(&page.shards),
-            Response::Operator(OperatorAnswer::Moves(page)) => view.moves.clone_from(&page.moves),
+            Response::Operator(OperatorAnswer::Moves(page)) => {
+                (view.moves, view.orders) = (page.moves.clone(), page.accounts.clone())
+            }
             _ => {}
         }
         poll_status.open -= 1;

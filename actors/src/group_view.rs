@@ -1,6 +1,8 @@
 //! The status of a group on this node, from which its problems, metrics and readiness are derived.
 
-use drachma_protocol::message::operator::{InDoubtPage, LeaderStatus, MoveStatus, ReplicaStatus, ShardStatus};
+use drachma_protocol::message::operator::{
+    AccountMoveStatus, InDoubtPage, LeaderStatus, MoveStatus, ReplicaStatus, ShardStatus,
+};
 use drachma_protocol::time::Span;
 
 /// Maximum number of entries by which a ready replica may lag behind its leader. Under load, some entries are always in
@@ -17,6 +19,8 @@ pub(crate) struct GroupView {
     pub(crate) shards: Vec<ShardStatus>,
     /// Only on the leader.
     pub(crate) moves: Vec<MoveStatus>,
+    /// Its moves of accounts, if this node leads.
+    pub(crate) orders: Vec<AccountMoveStatus>,
 }
 
 /// The age of the oldest transaction in doubt. If the leader's date is known, it is more accurate than the one of the

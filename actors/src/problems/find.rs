@@ -209,12 +209,12 @@ fn of_leader(fact: &GroupFact, leader: &LeaderStatus, view: &GroupView, found: &
     if oldest >= LONG_IN_DOUBT {
         found.add(&kinds::IN_DOUBT, format!("a transaction has been in doubt for {} s", oldest.0 / 1_000_000));
     }
-    let stuck = view
-        .moves
-        .iter()
-        .filter(|it| matches!(it.phase, MovePhase::Waiting | MovePhase::DatesDiffer | MovePhase::Committed));
-    let shards: Vec<_> = stuck.map(|it| it.shard).collect();
-    found.add_if(!shards.is_empty(), &kinds::MOVE_STUCK, &format!("the move of {} cannot continue", list(&shards)));
+    let is_stuck = |phase| matches!(phase, MovePhase::Waiting | MovePhase::DatesDiffer | MovePhase::Committed);
+    let shards = view.moves.iter().filter(|it| is_stuck(it.phase)).map(|it| it.shard.to_string());
+    let orders = view.orders.iter().filter(|it| is_stuck(it.progress.phase));
+    let stuck: Vec<_> =
+        shards.chain(orders.map(|it| format!("{} accounts to {}", it.accounts, it.progress.target))).collect();
+    found.add_if(!stuck.is_empty(), &kinds::MOVE_STUCK, &format!("the move of {} cannot continue", list(&stuck)));
 }
 
 fn wrong_clocks(clocks: &ClocksStatus) -> Option<String> {

@@ -73,7 +73,9 @@ pub enum Error {
     #[error("{count} shards would leave {group} at once; the limit is {MOVES_LIMIT}")]
     TooManyAtOnce { group: GroupId, count: usize },
     /// The group accepts no further move.
-    #[error("{0} is already moving {MOVES_LIMIT} shards, which is the limit")]
+    #[error(
+        "{0} is already moving {MOVES_LIMIT} shards, which is the limit, or accounts to or from this shard; try again later"
+    )]
     TooManyMoves(GroupId),
     /// The shard's group has not heard of the target.
     #[error("{from} knows no group {to}")]

@@ -153,7 +153,10 @@ impl Execution<'_> {
             let status = survey.moves(from).find(|it| (it.shard, it.term, it.target) == (shard, term, to)).copied();
             step.status = status.or(step.status);
             let now = survey.owner(shard);
-            if now.term > term && now.owner != to {
+            if now.term > term && now.owner == from && step.status.is_none() {
+                // Accounts have moved to or from it, so the order was outdated.
+                (step.term, step.stage) = (now.term, Stage::Planned);
+            } else if now.term > term && now.owner != to {
                 step.stage = Stage::Cancelled;
                 result = Err(Error::MovedElsewhere { shard, owner: now.owner, to });
             } else if now.term > term {
