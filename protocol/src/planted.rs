@@ -201,6 +201,9 @@ bugs! {
     ScanEndUncounted = "scan-end-uncounted", Safety:
         "The key at which a scan continues does not count towards the size of its reply.";
     BudgetWithoutEnd = "budget-without-end", Liveness: "A user's budget in an entry never runs out.";
+    // Planning.
+    JudgedOnOwnSample = "judged-on-own-sample", Safety:
+        "A reshard plan is judged on the transactions that it was made from (hazard P6).";
     // Levels.
     SessionBelowToken = "session-below-token", Safety:
         "A replica reads for a session before it has applied what the session knows (hazard S18).";

@@ -54,6 +54,11 @@ impl Rng {
         self.below(100) < percent
     }
 
+    /// Puts items into a random order.
+    pub fn shuffle<T>(&mut self, items: &mut [T]) {
+        (1..items.len()).rev().for_each(|last| items.swap(last, self.below(last as u64 + 1) as usize));
+    }
+
     /// A separate stream, so that the draws of one component do not affect those of another.
     pub fn fork(&mut self) -> Rng {
         Rng::new(self.next_u64())

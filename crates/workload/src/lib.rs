@@ -14,11 +14,14 @@
 //! | [`tpcb`] | TPC-B: account, teller, branch and history together | the four sums are equal |
 //! | [`smallbank`] | SmallBank, conserving: two accounts per customer | all accounts add up to zero, no savings below it |
 //!
+//! [`communities`] draws the partners of transfers for measurements of resharding.
+//!
 //! [`play`] has each of them as a whole, from the setup to the final check.
 //!
 //! The last four are streams of [`jobs`]: transactions, and reads of several things at once.
 
 pub mod bank;
+pub mod communities;
 pub mod cycle;
 pub mod draw;
 pub mod jobs;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use drachma_protocol::planted::{Bug, Harm, plant};
 
-use crate::checkers::{Class, Violation};
+use crate::checkers::{Class, Violation, plans};
 use crate::model::{self, Name, Options};
 use crate::plan::{Overrides, Plan};
 use crate::run::Simulation;
@@ -103,6 +103,9 @@ pub fn hunt(simulation: &Simulation<'_>, bug: Bug, seeds: Seeds) -> Finding {
     let end = seeds.from.saturating_add(seeds.count);
     let mut from = seeds.from;
     let found = loop {
+        if bug == Bug::JudgedOnOwnSample {
+            break (from..end).find_map(|seed| Some((seed, by_plan(bug, seed)?)));
+        }
         let left = Seeds { from, count: end - from, ..seeds };
         let Some((seed, violation)) = look(simulation, bug, left) else { break None };
         if without_bug(simulation, &overrides(bug), Seeds { from: seed, count: 1, threads: 1 }).is_none() {
@@ -128,6 +131,15 @@ fn by_model(bug: Bug, name: Name, bounds: &Options) -> Option<Violation> {
     let broken = report.verdicts.into_iter().find(model::Verdict::is_broken)?;
     let class = if bug.harm() == Harm::Liveness { Class::Liveness } else { Class::Safety };
     Some(Violation { checker: "model", class, text: broken.name.to_owned() })
+}
+
+/// Looks for a bug of the planner, with a seed that passes without it.
+fn by_plan(bug: Bug, seed: u64) -> Option<Violation> {
+    let [with, without] = [Some(bug), None].map(|bug| {
+        let _planting = Planting::new(bug);
+        plans::broken_promise(seed)
+    });
+    with.filter(|_| without.is_none())
 }
 
 /// Runs seeds without any planted bug; returns the first one that fails.

@@ -1,4 +1,5 @@
-//! Plans the placement of shards, and predicts its effect.
+//! Plans the placement of shards and accounts, and predicts its effect.
 
 pub mod balance;
 pub mod capacity;
+pub mod reshard;

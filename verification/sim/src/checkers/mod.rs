@@ -72,6 +72,7 @@ pub mod moves;
 pub mod owners;
 pub mod ownership;
 pub mod pending;
+pub(crate) mod plans;
 pub mod prefix;
 pub mod reads;
 pub mod refusals;

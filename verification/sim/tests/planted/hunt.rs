@@ -25,6 +25,11 @@ fn a_bug_of_replication_and_one_of_commits_are_found() {
 }
 
 #[test]
+fn a_plan_that_is_judged_on_its_own_sample_is_found() {
+    assert_eq!(hunt(&REAL, Bug::JudgedOnOwnSample, seeds(0, FEW)).seeds, 1);
+}
+
+#[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
 fn a_lie_that_is_believed_is_found() {
     for bug in [Bug::HearsayBelieved, Bug::DeletedUnconfirmed, Bug::StrangerHeard] {

@@ -1,0 +1,58 @@
+//! Customers who mostly pay within their own community: the traffic on which resharding gains the most.
+
+use std::sync::Arc;
+
+use drachma_protocol::ids::AccountId;
+use drachma_protocol::rng::Rng;
+
+use crate::draw::Zipfian;
+
+/// Who pays whom.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// The number of accounts, with ids from 1. A multiple of `size`.
+    pub accounts: u64,
+    /// The accounts of a community, at least 2. With one community, all partners are random.
+    pub size: u64,
+    /// The percentage of transfers that go to a random account.
+    pub noise_percent: u64,
+    /// The percentage of transfers that go to the account after the last, such as a merchant's. If there are any, some
+    /// communities are also much busier than others.
+    pub hub_percent: u64,
+}
+
+/// An endless sequence of partners. Ids say nothing about communities.
+#[derive(Clone, Debug)]
+pub struct Communities {
+    settings: Settings,
+    /// The accounts, community by community.
+    members: Arc<[u64]>,
+    skew: Option<Zipfian>,
+    rng: Rng,
+}
+
+impl Communities {
+    /// Forms the communities at random.
+    pub fn new(settings: Settings, seed: u64) -> Communities {
+        let (mut rng, mut members) = (Rng::new(seed), Vec::from_iter(1..=settings.accounts));
+        rng.shuffle(&mut members);
+        let skew = (settings.hub_percent > 0).then(|| Zipfian::new(settings.accounts / settings.size));
+        Communities { settings, members: members.into(), skew, rng }
+    }
+
+    /// The debit and the credit account of the next transfer, which differ.
+    pub fn draw(&mut self) -> [AccountId; 2] {
+        let (Settings { accounts, size, noise_percent, hub_percent }, rng) = (self.settings, &mut self.rng);
+        let first = size * if let Some(skew) = &self.skew { skew.draw(rng) } else { rng.below(accounts / size) };
+        let place = rng.below(size);
+        let member = |at: u64| self.members[at as usize];
+        let credit = match rng.below(100) {
+            kind if kind < hub_percent => accounts + 1,
+            kind if kind < hub_percent + noise_percent => {
+                member((first + place + 1 + rng.below(accounts - 1)) % accounts)
+            }
+            _ => member(first + (place + 1 + rng.below(size - 1)) % size),
+        };
+        [member(first + place), credit].map(|id| AccountId(id.into()))
+    }
+}

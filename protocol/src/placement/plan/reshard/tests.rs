@@ -1,0 +1,130 @@
+//! Tests of the planner.
+
+use super::*;
+use crate::placement::guests::GUESTS_LIMIT;
+use crate::placement::layout::Layout;
+use crate::rng::Rng;
+
+/// Twelve shards by hash, in three groups.
+fn cluster() -> Present {
+    Present::new(ShardMap::new(Layout::hash(12), (0..12).map(|shard| GroupId(shard % 3 + 1)).collect()))
+}
+
+/// Transfers within communities of `size` consecutive accounts; `hub` percent of them go to one further account instead.
+fn traffic(seed: u64, count: usize, (accounts, size): (u64, u64), hub: u64) -> Sample {
+    let (mut rng, mut sample) = (Rng::new(seed), Sample::default());
+    for _ in 0..count {
+        let debit = rng.below(accounts);
+        let credit =
+            if rng.chance(hub) { accounts } else { debit / size * size + (debit + 1 + rng.below(size - 1)) % size };
+        sample.push([debit, credit].map(|id| AccountId(id.into())));
+    }
+    sample
+}
+
+fn after(proposal: &Proposal, mut present: Present) -> Present {
+    present.hosts.extend(proposal.moves.iter().map(|(it, _)| (it.account, it.host.unwrap())));
+    present
+}
+
+/// Accounts of a group, by birth.
+fn born_in(present: &Present, group: u16) -> impl Iterator<Item = AccountId> {
+    (1..).map(AccountId).filter(move |account| present.group_of(*account) == Some(GroupId(group)))
+}
+
+#[test]
+fn communities_come_together_and_a_second_plan_has_nothing_to_do() {
+    let (present, sample) = (cluster(), traffic(1, 9000, (600, 10), 0));
+    let proposal = from_history(&sample, &present, usize::MAX);
+    let fresh = Effect::of(&proposal.moves, &traffic(2, 3000, (600, 10), 0), &present);
+    assert!(fresh.share_now() > 0.6 && fresh.across_after == 0 && fresh.busiest < 1.15, "{fresh:?}");
+    assert!(proposal.moves.len() < 360, "two thirds would move if the present groups did not count");
+    for (it, _) in &proposal.moves {
+        assert_eq!(
+            (present.group_of(it.account), it.host.map(|host| present.map.owner(host))),
+            (Some(it.from), Some(it.to))
+        );
+    }
+    assert_eq!(from_history(&sample, &present, usize::MAX), proposal);
+    assert_eq!(for_workload(&sample, &after(&proposal, present), usize::MAX).moves, []);
+}
+
+#[test]
+fn a_few_communities_stay_whole_although_each_is_a_third_of_a_group() {
+    let (present, mut sample) = (cluster(), Sample::default());
+    let [one, two, three] = [1, 2, 3].map(|group| Vec::from_iter(born_in(&present, group).take(9)));
+    for at in (0..9).cycle().take(90) {
+        [[one[at], two[at]], [two[at], three[at]], [three[at], one[at]]].into_iter().for_each(|pair| sample.push(pair));
+    }
+    let Proposal { moves, effect } = for_workload(&sample, &present, usize::MAX);
+    assert_eq!((moves.len(), effect.across_now, effect.across_after), (18, 270, 0));
+}
+
+#[test]
+fn p6_a_plan_that_only_fits_the_noise_of_its_sample_is_not_proposed() {
+    let (present, sample) = (cluster(), traffic(1, 6000, (1000, 1000), 0));
+    let fitted = for_workload(&sample, &present, usize::MAX);
+    let fresh = Effect::of(&fitted.moves, &traffic(2, 6000, (1000, 1000), 0), &present);
+    assert!(fitted.effect.share_after() < 0.5 && fresh.share_after() > 0.63, "{:?} {fresh:?}", fitted.effect);
+    let judged = from_history(&sample, &present, usize::MAX);
+    assert!(judged.moves.is_empty() && judged.effect.share_after() > 0.62, "{:?}", judged.effect);
+    // A few transactions gain five points by luck.
+    for seed in 0..100 {
+        assert_eq!(from_history(&traffic(seed, 60, (12, 12), 0), &present, usize::MAX).moves, [], "seed {seed}");
+    }
+}
+
+#[test]
+fn p6_a_plan_that_is_cut_short_overloads_no_group() {
+    let (present, sample) = (cluster(), traffic(1, 6000, (900, 10), 30));
+    let busiest_now = Effect::of(&[], &sample, &present).busiest;
+    let mut share = 1.0;
+    for limit in [20, 100, 300] {
+        let Proposal { moves, effect } = for_workload(&sample, &present, limit);
+        assert!((limit / 2..=limit).contains(&moves.len()) && effect.share_after() < share, "{limit}: {effect:?}");
+        assert!(effect.busiest <= busiest_now.max(1.1), "{limit}: {effect:?}, {busiest_now}");
+        share = effect.share_after();
+    }
+}
+
+#[test]
+fn keys_stay_and_attract_their_accounts() {
+    let (present, mut sample) = (cluster(), Sample::default());
+    // The keys of s0 are in g1, and those of s1 in g2. Each trades with an account of the other group.
+    let [one, two, three] = [1, 2, 3].map(|group| born_in(&present, group).next().unwrap());
+    for (shard, account) in [(0, two), (1, one), (2, three)].repeat(5) {
+        sample.push([ShardMap::reserved(ShardId(shard)), account]);
+    }
+    let moves = for_workload(&sample, &present, usize::MAX).moves;
+    let targets: BTreeMap<AccountId, u16> = moves.iter().map(|(it, _)| (it.account, it.to.0)).collect();
+    assert_eq!(targets, BTreeMap::from([(one, 2), (two, 1)]));
+}
+
+#[test]
+fn an_account_goes_to_its_birth_shard_or_to_its_partners_shard_while_that_has_room() {
+    let mut present = cluster();
+    let (near, far): (Vec<_>, Vec<_>) =
+        (born_in(&present, 1).take(2).collect(), born_in(&present, 2).take(2).collect());
+    let accounts = [near[0], near[1], far[0], far[1]];
+    present.hosts.insert(near[1], ShardId(1));
+    let edges = [(0, 1), (0, 2), (2, 3)].into_iter().flat_map(|(a, b)| [(a, b, 2), (b, a, 2)]).collect();
+    let graph = Graph { loads: vec![1; 4], edges: Lists::new(4, edges), pulls: Lists::new(4, Vec::new()) };
+    let hosts = |present: &Present| hosts::choose(&graph, &accounts, &[GroupId(1); 4], present);
+    let [first, second] = [near[0], near[1]].map(|account| present.map.shard_of(account));
+    assert_eq!(hosts(&present), [first, second, first, first]);
+
+    present.map.guests.iter_mut().for_each(|tally| tally.count = GUESTS_LIMIT as u32);
+    present.map.guests[usize::from(first.unwrap().0)].count -= 1;
+    assert_eq!(hosts(&present), [first, second, first, None]);
+}
+
+#[test]
+fn samples_without_anything_to_move_give_no_plan() {
+    let (mut sample, single) = (Sample::default(), Present::new(ShardMap::new(Layout::hash(2), vec![GroupId(1); 2])));
+    assert_eq!(from_history(&sample, &cluster(), usize::MAX).moves, []);
+    sample.push([]);
+    sample.push([AccountId(1); 2]);
+    assert_eq!((sample.len(), for_workload(&sample, &cluster(), usize::MAX).moves), (1, Vec::new()));
+    assert_eq!(for_workload(&traffic(1, 100, (20, 10), 0), &single, usize::MAX).moves, []);
+    assert_eq!(for_workload(&traffic(1, 100, (20, 10), 0), &cluster(), 0).moves, []);
+}
