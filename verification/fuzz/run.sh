@@ -11,7 +11,7 @@ cd "$(dirname "$0")"
 
 seconds=${1:-600}
 shift || true
-all=(frame message cluster_toml run_file log_recovery replica leader coordinator participant ledger_entry ledger_snapshot
+all=(frame message cluster_toml run_file plan_file log_recovery replica leader coordinator participant ledger_entry ledger_snapshot
   handshake records tls_files)
 targets=("${@:-${all[@]}}")
 host=$(rustc -vV | sed -n 's/^host: //p')

@@ -1,4 +1,4 @@
-//! The text formats that users write and read: literals, durations, dates, run files, transactions and JSON output.
+//! The text formats that users write and read: literals, durations, dates, run files, plans, transactions and JSON output.
 //!
 //! Each has one parser, so an amount or an id has the same form on the command line and in every file. Parsers never
 //! panic, and their errors say what is allowed. This crate needs no async runtime.
@@ -8,6 +8,7 @@ pub mod date;
 pub mod documents;
 pub mod json;
 pub mod literals;
+pub mod plan_file;
 pub mod run_file;
 pub mod text_file;
 #[cfg(feature = "transaction")]

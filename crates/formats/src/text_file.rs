@@ -115,6 +115,17 @@ pub fn position(text: &str, at: usize) -> (usize, usize) {
     (before.matches('\n').count() + 1, before[line_start..].chars().count() + 1)
 }
 
+/// A part of the input for an error message: shortened, and in one line.
+pub(crate) fn excerpt(found: &str) -> String {
+    const SHOWN: usize = 40;
+    let trimmed = found.trim();
+    if trimmed.is_empty() {
+        return "nothing".to_owned();
+    }
+    let short: String = trimmed.chars().take(SHOWN).flat_map(char::escape_debug).collect();
+    if trimmed.chars().nth(SHOWN).is_some() { format!("`{short}...`") } else { format!("`{short}`") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

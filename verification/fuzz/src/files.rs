@@ -1,6 +1,7 @@
-//! Files written by users: `cluster.toml` and files of transactions.
+//! Files written by users: `cluster.toml`, files of transactions, and plans.
 
 use drachma_config::Settings;
+use drachma_formats::plan_file::{self, Column, PlanFile};
 use drachma_formats::run_file::Scenario;
 use drachma_formats::text_file;
 use drachma_protocol::ids::NodeId;
@@ -61,6 +62,28 @@ pub fn run_file(data: &[u8]) {
     assert_eq!(rows, scenario.len(), "every row belongs to one set");
     if let Err(error) = scenario.check_nodes(&[NodeId(1), NodeId(2), NodeId(3)]) {
         check_place(&text, error.line, error.column);
+    }
+}
+
+/// Plans. An error has a position in the file, an accepted plan means the same after it is written out and read again, and
+/// reading needs memory in proportion to the file.
+pub fn plan_file(data: &[u8]) {
+    let Ok(text) = text_file::decode("plan.txt", data.to_vec()) else { return };
+    let copy = text.clone();
+    let (result, memory) = measured(|| PlanFile::parse("plan.txt", copy));
+    assert!(memory <= 64 * data.len() + 64 * 1024, "{memory} bytes of memory for a file of {}", data.len());
+    let error = match result {
+        Err(error) => Some(error),
+        Ok(file) => {
+            let written = plan_file::write("", &Vec::from_iter(file.moves().iter().map(|it| (*it, 1))));
+            let again = PlanFile::parse("plan.txt", written).expect("the written plan is valid");
+            assert_eq!(again.moves(), file.moves(), "the written plan has the same moves");
+            file.moves().len().checked_sub(1).map(|last| file.error(last, Column::Host, String::new()))
+        }
+    };
+    if let Some(error) = error {
+        let (line, column) = error.at.expect("an error has a position");
+        check_place(&text, line, column);
     }
 }
 

@@ -20,7 +20,7 @@ mod values;
 mod wire;
 mod world;
 
-pub use files::{cluster_toml, run_file};
+pub use files::{cluster_toml, plan_file, run_file};
 pub use ledger::ledger_entry;
 pub use log::log_recovery;
 pub use roles::{coordinator, leader, participant, replica};

@@ -9,7 +9,7 @@ use drachma_protocol::rng::Rng;
 /// A fuzz target with the name of its corpus.
 type Target = (&'static str, fn(&[u8]));
 
-const TARGETS: [Target; 14] = [
+const TARGETS: [Target; 15] = [
     ("cluster_toml", drachma_fuzz::cluster_toml),
     ("coordinator", drachma_fuzz::coordinator),
     ("frame", drachma_fuzz::frame),
@@ -21,6 +21,7 @@ const TARGETS: [Target; 14] = [
     ("participant", drachma_fuzz::participant),
     ("replica", drachma_fuzz::replica),
     ("run_file", drachma_fuzz::run_file),
+    ("plan_file", drachma_fuzz::plan_file),
     ("handshake", drachma_fuzz::handshake),
     ("records", drachma_fuzz::records),
     ("tls_files", drachma_fuzz::tls_files),

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use crate::text_file::excerpt;
+
 /// An error in the text: position, expected and actual content.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Wrong {
@@ -15,19 +17,8 @@ pub(super) struct Wrong {
 
 impl Wrong {
     pub(super) fn new(at: usize, expected: impl Into<String>, found: &str) -> Wrong {
-        Wrong { at, expected: expected.into(), found: show(found) }
+        Wrong { at, expected: expected.into(), found: excerpt(found) }
     }
-}
-
-/// A part of the input for an error message: shortened, and in one line.
-fn show(found: &str) -> String {
-    const SHOWN: usize = 40;
-    let trimmed = found.trim();
-    if trimmed.is_empty() {
-        return "nothing".to_owned();
-    }
-    let short: String = trimmed.chars().take(SHOWN).flat_map(char::escape_debug).collect();
-    if trimmed.chars().nth(SHOWN).is_some() { format!("`{short}...`") } else { format!("`{short}`") }
 }
 
 /// Reads the record that begins at `start` into `cells`, trimmed and without quotes, and returns the start of the next
