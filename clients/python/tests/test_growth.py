@@ -63,7 +63,7 @@ async def early_client(script: Script) -> AsyncIterator[tuple[drachma.Client, No
 
 def test_g42_an_older_map_brings_back_no_member_group_or_node() -> None:
     addresses = tuple(m.NodeAddress(node, f"n{node}:1") for node in (1, 2, 3))
-    old = early(m.MapDone(m.ShardMap(1, m.Hash(2, 0), (1, 1), (1, 1)), (), addresses, ""))
+    old = early(m.MapDone(m.ShardMap(1, m.Hash(2, 0), (1, 1), (1, 1), (m.GuestTally(0, 0),) * 2), (), addresses, ""))
     for change in relocated, replaced:
         new = replace(change(old), nodes=addresses[2:], removed=(1,))
         merged = Routes(old).merged(new)

@@ -1,9 +1,10 @@
-"""Shards that move while the client uses them."""
+"""Shards and accounts that move while the client uses them."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import AsyncExitStack
 from dataclasses import replace
 
 import pytest
@@ -13,7 +14,7 @@ from conftest import Grown, RealCluster, started
 from drachma import CreateResult, Level, NewAccount, Reason, Transfer, new_id
 from drachma import _messages as m
 from drachma import _model as o
-from drachma._routing import Routes
+from drachma._routing import Locations, Routes
 
 
 @pytest.fixture(scope="module")
@@ -102,6 +103,103 @@ async def test_a_move_is_followed_when_the_old_owner_is_down(moving: RealCluster
     async with await drachma.connect(moving.endpoints, timeout=30) as client:
         (debit, credit), home = together(client, 3, 2), client._map.map.owners[3]
         await move(moving, 3, home % 3 + 1)
+        moving.kill(f"g{home}")
+        try:
+            assert (await client.transfer(debit, credit, 1, ledger=1)).committed
+        finally:
+            moving.start(f"g{home}")
+
+
+async def move_accounts(cluster: RealCluster, accounts: list[int], group: int, *options: str) -> None:
+    words = ("account", "move", ",".join(map(str, accounts)), f"g{group}", "--timeout", "30s", *options)
+    await asyncio.to_thread(cluster.run, *words)
+
+
+def test_only_a_node_that_knows_of_a_departure_can_contradict_a_location() -> None:
+    def done(term: int, *located: m.Location) -> m.MapDone:
+        shards = m.ShardMap(term, m.Hash(2, 0), (1, 2), (1, term), (m.GuestTally(0, 0),) * 2)
+        return m.MapDone(shards, (), (), "", located=located)
+
+    locations = Locations()
+    locations.learn([7, 8], done(3, m.Location(7, 1, 3), m.Location(8, 9, 3), m.Location(9, 1, 3)))
+    assert locations.hosts([7, 8, 9]) == {7: 1}
+    locations.learn([7], done(3))
+    assert locations.host(7) == 1
+    locations.learn([7], done(4))
+    assert locations.host(7) is None
+
+
+async def test_what_was_obtained_before_a_plan_is_right_after_it_although_leaders_die(moving: RealCluster) -> None:
+    async with AsyncExitStack() as stack:
+        # Each has to find out about the move by itself.
+        client, *others = [
+            await stack.enter_async_context(await drachma.connect(moving.endpoints, timeout=30)) for _ in range(8)
+        ]
+        (debit, credit), home = together(client, 4, 2), client._map.map.owners[4]
+        session, target = client.session(), home % 3 + 1
+        paid = [(await session.transfer(debit, credit, 1, ledger=1, code=78)).id for _ in range(5)]
+        # With this history, the account takes minutes to move at 1 KiB/s.
+        await client.transfers(
+            [Transfer(new_id(), *pair, 1, ledger=1) for pair in [(debit, credit), (credit, debit)] * 3000]
+        )
+        cancelled, pending = new_id(), new_id()
+        assert await client.cancel(cancelled, debit) is Reason.CANCELLED
+        await client.pend(debit, credit, 100, ledger=1, id=pending)
+        wanted = o.List(o.OfAccount(debit), limit=2)
+        first = await client.list_page(wanted)
+
+        await move_accounts(moving, [debit], target, "--rate", "1KiB", "--detach")
+        for group in (home, target):
+            leader = moving.leader(f"g{group}")
+            moving.kill(leader)
+            await client.balance(together(client, client._map.map.owners.index(group), 1)[0])
+            moving.start(leader)
+        await move_accounts(moving, [debit], target)
+
+        assert [row.transfer.id for row in await others[0].posted_with(o.OfCode(78))] == paid
+        rest = await others[1].list_page(replace(wanted, from_=first.next, limit=3))
+        assert isinstance(rest.rows, o.PostedRows)
+        assert [row.transfer.id for row in rest.rows.rows] == paid[2:]
+        assert await others[2].session(session.token).balance(debit) == 995
+        assert (await others[3].transfer(debit, credit, 1, ledger=1, code=78, id=paid[0])).replayed
+        (late,) = await others[4].transfers([Transfer(cancelled, debit, credit, 1, ledger=1)])
+        assert late.reason is Reason.CANCELLED
+        assert [row.state for row in await others[5].find(pending)] == [o.PendingState.OPEN]
+        await others[6].post(pending, debit, credit)
+        assert await session.balance(debit, level=Level.LINEARIZABLE) == 895
+        assert client._map.group_of_account(debit) == target
+
+
+async def test_no_request_fails_while_accounts_move_away_and_back(moving: RealCluster) -> None:
+    async with await drachma.connect(moving.endpoints, timeout=30) as client:
+        (debit, credit), (other,) = together(client, 5, 2), together(client, 41, 1)
+        home, session, stop = client._map.map.owners[5], client.session(), asyncio.Event()
+        rounds: Grown[None] = Grown()
+
+        async def work() -> None:
+            while not stop.is_set():
+                assert (await client.transfers([Transfer(new_id(), other, debit, 1, ledger=1)]))[0].committed
+                assert (await session.transfer(debit, credit, 1, ledger=1, level=Level.ALL)).level_met
+                assert await session.balance(credit) == 1001
+                await session.transfer(credit, other, 1, ledger=1)
+                assert await session.balance(credit) == 1000
+                assert await client.create_accounts([NewAccount(debit, ledger=1)]) != [CreateResult.CREATED]
+                rounds.append(None)
+
+        async def moves() -> None:
+            for accounts, group in (([debit, credit], home + 1), ([debit], home + 2), ([debit, credit], home)):
+                await rounds.by(3)
+                await move_accounts(moving, accounts, (group - 1) % 3 + 1)
+            await rounds.by(3)
+            stop.set()
+
+        await asyncio.gather(work(), moves())
+
+
+async def test_accounts_are_followed_when_their_birth_group_is_down(moving: RealCluster) -> None:
+    async with await drachma.connect(moving.endpoints, timeout=30) as client:
+        (debit, credit), home = together(client, 6, 2), client._map.map.owners[6]
+        await move_accounts(moving, [debit, credit], home % 3 + 1)
         moving.kill(f"g{home}")
         try:
             assert (await client.transfer(debit, credit, 1, ledger=1)).committed

@@ -68,7 +68,7 @@ class Nodes:
         if isinstance(request.call, m.MapCall):
             ranges = m.Ranges((m.AccountRange(1, 99), m.AccountRange(100, 199)))
             done = m.MapDone(
-                m.ShardMap(1, ranges, (1, 2), (1, 1)),
+                m.ShardMap(1, ranges, (1, 2), (1, 1), (m.GuestTally(0, 0),) * 2),
                 (m.GroupNodes(1, (1, 2, 3)), m.GroupNodes(2, (1, 2, 3))),
                 tuple(m.NodeAddress(number + 1, address) for number, address in enumerate(self.endpoints)),
                 "fake",

@@ -1,7 +1,8 @@
-//! Reads across all groups, which must detect concurrent shard moves.
+//! Reads across all groups, which must detect concurrent moves of shards and accounts.
 
 use std::collections::BTreeSet;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use drachma_protocol::ids::{Epoch, GroupId};
@@ -9,6 +10,7 @@ use drachma_protocol::message::client::{Call, MapDone, ReadCall, Response};
 use drachma_protocol::placement::map::ShardMap;
 use tokio::time::Instant;
 
+use crate::backoff::Backoff;
 use crate::batch::join_all;
 use crate::position::learn;
 use crate::{Client, Inner, Status, single};
@@ -26,13 +28,13 @@ impl Client {
         Ok(self.map())
     }
 
-    /// Runs `walk`, which reads from all groups, and repeats it if a shard has moved meanwhile. So it sees each shard
-    /// exactly once. Use it for lists by code or user data. `deadline` applies to each check, not to `walk`. An error
+    /// Runs `walk`, which reads from all groups, and repeats it if a shard or an account has moved meanwhile. So it sees
+    /// each account exactly once. Use it for lists by code or user data. `deadline` applies to each check, not to `walk`. An error
     /// of `walk` is returned at once, as the inner result.
     ///
     /// # Errors
-    /// `Unavailable` or `Unknown` if a group does not respond in time; `Unknown` if shards have moved during each of 16
-    /// walks.
+    /// `Unavailable` or `Unknown` if a group does not respond in time; `Unknown` if something has moved during each of 16
+    /// walks, or accounts are still between two groups at the deadline.
     pub async fn between_moves<T, E, F: Future<Output = Result<T, E>>>(
         &self,
         deadline: Option<Duration>,
@@ -49,14 +51,29 @@ pub(crate) async fn between_moves<T, E, F: Future<Output = Result<T, E>>>(
     walk: impl Fn() -> F,
 ) -> Result<Result<T, E>, Status> {
     for _ in 0..WALKS {
-        let (map, seen) = inner.router.map();
+        let map = at_rest(inner, until()).await?;
         await_arrivals(inner, &map.map, until()).await?;
         let found = walk().await;
-        if found.is_err() || learn_all(inner, until()).await? == seen.epoch {
+        if found.is_err() || learn_all(inner, until()).await? == map.map.epoch {
             return Ok(found);
         }
     }
     Err(Status::Unknown)
+}
+
+/// A map at whose terms no account is on its way. One that is has left its source, and the target does not list it yet; no term
+/// needs to change during a walk that misses it (hazard P7).
+async fn at_rest(inner: &Inner, until: Option<Instant>) -> Result<Arc<MapDone>, Status> {
+    let mut backoff = Backoff::of_moves();
+    loop {
+        let map = inner.router.map().0;
+        if map.map.has_each_account_once() {
+            return Ok(map);
+        }
+        if learn_all(inner, until).await? == map.map.epoch {
+            single::pause(&mut backoff, until).await;
+        }
+    }
 }
 
 /// Waits until the shards that have moved are served again: a map names the new owner shortly before it has the shard.

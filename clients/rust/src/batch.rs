@@ -4,7 +4,7 @@
 //! The transfers of a command have the same debit group and kind: either all accounts are in that group, or the credit
 //! accounts are elsewhere. A command is resent, without the transfers that are final by then, until all are final or
 //! the deadline passes. Every transfer keeps its id, so none is executed twice. If an account has moved, its transfers
-//! are routed again with a newer shard map.
+//! are routed again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, poll_fn};
@@ -12,11 +12,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use drachma_protocol::ids::{Epoch, GroupId, NodeId, TransferId};
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_protocol::message::client::{Call, Response, TransactionDone, TransfersDone, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{BATCH_LIMIT, Outcome, Reason, Transfer, TransferResult};
-use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
 
@@ -24,6 +23,7 @@ use crate::batcher::{Batchable, Batcher, Lane, together};
 use crate::moves::Follower;
 use crate::race::first;
 use crate::request::{AttemptResult, RetryLoop, USUAL_BYTES, command, status};
+use crate::route::{Route, Routed, Seen};
 use crate::single::wrong_answer;
 use crate::{Answer, Inner, Status};
 
@@ -61,7 +61,7 @@ impl Item {
 struct Chunk {
     group: GroupId,
     kind: CommandKind,
-    epoch: Epoch,
+    seen: Seen,
     items: Vec<Item>,
 }
 
@@ -77,13 +77,12 @@ struct Report {
 pub(crate) async fn transfers(inner: &Arc<Inner>, transfers: &[Transfer], deadline: Option<Instant>) -> Vec<Answer> {
     // Boxed, because futures are moved, and the one for a separate transfer is large and rarely needed.
     let [transfer] = transfers else { return Box::pin(all(inner, transfers, deadline)).await };
-    let (map, _) = inner.router.map();
-    let groups = map.map.owner_of(transfer.debit).zip(map.map.owner_of(transfer.credit));
+    let ([home, target], seen) = inner.router.groups_of([transfer.debit, transfer.credit]);
     // Transfers to an unavailable group would occupy their lane until their deadlines.
     let has_lane = |(home, target): &(GroupId, GroupId)| home == target || !inner.router.unavailable(*target);
-    let groups = groups.filter(|groups| transfer.id != TransferId(0) && has_lane(groups));
+    let groups = home.zip(target).filter(|groups| transfer.id != TransferId(0) && has_lane(groups));
     let Some((home, target)) = groups else { return Box::pin(all(inner, transfers, deadline)).await };
-    match together(inner, (Lane { home, target }, map.map.epoch), *transfer, deadline).await {
+    match together(inner, (Lane { home, target }, seen), *transfer, deadline).await {
         (Some(answer), _) => vec![answer],
         (None, sent) => {
             let mut answers = Box::pin(all(inner, transfers, deadline)).await;
@@ -99,6 +98,10 @@ impl Batchable for Transfer {
 
     fn kind(lane: Lane) -> CommandKind {
         if lane.home == lane.target { CommandKind::TransfersAtOnce } else { CommandKind::TransactAtOnce }
+    }
+
+    fn accounts(&self) -> impl Iterator<Item = AccountId> {
+        [self.debit, self.credit].into_iter()
     }
 
     fn batcher(inner: &Inner) -> &Batcher<Transfer> {
@@ -131,13 +134,15 @@ async fn all(inner: &Inner, transfers: &[Transfer], deadline: Option<Instant>) -
     let (mut follower, mut running) = (Follower::new(), Vec::new());
     // Each chunk follows a move on its own, so that none waits for another one's group.
     loop {
-        let (map, seen) = inner.router.map();
-        for chunk in split(&map.map, transfers, open, &mut answers) {
+        let route = inner.router.route(accounts(transfers, &open));
+        let seen = route.routed.seen;
+        for chunk in split(&route, transfers, open, &mut answers) {
             let mut follower = follower.clone();
             running.push(Box::pin(async move {
                 let report = carry_out(inner, transfers, chunk, deadline).await;
                 if !report.moved.is_empty() {
-                    follower.follow(inner, seen, report.node, deadline).await;
+                    let routed = Routed { seen, accounts: accounts(transfers, &report.moved) };
+                    follower.follow(inner, &routed, report.node, deadline).await;
                 }
                 (report, follower)
             }));
@@ -154,9 +159,13 @@ async fn all(inner: &Inner, transfers: &[Transfer], deadline: Option<Instant>) -
     }
 }
 
+fn accounts(transfers: &[Transfer], items: &[Item]) -> Vec<AccountId> {
+    items.iter().flat_map(|item| [transfers[item.index].debit, transfers[item.index].credit]).collect()
+}
+
 /// Splits transfers into commands. Some get their answer here: an id belongs to its debit account, so if no group owns
 /// that account, the transfer cannot be executed or recorded. And transfers with the id 0 could not be distinguished.
-fn split(map: &ShardMap, transfers: &[Transfer], items: Vec<Item>, answers: &mut [Answer]) -> Vec<Chunk> {
+fn split(route: &Route, transfers: &[Transfer], items: Vec<Item>, answers: &mut [Answer]) -> Vec<Chunk> {
     let mut chunks: Vec<Chunk> = Vec::new();
     // For each group and kind, the index of the chunk being filled.
     let mut filling: BTreeMap<(GroupId, bool), usize> = BTreeMap::new();
@@ -166,18 +175,18 @@ fn split(map: &ShardMap, transfers: &[Transfer], items: Vec<Item>, answers: &mut
             answers[item.index] = item.answer(Status::Rejected(Reason::ZeroId), false);
             continue;
         }
-        let Some(group) = map.owner_of(transfer.debit) else {
+        let Some(group) = route.owner_of(transfer.debit) else {
             answers[item.index] = item.answer(Status::Rejected(Reason::NoSuchAccount), false);
             continue;
         };
-        item.credit = map.owner_of(transfer.credit);
+        item.credit = route.owner_of(transfer.credit);
         // The debit account's group rejects and records transfers to accounts without an owner.
         let across = item.credit.is_some_and(|credit| credit != group);
         let place = filling.entry((group, across)).or_insert(usize::MAX);
         if chunks.get(*place).is_none_or(|chunk| chunk.items.len() == PART) {
             let kind = if across { CommandKind::Transact } else { CommandKind::Transfers };
             *place = chunks.len();
-            chunks.push(Chunk { group, kind, epoch: map.epoch, items: Vec::new() });
+            chunks.push(Chunk { group, kind, seen: route.routed.seen, items: Vec::new() });
         }
         chunks[*place].items.push(item);
     }
@@ -211,9 +220,10 @@ async fn retry(
     deadline: Option<Instant>,
     is_large: bool,
 ) -> Report {
-    let Chunk { group, kind, epoch, mut items } = chunk;
+    let Chunk { group, kind, seen, mut items } = chunk;
+    let (routed, epoch) = (Routed { seen, accounts: accounts(transfers, &items) }, seen.epoch);
     let needed: BTreeSet<GroupId> = items.iter().filter_map(|item| item.credit).chain([group]).collect();
-    let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(epoch);
+    let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(&routed);
     if is_large {
         retries.spare_copies();
     }

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use drachma_protocol::ids::{Epoch, GroupId};
+use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::client::{Call, Response, TransactionDone, TransactionItem, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::TransferResult;
@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use crate::connection::LateResults;
 use crate::race::within;
 use crate::request::{AttemptResult, RetryLoop, command, status};
+use crate::route::{Routed, Seen};
 use crate::{Inner, Status};
 
 /// Commands in progress in a lane before further transfers are collected, so that a few callers never wait for each
@@ -55,6 +56,9 @@ pub(crate) trait Batchable: Encode + Clone + PartialEq + Send + Sync + 'static {
     /// The kind of command that contains them, which is answered at once.
     fn kind(lane: Lane) -> CommandKind;
 
+    /// The accounts of the request.
+    fn accounts(&self) -> impl Iterator<Item = AccountId>;
+
     /// The batcher for this type.
     fn batcher(inner: &Inner) -> &Batcher<Self>;
 
@@ -79,8 +83,8 @@ struct Queue<T: Batchable> {
 /// A request with its waiting caller.
 struct Waiting<T: Batchable> {
     item: T,
-    // The map by which it was routed.
-    epoch: Epoch,
+    // When it was routed.
+    seen: Seen,
     deadline: Option<Instant>,
     caller: oneshot::Sender<BatchedAnswer<T::Answer>>,
 }
@@ -154,14 +158,15 @@ impl<T: Batchable> Turn<T> {
     async fn carry_out(&mut self) {
         let (inner, waiting) = (&*self.inner, std::mem::take(&mut self.gathered));
         let (Lane { home: group, target }, kind) = (self.lane, T::kind(self.lane));
-        let (map, seen) = inner.router.map();
-        let command = command(inner, kind, map.map.epoch, waiting.iter().map(|waiting| &waiting.item));
+        let Some(seen) = waiting.iter().map(|waiting| waiting.seen).min_by_key(|seen| seen.version) else { return };
+        let routed = Routed { seen, accounts: waiting.iter().flat_map(|waiting| waiting.item.accounts()).collect() };
+        let command = command(inner, kind, seen.epoch, waiting.iter().map(|waiting| &waiting.item));
         // The latest deadline of all callers.
         let last =
             waiting.iter().map(|waiting| waiting.deadline).max_by_key(|deadline| (deadline.is_none(), *deadline));
         let last = last.flatten();
-        let routed = waiting.iter().map(|waiting| waiting.epoch).min().unwrap_or(seen.epoch);
-        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group, target]), last).routed_by(routed);
+        let mut retries =
+            RetryLoop::new(&inner.router, group, BTreeSet::from([group, target]), last).routed_by(&routed);
         let heard = retries.answer(&|deadline| Call::Command(ClientCommand { deadline, ..command.clone() })).await;
         let attempts = retries.attempts();
         let late: BTreeSet<u32> = match &heard {
@@ -206,7 +211,7 @@ impl<T: Batchable> Turn<T> {
             tokio::spawn(pass_on::<T>(results, patient, attempts));
         }
         if has_moved {
-            within(last, inner.router.refresh(seen, retries.last())).await;
+            within(last, inner.router.refresh(&routed, retries.last())).await;
             for caller in moved {
                 let _ = caller.send(BatchedAnswer { answer: None, attempts });
             }
@@ -239,16 +244,16 @@ impl<T: Batchable> Drop for Turn<T> {
     }
 }
 
-/// Executes a request together with others of its lane. `epoch` is that of the map by which it was routed. If there
+/// Executes a request together with others of its lane. `seen` says when it was routed. If there
 /// is no outcome, the caller has to continue separately. The second value is how often it was sent.
 pub(crate) async fn together<T: Batchable>(
     inner: &Arc<Inner>,
-    (lane, epoch): (Lane, Epoch),
+    (lane, seen): (Lane, Seen),
     item: T,
     deadline: Option<Instant>,
 ) -> (Option<T::Answer>, u32) {
     let (caller, told) = oneshot::channel();
-    let waiting = Waiting { item: item.clone(), epoch, deadline, caller };
+    let waiting = Waiting { item: item.clone(), seen, deadline, caller };
     T::batcher(inner).lanes().entry(lane).or_default().waiting.push(waiting);
     match Turn::<T>::take(inner, lane) {
         // A single request needs no task.

@@ -104,14 +104,20 @@ async fn refuse_other(inner: &Inner, txn: TxnId, until: Option<Instant>) -> Resu
 }
 
 async fn find(inner: &Inner, id: TransferId, until: Option<Instant>) -> Result<Vec<Recorded>, Status> {
+    let before = inner.router.map().1.epoch;
     let (found, is_complete) = find_once(inner, id, until).await?;
-    // A group keeps the outcomes of a shard that has left, but not its pending transfers. So a pending transfer that moves
-    // meanwhile looks like a transaction without transfers.
-    if !is_complete || !found.iter().any(|row| row.outcome == Outcome::Committed && row.transfer.is_none()) {
+    // An id that moves meanwhile may be missed in both groups. And a pending transfer whose shard is still arriving looks like a
+    // transaction without transfers.
+    let map = inner.router.map().0;
+    let is_moving = map.map.epoch != before || !map.map.has_each_account_once();
+    let is_bare = found.iter().any(|row| row.outcome == Outcome::Committed && row.transfer.is_none());
+    if !is_complete || !(is_moving || is_bare) {
         return Ok(found);
     }
     match between_moves(inner, || until, || find_once(inner, id, until)).await {
         Ok(Ok((again, true))) => Ok(again),
+        // It must not look as if no money had moved.
+        _ if found.is_empty() => Err(Status::Unknown),
         _ => Ok(found),
     }
 }

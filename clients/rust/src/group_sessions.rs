@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use drachma_protocol::ids::{Epoch, GroupId, NodeId, Session, SessionId};
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, Session, SessionId};
 use drachma_protocol::message::client::{Call, Response, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{BATCH_LIMIT, CreateResult, NewAccount};
@@ -22,6 +22,7 @@ use crate::backoff::random;
 use crate::moves::{Follower, Miss};
 use crate::race::{first, within};
 use crate::request::{AttemptResult, RetryLoop};
+use crate::route::{Route, Routed, Seen};
 use crate::single::wrong_answer;
 use crate::{Inner, Status};
 
@@ -59,7 +60,7 @@ impl Sessions {
     async fn in_group(
         &self,
         inner: &Inner,
-        (group, epoch): (GroupId, Epoch),
+        (group, routed): (GroupId, &Routed),
         lost: Option<Session>,
         deadline: Option<Instant>,
     ) -> Result<Session, Miss> {
@@ -71,23 +72,23 @@ impl Sessions {
         {
             return Ok(session);
         }
-        let registered = self.register(inner, (group, epoch), deadline).await?;
+        let registered = self.register(inner, (group, routed), deadline).await?;
         Ok(*session.insert(registered))
     }
 
     async fn register(
         &self,
         inner: &Inner,
-        (group, epoch): (GroupId, Epoch),
+        (group, routed): (GroupId, &Routed),
         deadline: Option<Instant>,
     ) -> Result<Session, Miss> {
-        let body = Bytes::from(to_vec(&self.id));
+        let (body, epoch) = (Bytes::from(to_vec(&self.id)), routed.seen.epoch);
         let call = |deadline| {
             let body = body.clone();
             let kind = CommandKind::Register;
             Call::Command(ClientCommand { kind, session: None, sequence: 0, deadline, epoch, count: 1, body })
         };
-        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
+        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(routed);
         loop {
             match retries.answer(&call).await {
                 AttemptResult::Answer(Response::Registered(session)) if session.id == self.id => return Ok(session),
@@ -107,7 +108,7 @@ pub(crate) type Created = Result<CreateResult, Status>;
 /// New accounts in one command.
 struct Chunk {
     group: GroupId,
-    epoch: Epoch,
+    seen: Seen,
     items: Vec<(usize, NewAccount)>,
 }
 
@@ -126,13 +127,14 @@ pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Opt
     let (mut follower, mut running) = (Follower::new(), Vec::new());
     // `Moved` from a group is never the result, however often it comes (hazard G17).
     loop {
-        let (map, seen) = inner.router.map();
-        for chunk in split(&map.map, open) {
+        let route = inner.router.route(ids(&open));
+        let seen = route.routed.seen;
+        for chunk in split(&route, open) {
             let mut follower = follower.clone();
             running.push(Box::pin(async move {
                 let report = carry_out(inner, chunk, deadline).await;
                 if !report.moved.is_empty() {
-                    follower.follow(inner, seen, report.node, deadline).await;
+                    follower.follow(inner, &Routed { seen, accounts: ids(&report.moved) }, report.node, deadline).await;
                 }
                 (report, follower)
             }));
@@ -149,16 +151,22 @@ pub(crate) async fn create(inner: &Inner, accounts: &[NewAccount], deadline: Opt
     }
 }
 
+fn ids(items: &[(usize, NewAccount)]) -> Vec<AccountId> {
+    items.iter().map(|(_, account)| account.id).collect()
+}
+
 /// Splits accounts into commands. Reserved ids and those outside all ranges cannot be created anywhere, and stay `Moved`.
-fn split(map: &drachma_protocol::placement::map::ShardMap, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
+fn split(route: &Route, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
     let mut chunks: Vec<Chunk> = Vec::new();
     let mut filling: BTreeMap<GroupId, usize> = BTreeMap::new();
     for item in items {
-        let Some(group) = map.owner_of(item.1.id).filter(|_| !map.layout.is_reserved(item.1.id)) else { continue };
+        let Some(group) = route.owner_of(item.1.id).filter(|_| !route.shards().layout.is_reserved(item.1.id)) else {
+            continue;
+        };
         let place = filling.entry(group).or_insert(usize::MAX);
         if chunks.get(*place).is_none_or(|chunk| chunk.items.len() == BATCH_LIMIT) {
             *place = chunks.len();
-            chunks.push(Chunk { group, epoch: map.epoch, items: Vec::new() });
+            chunks.push(Chunk { group, seen: route.routed.seen, items: Vec::new() });
         }
         chunks[*place].items.push(item);
     }
@@ -167,7 +175,8 @@ fn split(map: &drachma_protocol::placement::map::ShardMap, items: Vec<(usize, Ne
 
 /// Resends a chunk until there is a response, or the deadline passes.
 async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Report {
-    let Chunk { group, epoch, items } = chunk;
+    let Chunk { group, seen, items } = chunk;
+    let (routed, epoch) = (Routed { seen, accounts: ids(&items) }, seen.epoch);
     let mut body = Vec::with_capacity(8 + items.len() * 16);
     encode_array_len(&mut body, items.len());
     items.iter().for_each(|(_, account)| account.encode(&mut body));
@@ -182,9 +191,9 @@ async fn carry_out(inner: &Inner, chunk: Chunk, deadline: Option<Instant>) -> Re
     };
     let mut lost = None;
     let mut sequence = inner.sessions.sequence();
-    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
+    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(&routed);
     loop {
-        let session = match inner.sessions.in_group(inner, (group, epoch), lost, deadline).await {
+        let session = match inner.sessions.in_group(inner, (group, &routed), lost, deadline).await {
             Ok(session) => session,
             Err(Miss::Moved(node)) => return Report { results: Vec::new(), moved: items, node },
             Err(Miss::Over(status)) => return all(Err(status), None),

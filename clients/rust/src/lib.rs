@@ -55,10 +55,12 @@
 //!
 //! All requests are linearizable, except for those in a [`Session`] with another [`Level`]: see [`Client::session`].
 //!
-//! # Shards that move
+//! # Shards and accounts that move
 //!
-//! Requests follow a shard to its new group, also if the old one is down. Ids, pending transfers, session tokens and the
-//! cursors of an account's lists stay valid. Only a read of all groups has to notice moves: see [`Client::between_moves`].
+//! Requests follow a shard or an account to its new group, also if the old one is down. Ids, pending transfers, session tokens
+//! and the cursors of an account's lists stay valid. Only a read of all groups has to notice moves: see [`Client::between_moves`].
+//!
+//! The first request for a moved account takes two more round trips. The client remembers 65,536 such accounts.
 //!
 //! # Clusters that change
 //!
@@ -108,6 +110,7 @@ mod position;
 mod race;
 mod replicas;
 mod request;
+mod route;
 mod router;
 mod session;
 mod single;
@@ -122,6 +125,7 @@ use std::time::Duration;
 
 use drachma_protocol::message::client::{Call, CancelCall, MapCall, ReadCall, Response};
 use drachma_protocol::message::hello::Hello;
+use drachma_protocol::placement::guests::LOCATE_LIMIT;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -432,6 +436,24 @@ impl Client {
         MapDone::clone(&self.inner.router.map().0)
     }
 
+    /// The group of an account, as far as this client knows; `None` if the id is outside all ranges. It knows that an account has
+    /// moved after a request that needed to, or after [`Client::locate`].
+    pub fn group_of(&self, account: AccountId) -> Option<GroupId> {
+        self.inner.router.groups_of([account]).0[0]
+    }
+
+    /// Finds out which of these accounts have moved, as far as a node knows. Requests do not need this; it only saves them a detour.
+    /// Does nothing if the client knows of no account move at all, or no node responds in time.
+    pub async fn locate(&self, accounts: impl IntoIterator<Item = AccountId>, deadline: Option<Duration>) {
+        let (router, until, mut accounts) = (&self.inner.router, self.until(deadline), accounts.into_iter().peekable());
+        while router.has_guests() && accounts.peek().is_some() {
+            let routed = router.route(accounts.by_ref().take(LOCATE_LIMIT)).routed;
+            if within(until, router.refresh(&routed, None)).await.is_none() {
+                return;
+            }
+        }
+    }
+
     /// Moves money, exactly once however often it is sent. `deadline`: `None` for the client's own.
     ///
     /// A transfer whose debit account is outside all ranges returns `Rejected(NoSuchAccount)` without a request: the id
@@ -545,7 +567,7 @@ impl Client {
     /// Reads a page of a list of one group, linearizably. Waits while the account has transactions in doubt.
     ///
     /// An account's list is read from the group that owns the account now, whatever `group` is, and its cursors survive
-    /// moves. Lists by code or user data cover the shards that `group` has at each page, so none if it is closed: see
+    /// moves. Lists by code or user data cover the accounts that `group` has at each page, so none if it is closed: see
     /// [`Client::between_moves`].
     ///
     /// # Errors
@@ -582,7 +604,7 @@ impl Client {
     ///
     /// Each command has a session and a sequence number, which a retry repeats. If a group has lost the session
     /// meanwhile, a new one is registered, and an account that an earlier attempt created then returns `Exists`; so it
-    /// does if its shard has moved meanwhile. Only an id that is outside all ranges or reserved returns `Moved`.
+    /// does if it has moved meanwhile. Only an id that is outside all ranges or reserved returns `Moved`.
     pub async fn create_accounts(
         &self,
         accounts: &[NewAccount],

@@ -1,6 +1,6 @@
-//! Follows shards that move between groups.
+//! Follows shards and accounts that move between groups.
 //!
-//! A group that no longer has a shard answers `Moved`, and its nodes know the new owner. For a few milliseconds the new
+//! A group that no longer has them answers `Moved`, and its nodes know the new owner. For a few milliseconds the new
 //! owner answers `Moved`, too. A group that is down says nothing, so the [retry loop](crate::request) looks for moves itself.
 
 use drachma_protocol::ids::NodeId;
@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::backoff::Backoff;
 use crate::race::within;
-use crate::router::Seen;
+use crate::route::Routed;
 use crate::{Inner, Status};
 
 /// The reason why a group has no answer.
@@ -26,21 +26,38 @@ impl From<Status> for Miss {
     }
 }
 
-/// The pauses of a request that follows its shards.
+/// The first rounds of a request, in which it trusts that news is about its own data, and that the old owner knows the new one.
+const HOPEFUL_ROUNDS: u32 = 4;
+
+/// The pauses of a request that follows its data.
 #[derive(Clone, Debug)]
-pub(crate) struct Follower(Backoff);
+pub(crate) struct Follower {
+    backoff: Backoff,
+    rounds: u32,
+}
 
 impl Follower {
     pub(crate) fn new() -> Follower {
-        Follower(Backoff::of_moves())
+        Follower { backoff: Backoff::of_moves(), rounds: 0 }
     }
 
-    /// Waits until a request that was routed by the map `seen` should be routed again: not at all once there is a newer
-    /// map, otherwise for a short pause.
-    pub(crate) async fn follow(&mut self, inner: &Inner, seen: Seen, node: Option<NodeId>, until: Option<Instant>) {
-        within(until, inner.router.refresh(seen, node)).await;
-        if inner.router.map().1.epoch == seen.epoch {
-            within(until, sleep(self.0.pause())).await;
+    /// Waits until a request should be routed again: not at all if there is news of a move, otherwise for a short pause.
+    pub(crate) async fn follow(
+        &mut self,
+        inner: &Inner,
+        routed: &Routed,
+        node: Option<NodeId>,
+        until: Option<Instant>,
+    ) {
+        let is_hopeful = self.rounds < HOPEFUL_ROUNDS;
+        self.rounds = self.rounds.wrapping_add(1);
+        // A node that is cut off from an account's new group never gets its guest list.
+        let node = node.filter(|_| is_hopeful || self.rounds.is_multiple_of(2));
+        within(until, inner.router.refresh(routed, node)).await;
+        // Other requests may locate accounts all the time.
+        let now = inner.router.map().1;
+        if now.epoch == routed.seen.epoch && (now.version == routed.seen.version || !is_hopeful) {
+            within(until, sleep(self.backoff.pause())).await;
         }
     }
 
@@ -48,7 +65,7 @@ impl Follower {
     pub(crate) async fn after(
         &mut self,
         inner: &Inner,
-        seen: Seen,
+        routed: &Routed,
         miss: Miss,
         until: Option<Instant>,
     ) -> Result<(), Status> {
@@ -56,7 +73,7 @@ impl Follower {
             Miss::Over(status) => Err(status),
             Miss::Moved(_) if until.is_some_and(|until| until <= Instant::now()) => Err(Status::Unknown),
             Miss::Moved(node) => {
-                self.follow(inner, seen, node, until).await;
+                self.follow(inner, routed, node, until).await;
                 Ok(())
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use drachma_protocol::ids::{Epoch, GroupId, NodeId};
+use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::{Call, Response, Why};
 use drachma_protocol::message::level::{PositionCall, PositionDone};
 use drachma_protocol::time::Span;
@@ -12,17 +12,18 @@ use crate::maps;
 use crate::moves::{Follower, Miss};
 use crate::race::within;
 use crate::request::{AttemptResult, RetryLoop};
+use crate::route::Routed;
 use crate::single::wrong_answer;
 use crate::{Inner, Status};
 
-/// Gets the position of a group, which includes everything acknowledged before, and the leader that has reported it. With
-/// the epoch of the map by which the group was chosen, it ends if the group is down and has lost a shard since. It ends in
+/// Gets the position of a group, which includes everything acknowledged before, and the leader that has reported it. If
+/// the group was chosen by a route, it ends if the group is down and has lost a shard or an account since. It ends in
 /// any case if the group is closed.
 pub(crate) async fn position(
     inner: &Inner,
     group: GroupId,
     everywhere: bool,
-    routed: Option<Epoch>,
+    routed: Option<&Routed>,
     until: Option<Instant>,
 ) -> Result<(PositionDone, Option<NodeId>), Miss> {
     let epoch = inner.router.map().1.epoch;
@@ -47,8 +48,8 @@ pub(crate) async fn position(
 pub(crate) async fn learn(inner: &Inner, group: GroupId, until: Option<Instant>) -> Result<(), Status> {
     let mut follower = Follower::new();
     loop {
-        let (map, seen) = inner.router.map();
-        if maps::is_gone(&map, group) {
+        let route = inner.router.route([]);
+        if maps::is_gone(&route.map, group) {
             return Ok(());
         }
         match position(inner, group, false, None, until).await {
@@ -56,7 +57,7 @@ pub(crate) async fn learn(inner: &Inner, group: GroupId, until: Option<Instant>)
                 return Ok(());
             }
             Err(Miss::Over(status)) => return Err(status),
-            _ => follower.follow(inner, seen, None, until).await,
+            _ => follower.follow(inner, &route.routed, None, until).await,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use drachma_protocol::ids::{Epoch, GroupId, NodeId, Slot};
+use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::level::{ReplicaReadCall, ReplicaReadDone};
 use drachma_protocol::model::{Operation, Reason, Reply};
@@ -14,6 +14,7 @@ use crate::backoff::{Backoff, random};
 use crate::batch::join_all;
 use crate::moves::Miss;
 use crate::race::{race, within};
+use crate::route::Routed;
 use crate::single::pause;
 use crate::{Inner, Status};
 
@@ -42,7 +43,7 @@ fn in_turn(inner: &Inner, group: GroupId) -> Vec<NodeId> {
 /// Returns `None` if no replica has applied enough.
 pub(crate) async fn any(
     inner: &Inner,
-    (group, epoch): (GroupId, Epoch),
+    (group, routed): (GroupId, &Routed),
     operations: &[Operation],
     (after, settled): (Slot, bool),
     until: Option<Instant>,
@@ -75,10 +76,11 @@ pub(crate) async fn any(
         if settled {
             return Ok(None);
         }
+        inner.router.want(routed);
         if inner.router.may_look() {
             within(until, inner.router.look(group)).await;
         }
-        if inner.router.has_lost(&BTreeSet::from([group]), epoch) || inner.router.is_closed(group) {
+        if inner.router.has_lost(&BTreeSet::from([group]), routed.seen) || inner.router.is_closed(group) {
             return Err(Miss::Moved(None));
         }
         pause(&mut backoff, until).await;

@@ -36,6 +36,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::backoff::Backoff;
 use crate::connection::{Answer, LateResults, SendError};
 use crate::link::Link;
+use crate::route::Routed;
 use crate::router::Router;
 use crate::{Inner, Status};
 
@@ -116,8 +117,8 @@ pub(crate) struct RetryLoop<'a> {
     last: Option<NodeId>,
     // The results that follow the last response.
     late: Option<LateResults>,
-    // The epoch of the map by which the request was routed, if the caller can route it again.
-    routed: Option<Epoch>,
+    // How the request was routed, if the caller can route it again.
+    routed: Option<&'a Routed>,
     // Whether a whole round has failed.
     is_stuck: bool,
     // A request for another group's map.
@@ -231,14 +232,14 @@ impl<'a> RetryLoop<'a> {
         }
     }
 
-    /// Lets the request end with `Moved` if it gets no response, and one of its groups has lost a shard since the map with
-    /// this epoch. A request to a closed group ends so in any case.
-    pub(crate) fn routed_by(self, epoch: Epoch) -> RetryLoop<'a> {
-        RetryLoop { routed: Some(epoch), ..self }
+    /// Lets the request end with `Moved` if it gets no response, and one of its groups has lost a shard or an account
+    /// since it was routed. A request to a closed group ends so in any case.
+    pub(crate) fn routed_by(self, routed: &'a Routed) -> RetryLoop<'a> {
+        RetryLoop { routed: Some(routed), ..self }
     }
 
     fn has_moved(&self) -> bool {
-        let has_lost = |epoch| self.router.has_lost(&self.needed, epoch);
+        let has_lost = |routed: &Routed| self.router.has_lost(&self.needed, routed.seen);
         self.is_stuck && (self.routed.is_some_and(has_lost) || self.router.is_closed(self.group))
     }
 
@@ -479,6 +480,7 @@ impl<'a> RetryLoop<'a> {
     fn rest(&mut self, wish: Duration) {
         // A node that asks for a pause serves the group.
         self.is_stuck = wish.is_zero();
+        self.routed.iter().filter(|_| self.is_stuck).for_each(|routed| self.router.want(routed));
         if self.is_stuck && self.looking.is_none() && self.router.may_look() {
             self.looking = Some(Box::pin(self.router.look(self.group)));
         }

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use drachma_protocol::ids::{ClusterId, Epoch, GroupId, NodeId};
+use drachma_protocol::ids::{AccountId, ClusterId, GroupId, NodeId};
 use drachma_protocol::message::client::{Call, MapCall, MapDone, Request, Response};
 use drachma_protocol::message::hello::{Caller, Hello};
+use drachma_protocol::placement::guests::{Hosts, Locations};
+use drachma_protocol::placement::map::GuestTally;
 use drachma_protocol::placement::routes::Routes;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -18,6 +20,7 @@ use crate::hedge::Hedging;
 use crate::link::Link;
 use crate::maps;
 use crate::race::{first, race, within};
+use crate::route::{Route, Routed, Seen, Wanted};
 
 /// Timeout for getting the shard map from a node.
 const MAP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -29,13 +32,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const REFRESH_EVERY: Duration = Duration::from_secs(5);
 /// Minimum pause between two refreshes in the background.
 const REFRESH_PAUSE: Duration = Duration::from_millis(25);
-
-/// The version of the map by which a request was routed.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Seen {
-    pub(crate) epoch: Epoch,
-    refreshes: u64,
-}
 
 /// The shard map, the known leaders, and a link to every node.
 pub(crate) struct Router {
@@ -60,14 +56,41 @@ struct State {
     silent: BTreeSet<NodeId>,
     hedging: Hedging,
     refreshes: u64,
-    // For each group, the epoch of the first map without the shard that it lost last.
-    losses: BTreeMap<GroupId, Epoch>,
+    // See `Seen::version`.
+    version: u64,
+    // For each group, the first version without the shard or account that it lost last.
+    losses: BTreeMap<GroupId, u64>,
+    // Whether the map shows that any account has ever moved.
+    has_guests: bool,
+    locations: Locations,
+    wanted: Wanted,
     next_look: Instant,
     // The node whose response has last suggested that the map is outdated.
     knows_more: Option<NodeId>,
 }
 
 impl State {
+    fn seen(&self) -> Seen {
+        Seen { epoch: self.map.map.epoch, version: self.version, refreshes: self.refreshes }
+    }
+
+    fn owner_of(&self, account: AccountId) -> Option<GroupId> {
+        self.locations.owner_of(&self.map.map, account)
+    }
+
+    /// Takes in which of the accounts `asked` a node has located.
+    fn locate(&mut self, asked: &[AccountId], told: &MapDone) {
+        let before: Vec<Option<GroupId>> = asked.iter().map(|account| self.owner_of(*account)).collect();
+        if self.locations.learn(asked, &told.map, &told.located) {
+            self.version += 1;
+            for (account, before) in asked.iter().zip(before) {
+                if self.owner_of(*account) != before {
+                    self.losses.extend(before.map(|group| (group, self.version)));
+                }
+            }
+        }
+    }
+
     fn links_of<'a>(&self, groups: impl Iterator<Item = &'a GroupId>) -> Vec<Arc<Link>> {
         let nodes: BTreeSet<NodeId> = groups.flat_map(|group| self.routes.voters(*group)).collect();
         nodes.iter().filter_map(|node| self.links.get(node).cloned()).collect()
@@ -99,6 +122,7 @@ impl Router {
         let endpoints = others.map(link).collect();
         let state = State {
             routes,
+            has_guests: has_guests(&map),
             map: Arc::new(map),
             links: BTreeMap::new(),
             operator_links: BTreeMap::new(),
@@ -106,7 +130,10 @@ impl Router {
             silent: BTreeSet::new(),
             hedging: Hedging::new(),
             refreshes: 0,
+            version: 0,
             losses: BTreeMap::new(),
+            locations: Locations::default(),
+            wanted: Wanted::default(),
             next_look: Instant::now(),
             knows_more: None,
         };
@@ -124,13 +151,42 @@ impl Router {
     /// The shard map, and its version.
     pub(crate) fn map(&self) -> (Arc<MapDone>, Seen) {
         let state = self.state();
-        (Arc::clone(&state.map), Seen { epoch: state.map.map.epoch, refreshes: state.refreshes })
+        (Arc::clone(&state.map), state.seen())
     }
 
-    /// Whether one of these groups is known to have lost a shard since the map with this epoch.
-    pub(crate) fn has_lost(&self, groups: &BTreeSet<GroupId>, since: Epoch) -> bool {
+    /// Routes a request with these accounts.
+    pub(crate) fn route(&self, accounts: impl IntoIterator<Item = AccountId>) -> Route {
+        let accounts = Vec::from_iter(accounts);
         let state = self.state();
-        groups.iter().any(|group| state.losses.get(group).is_some_and(|lost| *lost > since))
+        let guests = accounts.iter().take_while(|_| state.has_guests);
+        let hosts = guests.filter_map(|account| Some((*account, state.locations.host(*account)?))).collect();
+        Route { map: Arc::clone(&state.map), hosts, routed: Routed { seen: state.seen(), accounts } }
+    }
+
+    /// The groups of a few accounts, without an allocation.
+    pub(crate) fn groups_of<const N: usize>(&self, accounts: [AccountId; N]) -> ([Option<GroupId>; N], Seen) {
+        let state = self.state();
+        (accounts.map(|account| state.owner_of(account)), state.seen())
+    }
+
+    /// Whether any account is known to have moved.
+    pub(crate) fn has_guests(&self) -> bool {
+        self.state().has_guests
+    }
+
+    /// Whether one of these groups is known to have lost a shard or an account since `seen`.
+    pub(crate) fn has_lost(&self, groups: &BTreeSet<GroupId>, seen: Seen) -> bool {
+        let state = self.state();
+        groups.iter().any(|group| state.losses.get(group).is_some_and(|lost| *lost > seen.version))
+    }
+
+    /// Has the next [look](Router::look) locate the accounts of a request that gets no response. They may have left a group that
+    /// is down.
+    pub(crate) fn want(&self, routed: &Routed) {
+        let mut state = self.state();
+        if state.has_guests {
+            state.wanted.add(&routed.accounts);
+        }
     }
 
     /// Whether a group is known to be closed.
@@ -265,7 +321,7 @@ impl Router {
                 let is_open = |node: &NodeId| state.links.get(node).is_some_and(|link| link.open().is_some());
                 nodes.sort_by_key(|node| if is_doubted { Some(*node) != first } else { !is_open(node) });
             }
-            self.learn_from_any(nodes).await;
+            self.learn_from_any(nodes, &[]).await;
             sleep(REFRESH_PAUSE).await;
         }
     }
@@ -320,15 +376,20 @@ impl Router {
         state.routes.nodes(group).iter().try_fold(None, |_, node| state.links.get(node)?.refusal().map(Some))?
     }
 
-    /// Refreshes the shard map, from `first` if possible, unless another request has done so since `seen`.
-    pub(crate) async fn refresh(&self, seen: Seen, first: Option<NodeId>) {
+    /// Refreshes the shard map and locates a request's accounts, at `first` if possible, unless another request does that meanwhile.
+    pub(crate) async fn refresh(&self, Routed { seen, accounts }: &Routed, first: Option<NodeId>) {
+        let question = self.state().wanted.add(accounts);
         let mut refreshed = self.refreshed.lock().await;
-        if *refreshed > seen.refreshes || self.map().1.epoch > seen.epoch {
+        let is_done = match &*self.state() {
+            state if state.has_guests && !accounts.is_empty() => state.wanted.were_asked(accounts, question),
+            state => *refreshed > seen.refreshes || state.map.map.epoch > seen.epoch,
+        };
+        if is_done {
             return;
         }
         let mut nodes = self.in_turn();
         nodes.sort_by_key(|node| Some(*node) != first);
-        self.learn_from_any(nodes).await;
+        self.learn_from_any(nodes, accounts).await;
         *refreshed += 1;
         self.state().refreshes = *refreshed;
     }
@@ -343,11 +404,11 @@ impl Router {
         is_due
     }
 
-    /// Asks whether a group that does not respond has lost shards, or has other members. Its own nodes are asked last.
+    /// Asks whether a group that does not respond has lost shards or accounts, or has other members. Its own nodes are asked last.
     pub(crate) async fn look(&self, silent: GroupId) {
         let (mut nodes, members) = (self.in_turn(), self.nodes(silent));
         nodes.sort_by_key(|node| members.contains(node));
-        self.learn_from_any(nodes).await;
+        self.learn_from_any(nodes, &[]).await;
     }
 
     /// All nodes, from a random one on, because any of them may have an outdated map. Silent ones come last.
@@ -359,16 +420,19 @@ impl Router {
         nodes
     }
 
-    async fn learn_from_any(&self, nodes: Vec<NodeId>) {
+    /// Merges the map of the first node that responds. It also locates these accounts, and those that other requests want.
+    async fn learn_from_any(&self, nodes: Vec<NodeId>, own: &[AccountId]) {
+        let accounts = self.state().wanted.take(own);
+        let accounts = &accounts;
         let links = nodes.into_iter().filter_map(|node| self.link(node)).chain(self.endpoints.iter().cloned());
-        let asked = links.map(|link| async move { self.learn_at(&link).await.then_some(()) });
+        let asked = links.map(|link| async move { self.learn_at(&link, accounts).await.then_some(()) });
         race(asked.collect(), self.hedge_delay()).await;
     }
 
     /// Merges the maps of all nodes into this one, except for those that are much slower than the first.
     pub(crate) async fn learn_from_all(&self) {
         let links: Vec<Arc<Link>> = self.state().links.values().chain(&self.endpoints).cloned().collect();
-        let mut running: Vec<_> = links.iter().map(|link| Box::pin(self.learn_at(link))).collect();
+        let mut running: Vec<_> = links.iter().map(|link| Box::pin(self.learn_at(link, &[]))).collect();
         let mut until = None;
         while !running.is_empty() {
             let Some(has_responded) = within(until, first(&mut running)).await else { return };
@@ -379,19 +443,26 @@ impl Router {
     /// Merges the map of a node into this one. Returns whether the node has responded.
     pub(crate) async fn learn_from(&self, node: NodeId) -> bool {
         let Some(link) = self.link(node) else { return false };
-        self.learn_at(&link).await
+        self.learn_at(&link, &[]).await
     }
 
-    async fn learn_at(&self, link: &Link) -> bool {
-        let asked = ask_map(link, self.map().1.epoch, Instant::now() + MAP_TIMEOUT).await;
-        asked.inspect_err(|trouble| tracing::debug!(?trouble, "no map")).map(|other| self.merge(other)).is_ok()
+    async fn learn_at(&self, link: &Link, accounts: &[AccountId]) -> bool {
+        let call = MapCall { epoch: self.map().1.epoch, accounts: accounts.to_vec() };
+        let asked = ask_map(link, call, Instant::now() + MAP_TIMEOUT).await;
+        let asked = asked.inspect_err(|trouble| tracing::debug!(?trouble, "no map"));
+        asked.map(|other| self.merge(other, accounts)).is_ok()
     }
 
-    /// Takes in what is newer in another map.
-    fn merge(&self, other: MapDone) {
+    /// Takes in what is newer in another map, and what it says of the accounts `asked`.
+    fn merge(&self, other: MapDone, asked: &[AccountId]) {
         let mut state = self.state();
         let old = Arc::clone(&state.map);
-        if other == *old || other.map.layout != old.map.layout {
+        if other.map.layout != old.map.layout {
+            return;
+        }
+        state.has_guests |= has_guests(&other);
+        state.locate(asked, &other);
+        if other == *old {
             return;
         }
         let has_failed =
@@ -402,9 +473,9 @@ impl Router {
         }
         tracing::debug!(epoch = %merged.map.epoch, "the map has changed");
         let owners = old.map.owners.iter().zip(&merged.map.owners);
-        state
-            .losses
-            .extend(owners.filter(|(before, now)| before != now).map(|(before, _)| (*before, merged.map.epoch)));
+        let version = state.version + u64::from(merged.map.epoch > old.map.epoch);
+        state.losses.extend(owners.filter(|(before, now)| before != now).map(|(before, _)| (*before, version)));
+        state.version = version;
         merged.all_groups().for_each(|group| state.routes.set(group.group, &group.nodes, &group.witnesses));
         merged.closed.iter().for_each(|group| state.routes.remove(*group));
         state.map = Arc::new(merged);
@@ -442,9 +513,13 @@ impl Router {
     }
 }
 
+fn has_guests(map: &MapDone) -> bool {
+    !map.located.is_empty() || map.map.guests.iter().any(|tally| *tally != GuestTally::default())
+}
+
 /// Gets the shard map of a node.
-async fn ask_map(link: &Link, epoch: Epoch, until: Instant) -> Result<MapDone, ConnectionError> {
-    timeout_at(until, fetch_map(link, MapCall { epoch, accounts: Vec::new() }))
+async fn ask_map(link: &Link, call: MapCall, until: Instant) -> Result<MapDone, ConnectionError> {
+    timeout_at(until, fetch_map(link, call))
         .await
         .unwrap_or_else(|_| Err(ConnectionError::Silent(format!("{}: no response", link.address()))))
         .map(|(map, ..)| map)
@@ -492,17 +567,15 @@ mod tests {
         let router = Router::new(first.clone(), Dialer::new(hello(), None, &[]), NodeId(1), &[]);
         let after = |shard, owner| {
             let mut map = first.clone();
-            map.map.learn([Ownership {
-                shard: ShardId(shard),
-                term: Term(2),
-                owner: GroupId(owner),
-                guests: Default::default(),
-            }]);
+            let guests = GuestTally::default();
+            map.map.learn([Ownership { shard: ShardId(shard), term: Term(2), owner: GroupId(owner), guests }]);
             map
         };
-        [after(0, 2), after(1, 1), first.clone()].into_iter().for_each(|map| router.merge(map));
+        router.merge(after(0, 2), &[]);
+        let seen = router.map().1;
+        [after(1, 1), first.clone()].into_iter().for_each(|map| router.merge(map, &[]));
         assert_eq!(router.map().0.map.owners, [GroupId(2), GroupId(1)]);
-        let has_lost = |group| router.has_lost(&BTreeSet::from([GroupId(group)]), Epoch(2));
+        let has_lost = |group| router.has_lost(&BTreeSet::from([GroupId(group)]), seen);
         assert_eq!((has_lost(1), has_lost(2)), (false, true));
     }
 }

@@ -12,6 +12,7 @@
 //!
 //! A position says nothing about a shard that the session has used in another group. So the token also records in which
 //! groups it has seen each shard, and the first read after a move gets the current position of the new owner (hazard G13).
+//! It names an account by its birth shard, wherever the account is, so the same holds for accounts that move.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -24,8 +25,9 @@ use drachma_protocol::message::client::{Call, Response, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{Level, WriteCall, WriteResult};
 use drachma_protocol::message::token::SessionToken;
-use drachma_protocol::model::{Account, Operation, Reply, Subject, Transaction, Transfer, TransferResult};
-use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::model::{
+    Account, OPERATIONS_LIMIT, Operation, Reply, Subject, Transaction, Transfer, TransferResult,
+};
 use drachma_protocol::wire::codec::to_vec;
 use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
@@ -38,8 +40,9 @@ use crate::position::{learn, position};
 use crate::race::within;
 use crate::replicas;
 use crate::request::{AttemptResult, RetryLoop};
+use crate::route::Route;
 use crate::single::wrong_answer;
-use crate::transaction::{ENVELOPE_BYTES, plain, shares};
+use crate::transaction::{ENVELOPE_BYTES, ask, plain, route, shares, subjects_of};
 use crate::{Answer, Client, Inner, Status, TransactionAnswer};
 
 /// The reason why a level is impossible.
@@ -175,13 +178,13 @@ impl Session {
         let map = self.inner().router.map().0;
         // The id 0 is invalid, and refused without sending the transfer.
         let is_sent = map.map.shard_of(transfer.debit).is_some() && transfer.id != TransferId(0);
-        let accounts = [transfer.debit, transfer.credit].into_iter().filter(|_| is_sent);
-        let shards: BTreeSet<ShardId> = accounts.filter_map(|account| map.map.shard_of(account)).collect();
+        let subjects =
+            Vec::from_iter([transfer.debit, transfer.credit].map(Subject::Account).into_iter().filter(|_| is_sent));
         let write = OneGroup { kind: CommandKind::Transfers, body: Bytes::from(to_vec(&vec![transfer])) };
-        let ended = self.write(&shards, &write, level, until).await?;
+        let ended = self.write(&subjects, &write, level, until).await?;
         let Some((done, level_met)) = ended else {
             let answer = self.client.transfer_until(transfer, until).await;
-            let level_met = self.see_after(answer.status, &shards, level, until).await;
+            let level_met = self.see_after(answer.status, &subjects, level, until).await;
             return Ok(WithLevel { answer, level_met });
         };
         let TransactionAnswer { status, replayed, attempts, .. } = done;
@@ -219,57 +222,55 @@ impl Session {
         let until = self.client.until(deadline);
         let map = self.inner().router.map().0;
         let is_sent = map.map.shard_of(transaction.txn(&map.map).first).is_some() && transaction.id != TransferId(0);
-        let shards: BTreeSet<ShardId> = transaction.shards(&map.map).filter(|_| is_sent).collect();
+        let subjects: Vec<Subject<'_>> = transaction.subjects().filter(|_| is_sent).collect();
         let body = Bytes::from(to_vec(transaction));
         let write = OneGroup { kind: CommandKind::Transaction, body };
         let fits = write.body.len() <= LIMIT_CLIENT - ENVELOPE_BYTES;
-        let ended = if fits { self.write(&shards, &write, level, until).await? } else { None };
+        let ended = if fits { self.write(&subjects, &write, level, until).await? } else { None };
         let Some((done, level_met)) = ended else {
             let answer = self.client.transact_until(transaction, until).await;
-            let level_met = self.see_after(answer.status, &shards, level, until).await;
+            let level_met = self.see_after(answer.status, &subjects, level, until).await;
             return Ok(WithLevel { answer, level_met });
         };
         let replies = done.replies.or_else(|| plain(transaction, done.status));
         Ok(WithLevel { answer: TransactionAnswer { replies, ..done }, level_met })
     }
 
-    /// Sends a write to the group of its shards; returns `None` if there are several groups, or none.
+    /// Sends a write to the group of its accounts and keys; returns `None` if there are several groups, or none.
     async fn write(
         &self,
-        shards: &BTreeSet<ShardId>,
+        subjects: &[Subject<'_>],
         write: &OneGroup,
         level: Level,
         until: Option<Instant>,
     ) -> Result<Option<(TransactionAnswer, bool)>, LevelError> {
         let router = &self.inner().router;
         let mut follower = Follower::new();
-        let (mut attempts, mut is_first) = (0, true);
+        let (mut attempts, mut is_first, mut has_looked) = (0, true, false);
         loop {
-            let (map, seen) = router.map();
-            let groups = owners(&map.map, shards);
-            let Some(group) = groups.first().copied() else { return Ok(None) };
+            let route = route(self.inner(), subjects.iter().copied());
+            let groups = used(&route, subjects.iter().copied());
+            let Some((group, shards)) = groups.first_key_value() else { return Ok(None) };
             if groups.len() > 1 {
-                // If a move has separated the shards meanwhile, the write continues at a stronger level.
+                // If a move has separated them meanwhile, the write continues at a stronger level.
                 if level != Level::Any || !is_first {
                     return Ok(None);
                 }
                 // A move may have brought them together.
-                if router.may_look() {
-                    within(until, router.refresh(seen, None)).await;
-                }
-                if router.map().1.epoch == seen.epoch {
+                if std::mem::replace(&mut has_looked, true) || !(router.has_guests() || router.may_look()) {
                     return Err(LevelError::SeveralGroups);
                 }
+                within(until, router.refresh(&route.routed, None)).await;
                 continue;
             }
             is_first = false;
-            let mut retries = RetryLoop::new(router, group, groups, until).routed_by(seen.epoch);
-            let ended = self.write_in(&mut retries, (group, shards), write, level).await;
+            let mut retries = RetryLoop::new(router, *group, BTreeSet::from([*group]), until).routed_by(&route.routed);
+            let ended = self.write_in(&mut retries, (*group, shards), write, level).await;
             attempts += retries.attempts();
             if let Some((done, level_met)) = ended {
                 return Ok(Some((TransactionAnswer { attempts, ..done }, level_met)));
             }
-            follower.follow(self.inner(), seen, retries.last(), until).await;
+            follower.follow(self.inner(), &route.routed, retries.last(), until).await;
         }
     }
 
@@ -345,38 +346,34 @@ impl Session {
         });
     }
 
-    /// Gets the positions of the owners of these shards after a write. Returns whether the level is met.
-    async fn see_after(
-        &self,
-        status: Status,
-        shards: &BTreeSet<ShardId>,
-        level: Level,
-        until: Option<Instant>,
-    ) -> bool {
+    /// Gets the positions of the owners of these accounts and keys after a write. Returns whether the level is met.
+    async fn see_after(&self, status: Status, subjects: &[Subject<'_>], level: Level, until: Option<Instant>) -> bool {
         match status {
             Status::Unavailable | Status::Unknown | Status::Denied => false,
-            _ => !status.is_final() || self.see(shards, level == Level::All, until).await.is_some(),
+            _ => !status.is_final() || self.see(subjects, level == Level::All, until).await.is_some(),
         }
     }
 
-    /// Gets the positions of the owners of these shards, and returns them. `None` unless all have responded, and, if
+    /// Gets the positions of the owners of these accounts and keys, and returns them. `None` unless all have responded, and, if
     /// requested, every replica has reached its group's position.
     ///
-    /// The map may be outdated: a replica at the current position of an earlier owner says that the shard has moved.
+    /// The map may be outdated: a replica at the current position of an earlier owner says that the data has moved.
     async fn see(
         &self,
-        shards: &BTreeSet<ShardId>,
+        subjects: &[Subject<'_>],
         everywhere: bool,
         until: Option<Instant>,
     ) -> Option<BTreeMap<GroupId, Slot>> {
         let (inner, mut follower) = (self.inner(), Follower::new());
         loop {
-            let (map, seen) = inner.router.map();
-            let groups = owners(&map.map, shards);
-            let map = &map.map;
-            let asked = groups.iter().map(|group| async move {
-                let (told, leader) = position(inner, *group, everywhere, Some(seen.epoch), until).await?;
-                self.saw(*group, told.slot, shards.iter().copied().filter(|shard| map.owner(*shard) == *group));
+            let (has_guests, before) = (inner.router.has_guests(), route(inner, subjects.iter().copied()));
+            let (groups, before) = (used(&before, subjects.iter().copied()), &before);
+            let asked = groups.iter().map(|(group, shards)| async move {
+                if everywhere && has_guests {
+                    confirm(inner, before, *group, until).await?;
+                }
+                let (told, leader) = position(inner, *group, everywhere, Some(&before.routed), until).await?;
+                self.saw(*group, told.slot, shards.iter().copied());
                 // The replicas of an earlier owner do not count.
                 if let Some(leader) = leader.filter(|_| everywhere && told.everywhere)
                     && within(until, inner.router.learn_from(leader)).await != Some(true)
@@ -385,10 +382,11 @@ impl Session {
                 }
                 if everywhere && !told.everywhere { Err(Miss::Over(Status::Unknown)) } else { Ok((*group, told.slot)) }
             });
+            let now = || used(&route(inner, subjects.iter().copied()), subjects.iter().copied());
             match join_all(asked).await.into_iter().collect() {
-                Ok(_) if everywhere && owners(&inner.router.map().0.map, shards) != groups => {}
+                Ok(_) if everywhere && (now() != groups || inner.router.has_guests() != has_guests) => {}
                 Ok(slots) => return Some(slots),
-                Err(miss) => follower.after(inner, seen, miss, until).await.ok()?,
+                Err(miss) => follower.after(inner, &before.routed, miss, until).await.ok()?,
             }
         }
     }
@@ -443,8 +441,8 @@ impl Session {
     /// Reads linearizably, and records the positions in the session.
     async fn query_leaders(&self, operations: &[Operation], until: Option<Instant>) -> Result<ReadAtLevel, ReadError> {
         let replies = crate::transaction::query(self.inner(), operations, until).await?;
-        let shards = shards_of(&self.inner().router.map().0.map, operations);
-        let slots = self.see(&shards, false, until).await.ok_or(Status::Unknown)?;
+        let subjects: Vec<Subject<'_>> = subjects_of(operations).collect();
+        let slots = self.see(&subjects, false, until).await.ok_or(Status::Unknown)?;
         Ok(ReadAtLevel { replies, slots, age: None, level_met: true })
     }
 
@@ -457,8 +455,8 @@ impl Session {
         let mut follower = Follower::new();
         loop {
             let mut read = self.query_leaders(operations, until).await?;
-            let (map, seen) = self.inner().router.map();
-            let shares = shares(&map.map, operations, &mut vec![None; operations.len()]);
+            let route = route(self.inner(), subjects_of(operations));
+            let shares = shares(&route, operations, &mut vec![None; operations.len()]);
             let slots = &read.slots;
             let asked = shares.iter().map(|(group, (_, share))| async move {
                 let after = slots.get(group).copied().ok_or(Miss::Moved(None))?;
@@ -467,7 +465,7 @@ impl Session {
             let told: Vec<_> = match join_all(asked).await.into_iter().collect() {
                 Ok(told) => told,
                 Err(miss) => {
-                    follower.after(self.inner(), seen, miss, until).await?;
+                    follower.after(self.inner(), &route.routed, miss, until).await?;
                     continue;
                 }
             };
@@ -491,14 +489,13 @@ impl Session {
         let mut follower = Follower::new();
         loop {
             let mut replies = vec![None; operations.len()];
-            let (map, seen) = self.inner().router.map();
-            let shares = shares(&map.map, operations, &mut replies);
-            let asked =
-                shares.iter().map(|(group, (_, share))| self.query_one(&map.map, *group, share, settled, until));
+            let route = route(self.inner(), subjects_of(operations));
+            let shares = shares(&route, operations, &mut replies);
+            let asked = shares.iter().map(|(group, (_, share))| self.query_one(&route, *group, share, settled, until));
             let told: Vec<_> = match join_all(asked).await.into_iter().collect() {
                 Ok(told) => told,
                 Err(miss) => {
-                    follower.after(self.inner(), seen, miss, until).await?;
+                    follower.after(self.inner(), &route.routed, miss, until).await?;
                     continue;
                 }
             };
@@ -522,23 +519,24 @@ impl Session {
     /// Reads the data of one group from one of its replicas, or finally from its leader, and records that in the session.
     async fn query_one(
         &self,
-        map: &ShardMap,
+        route: &Route,
         group: GroupId,
         share: &[Operation],
         settled: bool,
         until: Option<Instant>,
     ) -> Result<replicas::ReplicaAnswer, Miss> {
-        let (inner, shards) = (self.inner(), shards_of(map, share));
+        let (inner, routed) = (self.inner(), &route.routed);
+        let shards = used(route, subjects_of(share)).remove(&group).unwrap_or_default();
         let (mut after, before) = self.known(|token| {
             let has_moved = settled && shards.iter().any(|shard| token.needs_position(*shard, group));
             (if settled { token.slot(group) } else { Slot(0) }, has_moved.then(|| token.clone()))
         });
         if before.is_some() {
-            after = after.max(position(inner, group, false, Some(map.epoch), until).await?.0.slot);
+            after = after.max(position(inner, group, false, Some(routed), until).await?.0.slot);
         }
-        let Some(told) = replicas::any(inner, (group, map.epoch), share, (after, settled), until).await? else {
+        let Some(told) = replicas::any(inner, (group, routed), share, (after, settled), until).await? else {
             let replies = crate::transaction::query(inner, share, until).await?;
-            let slot = position(inner, group, false, Some(map.epoch), until).await?.0.slot;
+            let slot = position(inner, group, false, Some(routed), until).await?.0.slot;
             self.saw(group, slot, shards);
             return Ok(replicas::ReplicaAnswer { replies, slot, age: None });
         };
@@ -550,15 +548,32 @@ impl Session {
     }
 }
 
-fn owners(map: &ShardMap, shards: &BTreeSet<ShardId>) -> BTreeSet<GroupId> {
-    shards.iter().map(|shard| map.owner(*shard)).collect()
+/// The groups of some accounts and keys, each with the shards by which a token names those that it has.
+fn used<'a>(route: &Route, subjects: impl Iterator<Item = Subject<'a>>) -> BTreeMap<GroupId, BTreeSet<ShardId>> {
+    let mut groups: BTreeMap<GroupId, BTreeSet<ShardId>> = BTreeMap::new();
+    for subject in subjects {
+        let shard = match subject {
+            Subject::Account(account) => route.shards().shard_of(account),
+            Subject::Key(key) => Some(route.shards().shard_of_key(key)),
+        };
+        if let Some((group, shard)) = route.owner(subject).zip(shard) {
+            groups.entry(group).or_default().insert(shard);
+        }
+    }
+    groups
 }
 
-/// The shards that reads use.
-fn shards_of(map: &ShardMap, reads: &[Operation]) -> BTreeSet<ShardId> {
-    let shard = |read: &Operation| match read.subjects()[0]? {
-        Subject::Account(account) => map.shard_of(account),
-        Subject::Key(key) => Some(map.shard_of_key(key)),
-    };
-    reads.iter().filter_map(shard).collect()
+/// Checks that a group has the accounts that a route expects there. A coordinator finds a moved partner by itself, so even a write
+/// that has committed does not prove that.
+async fn confirm(inner: &Inner, route: &Route, group: GroupId, until: Option<Instant>) -> Result<(), Miss> {
+    let own = route.routed.accounts.iter().filter(|account| route.owner_of(**account) == Some(group));
+    let reads: Vec<Operation> = own.map(|account| Operation::Read(*account)).collect();
+    for reads in reads.chunks(OPERATIONS_LIMIT) {
+        match ask(inner, group, reads, (false, &route.routed), until).await {
+            // A user who may not read them has to rely on the nodes' guest lists.
+            Err(Miss::Over(Status::Denied)) => _ = within(until, inner.router.refresh(&route.routed, None)).await,
+            read => _ = read?,
+        }
+    }
+    Ok(())
 }

@@ -34,10 +34,10 @@ pub(crate) async fn ask<T>(
     let mut follower = Follower::new();
     let mut attempts = 0;
     loop {
-        let (map, seen) = inner.router.map();
-        let Some(group) = map.map.owner_of(account) else { return Asked { result: None, attempts } };
-        let epoch = map.map.epoch;
-        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
+        let route = inner.router.route([account]);
+        let Some(group) = route.owner_of(account) else { return Asked { result: None, attempts } };
+        let (routed, epoch) = (&route.routed, route.routed.seen.epoch);
+        let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(routed);
         let moved = loop {
             match retries.answer(&|remaining| call(remaining, epoch)).await {
                 AttemptResult::Answer(response) => match accept(response) {
@@ -58,7 +58,7 @@ pub(crate) async fn ask<T>(
             }
         };
         attempts += retries.attempts();
-        follower.follow(inner, seen, moved, deadline).await;
+        follower.follow(inner, routed, moved, deadline).await;
     }
 }
 

@@ -14,15 +14,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use drachma_protocol::ids::{Epoch, GroupId, TransferId};
+use drachma_protocol::ids::{AccountId, GroupId, TransferId};
 use drachma_protocol::message::client::{
     Call, Found, QueryCall, QueryDone, Response, TransactionDone, TransactionItem, Why,
 };
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{
-    List, ListOf, Listed, ListedRows, OPERATIONS_LIMIT, Operation, Outcome, Reason, Reply, Transaction, TransferResult,
+    List, ListOf, Listed, ListedRows, OPERATIONS_LIMIT, Operation, Outcome, Reason, Reply, Subject, Transaction,
+    TransferResult,
 };
-use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::codec::{Encode, Nothing, to_vec};
 use drachma_protocol::wire::frame::LIMIT_CLIENT;
 use tokio::time::Instant;
@@ -33,6 +33,7 @@ use crate::batcher::{Batchable, Batcher, Lane, together};
 use crate::maps;
 use crate::moves::{Follower, Miss};
 use crate::request::{AttemptResult, RetryLoop};
+use crate::route::{Route, Routed};
 use crate::single::wrong_answer;
 use crate::{Inner, Status, TransactionAnswer};
 
@@ -41,9 +42,9 @@ pub(crate) const ENVELOPE_BYTES: usize = 1024;
 /// Maximum number of optimistic attempts before a read across groups takes locks.
 const TRIES: u32 = 3;
 
-/// A small encoded transaction.
+/// A small encoded transaction, with its accounts.
 #[derive(Clone, PartialEq)]
-pub(crate) struct Small(Bytes);
+pub(crate) struct Small(Bytes, Vec<AccountId>);
 
 /// Maximum encoded size of a transaction that is combined with others. Such a transaction cannot exceed the limit of
 /// operations.
@@ -64,6 +65,10 @@ impl Batchable for Small {
 
     fn kind(_: Lane) -> CommandKind {
         CommandKind::TransactionsAtOnce
+    }
+
+    fn accounts(&self) -> impl Iterator<Item = AccountId> {
+        self.1.iter().copied()
     }
 
     fn batcher(inner: &Inner) -> &Batcher<Small> {
@@ -107,9 +112,9 @@ pub(crate) async fn transact(
     // A malformed one would invalidate the whole command.
     if body.len() <= SMALL
         && transaction.fault().is_none()
-        && let Some((group, epoch)) = only_group(&inner.router.map().0.map, transaction)
+        && let Some((group, Routed { seen, accounts })) = only_group(inner, transaction)
     {
-        match together(inner, (Lane::within(group), epoch), Small(body.clone()), deadline).await {
+        match together(inner, (Lane::within(group), seen), Small(body.clone(), accounts), deadline).await {
             (Some(done), _) => {
                 let replies = done.replies.or_else(|| plain(transaction, done.status));
                 return TransactionAnswer { replies, ..done };
@@ -122,10 +127,22 @@ pub(crate) async fn transact(
     TransactionAnswer { attempts: done.attempts + sent, ..done }
 }
 
-/// The group that owns all data of a transaction, if there is one, and the map's epoch.
-fn only_group(map: &ShardMap, transaction: &Transaction) -> Option<(GroupId, Epoch)> {
-    let group = map.owner_of(transaction.txn(map).first).filter(|_| !transaction.participants(map).are_several())?;
-    Some((group, map.epoch))
+/// Routes a request with these accounts and keys.
+pub(crate) fn route<'a>(inner: &Inner, subjects: impl Iterator<Item = Subject<'a>>) -> Route {
+    inner.router.route(subjects.filter_map(Subject::account))
+}
+
+/// The account or key of each read.
+pub(crate) fn subjects_of(reads: &[Operation]) -> impl Iterator<Item = Subject<'_>> {
+    reads.iter().filter_map(|read| read.subjects()[0])
+}
+
+/// The group that owns all data of a transaction, if there is one.
+fn only_group(inner: &Inner, transaction: &Transaction) -> Option<(GroupId, Routed)> {
+    let route = route(inner, transaction.subjects());
+    let group = route.owner(transaction.subjects().next()?)?;
+    let is_alone = transaction.subjects().filter_map(|subject| route.owner(subject)).all(|other| other == group);
+    is_alone.then_some((group, route.routed))
 }
 
 async fn alone(inner: &Inner, transaction: &Transaction, body: Bytes, deadline: Option<Instant>) -> TransactionAnswer {
@@ -136,16 +153,17 @@ async fn alone(inner: &Inner, transaction: &Transaction, body: Bytes, deadline: 
     let mut follower = Follower::new();
     let mut attempts = 0;
     loop {
-        let (map, seen) = inner.router.map();
-        let txn = transaction.txn(&map.map);
-        let Some(group) = map.map.owner_of(txn.first) else { return TransactionAnswer::unsent(Reason::NoSuchAccount) };
-        let needed: BTreeSet<GroupId> = transaction.participants(&map.map).groups().collect();
+        let route = route(inner, transaction.subjects());
+        let first = transaction.txn(route.shards()).first;
+        let Some(group) = route.owner_of(first) else { return TransactionAnswer::unsent(Reason::NoSuchAccount) };
+        let needed: BTreeSet<GroupId> =
+            transaction.subjects().filter_map(|it| route.owner(it)).chain([group]).collect();
         let kind = if needed.len() > 1 { CommandKind::TransactOver } else { CommandKind::Transaction };
-        let (session, epoch, count) = (None, map.map.epoch, 1);
+        let (session, epoch, count) = (None, route.routed.seen.epoch, 1);
         let call = |deadline| {
             Call::Command(ClientCommand { kind, session, sequence, deadline, epoch, count, body: body.clone() })
         };
-        let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(epoch);
+        let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(&route.routed);
         let ended = settle(&mut retries, group, &call).await;
         attempts += retries.attempts();
         match ended {
@@ -153,7 +171,7 @@ async fn alone(inner: &Inner, transaction: &Transaction, body: Bytes, deadline: 
                 let replies = transacted.replies.or_else(|| plain(transaction, transacted.status));
                 return TransactionAnswer { attempts, replies, ..transacted };
             }
-            None => follower.follow(inner, seen, retries.last(), deadline).await,
+            None => follower.follow(inner, &route.routed, retries.last(), deadline).await,
         }
     }
 }
@@ -219,10 +237,10 @@ impl TransactionAnswer {
 pub(crate) type Shares = BTreeMap<GroupId, (Vec<usize>, Vec<Operation>)>;
 
 /// Splits reads by owner. Accounts without an owner do not exist, and get their reply here.
-pub(crate) fn shares(map: &ShardMap, operations: &[Operation], replies: &mut [Option<Reply>]) -> Shares {
+pub(crate) fn shares(route: &Route, operations: &[Operation], replies: &mut [Option<Reply>]) -> Shares {
     let mut shares = Shares::new();
     for (index, operation) in operations.iter().enumerate() {
-        let owner = operation.subjects()[0].and_then(|subject| subject.owner(map));
+        let owner = operation.subjects()[0].and_then(|subject| route.owner(subject));
         match owner {
             Some(group) => {
                 let share = shares.entry(group).or_default();
@@ -243,11 +261,11 @@ pub(crate) async fn query(
 ) -> Result<Vec<Reply>, Status> {
     let mut follower = Follower::new();
     loop {
-        let (map, seen) = inner.router.map();
-        match unlocked(inner, &map.map, operations, deadline).await {
+        let route = route(inner, subjects_of(operations));
+        match unlocked(inner, &route, operations, deadline).await {
             Ok(Some(replies)) => return Ok(replies),
             Ok(None) => return locked(inner, operations, deadline).await,
-            Err(miss) => follower.after(inner, seen, miss, deadline).await?,
+            Err(miss) => follower.after(inner, &route.routed, miss, deadline).await?,
         }
     }
 }
@@ -255,15 +273,15 @@ pub(crate) async fn query(
 /// Reads without a transaction; returns `None` if some of the data is in doubt, or keeps changing.
 async fn unlocked(
     inner: &Inner,
-    map: &ShardMap,
+    route: &Route,
     operations: &[Operation],
     deadline: Option<Instant>,
 ) -> Result<Option<Vec<Reply>>, Miss> {
     let mut replies = vec![None; operations.len()];
-    let shares = shares(map, operations, &mut replies);
-    let epoch = map.epoch;
+    let shares = shares(route, operations, &mut replies);
+    let routed = &route.routed;
     let read = async |confirmed: bool| -> Result<Option<Vec<Vec<Found>>>, Miss> {
-        let asked = shares.iter().map(|(group, (_, share))| ask(inner, *group, share, (confirmed, epoch), deadline));
+        let asked = shares.iter().map(|(group, (_, share))| ask(inner, *group, share, (confirmed, routed), deadline));
         join_all(asked).await.into_iter().collect()
     };
     let mut before = if shares.len() > 1 { read(false).await? } else { None };
@@ -284,14 +302,15 @@ async fn unlocked(
 }
 
 /// Reads the data of one group; returns `None` if some of it is in doubt.
-async fn ask(
+pub(crate) async fn ask(
     inner: &Inner,
     group: GroupId,
     share: &[Operation],
-    (confirmed, epoch): (bool, Epoch),
+    (confirmed, routed): (bool, &Routed),
     deadline: Option<Instant>,
 ) -> Result<Option<Vec<Found>>, Miss> {
-    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
+    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(routed);
+    let epoch = routed.seen.epoch;
     let call = |deadline| Call::Query(QueryCall { operations: share.to_vec(), confirmed, deadline, epoch });
     loop {
         match retries.answer(&call).await {
@@ -317,9 +336,9 @@ pub(crate) async fn list(
 ) -> Result<Listed, Status> {
     let mut follower = Follower::new();
     loop {
-        let (map, seen) = inner.router.map();
-        let group = list.of.account().and_then(|account| map.map.owner_of(account)).unwrap_or(group);
-        if maps::is_gone(&map, group) {
+        let route = inner.router.route(list.of.account());
+        let group = list.of.account().and_then(|account| route.owner_of(account)).unwrap_or(group);
+        if maps::is_gone(&route.map, group) {
             let rows = match list.of {
                 _ if list.of.account().is_some() => return Err(Status::Rejected(Reason::NoSuchAccount)),
                 ListOf::Id(_) => ListedRows::Recorded(Vec::new()),
@@ -327,20 +346,21 @@ pub(crate) async fn list(
             };
             return Ok(Listed { rows, next: None, by: Vec::new() });
         }
-        match list_in(inner, (group, seen.epoch), list.clone(), deadline).await {
+        match list_in(inner, (group, &route.routed), list.clone(), deadline).await {
             Ok(listed) => return Ok(listed),
-            Err(miss) => follower.after(inner, seen, miss, deadline).await?,
+            Err(miss) => follower.after(inner, &route.routed, miss, deadline).await?,
         }
     }
 }
 
 async fn list_in(
     inner: &Inner,
-    (group, epoch): (GroupId, Epoch),
+    (group, routed): (GroupId, &Routed),
     list: List,
     deadline: Option<Instant>,
 ) -> Result<Listed, Miss> {
-    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(epoch);
+    let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(routed);
+    let epoch = routed.seen.epoch;
     let operations = vec![Operation::List(list)];
     let call = |deadline| Call::Query(QueryCall { operations: operations.clone(), confirmed: true, deadline, epoch });
     loop {

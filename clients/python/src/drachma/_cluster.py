@@ -7,7 +7,7 @@ import contextlib
 import functools
 import random
 import weakref
-from collections.abc import Awaitable, Callable, Container, Iterable
+from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
@@ -27,7 +27,7 @@ from ._errors import (
     Unknown,
 )
 from ._messages import NO_GROUP, MapCall, MapDone, Refused, Welcome, Why
-from ._routing import Routes
+from ._routing import LOCATE_LIMIT, Routes
 
 FIRST_PAUSE = 0.002
 LONGEST_PAUSE = 0.2
@@ -180,6 +180,7 @@ class _Ask:
     group: int
     call_of: CallOf
     deadline: Deadline
+    accounts: Sequence[int]
     pending: dict[asyncio.Future[Any], int] = field(default_factory=dict)
     # When each node was last sent a copy.
     sent: dict[int, float] = field(default_factory=dict)
@@ -198,8 +199,10 @@ class Changed:
     """A refusal after which the request must be changed."""
 
     why: Why
-    # `None` if no node has refused it: the group is closed, or does not respond and has lost a shard.
+    # `None` if no node has refused it: the group is closed, or does not respond and has lost the request's data.
     node: int | None
+    # The accounts of the request.
+    accounts: Sequence[int] = ()
 
 
 class Cluster:
@@ -226,6 +229,8 @@ class Cluster:
         self._silent: set[int] = set()
         # For each group, the epoch of the first map without the shard that it lost last.
         self._losses: dict[int, int] = {}
+        # Accounts that the next look for changes locates.
+        self._wanted: set[int] = set()
         self._looking: asyncio.Future[None] | None = None
         self._next_look = 0.0
         self._routine: asyncio.TimerHandle | None = None
@@ -310,19 +315,34 @@ class Cluster:
             raise DrachmaError("not connected")
         return self._routes
 
-    async def _refresh(self, node: int) -> bool:
-        """Merges the map of a node into the known one; returns whether the node has responded."""
+    async def _refresh(self, node: int, accounts: Iterable[int] = ()) -> bool:
+        """Merges the map of a node into the known one, and locates accounts; returns whether the node has responded."""
+        asked = tuple(dict.fromkeys(accounts))[:LOCATE_LIMIT]
         link = self._links.get(node)
         if link is None:
             return False
         try:
             connection = await link.open(self.cluster)
-            done = await asyncio.wait_for(connection.send(NO_GROUP, MapCall(self._map.epoch)), FIRST_SILENCE)
+            done = await asyncio.wait_for(connection.send(NO_GROUP, MapCall(self._map.epoch, asked)), FIRST_SILENCE)
         except (ConnectionLost, asyncio.TimeoutError):
             return False
         if isinstance(done, MapDone):
             self._take_map(done)
+            if done.map.layout == self._map.map.layout and len(done.map.terms) == self._map.shards:
+                self._map.locations.learn(asked, done)
         return isinstance(done, MapDone)
+
+    async def _locate(self, accounts: Sequence[int], deadline: Deadline) -> None:
+        """Asks any node which of these accounts have moved, if any account is known to have."""
+
+        async def ask(node: int) -> object:
+            return await self._refresh(node, accounts) or None
+
+        if accounts and self._map.has_guests:
+            nodes = sorted(self._map.addresses, key=lambda node: node in self._silent or self._links[node].failed)
+            asked = race([functools.partial(ask, node) for node in nodes], self._hedging.delay)
+            with contextlib.suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(asked, deadline.left())
 
     def _plan_refresh(self) -> None:
         """Plans the next routine refresh of the map. The timer does not keep the client alive."""
@@ -336,18 +356,26 @@ class Cluster:
 
         self._routine = asyncio.get_running_loop().call_later(REFRESH_EVERY, refresh)
 
-    def _look_for_changes(self, first: Container[int] = (), last: Container[int] = ()) -> None:
-        """Asks the nodes in turn for a map, in the background, unless that was done lately."""
+    def _look_for_changes(
+        self, first: Container[int] = (), last: Container[int] = (), accounts: Iterable[int] = ()
+    ) -> None:
+        """Asks the nodes in turn for a map, in the background, unless that was done lately.
+
+        This look or a later one locates the `accounts`.
+        """
+        if self._map.has_guests:
+            self._wanted.update(accounts)
         now = asyncio.get_running_loop().time()
         if now < self._next_look or not (self._looking is None or self._looking.done()):
             return
         self._next_look = now + LOOK_EVERY
+        wanted = [self._wanted.pop() for _ in range(min(len(self._wanted), LOCATE_LIMIT))]
         addresses = self._map.addresses
         nodes = random.sample(list(addresses), len(addresses))
         nodes.sort(key=lambda node: (node in last, node in self._silent or self._links[node].failed, node not in first))
 
         async def ask(node: int) -> object:
-            return await self._refresh(node) or None
+            return await self._refresh(node, wanted) or None
 
         async def ask_at(address: str) -> object:
             return await self._try_at(address, FIRST_SILENCE, {})
@@ -379,14 +407,17 @@ class Cluster:
             raise ConnectionLost(f"the address of node {node} is not known yet")
         return await self._links[node].open(self.cluster)
 
-    async def _ask(self, group: int, call_of: CallOf, deadline: Deadline, routed: int | None = None) -> Any:
+    async def _ask(
+        self, group: int, call_of: CallOf, deadline: Deadline, routed: int | None = None, accounts: Sequence[int] = ()
+    ) -> Any:
         """Tries the nodes of a group until one of them responds.
 
         Returns the response, or `Changed`; raises `Unavailable` or `Unknown` at the deadline. `routed` is the epoch of
-        the map by which the group was chosen; by default the present one.
+        the map by which the group was chosen; by default the present one. `accounts` are those of the request.
         """
         routed = self._map.epoch if routed is None else routed
-        ask = _Ask(group, call_of, deadline, look=self._hedging.delay)
+        ask = _Ask(group, call_of, deadline, accounts, look=self._hedging.delay)
+        hosts = self._map.locations.hosts(accounts)
         try:
             while True:
                 answer = await self._round(ask)
@@ -394,10 +425,11 @@ class Cluster:
                     return answer
                 if not ask.pending:
                     self._check_identity(group)
-                # A group that is down cannot say that a shard has left it.
-                if self._losses.get(group, 0) > routed or self._map.is_gone(group):
+                # A group that is down cannot say that a shard or an account has left it.
+                has_lost = self._losses.get(group, 0) > routed or self._map.locations.hosts(accounts) != hosts
+                if has_lost or self._map.is_gone(group):
                     return Changed(Why.MOVED, None)
-                self._look_for_changes(last=self._map.groups.get(group, ()))
+                self._look_for_changes(last=self._map.groups.get(group, ()), accounts=accounts)
                 pause = ask.backoff.next()
                 if ask.pending:
                     pause = max(pause, ask.look)
@@ -569,5 +601,5 @@ class Cluster:
             raise InvalidRequest("the node refused the request as malformed; does it run another version?")
         if answer.why in TO_CHANGE:
             self._hints[ask.group] = node
-            return Changed(answer.why, node)
+            return Changed(answer.why, node, ask.accounts)
         return answer

@@ -131,6 +131,20 @@ class MovedAway(Exception):
         self.group = group
 
 
+@dataclass(frozen=True)
+class Route:
+    """The group of a batch, its accounts, and their stamp when the group was chosen."""
+
+    group: int
+    accounts: list[int]
+    stamp: tuple[int, dict[int, int]]
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of the map by which the group was chosen."""
+        return self.stamp[0]
+
+
 class Ledger(Cluster):
     """The calls for accounts and transfers."""
 
@@ -151,32 +165,41 @@ class Ledger(Cluster):
 
     async def _changed(self, change: Changed, group: int, deadline: Deadline, backoff: Backoff) -> None:
         """Fetches the map after `Moved`. Pauses if it has no news, to avoid a busy loop."""
-        if change.node is not None and not await self._has_news(change.node):
+        if change.node is not None and not await self._has_news(change.node, change.accounts):
             if deadline.passed:
                 raise self._not_final(group)
             await backoff.wait(deadline)
 
-    async def _has_news(self, node: int | None) -> bool:
-        """Fetches the map from a node; returns whether the known one has changed meanwhile."""
-        epoch = self._map.epoch
+    async def _has_news(self, node: int | None, accounts: Sequence[int]) -> bool:
+        """Asks a node for the map and for some accounts; returns whether they may be elsewhere than known before."""
+        stamp = self._map.stamp(accounts)
         if node is not None:
-            await self._refresh(node)
-        return self._map.epoch != epoch
+            await self._refresh(node, accounts)
+        if self._map.stamp(accounts) == stamp and self._map.has_guests:
+            # A node that is cut off from an account's new group never gets its guest list.
+            self._look_for_changes(last=[node] if node else [], accounts=accounts)
+        return self._map.stamp(accounts) != stamp
 
-    async def _before_retry(self, group: int, has_moved: bool, deadline: Deadline, backoff: Backoff) -> None:
-        """Pauses after results that are not final, unless they lead to a newer map."""
-        if not (has_moved and await self._has_news(self._hints.get(group))):
+    async def _before_retry(
+        self, group: int, moved: Sequence[int] | None, deadline: Deadline, backoff: Backoff
+    ) -> None:
+        """Pauses after results that are not final, unless there is news of a move.
+
+        `moved` are the accounts of the requests with the result `MOVED`; `None` if there is no such request.
+        """
+        if moved is None or not await self._has_news(self._hints.get(group), moved):
             await backoff.wait(deadline)
 
     async def _position(
-        self, group: int, everywhere: bool, deadline: Deadline, routed: int | None = None
+        self, group: int, everywhere: bool, deadline: Deadline, routed: int | None = None, accounts: Sequence[int] = ()
     ) -> PositionDone:
         """The position of a group, which includes everything acknowledged before.
 
-        Raises `MovedAway` if the group is down and has lost a shard since the map with the epoch `routed`.
+        Raises `MovedAway` if the group is down and has lost a shard since the map with the epoch `routed`, or one of
+        the `accounts`.
         """
         epoch = self._map.epoch
-        answer = await self._ask(group, lambda span: PositionCall(everywhere, span, epoch), deadline, routed)
+        answer = await self._ask(group, lambda span: PositionCall(everywhere, span, epoch), deadline, routed, accounts)
         if isinstance(answer, Changed):
             raise MovedAway(answer, group)
         if not isinstance(answer, PositionDone):
@@ -265,7 +288,6 @@ class Ledger(Cluster):
         self, todo: dict[int, Transfer], results: dict[int, Result], deadline: Deadline, backoff: Backoff
     ) -> None:
         """Splits transfers by group and kind, and sends every part until all of it is final."""
-        epoch = self._map.epoch
         parts: dict[tuple[int, CommandKind], list[int]] = defaultdict(list)
         for place, transfer in todo.items():
             group = self._map.group_of_account(transfer.debit)
@@ -275,34 +297,39 @@ class Ledger(Cluster):
             other = self._map.group_of_account(transfer.credit)
             kind = CommandKind.TRANSFERS if other in (None, group) else CommandKind.TRANSACT
             parts[group, kind].append(place)
-        await all_of(
-            self._batch(kind, (group, epoch), {place: todo[place] for place in chunk}, results, deadline, backoff)
-            for (group, kind), places in parts.items()
-            for chunk in _chunks(places)
-        )
+        batches = []
+        for (group, kind), places in parts.items():
+            for chunk in _chunks(places):
+                part = {place: todo[place] for place in chunk}
+                route = self._route(group, [one for it in part.values() for one in (it.debit, it.credit)])
+                batches.append(self._batch(kind, route, part, results, deadline, backoff))
+        await all_of(batches)
+
+    def _route(self, group: int, accounts: list[int]) -> Route:
+        return Route(group, accounts, self._map.stamp(accounts))
 
     async def _batch(
         self,
         kind: CommandKind,
-        route: tuple[int, int],
+        route: Route,
         todo: dict[int, Transfer],
         results: dict[int, Result],
         deadline: Deadline,
         backoff: Backoff,
     ) -> None:
-        """Sends commands until everything is final; splits the rest again if there is a newer map."""
-        group, epoch = route
-        while todo and epoch == self._map.epoch:
+        """Sends commands until everything is final; splits the rest again after news of a move."""
+        group, epoch = route.group, route.epoch
+        while todo and route.stamp == self._map.stamp(route.accounts):
             body = encode(tuple[Transfer, ...], todo.values())
             command = Command(kind, None, next(self._sequence), epoch, len(todo), body)
             try:
-                answer = await self._ask(group, command.call, deadline)
+                answer = await self._ask(group, command.call, deadline, epoch, route.accounts)
                 if isinstance(answer, Changed):
                     await self._changed(answer, group, deadline, backoff)
                     continue
                 todo = self._take(answer, todo, results)
                 if todo:
-                    await self._after_items(answer, group, deadline, backoff)
+                    await self._after_items(answer, route, deadline, backoff)
             except (Denied, NotFinal) as error:
                 for place, transfer in todo.items():
                     results[place] = Result(transfer.id, error)
@@ -329,10 +356,10 @@ class Ledger(Cluster):
                 results[place] = result
         return left
 
-    async def _after_items(self, answer: TransfersDone, group: int, deadline: Deadline, backoff: Backoff) -> None:
+    async def _after_items(self, answer: TransfersDone, route: Route, deadline: Deadline, backoff: Backoff) -> None:
         """What to do between two attempts of items that are not final."""
         words = {item.result for item in answer.items}
-        await self._before_retry(group, NotYet.MOVED in words, deadline, backoff)
+        await self._before_retry(route.group, route.accounts if NotYet.MOVED in words else None, deadline, backoff)
         if deadline.passed:
             raise (
                 Unavailable("a group could not be reached")
@@ -353,7 +380,6 @@ class Ledger(Cluster):
     async def _create(
         self, todo: dict[int, NewAccount], results: dict[int, CreateResult], deadline: Deadline, backoff: Backoff
     ) -> None:
-        epoch = self._map.epoch
         parts: dict[int, list[int]] = defaultdict(list)
         for place, account in todo.items():
             group = self._map.group_of_account(account.id)
@@ -361,23 +387,25 @@ class Ledger(Cluster):
                 results[place] = CreateResult.MOVED
             else:
                 parts[group].append(place)
-        await all_of(
-            self._create_in((group, epoch), {place: todo[place] for place in chunk}, results, deadline, backoff)
-            for group, places in parts.items()
-            for chunk in _chunks(places)
-        )
+        commands = []
+        for group, places in parts.items():
+            for chunk in _chunks(places):
+                part = {place: todo[place] for place in chunk}
+                route = self._route(group, [account.id for account in part.values()])
+                commands.append(self._create_in(route, part, results, deadline, backoff))
+        await all_of(commands)
 
     async def _create_in(
         self,
-        route: tuple[int, int],
+        route: Route,
         todo: dict[int, NewAccount],
         results: dict[int, CreateResult],
         deadline: Deadline,
         backoff: Backoff,
     ) -> None:
-        """Sends commands until no account is `MOVED`; splits the rest again if there is a newer map."""
-        group, epoch = route
-        while todo and epoch == self._map.epoch:
+        """Sends commands until no account is `MOVED`; splits the rest again after news of a move."""
+        group = route.group
+        while todo and route.stamp == self._map.stamp(route.accounts):
             answer = await self._send_accounts(route, todo, deadline)
             if isinstance(answer, Changed):
                 if answer.why is Why.MOVED:
@@ -392,13 +420,13 @@ class Ledger(Cluster):
             results.update(zip(todo, answer.results, strict=True))
             todo = {place: account for place, account in todo.items() if results[place] is CreateResult.MOVED}
             if todo:
-                await self._before_retry(group, True, deadline, backoff)
+                await self._before_retry(group, route.accounts, deadline, backoff)
         if todo:
             await self._create(todo, results, deadline, backoff)
 
-    async def _send_accounts(self, route: tuple[int, int], todo: dict[int, NewAccount], deadline: Deadline) -> Any:
+    async def _send_accounts(self, route: Route, todo: dict[int, NewAccount], deadline: Deadline) -> Any:
         """Sends one command in this client's session."""
-        group, epoch = route
+        group, epoch = route.group, route.epoch
         body = encode(tuple[NewAccount, ...], todo.values())
         async with self._creating:
             session = await self._session(route, deadline)
@@ -407,18 +435,18 @@ class Ledger(Cluster):
             command = Command(
                 CommandKind.CREATE_ACCOUNTS, session, next(self._session_sequence), epoch, len(todo), body
             )
-            answer = await self._ask(group, command.call, deadline, epoch)
+            answer = await self._ask(group, command.call, deadline, epoch, route.accounts)
         if isinstance(answer, Changed) and answer.why is Why.UNKNOWN_SESSION and self._sessions.get(group) == session:
             del self._sessions[group]
         return answer
 
-    async def _session(self, route: tuple[int, int], deadline: Deadline) -> Session | Changed:
+    async def _session(self, route: Route, deadline: Deadline) -> Session | Changed:
         """This client's session in a group, registered on first use."""
-        group, epoch = route
+        group, epoch = route.group, route.epoch
         async with self._registering[group]:
             if group not in self._sessions:
                 command = Command(CommandKind.REGISTER, None, 0, epoch, 1, encode(SessionId, self._session_id))
-                answer = await self._ask(group, command.call, deadline, epoch)
+                answer = await self._ask(group, command.call, deadline, epoch, route.accounts)
                 if isinstance(answer, Changed):
                     return answer
                 if not isinstance(answer, Session):
@@ -438,7 +466,7 @@ class Ledger(Cluster):
             group = self._map.group_of_account(account)
             if group is None:
                 return None
-            answer = await self._ask(group, _read_of(account, self._map.epoch), deadline)
+            answer = await self._ask(group, _read_of(account, self._map.epoch), deadline, accounts=[account])
             if isinstance(answer, ReadDone):
                 return answer.account
             if not isinstance(answer, Changed):
@@ -458,7 +486,7 @@ class Ledger(Cluster):
             group = self._map.group_of_account(txn.first)
             if group is None:
                 raise InvalidRequest("that account is outside all ranges, so no id can exist there")
-            answer = await self._ask(group, lambda span: kind(txn, span), deadline)
+            answer = await self._ask(group, lambda span: kind(txn, span), deadline, accounts=[txn.first])
             if isinstance(answer, OutcomeDone):
                 return answer.outcome
             if not isinstance(answer, Changed):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import random
 from collections.abc import Iterable, Sequence
@@ -29,7 +30,23 @@ from ._messages import (
 )
 from ._model import Account, Got, Nothing, Reason, Transaction, Transfer
 from ._phases import Phases
-from ._store import Committed, Condition, Done, Operation, Read, Reply, Whole, expect, shards_of, things_of
+from ._store import (
+    ROWS,
+    Committed,
+    Condition,
+    Done,
+    Operation,
+    Read,
+    Reply,
+    Thing,
+    Whole,
+    accounts_of,
+    accounts_read,
+    by_group,
+    expect,
+    shards_of,
+    things_of,
+)
 
 TOKEN = "drachma-session-1:"
 # How long a replica may take before the next one is tried.
@@ -69,14 +86,14 @@ class Session:
         body = TokenBody(0, ()) if token is None else _body_of(token, client.cluster)
         self._slots = {one.group: one.slot for one in body.slots}
         # The groups in which it has used each shard. A position says nothing about a shard that was used elsewhere: a
-        # lagging replica may still have it from before it moved there.
+        # lagging replica may still have it from before it moved there. An account is named by its birth shard.
         self._shards: dict[int, set[int]] = {}
         for one in body.shards:
             self._shards.setdefault(one.shard, set()).add(one.group)
 
     @property
     def token(self) -> str:
-        """What the session has written and read, as text. It stays valid when shards move."""
+        """What the session has written and read, as text. It stays valid when shards or accounts move."""
         slots = tuple(GroupSlot(group, slot) for group, slot in sorted(self._slots.items()))
         pairs = sorted((shard, group) for shard, groups in self._shards.items() for group in groups)
         shards = tuple(ShardGroup(shard, group) for shard, group in pairs)
@@ -136,33 +153,58 @@ class Session:
         if done.accepted:
             return done, True
         # Several groups: each reports its position, which includes this write.
-        return done, await self._see(shards, level is Level.ALL, deadline)
+        return done, await self._see(whole.things, level is Level.ALL, deadline)
 
-    async def _see(self, shards: set[int], everywhere: bool, deadline: Deadline) -> bool:
-        """Gets the positions of the owners of these shards; returns whether the level is met.
+    async def _see(self, things: Sequence[Thing], everywhere: bool, deadline: Deadline) -> bool:
+        """Gets the positions of the owners of these accounts and keys; returns whether the level is met.
 
-        The map may be outdated: a replica at the current position of an earlier owner says that the shard has moved.
+        The map may be outdated: a replica at the current position of an earlier owner says that the data has moved.
         """
-        client = self._client
+        client, accounts, backoff = self._client, accounts_of(things), Backoff.of_moves()
 
-        async def see(group: int, own: set[int], epoch: int) -> bool:
+        async def see(group: int, own: list[Thing], epoch: int, has_guests: bool) -> bool | MovedAway:
             try:
-                done = await client._position(group, everywhere, deadline, epoch)
-                self._saw(group, done.slot, own)
+                if everywhere and has_guests:
+                    await self._confirm(group, accounts_of(own), deadline)
+                done = await client._position(group, everywhere, deadline, epoch, accounts_of(own))
+                self._saw(group, done.slot, shards_of(client._map, own))
                 if everywhere and done.everywhere:
                     # The replicas of an earlier owner do not count.
                     await client._learn(group, deadline)
-            except (NotFinal, MovedAway):
+            except NotFinal:
                 return False
+            except MovedAway as moved:
+                return moved
             return done.everywhere or not everywhere
 
-        while True:
-            groups, epoch = client._map.by_group(shards), client._map.epoch
-            met = all(await asyncio.gather(*(see(group, own, epoch) for group, own in groups.items())))
-            if met and (not everywhere or client._map.by_group(shards) == groups):
+        while not deadline.passed:
+            known, stamp = client._map, client._map.stamp(accounts)
+            groups = by_group(known, things)
+            seen = await asyncio.gather(
+                *(see(group, own, known.epoch, known.has_guests) for group, own in groups.items())
+            )
+            is_same = by_group(client._map, things) == groups and client._map.has_guests == known.has_guests
+            if all(one is True for one in seen) and (is_same or not everywhere):
                 return True
-            if deadline.passed or client._map.epoch == epoch:
-                return False
+            moved = next((one for one in seen if isinstance(one, MovedAway)), None)
+            if moved is not None:
+                with contextlib.suppress(NotFinal):
+                    await client._changed(moved.change, moved.group, deadline, backoff)
+            elif client._map.stamp(accounts) == stamp:
+                break
+        return False
+
+    async def _confirm(self, group: int, accounts: list[int], deadline: Deadline) -> None:
+        """Raises `MovedAway` if a group lacks one of these accounts.
+
+        A coordinator finds a moved partner by itself, so even a write that has committed does not prove the opposite.
+        """
+        try:
+            for start in range(0, len(accounts), ROWS):
+                await self._client._look_in(group, tuple(map(o.Read, accounts[start : start + ROWS])), False, deadline)
+        except Denied:
+            # A user who may not read them has to rely on the nodes' guest lists.
+            await self._client._locate(accounts, deadline)
 
     # Reading
 
@@ -202,13 +244,15 @@ class Session:
 
     async def _snapshot(self, operations: Sequence[Read], deadline: Deadline) -> Seen:
         """Reads linearizably, and records the positions."""
-        routes, shards = self._client._map, self._shards_of(operations)
+        accounts = accounts_read(operations)
+        stamp = self._client._map.stamp(accounts)
         replies, slots = await self._client._snapshot(operations, deadline)
-        if slots and self._client._map is routes:
-            for group, own in routes.by_group(shards).items():
-                self._saw(group, slots[group], own)
+        things = [things_of(one)[0] for one in operations]
+        if slots and self._client._map.stamp(accounts) == stamp:
+            for group, own in by_group(self._client._map, things).items():
+                self._saw(group, slots[group], shards_of(self._client._map, own))
         else:
-            await self._see(shards, False, deadline)
+            await self._see(things, False, deadline)
         return Seen(tuple(replies))
 
     async def balance(self, account: int, *, level: Level = Level.SESSION, timeout: Timeout = Default.TIMEOUT) -> int:
@@ -235,7 +279,8 @@ class Session:
         elsewhere = {(shard, other): self._slots.get(other) for shard, other in others}
         if elsewhere:
             # A replica at the current position has all that the session has seen, or says that the shard has moved.
-            after = max(after, (await self._client._position(group, False, deadline)).slot)
+            position = await self._client._position(group, False, deadline, accounts=accounts_read(operations))
+            after = max(after, position.slot)
         done = await self._first_replica(group, operations, after, True, deadline)
         if done is None or done.found is None:
             return await self._from_leader(group, operations, deadline)
@@ -335,7 +380,7 @@ class Session:
         self._client._silent.discard(node)
         if isinstance(answer, Refused):
             if answer.why is Why.MOVED:
-                raise MovedAway(Changed(answer.why, node), group)
+                raise MovedAway(Changed(answer.why, node, accounts_read(operations)), group)
             if answer.why is Why.WRONG_NODE:
                 self._client._look_for_changes([node])
             if answer.why is Why.DENIED:

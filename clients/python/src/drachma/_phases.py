@@ -204,12 +204,20 @@ class Phases(Store):
             raise OtherAccount(txn.id, others[0])
 
     async def _find(self, identity: int, deadline: Deadline) -> list[o.Recorded]:
+        epoch = self._map.epoch
         found, is_complete = await self._find_once(identity, deadline)
-        # A group keeps the outcomes of a shard that has left, but not its pending transfers. So a pending transfer that
-        # moves meanwhile looks like a transaction without transfers.
-        if is_complete and any(row.outcome is o.Verdict.COMMITTED and row.transfer is None for row in found):
-            with contextlib.suppress(NotFinal):
+        # An id that moves meanwhile may be missed in both groups. And a pending transfer whose shard is still arriving
+        # looks like a transaction without transfers.
+        is_moving = self._map.epoch != epoch or not self._map.has_each_account_once
+        is_bare = any(row.outcome is o.Verdict.COMMITTED and row.transfer is None for row in found)
+        if is_complete and (is_moving or is_bare):
+            try:
                 again, is_complete = await self._between_moves(lambda: self._find_once(identity, deadline), deadline)
+            except NotFinal:
+                # It must not look as if no money had moved.
+                if not found:
+                    raise
+            else:
                 return again if is_complete else found
         return found
 
@@ -239,14 +247,19 @@ class Phases(Store):
         return _merged(found), not silent
 
     async def _between_moves(self, walk: Callable[[], Awaitable[T]], deadline: Deadline) -> T:
-        """Runs `walk`, which reads from all groups, and repeats it if a shard has moved meanwhile."""
+        """Runs `walk`, which reads from all groups, and repeats it if a shard or an account has moved meanwhile."""
 
         async def arrival(shard: int) -> None:
             # Only the owner of an account denies it.
             with contextlib.suppress(Denied):
                 await self._read(reserved_account(shard), deadline)
 
+        backoff = Backoff.of_moves()
         for _ in range(WALKS):
+            # An account that is between two groups is listed by neither.
+            while not self._map.has_each_account_once:
+                await self._learn_all(deadline)
+                await backoff.wait(deadline)
             known = self._map
             # A map names the new owner shortly before it has the shard.
             await all_of(arrival(shard) for shard, term in enumerate(known.map.terms) if term > 1)
@@ -254,7 +267,7 @@ class Phases(Store):
             await self._learn_all(deadline)
             if self._map.epoch == known.epoch:
                 return found
-        raise Unknown("shards keep moving")
+        raise Unknown("shards or accounts keep moving")
 
     # Lists
 
@@ -262,7 +275,7 @@ class Phases(Store):
         """A page of a list, from the account's own group, or else from `group`.
 
         `next` is where the next page begins: `from_` of its `List`. In an account's list, it stays valid when the
-        shard moves; other lists cover the shards that `group` has at each page. Raises `Rejected` with
+        account moves; other lists cover the accounts that `group` has at each page. Raises `Rejected` with
         `NO_SUCH_ACCOUNT`, or with `NO_HISTORY` for the balances of an account that was created without `HISTORY`.
         """
         return await self._page(wanted, group, self._deadline(timeout))
@@ -313,7 +326,7 @@ class Phases(Store):
     ) -> list[o.Posted]:
         """The posted transfers of all groups with a code, user data or several conditions, by date; each transfer once.
 
-        For pages, set `limit`, and pass the last row of each as `after`. That cursor stays valid when shards move.
+        For pages, set `limit`, and pass the last row of each as `after`. That cursor stays valid when accounts move.
         """
         if limit is not None and limit < 1:
             raise InvalidRequest(f"limit must be at least 1, got {limit}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Container, Iterable
+from itertools import islice
 
 import xxhash
 
@@ -12,6 +13,10 @@ from ._messages import GroupNodes, Hash, MapDone, NodeAddress, ShardMap
 from ._model import Key
 
 TOP = 1 << 128
+# The maximum number of accounts that one request for the map locates.
+LOCATE_LIMIT = 16_384
+# The maximum number of moved accounts that a client remembers.
+CACHED_LOCATIONS = 65_536
 
 
 def reserved_account(shard: int) -> int:
@@ -24,11 +29,42 @@ def part_of(key: bytes) -> bytes:
     return key.partition(b"/")[0]
 
 
-class Routes:
-    """One version of the map."""
+class Locations:
+    """A cache of moved accounts: the shard of which each is a guest, and that shard's term. The oldest go first."""
 
-    def __init__(self, done: MapDone) -> None:
+    def __init__(self) -> None:
+        """Knows no guest."""
+        self._known: dict[int, tuple[int, int]] = {}
+
+    def host(self, account: int) -> int | None:
+        """The host of an account, if it is known to be a guest."""
+        return self._known[account][0] if account in self._known else None
+
+    def hosts(self, accounts: Iterable[int]) -> dict[int, int]:
+        """The known guests among some accounts, with their hosts."""
+        return {one: self._known[one][0] for one in accounts if one in self._known} if self._known else {}
+
+    def learn(self, asked: Iterable[int], done: MapDone) -> None:
+        """Takes in what a node with this cluster's layout has said of the accounts `asked`."""
+        terms = done.map.terms
+        found = {one.account: (one.shard, one.term) for one in done.located if one.shard < len(terms)}
+        for account in asked:
+            old, new = self._known.get(account), found.get(account)
+            # A departure raises the host's term. Only a node that knows of that can contradict.
+            if old is None or terms[old[0]] > old[1] or (new is not None and new[1] > old[1]):
+                self._known.pop(account, None)
+                if new is not None:
+                    self._known[account] = new
+        for oldest in list(islice(self._known, max(0, len(self._known) - CACHED_LOCATIONS))):
+            del self._known[oldest]
+
+
+class Routes:
+    """One version of the map, with the cache of moved accounts that all versions share."""
+
+    def __init__(self, done: MapDone, locations: Locations | None = None) -> None:
         """Takes over a map from a node."""
+        self.locations = locations or Locations()
         self.map: ShardMap = done.map
         self.members: dict[int, GroupNodes] = {one.group: one for one in done.groups}
         # The nodes that may lead each open group: its voters, except for witnesses.
@@ -52,7 +88,10 @@ class Routes:
         the greater version. Nodes may know each other by different addresses: only those of `failed` are replaced.
         """
         known, other = self.map, done.map
-        if other.layout != known.layout or not len(other.owners) == len(other.terms) == len(other.guests) == self.shards:
+        if (
+            other.layout != known.layout
+            or not len(other.owners) == len(other.terms) == len(other.guests) == self.shards
+        ):
             return None
         pairs = zip(*(zip(one.terms, one.owners, one.guests, strict=True) for one in (known, other)), strict=True)
         terms, owners, guests = zip(*(its if its[0] > mine[0] else mine for mine, its in pairs), strict=True)
@@ -75,7 +114,7 @@ class Routes:
             closed,
             removed,
         )
-        return None if merged == self._done else Routes(merged)
+        return None if merged == self._done else Routes(merged, self.locations)
 
     def readers(self, group: int) -> tuple[int, ...]:
         """The nodes that serve reads from any replica: those that may lead, and the read-only members."""
@@ -99,8 +138,22 @@ class Routes:
         """The number of shards."""
         return len(self.map.owners)
 
+    @property
+    def has_guests(self) -> bool:
+        """Whether any account is known to have moved."""
+        return any(one.count or one.crossings for one in self.map.guests)
+
+    @property
+    def has_each_account_once(self) -> bool:
+        """Whether no account is between two shards at the terms of this map."""
+        return sum(one.crossings for one in self.map.guests) % (1 << 64) == 0
+
+    def stamp(self, accounts: Iterable[int]) -> tuple[int, dict[int, int]]:
+        """A value that changes whenever a request with these accounts may have to go elsewhere."""
+        return self.epoch, self.locations.hosts(accounts)
+
     def shard_of_account(self, account: int) -> int | None:
-        """The shard of an account; `None` if its id is outside all ranges."""
+        """The birth shard of an account; `None` if its id is outside all ranges."""
         check(U128, account, "account")
         if TOP - 1 - account < self.shards:
             return TOP - 1 - account
@@ -117,16 +170,9 @@ class Routes:
         return xxhash.xxh3_64_intdigest(part_of(key)) % self.shards
 
     def group_of_account(self, account: int) -> int | None:
-        """The group of an account; `None` if it belongs to no shard."""
-        shard = self.shard_of_account(account)
-        return None if shard is None else self.map.owners[shard]
-
-    def by_group(self, shards: Iterable[int]) -> dict[int, set[int]]:
-        """The groups of some shards, each with those that it owns."""
-        groups: dict[int, set[int]] = {}
-        for shard in shards:
-            groups.setdefault(self.map.owners[shard], set()).add(shard)
-        return groups
+        """The group of an account, as far as known; `None` if it belongs to no shard."""
+        shard, host = self.shard_of_account(account), self.locations.host(account)
+        return None if shard is None else self.map.owners[shard if host is None else host]
 
     def group_of_key(self, key: bytes) -> int:
         """The group of a key."""

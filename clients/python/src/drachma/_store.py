@@ -89,9 +89,29 @@ def group_of(routes: Routes, thing: Thing) -> int | None:
 
 
 def shards_of(routes: Routes, things: Iterable[Thing]) -> set[int]:
-    """The shards of accounts and keys."""
+    """The shards by which a session token names accounts and keys: for an account, its birth shard."""
     shards = (routes.shard_of_account(one) if isinstance(one, int) else routes.shard_of_key(one) for one in things)
     return {shard for shard in shards if shard is not None}
+
+
+def by_group(routes: Routes, things: Iterable[Thing]) -> dict[int, list[Thing]]:
+    """The groups of accounts and keys, each with those that it has."""
+    groups: dict[int, list[Thing]] = defaultdict(list)
+    for thing in things:
+        if (group := group_of(routes, thing)) is not None:
+            groups[group].append(thing)
+    return groups
+
+
+def accounts_of(things: Iterable[Thing]) -> list[int]:
+    """The accounts among accounts and keys."""
+    return [thing for thing in things if isinstance(thing, int)]
+
+
+def accounts_read(operations: Iterable[Read | o.List]) -> list[int]:
+    """The accounts of reads and lists."""
+    named = (getattr(one.of if isinstance(one, o.List) else one, "account", None) for one in operations)
+    return [account for account in named if account is not None]
 
 
 @dataclass(frozen=True)
@@ -190,9 +210,9 @@ class Store(Ledger):
 
         With a level, it is sent at that level if it is for one group.
         """
-        backoff = Backoff.of_moves()
+        backoff, accounts = Backoff.of_moves(), accounts_of(whole.things)
         if level is m.Level.ANY:
-            await self._require_one_group(shards_of(self._map, whole.things), deadline)
+            await self._require_one_group(whole.things, deadline)
         while True:
             group = group_of(self._map, whole.things[0])
             if group is None:
@@ -205,7 +225,7 @@ class Store(Ledger):
             def call(span: int, command: Command = command, at: m.Level | None = level if is_one else None) -> Any:
                 return command.call(span) if at is None else m.WriteCall(at, command.call(span))
 
-            answer = await self._ask(group, call, deadline)
+            answer = await self._ask(group, call, deadline, accounts=accounts)
             if isinstance(answer, Changed):
                 await self._changed(answer, group, deadline, backoff)
                 continue
@@ -218,20 +238,21 @@ class Store(Ledger):
                 if result.error is not None:
                     raise result.error
                 return done
-            await self._before_retry(group, done.result is o.NotYet.MOVED, deadline, backoff)
+            await self._before_retry(group, accounts if done.result is o.NotYet.MOVED else None, deadline, backoff)
             if deadline.passed:
                 if done.result is o.NotYet.UNAVAILABLE:
                     raise Unavailable("a group could not be reached")
                 raise Unknown("undecided at the deadline")
 
-    async def _require_one_group(self, shards: set[int], deadline: Deadline) -> None:
-        """Checks a write at level `ANY`. If a move separates its shards later, it continues at a stronger level."""
-        if len(self._map.by_group(shards)) > 1:
+    async def _require_one_group(self, things: Sequence[Thing], deadline: Deadline) -> None:
+        """Checks a write at level `ANY`. If a move separates its data later, it continues at a stronger level."""
+        if len(by_group(self._map, things)) > 1:
             # A move may have brought them together.
             self._look_for_changes()
             if self._looking is not None:
                 await asyncio.wait([self._looking], timeout=deadline.left())
-        if len(self._map.by_group(shards)) > 1:
+            await self._locate(accounts_of(things), deadline)
+        if len(by_group(self._map, things)) > 1:
             raise InvalidRequest("level ANY works only within one group")
 
     # Several things as one snapshot
@@ -309,7 +330,10 @@ class Store(Ledger):
     ) -> m.QueryDone:
         """The results of one group; raises `MovedAway` if it no longer owns an account or key."""
         epoch = self._map.epoch
-        answer = await self._ask(group, lambda span: m.QueryCall(operations, confirmed, span, epoch), deadline)
+        accounts = accounts_read(operations)
+        answer = await self._ask(
+            group, lambda span: m.QueryCall(operations, confirmed, span, epoch), deadline, accounts=accounts
+        )
         if isinstance(answer, Changed):
             raise MovedAway(answer, group)
         if not isinstance(answer, m.QueryDone):

@@ -1,10 +1,11 @@
-//! Requests follow shards that move.
+//! Requests follow shards and accounts that move.
 
+use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 
 use drachma_client::{Client, Level, List, ListOf, Listed, ListedRows, NewAccount, Operation, Status};
 use drachma_protocol::ids::{AccountId, GroupId, Session, SessionId, ShardId, Slot};
-use drachma_protocol::message::client::{Call, CreatedDone, Found, QueryDone, Response, TransfersDone, Why};
+use drachma_protocol::message::client::{Call, CreatedDone, Found, QueryDone, ReadDone, Response, TransfersDone, Why};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::level::{PositionDone, ReplicaReadDone};
 use drachma_protocol::model::{self, CreateResult, TransferResult};
@@ -122,4 +123,55 @@ async fn g13_a_session_gets_the_position_of_the_new_owner_once() {
     }
     assert_eq!(*asked.lock().unwrap(), [None, Some(Slot(70)), Some(Slot(70))]);
     assert!(session.token().needs_position(ShardId(0), GroupId(2)));
+}
+
+/// Each kind of request, from a client that does not know yet that accounts 1 and 2 have left g1 for shard s1.
+async fn every_request_follows_its_accounts(down: &[u16], old_owner: fn() -> Reply) {
+    for kind in 0..KINDS {
+        let handler = move |question: Question| if question.node == 1 { old_owner() } else { serve(&question) };
+        let fake = Fake::start(&[&[1], &[2]], down, handler).await;
+        let client = fake.client().await;
+        fake.move_accounts(&[1, 2], 0, 1);
+        assert!(succeeds(&client, kind).await, "request {kind}");
+        assert_eq!(client.group_of(AccountId(1)), Some(GroupId(2)), "request {kind}");
+    }
+}
+
+#[tokio::test]
+async fn every_request_follows_a_move_of_its_accounts() {
+    every_request_follows_its_accounts(&[], || refused(Why::Moved, None)).await;
+}
+
+#[tokio::test]
+async fn every_request_follows_its_accounts_if_the_old_owner_is_down_or_hangs() {
+    every_request_follows_its_accounts(&[1], || Reply::HangUp).await;
+    every_request_follows_its_accounts(&[], || Reply::Silence).await;
+}
+
+#[tokio::test]
+async fn a_token_names_a_guest_by_its_birth_shard() {
+    let handler = |question: Question| if question.node == 1 { refused(Why::Moved, None) } else { serve(&question) };
+    let fake = Fake::start(&[&[1], &[2], &[3]], &[], handler).await;
+    let session = fake.client().await.session();
+    fake.move_accounts(&[1], 0, 1);
+    session.read(AccountId(1), Level::Linearizable, None).await.unwrap();
+    // If the account moves on to g3, the session must not read from a replica there that lags.
+    assert!(session.token().needs_position(ShardId(0), GroupId(3)));
+    assert!(!session.token().needs_position(ShardId(0), GroupId(2)));
+}
+
+#[tokio::test]
+async fn p7_a_read_of_all_groups_waits_while_accounts_are_between_two_groups() {
+    let handler = |question: Question| match question.request.call {
+        Call::Read(_) => Reply::Answer(Response::Read(ReadDone { account: None, slot: Slot(70) })),
+        _ => serve(&question),
+    };
+    let fake = Fake::start(&[&[1], &[2]], &[], handler).await;
+    let (client, walks) = (fake.client().await, Cell::new(0));
+    let walk = async || Ok::<_, ()>(walks.replace(walks.get() + 1));
+    fake.cross(0, 0, 1);
+    client.current_map(None).await.unwrap();
+    assert_eq!((client.between_moves(SHORT, &walk).await, walks.get()), (Err(Status::Unknown), 0));
+    fake.cross(1, 1, u64::MAX);
+    assert_eq!(client.between_moves(None, &walk).await, Ok(Ok(0)));
 }

@@ -15,8 +15,9 @@ use drachma_protocol::message::client::{
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::hello::{Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::model::{ItemResult, Transaction, Transfer, TransferResult};
+use drachma_protocol::placement::guests::Location;
 use drachma_protocol::placement::layout::{AccountRange, Layout};
-use drachma_protocol::placement::map::{Ownership, ShardMap};
+use drachma_protocol::placement::map::{GuestTally, Ownership, ShardMap};
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::from_slice;
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT};
@@ -175,6 +176,24 @@ impl Fake {
         map.learn([Ownership { shard: ShardId(shard), term, owner: GroupId(group), guests: Default::default() }]);
     }
 
+    /// From now on, the nodes say that these accounts have moved from one shard to another.
+    pub(crate) fn move_accounts(&self, accounts: &[u128], from: u16, host: u16) {
+        let count = accounts.len() as u32;
+        self.cross(from, 0, u64::MAX);
+        let term = self.cross(host, count, 1);
+        let location = |id: &u128| Location { account: AccountId(*id), shard: ShardId(host), term };
+        self.map.lock().unwrap().located.extend(accounts.iter().map(location));
+    }
+
+    /// Shows one end of a move of accounts: a shard's new term, which is returned, with this tally.
+    pub(crate) fn cross(&self, shard: u16, count: u32, crossings: u64) -> Term {
+        let map = &mut self.map.lock().unwrap().map;
+        let old = map.ownership(ShardId(shard)).unwrap();
+        let term = Term(old.term.0 + 1);
+        map.learn([Ownership { term, guests: GuestTally { count, crossings }, ..old }]);
+        term
+    }
+
     fn serve(&mut self, node: u16, listener: TcpListener, handler: Arc<Handler>) {
         let (map, connections) = (Arc::clone(&self.map), Arc::clone(&self.connections));
         let open = self.open.clone();
@@ -271,7 +290,11 @@ async fn serve(node: u16, connection: u64, stream: TcpStream, map: Arc<Mutex<Map
             let Received { correlation, .. } = frame;
             let request: Request = frame.expect(Kind::Request).unwrap().value().unwrap();
             let reply = match request.call {
-                Call::Map(_) => Reply::Answer(Response::Map(map.lock().unwrap().clone().into())),
+                Call::Map(ref call) => {
+                    let mut map = map.lock().unwrap().clone();
+                    map.located.retain(|it| call.accounts.contains(&it.account));
+                    Reply::Answer(Response::Map(map.into()))
+                }
                 Call::Ping(PingCall { request }) => match working.get(&request) {
                     Some(waiting) => Reply::Answer(Response::Ping(PingDone { request, waiting: *waiting })),
                     None => Reply::Silence,

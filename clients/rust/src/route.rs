@@ -1,0 +1,106 @@
+//! What a request is routed by: the shard map, and the hosts of those of its accounts that have moved.
+//!
+//! A client holds no guest lists. When a request gets `Moved`, its accounts are named in the next request for the map, and the
+//! hosts in the response are cached. Requests that wait together share that request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, ShardId};
+use drachma_protocol::message::client::MapDone;
+use drachma_protocol::model::Subject;
+use drachma_protocol::placement::guests::{Hosts, LOCATE_LIMIT};
+use drachma_protocol::placement::map::ShardMap;
+
+/// How much the client knew when it routed a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seen {
+    pub(crate) epoch: Epoch,
+    /// Grows whenever the client learns of a move, of a shard or an account.
+    pub(crate) version: u64,
+    pub(crate) refreshes: u64,
+}
+
+/// What a request needs in order to follow a move.
+#[derive(Clone, Debug)]
+pub(crate) struct Routed {
+    pub(crate) seen: Seen,
+    /// Its accounts; they may repeat.
+    pub(crate) accounts: Vec<AccountId>,
+}
+
+/// The groups of one request's accounts and keys, at one moment.
+pub(crate) struct Route {
+    pub(crate) map: Arc<MapDone>,
+    /// The guests among its accounts.
+    pub(crate) hosts: BTreeMap<AccountId, ShardId>,
+    pub(crate) routed: Routed,
+}
+
+impl Route {
+    pub(crate) fn shards(&self) -> &ShardMap {
+        &self.map.map
+    }
+
+    /// The group of one of the request's accounts; `None` if the id is outside all ranges.
+    pub(crate) fn owner_of(&self, account: AccountId) -> Option<GroupId> {
+        self.hosts.owner_of(self.shards(), account)
+    }
+
+    /// The same for an account or key.
+    pub(crate) fn owner(&self, subject: Subject<'_>) -> Option<GroupId> {
+        subject.owner_with(self.shards(), &self.hosts)
+    }
+}
+
+/// The accounts that requests want located.
+#[derive(Default)]
+pub(crate) struct Wanted {
+    /// Each with the number of the first question that may name it.
+    accounts: BTreeMap<AccountId, u64>,
+    questions: u64,
+}
+
+impl Wanted {
+    /// Adds accounts, and returns the number of the next question.
+    pub(crate) fn add(&mut self, accounts: &[AccountId]) -> u64 {
+        accounts.iter().for_each(|account| _ = self.accounts.entry(*account).or_insert(self.questions));
+        self.questions
+    }
+
+    /// Whether all accounts were named in this question, or in later ones.
+    pub(crate) fn were_asked(&self, accounts: &[AccountId], question: u64) -> bool {
+        accounts.iter().all(|account| self.accounts.get(account).is_none_or(|next| *next > question))
+    }
+
+    /// The accounts of the next question: the caller's `own`, and as many others as fit.
+    pub(crate) fn take(&mut self, own: &[AccountId]) -> Vec<AccountId> {
+        let mut taken = BTreeSet::new();
+        for account in own.iter().chain(self.accounts.keys()) {
+            if taken.insert(*account) && taken.len() == LOCATE_LIMIT {
+                break;
+            }
+        }
+        self.accounts.retain(|account, _| !taken.contains(account));
+        self.questions += 1;
+        Vec::from_iter(taken)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_question_names_its_own_accounts_first_and_the_rest_waits_for_the_next() {
+        let many: Vec<AccountId> = (0..LOCATE_LIMIT as u128).map(AccountId).collect();
+        let (own, mut wanted) = ([AccountId(u128::MAX)], Wanted::default());
+        let question = wanted.add(&many);
+        wanted.add(&own);
+        assert_eq!(wanted.take(&own), [&many[..LOCATE_LIMIT - 1], &own].concat());
+        wanted.add(&own);
+        assert!(wanted.were_asked(&own, question) && !wanted.were_asked(&many, question));
+        assert_eq!(wanted.take(&[]).len(), 2);
+        assert!(wanted.were_asked(&many, question));
+    }
+}
