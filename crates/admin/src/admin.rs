@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 /// The longest wait for a group to elect a leader.
 pub(crate) const ELECTION: Duration = Duration::from_secs(5);
 /// Interval between requests to a group without a leader.
-const PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const PAUSE: Duration = Duration::from_millis(20);
 
 /// A client whose user is an operator, with the timeout for each response. Cheap to clone.
 #[derive(Clone)]

@@ -92,7 +92,7 @@ pub enum Error {
     /// The move was cancelled; `status` has the reason, if the source still knows it.
     #[error(
         "the move of {shard} to {to} was cancelled{}; it stays in {from}",
-        .status.as_deref().map_or_else(String::new, |status| format!(" ({})", cancel_reason(status)))
+        .status.as_deref().map_or_else(String::new, |status| format!(" ({})", cancel_reason(status.cancelled, status.target)))
     )]
     MoveCancelled { shard: ShardId, from: GroupId, to: GroupId, status: Option<Box<MoveStatus>> },
 

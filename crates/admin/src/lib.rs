@@ -32,6 +32,7 @@
 //! |---|---|
 //! | see replicas, leaders and problems | [`replicas`], [`health`] |
 //! | list or move shards | [`shard`] |
+//! | move accounts that pay each other together | [`reshard`] |
 //! | add, remove or replace replicas; drain a node; replace a disk | [`member`] |
 //! | add or remove a group; end a quarantine | [`group`] |
 //! | list or remove nodes | [`node`] |
@@ -68,12 +69,14 @@ mod checks;
 mod error;
 mod estimate;
 pub mod group;
+mod guests;
 pub mod health;
 pub mod leader;
 pub mod member;
 pub mod node;
 pub mod replay;
 pub mod replicas;
+pub mod reshard;
 pub mod shard;
 mod standing;
 mod text;

@@ -3,7 +3,7 @@
 use drachma_protocol::ids::{GroupId, NodeId};
 use tokio::time::Instant;
 
-use crate::{Admin, Error, Role, audit, group, health, leader, member, node, replay, replicas, shard};
+use crate::{Admin, Error, Role, audit, group, health, leader, member, node, replay, replicas, reshard, shard};
 
 /// Calls every operation.
 async fn everything(admin: Admin, place: group::Place, mut reader: replay::Reader) -> Result<(), Error> {
@@ -18,6 +18,11 @@ async fn everything(admin: Admin, place: group::Place, mut reader: replay::Reade
     node::statuses(admin).await;
     node::remove(admin, &[node]).await?;
     node::sync(admin, node, node).await?;
+
+    reshard::present(admin).await?;
+    reshard::sample(admin, drachma_protocol::time::Date(0), |_| {}).await?;
+    reshard::Execution::new(admin, &[]).await?.run(admin, pace, |_| {}).await?;
+    reshard::stop(admin, shard::Stop::Pause, |_, _| {}).await?;
 
     shard::moves(admin).await;
     shard::stop(admin, &[shard::Selection::All], shard::Stop::Pause, |_| {}).await?;

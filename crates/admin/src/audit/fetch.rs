@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use drachma_client::Client;
-use drachma_protocol::ids::{GroupId, NodeId, TxnId};
+use drachma_protocol::ids::{Epoch, GroupId, NodeId, TxnId};
 use drachma_protocol::message::operator::{
     AccountsCall, NoArguments, OperatorAnswer, OperatorCall, OutcomesCall, PageCall, PostedDigest, ShardsPage, Totals,
 };
@@ -12,8 +12,9 @@ use drachma_protocol::model::{Account, Outcome, Posted};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::placement::Listed;
 use super::totals::{GroupView, ReplicaView};
-use crate::FullReplicas;
+use crate::{FullReplicas, guests};
 
 /// Factor on the timeout for totals: a replica goes through all of its accounts for them, in the background.
 const TOTALS_TIMEOUT_FACTOR: u32 = 10;
@@ -118,6 +119,14 @@ impl Fetch {
             OperatorAnswer::Shards(page) => Ok(page),
             _ => Err(stray(node, group)),
         }
+    }
+
+    /// The shards of a replica and their guests; `None` unless it has them at this epoch.
+    pub(super) async fn listed(&self, node: NodeId, group: GroupId, epoch: Epoch) -> Option<Listed> {
+        // First, so that the epoch of the shards covers them.
+        let guests = guests::lists(&self.client, (node, group), self.timeout).await.ok()?;
+        let page = self.shards(node, group).await.ok().filter(|it| it.map.epoch == epoch && it.map.check().is_ok())?;
+        Some((page.shards.iter().filter_map(|status| page.map.ownership(status.shard)).collect(), guests))
     }
 
     /// The first page of the postings at these positions, and the start of the next one; that is the same start at the end.

@@ -15,7 +15,7 @@
 //! - If there are at most [`MATCH_LIMIT`] postings, or if the sums do not agree, the postings of all groups are
 //!   matched: nothing twice, and both sides of every transfer. With more postings, the counts and sums must suffice.
 //!
-//! All this counts only if each shard is in exactly one group, and no group gets or loses a shard meanwhile. Otherwise the
+//! All this counts only if each shard and each account is in exactly one group, and none moves meanwhile. Otherwise the
 //! audit begins again.
 //!
 //! The verdict is `incomplete` if something could not be checked, and `violated` if something is wrong.
@@ -59,7 +59,7 @@ pub(crate) const ASKED: usize = 512;
 const ANSWER: Duration = Duration::from_secs(2);
 /// How long the replicas may take without getting closer to the same position.
 pub const SETTLE: Duration = Duration::from_secs(10);
-/// Maximum number of times that the audit begins, if shards move meanwhile.
+/// Maximum number of times that the audit begins, if shards or accounts move meanwhile.
 const PASSES: u32 = 3;
 const ROUND: Duration = Duration::from_millis(50);
 
@@ -95,7 +95,7 @@ pub async fn audit(
 type Outcomes = (GroupId, NodeId, Vec<usize>, Result<Vec<Option<Outcome>>, Silent>);
 
 fn keeps_moving(group: GroupId) -> String {
-    format!("{group}: shards keep moving; `drachma shard list` shows the moves")
+    format!("{group}: shards or accounts keep moving; audit when the moves have ended")
 }
 
 fn unseen(silent: &Silent) -> String {
@@ -142,17 +142,15 @@ impl Audit {
         let mut listed = Vec::new();
         for view in groups {
             let page = match view.reference() {
-                Some((node, totals)) => {
-                    self.fetch.shards(node, view.group).await.ok().filter(|it| it.map.epoch == totals.epoch)
-                }
+                Some((node, totals)) => self.fetch.listed(node, view.group, totals.epoch).await,
                 None => None,
             };
-            listed.push((view.group, page.map(|page| page.shards.iter().map(|status| status.shard).collect())));
+            listed.push((view.group, page));
         }
-        Placement::new(self.map.map.owners.len(), listed)
+        Placement::new(&self.map.map, listed)
     }
 
-    /// A group that has got or lost a shard since a round.
+    /// A group that has got or lost a shard or an account since a round.
     async fn moved_since(&self, round: &Round) -> Option<GroupId> {
         for view in &round.groups {
             for (node, totals) in view.seen() {
@@ -355,7 +353,7 @@ impl Audit {
             judgement.report.acknowledged += batch.len() as u64;
             let answers = loop {
                 let answers = self.outcomes(&round, &batch).await;
-                // A group forgets the ids of a shard that leaves.
+                // A group forgets the ids of a shard or account that leaves.
                 let lacks = answers.iter().any(|(.., found)| found.as_ref().is_ok_and(|found| found.contains(&None)));
                 let moved = if lacks { self.moved_since(&round).await } else { None };
                 let Some(group) = moved else { break answers };
@@ -393,13 +391,7 @@ impl Audit {
         let mut places: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         let is_unmoved = |view: &&GroupView| view.seen().all(|(_, totals)| totals.epoch == Epoch(1));
         let unmoved: BTreeSet<GroupId> = round.groups.iter().filter(is_unmoved).map(|view| view.group).collect();
-        let groups_of = |account| {
-            self.map
-                .map
-                .shard_of(account)
-                .into_iter()
-                .flat_map(|shard| round.placement.groups_of(shard).iter().copied())
-        };
+        let groups_of = |account| round.placement.groups_of(account).iter().copied();
         for (place, transfer) in batch.iter().enumerate() {
             let of_credit = groups_of(transfer.credit).filter(|group| unmoved.contains(group));
             let owners: BTreeSet<GroupId> = groups_of(transfer.debit).chain(of_credit).collect();

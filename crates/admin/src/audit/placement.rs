@@ -1,10 +1,13 @@
-//! Determines each shard's owner from the audited replicas (hazard G27). Has no I/O.
+//! Determines where shards and accounts are, from the audited replicas (hazards G27, P7). Has no I/O.
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{GroupId, ShardId};
+use drachma_protocol::ids::{AccountId, GroupId, ShardId};
+use drachma_protocol::placement::guests::{GuestList, Hosts};
+use drachma_protocol::placement::map::{Ownership, ShardMap};
 
 use super::report::AuditReport;
+use crate::guests;
 
 /// The groups that have each shard.
 #[derive(Debug)]
@@ -12,32 +15,51 @@ pub(super) struct Placement {
     groups: BTreeMap<ShardId, Vec<GroupId>>,
     /// Whether every group has listed its shards, at the epoch of its totals.
     is_complete: bool,
+    /// The terms of the shards at that epoch, according to their own groups.
+    map: ShardMap,
+    hosts: BTreeMap<AccountId, ShardId>,
 }
 
+/// The shards of one replica, and their guests.
+pub(super) type Listed = (Vec<Ownership>, Vec<GuestList>);
+
 impl Placement {
-    /// From the shards that each group has, of `shards` in all. `None` for a group whose shards are unknown.
-    pub(super) fn new(shards: usize, listed: Vec<(GroupId, Option<Vec<ShardId>>)>) -> Placement {
-        let mut groups: BTreeMap<_, _> = (0..).map(ShardId).take(shards).map(|shard| (shard, Vec::new())).collect();
+    /// From the shards that each group has, in a cluster with the layout of `map`. `None` for a group whose shards are unknown.
+    pub(super) fn new(map: &ShardMap, listed: Vec<(GroupId, Option<Listed>)>) -> Placement {
+        let mut groups: BTreeMap<_, _> =
+            (0..).map(ShardId).take(map.owners.len()).map(|shard| (shard, Vec::new())).collect();
         let is_complete = listed.iter().all(|(_, own)| own.is_some());
+        let (mut map, mut lists) = (ShardMap::new(map.layout.clone(), map.owners.clone()), Vec::new());
         for (group, own) in listed {
-            own.into_iter().flatten().for_each(|shard| groups.entry(shard).or_default().push(group));
+            let (shards, guests) = own.unwrap_or_default();
+            shards.iter().for_each(|it| groups.entry(it.shard).or_default().push(group));
+            map.learn(shards);
+            lists.extend(guests);
         }
-        Placement { groups, is_complete }
+        Placement { groups, is_complete, hosts: guests::hosts(&map, lists), map }
     }
 
-    /// Whether each shard is in exactly one group. Otherwise the sums over all groups mean nothing.
+    /// Whether each shard and each account is in exactly one group. Otherwise the sums over all groups mean nothing.
     pub(super) fn is_whole(&self) -> bool {
+        self.has_each_shard_once() && self.map.has_each_account_once()
+    }
+
+    fn has_each_shard_once(&self) -> bool {
         self.is_complete && self.groups.values().all(|groups| groups.len() == 1)
     }
 
-    /// The groups that have a shard.
-    pub(super) fn groups_of(&self, shard: ShardId) -> &[GroupId] {
-        self.groups.get(&shard).map_or(&[], Vec::as_slice)
+    /// The groups that have an account. None while the guest lists show only one end of a move.
+    pub(super) fn groups_of(&self, account: AccountId) -> &[GroupId] {
+        let shard = self.hosts.shard_of(&self.map, account).filter(|_| self.map.has_each_account_once());
+        shard.and_then(|shard| self.groups.get(&shard)).map_or(&[], Vec::as_slice)
     }
 
     /// Reports the shards that are not in exactly one group. Two owners are a violation only if they were seen
     /// `at_one_moment`.
     pub(super) fn judge(&self, at_one_moment: bool, report: &mut AuditReport) {
+        if self.has_each_shard_once() && !self.is_whole() {
+            report.incomplete("accounts are between two groups: their move has not ended".to_owned());
+        }
         for (shard, groups) in &self.groups {
             match groups[..] {
                 [] if self.is_complete => report.incomplete(format!("{shard} is in no group: its move has not ended")),

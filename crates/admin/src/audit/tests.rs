@@ -1,8 +1,12 @@
 //! Tests the audit on constructed replica states.
 
+use drachma_protocol::ids::Term;
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId};
 use drachma_protocol::message::operator::{LedgerTotals, Totals};
 use drachma_protocol::model::{Account, Outcome, Posted, Reason, Sides, Transfer};
+use drachma_protocol::placement::guests::GuestList;
+use drachma_protocol::placement::layout::Layout;
+use drachma_protocol::placement::map::{GuestTally, Ownership, ShardMap};
 use drachma_protocol::time::Date;
 
 use super::judgement::Judgement;
@@ -307,8 +311,10 @@ fn g27_one_group_may_have_both_sides_as_two_rows_but_no_side_twice() {
 #[test]
 fn g27_a_round_counts_only_if_each_shard_is_in_exactly_one_group() {
     let judged = |first: &[u16], second: &[u16], at_one_moment| {
-        let own = |shards: &[u16]| Some(shards.iter().copied().map(ShardId).collect());
-        let placement = Placement::new(2, vec![(GroupId(1), own(first)), (GroupId(2), own(second))]);
+        let map = ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]);
+        let own =
+            |shards: &[u16]| Some((shards.iter().flat_map(|it| map.ownership(ShardId(*it))).collect(), Vec::new()));
+        let placement = Placement::new(&map, vec![(GroupId(1), own(first)), (GroupId(2), own(second))]);
         let mut report = AuditReport::default();
         placement.judge(at_one_moment, &mut report);
         (placement.is_whole(), report.verdict)
@@ -317,6 +323,31 @@ fn g27_a_round_counts_only_if_each_shard_is_in_exactly_one_group() {
     assert_eq!(judged(&[], &[1], true), (false, Verdict::Incomplete));
     assert_eq!(judged(&[0], &[0, 1], false), (false, Verdict::Incomplete));
     assert_eq!(judged(&[0], &[0, 1], true), (false, Verdict::Violated));
+}
+
+#[test]
+fn p7_an_audit_counts_only_if_it_has_seen_both_ends_of_an_account_move() {
+    let map = ShardMap::new(Layout::hash(2), vec![GroupId(1), GroupId(2)]);
+    let account = (1..).map(AccountId).find(|it| map.shard_of(*it) == Some(ShardId(0))).unwrap();
+    let judged = |has_left: bool, has_arrived: bool| {
+        let listed = |shard: u16, has_changed: bool, guests: GuestTally| {
+            let before = map.ownership(ShardId(shard)).unwrap();
+            let of =
+                if has_changed { Ownership { term: Term(2 + u64::from(shard)), guests, ..before } } else { before };
+            let list = GuestList { of, accounts: vec![account; of.guests.count as usize].into() };
+            (of.owner, Some((vec![of], vec![list])))
+        };
+        let source = listed(0, has_left, GuestTally { count: 0, crossings: 77 });
+        let target = listed(1, has_arrived, GuestTally { count: 1, crossings: 77_u64.wrapping_neg() });
+        let (placement, mut report) = (Placement::new(&map, vec![source, target]), AuditReport::default());
+        placement.judge(true, &mut report);
+        (placement.is_whole(), report.verdict, placement.groups_of(account).to_vec())
+    };
+    assert_eq!(judged(false, false), (true, Verdict::Clean, vec![GroupId(1)]));
+    assert_eq!(judged(true, true), (true, Verdict::Clean, vec![GroupId(2)]));
+    // In neither group, and in both.
+    assert_eq!(judged(true, false), (false, Verdict::Incomplete, Vec::new()));
+    assert_eq!(judged(false, true), (false, Verdict::Incomplete, Vec::new()));
 }
 
 #[test]

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::message::operator::{PageCall, PostedPage, ShardStatus};
 use drachma_protocol::model::{Posted, Sides};
-use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::placement::guests::Hosts;
 use drachma_protocol::placement::plan::capacity::{COST_IN_BATCHES, COST_OF_SINGLES, Traffic};
+use drachma_protocol::placement::plan::reshard::Present;
 
 use crate::shard::{self, Pace, Step, Survey, Targets};
-use crate::{Admin, Error, estimate};
+use crate::{Admin, Error, estimate, reshard};
 
 /// The number of each group's newest transfers that are examined.
 const SAMPLE: u32 = 4000;
@@ -69,7 +70,7 @@ pub(super) async fn forecast(
     let seconds = routes.keys().map(|(from, _)| of_source(*from)).fold(0.0, f64::max);
     let owners: Vec<GroupId> =
         survey.ids().map(|shard| targets.get(&shard).copied().unwrap_or_else(|| survey.heading(shard))).collect();
-    let traffic = traffic(survey.map(), newest.values());
+    let traffic = traffic(&reshard::locate(admin, survey).await?, newest.values());
     let (now, after) = (traffic.load(&survey.map().owners), traffic.load(&owners));
     let gain = |cost| after.capacity(cost) / now.capacity(cost);
     Ok(Some(Forecast {
@@ -111,12 +112,13 @@ fn routes(survey: &Survey, steps: &[Step], pace: Pace) -> BTreeMap<(GroupId, Gro
 }
 
 /// The transfers in the period that all pages cover, so that a busy group counts for more than an idle one.
-fn traffic<'a>(map: &ShardMap, pages: impl Iterator<Item = &'a PostedPage> + Clone) -> Traffic {
+fn traffic<'a>(Present { map, hosts }: &Present, pages: impl Iterator<Item = &'a PostedPage> + Clone) -> Traffic {
     let partial = pages.clone().filter(|page| page.total > SAMPLE.into());
     let since = partial.filter_map(|page| page.rows.iter().map(|row| row.posted_at).min()).max();
     // A transfer across groups has a row in each of them.
     let counts = |row: &&Posted| row.sides != Sides::Credit && since.is_none_or(|since| row.posted_at >= since);
-    let shards = |row: &Posted| Some((map.shard_of(row.transfer.debit)?, map.shard_of(row.transfer.credit)?));
+    let shards =
+        |row: &Posted| Some((hosts.shard_of(map, row.transfer.debit)?, hosts.shard_of(map, row.transfer.credit)?));
     let pairs: Vec<_> = pages.flat_map(|page| &page.rows).filter(counts).filter_map(shards).collect();
     if pairs.len() >= SMALLEST_SAMPLE { Traffic::Sampled(pairs) } else { Traffic::Random }
 }

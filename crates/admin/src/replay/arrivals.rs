@@ -1,4 +1,4 @@
-//! Shards that arrive from other groups: their balances and values do not follow from this group's transactions.
+//! Shards and accounts that arrive from other groups: their balances and values do not follow from this group's transactions.
 
 use drachma_protocol::ids::{ShardId, TxnId};
 use drachma_protocol::ledger::Ledger;
@@ -13,7 +13,7 @@ use super::{Replay, step};
 const PAGE: u32 = 4096;
 
 impl Replay {
-    /// Takes in the shards that arrive with the next entry, as they are before its other commands change them.
+    /// Takes in the shards and accounts that arrive with the next entry, as they are before its other commands change them.
     pub(super) fn take_arrivals(&mut self, entry: &Entry) {
         let Content::Commands(commands) = &entry.content else { return };
         let is_end = |command: &&Command| matches!(command, Command::Move(MoveCommand::End(_)));
@@ -25,10 +25,13 @@ impl Replay {
         step(&mut after, to_vec(&Entry { content: Content::Commands(ends), ..entry.clone() }));
         let group = self.genesis.group;
         for shard in after.view().map().shards_of(group) {
-            if self.ledger.view().map().owner(shard) != group {
+            let before = self.ledger.view().map().ownership(shard);
+            if before.is_some_and(|it| it.owner != group) {
                 self.arrived.insert(shard, self.next());
-                self.take_accounts(&after, shard);
                 self.take_keys(&after, shard);
+            }
+            if before != after.view().map().ownership(shard) {
+                self.take_accounts(&after, shard);
             }
         }
         let pendings = after.view().pending_transfers().into_iter();
@@ -36,13 +39,18 @@ impl Replay {
     }
 
     fn take_accounts(&mut self, ledger: &Ledger, shard: ShardId) {
-        let map = &self.genesis.map;
         // The upper half of a position is the shard.
         let mut next = Some(u64::from(shard.0) << 32);
         while let Some(from) = next.filter(|from| from >> 32 == u64::from(shard.0)) {
             let page = ledger.view().accounts_page(&AccountsCall { from, limit: PAGE, changed: true, reserved: false });
-            let own = page.accounts.into_iter().filter(|account| map.shard_of(account.id) == Some(shard));
-            self.accounts.extend(own.map(|account| (account.id, account)));
+            for account in page.accounts {
+                if ledger.tenancy().shard_of(account.id) == Some(shard)
+                    && self.ledger.tenancy().shard_of(account.id).is_none()
+                {
+                    self.arrived_accounts.insert(account.id, self.next());
+                    self.accounts.insert(account.id, account);
+                }
+            }
             next = page.next;
         }
     }

@@ -66,6 +66,8 @@ pub struct Replay {
     open: BTreeMap<TxnId, (Action, Slot)>,
     // The slot at which each shard from another group has last arrived.
     arrived: BTreeMap<ShardId, Slot>,
+    // The same for each account that has arrived with postings.
+    arrived_accounts: BTreeMap<AccountId, Slot>,
     // Prepares without a vote so far.
     prepared: BTreeMap<(TxnId, Attempt), (Action, Option<UserName>)>,
     // Commands that are partly waiting.
@@ -123,6 +125,7 @@ impl Replay {
             pendings: BTreeMap::new(),
             open: BTreeMap::new(),
             arrived: BTreeMap::new(),
+            arrived_accounts: BTreeMap::new(),
             prepared: BTreeMap::new(),
             waiting: BTreeMap::new(),
         }
@@ -446,7 +449,8 @@ impl Replay {
         let mut balances: Vec<(AccountId, Balance)> = Vec::new();
         for transfer in transfers {
             for (account, debit) in [(transfer.debit, true), (transfer.credit, false)] {
-                if self.genesis.map.shard_of(account).is_some_and(|shard| self.has(shard, begun)) {
+                let is_older = self.arrived_accounts.get(&account).is_none_or(|arrived| *arrived <= begun);
+                if is_older && self.ledger.tenancy().shard_of(account).is_some() {
                     let balance = self.post(account, transfer.amount, debit);
                     match balances.iter_mut().find(|(known, _)| *known == account) {
                         Some(known) => known.1 = balance,

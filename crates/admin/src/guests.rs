@@ -1,0 +1,38 @@
+//! Reads which accounts have moved, and where to.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use drachma_client::Client;
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardId};
+use drachma_protocol::message::operator::{GuestsCall, OperatorAnswer, OperatorCall};
+use drachma_protocol::placement::guests::GuestList;
+use drachma_protocol::placement::map::ShardMap;
+
+use crate::Error;
+
+/// The guest lists of a replica's shards.
+pub(crate) async fn lists(
+    client: &Client,
+    (node, group): (NodeId, GroupId),
+    timeout: Duration,
+) -> Result<Vec<GuestList>, Error> {
+    let (mut lists, mut next) = (Vec::new(), Some(ShardId(0)));
+    while let Some(from) = next {
+        match client.operator(node, group, OperatorCall::Guests(GuestsCall { from }), timeout).await? {
+            OperatorAnswer::Guests(page) => {
+                lists.extend(page.lists);
+                next = page.next.filter(|next| *next > from);
+            }
+            other => return Err(Error::unexpected(&other)),
+        }
+    }
+    Ok(lists)
+}
+
+/// The host of each guest in some lists. If two name an account, the one with the greater term is the later one.
+pub(crate) fn hosts(map: &ShardMap, mut lists: Vec<GuestList>) -> BTreeMap<AccountId, ShardId> {
+    lists.retain(|list| map.ownership(list.of.shard).is_some());
+    lists.sort_by_key(|list| list.of.term);
+    lists.iter().flat_map(|list| list.accounts.iter().map(|account| (*account, list.of.shard))).collect()
+}

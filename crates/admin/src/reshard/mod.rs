@@ -1,0 +1,103 @@
+//! Plans and executes moves of single accounts.
+//!
+//! To make a plan, pass [`present`] and a [`sample`] to the [planner](drachma_protocol::placement::plan::reshard). To apply one,
+//! [`check`] it, and run an [`Execution`]. Its [`Review`] then shows what has moved, and why the rest has not.
+
+mod execute;
+mod review;
+mod sample;
+
+use std::collections::BTreeSet;
+
+use drachma_protocol::ids::{GroupId, ShardId};
+use drachma_protocol::message::client::MapDone;
+use drachma_protocol::placement::plan::reshard::{PlannedMove, Present};
+
+pub use execute::{Execution, Sources, stop};
+pub use review::{Review, Stay};
+pub use sample::sample;
+
+use crate::shard::Survey;
+use crate::text::list;
+use crate::{Admin, Error, guests};
+
+/// Where all accounts are.
+///
+/// # Errors
+/// If a group with shards has no leader.
+pub async fn present(admin: &Admin) -> Result<Present, Error> {
+    let mut survey = Survey::take(admin).await;
+    let owners = survey.map().owners.iter().copied().collect();
+    survey.await_leaders(admin, owners).await.map_err(Error::NoLeader)?;
+    locate(admin, &survey).await
+}
+
+/// Where accounts are, without the guests of groups that have no leader.
+pub(crate) async fn locate(admin: &Admin, survey: &Survey) -> Result<Present, Error> {
+    let (map, mut lists) = (survey.map().clone(), Vec::new());
+    let hosting = map.owners.iter().zip(&map.guests).filter(|(_, tally)| tally.count > 0).map(|(group, _)| *group);
+    for group in BTreeSet::from_iter(hosting) {
+        if let Some(leader) = survey.leader(group) {
+            lists.extend(guests::lists(&admin.client, (leader, group), admin.timeout).await?);
+        }
+    }
+    Ok(Present { hosts: guests::hosts(&map, lists), map })
+}
+
+/// A part of a planned move.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Part {
+    /// The account.
+    Account,
+    /// Its present group.
+    From,
+    /// Its new group.
+    To,
+    /// Its new shard.
+    Host,
+}
+
+/// A move that cannot work in this cluster, wherever its account is.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("{message}")]
+pub struct Mistake {
+    /// Its index in the plan.
+    pub index: usize,
+    /// Where it is wrong.
+    pub part: Part,
+    /// What is wrong.
+    pub message: String,
+}
+
+/// Checks that the accounts, groups and shards of a plan can exist in the cluster of this map.
+///
+/// # Errors
+/// The first mistake.
+pub fn check(map: &MapDone, moves: &[PlannedMove]) -> Result<(), Mistake> {
+    let groups: BTreeSet<GroupId> = map.groups.iter().map(|it| it.group).collect();
+    let (shards, owners) = (&map.map, BTreeSet::from_iter(&map.map.owners));
+    let unknown = |group| format!("there is no group {group} with accounts; the groups are {}", list(&groups));
+    for (index, PlannedMove { account, from, to, host }) in moves.iter().copied().enumerate() {
+        let (part, message) = match host {
+            _ if shards.shard_of(account).is_none() => {
+                (Part::Account, format!("{account} is outside the configured ranges"))
+            }
+            _ if shards.layout.is_reserved(account) => {
+                (Part::Account, "a shard's reserved account cannot move".to_owned())
+            }
+            _ if !groups.contains(&to) => (Part::To, unknown(to)),
+            // A source that was removed only makes the line stale.
+            _ if !groups.contains(&from) && !map.closed.contains(&from) => (Part::From, unknown(from)),
+            _ if !owners.contains(&to) => {
+                (Part::To, format!("{to} has no shard that could take an account; move one there first"))
+            }
+            Some(host) if shards.ownership(host).is_none() => {
+                let last = ShardId(shards.owners.len() as u16 - 1);
+                (Part::Host, Error::NoSuchShard { shard: host, last }.to_string())
+            }
+            _ => continue,
+        };
+        return Err(Mistake { index, part, message });
+    }
+    Ok(())
+}

@@ -1,0 +1,303 @@
+//! Compares a plan with the cluster: which accounts have arrived, which can move, and which cannot.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use drachma_protocol::ids::{AccountId, GroupId};
+use drachma_protocol::message::moves::{CancelReason, MOVED_ACCOUNTS_LIMIT, MOVED_HOLDS_LIMIT, OrderResult, Skip};
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, Whereabouts, WhereaboutsCall};
+use drachma_protocol::placement::guests::{AccountMove, CLUSTER_GUESTS_LIMIT, GUESTS_LIMIT};
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::placement::plan::reshard::{AccountsGoal, PlannedMove, Stage, Step, Vacancies};
+use tokio::time::{Instant, sleep};
+
+use crate::admin::{ELECTION, PAUSE};
+use crate::shard::{Survey, cancel_reason};
+use crate::{Admin, Error};
+
+/// Why an account cannot move.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Stay {
+    /// The plan is stale: the account is in this third group.
+    Elsewhere(GroupId),
+    /// The cluster has as many guests as it may.
+    ClusterFull,
+    /// Its source or its target would skip it.
+    Skipped(Skip),
+    /// It could move, but its order was refused or cancelled, with this explanation.
+    NotMoved(String),
+}
+
+impl Stay {
+    /// Its name for programs.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Stay::Elsewhere(_) => "elsewhere",
+            Stay::ClusterFull => "cluster_full",
+            Stay::Skipped(Skip::Missing) => "no_such_account",
+            Stay::Skipped(Skip::Reserved) => "reserved",
+            Stay::Skipped(Skip::TooManyHolds | Skip::OrderFull) => "too_many_holds",
+            Stay::Skipped(Skip::NotHere | Skip::Moving | Skip::HostMoving) => "moving",
+            Stay::Skipped(Skip::NoHost) => "no_host",
+            Stay::Skipped(Skip::HostFull) => "host_full",
+            Stay::NotMoved(_) => "not_moved",
+        }
+    }
+}
+
+impl fmt::Display for Stay {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Stay::Elsewhere(group) => write!(f, "it is in {group} now"),
+            Stay::ClusterFull => write!(f, "the cluster has {CLUSTER_GUESTS_LIMIT} moved accounts, which is the limit"),
+            Stay::Skipped(Skip::Missing) => f.write_str("it does not exist"),
+            Stay::Skipped(Skip::NotHere | Skip::Moving) => f.write_str("it is in another move"),
+            Stay::Skipped(Skip::Reserved) => f.write_str("it is the reserved account of a shard"),
+            Stay::Skipped(Skip::TooManyHolds) => {
+                write!(f, "it has more than {MOVED_HOLDS_LIMIT} holds, including ended ones")
+            }
+            Stay::Skipped(Skip::OrderFull) => f.write_str("its holds did not fit the move"),
+            Stay::Skipped(Skip::NoHost) => f.write_str("its host is not in the target group"),
+            Stay::Skipped(Skip::HostMoving) => f.write_str("its host is moving"),
+            Stay::Skipped(Skip::HostFull) => {
+                write!(f, "its host has {GUESTS_LIMIT} moved accounts, which is the limit")
+            }
+            Stay::NotMoved(text) => f.write_str(text),
+        }
+    }
+}
+
+/// The state of a plan's accounts.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Review {
+    /// The number of those that are in their target groups.
+    pub arrived: usize,
+    /// The moves of those that can move, each within the limits of one order.
+    pub moves: Vec<AccountsGoal>,
+    /// The others.
+    pub stays: Vec<(PlannedMove, Stay)>,
+}
+
+/// An account's group, and what that says of it.
+type Found = (GroupId, Whereabouts);
+
+impl Review {
+    /// Asks the groups about the accounts of a [checked](super::check) plan. Waits for elections, and for accounts that are being
+    /// handed over, at most for the timeout.
+    ///
+    /// # Errors
+    /// If a group that has one of the accounts, or shall get one, has no leader or does not respond.
+    pub async fn take(admin: &Admin, plan: &[PlannedMove]) -> Result<Review, Error> {
+        let end = Instant::now() + admin.timeout.min(ELECTION);
+        loop {
+            let found = find(admin, plan).await;
+            let is_between = |(_, it): &Found| it.obstacle == Some(Skip::NotHere);
+            if found.as_ref().is_ok_and(|(_, found)| !found.values().any(is_between)) || Instant::now() >= end {
+                return found.map(|(map, found)| Review::new(plan, &map, &found));
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    fn new(plan: &[PlannedMove], map: &ShardMap, found: &BTreeMap<AccountId, Found>) -> Review {
+        let (mut review, mut vacancies) = (Review::default(), Vacancies::new(map));
+        // For each source and target: the move that is being filled, and its holds.
+        let mut open: BTreeMap<(GroupId, GroupId), (usize, usize)> = BTreeMap::new();
+        for planned in plan {
+            let Some((group, whereabouts)) = found.get(&planned.account) else { continue };
+            let (from, to, holds) = (planned.from, planned.to, whereabouts.holds as usize);
+            match place(planned, (*group, *whereabouts), map, &mut vacancies) {
+                Err(stay) => review.stays.push((*planned, stay)),
+                Ok(None) => review.arrived += 1,
+                Ok(Some(account)) => {
+                    let (at, held) = open.entry((from, to)).or_insert((usize::MAX, 0));
+                    let is_full = |goal: &AccountsGoal| {
+                        goal.accounts.len() == MOVED_ACCOUNTS_LIMIT || *held + holds > MOVED_HOLDS_LIMIT
+                    };
+                    if review.moves.get(*at).is_none_or(is_full) {
+                        (*at, *held) = (review.moves.len(), 0);
+                        review.moves.push(AccountsGoal { from, to, accounts: Vec::new() });
+                    }
+                    review.moves[*at].accounts.push(account);
+                    *held += holds;
+                }
+            }
+        }
+        review
+    }
+
+    /// The number of accounts that can move.
+    pub fn movable(&self) -> usize {
+        self.moves.iter().map(|goal| goal.accounts.len()).sum()
+    }
+
+    /// Counts the accounts that could still move as staying, for the reasons in the steps that should have moved them.
+    pub(super) fn give_up(&mut self, steps: &[Step]) {
+        let mut reasons = BTreeMap::new();
+        for Step { goal: AccountsGoal { from, to, accounts }, stage, skipped, .. } in steps {
+            let stay = match *stage {
+                Stage::Cancelled(CancelReason::Ordered) => None,
+                Stage::Cancelled(reason) => Some(Stay::NotMoved(cancel_reason(Some(reason), *to))),
+                Stage::Refused(OrderResult::TooManyGuests) => Some(Stay::ClusterFull),
+                Stage::Refused(result) => Some(Stay::NotMoved(format!("{from} has refused the order: {result:?}"))),
+                _ => None,
+            };
+            reasons.extend(accounts.iter().filter_map(|it| Some((it.account, stay.clone()?))));
+            reasons.extend(skipped.iter().map(|(account, skip)| (*account, Stay::Skipped(*skip))));
+        }
+        let usual = if steps.iter().any(Step::is_called_off) {
+            "cancelled by an operator"
+        } else {
+            "it has not arrived; repeat the command"
+        };
+        for AccountsGoal { from, to, accounts } in std::mem::take(&mut self.moves) {
+            self.stays.extend(accounts.into_iter().map(|AccountMove { account, host, .. }| {
+                let stay = reasons.remove(&account).unwrap_or_else(|| Stay::NotMoved(usual.to_owned()));
+                (PlannedMove { account, from, to, host: Some(host) }, stay)
+            }));
+        }
+    }
+}
+
+/// The move of one account; `None` if it has arrived.
+fn place(
+    planned: &PlannedMove,
+    (group, whereabouts): Found,
+    map: &ShardMap,
+    vacancies: &mut Vacancies<'_>,
+) -> Result<Option<AccountMove>, Stay> {
+    let account = planned.account;
+    let Some(from) = whereabouts.shard else {
+        return Err(Stay::Skipped(whereabouts.obstacle.unwrap_or(Skip::NotHere)));
+    };
+    match whereabouts.obstacle {
+        _ if group == planned.to => return Ok(None),
+        _ if group != planned.from => return Err(Stay::Elsewhere(group)),
+        _ if whereabouts.holds as usize > MOVED_HOLDS_LIMIT => return Err(Stay::Skipped(Skip::TooManyHolds)),
+        // That move may be this plan's, paused. If it is another one, the source skips the account.
+        None | Some(Skip::Moving) => {}
+        Some(skip) => return Err(Stay::Skipped(skip)),
+    }
+    let host = planned.host.or_else(|| vacancies.emptiest(account, planned.to));
+    let host = host
+        .filter(|host| map.ownership(*host).is_some_and(|it| it.owner == planned.to))
+        .ok_or(Stay::Skipped(Skip::NoHost))?;
+    if map.shard_of(account) == Some(from) && vacancies.in_cluster() == 0 {
+        return Err(Stay::ClusterFull);
+    }
+    if vacancies.take(account, host) {
+        Ok(Some(AccountMove { account, from, host }))
+    } else {
+        Err(Stay::Skipped(Skip::HostFull))
+    }
+}
+
+/// The shard map, and the state of each account according to the leader of its group.
+async fn find(admin: &Admin, plan: &[PlannedMove]) -> Result<(ShardMap, BTreeMap<AccountId, Found>), Error> {
+    let survey = Survey::take(admin).await;
+    let present = super::locate(admin, &survey).await?;
+    let mut asked: BTreeMap<GroupId, Vec<AccountId>> = BTreeMap::new();
+    for PlannedMove { account, to, .. } in plan {
+        asked.entry(*to).or_default();
+        present.group_of(*account).into_iter().for_each(|group| asked.entry(group).or_default().push(*account));
+    }
+    let mut found = BTreeMap::new();
+    for (group, accounts) in asked {
+        let leader = survey.leader(group).ok_or(Error::NoLeader(group))?;
+        for accounts in accounts.chunks(MOVED_ACCOUNTS_LIMIT) {
+            match admin
+                .ask(leader, group, OperatorCall::Whereabouts(WhereaboutsCall { accounts: accounts.to_vec() }))
+                .await?
+            {
+                OperatorAnswer::Whereabouts(page) if page.accounts.len() == accounts.len() => {
+                    found.extend(accounts.iter().zip(page.accounts).map(|(account, it)| (*account, (group, it))));
+                }
+                other => return Err(Error::unexpected(&other)),
+            }
+        }
+    }
+    Ok((present.map, found))
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::ids::ShardId;
+    use drachma_protocol::placement::layout::{AccountRange, Layout};
+
+    use super::*;
+
+    const G1: GroupId = GroupId(1);
+    const G2: GroupId = GroupId(2);
+    /// All accounts are born in s0 of g1, and have long ids.
+    const FIRST: u128 = 1 << 100;
+
+    /// g2 has all further shards.
+    fn map(shards: u128) -> ShardMap {
+        let range = |n: u128| AccountRange { first: AccountId((n + 1) * FIRST), last: AccountId((n + 2) * FIRST - 1) };
+        ShardMap::new(
+            Layout::Range((0..shards).map(range).collect()),
+            (0..shards).map(|n| if n == 0 { G1 } else { G2 }).collect(),
+        )
+    }
+
+    fn live(group: GroupId, holds: u32) -> Found {
+        (group, Whereabouts { shard: Some(ShardId(0)), holds, obstacle: None })
+    }
+
+    /// Reviews moves from g1 to g2, each with its host and its account's state.
+    fn review(map: &ShardMap, lines: impl IntoIterator<Item = (Option<u16>, Found)>) -> Review {
+        let line = |(id, (host, found)): (u128, (Option<u16>, Found))| {
+            let account = AccountId(id);
+            (PlannedMove { account, from: G1, to: G2, host: host.map(ShardId) }, (account, found))
+        };
+        let (plan, found): (Vec<_>, BTreeMap<_, _>) = (FIRST..).zip(lines).map(line).unzip();
+        Review::new(&plan, map, &found)
+    }
+
+    fn names(review: &Review) -> Vec<&str> {
+        review.stays.iter().map(|(_, stay)| stay.name()).collect()
+    }
+
+    #[test]
+    fn each_account_that_cannot_move_is_named_with_its_reason() {
+        let mut map = map(3);
+        map.guests[1].count = GUESTS_LIMIT as u32 - 1;
+        let absent = |skip| (G1, Whereabouts { shard: None, holds: 0, obstacle: Some(skip) });
+        let states =
+            [live(G2, 9999), live(GroupId(3), 0), absent(Skip::Missing), absent(Skip::NotHere), live(G1, 2049)];
+        let hosted = [Some(0), Some(1), Some(1), None].map(|host| (host, live(G1, 0)));
+        let review = review(&map, states.map(|found| (None, found)).into_iter().chain(hosted));
+        assert_eq!(
+            names(&review),
+            ["elsewhere", "no_such_account", "moving", "too_many_holds", "no_host", "host_full"]
+        );
+        assert_eq!(
+            (review.arrived, Vec::from_iter(review.moves[0].accounts.iter().map(|it| it.host.0))),
+            (1, vec![1, 2])
+        );
+    }
+
+    #[test]
+    fn a_move_has_at_most_512_accounts_and_2048_holds() {
+        let holds = [0; 600].into_iter().chain([2000, 48, 1]);
+        let review = review(&map(2), holds.map(|holds| (None, live(G1, holds))));
+        assert_eq!(Vec::from_iter(review.moves.iter().map(|goal| goal.accounts.len())), [512, 90, 1]);
+    }
+
+    #[test]
+    fn the_cluster_takes_no_more_guests_than_its_limit() {
+        let mut map = map(34);
+        map.guests[0].count = (CLUSTER_GUESTS_LIMIT - 120_000) as u32;
+        let review = review(&map, (0..=120_000).map(|n| (Some((n % 33 + 1) as u16), live(G1, 0))));
+        assert_eq!((review.movable(), names(&review)), (120_000, vec!["cluster_full"]));
+    }
+
+    #[test]
+    fn an_account_that_was_ordered_in_vain_gets_the_reason_of_its_step() {
+        let mut review = review(&map(2), [(None, live(G1, 0)); 2]);
+        let (stage, skipped) = (Stage::Cancelled(CancelReason::TargetFull), vec![(AccountId(FIRST), Skip::HostMoving)]);
+        review.give_up(&[Step { stage, skipped, ..Step::new(1, review.moves[0].clone()) }]);
+        assert_eq!((review.movable(), names(&review)), (0, vec!["moving", "not_moved"]));
+        assert!(review.stays[1].1.to_string().starts_with("g2 has no room"));
+    }
+}
