@@ -134,13 +134,15 @@ step_examples() {
   "$drachma" run --embedded --isolate-sets --expect "${large%.csv}.expected.json" "$large" | tail -n 3
 }
 
-# A cluster that grows and shrinks under load.
+# A cluster that grows and shrinks under load, and one that is resharded.
 step_growth() {
   build_debug
-  local grown
-  grown=$(mktemp -d)
-  (script=$PWD/examples/grow.sh; export DRACHMA=$(realpath "$drachma") BASE_PORT=9301; cd "$grown" && "$script" | tail -n 1)
-  rm -r "$grown"
+  local directory name
+  for name in grow reshard; do
+    directory=$(mktemp -d)
+    (script=$PWD/examples/$name.sh; export DRACHMA=$(realpath "$drachma") BASE_PORT=9301; cd "$directory" && "$script" | tail -n 1)
+    rm -r "$directory"
+  done
 }
 
 step_python() {

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use drachma_client::ClientError;
 use drachma_config::SettingsError;
+use drachma_formats::text_file::TextError;
 use serde::Serialize;
 
 use crate::local::LocalError;
@@ -172,6 +173,14 @@ impl From<std::io::Error> for Failure {
 impl From<SettingsError> for Failure {
     fn from(error: SettingsError) -> Failure {
         Failure { at: Some(error.place()), ..Failure::usage(error.message) }
+    }
+}
+
+/// Exit status 2.
+impl From<TextError> for Failure {
+    fn from(TextError { file, at, message }: TextError) -> Failure {
+        let at = at.map_or_else(String::new, |(line, column)| format!(":{line}:{column}"));
+        Failure { at: Some(file + &at), ..Failure::usage(message) }
     }
 }
 

@@ -14,6 +14,7 @@ use crate::commands::log::LogArgs;
 use crate::commands::lookup::LookupArgs;
 use crate::commands::nodes::TargetArgs;
 use crate::commands::pending::PendingArgs;
+use crate::commands::reshard::ReshardCommand;
 use crate::commands::shard::ShardCommand;
 use crate::commands::status::StatusArgs;
 use crate::commands::transfer::TransferArgs;
@@ -34,6 +35,9 @@ pub(crate) enum Ask {
     /// List shards, or move them between groups online
     #[command(subcommand)]
     Shard(ShardCommand),
+    /// Move accounts that pay each other into the same group
+    #[command(subcommand)]
+    Reshard(ReshardCommand),
     /// List, add, remove or relocate groups online
     #[command(subcommand)]
     Group(GroupCommand),
@@ -56,7 +60,7 @@ pub(crate) enum Ask {
     Log(LogArgs),
     /// Show the transfers that replicas have applied
     Committed(TargetArgs),
-    /// Create, show, list, close or reopen accounts
+    /// Create, show, list, close, reopen or move accounts
     #[command(subcommand)]
     Account(AccountCommand),
     /// Show an account's balance
@@ -78,8 +82,9 @@ impl Ask {
         match self {
             Ask::Status(_) | Ask::Leader(_) | Ask::Ping | Ask::InDoubt | Ask::Performance | Ask::Audit => true,
             Ask::Health(_) | Ask::Db(_) | Ask::Log(_) | Ask::Committed(_) | Ask::Shard(_) | Ask::Group(_) => true,
+            Ask::Reshard(_) => true,
             Ask::Pending(args) => args.account.is_none(),
-            Ask::Account(command) => matches!(command, AccountCommand::List { .. }),
+            Ask::Account(command) => matches!(command, AccountCommand::List { .. } | AccountCommand::Move(_)),
             Ask::Whoami | Ask::Balance(_) | Ask::Transfer(_) | Ask::Lookup(_) | Ask::Key(_) | Ask::Txn(_) => false,
         }
     }
@@ -103,6 +108,7 @@ impl Ask {
                 commands::leader::move_to(context, *group, *node).await
             }
             Ask::Shard(command) => commands::shard::shard(context, command).await,
+            Ask::Reshard(command) => commands::reshard::reshard(context, command).await,
             Ask::Group(command) => commands::group::group(context, command).await,
             Ask::Ping => commands::ping::ping(context).await,
             Ask::Pending(args) => commands::pending::pending(context, args).await,

@@ -1,4 +1,4 @@
-//! `drachma account`: create, show, list, close, open.
+//! `drachma account`: create, show, list, close, open, move.
 
 use clap::{Args, Subcommand};
 use drachma_client::Status;
@@ -14,6 +14,7 @@ use drachma_protocol::placement::map::ShardMap;
 use super::level::WriteArgs;
 use super::lists::HistoryArgs;
 use super::paging::PageArgs;
+use super::reshard::{self, MoveArgs};
 use super::{Context, balance, context::unexpected, lists, transfer, txn};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -35,6 +36,8 @@ pub(crate) enum AccountCommand {
     Open(SwitchArgs),
     /// Show an account's balances after each change, if it was created with `--history`
     History(HistoryArgs),
+    /// Move accounts to another group, with their history; no request fails
+    Move(MoveArgs),
     /// List all accounts, by id
     List {
         /// Include the shards' reserved accounts
@@ -68,6 +71,7 @@ pub(crate) async fn account(context: &Context, command: &AccountCommand) -> Outc
         AccountCommand::Show { id } => show(context, *id).await,
         AccountCommand::List { all, page } => list(context, *all, page).await,
         AccountCommand::History(args) => lists::history(context, args).await,
+        AccountCommand::Move(args) => reshard::move_accounts(context, args).await,
         AccountCommand::Close(args) => switch(context, args, Operation::Close(args.account)).await,
         AccountCommand::Open(args) => switch(context, args, Operation::Open(args.account)).await,
     }

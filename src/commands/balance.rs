@@ -51,9 +51,8 @@ pub async fn balance(context: &Context, args: &BalanceArgs) -> Outcome {
             }
         }
         (_, format) => {
-            let map = context.client.map().map;
             let row = |account: &Account| {
-                let slot = map.owner_of(account.id).and_then(|group| read.slots.get(&group));
+                let slot = context.client.group_of(account.id).and_then(|group| read.slots.get(&group));
                 let mut row = AccountBalance::new(account, slot.copied(), freshness.clone());
                 // A table only has the most important columns.
                 if format == Format::Table {

@@ -99,16 +99,16 @@ impl Context {
         self.client.operators(asked, self.timeout).await
     }
 
-    /// Runs `walk`, which reads from all groups, and repeats it if a shard has moved meanwhile.
+    /// Runs `walk`, which reads from all groups, and repeats it if a shard or an account has moved meanwhile.
     ///
     /// # Errors
-    /// Those of `walk`. Exit status 3 if a group does not respond in time, or shards keep moving.
+    /// Those of `walk`. Exit status 3 if a group does not respond in time, or data keeps moving.
     pub async fn between_moves<T, F: Future<Output = Result<T, Failure>>>(
         &self,
         walk: impl Fn() -> F,
     ) -> Result<T, Failure> {
         self.client.between_moves(Some(self.timeout), walk).await.map_err(|_| {
-            Failure::unavailable("cannot read all groups: one does not respond, or shards keep moving")
+            Failure::unavailable("cannot read all groups: one does not respond, or data keeps moving")
                 .hint("`drachma status` shows why")
         })?
     }

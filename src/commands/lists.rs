@@ -141,8 +141,11 @@ async fn page(context: &Context, group: GroupId, list: &List) -> Result<Listed, 
         }
         // A node refuses a cursor of another kind of list at once; the client library has no word for that.
         (Status::Unknown, _) if list.from.is_some() && began.elapsed() < context.timeout / 2 => paging::wrong_cursor(),
-        _ => Failure::unavailable(format!("timed out reading from {group}: {status:?}"))
-            .hint("`drachma status` shows why"),
+        (_, account) => {
+            let group = account.and_then(|account| context.client.group_of(account)).unwrap_or(group);
+            Failure::unavailable(format!("timed out reading from {group}: {status:?}"))
+                .hint("`drachma status` shows why")
+        }
     })
 }
 
@@ -154,7 +157,7 @@ pub(super) async fn pages_of(
     mut list: List,
     filter: Filter,
 ) -> Result<(Vec<Listed>, Option<Cursor>), Failure> {
-    let group = context.client.map().map.owner_of(account).ok_or_else(|| balance::no_account(account))?;
+    let group = context.client.group_of(account).ok_or_else(|| balance::no_account(account))?;
     let mut pages = Vec::new();
     loop {
         let mut found = page(context, group, &list).await?;
@@ -175,7 +178,7 @@ pub(super) async fn pages_of(
 async fn show_one(context: &Context, list: List, filter: Filter, account: AccountId) -> Outcome {
     let of = list.of;
     let (pages, next) = pages_of(context, account, list, filter).await?;
-    let group = context.client.map().map.owner_of(account).ok_or_else(|| balance::no_account(account))?;
+    let group = context.client.group_of(account).ok_or_else(|| balance::no_account(account))?;
     match of {
         ListOf::Pending(_) => {
             let rows = rows_of(&pages, |rows| if let ListedRows::Pending(rows) = rows { rows } else { &[] });

@@ -28,6 +28,7 @@ mod paging;
 pub mod pending;
 pub mod performance;
 pub mod ping;
+pub mod reshard;
 pub mod rights;
 pub mod shard;
 pub mod status;

@@ -10,9 +10,8 @@ use drachma_client::{
     Answer, Client, Level, LevelError, ReadAnswer, ReadAtLevel, ReadError, Session, Status, TransactionAnswer,
 };
 use drachma_formats::run_file::{Action, Row, Set};
-use drachma_protocol::ids::NodeId;
+use drachma_protocol::ids::{AccountId, GroupId, NodeId};
 use drachma_protocol::model::{Account, Operation, Reply as Found};
-use drachma_protocol::placement::map::ShardMap;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
@@ -30,6 +29,8 @@ use crate::output;
 const DIFFERENCES_SHOWN: usize = 20;
 /// Interval between retries of a row without a deadline.
 const AGAIN: Duration = Duration::from_millis(100);
+/// Timeout for finding out where the accounts of a set are.
+const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a plan.
 ///
@@ -57,12 +58,11 @@ async fn interruption() {
     }
 }
 
-/// A connection, and the map that determines the groups of a row.
+/// A connection.
 pub(super) struct Link {
     pub(super) client: Client,
     // Only if rows have levels: all rows belong to one session.
     session: Option<Session>,
-    pub(super) map: ShardMap,
 }
 
 /// A run in progress.
@@ -152,6 +152,8 @@ impl<'a> Engine<'a> {
             if plan.step && position > 0 {
                 let (globals, settings) = (self.cluster.globals(plan), self.cluster.settings());
                 self.stepper.wait((sets[position - 1].number, set.number), globals, settings).await;
+                // The user may have moved something.
+                self.link().client.refresh_map(LOCATE_TIMEOUT).await;
             }
             if plan.isolate {
                 if position > 0 {
@@ -163,6 +165,10 @@ impl<'a> Engine<'a> {
             if let Some(live) = self.live_nodes(set) {
                 self.cluster.arrange(&live).await?;
             }
+            // A request need not find out where its credit account is, but the report names the groups.
+            let accounts =
+                set.rows.clone().flat_map(|index| Vec::from_iter(plan.scenario.row(index).action.accounts()));
+            self.link().client.locate(accounts, Some(LOCATE_TIMEOUT)).await;
             self.rows(set.rows.clone()).await?;
         }
         let Some(last) = sets.last() else { return Ok(()) };
@@ -220,7 +226,7 @@ impl<'a> Engine<'a> {
                     break;
                 };
                 self.in_flight.insert(next);
-                let Link { client, session, .. } = self.link();
+                let Link { client, session } = self.link();
                 let asked = Asked { index: row.index, level: row.level, work, deadline: self.plan.deadline };
                 flight.spawn(asked.ask(client.clone(), session.clone()));
                 next += 1;
@@ -290,7 +296,7 @@ impl<'a> Engine<'a> {
     fn asked<'r>(&self, row: &Row<'r>, outcome: &'static str) -> RowLine<'r> {
         RowLine {
             id: self.plan.txn(row.index).map(|txn| txn.id.to_string()),
-            groups: Some(groups(&self.link().map, &row.action)),
+            groups: Some(groups(|account| self.link().client.group_of(account), &row.action)),
             level: Some(row.level.to_string()),
             outcome: Some(outcome),
             is_final: Some(matches!(outcome, "committed" | "rejected" | "id_conflict" | "ok")),
@@ -368,9 +374,8 @@ impl<'a> Engine<'a> {
 async fn connect(cluster: &Cluster, plan: &Plan) -> Result<Link, Failure> {
     let client = cluster.connect().await?;
     let client = plan.recorder.as_ref().map_or(client.clone(), |recorder| client.recorded(recorder));
-    let map = client.map().map;
     let session = plan.scenario.has_levels().then(|| client.session());
-    Ok(Link { client, session, map })
+    Ok(Link { client, session })
 }
 
 /// A row in flight.
@@ -510,14 +515,14 @@ fn line<'r>(row: &Row<'r>) -> RowLine<'r> {
 }
 
 /// The numbers of the groups that a row involves, sorted.
-fn groups(map: &ShardMap, action: &Action) -> Vec<u16> {
-    let owners: BTreeSet<u16> = action.accounts().filter_map(|account| Some(map.owner_of(account)?.0)).collect();
+fn groups(group_of: impl Fn(AccountId) -> Option<GroupId>, action: &Action) -> Vec<u16> {
+    let owners: BTreeSet<u16> = action.accounts().filter_map(|account| Some(group_of(account)?.0)).collect();
     owners.into_iter().collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::ids::{AccountId, Slot};
+    use drachma_protocol::ids::Slot;
     use drachma_protocol::model::{Reason, Transfer};
 
     use super::*;
@@ -525,16 +530,17 @@ mod tests {
 
     #[test]
     fn groups_are_sorted_and_each_named_once() {
-        let map = Settings::by_range().shard_map();
+        let shards = Settings::by_range().shard_map();
+        let map = |account| shards.owner_of(account);
         let transfer = |debit: u128, credit: u128| {
             let transfer = Transfer { debit: AccountId(debit), credit: AccountId(credit), ..Transfer::default() };
-            groups(&map, &Action::Send(vec![Operation::Transfer(transfer)]))
+            groups(map, &Action::Send(vec![Operation::Transfer(transfer)]))
         };
         assert_eq!(transfer(6001, 1), [1, 3]);
         assert_eq!(transfer(1, 2), [1]);
         assert_eq!(transfer(1, 70_000), [1]);
-        assert_eq!(groups(&map, &Action::Send(vec![Operation::Read(AccountId(3001))])), [2]);
-        assert_eq!(groups(&map, &Action::FailLeader), [0u16; 0]);
+        assert_eq!(groups(map, &Action::Send(vec![Operation::Read(AccountId(3001))])), [2]);
+        assert_eq!(groups(map, &Action::FailLeader), [0u16; 0]);
     }
 
     #[test]

@@ -42,6 +42,12 @@ pub(super) async fn show(context: &Context, rebalance: &Rebalance, options: &Mov
         watch::time(forecast.seconds.ceil() as u64)
     ));
     output::remark(capacity(&forecast, &map.layout));
+    if let guests @ 1.. = map.guest_count() {
+        output::remark(format!(
+            "hint: {guests} moved accounts go with their host shards, which may separate accounts that pay each other. \
+             Run `drachma reshard plan` again afterwards"
+        ));
+    }
     Ok(())
 }
 
@@ -68,6 +74,7 @@ fn capacity(forecast: &Forecast, layout: &Layout) -> String {
             ),
             Layout::Range(_) => "Keep ranges that pay each other in one group, with `drachma shard load`".to_owned(),
         };
+        text += ". `drachma reshard plan` finds single accounts that should move";
     }
     text
 }

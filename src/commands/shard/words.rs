@@ -1,6 +1,7 @@
 //! Describes shard moves.
 
 use drachma_admin::shard::{cancel_reason, is_in_progress};
+use drachma_protocol::ids::ShardId;
 use drachma_protocol::message::operator::{MovePhase, MoveStatus};
 
 use crate::output::bytes;
@@ -33,13 +34,14 @@ pub(super) fn detail(status: &MoveStatus) -> Option<String> {
                 status.rows_left
             )
         }
+        (MovePhase::Paused, _) if shard == ShardId::NONE => format!("{copied}; repeating the command resumes"),
         (MovePhase::Paused, _) => format!("{copied}; `drachma shard move {shard} {target}` resumes"),
         (MovePhase::Waiting, Some(group)) if group != target => format!("a transaction in doubt needs {group}"),
         (MovePhase::Waiting, _) => format!("no response from {target}; `drachma health` may say why"),
         (MovePhase::DatesDiffer, _) => format!("the clocks of {target} are behind those of the source"),
         (MovePhase::Draining | MovePhase::Frozen, _) => format!("handover attempt {attempts}"),
         (MovePhase::Committed, _) => format!("{target} has not confirmed it yet"),
-        (MovePhase::Cancelled, _) => cancel_reason(status),
+        (MovePhase::Cancelled, _) => cancel_reason(status.cancelled, target),
         (MovePhase::Done, _) => return None,
     })
 }
@@ -47,5 +49,6 @@ pub(super) fn detail(status: &MoveStatus) -> Option<String> {
 /// A move in one line, if it is in progress.
 pub(in crate::commands) fn remark(status: &MoveStatus) -> Option<String> {
     let detail = detail(status).filter(|_| is_in_progress(status))?;
-    Some(format!("{} to {}: {} ({detail})", status.shard, status.target, phase(status.phase)))
+    let subject = if status.shard == ShardId::NONE { "accounts".to_owned() } else { status.shard.to_string() };
+    Some(format!("{subject} to {}: {} ({detail})", status.target, phase(status.phase)))
 }

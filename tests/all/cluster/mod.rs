@@ -26,6 +26,7 @@ mod placement_group;
 mod planted;
 mod quarantine;
 mod reads;
+mod reshard;
 mod restarts;
 mod shell;
 mod snapshots;

@@ -97,7 +97,7 @@ fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     rig.verify(&outcomes(&answers));
 }
 
-fn page(rig: &Rig, client: &Client, from: Option<Cursor>, limit: u32) -> (Vec<u128>, Option<Cursor>) {
+pub(super) fn page(rig: &Rig, client: &Client, from: Option<Cursor>, limit: u32) -> (Vec<u128>, Option<Cursor>) {
     let list = List { of: ListOf::Account(AccountId(1)), newest: false, since: None, until: None, from, limit };
     let listed = rig.block_on(client.list(G1, list, None)).unwrap();
     let ListedRows::Posted(rows) = listed.rows else { panic!("{listed:?}") };

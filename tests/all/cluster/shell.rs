@@ -24,7 +24,7 @@ fn shell(rig: &Rig, home: &Scratch, arguments: &[&str]) -> Command {
 }
 
 /// The output of a shell for these lines.
-fn told(rig: &Rig, home: &Scratch, arguments: &[&str], lines: &[u8]) -> Output {
+pub(super) fn told(rig: &Rig, home: &Scratch, arguments: &[&str], lines: &[u8]) -> Output {
     let mut command = shell(rig, home, &[&["--timeout", "30s"], arguments].concat());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -34,14 +34,14 @@ fn told(rig: &Rig, home: &Scratch, arguments: &[&str], lines: &[u8]) -> Output {
 }
 
 #[track_caller]
-fn ended(output: &Output, status: i32) -> (String, String) {
+pub(super) fn ended(output: &Output, status: i32) -> (String, String) {
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(status), "{out}{err}");
     assert!(!out.contains('\u{1b}') && !err.contains('\u{1b}') && !err.contains("drachma> "), "{out:?}{err:?}");
     (out, err)
 }
 
-fn objects(out: &str) -> Vec<Value> {
+pub(super) fn objects(out: &str) -> Vec<Value> {
     out.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"))).collect()
 }
 

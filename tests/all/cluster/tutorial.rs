@@ -49,8 +49,8 @@ fn examples(block: &[&str]) -> Vec<Example> {
     examples
 }
 
-/// The part of an output that does not change between runs: without random ids, dates, durations, absolute paths and
-/// numbers of attempts.
+/// The part of an output that does not change between runs: without random ids, dates, durations, absolute paths,
+/// numbers of attempts, and the progress reports of a slow command.
 fn lasting(output: &str) -> Vec<String> {
     let line = |line: &str| {
         let mut words: Vec<&str> = line.split_whitespace().collect();
@@ -70,7 +70,8 @@ fn lasting(output: &str) -> Vec<String> {
         let words: Vec<&str> = words.into_iter().map(|word| if differs(word) { "#" } else { word }).collect();
         words.join(" ")
     };
-    output.lines().map(line).collect()
+    let is_progress = |line: &&str| line.split_once(" s  ").is_some_and(|(time, _)| time.trim().parse::<f64>().is_ok());
+    output.lines().filter(|line| !is_progress(line)).map(line).collect()
 }
 
 /// Runs a command in a directory, for the cluster of a configuration, and returns all that it prints.

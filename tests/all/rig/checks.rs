@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use drachma::target::Topology;
 use drachma_admin::audit::{self, AuditReport, Opening, Verdict};
+use drachma_admin::{Admin, reshard};
 use drachma_client::Status;
 use drachma_config::Group;
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, TxnId};
@@ -78,8 +79,9 @@ impl Rig {
             expected.entry(transfer.credit).or_insert((0, opening)).1 += transfer.amount;
         }
         let present = self.block_on(self.client.current_map(None)).unwrap();
+        let located = self.block_on(reshard::present(&Admin::new(self.client.clone(), PATIENCE))).unwrap();
         for Group { id: group, nodes } in Topology::from(&present).groups {
-            let owner = |account: &AccountId| present.map.owner_of(*account) == Some(group);
+            let owner = |account: &AccountId| located.group_of(*account) == Some(group);
             let expected: BTreeMap<_, _> = expected.iter().filter(|(id, _)| owner(id)).map(|(k, v)| (*k, *v)).collect();
             for node in nodes {
                 let found = self.changed(node, group);

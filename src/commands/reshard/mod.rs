@@ -1,0 +1,39 @@
+//! `drachma reshard` and `drachma account move`: move single accounts between groups.
+
+mod apply;
+mod plan;
+
+use clap::Subcommand;
+use drachma_admin::shard::Stop;
+
+pub use apply::{ApplyArgs, MoveArgs, move_accounts};
+pub use plan::PlanArgs;
+
+use super::Context;
+use crate::exit::Outcome;
+
+/// `drachma reshard`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum ReshardCommand {
+    /// Write a plan that brings accounts that pay each other into one group; changes nothing
+    Plan(PlanArgs),
+    /// Move the accounts of a plan; no request fails. Repeat it to resume, or to move the rest
+    Apply(ApplyArgs),
+    /// Pause all moves of accounts; applying their plan again resumes them
+    Pause,
+    /// Cancel all moves of accounts; those that have moved stay in their new groups
+    Cancel,
+}
+
+/// Runs a command.
+///
+/// # Errors
+/// Exit status 2 if a file is invalid, 1 if accounts stay, 3 if a group does not respond, 130 if it is interrupted.
+pub async fn reshard(context: &Context, command: &ReshardCommand) -> Outcome {
+    match command {
+        ReshardCommand::Plan(args) => plan::plan(context, args).await,
+        ReshardCommand::Apply(args) => apply::apply(context, args).await,
+        ReshardCommand::Pause => apply::stop(context, Stop::Pause).await,
+        ReshardCommand::Cancel => apply::stop(context, Stop::Cancel).await,
+    }
+}

@@ -1,0 +1,152 @@
+//! `drachma reshard plan`: samples transactions, and writes a plan file.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use drachma_admin::reshard;
+use drachma_formats::plan_file::{self, PlanFile};
+use drachma_formats::run_file::Scenario;
+use drachma_formats::{date, text_file};
+use drachma_protocol::model::Operation;
+use drachma_protocol::placement::plan::reshard::{
+    PLAN_LIMIT, Proposal, SAMPLE_LIMIT, Sample, for_workload, from_history,
+};
+use drachma_protocol::rng::Rng;
+use drachma_protocol::time::Date;
+use serde::Serialize;
+
+use crate::commands::Context;
+use crate::commands::watch::Watch;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::output::{self, Format};
+
+/// From this load of the busiest group on, relative to the mean, the user is warned.
+const UNEVEN: f64 = 1.25;
+
+/// The arguments of `drachma reshard plan`.
+#[derive(Args, Clone, Debug)]
+pub struct PlanArgs {
+    /// The file to write; an earlier plan is replaced
+    pub plan: PathBuf,
+    /// Plan for the transactions posted since this date: 1h (ago), yesterday, 2026-11-01T10:00:00Z
+    #[arg(long, value_name = "DATE", default_value = "1h", value_parser = date::parse)]
+    pub since: u64,
+    /// Plan for the transactions in this file instead, in any format that `drachma run` reads; may be repeated
+    #[arg(long, value_name = "FILE", conflicts_with = "since")]
+    pub from: Vec<PathBuf>,
+    /// Move at most this many accounts
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=PLAN_LIMIT as u64))]
+    pub moves: Option<u64>,
+}
+
+/// The result in JSON.
+#[derive(Serialize)]
+struct Summary<'a> {
+    plan: &'a str,
+    moves: usize,
+    sampled: usize,
+    judged: usize,
+    across_now: f64,
+    across_after: f64,
+    busiest: f64,
+}
+
+pub(super) async fn plan(context: &Context, args: &PlanArgs) -> Outcome {
+    require_replaceable(&args.plan)?;
+    let (admin, is_history) = (&context.admin(), args.from.is_empty());
+    let (mut sample, mut planned) = (read(&args.from)?, None);
+    let exit = Watch::new(1).run(async |watch| {
+        let present = reshard::present(admin).await?;
+        if is_history {
+            sample =
+                reshard::sample(admin, Date(args.since), |count| watch.status(format!("read {count} transactions")))
+                    .await?;
+        }
+        let (sampled, limit) = (sample.len(), args.moves.map_or(PLAN_LIMIT, |moves| moves as usize));
+        watch.status(format!("planning for {sampled} transactions"));
+        let propose = if is_history { from_history } else { for_workload };
+        // On its own thread, so that Ctrl-C works.
+        let proposal = tokio::task::spawn_blocking(move || propose(&sample, &present, limit)).await;
+        planned = Some((sampled, proposal.expect("the planner takes any sample")));
+        Ok(())
+    });
+    let exit = exit.await?;
+    let Some((sampled, proposal)) = planned else { return Ok(exit) };
+    let (name, effect) = (args.plan.display().to_string(), describe(&proposal, is_history));
+    // Even without moves, so that an earlier plan is not applied by mistake.
+    std::fs::write(&args.plan, plan_file::write(&effect, &proposal.moves))
+        .map_err(|error| Failure::usage(format!("cannot write {name}: {error}")))?;
+    report(context.format, (&name, &effect), sampled, &proposal)
+}
+
+/// Keeps a slip such as `reshard plan payments.csv` from destroying the payments.
+fn require_replaceable(path: &Path) -> Result<(), Failure> {
+    let is_plan = || text_file::read_large(path).is_ok_and(|text| PlanFile::parse("", text).is_ok());
+    if path.is_file() && !is_plan() {
+        let failure = Failure::usage(format!("{} exists, and is no valid plan", path.display()));
+        return Err(failure.hint("name another file, or remove it; to plan for a file of transactions, use --from"));
+    }
+    Ok(())
+}
+
+/// The rows of run files that change something. Of more than [`SAMPLE_LIMIT`] rows, about that many are drawn.
+fn read(files: &[PathBuf]) -> Result<Sample, Failure> {
+    let mut scenario = Scenario::new(1, 1);
+    for file in files {
+        scenario.add(&file.display().to_string(), text_file::read_large(file)?).map_err(Failure::usage)?;
+    }
+    let (mut sample, mut rng) = (Sample::default(), Rng::new(0));
+    for index in (0..scenario.len()).filter(|_| rng.below(scenario.len() as u64) < SAMPLE_LIMIT as u64) {
+        let action = scenario.row(index).action;
+        if action.operations().iter().any(|operation| !matches!(operation, Operation::Read(_))) {
+            sample.push(action.accounts());
+        }
+    }
+    Ok(sample)
+}
+
+/// The effect of a plan, in a sentence.
+fn describe(Proposal { moves, effect }: &Proposal, is_history: bool) -> String {
+    let (now, after) = (effect.share_now() * 100.0, effect.share_after() * 100.0);
+    let judged = format!("on {}{} transactions", effect.transactions, if is_history { " later" } else { "" });
+    match effect.transactions {
+        0 if is_history => "There are no transactions in that period; try an earlier --since".to_owned(),
+        0 => "There are no transactions to plan for".to_owned(),
+        _ if moves.is_empty() => {
+            format!("Across groups: {now:.0} % now, {after:.0} % at best ({judged}). There is nothing to gain")
+        }
+        _ => format!("Across groups: {now:.0} % now, {after:.0} % afterwards ({judged})"),
+    }
+}
+
+fn report(
+    format: Format,
+    (plan, sentence): (&str, &str),
+    sampled: usize,
+    Proposal { moves, effect }: &Proposal,
+) -> Outcome {
+    let (moves, busiest) = (moves.len(), effect.busiest);
+    if format == Format::Json {
+        let across_now = effect.share_now();
+        let across_after = if moves == 0 { across_now } else { effect.share_after() };
+        output::json_line(&Summary {
+            plan,
+            moves,
+            sampled,
+            judged: effect.transactions,
+            across_now,
+            across_after,
+            busiest,
+        })?;
+    } else {
+        output::line(format!(
+            "{sentence}. {} has {moves} {}.",
+            output::visible(plan),
+            if moves == 1 { "move" } else { "moves" }
+        ))?;
+    }
+    if moves > 0 && busiest >= UNEVEN {
+        output::remark(format!("warning: afterwards the busiest group has {busiest:.1} times the mean load"));
+    }
+    Ok(Exit::Done)
+}
