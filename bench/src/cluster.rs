@@ -147,7 +147,7 @@ impl Cluster {
         Ok(self.local()?.kill(node)?)
     }
 
-    /// Runs an operator's command, such as `member replace n3 n4`, and returns its remarks.
+    /// Runs an operator's command, such as `member replace n3 n4`, and returns its remarks and its output.
     ///
     /// # Errors
     /// If it fails.
@@ -160,7 +160,7 @@ impl Cluster {
             .arg("--config")
             .arg(local.data().join("cluster.toml"));
         let output = command.arg("--data").arg(local.data()).output().await?;
-        let remarks = String::from_utf8_lossy(&output.stderr).into_owned();
+        let remarks = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
         if output.status.success() {
             Ok(remarks)
         } else {

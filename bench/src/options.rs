@@ -36,6 +36,10 @@ pub(crate) enum Command {
     Replace(crate::growth::GrowthOptions),
     /// Grow from one group to six under load, and compare the capacity with what `drachma group add` predicts
     Grow(crate::growth::GrowthOptions),
+    /// Plan account moves for generated workloads, without a cluster, and show the gain and the time
+    Plan(crate::reshard::PlanOptions),
+    /// Plan and apply account moves under load, and measure the gain and the impact on clients
+    Reshard(crate::reshard::ReshardOptions),
     /// Compare Drachma with etcd and PostgreSQL, if they are installed
     #[cfg(feature = "compare")]
     Compare(crate::compare::CompareOptions),

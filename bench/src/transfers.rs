@@ -25,19 +25,26 @@ const PRELOADING: usize = 4;
 /// The timeout of a batch.
 const ANSWER: Duration = Duration::from_secs(20);
 
-/// Makes transfers between random accounts of a range, with ascending ids.
+/// Makes transfers with ascending ids.
 struct Transfers {
-    accounts: RangeInclusive<u64>,
-    rng: Rng,
+    /// Draws the debit and the credit account.
+    partners: Box<dyn FnMut() -> [AccountId; 2]>,
     last: u128,
+}
+
+/// Draws two different accounts of a range.
+fn uniform(accounts: RangeInclusive<u64>) -> impl FnMut() -> [AccountId; 2] {
+    let (mut rng, count) = (Rng::new(*accounts.start()), accounts.end() - accounts.start() + 1);
+    move || {
+        let debit = rng.below(count);
+        let credit = (debit + 1 + rng.below(count - 1)) % count;
+        [debit, credit].map(|at| AccountId(u128::from(accounts.start() + at)))
+    }
 }
 
 impl Transfers {
     fn next(&mut self) -> Transfer {
-        let count = self.accounts.end() - self.accounts.start() + 1;
-        let debit = self.rng.below(count);
-        let credit = (debit + 1 + self.rng.below(count - 1)) % count;
-        let [debit, credit] = [debit, credit].map(|at| AccountId(u128::from(self.accounts.start() + at)));
+        let [debit, credit] = (self.partners)();
         self.last += 1;
         Transfer { id: TransferId(self.last), debit, credit, amount: 1, ledger: 1, code: 1, ..Transfer::default() }
     }
@@ -59,8 +66,12 @@ pub(crate) type Shared = Rc<RefCell<Load>>;
 impl Load {
     /// A load with a set of clients for each range of accounts.
     pub(crate) fn new(ranges: impl IntoIterator<Item = RangeInclusive<u64>>) -> Load {
-        let transfers =
-            ranges.into_iter().map(|accounts| Transfers { rng: Rng::new(*accounts.start()), accounts, last: 0 });
+        Load::of(ranges.into_iter().map(uniform))
+    }
+
+    /// A load with a set of clients for each way to draw the debit and the credit account.
+    pub(crate) fn of(sets: impl IntoIterator<Item = impl FnMut() -> [AccountId; 2] + 'static>) -> Load {
+        let transfers = sets.into_iter().map(|partners| Transfers { partners: Box::new(partners), last: 0 });
         Load {
             transfers: transfers.collect(),
             latencies: Vec::new(),

@@ -31,13 +31,14 @@ pub struct Stage {
     play: Play,
     map: ShardMap,
     groups: usize,
+    has_guests: bool,
 }
 
 impl Stage {
     /// A workload on the cluster of this client.
     pub fn new(play: Play, client: &Client) -> Stage {
         let map = client.map();
-        Stage { play, groups: map.groups.len(), map: map.map }
+        Stage { play, groups: map.groups.len(), has_guests: map.map.guest_count() > 0, map: map.map }
     }
 
     /// The workload.
@@ -65,7 +66,7 @@ impl Stage {
         patience: Option<Duration>,
     ) -> Option<Done> {
         let operation = player.next()?;
-        let (kind, groups) = (kind_of(&operation), self.groups_of(&operation));
+        let (kind, groups) = (kind_of(&operation), self.groups_of(client, &operation));
         let begun = Instant::now();
         let (answer, again) = execute(client, &operation, patience).await;
         let took = begun.elapsed();
@@ -83,7 +84,7 @@ impl Stage {
         let (mut counts, mut flaw) = (OutcomeCounts::default(), None);
         let (kind, groups, ended) = match &job {
             Job::Query(reads) => {
-                let groups = self.distinct(reads.iter().flat_map(|read| read.subjects().into_iter().flatten()));
+                let groups = self.distinct(client, reads.iter().flat_map(|read| read.subjects().into_iter().flatten()));
                 let ended = match client.query(reads, patience).await {
                     Ok(replies) => {
                         flaw = self.play.check_read(&replies).err();
@@ -95,7 +96,7 @@ impl Stage {
                 (Kind::Query, groups, ended)
             }
             Job::Transact(transaction) => {
-                let groups = self.distinct(transaction.subjects());
+                let groups = self.distinct(client, transaction.subjects());
                 let done = client.transact(transaction, patience).await;
                 counts.again = u64::from(done.attempts.saturating_sub(1));
                 let ended = match done.status {
@@ -124,25 +125,29 @@ impl Stage {
         Some(Done { kind, groups, took, counts, observed: None, flaw })
     }
 
-    fn groups_of(&self, operation: &Operation) -> usize {
+    fn groups_of(&self, client: &Client, operation: &Operation) -> usize {
         match operation {
             Operation::Transfers(transfers) => {
-                self.distinct(transfers.iter().flat_map(|it| [it.debit, it.credit]).map(Subject::Account))
+                self.distinct(client, transfers.iter().flat_map(|it| [it.debit, it.credit]).map(Subject::Account))
             }
             Operation::CreateAccounts(accounts) => {
-                self.distinct(accounts.iter().map(|account| Subject::Account(account.id)))
+                self.distinct(client, accounts.iter().map(|account| Subject::Account(account.id)))
             }
             Operation::Read(_) => 1,
-            Operation::Snapshot(accounts) => self.distinct(accounts.iter().copied().map(Subject::Account)),
+            Operation::Snapshot(accounts) => self.distinct(client, accounts.iter().copied().map(Subject::Account)),
         }
     }
 
     /// The number of groups that own these. Stops early, since most batches soon involve all groups.
-    fn distinct<'a>(&self, mut subjects: impl Iterator<Item = Subject<'a>>) -> usize {
+    fn distinct<'a>(&self, client: &Client, mut subjects: impl Iterator<Item = Subject<'a>>) -> usize {
         let mut seen: Vec<GroupId> = Vec::with_capacity(self.groups);
         while seen.len() < self.groups {
             let Some(subject) = subjects.next() else { break };
-            if let Some(group) = subject.owner(&self.map).filter(|group| !seen.contains(group)) {
+            let owner = match subject {
+                Subject::Account(account) if self.has_guests => client.group_of(account),
+                _ => subject.owner(&self.map),
+            };
+            if let Some(group) = owner.filter(|group| !seen.contains(group)) {
                 seen.push(group);
             }
         }
