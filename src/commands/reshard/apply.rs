@@ -13,7 +13,8 @@ use drachma_formats::text_file;
 use drachma_protocol::ids::{AccountId, GroupId, ShardId};
 use drachma_protocol::message::moves::OrderResult;
 use drachma_protocol::message::operator::AccountMoveStatus;
-use drachma_protocol::placement::plan::reshard::{AccountsGoal, PlannedMove, Stage, Step};
+use drachma_protocol::placement::plan::reshard::PlannedMove;
+use drachma_protocol::txn::account_orders::{AccountsGoal, Stage, Step};
 
 use crate::commands::Context;
 use crate::commands::shard::{self, MoveOptions};

@@ -12,7 +12,8 @@ use drachma_protocol::message::moves::{AccountOrder, MoveAction, OrderResult};
 use drachma_protocol::message::operator::{
     AccountMoveStatus, MoveAccountsCall, MovePhase, NoArguments, OperatorAnswer, OperatorCall,
 };
-use drachma_protocol::placement::plan::reshard::{AccountsGoal, PlannedMove, Stage, Step, next_calls};
+use drachma_protocol::placement::plan::reshard::PlannedMove;
+use drachma_protocol::txn::account_orders::{AccountsGoal, Stage, Step, next_calls};
 use drachma_protocol::wire::codec::Nothing;
 use tokio::time::{Instant, sleep};
 

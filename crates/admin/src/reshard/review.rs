@@ -8,7 +8,8 @@ use drachma_protocol::message::moves::{CancelReason, MOVED_ACCOUNTS_LIMIT, MOVED
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, Whereabouts, WhereaboutsCall};
 use drachma_protocol::placement::guests::{AccountMove, CLUSTER_GUESTS_LIMIT, GUESTS_LIMIT};
 use drachma_protocol::placement::map::ShardMap;
-use drachma_protocol::placement::plan::reshard::{AccountsGoal, PlannedMove, Stage, Step, Vacancies};
+use drachma_protocol::placement::plan::reshard::{PlannedMove, Vacancies};
+use drachma_protocol::txn::account_orders::{AccountsGoal, Stage, Step};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::{ELECTION, PAUSE};

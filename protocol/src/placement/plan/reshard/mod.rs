@@ -7,7 +7,6 @@
 mod graph;
 mod hosts;
 mod partition;
-mod steps;
 #[cfg(test)]
 mod tests;
 
@@ -16,7 +15,6 @@ use std::ops::Range;
 
 use graph::{Graph, Lists, MOVE, TRANSACTION};
 pub use hosts::Vacancies;
-pub use steps::{AccountsGoal, Stage, Step, next_calls};
 
 use crate::ids::{AccountId, GroupId, ShardId};
 use crate::placement::guests::{CLUSTER_GUESTS_LIMIT, Hosts};

@@ -1,4 +1,4 @@
-//! Decides which orders for accounts are sent next, and takes in the responses.
+//! Decides which orders for accounts an operator sends next, and takes in the responses.
 //!
 //! A source starts one move for each order number, so every call may be repeated.
 
