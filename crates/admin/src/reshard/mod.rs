@@ -1,6 +1,6 @@
 //! Plans and executes moves of single accounts.
 //!
-//! To make a plan, pass [`present`] and a [`sample`] to the [planner](drachma_protocol::placement::plan::reshard). To apply one,
+//! To make a plan, pass [`present`] and a [`sample()`] to the [planner](drachma_protocol::placement::plan::reshard). To apply one,
 //! [`check`] it, and run an [`Execution`]. Its [`Review`] then shows what has moved, and why the rest has not.
 
 mod execute;
