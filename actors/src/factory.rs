@@ -11,6 +11,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::routes::Routes;
+use drachma_protocol::placer::Placer;
 use drachma_protocol::role::Role;
 use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 use drachma_protocol::wal::record::Recovered;
@@ -91,6 +92,9 @@ impl RoleFactory for RealRoles {
                 RoleKind::Coordinator => roles.push((kind, Box::new(Coordinator::new(txn())))),
                 RoleKind::Participant => roles.push((kind, Box::new(Participant::new(txn())))),
                 RoleKind::Mover => roles.push((kind, Box::new(Mover::new(txn())))),
+                RoleKind::Placer => {
+                    roles.push((kind, Box::new(Placer::new(me, map.clone(), shards.clone(), self::seed()))))
+                }
             }
         }
         roles

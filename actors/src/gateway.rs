@@ -48,6 +48,10 @@ use crate::shell::{Log, blocking};
 use crate::transport::{Bells, Client, Faults, InboundHandler, Links, admission};
 use crate::view::View;
 
+mod placer;
+
+pub(crate) use placer::divert_calls;
+
 /// The clients, by the number of their connection, which is never reused.
 #[derive(Clone, Default)]
 pub(crate) struct Clients {
@@ -157,6 +161,14 @@ impl InboundHandler for Front {
     }
 
     fn on_messages(&self, to: Address, mut inputs: Vec<Input>, bytes: usize) {
+        if to.role == RoleKind::Placer {
+            if !divert_calls(&self.registry, to.group, &mut inputs, bytes) {
+                self.counters.peer_messages_dropped.bump();
+            }
+            if inputs.is_empty() {
+                return;
+            }
+        }
         if self.registry.has(to.group) {
             // By the draft, so that a slow disk does not keep out a new member.
             let map = self.keeper.draft();
@@ -287,6 +299,10 @@ impl Responder {
                 | OperatorCall::MoveAccounts(_)
                 | OperatorCall::Moves(_)
                 | OperatorCall::Close(_) => Responder::Role(RoleKind::Mover),
+                OperatorCall::Catalog(_)
+                | OperatorCall::Events(_)
+                | OperatorCall::Event(_)
+                | OperatorCall::Placement(_) => Responder::Role(RoleKind::Placer),
                 OperatorCall::ReplicaStatus(_)
                 | OperatorCall::AcceptLoss(_)
                 | OperatorCall::Shards(_)
@@ -657,6 +673,9 @@ impl GatewayActor {
     fn answer(&mut self, origin: Origin, response: &Response) {
         if origin.connection == OWN {
             return self.on_own_answer(origin.correlation, response);
+        }
+        if self.answer_placer(origin, response) {
+            return;
         }
         let client = self.clients.get(origin.connection);
         let Some((client, waiting)) = client.and_then(|client| {

@@ -10,6 +10,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::paxos::{Leader, Replica};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
+use drachma_protocol::placer::Placer;
 use drachma_protocol::role::{Input, Role};
 use drachma_protocol::txn::{Coordinator, Mover, Participant};
 use tokio::sync::oneshot;
@@ -100,6 +101,7 @@ pub(crate) fn start(environment: &Environment, init: RoleInit, shared: Option<Rc
             RoleKind::Coordinator => start_role::<Coordinator>(role, &shell),
             RoleKind::Participant => start_role::<Participant>(role, &shell),
             RoleKind::Mover => start_role::<Mover>(role, &shell),
+            RoleKind::Placer => start_role::<Placer>(role, &shell),
         };
         mailboxes[kind as usize] = Some(mailbox);
         halts.push(halt);

@@ -144,6 +144,10 @@ impl Host {
             self.announced.clone_from(&map.groups);
             self.running.keys().for_each(|group| self.announce(*group));
         }
+        self.running.keys().filter(|group| map.is_placement(**group)).for_each(|group| {
+            // The roles of tests have no placer.
+            let _ = self.environment.registry.deliver(*group, RoleKind::Placer, vec![Input::Map(map.clone())]);
+        });
         let duties = map.duties(node, self.keeper.hosted.borrow().clone());
         for duty in duties {
             match duty {

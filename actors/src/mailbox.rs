@@ -13,10 +13,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use actix::{Actor, Addr, Context, Handler, Message, Recipient};
-use drachma_protocol::ids::{GroupId, Origin, Slot};
+use drachma_protocol::ids::{GroupId, NodeId, Origin, Slot};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::Response;
 use drachma_protocol::message::operator::ActorStatus;
+use drachma_protocol::message::placer::PlacerCall;
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::placement::guests::GuestList;
 use drachma_protocol::placement::map::Ownership;
@@ -55,6 +56,20 @@ impl Message for Halt {
 pub(crate) struct Replies(pub(crate) Vec<(Origin, Response)>);
 
 impl Message for Replies {
+    type Result = ();
+}
+
+/// Calls of placers, for the gateway.
+pub(crate) struct PlacerCalls {
+    /// The group that they concern.
+    pub(crate) group: GroupId,
+    /// Each with the node that has sent it.
+    pub(crate) calls: Vec<(NodeId, PlacerCall)>,
+    /// The size of their frames in bytes.
+    pub(crate) bytes: usize,
+}
+
+impl Message for PlacerCalls {
     type Result = ();
 }
 
@@ -138,6 +153,7 @@ pub(crate) type GroupMailboxes = [Option<Mailbox>; RoleKind::ALL.len()];
 pub(crate) struct GatewayMailbox {
     recipient: Recipient<Replies>,
     learned: Recipient<Learned>,
+    calls: Recipient<PlacerCalls>,
     gauge: Arc<Gauge>,
 }
 
@@ -145,9 +161,20 @@ impl GatewayMailbox {
     /// A mailbox for an actor that reports handled messages to `gauge`.
     pub(crate) fn new<A>(address: Addr<A>, gauge: Arc<Gauge>) -> GatewayMailbox
     where
-        A: Actor<Context = Context<A>> + Handler<Replies> + Handler<Learned>,
+        A: Actor<Context = Context<A>> + Handler<Replies> + Handler<Learned> + Handler<PlacerCalls>,
     {
-        GatewayMailbox { recipient: address.clone().recipient(), learned: address.recipient(), gauge }
+        let (learned, calls) = (address.clone().recipient(), address.clone().recipient());
+        GatewayMailbox { recipient: address.recipient(), learned, calls, gauge }
+    }
+
+    /// Delivers calls of placers, unless too many are waiting. Returns whether it has.
+    pub(crate) fn call(&self, calls: PlacerCalls) -> bool {
+        let has_room = self.gauge.bytes.load(Ordering::Relaxed) <= MAILBOX_BYTES;
+        if has_room {
+            self.gauge.sent(calls.bytes);
+            self.calls.do_send(calls);
+        }
+        has_room
     }
 
     /// Delivers a fact for the cluster map.
@@ -261,5 +288,6 @@ pub(crate) fn name(role: RoleKind) -> &'static str {
         RoleKind::Coordinator => "coordinator",
         RoleKind::Participant => "participant",
         RoleKind::Mover => "mover",
+        RoleKind::Placer => "placer",
     }
 }

@@ -12,6 +12,8 @@
 //! | `RoleActor<Participant>` | prepares and decisions | the coordinators of other groups |
 //! | `RoleActor<Mover>` | orders to move shards | the gateway |
 //! | | pieces of shards | its replica, and the movers of other groups |
+//! | `RoleActor<Placer>` | events and settings | the gateway |
+//! | | responses to its calls | the gateways of all nodes |
 //!
 //! Only the replica persists anything, so only it depends on the log's credit (see [`crate::shell`]).
 //!
@@ -33,6 +35,7 @@ use std::sync::Arc;
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, SpawnHandle};
 use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::paxos::{Leader, Replica};
+use drachma_protocol::placer::Placer;
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::txn::{Coordinator, Mover, Participant};
 
@@ -67,6 +70,10 @@ impl ActorRole for Participant {
 
 impl ActorRole for Mover {
     const KIND: RoleKind = RoleKind::Mover;
+}
+
+impl ActorRole for Placer {
+    const KIND: RoleKind = RoleKind::Placer;
 }
 
 /// The actor of one role of a group. Tests replace the role `R`.

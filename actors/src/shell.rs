@@ -29,6 +29,7 @@ use drachma_protocol::wire::frame::LIMIT_PEER;
 
 use crate::clock::Clock;
 use crate::counters::Counters;
+use crate::gateway::divert_calls;
 use crate::mailbox::{Learned, MailboxRegistry, name};
 use crate::panics;
 use crate::storage::{Closed, Full, LogHandle, Progress, SnapshotState, Space, StorageError};
@@ -315,7 +316,12 @@ impl Shell {
     pub(crate) fn finish(&mut self) -> bool {
         self.offer_backlog();
         self.wiring.links.flush();
-        for (group, role, inputs) in self.local.drain(..) {
+        for (group, role, mut inputs) in self.local.drain(..) {
+            if self.me.role == RoleKind::Placer && role == RoleKind::Placer {
+                // It only sends calls there, and repeats those that are dropped.
+                divert_calls(&self.wiring.registry, group, &mut inputs, 0);
+                continue;
+            }
             // A replica and its leader also address roles that their group does not run.
             if let Err(inputs) = self.wiring.registry.deliver(group, role, inputs)
                 && group != self.me.group

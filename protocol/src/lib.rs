@@ -15,7 +15,7 @@
 //! | messages | [`message`] |
 //! | replicated state machine | [`ledger`] |
 //! | interface of the roles | [`role`] |
-//! | roles | [`paxos`] replicates the log within a group, [`txn`] commits transactions across groups, and moves shards |
+//! | roles | [`paxos`] replicates the log within a group, [`txn`] commits transactions across groups, and moves shards, [`placer`] executes placement events |
 
 pub mod collections;
 pub mod durable;
@@ -28,6 +28,7 @@ pub mod message;
 pub mod model;
 pub mod paxos;
 pub mod placement;
+pub mod placer;
 pub mod planted;
 pub mod quorum;
 pub mod rng;

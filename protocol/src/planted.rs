@@ -276,6 +276,8 @@ bugs! {
         "The source deletes the record of a move before the target has acknowledged its end (hazard G31).";
     ClosedWithRecord = "closed-with-record", Safety:
         "A group closes although another one has not acknowledged one of its decisions (hazard G31).";
+    // The placer.
+    OrderedBeforeLogged = "ordered-before-logged", Safety: "The placer orders a step before it is logged.";
 }
 
 impl Bug {

@@ -6,6 +6,7 @@ use super::Globals;
 use crate::commands::account::AccountCommand;
 use crate::commands::balance::BalanceArgs;
 use crate::commands::db::DbArgs;
+use crate::commands::events::EventsArgs;
 use crate::commands::group::GroupCommand;
 use crate::commands::health::HealthArgs;
 use crate::commands::keys::KeyCommand;
@@ -14,6 +15,7 @@ use crate::commands::log::LogArgs;
 use crate::commands::lookup::LookupArgs;
 use crate::commands::nodes::TargetArgs;
 use crate::commands::pending::PendingArgs;
+use crate::commands::placement::PlacementArgs;
 use crate::commands::reshard::ReshardCommand;
 use crate::commands::shard::ShardCommand;
 use crate::commands::status::StatusArgs;
@@ -41,6 +43,10 @@ pub(crate) enum Ask {
     /// List, add, remove or relocate groups online
     #[command(subcommand)]
     Group(GroupCommand),
+    /// List, pause or cancel changes of groups, members and shards
+    Events(EventsArgs),
+    /// Show configurations, or change balancing and repair
+    Placement(PlacementArgs),
     /// Check that every node responds, and how fast
     Ping,
     /// Show your user and its rights
@@ -82,6 +88,7 @@ impl Ask {
         match self {
             Ask::Status(_) | Ask::Leader(_) | Ask::Ping | Ask::InDoubt | Ask::Performance | Ask::Audit => true,
             Ask::Health(_) | Ask::Db(_) | Ask::Log(_) | Ask::Committed(_) | Ask::Shard(_) | Ask::Group(_) => true,
+            Ask::Events(_) | Ask::Placement(_) => true,
             Ask::Reshard(_) => true,
             Ask::Pending(args) => args.account.is_none(),
             Ask::Account(command) => matches!(command, AccountCommand::List { .. } | AccountCommand::Move(_)),
@@ -110,6 +117,8 @@ impl Ask {
             Ask::Shard(command) => commands::shard::shard(context, command).await,
             Ask::Reshard(command) => commands::reshard::reshard(context, command).await,
             Ask::Group(command) => commands::group::group(context, command).await,
+            Ask::Events(args) => commands::events::events(context, args).await,
+            Ask::Placement(args) => commands::placement::placement(context, args).await,
             Ask::Ping => commands::ping::ping(context).await,
             Ask::Pending(args) => commands::pending::pending(context, args).await,
             Ask::InDoubt => commands::in_doubt::in_doubt(context).await,

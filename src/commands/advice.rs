@@ -63,15 +63,12 @@ fn hint(error: &Error) -> Option<String> {
         Error::MoveUnconfirmed { .. }
         | Error::MembersUnconfirmed(..)
         | Error::NodeRemovalUnconfirmed(_)
-        | Error::GroupRemovalUnconfirmed(_) => "it may still take effect; repeating the command is safe",
+        | Error::PlacementUnconfirmed(_) => "it may still take effect; repeating the command is safe",
 
         Error::AlreadyMoving { shard, .. } => {
             &format!("wait for that move, or end it with `drachma shard cancel {shard}`")
         }
         Error::NotMoving(_) => "`drachma shard list --moving` shows the moves; to undo one, move the shard back",
-        Error::TooManyAtOnce { .. } => "without --detach they move one after another",
-        Error::TooManyMoves(_) => "wait for one of them, or cancel one; `drachma shard list --moving` shows them",
-        Error::MovedElsewhere { to, .. } => &format!("repeat the command to move it from there to {to}"),
 
         Error::SuccessorIsMember { old, .. } => {
             &format!("choose another node; `drachma node drain {old}` chooses for you")
@@ -85,12 +82,6 @@ fn hint(error: &Error) -> Option<String> {
         Error::NodeFull(_) => "choose another node",
         Error::NewMemberSilent(_) => "start it, or choose another node; `drachma node list` shows which are up",
         Error::MembersRefused { group, result, .. } => &members_hint(*group, *result),
-        Error::NewMemberRemoved { group, is_learner: true, .. } => {
-            &format!("`drachma member cancel {group}` ends the change")
-        }
-        Error::NewMemberRemoved { group, node, .. } => {
-            &format!("`drachma member remove {group} {node}` takes it out of the group")
-        }
         Error::NodeInUse { node, .. } => {
             &format!("first run `drachma node drain {node}`, or `drachma member replace {node} NEW`")
         }
@@ -99,14 +90,24 @@ fn hint(error: &Error) -> Option<String> {
         Error::GroupExists { free, .. } => {
             &format!("{}; `drachma group relocate` moves a group to other nodes", other_id(*free))
         }
-        Error::GroupIdTaken(_) => "repeat that command, or choose another id",
-        Error::FounderUnknown(_) => "see `drachma node list`; with other nodes, choose another id for the group",
-        Error::CreationUnconfirmed { .. } => {
+        Error::NoMajority { .. } => {
             "a majority must be up; `drachma node list` shows them. Repeating the command is safe"
         }
         Error::OnlyGroup(_) => "`drachma group relocate` moves it to other nodes",
-        Error::GroupHasShards(_) => "`drachma shard list` shows it; repeat the command to move it away",
         Error::GroupStarting(_) => "repeat the command once it has one",
+
+        Error::PlacementDown(_) => {
+            "requests are not affected. Start its nodes, which `drachma status` shows, or make a change without it: add \
+             --direct. If it is lost, `drachma placement reset` replaces it"
+        }
+        Error::NoPlacementGroup => "`drachma placement reset` founds one; until then, add --direct to make a change",
+        Error::PlacementReplaced(_) => "repeat the command to finish the plan",
+        Error::PlacementAlive { group, .. } => {
+            &format!("`drachma group relocate {group} NODES` moves it to other nodes")
+        }
+        Error::NoSuchEvent(_) => "`drachma events` lists them; only the newest 1,000 are kept",
+        Error::TooManyEvents => "wait for one of them, or cancel one; `drachma events` lists them",
+        Error::StepSkipped(_) => "repeating the command plans the remaining steps again",
         Error::PanickedAgain { .. } => "see its log. Start it with a corrected build, and repeat the command",
         Error::ResumeUnconfirmed { .. } => "repeat the command when all nodes are up",
         Error::MovesLost { .. } => "put its newer data directories back, or restore all groups from one backup",

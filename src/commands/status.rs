@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::Args;
 use drachma_admin::health::Health;
 use drachma_admin::replicas::{self, Absence, Group, Replica};
-use drachma_admin::{Admin, Role, Standing, member, node};
+use drachma_admin::{Admin, Role, Standing, node};
 use drachma_config::TlsConfig;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderPhase, MoveStatus, NodeStatus};
+use drachma_protocol::model::Members;
 
 use super::{Context, health, shard};
 use crate::exit::{Exit, Failure, Outcome};
@@ -129,7 +130,7 @@ fn member_remarks(group: &Group, replica: &Replica) -> Vec<String> {
         remarks.extend(group.lag(replica.node).filter(|lag| *lag > 0).map(|lag| format!("{lag} entries behind")));
     }
     if group.leader().is_some_and(|(leader, _)| leader == replica.node) {
-        remarks.extend(group.members.as_ref().and_then(member::in_progress));
+        remarks.extend(group.members.as_ref().and_then(Members::in_progress));
     }
     let Some(status) = replica.status.as_ref().filter(|status| status.witness) else { return remarks };
     let is_down = |node: &NodeId| group.replicas.iter().any(|other| other.node == *node && other.status.is_none());

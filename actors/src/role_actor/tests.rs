@@ -34,6 +34,12 @@ impl Handler<Replies> for Nobody {
     fn handle(&mut self, _: Replies, _: &mut Context<Self>) {}
 }
 
+impl Handler<crate::mailbox::PlacerCalls> for Nobody {
+    type Result = ();
+
+    fn handle(&mut self, _: crate::mailbox::PlacerCalls, _: &mut Context<Self>) {}
+}
+
 impl Handler<Learned> for Nobody {
     type Result = ();
     fn handle(&mut self, _: Learned, _: &mut Context<Self>) {}

@@ -5,8 +5,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 
+use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::client::{Call, Request};
+use drachma_protocol::message::operator::OperatorCall;
+use drachma_protocol::message::placer::CatalogCall;
 use drachma_protocol::model::{Grant, UserName};
+use drachma_protocol::placement::catalog::CatalogOrder;
+use drachma_protocol::placement::event::TEXT_LIMIT;
 use drachma_tls::{DAY, Proof};
 
 use crate::performance::RequestKind;
@@ -57,11 +62,27 @@ impl Audit {
 
     /// Logs an admitted request if it changes the cluster. These lines are never omitted, so none can be hidden in a flood.
     pub(crate) fn admitted(by: &Grant, Request { group, call }: &Request) {
-        if let Call::Operator(call) = call
-            && call.is_change()
-        {
-            let user = by.user().map(UserName::as_str);
-            tracing::info!(target: "audit", user, %group, ?call, "admitted a call that changes the cluster");
+        const TEXT: &str = "admitted a call that changes the cluster";
+        let user = || by.user().map(UserName::as_str);
+        match call {
+            // Without its steps, which may have megabytes. Each is logged when it is ordered.
+            Call::Operator(OperatorCall::Catalog(CatalogCall { order: CatalogOrder::Submit(event) })) => {
+                let (kind, steps) = (event.kind, event.goals.len());
+                let [subject, reason] =
+                    [&event.subject, &event.reason].map(|it| &it[..it.floor_char_boundary(TEXT_LIMIT)]);
+                tracing::info!(target: "audit", user = user(), %group, call = "Submit", %kind, subject, reason, steps, "{TEXT}");
+            }
+            Call::Operator(call) if call.is_change() => {
+                tracing::info!(target: "audit", user = user(), %group, ?call, "{TEXT}")
+            }
+            _ => {}
+        }
+    }
+
+    /// Logs an admitted call of the placer on a node if it changes the cluster.
+    pub(crate) fn ordered(placer: NodeId, group: GroupId, call: &OperatorCall) {
+        if call.is_change() {
+            tracing::info!(target: "audit", %placer, %group, ?call, "admitted a placer's call that changes the cluster");
         }
     }
 

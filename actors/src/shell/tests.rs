@@ -49,6 +49,12 @@ impl Handler<Replies> for Probe {
     }
 }
 
+impl Handler<crate::mailbox::PlacerCalls> for Probe {
+    type Result = ();
+
+    fn handle(&mut self, _: crate::mailbox::PlacerCalls, _: &mut Context<Self>) {}
+}
+
 impl Handler<Learned> for Probe {
     type Result = ();
     fn handle(&mut self, _: Learned, _: &mut Context<Self>) {}

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{NoArguments, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterMap, GROUPS_PER_NODE_LIMIT, GroupFact, GroupStage};
+use drachma_protocol::quorum::Quorum;
 
 use crate::{Admin, Error};
 
@@ -48,6 +49,16 @@ pub(crate) fn hosted(map: &ClusterMap, node: NodeId) -> impl Iterator<Item = Gro
 pub(crate) async fn responding(admin: &Admin, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let answers = admin.ask_nodes(Vec::from_iter(nodes.clone()), OperatorCall::NodeStatus(NoArguments {})).await;
     answers.into_iter().map(|(node, _)| node).collect()
+}
+
+/// The nodes that respond, which must be a majority to create a group.
+pub(crate) async fn majority(admin: &Admin, map: &ClusterMap, group: GroupId) -> Result<BTreeSet<NodeId>, Error> {
+    let nodes = present(map);
+    let up = responding(admin, &nodes).await;
+    match Quorum::new(nodes.len()).is_quorum(up.len()) {
+        true => Ok(up),
+        false => Err(Error::NoMajority { group, up: up.len(), nodes: nodes.len() }),
+    }
 }
 
 /// Nodes that get a new replica, once for each time that they are named, must have room for it. They must also respond, or

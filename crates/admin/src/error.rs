@@ -3,13 +3,13 @@
 use drachma_client::ClientError;
 use drachma_protocol::ids::{GroupId, NodeId, ShardId, Slot};
 use drachma_protocol::message::members::MembersResult;
-use drachma_protocol::message::moves::{MOVES_LIMIT, OrderResult};
-use drachma_protocol::message::operator::{LeaderTransferEnd, MoveStatus, OperatorAnswer, ReplaceDiskEnd};
-use drachma_protocol::model::REPLICAS_LIMIT;
+use drachma_protocol::message::operator::{LeaderTransferEnd, OperatorAnswer, ReplaceDiskEnd};
 use drachma_protocol::placement::cluster::GROUPS_PER_NODE_LIMIT;
+use drachma_protocol::placement::event::{EventState, STEPS_LIMIT, Skip, SkipCause, TEXT_LIMIT};
+use drachma_protocol::placer::{GoalRefusal, members_refusal};
 
-use crate::standing::Role;
-use crate::text::{cancel_reason, list, ranges};
+use crate::Role;
+use crate::text::{list, ranges};
 
 /// The class of an [`Error`], from which an exit status or an HTTP status follows.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -69,32 +69,6 @@ pub enum Error {
     /// These shards have no move to pause or cancel.
     #[error("there is no move of {} in progress", ranges(.0))]
     NotMoving(Vec<ShardId>),
-    /// The plan has too many moves to start at once.
-    #[error("{count} shards would leave {group} at once; the limit is {MOVES_LIMIT}")]
-    TooManyAtOnce { group: GroupId, count: usize },
-    /// The group accepts no further move.
-    #[error(
-        "{0} is already moving {MOVES_LIMIT} shards, which is the limit, or accounts to or from this shard; try again later"
-    )]
-    TooManyMoves(GroupId),
-    /// The shard's group has not heard of the target.
-    #[error("{from} knows no group {to}")]
-    UnknownTarget { from: GroupId, to: GroupId },
-    /// The shard's group has refused the move for another reason.
-    #[error("{from} has refused to move {shard}: {result:?}")]
-    MoveRefused { shard: ShardId, from: GroupId, result: OrderResult },
-    /// The leader has not responded to an order for a shard.
-    #[error("{group} has not confirmed the order for {shard}: {error}")]
-    MoveUnconfirmed { group: GroupId, shard: ShardId, error: ClientError },
-    /// The shard has gone to `owner` instead of `to`.
-    #[error("another order has moved {shard} to {owner}")]
-    MovedElsewhere { shard: ShardId, owner: GroupId, to: GroupId },
-    /// The move was cancelled; `status` has the reason, if the source still knows it.
-    #[error(
-        "the move of {shard} to {to} was cancelled{}; it stays in {from}",
-        .status.as_deref().map_or_else(String::new, |status| format!(" ({})", cancel_reason(status.cancelled, status.target)))
-    )]
-    MoveCancelled { shard: ShardId, from: GroupId, to: GroupId, status: Option<Box<MoveStatus>> },
 
     /// The node is not in the group.
     #[error("{node} is not a member of {group}; its members are {}", list(.members))]
@@ -115,17 +89,11 @@ pub enum Error {
     #[error("{0} does not respond, so it cannot get a replica")]
     NewMemberSilent(NodeId),
     /// The group cannot have these members, or not now; `change` describes its change in progress.
-    #[error("{}", members_refusal(*.group, *.result, .change.as_deref()))]
+    #[error("{}", members_refusal(*.group, GoalRefusal::Members(*.result), .change.as_deref()))]
     MembersRefused { group: GroupId, result: MembersResult, change: Option<String> },
     /// The leader has not responded to a change of members.
     #[error("{0} has not confirmed the order: {1}")]
     MembersUnconfirmed(GroupId, ClientError),
-    /// The change of members was cancelled.
-    #[error("another order has cancelled the change of {0}")]
-    MembersCancelled(GroupId),
-    /// A new member, a learner or a read-only one, will never be ready.
-    #[error("{node} was removed from the cluster meanwhile, so {group} waits for it in vain")]
-    NewMemberRemoved { node: NodeId, group: GroupId, is_learner: bool },
     /// The node's disk must not be replaced, because its group may need it.
     #[error("{group} has no leader, so {node} may have its only intact copy: nothing was changed")]
     DiskNeeded { node: NodeId, group: GroupId },
@@ -152,30 +120,15 @@ pub enum Error {
     /// A removed group had this id.
     #[error("{group} was removed, and its id is never used again")]
     GroupIdUsed { group: GroupId, free: Option<GroupId> },
-    /// A concurrent order has taken this id.
-    #[error("another `group add` has reserved {0} for other nodes")]
-    GroupIdTaken(GroupId),
-    /// The cluster map has no room for the group.
-    #[error("cannot create {0}: the cluster has had too many groups, or one of the nodes has too many replicas")]
-    NoRoomForGroup(GroupId),
-    /// A node of the new group is missing from the cluster map.
-    #[error("{0} was removed meanwhile, or most nodes do not know it")]
-    FounderUnknown(NodeId),
     /// Creating a group needs a majority of all nodes.
-    #[error("only {agreed} of {nodes} nodes have agreed to create {group}")]
-    CreationUnconfirmed { group: GroupId, agreed: usize, nodes: usize },
+    #[error("only {up} of {nodes} nodes respond, which are too few to create {group}")]
+    NoMajority { group: GroupId, up: usize, nodes: usize },
     /// The last group cannot be removed.
     #[error("{0} is the only group, so its shards have nowhere to go")]
     OnlyGroup(GroupId),
-    /// The group cannot close, because it has a shard.
-    #[error("another order is moving a shard to {0}, or has moved one")]
-    GroupHasShards(GroupId),
     /// The group can be neither abandoned nor closed before its first election has ended.
     #[error("{0} has begun to elect a leader")]
     GroupStarting(GroupId),
-    /// No node has responded to the removal of this group.
-    #[error("no node has confirmed the removal of {0}")]
-    GroupRemovalUnconfirmed(GroupId),
     /// A resumed replica is silent, or in quarantine again.
     #[error("{node} has not applied slot {slot} of {group}; it has probably panicked again")]
     PanickedAgain { node: NodeId, group: GroupId, slot: Slot },
@@ -191,6 +144,46 @@ pub enum Error {
     /// The group has forgotten that these shards came or left.
     #[error("{group} has also lost the moves of {}, which would be in two groups or in none", ranges(.shards))]
     MovesLost { group: GroupId, shards: Vec<ShardId> },
+
+    /// The placement group has no leader. Requests and ordered steps continue.
+    #[error("the placement group {0} has no leader")]
+    PlacementDown(GroupId),
+    /// The placement group has lost its leader during an order.
+    #[error("the placement group {0} has not confirmed the order")]
+    PlacementUnconfirmed(GroupId),
+    /// A reset has closed the placement group, but has not founded its successor.
+    #[error("the cluster has no placement group")]
+    NoPlacementGroup,
+    /// A reset has closed the placement group meanwhile.
+    #[error("the placement group {0} was replaced, and its events are lost")]
+    PlacementReplaced(GroupId),
+    /// A placement group that works is not replaced.
+    #[error("the placement group {group} is not lost: {leader} leads it")]
+    PlacementAlive { group: GroupId, leader: NodeId },
+    /// The configuration is not kept, or does not exist yet.
+    #[error("there is no configuration {number}; those from {oldest} to {newest} are kept")]
+    NoSuchConfiguration { number: u64, oldest: u64, newest: u64 },
+    /// A setting's value is out of its range, or too many nodes would be marked.
+    #[error("the placement group has refused the value")]
+    SettingInvalid,
+    /// The event is not kept, or does not exist yet.
+    #[error("there is no event {0}")]
+    NoSuchEvent(u64),
+    /// The event can no longer be paused, resumed or cancelled.
+    #[error("it is too late: event {number} is {state}")]
+    EventEnded { number: u64, state: EventState },
+    /// The placement group accepts no further event.
+    #[error("too many events are open")]
+    TooManyEvents,
+    /// The request exceeds a limit.
+    #[error("an event has 1 to {STEPS_LIMIT} steps, and its reason is one line of at most {TEXT_LIMIT} bytes")]
+    EventInvalid,
+    /// An operator has cancelled the event.
+    #[error("event {0} was cancelled; completed steps are not undone")]
+    EventCancelled(u64),
+    /// The event has skipped this step, and perhaps others.
+    #[error("{}", .0.text)]
+    StepSkipped(Skip),
 
     /// The node is not one of the group's `voters`.
     #[error("{node} has no replica of {group}; its nodes are {}", list(.voters))]
@@ -219,7 +212,12 @@ impl Error {
     /// The error's class.
     pub fn kind(&self) -> ErrorKind {
         match self {
+            Error::StepSkipped(Skip { cause: SkipCause::Silent, .. }) => ErrorKind::Unavailable,
             Error::Client(ClientError::Identity(_))
+            | Error::NoSuchConfiguration { .. }
+            | Error::SettingInvalid
+            | Error::NoSuchEvent(_)
+            | Error::EventInvalid
             | Error::NoSuchGroup { .. }
             | Error::PlacementGroup(_)
             | Error::GroupRemoved { .. }
@@ -228,7 +226,6 @@ impl Error {
             | Error::NodeNamedTwice(_)
             | Error::NoSuchShard { .. }
             | Error::NoGroupLeft
-            | Error::UnknownTarget { .. }
             | Error::GroupIdReserved { .. }
             | Error::NoReplica { .. }
             | Error::NeverLeads { .. }
@@ -237,33 +234,32 @@ impl Error {
             | Error::OtherGroupWentBack { .. }
             | Error::MovesLost { .. }
             | Error::NotMoving(_)
-            | Error::TooManyAtOnce { .. }
-            | Error::TooManyMoves(_)
-            | Error::MoveRefused { .. }
-            | Error::MovedElsewhere { .. }
-            | Error::MoveCancelled { .. }
+            | Error::PlacementReplaced(_)
+            | Error::PlacementAlive { .. }
+            | Error::EventEnded { .. }
+            | Error::TooManyEvents
+            | Error::EventCancelled(_)
+            | Error::StepSkipped(_)
             | Error::NotMember { .. }
             | Error::SuccessorIsMember { .. }
             | Error::NoSuccessor { .. }
             | Error::OtherRole { .. }
             | Error::NodeFull(_)
             | Error::MembersRefused { .. }
-            | Error::MembersCancelled(_)
-            | Error::NewMemberRemoved { .. }
             | Error::NodeInUse { .. }
             | Error::MapRefused { .. }
             | Error::GroupExists { .. }
             | Error::GroupIdUsed { .. }
-            | Error::GroupIdTaken(_)
-            | Error::NoRoomForGroup(_)
-            | Error::FounderUnknown(_)
             | Error::OnlyGroup(_)
-            | Error::GroupHasShards(_)
             | Error::PanickedAgain { .. }
             | Error::InvalidEntry { .. } => ErrorKind::Refused,
             Error::Client(_)
             | Error::UnexpectedResponse(_)
             | Error::NoLeader(_)
+            | Error::PlacementDown(_)
+            | Error::PlacementUnconfirmed(_)
+            | Error::NoPlacementGroup
+            | Error::NoMajority { .. }
             | Error::NodeSilent(..)
             | Error::MoveUnconfirmed { .. }
             | Error::NewMemberSilent(_)
@@ -271,29 +267,11 @@ impl Error {
             | Error::DiskNeeded { .. }
             | Error::DiskNotAdmitted { .. }
             | Error::NodeRemovalUnconfirmed(_)
-            | Error::CreationUnconfirmed { .. }
             | Error::GroupStarting(_)
-            | Error::GroupRemovalUnconfirmed(_)
             | Error::ResumeUnconfirmed { .. }
             | Error::LossUnconfirmed(_)
             | Error::LeaderNotTransferred { .. }
             | Error::LeaderNotServing { .. } => ErrorKind::Unavailable,
-        }
-    }
-}
-
-fn members_refusal(group: GroupId, result: MembersResult, change: Option<&str>) -> String {
-    match result {
-        MembersResult::Outdated => format!("another order has changed the members of {group} meanwhile"),
-        MembersResult::Busy => format!("{group} is already {}", change.unwrap_or("changing its members")),
-        MembersResult::TooMany => format!("{group} would have more than {REPLICAS_LIMIT} voters or read-only members"),
-        MembersResult::Even => {
-            format!("{group} would have an even number of voters, which survives no more failures than one voter less")
-        }
-        MembersResult::NoState => format!("{group} would have too few full replicas, or too many witnesses"),
-        MembersResult::NoQuorum => format!("{group} would stop: too few of its remaining voters are up"),
-        MembersResult::Ordered | MembersResult::AlreadyMember | MembersResult::NotMember | MembersResult::Invalid => {
-            format!("{group} has refused the change: {result:?}")
         }
     }
 }

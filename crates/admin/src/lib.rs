@@ -3,6 +3,7 @@
 //! ```no_run
 //! use std::time::Duration;
 //!
+//! use drachma_admin::event::{Following, Until};
 //! use drachma_admin::health::Health;
 //! use drachma_admin::{Admin, member, shard};
 //! use drachma_client::Client;
@@ -17,13 +18,15 @@
 //! }
 //!
 //! // Replace n3 with n10 in all its groups.
-//! let mut plan = member::Plan::replace(&admin, NodeId(3), NodeId(10)).await?;
-//! plan.execute(&admin, |waiting| println!("{waiting}")).await?;
+//! if let Some(request) = member::Plan::replace(&admin, NodeId(3), NodeId(10)).await?.event() {
+//!     let mut following = Following::submit(&admin, request).await?;
+//!     following.follow(&admin, Until::Ended, |now| println!("{} groups have changed", now.event().done())).await?;
+//! }
 //!
-//! // Give all groups the same number of shards.
-//! let mut plan = shard::Plan::balance(&admin, &[]).await?;
-//! println!("{} shards will move", plan.steps().len());
-//! plan.execute(&admin, shard::Pace::default(), |_| {}).await?;
+//! // Give all groups the same number of shards, and do not wait for that.
+//! if let Some(request) = shard::Plan::balance(&admin, &[]).await?.event() {
+//!     println!("event {}", Following::submit(&admin, request).await?.event().number);
+//! }
 //! # Ok(())
 //! # }
 //! ```
@@ -35,22 +38,23 @@
 //! | move accounts that pay each other together | [`reshard`] |
 //! | add, remove or replace replicas; drain a node; replace a disk | [`member`] |
 //! | add or remove a group; end a quarantine | [`group`] |
+//! | submit, follow, pause or cancel such a change | [`event`] |
+//! | change settings; mark nodes; replace a lost placement group | [`placement`] |
 //! | list or remove nodes | [`node`] |
 //! | transfer a leadership | [`leader`] |
 //! | check that replicas agree and money is conserved | [`audit`] |
 //! | read a log as transaction records | [`replay`] |
 //!
-//! # Plan, then execute
+//! # Plan, then submit
 //!
-//! Planning only reads, so a plan that is not executed is a dry run. It refuses what cannot work before anything has changed.
-//! Executing sends the orders, and waits until the cluster has completed them. It has no deadline, because copying can take
+//! Planning only reads, so a plan that is not submitted is a dry run. It refuses what cannot work before anything has changed.
+//! A plan yields an [event], which the cluster's placement group executes. Following it has no deadline, because copying can take
 //! hours; a callback reports the progress several times a second.
 //!
 //! # Cancellation
 //!
-//! Any future may be dropped at any time. Orders that were sent still take effect, and the plan's steps show how far it got.
-//! To continue, also after an error or in another process, plan again with the same arguments: the new plan contains only the
-//! remaining work.
+//! Any future may be dropped at any time. A submitted event continues. To follow it again, also in another process, use its number,
+//! or plan again with the same arguments: the submission then finds the open event, or begins one for the remaining work.
 //!
 //! # Errors
 //!
@@ -68,24 +72,23 @@ pub mod audit;
 mod checks;
 mod error;
 mod estimate;
+pub mod event;
 pub mod group;
 mod guests;
 pub mod health;
 pub mod leader;
 pub mod member;
 pub mod node;
+pub mod placement;
 pub mod replay;
 pub mod replicas;
 pub mod reshard;
 pub mod shard;
-mod standing;
 mod text;
-mod waiting;
 
 pub use admin::{Admin, FullReplicas};
+pub use drachma_protocol::model::{MemberRole as Role, Standing};
 pub use error::{Error, ErrorKind};
-pub use standing::{Role, Standing};
-pub use waiting::{CatchUp, Waiting};
 
 #[cfg(test)]
 mod tests;

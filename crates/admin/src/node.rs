@@ -9,6 +9,7 @@ use drachma_protocol::message::operator::{NoArguments, NodeStatus, OperatorAnswe
 use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult};
 use tokio::time::{Instant, sleep};
 
+use crate::event::{Following, Until};
 use crate::member::Plan;
 use crate::replicas::{self, Absence};
 use crate::{Admin, Error, checks};
@@ -85,7 +86,9 @@ pub async fn remove(admin: &Admin, nodes: &[NodeId]) -> Result<(), Error> {
     for led in replicas::groups_of(admin, &map, &left).await? {
         if map.is_placement(led.group) {
             // It comes last, so the nodes have nothing else.
-            Plan::drain(admin, &left, &[]).await?.execute(admin, |_| {}).await?;
+            if let Some(request) = Plan::drain(admin, &left, &[]).await?.event() {
+                Following::submit(admin, request).await?.follow(admin, Until::Ended, |_| {}).await?;
+            }
         } else if let Some(node) = led.members.nodes().find(|node| left.contains(node)) {
             return Err(Error::NodeInUse { node, group: led.group });
         }

@@ -189,21 +189,13 @@ pub(crate) struct LeaderView {
     pub(crate) group: GroupId,
     pub(crate) leader: NodeId,
     pub(crate) members: Members,
-    followers: Vec<FollowerStatus>,
-}
-
-impl LeaderView {
-    /// See [`Group::lag`].
-    pub(crate) fn lag(&self, node: NodeId) -> Option<u64> {
-        lag(&self.followers, node)
-    }
 }
 
 /// Asks the leader of a group; waits for an election if necessary.
 pub(crate) async fn led(admin: &Admin, group: GroupId) -> Result<LeaderView, Error> {
     match admin.elected(group).await {
-        Some((leader, LeaderStatus { members: Some(members), followers, .. })) => {
-            Ok(LeaderView { group, leader, members: *members, followers })
+        Some((leader, LeaderStatus { members: Some(members), .. })) => {
+            Ok(LeaderView { group, leader, members: *members })
         }
         _ => Err(Error::NoLeader(group)),
     }

@@ -3,7 +3,9 @@
 use drachma_protocol::ids::{GroupId, NodeId};
 use tokio::time::Instant;
 
-use crate::{Admin, Error, Role, audit, group, health, leader, member, node, replay, replicas, reshard, shard};
+use crate::{
+    Admin, Error, Role, audit, event, group, health, leader, member, node, placement, replay, replicas, reshard, shard,
+};
 
 /// Calls every operation.
 async fn everything(admin: Admin, place: group::Place, mut reader: replay::Reader) -> Result<(), Error> {
@@ -21,17 +23,26 @@ async fn everything(admin: Admin, place: group::Place, mut reader: replay::Reade
 
     reshard::present(admin).await?;
     reshard::sample(admin, drachma_protocol::time::Date(0), |_| {}).await?;
-    reshard::Execution::new(admin, &[]).await?.run(admin, pace, |_| {}).await?;
+    reshard::Review::take(admin, &[]).await?;
     reshard::stop(admin, shard::Stop::Pause, |_, _| {}).await?;
 
     shard::moves(admin).await;
     shard::stop(admin, &[shard::Selection::All], shard::Stop::Pause, |_| {}).await?;
-    shard::Plan::balance(admin, &[]).await?.start(admin, pace, |_| {}).await?;
-    shard::Plan::move_to(admin, &[shard::Selection::All], group).await?.execute(admin, pace, |_| {}).await?;
+    shard::Plan::balance(admin, &[]).await?;
+    let request = shard::Plan::move_to(admin, &[shard::Selection::All], group).await?.event().expect("never run");
+    event::Following::submit(admin, request.clone()).await?.follow(admin, event::Until::Ended, |_| {}).await?;
+    event::Following::direct(admin, request).await?;
+    event::Following::get(admin, 1).await?;
+    event::list(admin, 1).await?;
+    event::control(admin, 1, event::Control::Pause).await?;
+    placement::show(admin, None).await?;
+    placement::set(admin, Vec::new()).await?;
+    placement::mark(admin, &[node], None).await?;
+    placement::Reset::plan(admin).await?.execute(admin, |_| {}).await?;
 
-    member::Plan::add(admin, group, &[node], Role::Voter, false).await?.start(admin).await?;
+    member::Plan::add(admin, group, &[node], Role::Voter, false).await?;
     member::Plan::remove(admin, group, &[node], false).await?.steps()[0].estimate(admin).await?;
-    member::Plan::replace(admin, node, node).await?.execute(admin, |_| {}).await?;
+    member::Plan::replace(admin, node, node).await?;
     member::Plan::drain(admin, &[node], &[]).await?;
     member::cancel(admin, group).await?;
     member::disk::groups(admin, node).await?;
@@ -40,16 +51,11 @@ async fn everything(admin: Admin, place: group::Place, mut reader: replay::Reade
     group::relocate(admin, &place).await?;
     group::resume(admin, group, |_| {}).await?;
     group::LossAcceptance::plan(admin, group).await?.expect("never run").execute(admin).await?;
-    group::Addition::plan(admin, &place, false).await?.create(admin, |_| {}).await?;
-    match group::Removal::plan(admin, group).await? {
-        group::Removal::AlreadyRemoved => Ok(()),
-        group::Removal::NeverLed(unborn) => unborn.abandon(admin).await,
-        group::Removal::Working { rebalance, .. } => {
-            rebalance.forecast(admin, pace).await?;
-            rebalance.moves(admin).await?;
-            group::close(admin, group, |_| {}).await
-        }
+    group::Addition::plan(admin, &place, false).await?;
+    if let group::Removal::Working { rebalance, .. } = group::Removal::plan(admin, group).await? {
+        rebalance.forecast(admin, pace).await?;
     }
+    Ok(())
 }
 
 /// The compiler does the checking.

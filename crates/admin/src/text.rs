@@ -2,8 +2,7 @@
 
 use std::fmt::Display;
 
-use drachma_protocol::ids::{GroupId, ShardId};
-use drachma_protocol::message::moves::CancelReason;
+use drachma_protocol::ids::ShardId;
 
 /// Items separated by commas.
 pub(crate) fn list(items: impl IntoIterator<Item = impl Display>) -> String {
@@ -17,18 +16,6 @@ pub fn ranges(shards: &[ShardId]) -> String {
         one => list(one),
     });
     runs.collect::<Vec<_>>().join(",")
-}
-
-/// Explains why a cancelled move was cancelled.
-pub fn cancel_reason(reason: Option<CancelReason>, target: GroupId) -> String {
-    match reason {
-        Some(CancelReason::TargetFull) => format!("{target} has no room for it; see [limits] in the configuration"),
-        Some(CancelReason::TargetDiskFull) => format!("a node of {target} has too little free disk space for it"),
-        Some(CancelReason::CopyDiffers) => "the copy differed from its source; run `drachma audit`".to_owned(),
-        Some(CancelReason::TargetClosed) => format!("{target} is closed"),
-        Some(CancelReason::AllSkipped) => "all its accounts were skipped".to_owned(),
-        _ => "by an operator".to_owned(),
-    }
 }
 
 #[cfg(test)]

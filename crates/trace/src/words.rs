@@ -212,6 +212,7 @@ impl Words {
             }
             Command::BundleEnd(end) => self.part(bundle_end(end)),
             Command::Move(command) => self.part(moves::command(command)),
+            Command::Catalog(numbered) => self.part(format!("{:?}", numbered.1)),
         }
     }
 
@@ -335,6 +336,8 @@ fn of_txn(message: &TxnMessage) -> Words {
         TxnMessage::BundleEnded(m) => Words::new(format!("{} has ended bundle {}", m.id.target, m.id)),
         TxnMessage::Move(m) => Words::new(moves::message(m)),
         TxnMessage::LogPosition(m) => Words::new(format!("{} entries applied", m.applied)),
+        TxnMessage::Call(m) => Words::new(format!("{:?}", m.call)),
+        TxnMessage::Answer(m) => Words::new(format!("{:?}", m.response)),
         TxnMessage::AskGuests(m) => Words::new(format!("who are the guests of {} shards?", m.shards.len())),
         TxnMessage::Guests(list) => Words::new(moves::guests(std::slice::from_ref(list))),
         TxnMessage::Ping(m) => Words::new(if m.is_response { "the path works" } else { "does the path work?" }),
@@ -369,6 +372,7 @@ fn of_local(message: &LocalMessage) -> Words {
         LocalMessage::Pull(pull) => return Words::new(pull.stream.id),
         LocalMessage::Pulled(pulled) => return Words::new(moves::piece(&pulled.piece)),
         LocalMessage::Release(id) => return Words::new(id),
+        LocalMessage::Catalog(applied) => return Words::new(format!("{:?}", applied.results)),
         LocalMessage::Members(_)
         | LocalMessage::Read(_)
         | LocalMessage::Remembered(_)

@@ -114,6 +114,7 @@ impl Cluster {
         self.roles.get_mut(&to).expect("messages go to roles that exist").step(self.now, input, &mut effects);
         while let Some(effect) = effects.pop() {
             match effect {
+                Effect::Send { to: other, .. } if other.role == RoleKind::Placer => {}
                 Effect::Send { to: other, message } => {
                     if matches!(message, Message::Local(LocalMessage::Serve(_))) {
                         self.leaders.insert(to.group, to.node);

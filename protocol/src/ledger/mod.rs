@@ -16,7 +16,7 @@
 //! (hazard A1); every posting asserts it.
 //!
 //! **Parts of the state**, each using only those before it: [`users`], [`history`], [`shards`], [`admission`],
-//! [`commit`], [`sessions`], [`replies`] and [`moves`]. [`apply`] connects and changes them, [`query`] reads them, and
+//! [`commit`], [`sessions`], [`replies`] and [`moves`]; in the placement group also the [`Catalog`]. [`apply`] connects and changes them, [`query`] reads them, and
 //! [`snapshot`] saves and loads them. [`access`] decides what a user may change or read.
 //!
 //! **Invalid input.** A leader encodes the envelope of an entry, so an undecodable entry is a broken invariant and
@@ -45,6 +45,7 @@ pub(crate) mod tests;
 
 use std::fmt;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -56,6 +57,7 @@ use crate::lsm::sweep::SweepStep;
 use crate::message::client::Why;
 use crate::message::output::Output;
 use crate::model::{Grant, Operation, Outcome, UserRole};
+use crate::placement::catalog::Catalog;
 use crate::planted::{Bug, planted};
 use crate::time::Date;
 use crate::wal::lineage::Lineage;
@@ -183,6 +185,11 @@ impl Ledger {
     /// Whether the group has ended (hazard G31).
     pub fn is_closed(&self) -> bool {
         self.state.moves.is_closed
+    }
+
+    /// The state of the placement service; empty in a data group.
+    pub fn catalog(&self) -> &Arc<Catalog> {
+        &self.state.catalog
     }
 
     /// Whether an entry is partly applied.

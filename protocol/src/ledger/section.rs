@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::ledger::digest::DigestSum;
+use crate::placement::catalog::CatalogRow;
 use crate::wire::codec::Encode;
 
 /// A description of what is wrong with a row of a snapshot.
@@ -29,6 +30,11 @@ pub(crate) trait Rows: Send + Sync {
 pub(crate) trait Row: Encode + Send + Sync {
     /// Adds the row to the digest of the state. Not needed if the table maintains the sum itself.
     fn digest(&self, sum: &mut DigestSum);
+}
+
+/// The catalog has its own sum.
+impl Row for CatalogRow {
+    fn digest(&self, _: &mut DigestSum) {}
 }
 
 impl<T: Row> Row for Arc<T> {

@@ -1,5 +1,7 @@
 //! A group's state: its data and its clocks.
 
+use std::sync::Arc;
+
 use crate::ids::{Ballot, Epoch, Slot};
 use crate::ledger::admission::Admission;
 use crate::ledger::commit::CommitRecords;
@@ -13,6 +15,7 @@ use crate::ledger::shards::Shards;
 use crate::ledger::users::{Stamp, UserNumber, Users};
 use crate::message::command::Capacity;
 use crate::model::Members;
+use crate::placement::catalog::Catalog;
 use crate::time::{Date, LogTime};
 use crate::wal::lineage::Lineage;
 
@@ -69,6 +72,7 @@ pub struct LedgerState {
     pub(super) sessions: Sessions,
     pub(super) replies: Replies,
     pub(super) moves: Moves,
+    pub(super) catalog: Arc<Catalog>,
 }
 
 /// Read access to the state from outside `apply`.
@@ -92,6 +96,7 @@ impl LedgerState {
             sessions: Sessions::new(seed, &limits),
             replies: Replies::new(seed),
             moves: Moves::default(),
+            catalog: Arc::default(),
         }
     }
 

@@ -16,19 +16,27 @@ pub enum RoleKind {
     Participant,
     /// Gives shards to other groups, and takes them.
     Mover,
+    /// Executes the events of the placement group.
+    Placer,
 }
 
 impl RoleKind {
     /// Every role.
-    pub const ALL: [RoleKind; 5] =
-        [RoleKind::Replica, RoleKind::Leader, RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover];
+    pub const ALL: [RoleKind; 6] = [
+        RoleKind::Replica,
+        RoleKind::Leader,
+        RoleKind::Coordinator,
+        RoleKind::Participant,
+        RoleKind::Mover,
+        RoleKind::Placer,
+    ];
 
     /// The roles that a group runs. A local message to any other role is dropped.
     pub fn of(kind: GroupKind) -> &'static [RoleKind] {
-        use RoleKind::{Coordinator, Leader, Mover, Participant, Replica};
+        use RoleKind::{Coordinator, Leader, Mover, Participant, Placer, Replica};
         match kind {
             GroupKind::Data => &[Replica, Leader, Coordinator, Participant, Mover],
-            GroupKind::Placement => &[Replica, Leader],
+            GroupKind::Placement => &[Replica, Leader, Placer],
         }
     }
 }

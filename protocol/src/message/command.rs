@@ -6,6 +6,7 @@ use crate::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, Session, TxnI
 use crate::message::moves::MoveCommand;
 use crate::model::{EncodedAction, Grant, Member, Members, OperationReply, Reason, Reply, UserName};
 use crate::placement::Participants;
+use crate::placement::catalog::CatalogCommand;
 use crate::time::{Date, LogTime, Span};
 use crate::wal::entry;
 use crate::wire::codec::{Decode, DecodeError, Reader, wire_enum, wire_struct, wire_tags};
@@ -142,10 +143,12 @@ pub enum Command {
     BundleEnd(BundleEnd),
     /// Source or target: a step of a shard's move.
     Move(MoveCommand),
+    /// Placer: changes the catalog. The number identifies the command at the leader.
+    Catalog(Box<(u64, CatalogCommand)>),
 }
 wire_enum!(Command {
     1 => Client, 2 => Begin, 3 => Prepare, 4 => Decide, 5 => Resolve, 6 => Forget, 7 => Read, 8 => Cancel, 9 => Bundle,
-    10 => BundleEnd, 11 => Move,
+    10 => BundleEnd, 11 => Move, 20 => Catalog,
 });
 
 /// Maximum encoded size of a command in bytes. The rest of a peer's frame is for the entry and the message around it.
@@ -170,7 +173,8 @@ impl Command {
             | Command::Forget(_)
             | Command::Read(_)
             | Command::BundleEnd(_)
-            | Command::Move(_) => &[],
+            | Command::Move(_)
+            | Command::Catalog(_) => &[],
         }
     }
 

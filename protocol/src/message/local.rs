@@ -8,6 +8,7 @@ use crate::ids::{AccountId, Ballot, GroupId, MoveId, NodeId, Origin, ReplicaId, 
 use crate::message::moves::{Departure, Pull, Pulled};
 use crate::message::output::{ClientOutput, Coordinated, InDoubt, PreparedBundle, TxnOutput};
 use crate::model::{Grant, Members, Operation};
+use crate::placement::catalog::{Catalog, CatalogResult};
 use crate::placement::guests::GuestList;
 use crate::placement::map::{Ownership, ShardMap};
 use crate::time::{Date, LogTime, Span};
@@ -59,6 +60,8 @@ pub enum LocalMessage {
     Pulled(Pulled),
     /// Mover to replica: no more pieces of this move are needed.
     Release(MoveId),
+    /// Replica to placer: the catalog, just before `Serve` and after each change.
+    Catalog(CatalogApplied),
 }
 
 macro_rules! kinds {
@@ -94,7 +97,8 @@ kinds!(
     Room,
     Pull,
     Pulled,
-    Release
+    Release,
+    Catalog
 );
 
 /// A heartbeat has arrived.
@@ -142,6 +146,17 @@ pub struct Serve {
     pub bundle_ends: Vec<BundleEnd>,
     /// For the mover: the moves of which this group is the source.
     pub departures: Vec<Departure>,
+}
+
+/// The placement group's state.
+#[derive(Clone, Debug)]
+pub struct CatalogApplied {
+    /// The catalog, according to the applied entries.
+    pub catalog: Arc<Catalog>,
+    /// The group's date.
+    pub date: Date,
+    /// The results of the commands applied since the last such message, by their numbers.
+    pub results: Vec<(u64, CatalogResult)>,
 }
 
 /// This node does not lead.

@@ -1,7 +1,7 @@
 //! All messages: one file per protocol, one struct per message.
 //!
 //! [`client`], [`level`] and [`token`] are the public protocol, described in `docs/reference/wire-protocol.md`. [`operator`] serves
-//! the command line, [`health`] reports problems, [`members`] changes the shape of a cluster, and [`faults`] injects faults for tests of whole clusters. [`paxos`] is for the replicas of a
+//! the command line, [`health`] reports problems, [`members`] and [`placer`] change the shape of a cluster, and [`faults`] injects faults for tests of whole clusters. [`paxos`] is for the replicas of a
 //! group, [`txn`] for transactions across groups, [`moves`] for shards that change their group, and [`local`] for the roles of one group on one node. [`command`] has
 //! the contents of the log.
 
@@ -13,6 +13,7 @@ pub mod health;
 pub mod hello;
 pub mod history;
 pub mod level;
+pub mod load;
 pub mod local;
 pub mod members;
 pub mod moves;
@@ -20,6 +21,7 @@ pub mod operator;
 pub mod output;
 pub mod paxos;
 pub mod peer;
+pub mod placer;
 pub mod token;
 pub mod txn;
 

@@ -14,7 +14,10 @@ use crate::message::moves::{AccountOrder, CancelReason, DeparturePhase, MoveOrde
 use crate::model::{Account, Key, Members, Outcome, Posted, UserName, Value};
 use crate::placement::cluster::ClusterOrder;
 use crate::placement::guests::GuestList;
-use crate::placement::map::ShardMap;
+use crate::placement::map::{Ownership, ShardMap};
+use crate::message::placer::{
+    CatalogCall, CatalogDone, EventCall, EventPage, EventsCall, EventsPage, PlacementCall, PlacementPage,
+};
 use crate::time::Date;
 use crate::wire::codec::{wire_enum, wire_tags};
 use crate::wire::tolerant::{strict, strict_field, tolerant};
@@ -75,6 +78,14 @@ pub enum OperatorCall {
     AcceptLoss(AcceptLossCall),
     /// End the quarantine of this node's replica.
     Resume(NoArguments),
+    /// Submit or control an event, or change settings or marks. Only for the leader of the placement group, like the next three.
+    Catalog(CatalogCall),
+    /// The events, without their steps.
+    Events(EventsCall),
+    /// One event with its steps.
+    Event(EventCall),
+    /// The settings, the marks and a configuration.
+    Placement(PlacementCall),
     /// Start, pause or cancel a move of accounts. Only for the leader of their group.
     MoveAccounts(MoveAccountsCall),
     /// The state of an order for accounts, with those that were skipped, according to a replica of the source.
@@ -89,6 +100,7 @@ wire_enum!(OperatorCall {
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
+    28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts,
 });
 
@@ -106,6 +118,7 @@ impl OperatorCall {
                 | ChangeCluster(_)
                 | Close(_)
                 | OperatorCall::AcceptLoss(_)
+                | OperatorCall::Catalog(_)
                 | OperatorCall::MoveAccounts(_)
                 | Resume(_)
         )
@@ -177,6 +190,14 @@ pub enum OperatorAnswer {
     AcceptLoss(NoArguments),
     /// To [`OperatorCall::Resume`].
     Resume(NoArguments),
+    /// To [`OperatorCall::Catalog`].
+    Catalog(CatalogDone),
+    /// To [`OperatorCall::Events`].
+    Events(EventsPage),
+    /// To [`OperatorCall::Event`].
+    Event(EventPage),
+    /// To [`OperatorCall::Placement`].
+    Placement(Box<PlacementPage>),
     /// To [`OperatorCall::MoveAccounts`].
     MoveAccounts(MoveDone),
     /// To [`OperatorCall::AccountOrder`].
@@ -191,6 +212,7 @@ wire_enum!(OperatorAnswer {
     8 => InDoubt, 9 => Totals, 10 => Outcomes, 11 => Performance, 12 => LeaderTransfer, 13 => Keys, 14 => ReplaceDisk,
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
+    28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts,
 });
 
@@ -397,7 +419,7 @@ pub struct NodeStatus {
 pub struct ActorStatus {
     /// The group; [`GroupId::NONE`] for the gateway, which belongs to the node.
     pub group: GroupId,
-    /// `replica`, `leader`, `coordinator`, `participant`, `mover`, `gateway`.
+    /// `replica`, `leader`, `coordinator`, `participant`, `mover`, `placer`, `gateway`.
     pub role: String,
     /// Messages waiting in its mailbox.
     pub depth: u64,
@@ -769,6 +791,9 @@ pub struct MovesPage {
     /// The moves of accounts that are in progress. [`OperatorCall::AccountOrder`] also knows those that have ended.
     #[serde(default)]
     pub accounts: Vec<AccountMoveStatus>,
+    /// The owners of the shards that have left their first term, according to the group's log at the same moment.
+    #[serde(default, with = "strict")]
+    pub owners: Vec<Ownership>,
 }
 
 /// The progress of a move of accounts.

@@ -7,6 +7,7 @@ use crate::message::moves::MoveOutput;
 use crate::message::txn::{BundleVote, VoteKind};
 use crate::model::{Account, Action, CreateResult, Expire, Grant, ItemResult, OperationReply, Outcome, Reply};
 use crate::placement::Participants;
+use crate::placement::catalog::CatalogResult;
 use crate::time::{Date, LogTime};
 use crate::wire::codec::wire_struct;
 
@@ -21,6 +22,8 @@ pub enum Output {
     Read(AccountId, Option<Account>),
     /// A `Read` command reached its deadline, or the queue was full.
     ReadExpired(AccountId),
+    /// The result of the placer's command with this number.
+    Catalog(u64, CatalogResult),
 }
 
 /// The result of a client's command.

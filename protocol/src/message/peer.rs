@@ -1,7 +1,7 @@
 //! Frames between nodes: a message and its address.
 //!
 //! `Paxos`: `[group, sending role, receiving role, message]`. `Txn`: `[receiving group, sending group, sending role,
-//! receiving role, message]`. Roles are replica 1, leader 2, coordinator 3, participant 4, mover 5. The sending node is
+//! receiving role, message]`. Roles are replica 1, leader 2, coordinator 3, participant 4, mover 5, placer 6. The sending node is
 //! known from Hello.
 
 use crate::ids::{GroupId, NodeId};
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn roles_that_do_not_exist_are_malformed() {
-        for tag in [0u8, 6, 127] {
+        for tag in [0u8, 7, 127] {
             assert_eq!(decode_role(&mut Reader::new(&[tag])), Err(DecodeError::Tag(u64::from(tag))));
         }
     }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::ids::{Attempt, BundleId, GroupId, NodeId, ShardId, Slot, Term, TxnId};
 use crate::message::address::Address;
 use crate::message::moves::MoveMessage;
+use crate::message::placer::{PlacerAnswer, PlacerCall};
 use crate::model::{OperationReply, Outcome, Reason};
 use crate::placement::guests::GuestList;
 use crate::time::Date;
@@ -52,6 +53,10 @@ pub enum TxnMessage {
     Relay(Relay),
     /// The leader's replica, to the replicas of all other groups: how far its log has come. Sent every second while it grows.
     LogPosition(LogPosition),
+    /// Placer, to a node: an operator's request. Repeated while a step needs it.
+    Call(Box<PlacerCall>),
+    /// That node, to the placer: the response.
+    Answer(Box<PlacerAnswer>),
     /// Coordinator, whether it leads or not, to another one: asks for the guests of shards. Repeated until they have arrived.
     AskGuests(AskGuests),
     /// Coordinator: the guests of a shard of its group.
@@ -60,7 +65,7 @@ pub enum TxnMessage {
 wire_enum!(TxnMessage {
     1 => Prepare, 2 => Vote, 3 => Resolve, 4 => Resolved, 5 => Inquire, 6 => Redirect, 7 => Probe, 8 => ProbeReply,
     9 => Bundle, 10 => BundleVote, 11 => BundleEnd, 12 => BundleEnded, 13 => Move, 15 => Ping,
-    16 => Relay, 17 => LogPosition, 30 => AskGuests, 31 => Guests,
+    16 => Relay, 17 => LogPosition, 24 => Call, 25 => Answer, 30 => AskGuests, 31 => Guests,
 });
 
 impl TxnMessage {
@@ -83,6 +88,8 @@ impl TxnMessage {
             TxnMessage::Ping(message) => message.group,
             TxnMessage::Relay(message) => message.from.group,
             TxnMessage::LogPosition(message) => message.group,
+            TxnMessage::Call(message) => message.group,
+            TxnMessage::Answer(message) => message.group,
             TxnMessage::AskGuests(message) => message.group,
             TxnMessage::Guests(list) => list.of.owner,
         }

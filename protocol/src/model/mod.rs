@@ -13,6 +13,7 @@ mod operation;
 mod outcome;
 mod pending;
 mod reply;
+mod standing;
 mod transaction;
 mod transfer;
 
@@ -35,5 +36,6 @@ pub(crate) use pending::PendingRef;
 pub use pending::{Expire, Pend, PendingState, PendingTransfer, PostPending, VoidPending};
 pub use reply::{OperationReply, REPLIES_LIMIT, Reply, Rows, Swapped};
 pub(crate) use reply::{REQUESTERS_LIMIT, ROW_BYTES};
+pub use standing::{MemberRole, Standing};
 pub use transaction::{OPERATIONS_LIMIT, Transaction};
 pub use transfer::{BATCH_LIMIT, ItemResult, Posted, Sides, Transfer, TransferResult};

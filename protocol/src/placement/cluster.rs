@@ -161,7 +161,7 @@ impl GroupFact {
         self.stage != GroupStage::Closed && (self.may_found() || self.has(node) && !is_wrong_kind)
     }
 
-    fn is_sound(&self) -> bool {
+    pub(super) fn is_sound(&self) -> bool {
         let lists = [&self.founders, &self.voters, &self.joining, &self.read_only];
         self.group != GroupId::NONE
             && lists.iter().all(|list| list.len() <= REPLICAS_LIMIT)
@@ -223,7 +223,7 @@ pub enum ClusterOrder {
     FoundGroup(GroupFact),
     /// Merge the map of another node, for which the operator vouches.
     AdoptMap(ClusterMap),
-    /// Close a group that has not begun, and so cannot close itself.
+    /// Close a group that cannot close itself: one that has not begun, or a placement group that is lost.
     AbandonGroup(GroupId),
 }
 wire_enum!(ClusterOrder {
@@ -484,7 +484,7 @@ impl ClusterMap {
 
     fn abandon(&mut self, group: GroupId) -> Result<(), ClusterResult> {
         let fact = self.groups.iter_mut().find(|fact| fact.group == group).ok_or(ClusterResult::Invalid(Nothing {}))?;
-        if !fact.may_found() && fact.stage != GroupStage::Closed {
+        if fact.is_data() && !fact.may_found() && fact.stage != GroupStage::Closed {
             return Err(ClusterResult::InUse(group));
         }
         fact.stage = GroupStage::Closed;

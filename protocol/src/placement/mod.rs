@@ -1,12 +1,16 @@
 //! Determines which group owns which data.
 
+pub mod catalog;
 pub mod cluster;
+pub mod configuration;
+pub mod event;
 pub mod guests;
 pub mod keeper;
 pub mod layout;
 pub mod map;
 mod participants;
 pub mod plan;
+pub mod policy;
 pub mod routes;
 pub mod trust;
 pub mod zones;

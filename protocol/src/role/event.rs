@@ -111,6 +111,7 @@ Event {
     NotMember = "not_member",
     OldDisk = "old_disk",
     ParticipantIgnored = "participant_ignored",
+    Placement = "placement",
     PreVote = "pre_vote",
     PreVoteFailed = "pre_vote_failed",
     Prefetch = "prefetch",

@@ -12,6 +12,8 @@ pub use effects::{Effect, Effects};
 pub use event::{Event, Summary, Timer, Trace};
 pub use replies::ReplyQueue;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::durable::PersistToken;
@@ -20,7 +22,7 @@ use crate::message::Message;
 use crate::message::address::Address;
 use crate::message::client::Request;
 use crate::model::Grant;
-use crate::placement::cluster::GroupFact;
+use crate::placement::cluster::{ClusterMap, GroupFact};
 use crate::placement::map::Ownership;
 use crate::time::{Date, Span, Time};
 
@@ -106,6 +108,8 @@ pub enum Input {
     Groups(Vec<GroupFact>),
     /// Owners of shards in the node's cluster map. Coordinators get all of them after the groups, and new ones at once.
     Owners(Vec<Ownership>),
+    /// The node's cluster map. Only the placer gets it, after each change.
+    Map(Arc<ClusterMap>),
     /// Applying the entry at this slot panics: the replica applies nothing from there on, and the leader role stands for no
     /// election. `None` ends that. Both get it before any other input.
     Quarantine(Option<Slot>),

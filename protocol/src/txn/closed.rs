@@ -109,6 +109,8 @@ fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
         | TxnMessage::BundleEnded(_)
         | TxnMessage::Redirect(_)
         | TxnMessage::LogPosition(_)
+        | TxnMessage::Call(_)
+        | TxnMessage::Answer(_)
         | TxnMessage::AskGuests(_)
         | TxnMessage::Guests(_)
         | TxnMessage::Ping(_)

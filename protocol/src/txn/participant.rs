@@ -307,6 +307,8 @@ impl Service for Serving {
             | TxnMessage::BundleEnded(_)
             | TxnMessage::Move(_)
             | TxnMessage::LogPosition(_)
+            | TxnMessage::Call(_)
+            | TxnMessage::Answer(_)
             | TxnMessage::AskGuests(_)
             | TxnMessage::Guests(_)
             | TxnMessage::Ping(_)

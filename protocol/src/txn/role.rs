@@ -125,6 +125,7 @@ fn receiver(message: &TxnMessage) -> Option<RoleKind> {
         | TxnMessage::Guests(_) => Some(RoleKind::Coordinator),
         TxnMessage::Move(_) => Some(RoleKind::Mover),
         TxnMessage::LogPosition(_) => Some(RoleKind::Replica),
+        TxnMessage::Call(_) | TxnMessage::Answer(_) => Some(RoleKind::Placer),
         TxnMessage::Redirect(_) | TxnMessage::Ping(_) | TxnMessage::Relay(_) => None,
     }
 }
@@ -371,6 +372,7 @@ impl<S: Service> Role for GroupRole<S> {
             | Input::Space(_)
             | Input::SnapshotDue
             | Input::Quarantine(_)
+            | Input::Map(_)
             | Input::SnapshotRead { .. } => {
                 ignore::<S>("an input of another role", &mut Context { now, shared: &mut self.shared, effects });
             }

@@ -16,7 +16,7 @@ const LAYERS: &[&[&str]] = &[
     &["message"],
     &["ledger"],
     &["role"],
-    &["paxos", "txn"],
+    &["paxos", "txn", "placer"],
 ];
 
 /// The same for the modules of `ledger`.

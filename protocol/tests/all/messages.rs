@@ -31,20 +31,32 @@ use drachma_protocol::message::operator::{
     PostedDigest, PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd, ReplicaStatus, ShardStatus, ShardsPage,
     Totals, Whereabouts, WhereaboutsCall, WhereaboutsPage,
 };
+use drachma_protocol::message::placer::{
+    CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, PlacementCall, PlacementPage,
+    StepWait,
+};
 use drachma_protocol::message::token::{GroupSlot, TokenBody};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
+use drachma_protocol::model::MemberRole;
 use drachma_protocol::model::{
     Account, Add, BATCH_LIMIT, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Filter, ItemResult, KEY_LIMIT,
     KeyIs, List, ListOf, Listed, ListedRows, Member, MemberChange, Members, NewAccount, OPERATIONS_LIMIT, Operation,
     Pend, PendingState, PendingTransfer, PostPending, Posted, Put, REPLIES_LIMIT, Reason, Recorded, Reply, Rows, Scan,
     Sides, Swap, Swapped, Transaction, Transfer, VALUE_LIMIT, VoidPending,
 };
+use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult, Mark};
 use drachma_protocol::placement::cluster::{
     ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupKind, GroupStage, NodeFact,
 };
 use drachma_protocol::placement::guests::{GuestList, Location};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout, SHARDS_LIMIT};
 use drachma_protocol::placement::map::{GuestTally, Ownership, ShardMap};
+use drachma_protocol::placement::configuration::Configuration;
+use drachma_protocol::placement::event::{
+    AccountsGoal, Author, Event, EventKind, EventRequest, EventState, Figures, Goal, MembersGoal, MoveGoal, Order, Pace, Skip as StepSkip,
+    SkipCause, Stage, Step, Verb,
+};
+use drachma_protocol::placement::policy::{Policy, Setting};
 use drachma_protocol::wire::codec::Nothing;
 use drachma_protocol::wire::frame::{Kind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
@@ -198,6 +210,16 @@ fn every_definition_is_the_codes() {
     );
     choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult);
     choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, Skip, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact);
+    records!(definitions, checked: EventRequest, Pace, MoveGoal, MembersGoal, Event, Step, Order, Figures, StepSkip, AccountsGoal, Policy, Configuration);
+    tolerant_records!(definitions, checked:
+        CatalogCall, CatalogDone, EventsCall, EventsPage, EventSummary, EventCall, EventPage, StepWait, PlacementCall, PlacementPage,
+    );
+    choices!(definitions, checked, owned, KINDS: CatalogOrder, CatalogResult, Goal, Author, Stage);
+    choices!(definitions, checked, named, ALL: Setting, Mark, EventKind, EventState, MemberRole, Verb, SkipCause);
+    for pair in ["SettingValue", "NodeMark", "NodeRole", "LeaderGoal", "Cancellation"] {
+        assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
+        checked.insert(pair.to_owned());
+    }
     // These two are encoded by hand; the test vectors have all their values.
     let results = [
         ("Committed", 0),

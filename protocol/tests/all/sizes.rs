@@ -1,4 +1,4 @@
-//! Keeps the functions and types of `ledger`, `paxos` and `txn` small enough to read, and the simulator's two large
+//! Keeps the functions and types of `ledger`, `paxos`, `txn` and `placer` small enough to read, and the simulator's two large
 //! types from growing.
 //!
 //! `cargo test -p drachma-protocol --test all sizes -- --nocapture` prints the largest ones. Relies on the formatting of
@@ -10,7 +10,7 @@ use std::path::Path;
 
 use super::layers::{code, sources};
 
-const FOLDERS: &[&str] = &["ledger", "paxos", "txn"];
+const FOLDERS: &[&str] = &["ledger", "paxos", "txn", "placer"];
 const FUNCTION_LINES: usize = 60;
 const FIELDS: usize = 12;
 const METHODS: usize = 40;

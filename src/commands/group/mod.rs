@@ -3,13 +3,16 @@
 mod forecast;
 
 use clap::{Args, Subcommand};
+use drachma_admin::event::{Event, Goal, Stage};
 use drachma_admin::group::{self, Addition, LossAcceptance, Removal, ResumeEvent};
-use drachma_admin::member::in_progress;
 use drachma_admin::shard::Survey;
-use drachma_admin::{Error, Role, Waiting, replicas};
+use drachma_admin::{Error, Role, replicas};
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::model::Members;
+use drachma_protocol::placement::plan::balance::too_few_shards;
 
 use super::Context;
+use super::events::EventOptions;
 use super::member::{self, ChangeOptions};
 use super::shard::{self, MoveOptions, Pace};
 use super::watch::{self, Watch};
@@ -35,6 +38,9 @@ pub enum GroupCommand {
         /// Print the planned moves and the expected capacity, without changing anything
         #[arg(long)]
         dry_run: bool,
+        /// How to submit the change
+        #[command(flatten)]
+        event: EventOptions,
     },
     /// Move all shards out of a group, and delete it; its id is never used again
     Remove {
@@ -46,6 +52,9 @@ pub enum GroupCommand {
         /// Print the planned moves and the expected capacity, without changing anything
         #[arg(long)]
         dry_run: bool,
+        /// How to submit the change
+        #[command(flatten)]
+        event: EventOptions,
     },
     /// Resume a group's quarantined replicas, after you have installed a fixed build
     Resume {
@@ -93,7 +102,7 @@ impl From<&Place> for group::Place {
     }
 }
 
-/// Seconds until a group's creation, closing or resumption gets a status line.
+/// Seconds until a group's resumption gets a status line.
 const QUIET: u64 = 2;
 
 /// Runs a command.
@@ -102,14 +111,23 @@ const QUIET: u64 = 2;
 /// Exit status 2 if a node or group does not exist, 1 if the change or a move is refused, 3 if a group has no leader or
 /// nodes do not respond, 130 if it is interrupted.
 pub async fn group(context: &Context, command: &GroupCommand) -> Outcome {
-    let moving = |pace: &Pace, dry_run: &bool| MoveOptions { pace: *pace, detach: false, dry_run: *dry_run };
+    let moving = |pace: &Pace, dry_run: &bool, event: &EventOptions| MoveOptions {
+        pace: *pace,
+        detach: false,
+        dry_run: *dry_run,
+        event: event.clone(),
+    };
     match command {
         GroupCommand::List => list(context).await,
-        GroupCommand::Add { place, empty, pace, dry_run } => add(context, place, *empty, moving(pace, dry_run)).await,
-        GroupCommand::Remove { group, pace, dry_run } => remove(context, *group, moving(pace, dry_run)).await,
+        GroupCommand::Add { place, empty, pace, dry_run, event } => {
+            add(context, place, *empty, moving(pace, dry_run, event)).await
+        }
+        GroupCommand::Remove { group, pace, dry_run, event } => {
+            remove(context, *group, moving(pace, dry_run, event)).await
+        }
         GroupCommand::Resume { group } => resume(context, *group).await,
         GroupCommand::Relocate { place, options } => {
-            member::execute(context, group::relocate(&context.admin(), &place.into()).await?, *options).await
+            member::execute(context, group::relocate(&context.admin(), &place.into()).await?, options).await
         }
         GroupCommand::AcceptLoss { group, yes } => accept_loss(context, *group, *yes).await,
     }
@@ -148,7 +166,7 @@ async fn list(context: &Context) -> Outcome {
         row.extend([Role::Voter, Role::Witness, Role::ReadOnly].map(|role| Cell::list(group.nodes(role))));
         row.extend([Cell::number(shards.len()), accounts.map_or(Cell::None, Cell::number)]);
         row.push(group.disk_bytes().map_or(Cell::None, Cell::number));
-        row.push(Cell::maybe(group.members.as_ref().and_then(in_progress)));
+        row.push(Cell::maybe(group.members.as_ref().and_then(Members::in_progress)));
         rows.push(row);
     }
     let headers = ["group", "leader", "voters", "witnesses", "read_only", "shards", "accounts", "disk_bytes", "change"];
@@ -162,61 +180,59 @@ async fn add(context: &Context, place: &Place, is_empty: bool, options: MoveOpti
     if let Some(rebalance) = &addition.rebalance {
         forecast::show(context, rebalance, &options).await?;
     }
+    let map = context.client.map();
+    if let Some(warning) = too_few_shards(map.map.owners.len(), map.groups.len() + usize::from(!addition.exists)) {
+        output::remark(format!("warning: {warning}"));
+    }
     let (exists, nodes) = (addition.exists, output::list(addition.nodes()));
     if options.dry_run {
         output::remark(format!("Dry run: {group} {} on {nodes}", if exists { "exists" } else { "would be created" }));
         return Ok(Exit::Done);
     }
-    let created = Watch::new(QUIET).run(async |watch| addition.create(admin, |waiting| watch.status(waiting)).await);
-    if watch::conclude(created.await)? == Exit::Interrupted {
-        return Ok(Exit::Interrupted);
+    let tell =
+        || output::remark(format!("{group} {} on {nodes}", if exists { "already exists" } else { "was created" }));
+    let request = addition.event()?;
+    let is_even = addition.rebalance.is_some() && request.iter().all(|it| !it.goals.iter().any(Goal::is_move));
+    let report = |event: &Event| {
+        if event.goals().all(|(goal, step)| goal.is_move() || matches!(step.stage, Stage::Done(_))) {
+            tell();
+        }
+        shard::report(context, event, &options)
+    };
+    let exit = match request {
+        Some(request) => shard::run(context, request, &options, report).await?,
+        None => {
+            tell();
+            Exit::Done
+        }
+    };
+    if is_even && exit == Exit::Done {
+        output::remark("Nothing to move");
     }
-    output::remark(format!("{group} {} on {nodes}", if exists { "already exists" } else { "was created" }));
-    match &addition.rebalance {
-        Some(rebalance) => shard::execute(context, rebalance.moves(admin).await?, &options).await,
-        None => Ok(Exit::Done),
-    }
+    Ok(exit)
 }
 
 async fn remove(context: &Context, group: GroupId, options: MoveOptions) -> Outcome {
-    let admin = &context.admin();
-    match Removal::plan(admin, group).await? {
-        Removal::AlreadyRemoved => output::remark(format!("Nothing to do: {group} was already removed")),
-        Removal::NeverLed(_) if options.dry_run => {
-            output::remark(format!("Dry run: {group} has never had a leader, and would be removed"));
-        }
-        Removal::NeverLed(unborn) => {
-            unborn.abandon(admin).await?;
-            output::remark(format!("{group} was removed; it has never had a leader"));
-        }
-        Removal::Working { rebalance, freed } => {
-            forecast::show(context, &rebalance, &options).await?;
-            if options.dry_run {
-                output::remark(format!("Dry run: {group} would be removed"));
-                return Ok(Exit::Done);
-            }
-            if !rebalance.targets.is_empty()
-                && shard::execute(context, rebalance.moves(admin).await?, &options).await? == Exit::Interrupted
-            {
-                return Ok(Exit::Interrupted);
-            }
-            return close(context, group, &freed).await;
-        }
+    let removal = Removal::plan(&context.admin(), group).await?;
+    if let Removal::Working { rebalance, .. } = &removal {
+        forecast::show(context, rebalance, &options).await?;
     }
-    Ok(Exit::Done)
-}
-
-async fn close(context: &Context, group: GroupId, freed: &[NodeId]) -> Outcome {
-    let closed = Watch::new(QUIET).run(async |watch| {
-        let progress = |waiting| match waiting {
-            Waiting::Transactions(_) => watch.status(format!("{waiting}; see `drachma in-doubt`")),
-            waiting => watch.status(waiting),
-        };
-        group::close(&context.admin(), group, progress).await
-    });
-    if watch::conclude(closed.await)? == Exit::Interrupted {
+    let Some(request) = removal.event(group)? else {
+        output::remark(format!("Nothing to do: {group} was already removed"));
+        return Ok(Exit::Done);
+    };
+    if options.dry_run {
+        let state = if matches!(removal, Removal::NeverLed) { " has never had a leader, and" } else { "" };
+        output::remark(format!("Dry run: {group}{state} would be removed"));
+        return Ok(Exit::Done);
+    }
+    if shard::run(context, request, &options, |event| shard::report(context, event, &options)).await? != Exit::Done {
         return Ok(Exit::Interrupted);
     }
+    let Removal::Working { freed, .. } = removal else {
+        output::remark(format!("{group} was removed; it has never had a leader"));
+        return Ok(Exit::Done);
+    };
     output::remark(format!("{group} was removed"));
     if !freed.is_empty() {
         let words = output::list(freed).replace(',', "");
@@ -228,7 +244,7 @@ async fn close(context: &Context, group: GroupId, freed: &[NodeId]) -> Outcome {
 async fn resume(context: &Context, group: GroupId) -> Outcome {
     let resumed = Watch::new(QUIET).run(async |watch| {
         let progress = |event| match event {
-            ResumeEvent::Waiting(waiting) => watch.status(waiting),
+            ResumeEvent::Waiting(node, slot) => watch.status(format!("{node} has not applied slot {slot} yet")),
             ResumeEvent::Resumed(node, slot) => {
                 watch.reset();
                 output::remark(format!("{node} has applied slot {slot} of {group}, and runs again"));

@@ -4,16 +4,19 @@ mod disk;
 mod nodes;
 
 use clap::{Args, Subcommand};
-use drachma_admin::member::{self, Plan, Stage, Step};
+use drachma_admin::event::Goal;
+use drachma_admin::member::{self, Plan};
 use drachma_admin::replicas::{self, Group};
 use drachma_admin::{Error, Role};
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::placement::event::MembersGoal;
 
 pub use disk::ReplaceDiskArgs;
 pub use nodes::{NodeCommand, node};
 
+use super::events::{self, EventOptions};
 use super::rights::require_operator;
-use super::watch::{self, Watch};
+use super::watch;
 use super::{Context, ask};
 use crate::exit::{Exit, Outcome};
 use crate::globals::Globals;
@@ -82,14 +85,17 @@ pub struct AddArgs {
 }
 
 /// How members are changed.
-#[derive(Args, Clone, Copy, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct ChangeOptions {
     /// Start the change, and return without waiting for it
-    #[arg(long)]
+    #[arg(long, conflicts_with = "direct")]
     pub detach: bool,
     /// Print the plan without changing anything
     #[arg(long, conflicts_with = "detach")]
     pub dry_run: bool,
+    /// How to submit it
+    #[command(flatten)]
+    pub event: EventOptions,
 }
 
 /// Runs a command.
@@ -109,12 +115,12 @@ pub fn member(command: &MemberCommand, globals: &Globals) -> Outcome {
                     (_, true) => Role::Witness,
                     _ => Role::Voter,
                 };
-                execute(context, Plan::add(admin, *group, nodes, role, *even).await?, *options).await
+                execute(context, Plan::add(admin, *group, nodes, role, *even).await?, options).await
             }
             MemberCommand::Remove { group, nodes, even, options } => {
-                execute(context, Plan::remove(admin, *group, nodes, *even).await?, *options).await
+                execute(context, Plan::remove(admin, *group, nodes, *even).await?, options).await
             }
-            MemberCommand::Replace { old, new, options } => replace(context, *old, *new, *options).await,
+            MemberCommand::Replace { old, new, options } => replace(context, *old, *new, options).await,
             MemberCommand::Cancel { group } => cancel(context, *group).await,
             MemberCommand::ReplaceDisk(args) => disk::replace_disk(context, *args, globals).await,
         }
@@ -155,14 +161,15 @@ pub(super) fn require_leaders(groups: &[Group]) -> Outcome {
     leaderless.map_or(Ok(Exit::Done), |group| Err(Error::NoLeader(group.id).into()))
 }
 
-async fn replace(context: &Context, old: NodeId, new: NodeId, options: ChangeOptions) -> Outcome {
+async fn replace(context: &Context, old: NodeId, new: NodeId, options: &ChangeOptions) -> Outcome {
     let plan = Plan::replace(&context.admin(), old, new).await?;
-    if plan.steps().is_empty() {
+    let is_complete = plan.omitted().is_none();
+    if plan.steps().is_empty() && is_complete {
         output::remark(format!("Nothing to do: {old} is in no group"));
         return Ok(Exit::Done);
     }
     let exit = execute(context, plan, options).await?;
-    if exit == Exit::Done && !options.detach && !options.dry_run {
+    if exit == Exit::Done && is_complete && !options.detach && !options.dry_run {
         output::remark(format!("{old} is in no group now; `drachma node remove {old}` removes it from the cluster"));
     }
     Ok(exit)
@@ -183,59 +190,59 @@ async fn cancel(context: &Context, group: GroupId) -> Outcome {
 }
 
 /// Executes a plan and prints a row for each group, or only shows the plan.
-pub(super) async fn execute(context: &Context, mut plan: Plan, options: ChangeOptions) -> Outcome {
+pub(super) async fn execute(context: &Context, plan: Plan, options: &ChangeOptions) -> Outcome {
+    match plan.omitted() {
+        Some(group) if options.event.direct => output::remark(format!(
+            "warning: the placement group {group} has no leader, so its members stay; repeat the command when it has one"
+        )),
+        Some(group) => return Err(Error::PlacementDown(group).into()),
+        None => {}
+    }
     for (group, members) in plan.unchanged() {
         let voters = output::list(members.voters.iter().map(|member| member.node));
         let others = output::list(&members.read_only);
         let others = if others.is_empty() { others } else { format!(", and the read-only members {others}") };
         output::remark(format!("Nothing to do: {group} has the voters {voters}{others}"));
     }
-    if plan.steps().is_empty() {
-        return Ok(Exit::Done);
-    }
+    let Some(request) = plan.event() else { return Ok(Exit::Done) };
     let (admin, mut rows) = (&context.admin(), Vec::new());
     for step in plan.steps() {
         let copy = step.estimate(admin).await?;
         if !options.dry_run && !copy.nodes.is_empty() {
             let (size, time) = (output::bytes(copy.bytes), watch::time(copy.seconds));
-            output::remark(format!("Copying {} to {}: about {size}, {time}", step.group(), output::list(copy.nodes)));
+            output::remark(format!(
+                "Copying {} to {}: about {size}, {time}",
+                step.goal.group,
+                output::list(copy.nodes)
+            ));
         }
-        rows.push(change(step).chain([copy.bytes, copy.seconds].map(Cell::number)).collect());
+        rows.push(change(&step.goal).chain([copy.bytes, copy.seconds].map(Cell::number)).collect());
     }
     if options.dry_run {
         output::print(context.format, &["group", "add", "remove", "bytes", "seconds"], &rows)?;
         output::remark("Dry run: nothing has changed; bytes and seconds are estimates");
         return Ok(Exit::Done);
     }
-    let outcome = Watch::new(1).run(async |watch| match options.detach {
-        true => plan.start(admin).await,
-        false => plan.execute(admin, |waiting| watch.status(waiting)).await,
-    });
-    let (outcome, steps) = (outcome.await, plan.steps());
-    if steps.iter().any(|step| step.stage() != Stage::Planned) {
-        let rows: Vec<Vec<Cell>> = steps.iter().map(result_row).collect();
-        output::print(context.format, &["group", "add", "remove", "result", "ms"], &rows)?;
-    }
-    if steps.iter().any(|step| step.stage() == Stage::Ordered) {
-        output::remark(
-            "Started changes continue; `drachma member list` shows them, and `drachma member cancel` ends one",
-        );
-    }
-    watch::conclude(outcome)
+    events::run(context, request, (&options.event, options.detach), |event| {
+        let row = |(goal, step): (&Goal, _)| {
+            let Goal::Members(goal) = goal else { return None };
+            let result = events::result(step, ["changing", "changed"]);
+            Some(change(goal).chain([Cell::text(result), events::took(step)]).collect())
+        };
+        let rows = Vec::from_iter(event.goals().filter_map(row));
+        match events::has_begun(event) {
+            true => output::print(context.format, &["group", "add", "remove", "result", "ms"], &rows),
+            false => Ok(()),
+        }
+    })
+    .await
 }
 
 /// The columns `group`, `add` and `remove`.
-fn change(step: &Step) -> impl Iterator<Item = Cell> {
-    let named = |(node, role)| if role == Role::Voter { format!("{node}") } else { format!("{node}({role})") };
-    [Cell::text(step.group()), Cell::list(step.joining().map(named)), Cell::list(step.leaving())].into_iter()
-}
-
-fn result_row(step: &Step) -> Vec<Cell> {
-    let (result, took) = match step.stage() {
-        Stage::Planned => ("not_started", Cell::None),
-        Stage::Ordered => ("changing", Cell::None),
-        Stage::Done(took) => ("changed", Cell::number(took.as_millis() as u64)),
-        Stage::Cancelled => ("cancelled", Cell::None),
+fn change(goal: &MembersGoal) -> impl Iterator<Item = Cell> + use<> {
+    let named = |(node, role): &(NodeId, Option<Role>)| {
+        role.map(|role| if role == Role::Voter { format!("{node}") } else { format!("{node}({role})") })
     };
-    change(step).chain([Cell::text(result), took]).collect()
+    let leaving = goal.roles.iter().filter(|(_, role)| role.is_none()).map(|(node, _)| node);
+    [Cell::text(goal.group), Cell::list(goal.roles.iter().filter_map(named)), Cell::list(leaving)].into_iter()
 }

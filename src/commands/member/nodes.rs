@@ -1,13 +1,14 @@
-//! `drachma node list`, `drain`, `remove` and `sync`.
+//! `drachma node list`, `drain`, `mark`, `remove` and `sync`.
 
 use clap::Subcommand;
 use drachma_admin::member::Plan;
 use drachma_admin::node::{self, Node, State};
+use drachma_admin::placement::Mark;
 use drachma_protocol::ids::NodeId;
 
 use super::{ChangeOptions, execute};
 use crate::commands::rights::require_operator;
-use crate::commands::{Context, ask};
+use crate::commands::{Context, ask, placement};
 use crate::exit::{Exit, Outcome};
 use crate::globals::Globals;
 use crate::output::{self, Cell};
@@ -28,6 +29,22 @@ pub enum NodeCommand {
         /// How to make the change
         #[command(flatten)]
         options: ChangeOptions,
+    },
+    /// Mark nodes as spares that repair may use, or as down for maintenance
+    #[command(group(clap::ArgGroup::new("mark").required(true)))]
+    Mark {
+        /// The nodes
+        #[arg(required = true, value_delimiter = ',')]
+        nodes: Vec<NodeId>,
+        /// Repair may replace a dead node with them
+        #[arg(long, group = "mark")]
+        spare: bool,
+        /// They are down on purpose, so repair does not replace them
+        #[arg(long, group = "mark")]
+        maintenance: bool,
+        /// Remove their marks
+        #[arg(long, group = "mark")]
+        clear: bool,
     },
     /// Remove nodes that are in no data group from the cluster; their ids are never used again
     Remove {
@@ -54,7 +71,11 @@ pub fn node(command: &NodeCommand, globals: &Globals) -> Outcome {
         require_operator(context).await?;
         match command {
             NodeCommand::List => list(context).await,
-            NodeCommand::Drain { nodes, to, options } => drain(context, nodes, to, *options).await,
+            NodeCommand::Drain { nodes, to, options } => drain(context, nodes, to, options).await,
+            NodeCommand::Mark { nodes, spare, clear, .. } => {
+                let mark = (!clear).then_some(if *spare { Mark::Spare } else { Mark::Maintenance });
+                placement::mark(context, nodes, mark).await
+            }
             NodeCommand::Remove { nodes } => remove(context, nodes).await,
             NodeCommand::Sync { node, from } => sync(context, *node, *from).await,
         }
@@ -75,9 +96,9 @@ async fn list(context: &Context) -> Outcome {
     Ok(Exit::Done)
 }
 
-async fn drain(context: &Context, nodes: &[NodeId], to: &[NodeId], options: ChangeOptions) -> Outcome {
+async fn drain(context: &Context, nodes: &[NodeId], to: &[NodeId], options: &ChangeOptions) -> Outcome {
     let plan = Plan::drain(&context.admin(), nodes, to).await?;
-    if plan.steps().is_empty() {
+    if plan.steps().is_empty() && plan.omitted().is_none() {
         output::remark(format!("Nothing to do: no group has a replica on {}", output::list(nodes)));
     }
     execute(context, plan, options).await

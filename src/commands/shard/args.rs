@@ -8,6 +8,8 @@ use drachma_admin::shard::{self, Selection};
 use drachma_formats::units;
 use drachma_protocol::ids::GroupId;
 
+use crate::commands::events::EventOptions;
+
 /// `drachma shard`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ShardCommand {
@@ -71,17 +73,20 @@ pub struct Pace {
 }
 
 /// How shards are moved.
-#[derive(Args, Clone, Copy, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct MoveOptions {
     /// How fast
     #[command(flatten)]
     pub pace: Pace,
-    /// Start all moves at once, and return without waiting for them
-    #[arg(long)]
+    /// Start the moves, and return without waiting for them
+    #[arg(long, conflicts_with = "direct")]
     pub detach: bool,
     /// Print the planned moves without starting them
     #[arg(long, conflicts_with = "detach")]
     pub dry_run: bool,
+    /// How to submit them
+    #[command(flatten)]
+    pub event: EventOptions,
 }
 
 impl From<Pace> for shard::Pace {

@@ -5,19 +5,21 @@ mod file;
 mod words;
 
 use std::collections::BTreeSet;
+use std::io;
 
 use drachma_admin::Error;
-use drachma_admin::shard::{self, Event, Plan, Selection, Shard, Stage, Step, Stop, StoppedMove, Survey};
+use drachma_admin::event::{Event, EventRequest, Goal, Stage};
+use drachma_admin::shard::{self, Plan, Selection, Shard, Step, Stop, StoppedMove, Survey};
 use drachma_formats::text_file;
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::MoveStatus;
+use drachma_protocol::placement::event::MoveGoal;
 use drachma_protocol::placement::layout::Layout;
 
 pub use args::{MoveOptions, Pace, ShardCommand};
 pub(super) use words::remark;
 
-use super::Context;
-use super::watch::{self, Watch};
+use super::{Context, events};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell, Format};
 
@@ -99,78 +101,68 @@ fn progress(status: &MoveStatus) -> impl Iterator<Item = Cell> + use<> {
 }
 
 /// Executes a plan and prints a row for each move, or only shows the plan.
-pub(super) async fn execute(context: &Context, mut plan: Plan, options: &MoveOptions) -> Outcome {
-    if plan.steps().is_empty() {
+async fn execute(context: &Context, plan: Plan, options: &MoveOptions) -> Outcome {
+    let Some(request) = plan.event() else {
         output::remark("Nothing to move");
         return Ok(Exit::Done);
-    }
+    };
     if options.dry_run {
         return show(context, &plan);
     }
-    let (admin, pace, several) = (&context.admin(), options.pace.into(), plan.steps().len() > 1);
-    let outcome = Watch::new(1).run(async |watch| {
-        let progress = |event: Event<'_>| match event {
-            Event::Moved(Step { shard, from, to, .. }) if several => {
-                watch.event(&format!("{shard} moved from {from} to {to}"));
-            }
-            Event::Moved(_) => {}
-            Event::Polled(plan) => status_line(plan).into_iter().for_each(|line| watch.status(line)),
-        };
-        if options.detach { plan.start(admin, pace, progress).await } else { plan.execute(admin, pace, progress).await }
-    });
-    let (outcome, steps) = (outcome.await, plan.steps());
-    if steps.iter().any(|step| step.stage != Stage::Planned) {
-        let columns = if options.detach { 4 } else { MOVES.len() };
-        let rows: Vec<Vec<Cell>> = steps.iter().map(|step| result_row(step).take(columns).collect()).collect();
-        output::print(context.format, &MOVES[..columns], &rows)?;
+    run(context, request, options, |event| report(context, event, options)).await
+}
+
+/// Runs an event with moves; see [`events::run`].
+pub(super) async fn run(
+    context: &Context,
+    request: EventRequest,
+    options: &MoveOptions,
+    report: impl FnOnce(&Event) -> io::Result<()>,
+) -> Outcome {
+    events::run(
+        context,
+        EventRequest { pace: options.pace.into(), ..request },
+        (&options.event, options.detach),
+        report,
+    )
+    .await
+}
+
+/// Prints a row for each move of an event, if it has begun.
+pub(super) fn report(context: &Context, event: &Event, options: &MoveOptions) -> io::Result<()> {
+    let columns = if options.detach { 4 } else { MOVES.len() };
+    let mut rows = Vec::new();
+    for (goal, step) in event.goals() {
+        let Goal::Move(MoveGoal { shard, from, to }) = goal else { continue };
+        let result = events::result(step, ["moving", "moved"]);
+        let mut row = vec![Cell::text(shard), Cell::text(from), Cell::text(to), Cell::text(result), events::took(step)];
+        if let Stage::Done(figures) = &step.stage
+            && figures.attempts > 0
+        {
+            row.extend([figures.bytes, figures.attempts, figures.pause.0].map(Cell::number));
+        }
+        row.resize(columns, Cell::None);
+        rows.push(row);
     }
-    if steps.iter().any(Step::is_ordered) {
-        output::remark(
-            "Started moves continue; `drachma shard list --moving` shows them, and `drachma shard cancel` ends them",
-        );
+    if rows.is_empty() || !events::has_begun(event) {
+        Ok(())
+    } else {
+        output::print(context.format, &MOVES[..columns], &rows)
     }
-    watch::conclude(outcome)
 }
 
 fn show(context: &Context, plan: &Plan) -> Outcome {
     let row = |step: &Step| {
         let sizes = step.size.into_iter().flat_map(|size| [size.accounts, size.keys, size.key_bytes, size.disk_bytes]);
-        route(step).chain(sizes.map(Cell::number)).collect()
+        [Cell::text(step.shard), Cell::text(step.from), Cell::text(step.to)]
+            .into_iter()
+            .chain(sizes.map(Cell::number))
+            .collect()
     };
     let rows: Vec<Vec<Cell>> = plan.steps().iter().map(row).collect();
     output::print(context.format, &["shard", "from", "to", "accounts", "keys", "key_bytes", "disk_bytes"], &rows)?;
     output::remark(format!("Dry run: {} of {} shards would move", rows.len(), plan.survey().map().owners.len()));
     Ok(Exit::Done)
-}
-
-/// The columns `shard`, `from` and `to`.
-fn route(step: &Step) -> impl Iterator<Item = Cell> {
-    [Cell::text(step.shard), Cell::text(step.from), Cell::text(step.to)].into_iter()
-}
-
-fn result_row(step: &Step) -> impl Iterator<Item = Cell> {
-    let (result, took) = match step.stage {
-        Stage::Planned => ("not_started", None),
-        Stage::Ordered(_) => ("moving", None),
-        Stage::Moved(took) => ("moved", Some(took.as_millis() as u64)),
-        Stage::Cancelled => ("cancelled", None),
-    };
-    let status = step.status.filter(|_| took.is_some());
-    let counts = [took, status.map(|it| it.bytes), status.map(|it| it.attempts), status.map(|it| it.pause)];
-    route(step).chain([Cell::text(result)]).chain(counts.map(|count| count.map_or(Cell::None, Cell::number)))
-}
-
-/// `None` once all shards have moved.
-fn status_line(plan: &Plan) -> Option<String> {
-    let steps = plan.steps();
-    let moved = steps.iter().filter(|step| matches!(step.stage, Stage::Moved(_))).count();
-    let doing = |step: &Step| match plan.survey().leader(step.from) {
-        Some(_) => remark(step.status.as_ref()?),
-        None => Some(format!("{} to {}: {}", step.shard, step.to, Error::NoLeader(step.from))),
-    };
-    let total = (steps.len() > 1).then(|| format!("{moved} of {} moved", steps.len()));
-    let parts = total.into_iter().chain(steps.iter().filter(|step| step.is_ordered()).filter_map(doing));
-    (moved < steps.len()).then(|| parts.collect::<Vec<_>>().join("; "))
 }
 
 /// Pauses or cancels moves. Exit status 1 if a shard that is named is not moving.

@@ -8,6 +8,7 @@ mod coordinators;
 mod dates;
 mod deploy;
 mod disks;
+mod events;
 mod example;
 mod growth;
 mod health;

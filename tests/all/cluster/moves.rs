@@ -17,7 +17,7 @@ use crate::rig::{PATIENCE, Rig, text, transfer};
 const G1: GroupId = GroupId(1);
 
 impl Rig {
-    fn owners(&self) -> Vec<u16> {
+    pub(super) fn owners(&self) -> Vec<u16> {
         self.block_on(self.client.current_map(None)).unwrap().map.owners.iter().map(|group| group.0).collect()
     }
 
@@ -41,7 +41,7 @@ impl Rig {
 }
 
 /// A key of shard s0, and the part of further ones.
-fn part_in_s0(rig: &Rig) -> String {
+pub(super) fn part_in_s0(rig: &Rig) -> String {
     let map = rig.client.map().map;
     (0..)
         .map(|n| format!("k{n}"))
@@ -198,7 +198,7 @@ fn removing_a_group_can_be_interrupted_and_repeated() {
 }
 
 /// Presses Ctrl-C, and returns standard error.
-fn interrupt(command: Child) -> String {
+pub(super) fn interrupt(command: Child) -> String {
     kill_process(Pid::from_child(&command), Signal::INT).unwrap();
     let output = command.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(130), "{}", text(&output.stderr));
@@ -222,13 +222,14 @@ fn a_move_waits_for_its_target_and_can_be_interrupted_paused_and_cancelled() {
     interrupt(waiting);
     rig.expect(3, "status", "s0 to g3: waiting (no response from g3; ");
     rig.expect(1, "shard move s0 g2", "s0 is already moving to g3");
-    rig.says(0, "shard move s1-s7 g3 --detach");
+    rig.await_move(1, |status| status.phase == MovePhase::Waiting);
     // The moves of g3 are unknown.
     rig.expect(3, "shard pause all", "paused");
 
     rig.start_all();
     rig.expect(0, "shard list --moving --output json", r#""to":"g3","phase":"paused""#);
-    rig.expect(0, "shard cancel s0-s7", "cancelled");
+    rig.expect(0, "shard cancel s0-s1", "cancelled");
+    rig.until("the event has ended", || rig.says(0, "events").contains("failed"));
     assert_eq!(rig.owners(), founding);
     rig.expect(0, "shard move s0,s1 g3", "moved");
     rig.expect(0, "audit", "clean");

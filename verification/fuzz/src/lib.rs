@@ -13,6 +13,7 @@ mod ledger;
 mod log;
 mod moves;
 mod operations;
+mod placement;
 mod roles;
 mod snapshot;
 mod tls;

@@ -128,7 +128,7 @@ fn inject(world: &mut World, draw: &mut Draw<'_>, target: RoleKind) {
             world.honest &= group != OWN;
             (Address { node, group, role }, Message::Paxos(message))
         }
-        RoleKind::Coordinator | RoleKind::Participant | RoleKind::Mover => {
+        RoleKind::Coordinator | RoleKind::Participant | RoleKind::Mover | RoleKind::Placer => {
             let message = draw.txn_message(&world.known);
             world.learn(&message);
             let group = match draw.once_in(8) {

@@ -428,6 +428,7 @@ impl Draw<'_> {
             },
             11 => Command::Bundle(self.bundle()),
             12 => Command::BundleEnd(self.bundle_end()),
+            13 if self.once_in(2) => Command::Catalog(Box::new((self.number(), crate::placement::command(self)))),
             _ => Command::Move(self.move_command()),
         }
     }

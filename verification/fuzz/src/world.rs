@@ -355,6 +355,8 @@ impl World {
             TxnMessage::BundleEnd(_) | TxnMessage::BundleEnded(_) => return,
             TxnMessage::Move(_)
             | TxnMessage::LogPosition(_)
+            | TxnMessage::Call(_)
+            | TxnMessage::Answer(_)
             | TxnMessage::Ping(_)
             | TxnMessage::AskGuests(_)
             | TxnMessage::Guests(_)

@@ -134,6 +134,11 @@ const GROWTH: &[&str] = &[
     "map forged",
     "entry forged",
     "map adopted",
+    "event done",
+    "event failed",
+    "event cancelled",
+    "deposed placer orders",
+    "placement group replaced",
     "accounts moved",
 ];
 

@@ -311,6 +311,13 @@ impl Node {
         self.tell_owners(first, &self.keeper.draft().owners.clone());
     }
 
+    /// Gives the map on its disk to its placers.
+    pub fn tell_placers(&mut self) {
+        for role_slot in self.role_slots.iter_mut().filter(|role_slot| role_slot.address.role == RoleKind::Placer) {
+            role_slot.mailbox.push_back(Input::Map(self.disk.map.clone().into()));
+        }
+    }
+
     /// Gives owners to its coordinators, from the role slot `first` on.
     pub fn tell_owners(&mut self, first: usize, owners: &[Ownership]) {
         for role_slot in self.role_slots[first..].iter_mut().filter(|_| !owners.is_empty()) {

@@ -8,6 +8,7 @@ use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::routes::Routes;
+use drachma_protocol::placer::Placer;
 use drachma_protocol::role::{Effects, Input, Role, Summary};
 use drachma_protocol::time::{Date, Time};
 use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
@@ -71,7 +72,7 @@ macro_rules! hosted {
         }
     )+};
 }
-hosted!(Coordinator, Participant, Mover);
+hosted!(Coordinator, Participant, Mover, Placer);
 
 impl Hosted for Leader {
     fn date(&self, now: Time) -> Option<Date> {
@@ -145,6 +146,10 @@ impl Assembly for RealRoles {
                 RoleKind::Coordinator => roles.push((kind, Box::new(Coordinator::new(txn(kind, 1))))),
                 RoleKind::Participant => roles.push((kind, Box::new(Participant::new(txn(kind, 2))))),
                 RoleKind::Mover => roles.push((kind, Box::new(Mover::new(txn(kind, 3))))),
+                RoleKind::Placer => {
+                    let placer = Placer::new(me(kind), map.clone().into(), self.shape.map.clone(), seed ^ 4);
+                    roles.push((kind, Box::new(placer)));
+                }
             }
         }
         roles
@@ -166,6 +171,7 @@ impl Assembly for RealRoles {
             Call::Operator(
                 OperatorCall::Move(_) | OperatorCall::MoveAccounts(_) | OperatorCall::Moves(_) | OperatorCall::Close(_),
             ) => RoleKind::Mover,
+            Call::Operator(OperatorCall::Catalog(_)) => RoleKind::Placer,
             Call::Query(query) if !query.confirmed => RoleKind::Replica,
             Call::Lookup(_) | Call::ReplicaRead(_) | Call::Operator(_) => RoleKind::Replica,
             _ => RoleKind::Leader,

@@ -18,12 +18,14 @@ mod late;
 mod links;
 mod maps;
 pub mod past;
+mod placing;
 mod repair;
 pub mod scale;
 mod scripted;
 mod shards;
 mod space;
 mod strike;
+mod submitter;
 #[cfg(test)]
 mod tests;
 mod watching;
@@ -299,6 +301,9 @@ impl<'a> World<'a> {
             self.at(self.now + SAMPLE_EVERY, Event::MemberTurn);
             self.at(self.now + growth::FOLLOW_UP_EVERY, Event::FollowUp);
         }
+        if submitter::is_active(swarm) {
+            self.at(self.now + SAMPLE_EVERY, Event::Submit);
+        }
         self.at(self.now + maps::EXCHANGE_EVERY, Event::ExchangeMaps);
         if self.swarm.repairs.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::Repair);
@@ -435,6 +440,7 @@ impl<'a> World<'a> {
             Event::ShardTurn => self.on_shard_turn(),
             Event::Order { group, call } => self.order(group, call),
             Event::MemberTurn => self.on_member_turn(),
+            Event::Submit => submitter::on_turn(self),
             Event::FollowUp => self.follow_up(),
             Event::MapSaved { node, boot, map } if self.is_current(node, boot) => self.on_map_saved(node, &map),
             Event::Map { node, from, message } => self.on_map(node, from, &message),

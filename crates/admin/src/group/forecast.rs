@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{GroupId, ShardId};
+use drachma_protocol::message::moves::Destination;
 use drachma_protocol::message::operator::{PageCall, PostedPage, ShardStatus};
 use drachma_protocol::model::{Posted, Sides};
 use drachma_protocol::placement::guests::Hosts;
@@ -106,7 +107,7 @@ fn routes(survey: &Survey, steps: &[Step], pace: Pace) -> BTreeMap<(GroupId, Gro
         route.accounts = route.accounts.saturating_add(accounts);
         route.bytes = route.bytes.saturating_add(bytes);
         route.disk_bytes = route.disk_bytes.saturating_add(disk_bytes);
-        route.seconds += HANDOVER + bytes as f64 / pace.destination(to).bytes_per_second as f64;
+        route.seconds += HANDOVER + bytes as f64 / Destination::at(to, pace).bytes_per_second as f64;
     }
     routes
 }

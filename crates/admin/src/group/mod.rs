@@ -1,7 +1,7 @@
 //! Adds, removes, relocates and repairs groups.
 //!
-//! To add a group, [create](Addition::create) it, then execute the [moves](Rebalance::moves) of its shards. To remove one,
-//! execute the moves, then [`close`] it. Each step finds out whether it is done already, so all of it can be repeated.
+//! An [`Addition`] creates a group, and then moves shards to it. A [`Removal`] moves its shards away, and then closes it. Each
+//! plan contains only what is not done yet, so all of it can be repeated.
 
 mod forecast;
 mod life;
@@ -14,14 +14,15 @@ use drachma_protocol::message::members::AcceptLossCall;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 use drachma_protocol::model::Members;
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact, GroupStage};
+use drachma_protocol::placement::event::MembersGoal;
+use drachma_protocol::placer::{GoalRefusal, judge_members};
 
 pub use forecast::{Forecast, Route};
-pub use life::{Unborn, close};
 pub use resume::{ResumeEvent, resume};
 
-use crate::member::goal::{self, Goal};
+use crate::event::{self, EventKind, EventRequest, Goal};
 use crate::shard::{self, Pace, Survey, Targets};
-use crate::{Admin, Error, Role, Waiting, checks, member, replicas};
+use crate::{Admin, Error, Role, checks, member, replicas};
 
 /// A group with its wanted voters.
 #[derive(Clone, Debug)]
@@ -77,12 +78,8 @@ impl Rebalance {
         forecast::forecast(admin, &self.survey, &self.targets, pace).await
     }
 
-    /// Plans the moves from the cluster's present state.
-    ///
-    /// # Errors
-    /// Those of [`shard::Plan::new`].
-    pub async fn moves(&self, admin: &Admin) -> Result<shard::Plan, Error> {
-        shard::Plan::new(admin, &self.targets).await
+    fn goals(&self) -> Result<Vec<Goal>, Error> {
+        Ok(shard::steps(&self.survey, &self.targets)?.iter().map(shard::Step::goal).collect())
     }
 }
 
@@ -105,11 +102,12 @@ impl Addition {
     pub async fn plan(admin: &Admin, place: &Place, empty: bool) -> Result<Addition, Error> {
         let map = admin.cluster_map().await?;
         let (group, order) = (place.group, place.founding());
-        goal::judge(&place.roles(&map)?, place.even, |_| true)
-            .map_err(|result| goal::refusal(group, &Members::default(), result))?;
+        judge_members(&place.roles(&map)?, place.even, |_| true)
+            .map_err(|result| member::refusal(group, &Members::default(), GoalRefusal::Members(result)))?;
         let exists = life::is_founded(&map, &order)?;
         if !exists {
             checks::can_host(admin, &map, &order.founders).await?;
+            checks::majority(admin, &map, group).await?;
         }
         if empty {
             return Ok(Addition { map, order, exists, rebalance: None });
@@ -131,17 +129,19 @@ impl Addition {
         &self.order.founders
     }
 
-    /// Creates the group, and waits for its first leader, which needs all its nodes.
+    /// The event that creates the group and moves its shards, unless all that is done. The group's first leader needs all its
+    /// nodes.
     ///
     /// # Errors
-    /// If a majority of the cluster's nodes does not agree.
-    pub async fn create(&self, admin: &Admin, progress: impl FnMut(Waiting)) -> Result<(), Error> {
+    /// If a shard is moving to another group.
+    pub fn event(&self) -> Result<Option<EventRequest>, Error> {
         // The order may have reached only nodes that the others do not believe.
-        if !self.exists || self.map.group(self.order.group) == Some(&self.order) {
-            life::found(admin, &self.map, &self.order).await?;
-        }
-        life::await_leader(admin, self.order.group, progress).await;
-        Ok(())
+        let is_needed = !self.exists || self.map.group(self.order.group) == Some(&self.order);
+        let mut goals = Vec::from_iter(is_needed.then(|| Goal::Found(Box::new(self.order.clone()))));
+        goals.extend(self.rebalance.as_ref().map(Rebalance::goals).transpose()?.into_iter().flatten());
+        let empty = if self.rebalance.is_none() { " (empty)" } else { "" };
+        let subject = format!("{} on {}{empty}", self.order.group, member::sorted(self.nodes()));
+        Ok((!goals.is_empty()).then(|| event::request(EventKind::ScaleUp, subject, goals)))
     }
 }
 
@@ -151,8 +151,8 @@ pub enum Removal {
     /// There is nothing to do.
     AlreadyRemoved,
     /// The group has never had a leader, and can be abandoned.
-    NeverLed(Unborn),
-    /// The group's shards must move before it can [`close`].
+    NeverLed,
+    /// The group's shards must move before it can close.
     Working {
         /// The moves.
         rebalance: Rebalance,
@@ -175,7 +175,7 @@ impl Removal {
         let mut survey = Survey::take(admin).await;
         let mut groups = working(&map, &survey);
         if !groups.contains(&group) && survey.leader(group).is_none() {
-            return Unborn::check(admin, &map, fact).await.map(Removal::NeverLed);
+            return life::check_unborn(admin, fact).await.map(|()| Removal::NeverLed);
         }
         groups.insert(group);
         survey.await_leaders(admin, groups.clone()).await.map_err(Error::NoLeader)?;
@@ -185,6 +185,19 @@ impl Removal {
         targets.retain(|shard, _| [survey.owner(*shard).owner, survey.heading(*shard)].contains(&group));
         let freed = fact.nodes().filter(|node| checks::hosted(&map, *node).all(|it| it == group)).collect();
         Ok(Removal::Working { rebalance: Rebalance::new(map.data_groups(), survey, targets), freed })
+    }
+
+    /// The event that removes the group for which this was planned, unless that is done.
+    ///
+    /// # Errors
+    /// If one of its shards is moving to another group than planned.
+    pub fn event(&self, group: GroupId) -> Result<Option<EventRequest>, Error> {
+        let goals = match self {
+            Removal::AlreadyRemoved => return Ok(None),
+            Removal::NeverLed => vec![Goal::Abandon(group)],
+            Removal::Working { rebalance, .. } => [rebalance.goals()?, vec![Goal::Close(group)]].concat(),
+        };
+        Ok(Some(event::request(EventKind::ScaleDown, group.to_string(), goals)))
     }
 }
 
@@ -206,7 +219,10 @@ pub async fn relocate(admin: &Admin, place: &Place) -> Result<member::Plan, Erro
     let mut roles: BTreeMap<NodeId, Option<Role>> =
         led.members.nodes().filter(|node| !led.members.read_only.contains(node)).map(|node| (node, None)).collect();
     roles.extend(wanted.into_iter().map(|(node, role)| (node, Some(role))));
-    member::Plan::new(admin, &map, vec![(led, Goal { roles, even: place.even })]).await
+    let goal = MembersGoal { group: place.group, roles: Vec::from_iter(roles), even: place.even };
+    let witnesses = place.witnesses.iter().map(|node| format!(", {node} (witness)"));
+    let subject = format!("{} to {}{}", place.group, member::sorted(&place.nodes), String::from_iter(witnesses));
+    member::Plan::new(admin, &map, (EventKind::Relocate, subject), vec![(led, goal)]).await
 }
 
 /// The plan for accepting that a group has lost writes, because it alone was restored from a backup.

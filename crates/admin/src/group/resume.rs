@@ -6,17 +6,18 @@ use drachma_protocol::ids::{GroupId, NodeId, Slot};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
 use tokio::time::sleep;
 
-use super::life::PAUSE;
-use crate::{Admin, Error, Waiting, checks};
+use crate::{Admin, Error, checks};
 
+/// Interval between requests to a replica that is not ready.
+const PAUSE: Duration = Duration::from_millis(50);
 /// How long a node may be silent before its replica counts as having panicked again.
 const SILENCE: Duration = Duration::from_secs(2);
 
 /// The progress of [`resume`].
 #[derive(Debug)]
 pub enum ResumeEvent {
-    /// A replica is not ready yet.
-    Waiting(Waiting),
+    /// This node has not applied the entry in this slot yet.
+    Waiting(NodeId, Slot),
     /// This node has applied the entry in this slot, and runs again.
     Resumed(NodeId, Slot),
 }
@@ -76,7 +77,7 @@ async fn await_applied(
         if status.ok_or(Error::PanickedAgain { node, group, slot })?.applied >= length {
             return Ok(());
         }
-        progress(ResumeEvent::Waiting(Waiting::Entry(node, slot)));
+        progress(ResumeEvent::Waiting(node, slot));
         sleep(PAUSE).await;
     }
 }

@@ -4,20 +4,21 @@
 //! change can be planned again: the new plan finds its order in the log, or nothing to do.
 
 pub mod disk;
-mod execute;
-pub(crate) mod goal;
+mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::placement::cluster::{ClusterMap, GROUPS_PER_NODE_LIMIT};
+use drachma_protocol::placement::event::MembersGoal;
 
-pub use crate::standing::in_progress;
-pub use execute::{Estimate, Plan, Stage, Step, cancel};
+pub(crate) use plan::refusal;
+pub use plan::{Estimate, Plan, Step, cancel};
 
+use crate::event::EventKind;
 use crate::replicas::LeaderView;
+use crate::text::list;
 use crate::{Admin, Error, Role, Standing, checks, replicas};
-use goal::Goal;
 
 impl Plan {
     /// Plans to give nodes a role in a group. `even` allows an even number of voters.
@@ -29,9 +30,15 @@ impl Plan {
         let map = admin.cluster_map().await?;
         checks::group(&map, group)?;
         checks::nodes(&map, nodes)?;
-        let goal = Goal { roles: nodes.iter().map(|node| (*node, Some(role))).collect(), even };
+        let goal = MembersGoal { group, roles: nodes.iter().map(|node| (*node, Some(role))).collect(), even };
         let led = replicas::led(admin, group).await?;
-        Plan::new(admin, &map, vec![(led, goal)]).await
+        Plan::new(
+            admin,
+            &map,
+            (EventKind::Relocate, format!("{group}: add {} ({role})", sorted(nodes))),
+            vec![(led, goal)],
+        )
+        .await
     }
 
     /// Plans to take nodes out of a group. `even` allows an even number of voters.
@@ -48,8 +55,9 @@ impl Plan {
         if let Some(node) = strangers.first().filter(|_| strangers.len() < nodes.len()) {
             return Err(Error::NotMember { node: **node, group, members: led.members.nodes().collect() });
         }
-        let goal = Goal { roles: nodes.iter().map(|node| (*node, None)).collect(), even };
-        Plan::new(admin, &map, vec![(led, goal)]).await
+        let goal = MembersGoal { even, ..without(group, nodes) };
+        Plan::new(admin, &map, (EventKind::Relocate, format!("{group}: remove {}", sorted(nodes))), vec![(led, goal)])
+            .await
     }
 
     /// Plans to replace a node, dead or alive, in all its groups.
@@ -60,9 +68,9 @@ impl Plan {
     pub async fn replace(admin: &Admin, old: NodeId, new: NodeId) -> Result<Plan, Error> {
         let map = admin.cluster_map().await?;
         checks::nodes(&map, &[old, new])?;
-        let mut changes = Vec::new();
-        for led in replicas::groups_of(admin, &map, &[old]).await? {
-            let mut goal = Goal { roles: BTreeMap::from([(old, None)]), even: false };
+        let ((groups, omitted), mut changes) = (affected(admin, &map, &[old]).await?, Vec::new());
+        for led in groups {
+            let mut goal = without(led.group, &[old]);
             match Standing::of(&led.members, old) {
                 Some(Standing::Member(_))
                     if led.members.nodes().any(|node| node == new) && map.is_placement(led.group) =>
@@ -76,13 +84,15 @@ impl Plan {
                     return Err(Error::SuccessorIsMember { old, new, group: led.group });
                 }
                 Some(Standing::Member(role) | Standing::Joining(role) | Standing::Leaving(role)) => {
-                    goal.roles.insert(new, Some(role));
+                    goal.roles.push((new, Some(role)));
                 }
                 Some(Standing::Retired) | None => {}
             }
             changes.push((led, goal));
         }
-        Plan::new(admin, &map, changes).await
+        let mut plan = Plan::new(admin, &map, (EventKind::Replace, format!("{old} with {new}")), changes).await?;
+        plan.omitted = omitted;
+        Ok(plan)
     }
 
     /// Plans to replace nodes in all their groups, with those nodes in `to` that are up and have the fewest replicas. An empty
@@ -98,30 +108,65 @@ impl Plan {
         let up = checks::responding(admin, &allowed).await;
         let mut loads: BTreeMap<NodeId, usize> =
             up.iter().map(|node| (*node, checks::hosted(&map, *node).count())).collect();
-        let mut changes = Vec::new();
-        for led in replicas::groups_of(admin, &map, nodes).await? {
+        let ((groups, omitted), mut changes) = (affected(admin, &map, nodes).await?, Vec::new());
+        for led in groups {
             if map.is_placement(led.group) {
                 let goal = leave_placement(&map, &led, nodes, &up)?;
                 changes.push((led, goal));
                 continue;
             }
-            let mut goal = Goal { roles: nodes.iter().map(|node| (*node, None)).collect(), even: false };
+            let mut goal = without(led.group, nodes);
             for old in nodes {
                 // A node that is leaving has its successor already.
                 let Some(role) = Standing::of(&led.members, *old).and_then(Standing::future) else { continue };
-                let is_free = |node| Standing::of(&led.members, node).is_none() && !goal.roles.contains_key(&node);
+                let is_free = |node| {
+                    Standing::of(&led.members, node).is_none() && goal.roles.iter().all(|(named, _)| *named != node)
+                };
                 let new = choose(&mut loads, is_free).ok_or(Error::NoSuccessor { node: *old, group: led.group })?;
-                goal.roles.insert(new, Some(role));
+                goal.roles.push((new, Some(role)));
             }
             changes.push((led, goal));
         }
-        Plan::new(admin, &map, changes).await
+        let mut plan = Plan::new(admin, &map, (EventKind::Drain, sorted(nodes)), changes).await?;
+        plan.omitted = omitted;
+        Ok(plan)
     }
+}
+
+/// The groups that have a replica on one of these nodes; and the placement group apart, if it has one but no leader.
+async fn affected(
+    admin: &Admin,
+    map: &ClusterMap,
+    nodes: &[NodeId],
+) -> Result<(Vec<LeaderView>, Option<GroupId>), Error> {
+    match replicas::groups_of(admin, map, nodes).await {
+        Err(Error::NoLeader(group)) if map.is_placement(group) => {
+            let mut others = map.clone();
+            others.groups.retain(|fact| fact.group != group);
+            Ok((replicas::groups_of(admin, &others, nodes).await?, Some(group)))
+        }
+        found => Ok((found?, None)),
+    }
+}
+
+/// The goal that takes nodes out of a group.
+fn without(group: GroupId, nodes: &[NodeId]) -> MembersGoal {
+    MembersGoal { group, roles: nodes.iter().map(|node| (*node, None)).collect(), even: false }
+}
+
+/// Nodes in an event's subject, which must be the same when a command is repeated.
+pub(crate) fn sorted(nodes: &[NodeId]) -> String {
+    list(BTreeSet::from_iter(nodes))
 }
 
 /// The goal that takes nodes out of the placement group, with successors among the nodes that are `up`. If the cluster has too few
 /// other nodes, the group shrinks.
-fn leave_placement(map: &ClusterMap, led: &LeaderView, old: &[NodeId], up: &BTreeSet<NodeId>) -> Result<Goal, Error> {
+fn leave_placement(
+    map: &ClusterMap,
+    led: &LeaderView,
+    old: &[NodeId],
+    up: &BTreeSet<NodeId>,
+) -> Result<MembersGoal, Error> {
     let future = |node: &NodeId| Standing::of(&led.members, *node).and_then(Standing::future);
     let is_free = |node: &NodeId| Standing::of(&led.members, *node).is_none() && !old.contains(node);
     let staying = Vec::from_iter(led.members.nodes().filter(|node| future(node).is_some() && !old.contains(node)));
@@ -132,7 +177,7 @@ fn leave_placement(map: &ClusterMap, led: &LeaderView, old: &[NodeId], up: &BTre
     }
     let even = new.len() < roles.len();
     let successors = new.into_iter().zip(roles.into_iter().map(Some));
-    Ok(Goal { roles: old.iter().map(|node| (*node, None)).chain(successors).collect(), even })
+    Ok(MembersGoal { group: led.group, roles: old.iter().map(|node| (*node, None)).chain(successors).collect(), even })
 }
 
 /// The free node with the fewest replicas, which gets one more.

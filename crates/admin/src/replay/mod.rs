@@ -177,7 +177,7 @@ impl Replay {
             match output {
                 Output::Client(output) => self.client(output, &mut records),
                 Output::Txn(output) => self.txn(output, &mut records),
-                Output::Read(..) | Output::ReadExpired(_) => {}
+                Output::Read(..) | Output::ReadExpired(_) | Output::Catalog(..) => {}
             }
         }
         self.begin_what_waits(&mut records);

@@ -1,9 +1,8 @@
 //! Lists shards, and moves them between groups while the cluster serves.
 //!
-//! A [`Survey`] shows where shards are. A [`Plan`] compares that with where they should be, and executes the difference.
+//! A [`Survey`] shows where shards are. A [`Plan`] compares that with where they should be, and returns an event for the difference.
 //! [`stop`] pauses or cancels moves.
 
-mod execute;
 mod plan;
 mod survey;
 
@@ -11,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
-use drachma_protocol::message::moves::{Destination, MoveAction, MoveOrder, OrderResult};
+use drachma_protocol::message::moves::{MoveAction, MoveOrder, OrderResult};
 use drachma_protocol::message::operator::{MovePhase, MoveStatus, NoArguments, OperatorAnswer, OperatorCall};
-use drachma_protocol::time::Span;
+pub use drachma_protocol::placement::event::Pace;
+pub use drachma_protocol::placer::cancel_reason;
 use drachma_protocol::wire::codec::Nothing;
 
-pub use crate::text::{cancel_reason, ranges};
-pub use execute::Event;
-pub use plan::{Plan, Stage, Step};
+pub use crate::text::ranges;
+pub use plan::{Plan, Step};
 pub(crate) use plan::{even, steps};
 pub use survey::{Shard, Survey};
 
@@ -26,26 +25,6 @@ use crate::{Admin, Error};
 
 /// The wanted group for each of some shards.
 pub type Targets = BTreeMap<ShardId, GroupId>;
-
-/// How fast shards move. The defaults are those of [`Destination::new`].
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Pace {
-    /// Maximum copy rate of each source group.
-    pub bytes_per_second: Option<u64>,
-    /// Time limit for each of the two steps of a handover, during which writes wait.
-    pub longest_pause: Option<Span>,
-}
-
-impl Pace {
-    pub(crate) fn destination(&self, target: GroupId) -> Destination {
-        let usual = Destination::new(target);
-        Destination {
-            target,
-            bytes_per_second: self.bytes_per_second.unwrap_or(usual.bytes_per_second),
-            longest_pause: self.longest_pause.unwrap_or(usual.longest_pause),
-        }
-    }
-}
 
 /// Some shards. Parses from `s5`, `s5-s9` or `all`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -129,7 +108,7 @@ pub struct Stopped {
 }
 
 /// Pauses or cancels the moves of the selected shards, and reports each to `progress`. [`Selection::All`] stands for those that
-/// are moving.
+/// are moving. It needs no placement group. An event waits for a move that is paused, and begins no more after one is cancelled.
 ///
 /// # Errors
 /// If a shard that is named does not exist or is not moving, or a group does not confirm an order.

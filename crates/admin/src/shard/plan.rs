@@ -1,22 +1,24 @@
 //! Plans the moves for a target placement, and rejects an impossible plan before anything changes.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use drachma_protocol::ids::{GroupId, ShardId, Term};
-use drachma_protocol::message::operator::{MoveStatus, ShardStatus};
+use drachma_protocol::ids::{GroupId, ShardId};
+use drachma_protocol::message::operator::ShardStatus;
+use drachma_protocol::placement::event::MoveGoal;
 use drachma_protocol::placement::plan::balance;
-use tokio::time::Instant;
 
 use super::survey::Survey;
 use super::{Selection, Targets, selected};
+use crate::event::{self, EventKind, EventRequest, Goal};
+use crate::text::{list, ranges};
 use crate::{Admin, Error, FullReplicas};
 
 /// The moves that bring shards to their target groups. Moves in progress towards these targets are included.
 #[derive(Debug)]
 pub struct Plan {
-    pub(super) survey: Survey,
-    pub(super) steps: Vec<Step>,
+    kind: EventKind,
+    survey: Survey,
+    steps: Vec<Step>,
 }
 
 /// One move of a plan.
@@ -24,37 +26,17 @@ pub struct Plan {
 pub struct Step {
     /// The shard.
     pub shard: ShardId,
-    /// Its term before the move.
-    pub term: Term,
     /// The source.
     pub from: GroupId,
     /// The target.
     pub to: GroupId,
     /// The shard's size at planning time, if the source reported it.
     pub size: Option<ShardStatus>,
-    /// How far the move has got.
-    pub stage: Stage,
-    /// The source's last report on the move.
-    pub status: Option<MoveStatus>,
-}
-
-/// How far a move has got.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Stage {
-    /// It has not been ordered.
-    Planned,
-    /// It was ordered at this time, and continues without the caller.
-    Ordered(Instant),
-    /// The target serves the shard; the move took this long.
-    Moved(Duration),
-    /// It was cancelled, or another order has moved the shard elsewhere.
-    Cancelled,
 }
 
 impl Step {
-    /// Whether the move was ordered and has not ended.
-    pub fn is_ordered(&self) -> bool {
-        matches!(self.stage, Stage::Ordered(_))
+    pub(crate) fn goal(&self) -> Goal {
+        Goal::Move(MoveGoal { shard: self.shard, from: self.from, to: self.to })
     }
 }
 
@@ -92,18 +74,26 @@ impl Plan {
         survey.await_leaders(admin, groups.clone()).await.map_err(Error::NoLeader)?;
         groups.retain(|group| !without.contains(group));
         let targets = even(&survey, &groups).ok_or(Error::NoGroupLeft)?;
-        Plan::from_survey(admin, survey, &targets).await
+        Ok(Plan { kind: EventKind::Balance, ..Plan::from_survey(admin, survey, &targets).await? })
     }
 
     async fn from_survey(admin: &Admin, mut survey: Survey, targets: &Targets) -> Result<Plan, Error> {
         let sources = survey.owners(targets.keys().filter(|shard| survey.owner(**shard).owner != targets[shard]));
         survey.await_leaders(admin, sources).await.map_err(Error::NoLeader)?;
-        Ok(Plan { steps: steps(&survey, targets)?, survey })
+        Ok(Plan { kind: EventKind::Move, steps: steps(&survey, targets)?, survey })
     }
 
     /// The moves, by shard; none if all shards are where they should be.
     pub fn steps(&self) -> &[Step] {
         &self.steps
+    }
+
+    /// The event that makes the moves, if there are any. Those that are in progress or paused continue at its pace.
+    pub fn event(&self) -> Option<EventRequest> {
+        let shards = Vec::from_iter(self.steps.iter().map(|step| step.shard));
+        let subject =
+            format!("{} to {}", ranges(&shards), list(BTreeSet::from_iter(self.steps.iter().map(|step| step.to))));
+        (!shards.is_empty()).then(|| event::request(self.kind, subject, self.steps.iter().map(Step::goal).collect()))
     }
 
     /// The groups' last reports.
@@ -137,15 +127,7 @@ pub(crate) fn steps(survey: &Survey, targets: &Targets) -> Result<Vec<Step>, Err
             return Err(Error::AlreadyMoving { shard, target: Some(other.target) });
         }
         if owner.owner != to {
-            steps.push(Step {
-                shard,
-                term: owner.term,
-                from: owner.owner,
-                to,
-                size,
-                stage: Stage::Planned,
-                status: None,
-            });
+            steps.push(Step { shard, from: owner.owner, to, size });
         }
     }
     Ok(steps)

@@ -264,6 +264,10 @@ impl LedgerState {
             Command::Bundle(bundle) => return Preparing::open(self, bundle, outputs).map(Job::Preparing),
             Command::BundleEnd(end) => return Ending::open(self, end, outputs).map(Job::Ending),
             Command::Move(command) => return carry_out_move(self, command, outputs),
+            Command::Catalog(numbered) => {
+                let (number, command) = *numbered;
+                outputs.push(Output::Catalog(number, Arc::make_mut(&mut self.catalog).apply(command, self.clock.date)));
+            }
             Command::Read(read) => self.read_in_turn(read, outputs),
             Command::Cancel(cancel) => {
                 let result = self.cancel(cancel, outputs);

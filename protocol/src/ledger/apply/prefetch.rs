@@ -20,7 +20,12 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
             let transfers = transfers_of(&bundle).unwrap_or_default();
             return transfers.iter().for_each(|it| history.prefetch(TxnId::from(&it.transfer)));
         }
-        Command::Client(_) | Command::Read(_) | Command::Forget(_) | Command::Bundle(_) | Command::Move(_) => return,
+        Command::Client(_)
+        | Command::Read(_)
+        | Command::Forget(_)
+        | Command::Bundle(_)
+        | Command::Move(_)
+        | Command::Catalog(_) => return,
     };
     history.prefetch(txn);
     if let Some(Action::Transaction(transaction)) = action {

@@ -166,6 +166,7 @@ impl View<'_> {
         sum.add(self.state.history.sum());
         sum.add(self.state.replies.sum());
         sum.add(self.state.moves.sum());
+        sum.add(self.state.catalog.sum());
         self.state.users.digest(sum);
         self.state.sessions.digest(sum);
         self.state.commits.digest(sum);

@@ -436,6 +436,7 @@ impl SnapshotDecoder {
             Section::Replies => ledger.replies.load(decode(reader)?),
             Section::Moves => ledger.moves.load(&mut ledger.shards, decode(reader)?),
             Section::Copies => ledger.moves.load_row(&mut ledger.shards, decode(reader)?, ledger.clock.applied),
+            Section::Catalog => Arc::make_mut(&mut ledger.catalog).load(decode(reader)?),
             Section::End => {
                 let End { digest } = decode(reader)?;
                 match self.digest.replace(digest) {

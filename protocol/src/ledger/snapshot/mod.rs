@@ -50,6 +50,7 @@ use crate::ledger::users::UserNumber;
 use crate::lsm::RowFile;
 use crate::message::command::{BundleEnd, Capacity};
 use crate::model::{Members, UserName};
+use crate::placement::catalog::CatalogRow;
 use crate::placement::map::ShardMap;
 use crate::time::LogTime;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, wire_struct, wire_tags};
@@ -93,12 +94,13 @@ enum Section {
     Replies,
     Moves,
     Copies,
+    Catalog,
     End,
 }
 wire_tags!(Section {
     1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Stays, 3 => Keys,  4 => Ids, 5 => Posted, 13 => Pendings,
     14 => Balances, 6 => Flows, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 10 => Queue,
-    11 => Replies, 16 => Moves, 20 => Copies, 12 => End,
+    11 => Replies, 16 => Moves, 20 => Copies, 30 => Catalog, 12 => End,
 });
 
 /// The first row of a snapshot.
@@ -233,14 +235,15 @@ struct Parts {
     shards: ShardsSnapshot,
     history: HistorySnapshot,
     sessions: SessionsSnapshot,
-    records: Vec<Arc<CoordinatorRecord>>,
-    held: Vec<Arc<Participation>>,
+    /// The records of the coordinator, and the attempts that are held.
+    commits: (Vec<Arc<CoordinatorRecord>>, Vec<Arc<Participation>>),
     /// The open bundles, and the ends.
     bundles: (Vec<BundleRecord>, Vec<Arc<BundleEnd>>),
     queue: Vec<(QueuePosition, Arc<QueuedOperation>)>,
     replies: RepliesSnapshot,
     /// The records of moves, and the rows of the copies.
     moves: (Vec<MoveRecord>, CopiesSnapshot),
+    catalog: Vec<CatalogRow>,
     /// The sum of the digests that the tables maintain.
     kept: u128,
 }
@@ -262,14 +265,15 @@ impl Parts {
             Section::Balances => &self.history.balances,
             Section::Flows => &self.shards.flows,
             Section::Sessions => &self.sessions,
-            Section::Records => &self.records,
-            Section::Held => &self.held,
+            Section::Records => &self.commits.0,
+            Section::Held => &self.commits.1,
             Section::Bundles => &self.bundles.0,
             Section::BundleEnds => &self.bundles.1,
             Section::Queue => &self.queue,
             Section::Replies => &self.replies,
             Section::Moves => &self.moves.0,
             Section::Copies => &self.moves.1,
+            Section::Catalog => &self.catalog,
             Section::End => return None,
         })
     }
@@ -348,10 +352,9 @@ impl LedgerState {
             sessions,
             replies,
             moves,
+            catalog,
         } = self;
-        let sums = [history.sum(), shards.sum(), sessions.sum(), replies.sum(), moves.sum()];
-
-        let (records, held) = commits.snapshot();
+        let sums = [history.sum(), shards.sum(), sessions.sum(), replies.sum(), moves.sum(), catalog.sum()];
 
         Snapshot(Arc::new(Parts {
             head,
@@ -359,12 +362,12 @@ impl LedgerState {
             shards: shards.snapshot(),
             history: history.snapshot(),
             sessions: sessions.snapshot(),
-            records,
-            held,
+            commits: commits.snapshot(),
             bundles: commits.bundles.snapshot(),
             queue: admission.snapshot(),
             replies: replies.snapshot(),
             moves: moves.snapshot(),
+            catalog: catalog.rows(),
             kept: sums.into_iter().fold(0, u128::wrapping_add),
         }))
     }

@@ -117,7 +117,7 @@ impl Context<'_> {
     /// Tells the other roles of this node that it does not lead, and who may.
     pub(super) fn tell_follow(&mut self) {
         let follow = self.common.follow_hint();
-        for role in [RoleKind::Replica, RoleKind::Coordinator, RoleKind::Participant, RoleKind::Mover] {
+        for role in RoleKind::ALL.into_iter().filter(|role| *role != RoleKind::Leader) {
             self.effects.send_local(role, LocalMessage::Follow(follow));
         }
     }

@@ -460,6 +460,7 @@ impl Role for Leader {
             | Input::Space(_)
             | Input::Groups(_)
             | Input::Owners(_)
+            | Input::Map(_)
             | Input::SnapshotDue => {
                 effects.trace(Event::IgnoreMisdirected, || "disk".to_owned());
                 Next::Stay

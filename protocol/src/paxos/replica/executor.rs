@@ -14,10 +14,11 @@ use crate::lsm::{Priority, StorageTask};
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
 use crate::message::command::BundleEnd;
-use crate::message::local::{AppliedTo, LARGE_ENTRY, MembersApplied, Serve};
+use crate::message::local::{AppliedTo, CatalogApplied, LARGE_ENTRY, MembersApplied, Serve};
 use crate::message::moves::MoveOutput;
 use crate::message::output::{ClientOutput, Output, TxnOutput};
 use crate::message::txn::BundleVote;
+use crate::placement::catalog::CatalogResult;
 use crate::role::{Effect, Effects, Event};
 use crate::time::LogTime;
 use crate::wal::lineage::Leadership;
@@ -134,8 +135,15 @@ impl Executor {
         let (in_doubt, bundles) = (self.ledger.view().in_doubt(), self.ledger.bundles().prepared(group, false));
         let in_doubt = Serve { in_doubt, bundles, ..serve.clone() };
         effects.send_local(RoleKind::Participant, LocalMessage::Serve(in_doubt));
+        self.tell_catalog(Vec::new(), effects);
+        effects.send_local(RoleKind::Placer, LocalMessage::Serve(serve.clone()));
         let departures = Serve { departures: self.ledger.view().departures(), ..serve };
         effects.send_local(RoleKind::Mover, LocalMessage::Serve(departures));
+    }
+
+    fn tell_catalog(&self, results: Vec<(u64, CatalogResult)>, effects: &mut Effects) {
+        let applied = CatalogApplied { catalog: self.ledger.catalog().clone(), date: self.ledger.date(), results };
+        effects.send_local(RoleKind::Placer, LocalMessage::Catalog(applied));
     }
 
     /// Tells the coordinator and the mover if the group has got or lost a shard or accounts, whether this node leads or not.
@@ -195,7 +203,7 @@ impl Executor {
         let mut coordinator: Vec<TxnOutput> = Vec::new();
         let mut participant: Vec<TxnOutput> = Vec::new();
         let mut mover: Vec<TxnOutput> = Vec::new();
-        let applied = self.ledger.applied();
+        let (applied, mut placer) = (self.ledger.applied(), Vec::new());
         for output in self.outputs.drain(..) {
             match output {
                 Output::Client(answer) => answers.push(answer),
@@ -214,7 +222,11 @@ impl Executor {
                 },
                 Output::Read(account, value) => reads.on_output(account, value, applied, cx),
                 Output::ReadExpired(account) => reads.on_expired(account, cx),
+                Output::Catalog(number, result) => placer.push((number, result)),
             }
+        }
+        if !placer.is_empty() {
+            self.tell_catalog(placer, cx.effects);
         }
         if !answers.is_empty() {
             cx.effects.send_local(RoleKind::Leader, LocalMessage::Answers(answers));

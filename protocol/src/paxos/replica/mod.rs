@@ -393,6 +393,7 @@ impl Role for Replica {
                 self.memory.neighbours.on_groups(&groups, &mut self.common.with(effects));
             }
             Input::Owners(_) => {}
+            Input::Map(_) => {}
             Input::Quarantine(slot) => self.executor.quarantine = slot,
             Input::Clock(date) => self.common.set_clock(date),
             Input::Space(disk) => self.common.space.disk = disk,

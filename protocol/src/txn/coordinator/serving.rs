@@ -718,6 +718,8 @@ impl Service for Serving {
             | TxnMessage::BundleEnd(_)
             | TxnMessage::Move(_)
             | TxnMessage::LogPosition(_)
+            | TxnMessage::Call(_)
+            | TxnMessage::Answer(_)
             | TxnMessage::AskGuests(_)
             | TxnMessage::Guests(_)
             | TxnMessage::Ping(_)

@@ -172,7 +172,7 @@ impl Serving {
         let (accounts, shards): (Vec<_>, Vec<_>) = self.sources.iter().partition(|(id, _)| id.is_of_accounts());
         moves.extend(shards.into_iter().map(|(id, source)| (id.shard, source.status(cx))));
         let accounts = accounts.into_iter().map(|(_, source)| source.account_status(cx)).collect();
-        MovesPage { moves: moves.into_values().collect(), accounts }
+        MovesPage { moves: moves.into_values().collect(), accounts, owners: cx.shared.map.moved() }
     }
 
     fn on_move(&mut self, from: Address, message: MoveMessage, cx: &mut Context<'_>) {

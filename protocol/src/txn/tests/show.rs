@@ -122,6 +122,8 @@ fn txn_message(message: &TxnMessage) -> String {
         TxnMessage::BundleEnded(e) => format!("BundleEnded {}", e.id),
         TxnMessage::Move(_)
         | TxnMessage::LogPosition(_)
+        | TxnMessage::Call(_)
+        | TxnMessage::Answer(_)
         | TxnMessage::Ping(_)
         | TxnMessage::AskGuests(_)
         | TxnMessage::Guests(_)

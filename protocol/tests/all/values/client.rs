@@ -91,6 +91,7 @@ pub(crate) fn operator_call() -> impl Strategy<Value = OperatorCall> {
         accounts_call().prop_map(OperatorCall::Accounts),
         moves::call(),
         members::call(),
+        placer::call(),
         page_call().prop_map(OperatorCall::Posted),
         page_call().prop_map(OperatorCall::PostedDigest),
         page_call().prop_map(OperatorCall::Log),
@@ -259,6 +260,7 @@ pub(crate) fn operator_answer() -> impl Strategy<Value = OperatorAnswer> {
         }),
         totals().prop_map(OperatorAnswer::Totals),
         members::answer(),
+        placer::answer(),
         (vec(row(), 0..4), option::of((shard(), key())), slot())
             .prop_map(|(rows, next, applied)| OperatorAnswer::Keys(KeysPage { rows, next, applied })),
         (vec(option::of(outcome()), 0..20), slot()).prop_map(|(outcomes, applied)| OperatorAnswer::Outcomes(

@@ -73,6 +73,7 @@ fn command() -> BoxedStrategy<Command> {
         bundle().prop_map(Command::Bundle),
         bundle_end().prop_map(Command::BundleEnd),
         moves::command().prop_map(Command::Move),
+        placer::command(),
         (account_id(), span()).prop_map(|(account, deadline)| Command::Read(ReadCommand { account, deadline })),
         (txn(), grant()).prop_map(|(txn, by)| Command::Cancel(Cancel { txn, by })),
     ]
@@ -151,6 +152,7 @@ pub(crate) fn txn_message() -> impl Strategy<Value = TxnMessage> {
             .prop_map(|(id, date, refused)| TxnMessage::BundleVote(BundleVote { id, date, refused })),
         bundle_end().prop_map(TxnMessage::BundleEnd),
         moves::message(),
+        placer::message(),
         (group_id(), any::<bool>()).prop_map(|(group, is_response)| TxnMessage::Ping(Ping { group, is_response })),
         (address(), address(), moves::message())
             .prop_map(|(from, to, it)| TxnMessage::Relay(Relay::new(from, to, &it))),

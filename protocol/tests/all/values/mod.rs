@@ -5,6 +5,7 @@ mod group;
 mod members;
 mod moves;
 mod operations;
+mod placer;
 
 use bytes::Bytes;
 use drachma_protocol::ids::{

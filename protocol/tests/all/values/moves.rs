@@ -199,7 +199,7 @@ pub(super) fn answer(map: impl Strategy<Value = ShardMap> + 'static) -> BoxedStr
         })),
         one_of(OrderResult::ALL).prop_map(|result| OperatorAnswer::Move(MoveDone { result })),
         (vec(status(), 0..3), vec(of_accounts, 0..3))
-            .prop_map(|(moves, accounts)| OperatorAnswer::Moves(MovesPage { moves, accounts })),
+            .prop_map(|(moves, accounts)| OperatorAnswer::Moves(MovesPage { moves, accounts, owners: Vec::new() })),
         account_answer(),
     ]
     .boxed()

@@ -118,7 +118,8 @@ impl Atomicity {
             | Command::Cancel(_)
             | Command::Bundle(_)
             | Command::BundleEnd(_)
-            | Command::Move(_) => {}
+            | Command::Move(_)
+            | Command::Catalog(_) => {}
         }
         Ok(())
     }

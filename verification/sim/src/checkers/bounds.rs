@@ -14,6 +14,7 @@ use drachma_protocol::message::moves::MoveMessage;
 use drachma_protocol::message::operator::OperatorCall;
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage};
 use drachma_protocol::model::REPLIES_LIMIT;
+use drachma_protocol::placement::catalog::CatalogOrder;
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::wal::record::Record;
 
@@ -43,6 +44,9 @@ const AGAIN: u64 = 10_000;
 const MOVE_MESSAGES: u64 = 20;
 const MOVE_BYTES: u64 = 1_000;
 const MOVE_AGAIN: u64 = 1_000;
+
+/// Entries of the placement group for each step of an event.
+const STAGES: u64 = 4;
 
 /// See the module.
 #[derive(Default)]
@@ -178,14 +182,16 @@ impl Checker for Bounds {
             let replies = if command.kind.is_coordinated() { REPLIES_LIMIT } else { 0 };
             self.seen.add_request(1, true, (command.body.len() + replies) as u64);
         }
-        if let Call::Operator(
-            OperatorCall::Move(_)
-            | OperatorCall::MoveAccounts(_)
-            | OperatorCall::ChangeMembers(_)
-            | OperatorCall::Close(_),
-        ) = request.call
-        {
-            self.seen.add_request(0, false, 0);
+        match &request.call {
+            Call::Operator(OperatorCall::Move(_) | OperatorCall::MoveAccounts(_) | OperatorCall::LeaderTransfer(_) | OperatorCall::ChangeMembers(_) | OperatorCall::Close(_)) => {
+                self.seen.add_request(0, false, 0);
+            }
+            // Each step logs a few stages and a configuration.
+            Call::Operator(OperatorCall::Catalog(call)) => {
+                let steps = if let CatalogOrder::Submit(event) = &call.order { event.goals.len() as u64 } else { 1 };
+                self.seen.add_request(STAGES * steps, true, 0);
+            }
+            _ => {}
         }
         Ok(())
     }
@@ -202,6 +208,9 @@ impl Checker for Bounds {
         if let Message::Txn(TxnMessage::Move(message)) = message {
             self.see_move(message)?;
         }
+        if matches!(message, Message::Txn(TxnMessage::Call(call)) if call.call.is_change()) {
+            self.seen.add_request(0, false, 0);
+        }
         if sent.from.node == sent.to.node {
             return Ok(());
         }
@@ -217,7 +226,7 @@ impl Checker for Bounds {
                 }
             }
             Message::Txn(
-                TxnMessage::LogPosition(_) | TxnMessage::Ping(_) | TxnMessage::AskGuests(_) | TxnMessage::Guests(_),
+                TxnMessage::LogPosition(_) | TxnMessage::Ping(_) | TxnMessage::AskGuests(_) | TxnMessage::Guests(_) | TxnMessage::Call(_) | TxnMessage::Answer(_),
             ) => self.seen.by_time += 1,
             Message::Paxos(PaxosMessage::Accepted(_) | PaxosMessage::Commit(_)) | Message::Txn(_) => {
                 self.seen.messages += 1;

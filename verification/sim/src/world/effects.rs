@@ -13,7 +13,7 @@ use drachma_protocol::role::{self, Effect, Input, Trace};
 use drachma_protocol::wal::record::Record;
 
 use super::events::Event;
-use super::{World, name};
+use super::{World, name, placing};
 use crate::checkers::{Class, Persisted, Reply, Sent};
 use crate::client::ClientAction;
 use crate::coverage::{self, Kind, Wire};
@@ -109,7 +109,9 @@ impl World<'_> {
                     self.begin_again(node, from.group);
                 }
                 let message = self.hold_up((node, boot), (from, to), message);
-                self.nodes[node].put(to, Input::Message { from, message });
+                if let Some(input) = placing::divert(self, node, to, Input::Message { from, message }) {
+                    self.nodes[node].put(to, input);
+                }
             }
             Effect::Send { to, message } => {
                 self.count_refused_copy(&message);
@@ -162,6 +164,7 @@ impl World<'_> {
                 let at = self.now + between(&mut self.rng, 1, longest);
                 self.at(at, Event::TaskDone { node, boot, role_slot, task });
             }
+            Effect::Reply { to, response } if placing::answer(self, from, to, &response) => {}
             Effect::Reply { to, response } => {
                 let place = self.nodes[node]
                     .role_slots
@@ -284,6 +287,7 @@ impl World<'_> {
         if let Message::Paxos(message @ (PaxosMessage::Accept(_) | PaxosMessage::Heartbeat(_))) = message {
             self.see_leader(from, message);
         }
+        placing::on_sent(self, from, to, message);
         let sent = Sent { from, to, message, bytes, at: self.now };
         let found = self.checkers.ask(|checker| checker.on_message(&sent));
         self.check(found);

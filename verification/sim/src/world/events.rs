@@ -146,6 +146,7 @@ pub(super) enum Event {
     MemberTurn,
     /// It continues its unfinished work.
     FollowUp,
+    Submit,
     /// A node's cluster map is on its disk.
     MapSaved {
         node: usize,

@@ -17,6 +17,8 @@ use drachma_protocol::rng::Rng;
 use super::World;
 use super::census::Group;
 use super::events::Event;
+use super::placing::Logged;
+use super::submitter::Submitter;
 use crate::checkers::Class;
 use crate::coverage::{self, Kind};
 use crate::disk::Crash;
@@ -33,7 +35,7 @@ const SHARDS_AT_ONCE: usize = 4;
 
 /// The operator's state.
 pub(super) struct Operator {
-    changer: MemberChanger,
+    pub(super) changer: MemberChanger,
     rng: Rng,
     asked: u64,
     /// The orders of a script, which are repeated until the members change.
@@ -41,13 +43,26 @@ pub(super) struct Operator {
     /// Orders to found a group, each with the nodes that have agreed to it.
     reservations: Vec<(GroupFact, Vec<usize>)>,
     /// The group that is being emptied and closed.
-    closing: Option<GroupId>,
+    pub(super) closing: Option<GroupId>,
+    pub(super) submitter: Submitter,
+    pub(super) logged: Logged,
 }
 
 impl Operator {
     pub(super) fn new(swarm: &Swarm, mut rng: Rng) -> Operator {
         let changer = MemberChanger::new(swarm.witnesses, rng.fork());
-        Operator { changer, rng, asked: 0, repeated: BTreeMap::new(), reservations: Vec::new(), closing: None }
+        let (submitter, logged) =
+            (Submitter::new(Rng::new(rng.clone().next_u64() ^ 0x6576_656e_7473)), Logged::default());
+        Operator {
+            changer,
+            submitter,
+            logged,
+            rng,
+            asked: 0,
+            repeated: BTreeMap::new(),
+            reservations: Vec::new(),
+            closing: None,
+        }
     }
 
     /// Whether it is reserving the id of a group.
@@ -77,17 +92,7 @@ impl World<'_> {
     }
 
     fn change_members(&mut self, group: GroupId) {
-        let Some(Group { members: Some(members), founding, .. }) = self.census.get(group) else { return };
-        let nodes: Vec<NodeId> = self.nodes.iter().map(|node| node.id).filter(|node| self.is_inside(*node)).collect();
-        let troubled: Vec<NodeId> = self.nodes.iter().filter(|it| it.damaged || !it.is_up()).map(|it| it.id).collect();
-        let view = View {
-            members,
-            founders: &founding.founders,
-            leader: self.leaders.get(&group).copied(),
-            nodes: &nodes,
-            troubled: &troubled,
-        };
-        let Some(call) = self.operator.changer.order(&view) else { return };
+        let Some(call) = draw_change(self, group) else { return };
         if let Some(node) = call.remove.first().and_then(|node| self.index_of(*node)) {
             self.lose_machine(node);
         }
@@ -281,9 +286,7 @@ impl World<'_> {
             let has = |map: Option<&GroupFact>| map.is_some_and(|known| known.founders == fact.founders);
             agreed.retain(|node| !self.nodes[*node].damaged && has(self.nodes[*node].keeper.draft().group(fact.group)));
             let saved = agreed.iter().filter(|node| has(self.nodes[**node].disk.map.group(fact.group))).count();
-            let is_bearable = self.is_within_budgets(&Group::new(fact.clone()))
-                && self.nodes.iter().all(|node| !node.damaged || !fact.founders.contains(&node.id));
-            if 2 * saved > self.nodes.len() && is_bearable {
+            if 2 * saved > self.nodes.len() && may_begin(self, &fact) {
                 self.begin_group(fact);
             } else if self.scripted.is_some() || self.operator.rng.chance(90) {
                 self.operator.reservations.push((fact, agreed));
@@ -291,7 +294,7 @@ impl World<'_> {
         }
     }
 
-    fn begin_group(&mut self, fact: GroupFact) {
+    pub(super) fn begin_group(&mut self, fact: GroupFact) {
         if self.census.get(fact.group).is_some() {
             return self.fail("members", Class::Safety, format!("two orders have reserved {}", fact.group));
         }
@@ -404,6 +407,27 @@ impl World<'_> {
         let busy = healthy().find(|node| node.duty.is_some() || !node.duties().is_empty())?;
         Some(format!("{} has not followed its map: {:?}", busy.id, busy.duties()))
     }
+}
+
+/// The next order for the members of a group, if any.
+pub(super) fn draw_change(world: &mut World<'_>, group: GroupId) -> Option<MembersCall> {
+    let Group { members, founding, .. } = world.census.get(group)?;
+    let nodes: Vec<NodeId> = world.nodes.iter().map(|node| node.id).filter(|node| world.is_inside(*node)).collect();
+    let troubled: Vec<NodeId> = world.nodes.iter().filter(|it| it.damaged || !it.is_up()).map(|it| it.id).collect();
+    let view = View {
+        members: members.as_ref()?,
+        founders: &founding.founders,
+        leader: world.leaders.get(&group).copied(),
+        nodes: &nodes,
+        troubled: &troubled,
+    };
+    world.operator.changer.order(&view)
+}
+
+/// Whether the faults so far allow a new group on these nodes.
+pub(super) fn may_begin(world: &World<'_>, fact: &GroupFact) -> bool {
+    world.is_within_budgets(&Group::new(fact.clone()))
+        && world.nodes.iter().all(|node| !node.damaged || !fact.founders.contains(&node.id))
 }
 
 /// What has changed in one entry, by its names in the coverage.

@@ -67,6 +67,7 @@ impl World<'_> {
         if let Err(text) = map.check() {
             return self.fail("members", Class::Safety, format!("{id} has saved an invalid map: {text}: {map:?}"));
         }
+        host.tell_placers();
         if has_new_groups {
             host.tell_groups(0);
             self.trace.event(self.now, b"map", || TraceEvent::Node(id, "saves its map", shown(map)));

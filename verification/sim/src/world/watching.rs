@@ -14,7 +14,7 @@ use drachma_workload::play::{Play, Rest};
 
 use super::census::Group;
 use super::events::Event;
-use super::{SAMPLE_EVERY, World};
+use super::{SAMPLE_EVERY, World, placing};
 use crate::checkers::{Applied, Checkers, Class, End, ReplicaView, Sample, State};
 use crate::client::key_ranges::KeyRanges;
 use crate::clock::EPOCH;
@@ -105,6 +105,7 @@ impl World<'_> {
         (place.applied, place.posted) = (until, total);
         members.into_iter().for_each(|members| self.on_members(node, group, members));
         closed.into_iter().for_each(|is_needed| self.on_closed(group, is_needed));
+        placing::look(self, node, role_slot);
         self.on_recovery(node);
         self.check(found);
     }
@@ -251,7 +252,7 @@ impl World<'_> {
         if let Some(unsettled) = self.unsettled().filter(|_| self.swarm.clients.changing) {
             return Some(unsettled);
         }
-        if let Some(unknown) = self.unknown_owner() {
+        if let Some(unknown) = self.unknown_owner().or_else(|| placing::unrest(self)) {
             return Some(unknown);
         }
         if self.now < self.since + self.swarm.safety + CLOCKS {

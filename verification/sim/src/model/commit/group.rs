@@ -123,7 +123,7 @@ impl Books {
                 Output::Client(ClientOutput { result: CommandResult::Refused(Why::Overloaded), .. }) => {
                     results.is_deferred = true;
                 }
-                Output::Client(_) | Output::Read(..) | Output::ReadExpired(_) => {}
+                Output::Client(_) | Output::Read(..) | Output::ReadExpired(_) | Output::Catalog(..) => {}
             }
         }
         (Books::of(self.group, ledger, setup), results)

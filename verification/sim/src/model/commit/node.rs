@@ -271,7 +271,7 @@ impl Node {
             (RoleKind::Mover, Some(mover)) => mover.step(self.now, input, &mut effects),
             (RoleKind::Coordinator, _) => self.coordinator.step(self.now, input, &mut effects),
             (RoleKind::Participant, _) => self.participant.step(self.now, input, &mut effects),
-            (RoleKind::Leader | RoleKind::Replica | RoleKind::Mover, _) => return false,
+            (RoleKind::Leader | RoleKind::Replica | RoleKind::Mover | RoleKind::Placer, _) => return false,
         }
         let mut again = false;
         while let Some(effect) = effects.pop() {

@@ -95,12 +95,15 @@ fn show_command(command: &Command) -> String {
         Command::Bundle(b) => format!("Bundle {}", b.id),
         Command::BundleEnd(e) => format!("BundleEnd {} {:?}", e.id, e.refused),
         Command::Move(m) => m.kind().to_owned(),
-        Command::Client(_) | Command::Read(_) | Command::Cancel(_) => "a client's command".to_owned(),
+        Command::Client(_) | Command::Read(_) | Command::Cancel(_) | Command::Catalog(_) => {
+            "a client's command".to_owned()
+        }
     }
 }
 
 fn show(message: &TxnMessage) -> String {
     match message {
+        TxnMessage::Call(_) | TxnMessage::Answer(_) => message.kind().to_owned(),
         TxnMessage::Prepare(m) => format!("Prepare {}", label(m.txn, m.attempt)),
         TxnMessage::Vote(m) => format!("Vote {} {:?}", label(m.txn, m.attempt), m.vote),
         TxnMessage::Resolve(m) => format!("Resolve {} {:?}", label(m.txn, m.attempt), m.verdict),

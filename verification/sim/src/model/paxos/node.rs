@@ -283,7 +283,7 @@ impl Run<'_> {
         match role {
             RoleKind::Leader => self.node.leader.step(self.node.now, input, &mut effects),
             RoleKind::Replica => self.node.replica.step(self.node.now, input, &mut effects),
-            RoleKind::Coordinator | RoleKind::Participant | RoleKind::Mover => return,
+            RoleKind::Coordinator | RoleKind::Participant | RoleKind::Mover | RoleKind::Placer => return,
         }
         while let Some(effect) = effects.pop() {
             self.carry_out(me, effect);

@@ -2,14 +2,13 @@
 
 use std::fmt;
 
-use drachma_protocol::ids::NodeId;
-use drachma_protocol::model::Members;
-
-use crate::text::list;
+use super::Members;
+use crate::ids::NodeId;
+use crate::wire::codec::wire_tags;
 
 /// The kind of a member.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Role {
+pub enum MemberRole {
     /// It has the state, votes, and may lead.
     Voter,
     /// It votes and keeps the newest log entries, but has no state and never leads.
@@ -17,13 +16,14 @@ pub enum Role {
     /// It has the state and serves weaker reads, but never votes.
     ReadOnly,
 }
+wire_tags!(MemberRole { 1 => Voter, 2 => Witness, 3 => ReadOnly });
 
-impl fmt::Display for Role {
+impl fmt::Display for MemberRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Role::Voter => "voter",
-            Role::Witness => "witness",
-            Role::ReadOnly => "read-only",
+            MemberRole::Voter => "voter",
+            MemberRole::Witness => "witness",
+            MemberRole::ReadOnly => "read-only",
         })
     }
 }
@@ -32,11 +32,11 @@ impl fmt::Display for Role {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Standing {
     /// It has this role, and keeps it.
-    Member(Role),
+    Member(MemberRole),
     /// A learner, which gets this role when it has caught up.
-    Joining(Role),
+    Joining(MemberRole),
     /// It votes until the learners have caught up.
-    Leaving(Role),
+    Leaving(MemberRole),
     /// It is removed, and keeps its replica until the others have that on disk.
     Retired,
 }
@@ -44,20 +44,22 @@ pub enum Standing {
 impl Standing {
     /// The standing of a node; `None` if it has no replica.
     pub fn of(members: &Members, node: NodeId) -> Option<Standing> {
-        let role = members.voter(node).map(|it| if it.incarnation.is_witness() { Role::Witness } else { Role::Voter });
+        let role = members
+            .voter(node)
+            .map(|it| if it.incarnation.is_witness() { MemberRole::Witness } else { MemberRole::Voter });
         Some(match role {
             Some(role) if members.change.remove.contains(&node) => Standing::Leaving(role),
             Some(role) => Standing::Member(role),
-            None if members.change.add.contains(&node) => Standing::Joining(Role::Voter),
-            None if members.change.add_witnesses.contains(&node) => Standing::Joining(Role::Witness),
-            None if members.read_only.contains(&node) => Standing::Member(Role::ReadOnly),
+            None if members.change.add.contains(&node) => Standing::Joining(MemberRole::Voter),
+            None if members.change.add_witnesses.contains(&node) => Standing::Joining(MemberRole::Witness),
+            None if members.read_only.contains(&node) => Standing::Member(MemberRole::ReadOnly),
             None if members.retired.contains(&node) => Standing::Retired,
             None => return None,
         })
     }
 
     /// Its role when the change in progress is complete.
-    pub fn future(self) -> Option<Role> {
+    pub fn future(self) -> Option<MemberRole> {
         match self {
             Standing::Member(role) | Standing::Joining(role) => Some(role),
             Standing::Leaving(_) | Standing::Retired => None,
@@ -83,11 +85,14 @@ impl Standing {
     }
 }
 
-/// The change in progress in words, such as `adding n10, removing n3`; `None` if there is none.
-pub fn in_progress(members: &Members) -> Option<String> {
-    let joining: Vec<NodeId> = members.change.joining().collect();
-    let leaving = [&members.change.remove[..], &members.retired].concat();
-    let parts = [("adding", joining), ("removing", leaving)].into_iter().filter(|(_, nodes)| !nodes.is_empty());
-    let parts = parts.map(|(verb, nodes)| format!("{verb} {}", list(nodes)));
-    (!members.is_settled()).then(|| list(parts))
+impl Members {
+    /// The change in progress in words, such as `adding n10, removing n3`; `None` if there is none.
+    pub fn in_progress(&self) -> Option<String> {
+        let leaving = self.change.remove.iter().chain(&self.retired).copied();
+        let parts = [("adding", Vec::from_iter(self.change.joining())), ("removing", leaving.collect())];
+        let parts = parts.into_iter().filter(|(_, nodes)| !nodes.is_empty()).map(|(verb, nodes)| {
+            format!("{verb} {}", nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "))
+        });
+        (!self.is_settled()).then(|| parts.collect::<Vec<_>>().join(", "))
+    }
 }

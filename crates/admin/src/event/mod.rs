@@ -1,0 +1,239 @@
+//! Submits events to the placement group, follows them, and controls them.
+//!
+//! Every change of groups, members or shard owners is an event. The plans in [`member`](crate::member), [`shard`](crate::shard)
+//! and [`group`](crate::group) return an [`EventRequest`]. Once it is [submitted](Following::submit), the cluster executes it
+//! without the caller.
+
+mod direct;
+
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use drachma_protocol::message::operator::{MovePhase, MoveStatus, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::placer::{EventCall, EventPage, EventsCall};
+pub use drachma_protocol::message::placer::{EventSummary, StepWait};
+use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult};
+pub use drachma_protocol::placement::event::{Event, EventKind, EventRequest, EventState, Goal, Stage};
+use tokio::time::{Instant, sleep};
+
+use crate::placement::Service;
+use crate::{Admin, Error};
+use direct::Direct;
+
+/// The polling interval is a tenth of the time since the event last changed, within these limits.
+const SHORTEST_POLL: Duration = Duration::from_millis(10);
+const LONGEST_POLL: Duration = Duration::from_millis(250);
+
+/// A request with a new id.
+pub fn request(kind: EventKind, subject: String, goals: Vec<Goal>) -> EventRequest {
+    EventRequest::new(u128::from(random()) << 64 | u128::from(random()), kind, subject, goals)
+}
+
+fn random() -> u64 {
+    RandomState::new().build_hasher().finish()
+}
+
+/// How long to follow an event.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Until {
+    /// Until it has ended. There is no deadline, and the loss of the placement group's leader is no error.
+    Ended,
+    /// Until the groups have accepted its first steps, or it waits for another event; at most for the timeout.
+    Started,
+}
+
+/// An event with its last known progress.
+pub struct Following {
+    source: Source,
+    event: Arc<Event>,
+    waits: Vec<StepWait>,
+    is_repeated: bool,
+    /// Whether the last question got no answer.
+    is_stale: bool,
+}
+
+enum Source {
+    Placer(Service),
+    Direct(Box<Direct>),
+}
+
+impl Following {
+    /// Submits an event. If it repeats an open one, that one is resumed and followed instead.
+    ///
+    /// # Errors
+    /// If the placement group is down, too many events are open, or the request exceeds a limit.
+    pub async fn submit(admin: &Admin, request: EventRequest) -> Result<Following, Error> {
+        check(&request)?;
+        let mut service = Service::find(admin).await?;
+        let (number, is_repeated) = match service.order(admin, CatalogOrder::Submit(Box::new(request.clone()))).await? {
+            CatalogResult::Submitted(number) => (number, false),
+            CatalogResult::Repeated(number) => (number, true),
+            CatalogResult::Full(_) => return Err(Error::TooManyEvents),
+            _ => return Err(Error::EventInvalid),
+        };
+        let following = Following::find(admin, service, number).await.map_err(|error| match error {
+            Error::PlacementDown(group) => Error::PlacementUnconfirmed(group),
+            error => error,
+        })?;
+        Ok(Following { is_repeated: is_repeated && following.event.request.id != request.id, ..following })
+    }
+
+    /// An event that runs in this process while it is followed, without the placement group. No other event waits for it, it is
+    /// not recorded, and the limits for disks do not apply.
+    ///
+    /// # Errors
+    /// If no node responds, or the request exceeds a limit.
+    pub async fn direct(admin: &Admin, request: EventRequest) -> Result<Following, Error> {
+        check(&request)?;
+        let direct = Direct::new(admin, request).await?;
+        let (event, source) = (direct.page().event.ok_or(Error::EventInvalid)?, Source::Direct(Box::new(direct)));
+        Ok(Following { source, event, waits: Vec::new(), is_repeated: false, is_stale: false })
+    }
+
+    /// An event that was submitted earlier.
+    ///
+    /// # Errors
+    /// If the placement group is down, or does not keep the event.
+    pub async fn get(admin: &Admin, number: u64) -> Result<Following, Error> {
+        Following::find(admin, Service::find(admin).await?, number).await
+    }
+
+    async fn find(admin: &Admin, mut service: Service, number: u64) -> Result<Following, Error> {
+        let EventPage { event, waits } = page(admin, &mut service, number).await?;
+        let event = event.ok_or(Error::NoSuchEvent(number))?;
+        Ok(Following { source: Source::Placer(service), event, waits, is_repeated: false, is_stale: false })
+    }
+
+    /// The event.
+    pub fn event(&self) -> &Event {
+        &self.event
+    }
+
+    /// Its number; `None` if it is [direct](Following::direct).
+    pub fn number(&self) -> Option<u64> {
+        matches!(self.source, Source::Placer(_)).then_some(self.event.number)
+    }
+
+    /// What its open steps wait for.
+    pub fn waits(&self) -> &[StepWait] {
+        &self.waits
+    }
+
+    /// Whether the submission has found an earlier event.
+    pub fn is_repeated(&self) -> bool {
+        self.is_repeated
+    }
+
+    /// Whether the placement group has stopped responding, so that new steps wait and the progress may be outdated.
+    pub fn is_stale(&self) -> bool {
+        self.is_stale
+    }
+
+    /// Waits for the event, and reports its progress several times a second.
+    ///
+    /// # Errors
+    /// If it has skipped a step, or is lost with its placement group.
+    pub async fn follow(
+        &mut self,
+        admin: &Admin,
+        until: Until,
+        mut progress: impl FnMut(&Following),
+    ) -> Result<(), Error> {
+        let (begun, mut changed) = (Instant::now(), Instant::now());
+        loop {
+            progress(self);
+            let is_enough = until == Until::Started && (self.has_started() || begun.elapsed() >= admin.timeout);
+            if is_enough || self.event.state.has_ended() {
+                return self.event.first_skip().map_or(Ok(()), |skip| {
+                    Err(match self.event.state {
+                        EventState::Cancelling | EventState::Cancelled => Error::EventCancelled(self.event.number),
+                        _ => Error::StepSkipped(skip.clone()),
+                    })
+                });
+            }
+            let number = self.event.number;
+            let found = match &mut self.source {
+                Source::Direct(direct) => Ok(direct.step(admin).await),
+                Source::Placer(service) => {
+                    sleep((changed.elapsed() / 10).clamp(SHORTEST_POLL, LONGEST_POLL)).await;
+                    page(admin, service, number).await
+                }
+            };
+            self.is_stale = found.is_err();
+            match found {
+                Ok(EventPage { event: Some(event), waits }) => {
+                    if event.version != self.event.version {
+                        changed = Instant::now();
+                    }
+                    (self.event, self.waits) = (event, waits);
+                }
+                Ok(_) => return Err(Error::NoSuchEvent(number)),
+                Err(Error::PlacementDown(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn has_started(&self) -> bool {
+        // A target refuses a shard for which it has no room before it takes the first piece.
+        let is_taken = |status: MoveStatus| status.bytes > 0 || status.phase != MovePhase::Copying;
+        let is_accepted = |wait: &StepWait| {
+            self.event.goals().nth(wait.step as usize).is_some_and(|(goal, step)| {
+                matches!(step.stage, Stage::Running(_)) && (!goal.is_move() || wait.status.is_some_and(is_taken))
+            })
+        };
+        self.event.state != EventState::Running || !self.waits.is_empty() && self.waits.iter().all(is_accepted)
+    }
+}
+
+fn check(request: &EventRequest) -> Result<(), Error> {
+    if request.is_sound() { Ok(()) } else { Err(Error::EventInvalid) }
+}
+
+async fn page(admin: &Admin, service: &mut Service, number: u64) -> Result<EventPage, Error> {
+    match service.ask(admin, OperatorCall::Event(EventCall { number })).await? {
+        OperatorAnswer::Event(page) => Ok(page),
+        other => Err(Error::unexpected(&other)),
+    }
+}
+
+/// All open events and up to `ended` others, the newest first.
+///
+/// # Errors
+/// If the placement group is down.
+pub async fn list(admin: &Admin, ended: u32) -> Result<Vec<EventSummary>, Error> {
+    match Service::find(admin).await?.ask(admin, OperatorCall::Events(EventsCall { ended })).await? {
+        OperatorAnswer::Events(page) => Ok(page.events),
+        other => Err(Error::unexpected(&other)),
+    }
+}
+
+/// What to do with an open event.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Control {
+    /// Pause its moves, and begin no further step. A change of members that has begun completes.
+    Pause,
+    /// Continue it.
+    Resume,
+    /// Cancel its running steps, and skip the others. Completed steps are not undone.
+    Cancel,
+}
+
+/// Pauses, resumes or cancels an event. Returns when that is logged; the groups follow a moment later.
+///
+/// # Errors
+/// If the placement group is down, or the event has ended or is not kept.
+pub async fn control(admin: &Admin, number: u64, control: Control) -> Result<Following, Error> {
+    let order = match control {
+        Control::Pause => CatalogOrder::Pause(number),
+        Control::Resume => CatalogOrder::Resume(number),
+        Control::Cancel => CatalogOrder::Cancel(number),
+    };
+    let mut service = Service::find(admin).await?;
+    match service.order(admin, order).await? {
+        CatalogResult::Done(_) => Following::find(admin, service, number).await,
+        CatalogResult::TooLate(state) => Err(Error::EventEnded { number, state }),
+        _ => Err(Error::NoSuchEvent(number)),
+    }
+}

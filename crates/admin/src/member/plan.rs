@@ -1,0 +1,163 @@
+//! The plan for changes of members, and the cancellation of one.
+
+use std::time::Duration;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::members::{MembersCall, MembersDone, MembersResult};
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
+use drachma_protocol::model::Members;
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::event::MembersGoal;
+use drachma_protocol::placer::GoalRefusal;
+use tokio::time::{Instant, sleep};
+
+use crate::admin::ELECTION;
+use crate::estimate::{self, SNAPSHOT_RATE};
+use crate::event::{self, EventKind, EventRequest, Goal};
+use crate::replicas::{self, LeaderView};
+use crate::{Admin, Error, Role, checks};
+
+/// Interval between orders that a leader has not accepted.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Changes to the members of one or more groups.
+#[derive(Debug)]
+pub struct Plan {
+    kind: EventKind,
+    subject: String,
+    steps: Vec<Step>,
+    unchanged: Vec<(GroupId, Members)>,
+    pub(super) omitted: Option<GroupId>,
+}
+
+/// The change of one group.
+#[derive(Debug)]
+pub struct Step {
+    /// The nodes that have not reached their roles yet.
+    pub goal: MembersGoal,
+    leader: NodeId,
+}
+
+/// An estimate of what the new replicas of a group must copy.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Estimate {
+    /// The nodes that copy the state. Witnesses do not.
+    pub nodes: Vec<NodeId>,
+    /// The size of one copy; 0 if there is none.
+    pub bytes: u64,
+    /// The time under load; at least 1.
+    pub seconds: u64,
+}
+
+impl Step {
+    /// Estimates what the new replicas must copy.
+    ///
+    /// # Errors
+    /// If the leader does not respond.
+    pub async fn estimate(&self, admin: &Admin) -> Result<Estimate, Error> {
+        let copying = self.goal.roles.iter().filter(|(_, role)| role.is_some_and(|role| role != Role::Witness));
+        let nodes: Vec<NodeId> = copying.map(|(node, _)| *node).collect();
+        let bytes =
+            if nodes.is_empty() { 0 } else { estimate::group_bytes(admin, self.goal.group, self.leader).await? };
+        Ok(Estimate { nodes, bytes, seconds: bytes.div_ceil(SNAPSHOT_RATE).max(1) })
+    }
+}
+
+impl Plan {
+    /// A step for each group that has not reached its goal. Fails if one of the goals is refused.
+    pub(crate) async fn new(
+        admin: &Admin,
+        map: &ClusterMap,
+        (kind, subject): (EventKind, String),
+        goals: Vec<(LeaderView, MembersGoal)>,
+    ) -> Result<Plan, Error> {
+        let old = goals.iter().flat_map(|(led, _)| led.members.nodes()).collect();
+        let up = checks::responding(admin, &old).await;
+        let (mut steps, mut unchanged, mut new) = (Vec::new(), Vec::new(), Vec::new());
+        for (LeaderView { group, leader, members }, goal) in goals {
+            let mut roles = Vec::from_iter(goal.open(&members));
+            if roles.is_empty() {
+                unchanged.push((group, members));
+                continue;
+            }
+            // New nodes are checked below, with a better message.
+            let call = goal.order(&members, |node| up.contains(&node) || !old.contains(&node));
+            let call = call.map_err(|why| refusal(group, &members, why))?;
+            new.extend(call.iter().flat_map(|call| [&call.add, &call.add_witnesses, &call.add_read_only]).flatten());
+            roles.sort_by_key(|(node, _)| *node);
+            steps.push(Step { goal: MembersGoal { roles, ..goal }, leader });
+        }
+        checks::can_host(admin, map, &new).await?;
+        Ok(Plan { kind, subject, steps, unchanged, omitted: None })
+    }
+
+    /// A step for each group that changes.
+    pub fn steps(&self) -> &[Step] {
+        &self.steps
+    }
+
+    /// The groups that have the wanted members already.
+    pub fn unchanged(&self) -> &[(GroupId, Members)] {
+        &self.unchanged
+    }
+
+    /// The placement group, if the plan should change it but cannot, because it has no leader.
+    pub fn omitted(&self) -> Option<GroupId> {
+        self.omitted
+    }
+
+    /// The event that makes the changes, if there are any. Groups change one after another, because their copies would compete
+    /// for the same nodes.
+    pub fn event(&self) -> Option<EventRequest> {
+        let goals = Vec::from_iter(self.steps.iter().map(|step| Goal::Members(step.goal.clone())));
+        (!goals.is_empty()).then(|| event::request(self.kind, self.subject.clone(), goals))
+    }
+}
+
+/// The error for an order that a group with these members refuses.
+pub(crate) fn refusal(group: GroupId, members: &Members, why: GoalRefusal) -> Error {
+    match why {
+        GoalRefusal::Members(result) => Error::MembersRefused { group, result, change: members.in_progress() },
+        GoalRefusal::OtherRole(node, role, wanted) => Error::OtherRole { node, group, role, wanted },
+    }
+}
+
+/// Cancels a group's change of members, if its new voters are still catching up. Returns the members as they were before, with
+/// that change; `None` if there is none to cancel. It needs no placement group; an event that has ordered the change ends.
+///
+/// # Errors
+/// If the group does not exist or has no leader, or the change has ended meanwhile.
+pub async fn cancel(admin: &Admin, group: GroupId) -> Result<Option<Members>, Error> {
+    checks::group(&admin.cluster_map().await?, group)?;
+    let base = replicas::led(admin, group).await?.members;
+    if base.change.is_empty() {
+        return Ok(None);
+    }
+    // The order names the members for which it was made, so it takes effect at most once (hazard G38).
+    let call = MembersCall { after: base.last, cancel: true, ..MembersCall::default() };
+    let end = Instant::now() + admin.timeout + ELECTION;
+    loop {
+        let leader = replicas::led(admin, group).await?.leader;
+        let error = match admin.ask(leader, group, OperatorCall::ChangeMembers(call.clone())).await {
+            Ok(OperatorAnswer::ChangeMembers(MembersDone { result, members })) => {
+                let error = refusal(group, &members, GoalRefusal::Members(result));
+                match result {
+                    MembersResult::Ordered => return Ok(Some(base)),
+                    // That was an earlier copy of this order.
+                    MembersResult::Outdated if members.change.is_empty() && members.voters == base.voters => {
+                        return Ok(Some(base));
+                    }
+                    // A new leader has not heard its followers yet, or a step of the change is on its way.
+                    MembersResult::NoQuorum | MembersResult::Busy => error,
+                    _ => return Err(error),
+                }
+            }
+            Ok(other) => return Err(Error::unexpected(&other)),
+            Err(error) => Error::MembersUnconfirmed(group, error),
+        };
+        if Instant::now() >= end {
+            return Err(error);
+        }
+        sleep(PAUSE).await;
+    }
+}

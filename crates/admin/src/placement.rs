@@ -1,0 +1,161 @@
+//! The placement group: its settings, its marks of nodes, its configurations, and its replacement if it is lost.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
+pub use drachma_protocol::message::placer::PlacementPage;
+use drachma_protocol::message::placer::{CatalogCall, PlacementCall};
+pub use drachma_protocol::placement::catalog::Mark;
+use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult};
+use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult, GroupFact, GroupStage};
+pub use drachma_protocol::placement::policy::Setting;
+use drachma_protocol::quorum::Quorum;
+use tokio::time::{Instant, sleep};
+
+use crate::event::{self, EventKind, Following, Goal, Until};
+use crate::node::order_all;
+use crate::{Admin, Error, checks};
+
+/// Interval between requests to a leader that does not answer.
+const PAUSE: Duration = Duration::from_millis(20);
+/// Successors take their ids from here on, and leave the small ones to data groups.
+const FIRST_SUCCESSOR: u16 = 1000;
+
+/// A placement group, and its last known leader.
+pub(crate) struct Service {
+    group: GroupId,
+    leader: NodeId,
+}
+
+impl Service {
+    /// Waits for an election if necessary.
+    pub(crate) async fn find(admin: &Admin) -> Result<Service, Error> {
+        admin.client.refresh_map(admin.timeout).await;
+        let group = admin.client.map().placement.ok_or(Error::NoPlacementGroup)?.group;
+        let (leader, _) = admin.elected(group).await.ok_or(Error::PlacementDown(group))?;
+        Ok(Service { group, leader })
+    }
+
+    /// Repeats a request until a leader answers it. The first attempt may have taken effect.
+    pub(crate) async fn ask(&mut self, admin: &Admin, call: OperatorCall) -> Result<OperatorAnswer, Error> {
+        let (group, end) = (self.group, Instant::now() + 2 * admin.timeout);
+        while Instant::now() < end {
+            if let Ok(answer) = admin.ask(self.leader, group, call.clone()).await {
+                return Ok(answer);
+            }
+            sleep(PAUSE).await;
+            match admin.elected(group).await {
+                Some((leader, _)) => self.leader = leader,
+                None if admin.client.map().closed.contains(&group) => return Err(Error::PlacementReplaced(group)),
+                None => break,
+            }
+        }
+        Err(Error::PlacementDown(group))
+    }
+
+    pub(crate) async fn order(&mut self, admin: &Admin, order: CatalogOrder) -> Result<CatalogResult, Error> {
+        match self.ask(admin, OperatorCall::Catalog(CatalogCall { order })).await {
+            Ok(OperatorAnswer::Catalog(done)) => Ok(done.result),
+            Ok(other) => Err(Error::unexpected(&other)),
+            Err(Error::PlacementDown(group)) => Err(Error::PlacementUnconfirmed(group)),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The settings, the marks, and the configuration with this number, or else the newest.
+///
+/// # Errors
+/// If the placement group is down, or does not keep that configuration.
+pub async fn show(admin: &Admin, number: Option<u64>) -> Result<PlacementPage, Error> {
+    match (Service::find(admin).await?.ask(admin, OperatorCall::Placement(PlacementCall { number })).await?, number) {
+        (OperatorAnswer::Placement(page), Some(number)) if page.configuration.is_none() || number == 0 => {
+            Err(Error::NoSuchConfiguration { number, oldest: page.oldest.max(1), newest: page.newest })
+        }
+        (OperatorAnswer::Placement(page), _) => Ok(*page),
+        (other, _) => Err(Error::unexpected(&other)),
+    }
+}
+
+/// Changes settings: all of them, or none. Each value is in its setting's [unit](Setting::unit).
+///
+/// # Errors
+/// If the placement group is down, or a value is not allowed.
+pub async fn set(admin: &Admin, values: Vec<(Setting, u64)>) -> Result<(), Error> {
+    change(admin, CatalogOrder::Set(values)).await
+}
+
+/// Marks nodes; `None` clears their marks.
+///
+/// # Errors
+/// If the placement group is down, or a node that gets a mark does not exist.
+pub async fn mark(admin: &Admin, nodes: &[NodeId], mark: Option<Mark>) -> Result<(), Error> {
+    if mark.is_some() {
+        checks::nodes(&admin.cluster_map().await?, nodes)?;
+    }
+    change(admin, CatalogOrder::Mark(nodes.iter().map(|node| (*node, mark)).collect())).await
+}
+
+async fn change(admin: &Admin, order: CatalogOrder) -> Result<(), Error> {
+    match Service::find(admin).await?.order(admin, order).await? {
+        CatalogResult::Done(_) => Ok(()),
+        _ => Err(Error::SettingInvalid),
+    }
+}
+
+/// The plan for replacing a lost placement group. Its events, settings, marks and configurations are lost with it.
+#[derive(Debug)]
+pub struct Reset {
+    /// The groups to close. After an interrupted reset, some nodes may still take an earlier one for open.
+    pub lost: Vec<GroupId>,
+    /// The new group. It has a new id, because the old one's replicas may return (hazard G43).
+    pub successor: GroupFact,
+    /// The nodes that are down.
+    pub silent: Vec<NodeId>,
+    up: BTreeSet<NodeId>,
+}
+
+impl Reset {
+    /// Plans a successor on nodes that are up.
+    ///
+    /// # Errors
+    /// If the placement group has a leader, or no majority of all nodes responds.
+    pub async fn plan(admin: &Admin) -> Result<Reset, Error> {
+        let map = admin.cluster_map().await?;
+        if let Some(fact) = map.placement_group()
+            && let Some((leader, _)) = admin.elected(fact.group).await
+        {
+            return Err(Error::PlacementAlive { group: fact.group, leader });
+        }
+        let free = (FIRST_SUCCESSOR..GroupId::NONE.0).map(GroupId).find(|group| map.group(*group).is_none());
+        let group = free.expect("a map has fewer groups than there are ids");
+        let up = checks::majority(admin, &map, group).await?;
+        let lost = map.groups.iter().filter(|fact| !fact.is_data() && fact.stage != GroupStage::Reserved);
+        Ok(Reset {
+            lost: lost.map(|fact| fact.group).collect(),
+            successor: GroupFact::founding_placement(group, map.placement_founders(&Vec::from_iter(up.clone()))),
+            silent: checks::present(&map).difference(&up).copied().collect(),
+            up,
+        })
+    }
+
+    /// Closes the lost group, founds the successor, and waits for its first leader.
+    ///
+    /// # Errors
+    /// If no majority of all nodes agrees.
+    pub async fn execute(&self, admin: &Admin, progress: impl FnMut(&Following)) -> Result<(), Error> {
+        let (group, nodes) = (self.successor.group, self.up.len() + self.silent.len());
+        for lost in &self.lost {
+            let results = order_all(admin, &self.up, ClusterOrder::AbandonGroup(*lost)).await;
+            let agreed = results.iter().filter(|result| matches!(result, ClusterResult::Done(_))).count();
+            if !Quorum::new(nodes).is_quorum(agreed) {
+                return Err(Error::NoMajority { group, up: agreed, nodes });
+            }
+        }
+        let goals = vec![Goal::Found(Box::new(self.successor.clone()))];
+        let request = event::request(EventKind::ScaleUp, group.to_string(), goals);
+        Following::direct(admin, request).await?.follow(admin, Until::Ended, progress).await
+    }
+}

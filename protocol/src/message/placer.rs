@@ -1,0 +1,230 @@
+//! Operator requests to the placement group, and the placer's calls to other nodes.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::address::{Address, RoleKind};
+use super::client::Response;
+use super::operator::{MoveStatus, OperatorCall};
+use crate::ids::{GroupId, NodeId, Origin};
+use crate::placement::catalog::{CatalogOrder, CatalogResult, Mark};
+use crate::placement::cluster::{ClusterMap, ClusterOrder};
+use crate::placement::configuration::Configuration;
+use crate::placement::event::{Author, Event, EventKind, EventState};
+use crate::placement::policy::Policy;
+use crate::time::Date;
+use crate::wire::codec::wire_struct;
+use crate::wire::tolerant::{strict, strict_field, tolerant};
+
+strict_field!(EventKind, EventState, Author);
+tolerant!(CatalogCall, CatalogDone, EventsCall, EventsPage, EventCall, EventPage, PlacementCall, PlacementPage);
+
+/// Submits or controls an event, or changes settings or marks. The response comes when the change is in the log.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct CatalogCall {
+    /// The order.
+    #[serde(with = "strict")]
+    pub order: CatalogOrder,
+}
+
+/// The response to [`CatalogCall`].
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct CatalogDone {
+    /// The result.
+    #[serde(with = "strict")]
+    pub result: CatalogResult,
+}
+
+/// Lists events.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct EventsCall {
+    /// Maximum number of ended events. All open ones are listed.
+    pub ended: u32,
+}
+
+/// The response to [`EventsCall`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct EventsPage {
+    /// The newest first.
+    pub events: Vec<EventSummary>,
+    /// The group's date.
+    pub date: Date,
+}
+
+/// An event without its steps.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct EventSummary {
+    /// Its number.
+    pub number: u64,
+    /// What it is for.
+    pub kind: EventKind,
+    /// Its state.
+    pub state: EventState,
+    /// Who submitted it.
+    pub by: Author,
+    /// What it concerns.
+    pub subject: String,
+    /// Why it was submitted.
+    pub reason: String,
+    /// The number of its steps.
+    pub steps: u32,
+    /// Those that have reached their goals.
+    pub done: u32,
+    /// Those that were skipped.
+    pub skipped: u32,
+    /// What it waits for, or why it has skipped steps (hazard P16).
+    pub detail: String,
+    /// When it was submitted.
+    pub submitted: Date,
+    /// When its state or one of its steps last changed.
+    pub changed: Date,
+}
+
+/// Asks for one event.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct EventCall {
+    /// Its number.
+    pub number: u64,
+}
+
+/// An event with its steps.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct EventPage {
+    /// The event; `None` if it is not kept.
+    #[serde(with = "strict")]
+    pub event: Option<Arc<Event>>,
+    /// What its first open steps wait for.
+    pub waits: Vec<StepWait>,
+}
+
+/// What an open step waits for.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct StepWait {
+    /// The index of the step.
+    pub step: u32,
+    /// The explanation, such as `g2 has no leader`.
+    pub text: String,
+    /// For a move in progress: the source's last report.
+    pub status: Option<MoveStatus>,
+}
+
+/// Asks for the settings, the marks and a configuration.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct PlacementCall {
+    /// The number of the configuration; `None` for the newest.
+    pub number: Option<u64>,
+}
+
+/// The response to [`PlacementCall`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct PlacementPage {
+    /// The settings.
+    #[serde(with = "strict")]
+    pub policy: Policy,
+    /// The marks of nodes, sorted.
+    #[serde(with = "strict")]
+    pub marks: Vec<(NodeId, Mark)>,
+    /// The number of the oldest configuration that is kept.
+    pub oldest: u64,
+    /// The number of the newest one; 0 before the first.
+    pub newest: u64,
+    /// The configuration; `None` if it is not kept.
+    #[serde(with = "strict")]
+    pub configuration: Option<Configuration>,
+}
+
+/// An operator's request that a placer sends over the links between nodes. The receiving node handles it like a client's.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PlacerCall {
+    /// The placement group.
+    pub group: GroupId,
+    /// Identifies the request at the placer.
+    pub number: u64,
+    /// The request, for the group of the receiving address.
+    pub call: OperatorCall,
+}
+wire_struct!(PlacerCall { group, number, call });
+
+/// The response to a [`PlacerCall`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct PlacerAnswer {
+    /// The group of the request.
+    pub group: GroupId,
+    /// Its number.
+    pub number: u64,
+    /// The response.
+    pub response: Response,
+}
+wire_struct!(PlacerAnswer { group, number, response });
+
+/// Marks an [`Origin`] as a placer's. Connections of clients count up from 1.
+const PLACER: u64 = 1 << 63;
+
+impl PlacerCall {
+    /// Where the response goes, if a node with this map accepts the call from this peer for one of its groups.
+    ///
+    /// Only a full voter of the open placement group may call, and only for what events need. So no other node gains an
+    /// operator's rights, and a placer can neither read the ledger, replace a map, admit a disk nor inject faults.
+    pub fn admit(&self, map: &ClusterMap, from: NodeId, target: GroupId) -> Option<Origin> {
+        use OperatorCall::{ChangeMembers, Close, LeaderStatus, LeaderTransfer, Move, Moves, ReplicaStatus};
+        let is_needed = match &self.call {
+            LeaderStatus(_) | ReplicaStatus(_) | Moves(_) => true,
+            Move(_) | ChangeMembers(_) | Close(_) | LeaderTransfer(_) => true,
+            OperatorCall::ChangeCluster(call) => match &call.order {
+                ClusterOrder::ReserveGroup(fact) | ClusterOrder::FoundGroup(fact) => fact.is_data(),
+                ClusterOrder::AbandonGroup(group) => !map.is_placement(*group),
+                _ => false,
+            },
+            _ => false,
+        };
+        let fact = map.placement_group().filter(|fact| fact.group == self.group)?;
+        // A map may lag behind the promotion of a learner.
+        let may_lead = (fact.voters.contains(&from) || fact.joining.contains(&from)) && !fact.witnesses.contains(&from);
+        let connection = PLACER | u64::from(from.0) << 32 | u64::from(self.group.0) << 16 | u64::from(target.0);
+        (is_needed && may_lead).then_some(Origin { connection, correlation: self.number })
+    }
+}
+
+impl PlacerAnswer {
+    /// The sender, the receiver and the message for a response of `node`, if the origin is that of a [`PlacerCall`].
+    pub fn to(origin: Origin, node: NodeId, response: &Response) -> Option<(Address, Address, PlacerAnswer)> {
+        let Origin { connection, correlation: number } = origin;
+        let [group, placement, placer] = [0, 16, 32].map(|shift| (connection >> shift) as u16);
+        (connection & PLACER != 0).then(|| {
+            let from = Address { node, group: GroupId(group), role: RoleKind::Placer };
+            let to = Address { node: NodeId(placer), group: GroupId(placement), role: RoleKind::Placer };
+            (from, to, PlacerAnswer { group: from.group, number, response: response.clone() })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::client::Why;
+    use crate::message::members::ClusterCall;
+    use crate::message::operator::{NoArguments, PageCall};
+    use crate::placement::cluster::{GroupFact, GroupStage};
+
+    #[test]
+    fn only_a_voter_of_the_open_placement_group_may_call_and_only_for_events() {
+        let g0 = GroupFact { read_only: vec![NodeId(3)], ..GroupFact::founding_placement(GroupId(0), vec![NodeId(1)]) };
+        let mut map = ClusterMap::founding([], [g0, GroupFact::founding(GroupId(1), vec![NodeId(2)], Vec::new())]);
+        let admit = |map: &ClusterMap, from, group, call| {
+            PlacerCall { group: GroupId(group), number: 7, call }.admit(map, NodeId(from), GroupId(1))
+        };
+        let close = || OperatorCall::Close(NoArguments {});
+        let origin = admit(&map, 1, 0, close()).unwrap();
+        let (from, to, answer) = PlacerAnswer::to(origin, NodeId(2), &Response::refused(Why::NotLeader)).unwrap();
+        assert_eq!((from.group.0, to.node.0, to.group.0, answer.number), (1, 1, 0, 7));
+        assert_eq!(PlacerAnswer::to(Origin { connection: 9, correlation: 7 }, NodeId(2), &answer.response), None);
+
+        assert_eq!([(2, 0), (2, 1), (3, 0)].map(|(from, group)| admit(&map, from, group, close())), [None; 3]);
+        let adopt = OperatorCall::ChangeCluster(ClusterCall { order: ClusterOrder::AdoptMap(map.clone()) });
+        let log = OperatorCall::Log(PageCall { from: 0, limit: 1 });
+        assert_eq!([adopt, log].map(|call| admit(&map, 1, 0, call)), [None; 2]);
+        map.groups[0].stage = GroupStage::Closed;
+        assert_eq!(admit(&map, 1, 0, close()), None);
+    }
+}

@@ -1,0 +1,445 @@
+//! The catalog: the replicated state of the placement group, and the commands that change it.
+//!
+//! It holds settings, marks of nodes, [configurations](super::configuration) and [events](super::event), each within a limit.
+//! It also schedules the events: those on different groups run together, the others in the order of submission, and a repair
+//! makes all other events wait. Every other group has an empty catalog.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::cluster::NODES_LIMIT;
+use super::configuration::{Configuration, Configurations, LastMove};
+use super::event::{Author, Event, EventKind, EventRequest, EventState, Goal, Skip, SkipCause, Stage, Step, Verb};
+use super::layout::SHARDS_LIMIT;
+use super::policy::{Policy, Setting};
+use crate::ids::{GroupId, NodeId, ShardId};
+use crate::time::{Date, Span};
+use crate::wire::codec::{Encode, Nothing, to_vec, wire_enum, wire_struct, wire_tags};
+
+/// Maximum number of events that are kept. An open event is never dropped.
+pub const EVENTS_LIMIT: usize = 1000;
+/// Maximum number of open events. Repairs may exceed it by as many again.
+pub const OPEN_EVENTS_LIMIT: usize = 64;
+/// Maximum size of the requests of all open events in bytes.
+const OPEN_BYTES: usize = 8 << 20;
+/// Fewer ended events are kept if they take more bytes than this.
+const ENDED_BYTES: usize = 8 << 20;
+
+/// An operator's note on a node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Mark {
+    /// Repair may use it to replace a dead node.
+    Spare,
+    /// It is down on purpose, so repair does not replace it.
+    Maintenance,
+}
+wire_tags!(Mark { 1 => Spare, 2 => Maintenance });
+
+/// A change of the catalog that an operator or a policy asks for. Each may be repeated.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum CatalogOrder {
+    /// Submit an event. If it repeats an open one, that one is resumed at the new pace instead.
+    Submit(Box<EventRequest>),
+    /// Pause the event with this number.
+    Pause(u64),
+    /// Resume it, including moves that were paused one by one.
+    Resume(u64),
+    /// Cancel it.
+    Cancel(u64),
+    /// Change settings: all of them, or none.
+    Set(Vec<(Setting, u64)>),
+    /// Set the marks of nodes; `None` clears one.
+    Mark(Vec<(NodeId, Option<Mark>)>),
+}
+wire_enum!(CatalogOrder { 1 => Submit, 2 => Pause, 3 => Resume, 4 => Cancel, 5 => Set, 6 => Mark });
+
+impl CatalogOrder {
+    /// Whether it is within all limits.
+    pub fn is_sound(&self) -> bool {
+        match self {
+            CatalogOrder::Submit(request) => request.is_sound(),
+            CatalogOrder::Set(values) => {
+                values.len() <= Setting::ALL.len() && values.iter().all(|(name, value)| name.unit().allows(*value))
+            }
+            CatalogOrder::Mark(marks) => marks.len() <= NODES_LIMIT,
+            CatalogOrder::Pause(_) | CatalogOrder::Resume(_) | CatalogOrder::Cancel(_) => true,
+        }
+    }
+}
+
+/// New stages for some steps of an event.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Advance {
+    /// The event.
+    pub event: u64,
+    /// The [`Event::version`] for which they were decided. They have no effect on any other.
+    pub version: u64,
+    /// The index of each step, with its stage.
+    pub stages: Vec<(u32, Stage)>,
+}
+wire_struct!(Advance { event, version, stages });
+
+/// A command in the placement group's log.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum CatalogCommand {
+    /// Executes an order. The author comes from the node that admitted it, never from the client.
+    Order((CatalogOrder, Author)),
+    /// Logs the progress of an event.
+    Advance(Advance),
+    /// Logs the next configuration, as a difference.
+    Configure(Configuration),
+}
+wire_enum!(CatalogCommand { 1 => Order, 2 => Advance, 3 => Configure });
+
+/// The result of a command.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum CatalogResult {
+    /// It has taken effect.
+    Done(Nothing),
+    /// The new event has this number.
+    Submitted(u64),
+    /// The request repeats the event with this number.
+    Repeated(u64),
+    /// No such event is kept.
+    NoSuchEvent(Nothing),
+    /// It is too late: the event is in this state.
+    TooLate(EventState),
+    /// Too many events are open.
+    Full(Nothing),
+    /// It exceeds a limit, or was decided for an older state.
+    Invalid(Nothing),
+}
+wire_enum!(CatalogResult {
+    1 => Done, 2 => Submitted, 3 => Repeated, 4 => NoSuchEvent, 5 => TooLate, 6 => Full, 7 => Invalid,
+});
+
+const DONE: CatalogResult = CatalogResult::Done(Nothing {});
+const INVALID: CatalogResult = CatalogResult::Invalid(Nothing {});
+
+/// A row of the catalog in a snapshot.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum CatalogRow {
+    /// The settings, unless they are the defaults.
+    Policy(Policy),
+    /// The mark of a node.
+    Mark((NodeId, Mark)),
+    /// The last move of a shard.
+    LastMove((ShardId, LastMove)),
+    /// The oldest configuration, or the next difference.
+    Configuration(Arc<Configuration>),
+    /// An event.
+    Event(Arc<Event>),
+}
+wire_enum!(CatalogRow { 1 => Policy, 2 => Mark, 3 => LastMove, 4 => Configuration, 5 => Event });
+
+/// The replicated state of the placement group. Clones share the large parts.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Catalog {
+    /// The settings.
+    pub policy: Policy,
+    /// The marks of nodes.
+    pub marks: BTreeMap<NodeId, Mark>,
+    /// The newest configurations.
+    pub configurations: Configurations,
+    open: BTreeMap<u64, Arc<Event>>,
+    ended: BTreeMap<u64, Arc<Event>>,
+    /// The encoded size of the ended events, and the sum of their hashes.
+    sealed: (usize, u128),
+}
+
+impl Catalog {
+    /// An event, if it is kept.
+    pub fn event(&self, number: u64) -> Option<&Arc<Event>> {
+        self.open.get(&number).or_else(|| self.ended.get(&number))
+    }
+
+    /// The events that have not ended, the oldest first.
+    pub fn open(&self) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
+        self.open.values()
+    }
+
+    /// The ended events that are kept, in the order of submission.
+    pub fn ended(&self) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
+        self.ended.values()
+    }
+
+    /// Executes a command at the group's date. An invalid one changes nothing.
+    pub fn apply(&mut self, command: CatalogCommand, date: Date) -> CatalogResult {
+        let result = match command {
+            CatalogCommand::Order((order, _)) if !order.is_sound() => INVALID,
+            CatalogCommand::Order((order, by)) => self.order(order, by, date),
+            CatalogCommand::Advance(advance) => self.advance(advance, date),
+            CatalogCommand::Configure(difference) => {
+                return if self.configurations.push(Configuration { date, ..difference }) { DONE } else { INVALID };
+            }
+        };
+        self.schedule(date);
+        result
+    }
+
+    fn order(&mut self, order: CatalogOrder, by: Author, date: Date) -> CatalogResult {
+        match order {
+            CatalogOrder::Submit(request) => self.submit(*request, by, date),
+            CatalogOrder::Pause(number) => self.control(number, EventState::Paused, date),
+            CatalogOrder::Resume(number) => self.control(number, EventState::Running, date),
+            CatalogOrder::Cancel(number) => self.control(number, EventState::Cancelling, date),
+            CatalogOrder::Set(values) => {
+                values.into_iter().for_each(|(name, value)| _ = self.policy.set(name, value));
+                DONE
+            }
+            CatalogOrder::Mark(marks) => {
+                let mut next = self.marks.clone();
+                for (node, mark) in marks {
+                    next.remove(&node);
+                    next.extend(mark.map(|mark| (node, mark)));
+                }
+                if next.len() > NODES_LIMIT {
+                    return INVALID;
+                }
+                self.marks = next;
+                DONE
+            }
+        }
+    }
+
+    fn submit(&mut self, request: EventRequest, by: Author, date: Date) -> CatalogResult {
+        if let Some(known) = self.open().chain(self.ended()).find(|event| event.request.id == request.id) {
+            return CatalogResult::Repeated(known.number);
+        }
+        let wanted: BTreeSet<Vec<u8>> = request.goals.iter().map(key).collect();
+        let alive = || self.open().filter(|event| event.state != EventState::Cancelling);
+        let overlaps: Vec<(&Arc<Event>, usize)> = alive().map(|event| (event, shared(event, &wanted))).collect();
+        let is_named = !matches!(request.kind, EventKind::Move | EventKind::Reshard);
+        let is_same = |(event, shared): &&(&Arc<Event>, usize)| {
+            let has_name = (event.request.kind, &event.request.subject) == (request.kind, &request.subject);
+            *shared == wanted.len() || is_named && has_name && event.first_skip().is_none()
+        };
+        let same = overlaps.iter().find(is_same).map(|(event, _)| event.number);
+        let paced = overlaps.iter().filter(|(_, shared)| *shared > 0).map(|(event, _)| event.number);
+        let paced: Vec<u64> = paced.chain(same).collect();
+        let limit = OPEN_EVENTS_LIMIT * if request.kind == EventKind::Replace { 2 } else { 1 };
+        let bytes = self.open().map(|event| &event.request).chain([&request]).map(Encode::encoded_len).sum::<usize>();
+        if same.is_none() && (self.open.len() >= limit || bytes > OPEN_BYTES) {
+            return CatalogResult::Full(Nothing {});
+        }
+        // Otherwise a request for a faster pace would wait behind the slow moves that it is about.
+        for number in paced {
+            let Some(event) = self.change(number, date) else { continue };
+            event.request.pace = request.pace;
+            restart_moves(event);
+        }
+        if let Some(number) = same {
+            self.control(number, EventState::Running, date);
+            return CatalogResult::Repeated(number);
+        }
+        let last = self.open.keys().next_back().max(self.ended.keys().next_back());
+        let number = last.map_or(1, |last| last.saturating_add(1));
+        let event = Event {
+            number,
+            steps: vec![Step { stage: Stage::PLANNED, started: Date(0), took: Span(0) }; request.goals.len()],
+            request,
+            by,
+            state: EventState::Running,
+            waits_for: None,
+            version: 0,
+            submitted: date,
+            changed: date,
+            configuration: self.configurations.newest().number,
+        };
+        self.open.insert(number, Arc::new(event));
+        CatalogResult::Submitted(number)
+    }
+
+    /// Pauses, resumes or cancels an event.
+    fn control(&mut self, number: u64, wanted: EventState, date: Date) -> CatalogResult {
+        match self.event(number).map(|event| event.state) {
+            None => return CatalogResult::NoSuchEvent(Nothing {}),
+            Some(EventState::Cancelling | EventState::Cancelled) if wanted == EventState::Cancelling => return DONE,
+            Some(state) if state.has_ended() || state == EventState::Cancelling => {
+                return CatalogResult::TooLate(state);
+            }
+            Some(_) => {}
+        }
+        if let Some(event) = self.change(number, date) {
+            (event.state, event.waits_for) = (wanted, None);
+            if wanted == EventState::Running {
+                restart_moves(event);
+            }
+        }
+        self.settle(number);
+        DONE
+    }
+
+    fn advance(&mut self, Advance { event: number, version, stages }: Advance, date: Date) -> CatalogResult {
+        let fits = |event: &&Arc<Event>| {
+            let is_open = |index: u32| event.steps.get(index as usize).is_some_and(|step| !step.stage.has_ended());
+            event.version == version && stages.iter().all(|(index, stage)| is_open(*index) && stage.is_sound())
+        };
+        if self.open.get(&number).filter(fits).is_none() {
+            return INVALID;
+        }
+        let Some(event) = self.change(number, date) else { return INVALID };
+        for (index, stage) in stages {
+            let step = &mut event.steps[index as usize];
+            if step.started == Date(0) {
+                step.started = date;
+            }
+            (step.stage, step.took) = (stage, date.since(step.started));
+        }
+        self.settle(number);
+        DONE
+    }
+
+    /// An open event, to be changed.
+    fn change(&mut self, number: u64, date: Date) -> Option<&mut Event> {
+        let event = Arc::make_mut(self.open.get_mut(&number)?);
+        (event.version, event.changed) = (event.version.wrapping_add(1), date);
+        event.configuration = self.configurations.newest().number;
+        Some(event)
+    }
+
+    /// Skips the steps that shall not begin any more, and ends the event if none is left.
+    fn settle(&mut self, number: u64) {
+        let Some(event) = self.open.get_mut(&number).map(Arc::make_mut) else { return };
+        let stops = |(goal, step): (&Goal, &Step)| {
+            step.stage.skip().is_some_and(|skip| skip.cause == SkipCause::Cancelled || !goal.is_independent())
+        };
+        if event.state == EventState::Cancelling || event.goals().any(stops) {
+            let planned = event.steps.iter_mut().filter(|step| step.stage == Stage::PLANNED);
+            planned.for_each(|step| step.stage = Stage::Skipped(Skip::new(SkipCause::NotStarted, "not started")));
+        }
+        if !event.steps.iter().all(|step| step.stage.has_ended()) {
+            return;
+        }
+        event.waits_for = None;
+        event.state = match event.state {
+            _ if event.first_skip().is_none() => EventState::Done,
+            EventState::Cancelling => EventState::Cancelled,
+            _ => EventState::Failed,
+        };
+        self.open.remove(&number).into_iter().for_each(|event| self.seal(event));
+    }
+
+    fn seal(&mut self, event: Arc<Event>) {
+        let bytes = to_vec(&event);
+        self.sealed = (self.sealed.0 + bytes.len(), self.sealed.1.wrapping_add(xxh3_128(&bytes)));
+        self.ended.insert(event.number, event);
+    }
+
+    /// Decides which events run, and drops the oldest ended ones.
+    fn schedule(&mut self, date: Date) {
+        let active = self.open().filter(|event| matches!(event.state, EventState::Waiting | EventState::Running));
+        let (repairs, others): (Vec<_>, Vec<_>) = active.partition(|event| event.request.kind == EventKind::Replace);
+        let repair = repairs.first().map(|event| event.number);
+        let (mut users, mut changes) = (BTreeMap::<GroupId, u64>::new(), Vec::new());
+        for event in repairs.into_iter().chain(others) {
+            let earlier =
+                event.request.groups().into_iter().filter_map(|group| users.insert(group, event.number)).max();
+            let waits_for = repair.filter(|_| event.request.kind != EventKind::Replace).or(earlier);
+            changes.extend((waits_for != event.waits_for).then_some((event.number, waits_for)));
+        }
+        for (number, waits_for) in changes {
+            let Some(event) = self.change(number, date) else { continue };
+            event.waits_for = waits_for;
+            event.state = if waits_for.is_some() { EventState::Waiting } else { EventState::Running };
+        }
+        // The newest stays, so that its number is not used again.
+        while self.ended.len() > 1 && (self.ended.len() + self.open.len() > EVENTS_LIMIT || self.sealed.0 > ENDED_BYTES)
+        {
+            // By the time of their end, so that the submitter of a long event still finds it.
+            let newest = self.ended.keys().next_back().copied();
+            let oldest =
+                self.ended().filter(|it| Some(it.number) != newest).min_by_key(|it| it.changed).map(|it| it.number);
+            let Some(bytes) = oldest.and_then(|number| self.ended.remove(&number)).map(|it| to_vec(&it)) else { break };
+            self.sealed = (self.sealed.0 - bytes.len(), self.sealed.1.wrapping_sub(xxh3_128(&bytes)));
+        }
+    }
+
+    /// The rows of a snapshot; none for an empty catalog.
+    pub fn rows(&self) -> Vec<CatalogRow> {
+        self.unsealed_rows().chain(self.ended().cloned().map(CatalogRow::Event)).collect()
+    }
+
+    fn unsealed_rows(&self) -> impl Iterator<Item = CatalogRow> {
+        let policy = (self.policy != Policy::default()).then_some(CatalogRow::Policy(self.policy));
+        let marks = self.marks.iter().map(|(node, mark)| CatalogRow::Mark((*node, *mark)));
+        let moves = self.configurations.moves.iter().map(|(shard, last)| CatalogRow::LastMove((*shard, *last)));
+        let configurations = self.configurations.kept().cloned().map(CatalogRow::Configuration);
+        policy
+            .into_iter()
+            .chain(marks)
+            .chain(moves)
+            .chain(configurations)
+            .chain(self.open().cloned().map(CatalogRow::Event))
+    }
+
+    /// The digest of all rows; 0 for an empty catalog.
+    pub fn sum(&self) -> u128 {
+        self.unsealed_rows().map(|row| xxh3_128(&to_vec(&row))).fold(self.sealed.1, u128::wrapping_add)
+    }
+
+    /// Adds a row of a snapshot.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn load(&mut self, row: CatalogRow) -> Result<(), &'static str> {
+        let is_sound = match row {
+            CatalogRow::Policy(policy) => {
+                self.policy = policy;
+                Setting::ALL.iter().all(|(name, _)| name.unit().allows(policy.get(*name)))
+            }
+            CatalogRow::Mark((node, mark)) => self.marks.insert(node, mark).is_none(),
+            CatalogRow::LastMove((shard, last)) => {
+                let is_new = Arc::make_mut(&mut self.configurations.moves).insert(shard, last).is_none();
+                is_new && usize::from(shard.0) < SHARDS_LIMIT
+            }
+            CatalogRow::Configuration(row) => self.configurations.load(row),
+            CatalogRow::Event(event) => {
+                let is_sound = event.request.is_sound()
+                    && event.steps.len() == event.request.goals.len()
+                    && event.steps.iter().all(|step| step.stage.is_sound())
+                    && self.event(event.number).is_none()
+                    && self.open.len() + self.ended.len() < EVENTS_LIMIT;
+                match event.state.has_ended() {
+                    _ if !is_sound => {}
+                    true => self.seal(event),
+                    false => _ = self.open.insert(event.number, event),
+                }
+                is_sound
+            }
+        };
+        if is_sound { Ok(()) } else { Err("an invalid or repeated row of the placement catalog") }
+    }
+}
+
+/// The same bytes for goals with the same result.
+fn key(goal: &Goal) -> Vec<u8> {
+    match goal {
+        Goal::Move(goal) => to_vec(&(goal.shard, goal.to, Nothing {})),
+        goal => to_vec(goal),
+    }
+}
+
+/// The number of wanted goals that an event still pursues.
+fn shared(event: &Event, wanted: &BTreeSet<Vec<u8>>) -> usize {
+    let is_pursued = |step: &Step| !step.stage.has_ended() && !matches!(step.stage, Stage::Cancelling(_));
+    let keys = event.goals().filter(|(_, step)| is_pursued(step)).map(|(goal, _)| key(goal));
+    keys.filter(|key| wanted.contains(key)).collect::<BTreeSet<_>>().len()
+}
+
+/// Has the orders of running moves sent again, which resumes paused ones and sets the pace.
+fn restart_moves(event: &mut Event) {
+    for (goal, step) in event.request.goals.iter().zip(&mut event.steps) {
+        if let Stage::Running(order) = step.stage
+            && goal.is_move()
+            && order.verb == Verb::Start
+        {
+            step.stage = Stage::Sending(order);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,155 @@
+//! The settings of balancing and repair, which operators change with `drachma placement set`.
+
+use crate::time::Span;
+use crate::wire::codec::{wire_struct, wire_tags};
+
+const SECOND: u64 = 1_000_000;
+const DAY: u64 = 86_400 * SECOND;
+
+/// What the placer does about uneven load.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum BalanceMode {
+    /// Nothing.
+    Off,
+    /// It shows what it would move.
+    Advise,
+    /// It moves leaders and shards.
+    On,
+}
+
+/// The kind of a setting's value.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Unit {
+    /// The index of one of these words.
+    Choice(&'static [&'static str]),
+    /// Microseconds, from the first number to the second.
+    Duration(u64, u64),
+    /// A percentage, from the first number to the second.
+    Percent(u64, u64),
+}
+
+macro_rules! settings {
+    ($($(#[doc = $doc:literal])+ $tag:literal $variant:ident $field:ident: $unit:expr, $default:expr;)+) => {
+        /// The name of a setting.
+        #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+        pub enum Setting {
+            $($(#[doc = $doc])+ $variant,)+
+        }
+        wire_tags!(Setting { $($tag => $variant),+ });
+
+        impl Setting {
+            /// Its name on the command line.
+            pub fn name(self) -> &'static str {
+                match self { $(Setting::$variant => stringify!($field)),+ }
+            }
+
+            /// Its allowed values.
+            pub fn unit(self) -> Unit {
+                match self { $(Setting::$variant => $unit),+ }
+            }
+        }
+
+        /// The value of each [`Setting`].
+        #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+        pub struct Policy {
+            $($field: u64,)+
+        }
+        wire_struct!(Policy { $($field),+ });
+
+        impl Default for Policy {
+            fn default() -> Policy {
+                Policy { $($field: $default),+ }
+            }
+        }
+
+        impl Policy {
+            /// The value of a setting, in its [unit](Setting::unit).
+            pub fn get(&self, setting: Setting) -> u64 {
+                match setting { $(Setting::$variant => self.$field),+ }
+            }
+
+            /// Changes a setting. Returns false, and changes nothing, if its unit does not allow the value.
+            pub fn set(&mut self, setting: Setting, value: u64) -> bool {
+                let is_allowed = setting.unit().allows(value);
+                if is_allowed {
+                    match setting { $(Setting::$variant => self.$field = value),+ }
+                }
+                is_allowed
+            }
+        }
+    };
+}
+
+settings! {
+    /// See [`BalanceMode`].
+    1 Balance balance: Unit::Choice(&["off", "advise", "on"]), 1;
+    /// Whether a dead node is replaced from the spares.
+    2 Repair repair: Unit::Choice(&["off", "on"]), 1;
+    /// The interval between a node's load reports.
+    3 ReportEvery report_every: Unit::Duration(SECOND / 20, 60 * SECOND), 5 * SECOND;
+    /// The period: how long a group must be overloaded before its shards move.
+    4 SkewFor skew_for: Unit::Duration(SECOND / 10, DAY), 60 * SECOND;
+    /// A group is overloaded if its thread is at least this busy, and its load is above `skew_above`.
+    5 BusyAbove busy_above: Unit::Percent(0, 100), 50;
+    /// The load, relative to the mean of all groups, above which a busy group is overloaded.
+    6 SkewAbove skew_above: Unit::Percent(100, 1000), 125;
+    /// How long a node must have been up before balancing involves its groups.
+    7 UpFor up_for: Unit::Duration(0, DAY), 300 * SECOND;
+    /// How long balancing leaves a moved shard or leader alone. Doubles for a shard each time that it returns.
+    8 RestFor rest_for: Unit::Duration(SECOND / 10, 30 * DAY), 3600 * SECOND;
+    /// The silence after which a node is dead.
+    9 DeadAfter dead_after: Unit::Duration(SECOND / 2, 30 * DAY), 600 * SECOND;
+    /// No copy begins that would fill a disk beyond this.
+    10 DiskLimit disk_limit: Unit::Percent(1, 100), 80;
+    /// A copy is cancelled once a disk is filled beyond this, or beyond `disk_limit` if that is higher.
+    11 DiskCancel disk_cancel: Unit::Percent(1, 100), 90;
+}
+
+impl Unit {
+    /// Whether a setting of this kind may have the value.
+    pub fn allows(self, value: u64) -> bool {
+        match self {
+            Unit::Choice(words) => value < words.len() as u64,
+            Unit::Duration(least, most) | Unit::Percent(least, most) => (least..=most).contains(&value),
+        }
+    }
+}
+
+impl Policy {
+    /// What the placer does about uneven load.
+    pub fn balance(&self) -> BalanceMode {
+        match self.balance {
+            0 => BalanceMode::Off,
+            1 => BalanceMode::Advise,
+            _ => BalanceMode::On,
+        }
+    }
+
+    /// Whether dead nodes are replaced.
+    pub fn repairs(&self) -> bool {
+        self.repair != 0
+    }
+
+    /// The value of a setting that is a duration.
+    pub fn span(&self, setting: Setting) -> Span {
+        Span(self.get(setting))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_only_takes_the_values_of_its_unit() {
+        for (setting, _) in Setting::ALL {
+            let mut policy = Policy::default();
+            assert!(setting.unit().allows(policy.get(*setting)), "{}", setting.name());
+            assert!(!policy.set(*setting, u64::MAX) && policy == Policy::default());
+        }
+        let mut policy = Policy::default();
+        assert_eq!((policy.balance(), policy.repairs()), (BalanceMode::Advise, true));
+        assert!(policy.set(Setting::Balance, 2) && policy.set(Setting::Repair, 0));
+        assert_eq!((policy.balance(), policy.repairs()), (BalanceMode::On, false));
+    }
+}

@@ -1,0 +1,285 @@
+//! The placer: executes the [events](crate::placement::event) of the placement group, and logs its
+//! [configurations](crate::placement::configuration).
+//!
+//! ```text
+//! operator    placement group                                   data group
+//! submit ---> Order logged: all steps are Planned
+//!             question -----------------------------------------> the term, or the members
+//!             Advance logged: Sending, with that version
+//!             order, repeated ----------------------------------> logged there; it continues by itself
+//!             Advance logged: Running
+//!             question, repeated -------------------------------> progress
+//!             Configure logged; Advance logged: Done
+//! ```
+//!
+//! The role runs beside the placement group's leader. It makes the same calls as an operator, so the data groups have no code for
+//! it, and no client request depends on it. [`next_steps`] makes all decisions, and a [`Driver`] turns them into calls.
+//!
+//! # Why it is safe
+//!
+//! **The groups judge every order.** Their logs remain the truth about shards and members. So a placer that lags, repeats itself or
+//! runs twice can at worst cause a change that an operator could have ordered.
+//!
+//! **A step is logged before it is ordered.** Orders come only from applied stages, so the next placer knows every order that may
+//! be on its way, and can settle or cancel it.
+//!
+//! **Orders name the state that they start from**: a shard's term, or the version of the members. Once the step has taken effect,
+//! a late copy is refused. A deposed placer can therefore only repeat a logged step. If that step was a move and has been cancelled
+//! since, the move starts again, and completes like one that an operator has ordered directly.
+//!
+//! **Stages change by compare-and-set.** An `Advance` names the event's version, so it never undoes a pause or a cancellation.
+//!
+//! **It holds no desired state.** Once an event has ended, the placer undoes nothing that operators do, and it leaves moves alone
+//! that belong to no event.
+
+mod driver;
+mod reports;
+mod steps;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub use driver::{Driver, Work, detail, summary};
+pub use reports::{Ask, Outgoing, Report, Reports};
+pub use steps::{GoalRefusal, Next, Surroundings, Veto, cancel_reason, judge_members, members_refusal, next_steps};
+
+use crate::ids::Origin;
+use crate::message::address::{Address, RoleKind};
+use crate::message::client::{Call, Refused, Request, Response, Why};
+use crate::message::command::Command;
+use crate::message::local::{CatalogApplied, Follow};
+use crate::message::operator::{OperatorAnswer, OperatorCall};
+use crate::message::placer::{CatalogDone, EventPage, EventsPage, PlacementPage, PlacerAnswer, PlacerCall};
+use crate::message::{LocalMessage, Message, TxnMessage};
+use crate::model::Grant;
+use crate::placement::catalog::{Catalog, CatalogCommand, CatalogOrder, CatalogResult};
+use crate::placement::cluster::ClusterMap;
+use crate::placement::event::Author;
+use crate::placement::map::ShardMap;
+use crate::rng::Rng;
+use crate::role::{Effects, Event, Input, Role, Summary};
+use crate::time::{Date, Span, Time};
+use crate::wire::codec::Nothing;
+
+/// Maximum number of operators' orders that wait for the log. Each may have 2 MiB.
+const ORDERS_LIMIT: usize = 32;
+
+/// The placer of a placement group, on one node. Active only while its node leads the group.
+#[derive(Clone, Debug)]
+pub struct Placer {
+    me: Address,
+    map: Arc<ClusterMap>,
+    /// Which group owned what when the cluster was founded.
+    founding: ShardMap,
+    rng: Rng,
+    /// As it was applied when this node last led.
+    catalog: Arc<Catalog>,
+    /// The group's date at a time of this node.
+    clock: (Date, Time),
+    follow: Follow,
+    serving: Option<Box<Serving>>,
+}
+
+/// The state of a placer while its node leads.
+#[derive(Clone, Debug)]
+struct Serving {
+    driver: Driver,
+    /// The number of the last command. It begins at random, because one from an earlier leadership may still be applied.
+    number: u64,
+    /// The commands that are not applied yet, each with the operator who waits for it.
+    proposed: BTreeMap<u64, Option<Origin>>,
+    proposals: Vec<Command>,
+}
+
+impl Serving {
+    fn propose(&mut self, command: CatalogCommand, origin: Option<Origin>) {
+        self.number = self.number.wrapping_add(1);
+        self.proposed.insert(self.number, origin);
+        self.proposals.push(Command::Catalog(Box::new((self.number, command))));
+    }
+
+    /// Whether a decision of its own is not applied yet. It would only make the same one again.
+    fn awaits_log(&self) -> bool {
+        self.proposed.values().any(Option::is_none)
+    }
+}
+
+impl Placer {
+    /// A placer whose node does not lead yet. `founding` has the owners of the shards when the cluster was founded, and `seed`
+    /// must differ between processes.
+    pub fn new(me: Address, map: Arc<ClusterMap>, founding: ShardMap, seed: u64) -> Placer {
+        Placer {
+            me: Address { role: RoleKind::Placer, ..me },
+            map,
+            founding,
+            rng: Rng::new(seed),
+            catalog: Arc::default(),
+            clock: (Date(0), Time(0)),
+            follow: Follow { leader: None, no_quorum: false },
+            serving: None,
+        }
+    }
+
+    /// A readable summary of its state.
+    pub fn shown(&self) -> Summary {
+        let Some(serving) = &self.serving else { return vec![("phase", "its node does not lead".to_owned())] };
+        let rows = self.catalog.open().map(|event| serving.driver.summary(event));
+        let lines =
+            rows.map(|it| format!("{} {} {}: {}/{} {}", it.number, it.kind, it.state, it.done, it.steps, it.detail));
+        vec![("phase", "serves".to_owned()), ("events", lines.collect::<Vec<_>>().join("\n"))]
+    }
+
+    /// The group's date.
+    fn date(&self, now: Time) -> Date {
+        self.clock.0 + now.since(self.clock.1)
+    }
+
+    fn refusal(&self) -> Response {
+        let why = if self.follow.no_quorum { Why::NoQuorum } else { Why::NotLeader };
+        Response::Refused(Refused { why, leader: self.follow.leader, after: Span(0) })
+    }
+
+    /// Refuses all waiting orders. They may still take effect, and can be repeated.
+    fn stop(&mut self, effects: &mut Effects) {
+        let waiting = self.serving.take().into_iter().flat_map(|serving| serving.proposed.into_values().flatten());
+        waiting.for_each(|origin| effects.reply(origin, self.refusal()));
+    }
+
+    fn on_local(&mut self, now: Time, message: LocalMessage, effects: &mut Effects) {
+        match message {
+            LocalMessage::Catalog(applied) => self.on_applied(now, applied, effects),
+            LocalMessage::Serve(_) => {
+                self.follow = Follow { leader: Some(self.me.node), no_quorum: false };
+                self.stop(effects);
+                // Halved, so that the numbers take no special care near their end.
+                let [calls, number] = [(); 2].map(|()| self.rng.next_u64() / 2);
+                let driver = Driver::new(self.map.clone(), self.founding.clone(), calls);
+                self.serving =
+                    Some(Box::new(Serving { driver, number, proposed: BTreeMap::new(), proposals: Vec::new() }));
+            }
+            LocalMessage::Follow(follow) => {
+                self.follow = follow;
+                self.stop(effects);
+            }
+            _ => {}
+        }
+    }
+
+    fn on_applied(&mut self, now: Time, applied: CatalogApplied, effects: &mut Effects) {
+        let before = std::mem::replace(&mut self.catalog, applied.catalog);
+        self.clock = (applied.date, now);
+        let Some(serving) = self.serving.as_mut().filter(|_| !applied.results.is_empty()) else { return };
+        for (number, result) in applied.results {
+            serving.proposed.remove(&number).flatten().into_iter().for_each(|origin| answer(origin, result, effects));
+        }
+        let is_new = |number: &u64| before.event(*number).is_none();
+        let all = self.catalog.open().chain(self.catalog.ended().rev().take(ORDERS_LIMIT)).map(|event| event.number);
+        for number in before.open().map(|event| event.number).chain(all.filter(is_new)) {
+            let Some(event) = self.catalog.event(number) else { continue };
+            if before.event(number).map(|old| old.state) != Some(event.state) {
+                let (request, detail) = (&event.request, detail(event, None));
+                let more = if detail.is_empty() { detail } else { format!(": {detail}") };
+                let text = format!("event {number} ({} {}) is {}{more}", request.kind, request.subject, event.state);
+                effects.note(Event::Placement, text);
+            }
+        }
+    }
+
+    fn on_request(&mut self, now: Time, origin: Origin, request: Request, by: &Grant, effects: &mut Effects) {
+        let (date, catalog) = (self.date(now), &self.catalog);
+        let (Call::Operator(call), true) = (request.call, request.group == self.me.group) else {
+            return effects.reply(origin, Response::refused(Why::Malformed));
+        };
+        let Some(serving) = &mut self.serving else { return effects.reply(origin, self.refusal()) };
+        let answer = match call {
+            OperatorCall::Catalog(call) => return on_order(serving, origin, call.order, by, effects),
+            OperatorCall::Events(call) => {
+                let mut events = Vec::from_iter(catalog.open().chain(catalog.ended().rev().take(call.ended as usize)));
+                events.sort_by_key(|event| std::cmp::Reverse(event.number));
+                let events = events.into_iter().map(|event| serving.driver.summary(event)).collect();
+                OperatorAnswer::Events(EventsPage { events, date })
+            }
+            OperatorCall::Event(call) => OperatorAnswer::Event(
+                catalog.event(call.number).map_or_else(EventPage::default, |it| serving.driver.page(it)),
+            ),
+            OperatorCall::Placement(call) => {
+                let (all, newest) = (&catalog.configurations, catalog.configurations.newest().number);
+                OperatorAnswer::Placement(Box::new(PlacementPage {
+                    policy: catalog.policy,
+                    marks: catalog.marks.iter().map(|(node, mark)| (*node, *mark)).collect(),
+                    oldest: all.oldest(),
+                    newest,
+                    configuration: all.get(call.number.unwrap_or(newest)),
+                }))
+            }
+            _ => return effects.reply(origin, Response::refused(Why::Malformed)),
+        };
+        effects.reply(origin, Response::Operator(answer));
+    }
+
+    fn on_answer(&mut self, now: Time, from: Address, answer: PlacerAnswer) {
+        if let Some(serving) = &mut self.serving {
+            serving.driver.on_response(now, from.node, answer.number, answer.response);
+        }
+    }
+
+    fn on_turn(&mut self, now: Time, effects: &mut Effects) {
+        let Some(serving) = &mut self.serving else { return };
+        if !serving.awaits_log() {
+            // First, so that an event that ends names the configuration with its result.
+            let newest = self.catalog.configurations.newest();
+            if let Some(difference) = newest.difference(serving.driver.map(), serving.driver.shards()) {
+                serving.propose(CatalogCommand::Configure(difference), None);
+            }
+            let Work { advances, calls } = serving.driver.run(now, &self.catalog, &|_, _, _| None);
+            advances.into_iter().for_each(|advance| serving.propose(CatalogCommand::Advance(advance), None));
+            calls.into_iter().for_each(|call| send(self.me, call, effects));
+        }
+        if !serving.proposals.is_empty() {
+            effects.send_local(RoleKind::Leader, LocalMessage::Propose(std::mem::take(&mut serving.proposals)));
+        }
+    }
+}
+
+fn on_order(serving: &mut Serving, origin: Origin, order: CatalogOrder, by: &Grant, effects: &mut Effects) {
+    if !order.is_sound() {
+        answer(origin, CatalogResult::Invalid(Nothing {}), effects);
+    } else if serving.proposed.values().flatten().count() >= ORDERS_LIMIT {
+        effects.reply(origin, Response::refused(Why::Overloaded));
+    } else {
+        serving.propose(CatalogCommand::Order((order, Author::User(by.user().cloned()))), Some(origin));
+    }
+}
+
+fn answer(origin: Origin, result: CatalogResult, effects: &mut Effects) {
+    effects.reply(origin, Response::Operator(OperatorAnswer::Catalog(CatalogDone { result })));
+}
+
+fn send(me: Address, Outgoing { node, group, number, call }: Outgoing, effects: &mut Effects) {
+    let call = PlacerCall { group: me.group, number, call };
+    effects.send_txn(Address { node, group, role: RoleKind::Placer }, TxnMessage::Call(Box::new(call)));
+}
+
+impl Role for Placer {
+    fn step(&mut self, now: Time, input: Input, effects: &mut Effects) {
+        match input {
+            Input::Message { message: Message::Local(message), .. } => self.on_local(now, message, effects),
+            Input::Message { from, message: Message::Txn(TxnMessage::Answer(answer)) } => {
+                self.on_answer(now, from, *answer)
+            }
+            Input::Request { origin, request, by } => self.on_request(now, origin, request, &by, effects),
+            Input::Map(map) => {
+                self.serving.iter_mut().for_each(|serving| serving.driver.on_map(map.clone()));
+                self.map = map;
+            }
+            Input::Timer | Input::Turn => self.on_turn(now, effects),
+            _ => {}
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.serving.as_ref().filter(|serving| !serving.awaits_log())?.driver.deadline()
+    }
+}

@@ -1,0 +1,170 @@
+//! The responses that an event's steps have asked for, and the calls that fetch them.
+
+use std::collections::BTreeMap;
+
+use crate::ids::{GroupId, NodeId};
+use crate::message::client::{Response, Why};
+use crate::message::operator::{LeaderPhase, OperatorAnswer, OperatorCall};
+use crate::placement::routes::Routes;
+use crate::time::{Span, Time};
+
+/// A call without a response is sent again after this long, to the next node if it is for a leader.
+const CALL_TIMEOUT: Span = Span::from_millis(500);
+/// An answered call is repeated after a tenth of the time since it was first sent, within these limits.
+const SHORTEST_POLL: Span = Span::from_millis(10);
+const LONGEST_POLL: Span = Span::from_millis(250);
+
+/// A request that a step needs answered: an order, or a question about its progress.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Ask {
+    /// The node; `None` for the group's leader.
+    pub node: Option<NodeId>,
+    /// The group; [`GroupId::NONE`] for the node itself.
+    pub group: GroupId,
+    /// The request.
+    pub call: OperatorCall,
+}
+
+/// A request to send. Its response goes to [`Driver::on_response`](super::Driver::on_response).
+#[derive(Clone, Debug, PartialEq)]
+pub struct Outgoing {
+    /// The receiver.
+    pub node: NodeId,
+    /// The group; [`GroupId::NONE`] for the node itself.
+    pub group: GroupId,
+    /// Identifies the request. Repetitions have the same number.
+    pub number: u64,
+    /// The request.
+    pub call: OperatorCall,
+}
+
+/// The state of an [`Ask`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Report {
+    /// Its first call is on its way.
+    Pending,
+    /// Its last call has timed out, or has reached a node that does not lead.
+    Silent,
+    /// The node takes it for malformed, so a retry does not help.
+    Rejected,
+    /// The last response.
+    Answer(OperatorAnswer),
+}
+
+#[derive(Clone, Debug)]
+struct Entry {
+    ask: Ask,
+    number: u64,
+    report: Report,
+    since: Time,
+    due: Time,
+    /// The node that has not responded to the last call yet.
+    awaited: Option<NodeId>,
+    /// The number of calls since the last answer.
+    misses: u32,
+}
+
+/// What the groups have reported about one event.
+///
+/// The answer to a question is never older than the last change of the event. So a step cannot mistake the state before its order
+/// for the state after it.
+#[derive(Clone, Debug, Default)]
+pub struct Reports {
+    entries: Vec<Entry>,
+    /// How long each step has waited for silent nodes without interruption, under this placer.
+    pub(super) silences: BTreeMap<u32, Span>,
+}
+
+impl Reports {
+    /// The state of a request.
+    pub fn get(&self, ask: &Ask) -> &Report {
+        self.entries.iter().find(|entry| entry.ask == *ask).map_or(&Report::Pending, |entry| &entry.report)
+    }
+
+    /// Forgets the answers to questions, because the event has changed. Those to orders stay true.
+    pub(super) fn expire(&mut self) {
+        self.entries.retain(|entry| entry.ask.call.is_change());
+    }
+
+    /// Keeps exactly these requests. New ones take their numbers from `number`.
+    pub(super) fn keep(&mut self, asks: Vec<Ask>, now: Time, number: &mut u64) {
+        self.entries.retain(|entry| asks.contains(&entry.ask));
+        for ask in asks {
+            if self.entries.iter().all(|entry| entry.ask != ask) {
+                *number = number.wrapping_add(1);
+                let (number, report) = (*number, Report::Pending);
+                self.entries.push(Entry { ask, number, report, since: now, due: now, awaited: None, misses: 0 });
+            }
+        }
+    }
+
+    /// Notes the calls that have timed out.
+    pub(super) fn time_out(&mut self, now: Time, routes: &mut Routes) {
+        for entry in self.entries.iter_mut().filter(|entry| entry.due <= now) {
+            let Some(node) = entry.awaited.take() else { continue };
+            entry.report = Report::Silent;
+            if entry.ask.node.is_none() && routes.target(entry.ask.group) == Some(node) {
+                routes.unanswered(entry.ask.group);
+            }
+        }
+    }
+
+    /// The calls that are due.
+    pub(super) fn send(&mut self, now: Time, routes: &Routes, calls: &mut Vec<Outgoing>) {
+        for entry in self.entries.iter_mut().filter(|entry| entry.due <= now) {
+            let Ask { node, group, call } = &entry.ask;
+            (entry.awaited, entry.due) = (node.or_else(|| routes.target(*group)), now + CALL_TIMEOUT);
+            match entry.awaited {
+                Some(node) => calls.push(Outgoing { node, group: *group, number: entry.number, call: call.clone() }),
+                None => entry.report = Report::Silent,
+            }
+        }
+    }
+
+    /// The request with this number.
+    pub(super) fn ask(&self, number: u64) -> Option<&Ask> {
+        self.entries.iter().find(|entry| entry.number == number).map(|entry| &entry.ask)
+    }
+
+    /// Takes in the response of a node that may give it.
+    pub(super) fn on_response(
+        &mut self,
+        now: Time,
+        (node, number): (NodeId, u64),
+        response: Response,
+        routes: &mut Routes,
+    ) {
+        let Some(entry) = self.entries.iter_mut().find(|entry| entry.number == number) else { return };
+        let (group, is_for_leader) = (entry.ask.group, entry.ask.node.is_none());
+        let (report, hint) = match response {
+            Response::Operator(OperatorAnswer::LeaderStatus(status)) if status.phase != LeaderPhase::Serving => {
+                (Report::Silent, (status.leader, status.no_quorum))
+            }
+            Response::Operator(answer) => (Report::Answer(answer), (None, false)),
+            Response::Refused(refused) if refused.why == Why::Malformed => (Report::Rejected, (None, false)),
+            Response::Refused(refused) => (Report::Silent, (refused.leader, refused.why == Why::NoQuorum)),
+            _ => (Report::Silent, (None, false)),
+        };
+        let is_miss = report == Report::Silent;
+        match is_miss {
+            // A late refusal says nothing about the node that is being asked now.
+            true if entry.awaited != Some(node) => return,
+            true if is_for_leader => routes.redirect(group, node, hint.0, hint.1),
+            false if is_for_leader => routes.confirm(group, node),
+            _ => {}
+        }
+        entry.misses = if is_miss { entry.misses.saturating_add(1) } else { 0 };
+        // The first redirection is followed at once, and is no news.
+        let is_detour = is_for_leader && entry.misses == 1 && hint.0.is_some();
+        let pause = Span(now.since(entry.since).0 / 10).clamp(SHORTEST_POLL, LONGEST_POLL);
+        (entry.awaited, entry.due) = (None, if is_detour { now } else { now + pause });
+        if !is_detour {
+            entry.report = report;
+        }
+    }
+
+    /// When the next call is due, or times out.
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.entries.iter().map(|entry| entry.due).min()
+    }
+}

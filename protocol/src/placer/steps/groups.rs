@@ -1,0 +1,152 @@
+//! The steps that found or close a group, or transfer its leadership. None of them can be undone.
+
+use super::{Context, Decision, Progress, Report, no_leader};
+use crate::ids::{GroupId, NodeId};
+use crate::message::members::{CloseResult, ClusterCall};
+use crate::message::operator::{LeaderTransferCall, LeaderTransferEnd, NoArguments, OperatorAnswer, OperatorCall};
+use crate::placement::cluster::{ClusterOrder, ClusterResult, GroupFact};
+use crate::placement::event::{Order, Stage, Verb};
+use crate::quorum::Quorum;
+
+/// The logged order of a step; or else its next stage.
+fn logged(group: GroupId, stage: &Stage) -> Result<Order, Progress> {
+    match stage {
+        Stage::Sending(order) | Stage::Running(order) => Ok(*order),
+        Stage::Cancelling((_, skip)) => Err(Progress::To(Stage::Skipped(skip.clone()))),
+        _ => Err(Progress::To(Stage::Sending(Order { verb: Verb::Start, group, version: 0 }))),
+    }
+}
+
+/// The responses of several nodes to an order for their cluster maps.
+struct Tally<'a> {
+    nodes: usize,
+    /// The nodes that have neither responded nor timed out.
+    pending: usize,
+    agreed: usize,
+    refusals: Vec<&'a ClusterResult>,
+}
+
+fn order_all<'a>(order: ClusterOrder, is_asked: impl Fn(NodeId) -> bool, cx: &mut Context<'a>) -> Tally<'a> {
+    let mut tally = Tally { nodes: 0, pending: 0, agreed: 0, refusals: Vec::new() };
+    for node in cx.around.map.present_nodes().map(|fact| fact.node).filter(|node| is_asked(*node)) {
+        tally.nodes += 1;
+        match cx.ask(Some(node), GroupId::NONE, OperatorCall::ChangeCluster(ClusterCall { order: order.clone() })) {
+            Report::Answer(OperatorAnswer::ChangeCluster(done)) => match &done.result {
+                ClusterResult::Done(_) => tally.agreed += 1,
+                refusal => tally.refusals.push(refusal),
+            },
+            Report::Pending => tally.pending += 1,
+            _ => {}
+        }
+    }
+    tally
+}
+
+/// Reserves the group's id at a majority of the nodes, so that no second group gets it (hazard G43). Then founds the group, and
+/// waits for its first leader.
+pub(super) fn found(fact: &GroupFact, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+    let (group, order) = (fact.group, logged(fact.group, stage)?);
+    cx.require_open(group)?;
+    if matches!(stage, Stage::Running(_)) {
+        let status = cx.ask_leader(group, OperatorCall::LeaderStatus(NoArguments {}));
+        return Ok(match status {
+            Ok(_) => Progress::done(),
+            Err(_) => Progress::Silence(format!("{group} has no leader yet; all its nodes must be up")),
+        });
+    }
+    let (sent, next) = match order.verb {
+        Verb::Found => (ClusterOrder::FoundGroup(fact.clone()), Stage::Running(order)),
+        _ => (ClusterOrder::ReserveGroup(fact.clone()), Stage::Sending(Order { verb: Verb::Found, ..order })),
+    };
+    let Tally { nodes, pending, agreed, refusals } = order_all(sent, |_| true, cx);
+    if Quorum::new(nodes.max(1)).is_quorum(agreed) {
+        return Ok(Progress::To(next));
+    }
+    let is_removed = |node: &NodeId| cx.around.map.node(*node).is_some_and(|fact| fact.is_removed);
+    let text = refusals.into_iter().filter(|_| pending == 0).find_map(|refusal| match refusal {
+        ClusterResult::IdTaken(_) => {
+            Some(format!("another order has reserved {group} for other nodes; choose another id"))
+        }
+        ClusterResult::NoSuchNode(node) if is_removed(node) => Some(format!("{node} was removed from the cluster")),
+        // A node that does not know one of the founders yet soon will.
+        ClusterResult::NoSuchNode(_) => None,
+        ClusterResult::InUse(other) => Some(format!("{other} is still the placement group")),
+        _ => {
+            Some(format!("cannot create {group}: the cluster has had too many groups, or a node has too many replicas"))
+        }
+    });
+    let waiting = Progress::Silence(format!("only {agreed} of {nodes} nodes have agreed to create {group}"));
+    Ok(match text {
+        Some(text) => Progress::refused(text),
+        None if order.verb == Verb::Start => cx.retry(waiting),
+        None => waiting,
+    })
+}
+
+/// Closes a group that has no shards. Waits while another group may still need it (hazard G31).
+pub(super) fn close(group: GroupId, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+    // The group may have ended before it could respond.
+    if cx.is_closed(group) || matches!(stage, Stage::Cancelling(_)) {
+        return Ok(Progress::done());
+    }
+    if cx.around.map.is_placement(group) {
+        return Ok(Progress::refused(format!("{group} is the placement group")));
+    }
+    let order = logged(group, stage)?;
+    if matches!(stage, Stage::Running(_)) {
+        return Ok(Progress::Silence(format!("{group} is closed; waiting for its nodes to record that")));
+    }
+    let OperatorAnswer::Close(done) = cx.ask_leader(group, OperatorCall::Close(NoArguments {}))? else {
+        return Err(no_leader(group));
+    };
+    Ok(match (done.result, cx.around.shards.shards_of(group).first()) {
+        (CloseResult::Closed, _) => Progress::To(Stage::Running(order)),
+        (CloseResult::HasShards, Some(shard)) => {
+            Progress::refused(format!("{group} has got {shard} meanwhile; repeat the command to move it away"))
+        }
+        (CloseResult::HasShards, None) => {
+            cx.retry(Progress::Silence(format!("another order is moving a shard to {group}")))
+        }
+        (CloseResult::Busy, _) => {
+            let text = format!("{group} waits for other groups to finish transactions; see `drachma in-doubt`");
+            cx.retry(Progress::Silence(text))
+        }
+    })
+}
+
+/// Closes a group that has never had a leader, and so has no shard, and no log in which it could close.
+///
+/// Its first entry needs the promises of all founders, and a majority of them to be chosen. So it cannot begin while one is
+/// missing, and should that one return just now, the nodes that have seen the beginning refuse to abandon it.
+pub(super) fn abandon(group: GroupId, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+    logged(group, stage)?;
+    let founders = cx.around.map.group(group).map_or(&[][..], |fact| &fact.founders);
+    let (mut agreed, waiting) = (0, || Progress::Silence(format!("no node has confirmed the removal of {group}")));
+    // The founders first, because they would know of a beginning.
+    for are_founders in [true, false] {
+        let tally = order_all(ClusterOrder::AbandonGroup(group), |node| founders.contains(&node) == are_founders, cx);
+        if tally.refusals.iter().any(|refusal| matches!(refusal, ClusterResult::InUse(_))) {
+            return Ok(Progress::refused(format!(
+                "{group} has begun to elect a leader; repeat the command once it has one"
+            )));
+        }
+        if tally.pending > 0 {
+            return Ok(waiting());
+        }
+        agreed += tally.agreed;
+    }
+    Ok(if agreed > 0 { Progress::done() } else { waiting() })
+}
+
+/// Transfers a group's leadership to a node.
+pub(super) fn transfer(group: GroupId, node: NodeId, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+    cx.require_open(group)?;
+    logged(group, stage)?;
+    let call = OperatorCall::LeaderTransfer(LeaderTransferCall { target: Some(node) });
+    let OperatorAnswer::LeaderTransfer(done) = cx.ask_leader(group, call)? else { return Err(no_leader(group)) };
+    Ok(match done.end {
+        LeaderTransferEnd::Moved | LeaderTransferEnd::Already if done.leader == node => Progress::done(),
+        LeaderTransferEnd::Busy => Progress::Silence(format!("{group} is transferring its leadership")),
+        _ => Progress::refused(format!("{node} has not taken over; {} leads {group}", done.leader)),
+    })
+}

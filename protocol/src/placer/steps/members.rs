@@ -1,0 +1,318 @@
+//! The steps of a change of members.
+
+use std::collections::BTreeMap;
+
+use super::{Context, Decision, Progress, Report, no_leader};
+use crate::ids::{GroupId, NodeId};
+use crate::message::members::{FollowerStatus, MembersCall, MembersResult};
+use crate::message::operator::{LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
+use crate::model::{MemberRole, Members, REPLICAS_LIMIT, Standing};
+use crate::placement::event::{MembersGoal, Order, Skip, SkipCause, Stage, Verb};
+use crate::quorum::Quorum;
+
+/// Why a group cannot be given the members of a goal.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum GoalRefusal {
+    /// Its leader would refuse the order with this result.
+    Members(MembersResult),
+    /// A node cannot change from the first role to the second.
+    OtherRole(NodeId, MemberRole, MemberRole),
+}
+
+impl MembersGoal {
+    /// The nodes that have not reached their roles yet.
+    pub fn open<'a>(&'a self, members: &'a Members) -> impl Iterator<Item = (NodeId, Option<MemberRole>)> + 'a {
+        self.roles.iter().copied().filter(|(node, role)| Standing::of(members, *node) != role.map(Standing::Member))
+    }
+
+    /// The nodes that will not reach their roles without a further order.
+    fn unordered<'a>(&'a self, members: &'a Members) -> impl Iterator<Item = (NodeId, Option<MemberRole>)> + 'a {
+        self.open(members).filter(|(node, role)| Standing::of(members, *node).and_then(Standing::future) != *role)
+    }
+
+    /// Whether the goal is reached, or will be by the change in progress.
+    fn is_ordered(&self, members: &Members) -> bool {
+        self.unordered(members).next().is_none()
+    }
+
+    /// The order that is still needed, if any. The leader judges it again; it is judged here so that a dry run tells the truth,
+    /// and a plan for several groups is refused before it has changed the first.
+    ///
+    /// # Errors
+    /// Why the group cannot have these members, or not now.
+    pub fn order(&self, members: &Members, is_up: impl Fn(NodeId) -> bool) -> Result<Option<MembersCall>, GoalRefusal> {
+        if self.is_ordered(members) {
+            return Ok(None);
+        }
+        if !members.change.is_empty() {
+            return Err(GoalRefusal::Members(MembersResult::Busy));
+        }
+        let mut call = MembersCall { after: members.last, ..MembersCall::default() };
+        for (node, role) in self.unordered(members) {
+            match (Standing::of(members, node).and_then(Standing::future), role) {
+                (_, None) => call.remove.push(node),
+                (None | Some(MemberRole::ReadOnly), Some(MemberRole::Voter)) => call.add.push(node),
+                (None, Some(MemberRole::Witness)) => call.add_witnesses.push(node),
+                (None, Some(MemberRole::ReadOnly)) => call.add_read_only.push(node),
+                (Some(role), Some(wanted)) => return Err(GoalRefusal::OtherRole(node, role, wanted)),
+            }
+        }
+        let roles = self.result(members);
+        let voters = roles.values().filter(|role| **role != MemberRole::ReadOnly).count();
+        // A group that has an even number of voters needs no permission to keep it.
+        call.even = self.even || voters == members.voters.len();
+        judge_members(&roles, call.even, is_up).map_err(GoalRefusal::Members)?;
+        Ok(Some(call))
+    }
+
+    /// The members once the goal is reached.
+    pub fn result(&self, members: &Members) -> BTreeMap<NodeId, MemberRole> {
+        let present = members.nodes().map(|node| (node, Standing::of(members, node).and_then(Standing::future)));
+        let all: BTreeMap<NodeId, Option<MemberRole>> = present.chain(self.roles.iter().copied()).collect();
+        all.into_iter().filter_map(|(node, role)| Some((node, role?))).collect()
+    }
+}
+
+/// Whether a group can work with these members.
+///
+/// # Errors
+/// The result with which a leader would refuse them.
+pub fn judge_members(
+    roles: &BTreeMap<NodeId, MemberRole>,
+    even: bool,
+    is_up: impl Fn(NodeId) -> bool,
+) -> Result<(), MembersResult> {
+    let with = |wanted: MemberRole| roles.iter().filter(move |(_, role)| **role == wanted).map(|(node, _)| *node);
+    let (full, witnesses) = (with(MemberRole::Voter).count(), with(MemberRole::Witness).count());
+    let up = with(MemberRole::Voter).chain(with(MemberRole::Witness)).filter(|node| is_up(*node)).count();
+    let voters = full + witnesses;
+    match voters {
+        _ if voters.max(roles.len() - voters) > REPLICAS_LIMIT => Err(MembersResult::TooMany),
+        _ if !Members::may_have(voters, witnesses) => Err(MembersResult::NoState),
+        _ if voters % 2 == 0 && !even => Err(MembersResult::Even),
+        _ if !Quorum::new(voters).is_quorum(up) || !with(MemberRole::Voter).any(is_up) => Err(MembersResult::NoQuorum),
+        _ => Ok(()),
+    }
+}
+
+/// Explains a refusal. `change` describes the group's change in progress.
+pub fn members_refusal(group: GroupId, refusal: GoalRefusal, change: Option<&str>) -> String {
+    let result = match refusal {
+        GoalRefusal::Members(result) => result,
+        GoalRefusal::OtherRole(node, role, _) => return format!("{node} already has the role {role} in {group}"),
+    };
+    match result {
+        MembersResult::Outdated => format!("another order has changed the members of {group} meanwhile"),
+        MembersResult::Busy => format!("{group} is already {}", change.unwrap_or("changing its members")),
+        MembersResult::TooMany => format!("{group} would have more than {REPLICAS_LIMIT} voters or read-only members"),
+        MembersResult::Even => {
+            format!("{group} would have an even number of voters, which survives no more failures than one voter less")
+        }
+        MembersResult::NoState => format!("{group} would have too few full replicas, or too many witnesses"),
+        MembersResult::NoQuorum => format!("{group} would stop: too few of its remaining voters are up"),
+        MembersResult::Ordered | MembersResult::AlreadyMember | MembersResult::NotMember | MembersResult::Invalid => {
+            format!("{group} has refused the change: {result:?}")
+        }
+    }
+}
+
+pub(super) fn decide(goal: &MembersGoal, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+    cx.require_open(goal.group)?;
+    let answer = cx.ask_leader(goal.group, OperatorCall::LeaderStatus(NoArguments {}))?;
+    let OperatorAnswer::LeaderStatus(LeaderStatus { members: Some(members), followers, .. }) = answer else {
+        return Err(no_leader(goal.group));
+    };
+    let (step, version) = (Change { goal, members, followers }, u64::from(members.last.0));
+    match stage {
+        Stage::Sending(order) if version == order.version => step.send(*order, cx),
+        Stage::Sending(order) if version > order.version => {
+            Ok(Progress::To(if goal.is_ordered(members) { Stage::Running(*order) } else { Stage::PLANNED }))
+        }
+        Stage::Running(order) if version > order.version => step.watch(*order, cx),
+        Stage::Cancelling((order, skip)) if version > order.version => step.cancel(skip, cx),
+        Stage::Planned(_) => step.plan(cx),
+        // The report is a deposed leader's.
+        _ => Err(no_leader(goal.group)),
+    }
+}
+
+/// A goal, and the report of its group's leader.
+struct Change<'a> {
+    goal: &'a MembersGoal,
+    members: &'a Members,
+    followers: &'a [FollowerStatus],
+}
+
+impl Change<'_> {
+    /// The number of entries that a replica lacks, if the leader hears it.
+    fn lag(&self, node: NodeId) -> Option<u64> {
+        self.followers.iter().find(|it| it.node == node && it.is_heard).map(|it| it.lag)
+    }
+
+    fn refused(&self, refusal: GoalRefusal) -> Progress {
+        let text = members_refusal(self.goal.group, refusal, self.members.in_progress().as_deref());
+        match refusal {
+            GoalRefusal::Members(MembersResult::Busy | MembersResult::Outdated) => Progress::Wait(text),
+            GoalRefusal::Members(MembersResult::NoQuorum) => Progress::Silence(text),
+            _ => Progress::refused(text),
+        }
+    }
+
+    /// A new member that was removed from the cluster, and so will never be ready.
+    fn removed(&self, cx: &Context<'_>) -> Option<String> {
+        let mut new = self.goal.roles.iter().filter(|(_, role)| role.is_some());
+        let (node, _) = new.find(|(node, _)| cx.around.map.node(*node).is_some_and(|fact| fact.is_removed))?;
+        Some(format!("{node} was removed from the cluster, so it cannot join {}", self.goal.group))
+    }
+
+    fn plan(&self, cx: &Context<'_>) -> Decision {
+        if let Some(text) = self.removed(cx) {
+            return Ok(Progress::refused(text));
+        }
+        let is_up = |node| self.members.voter(node).is_none() || self.lag(node).is_some();
+        let order = Order { verb: Verb::Start, group: self.goal.group, version: self.members.last.0.into() };
+        Ok(match self.goal.order(self.members, is_up) {
+            Ok(Some(_)) => Progress::To(Stage::Sending(order)),
+            // These members have the order already.
+            Ok(None) => Progress::To(Stage::Running(Order { version: order.version.saturating_sub(1), ..order })),
+            Err(refusal) => self.refused(refusal),
+        })
+    }
+
+    /// The members are those of the order, so this is the call that every placer sends for it.
+    fn send(&self, order: Order, cx: &mut Context<'_>) -> Decision {
+        let Ok(Some(call)) = self.goal.order(self.members, |_| true) else { return Ok(Progress::To(Stage::PLANNED)) };
+        let OperatorAnswer::ChangeMembers(done) = cx.ask_leader(order.group, OperatorCall::ChangeMembers(call))? else {
+            return Err(no_leader(order.group));
+        };
+        Ok(match (done.result, self.refused(GoalRefusal::Members(done.result))) {
+            (MembersResult::Ordered, _) => Progress::To(Stage::Running(order)),
+            // An earlier copy of the order may be the cause. The next report tells.
+            (MembersResult::Outdated | MembersResult::Busy, waiting) | (_, waiting @ Progress::To(_)) => waiting,
+            (_, waiting) => cx.retry(waiting),
+        })
+    }
+
+    fn watch(&self, order: Order, cx: &mut Context<'_>) -> Decision {
+        let (group, members) = (self.goal.group, self.members);
+        if !self.goal.is_ordered(members) {
+            let text = format!("another order has cancelled the change of {group}");
+            return Ok(Progress::To(Stage::Skipped(Skip::new(SkipCause::Cancelled, text))));
+        }
+        if let Some(text) = self.removed(cx) {
+            return Ok(Progress::To(Stage::Cancelling((order, Skip::new(SkipCause::Refused, text)))));
+        }
+        let mut parts = Vec::from_iter(members.in_progress().filter(|_| self.goal.open(members).next().is_some()));
+        // Once the voters are exchanged, only silent voters delay the end.
+        let is_stuck = members.change.is_empty()
+            || judge_members(&self.goal.result(members), true, |node| self.lag(node).is_some()).is_err();
+        let mut is_silent = is_stuck && !parts.is_empty();
+        for (node, role) in self.goal.roles.iter().copied() {
+            let state = match role {
+                // A read-only member is one at once, but is of no use before it has the state.
+                Some(MemberRole::ReadOnly) => {
+                    match cx.ask(Some(node), group, OperatorCall::ReplicaStatus(NoArguments {})) {
+                        Report::Answer(OperatorAnswer::ReplicaStatus(status)) if status.read_only => continue,
+                        Report::Answer(_) => Some(format!("{node} is copying the state")),
+                        _ => None,
+                    }
+                }
+                Some(_) if members.voter(node).is_none() => {
+                    self.lag(node).map(|lag| format!("{node} is {lag} entries behind"))
+                }
+                _ => continue,
+            };
+            is_silent |= state.is_none();
+            parts.push(state.unwrap_or_else(|| format!("no response from {node}")));
+        }
+        let text = format!("{group}: {}", parts.join("; "));
+        Ok(match is_silent {
+            _ if parts.is_empty() => Progress::done(),
+            true => Progress::Silence(text),
+            false => Progress::Wait(text),
+        })
+    }
+
+    fn cancel(&self, skip: &Skip, cx: &mut Context<'_>) -> Decision {
+        let (group, members) = (self.goal.group, self.members);
+        if self.goal.is_ordered(members) {
+            if self.goal.open(members).any(|(node, _)| Standing::of(members, node) != Some(Standing::Retired)) {
+                let call = MembersCall { after: members.last, cancel: true, ..MembersCall::default() };
+                cx.ask_leader(group, OperatorCall::ChangeMembers(call))?;
+                return Ok(Progress::Silence(format!("{group} has not cancelled its change yet")));
+            }
+            // It is too late. Only a read-only member may still be missing.
+            let is_read_only = |(_, role): &(NodeId, Option<MemberRole>)| *role == Some(MemberRole::ReadOnly);
+            if skip.cause == SkipCause::Cancelled || !self.goal.roles.iter().any(is_read_only) {
+                return Ok(Progress::done());
+            }
+        }
+        Ok(Progress::To(Stage::Skipped(skip.clone())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{Incarnation, ReplicaId};
+    use crate::model::Member;
+
+    const VOTER: Option<MemberRole> = Some(MemberRole::Voter);
+
+    fn members(count: u16) -> Members {
+        let incarnation = Incarnation::new(1, false);
+        Members::first(
+            (1..=count).map(|n| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation }).collect(),
+        )
+    }
+
+    fn goal(roles: &[(u16, Option<MemberRole>)]) -> MembersGoal {
+        let roles = roles.iter().map(|(node, role)| (NodeId(*node), *role)).collect();
+        MembersGoal { group: GroupId(1), roles, even: false }
+    }
+
+    /// With n3 down.
+    fn order(members: &Members, roles: &[(u16, Option<MemberRole>)]) -> Result<Option<MembersCall>, String> {
+        let explain = |refusal| members_refusal(GroupId(1), refusal, members.in_progress().as_deref());
+        goal(roles).order(members, |node| node != NodeId(3)).map_err(explain)
+    }
+
+    #[test]
+    fn g37_a_replacement_is_one_order_and_a_repeated_command_waits_for_it() {
+        let (mut members, roles) = (members(3), [(3, None), (4, VOTER)]);
+        let call = order(&members, &roles).unwrap().unwrap();
+        assert_eq!((call.after, &call.add[..], &call.remove[..]), (ReplicaId(3), &[NodeId(4)][..], &[NodeId(3)][..]));
+        (members.change.add, members.change.remove) = (call.add, call.remove);
+        assert_eq!(order(&members, &roles), Ok(None));
+        assert_eq!(order(&members, &[(3, None), (5, VOTER)]), Err("g1 is already adding n4, removing n3".to_owned()));
+        members = members.admit(NodeId(4), Incarnation::new(2, false)).retire(NodeId(3));
+        assert_eq!((order(&members, &roles), goal(&roles).open(&members).count()), (Ok(None), 1));
+        members.retired.clear();
+        assert_eq!(goal(&roles).open(&members).count(), 0);
+    }
+
+    #[test]
+    fn members_that_cannot_work_are_refused() {
+        let witness = Some(MemberRole::Witness);
+        let many: Vec<_> = (4..10).map(|node| (node, VOTER)).collect();
+        let cases: [(&[_], _); 6] = [
+            (&[(4, VOTER)], "even number"),
+            (&many, "more than 7"),
+            (&[(1, None), (2, None), (3, None)], "too few full replicas"),
+            (&[(2, None), (3, None), (4, witness), (5, witness)], "too few full replicas"),
+            (&[(1, None), (2, None)], "would stop"),
+            (&[(1, witness)], "already has the role voter"),
+        ];
+        for (roles, part) in cases {
+            let said = order(&members(3), roles).unwrap_err();
+            assert!(said.contains(part), "{roles:?}: {said}");
+        }
+    }
+
+    #[test]
+    fn a_group_of_two_stays_one_without_permission() {
+        for roles in [&[(2, None), (4, VOTER)][..], &[(4, Some(MemberRole::ReadOnly))]] {
+            assert!(order(&members(2), roles).unwrap().unwrap().even);
+        }
+    }
+}

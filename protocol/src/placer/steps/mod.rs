@@ -1,0 +1,212 @@
+//! [`next_steps`]: decides what an event does next. Each kind of goal has its own file.
+
+mod groups;
+mod members;
+mod moves;
+
+use std::collections::BTreeMap;
+
+pub use members::{GoalRefusal, judge_members, members_refusal};
+pub use moves::cancel_reason;
+
+use super::reports::{Ask, Report, Reports};
+use crate::ids::{GroupId, NodeId};
+use crate::message::moves::MOVES_LIMIT;
+use crate::message::operator::{MoveStatus, OperatorAnswer, OperatorCall};
+use crate::message::placer::StepWait;
+use crate::placement::cluster::{ClusterMap, GroupStage};
+use crate::placement::event::{Event, EventState, Figures, Goal, Skip, SkipCause, Stage};
+use crate::placement::map::ShardMap;
+use crate::time::Span;
+
+/// The rules for zones and disks. Gets an event, a goal, and whether its step is running already; returns why the step must not
+/// begin, or must be cancelled.
+pub type Veto<'a> = &'a dyn Fn(&Event, &Goal, bool) -> Option<String>;
+
+/// The cluster, as the placer knows it. All of it may lag.
+#[derive(Clone, Copy)]
+pub struct Surroundings<'a> {
+    /// The nodes and groups.
+    pub map: &'a ClusterMap,
+    /// The owners of all shards.
+    pub shards: &'a ShardMap,
+    /// How long a step waits for a silent node or group before it is given up.
+    pub dead_after: Span,
+    /// See [`Veto`].
+    pub veto: Veto<'a>,
+}
+
+/// The decisions of [`next_steps`].
+#[derive(Clone, Debug, Default)]
+pub struct Next {
+    /// The stages to log, with the indexes of their steps.
+    pub stages: Vec<(u32, Stage)>,
+    /// The requests to send, and to repeat. Every order among them belongs to a stage that is logged already.
+    pub asks: Vec<Ask>,
+    /// What the other open steps wait for.
+    pub waits: Vec<StepWait>,
+    /// The steps that wait for a silent node or group.
+    pub silent: Vec<u32>,
+}
+
+/// What one step does next.
+enum Progress {
+    /// It enters this stage.
+    To(Stage),
+    /// It waits for something that is at work, or for an operator.
+    Wait(String),
+    /// It waits for a node or group that does not respond.
+    Silence(String),
+}
+
+impl Progress {
+    fn done() -> Progress {
+        Progress::To(Stage::Done(Figures::default()))
+    }
+
+    fn refused(text: impl Into<String>) -> Progress {
+        Progress::To(Stage::Skipped(Skip::new(SkipCause::Refused, text)))
+    }
+}
+
+/// `Err` leaves a step's function early; both cases mean the same.
+type Decision = Result<Progress, Progress>;
+
+/// Everything that the decision on one step uses.
+struct Context<'a> {
+    event: &'a Event,
+    around: Surroundings<'a>,
+    reports: &'a Reports,
+    asks: &'a mut Vec<Ask>,
+    /// The source's report, if the step is a move in progress.
+    status: Option<MoveStatus>,
+}
+
+impl<'a> Context<'a> {
+    /// Has a request sent, and returns what has become of it so far.
+    fn ask(&mut self, node: Option<NodeId>, group: GroupId, call: OperatorCall) -> &'a Report {
+        let ask = Ask { node, group, call };
+        let report = self.reports.get(&ask);
+        if !self.asks.contains(&ask) {
+            self.asks.push(ask);
+        }
+        report
+    }
+
+    /// The response of a group's leader.
+    fn ask_leader(&mut self, group: GroupId, call: OperatorCall) -> Result<&'a OperatorAnswer, Progress> {
+        match self.ask(None, group, call) {
+            Report::Answer(answer) => Ok(answer),
+            Report::Rejected => Err(Progress::refused(format!("{group} has rejected the order; a node may be full"))),
+            Report::Pending => Err(Progress::Silence(format!("waiting for {group}"))),
+            Report::Silent => Err(no_leader(group)),
+        }
+    }
+
+    fn is_closed(&self, group: GroupId) -> bool {
+        self.around.map.group(group).is_some_and(|fact| fact.stage == GroupStage::Closed)
+    }
+
+    /// Refuses the step if a group was removed.
+    fn require_open(&self, group: GroupId) -> Result<(), Progress> {
+        if self.is_closed(group) { Err(Progress::refused(format!("{group} was removed"))) } else { Ok(()) }
+    }
+
+    fn is_running(&self) -> bool {
+        self.event.state == EventState::Running
+    }
+
+    /// A group has refused an order for now. It is repeated, unless the event shall start nothing.
+    fn retry(&self, waiting: Progress) -> Progress {
+        if self.is_running() { waiting } else { Progress::To(Stage::PLANNED) }
+    }
+}
+
+fn no_leader(group: GroupId) -> Progress {
+    Progress::Silence(format!("{group} has no leader"))
+}
+
+/// Decides the next stages of an event's steps, and the requests that they need.
+///
+/// Steps begin in order. Consecutive moves run together, in waves of [`MOVES_LIMIT`] from each group, which share a pass
+/// over its history. Any other step runs alone: for example, a drain copies one group at a time.
+///
+/// Every open step either advances or says what it waits for, and none waits for a silent node longer than `dead_after` at each
+/// stage (hazard P16).
+pub fn next_steps(event: &Event, around: Surroundings<'_>, reports: &Reports) -> Next {
+    let mut next = Next::default();
+    // For each source: the number of its moves so far, and the wave of the first open one.
+    let mut sources: BTreeMap<GroupId, (usize, Option<usize>)> = BTreeMap::new();
+    let (mut is_first, mut are_moves) = (true, true);
+    for (index, (goal, step)) in (0..).zip(event.goals()) {
+        let (count, current) = sources.entry(goal.groups()[0]).or_default();
+        let wave = *count / MOVES_LIMIT;
+        *count += usize::from(goal.is_move());
+        if step.stage.has_ended() {
+            continue;
+        }
+        are_moves &= goal.is_move();
+        let is_in_wave = *current.get_or_insert(wave) == wave;
+        let has_turn = std::mem::take(&mut is_first) || are_moves && is_in_wave;
+        if step.stage == Stage::PLANNED && !(has_turn && event.state == EventState::Running) {
+            continue;
+        }
+        let asked = next.asks.len();
+        let mut cx = Context { event, around, reports, asks: &mut next.asks, status: None };
+        let (progress, status) = (decide(goal, &step.stage, &mut cx).unwrap_or_else(|early| early), cx.status);
+        let is_overdue = reports.silences.get(&index).is_some_and(|silence| *silence >= around.dead_after);
+        match progress {
+            Progress::To(stage) => {
+                // The same order may be needed again later, and must then get a new answer.
+                next.asks.truncate(asked);
+                next.stages.push((index, stage));
+            }
+            Progress::Silence(text) if is_overdue => next.stages.push((index, give_up(&step.stage, text))),
+            Progress::Silence(text) => {
+                next.silent.push(index);
+                next.waits.push(StepWait { step: index, text, status });
+            }
+            Progress::Wait(text) => next.waits.push(StepWait { step: index, text, status }),
+        }
+    }
+    next
+}
+
+fn decide(goal: &Goal, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+    match stage {
+        Stage::Planned(_) => {
+            if let Some(text) = (cx.around.veto)(cx.event, goal, false) {
+                return Ok(Progress::refused(text));
+            }
+        }
+        // An order that is being sent is settled first. Otherwise it might take effect after its cancellation.
+        Stage::Running(order) => {
+            let skip = match cx.event.state {
+                EventState::Cancelling => Some(Skip::new(SkipCause::Cancelled, "cancelled by an operator")),
+                _ => (cx.around.veto)(cx.event, goal, true).map(|text| Skip::new(SkipCause::Refused, text)),
+            };
+            if let Some(skip) = skip {
+                return Ok(Progress::To(Stage::Cancelling((*order, skip))));
+            }
+        }
+        _ => {}
+    }
+    match goal {
+        Goal::Move(goal) => moves::decide(*goal, stage, cx),
+        Goal::Members(goal) => members::decide(goal, stage, cx),
+        Goal::Found(fact) => groups::found(fact, stage, cx),
+        Goal::Close(group) => groups::close(*group, stage, cx),
+        Goal::Abandon(group) => groups::abandon(*group, stage, cx),
+        Goal::Leader((group, node)) => groups::transfer(*group, *node, stage, cx),
+    }
+}
+
+/// The stage after a step has waited too long for a silent node or group.
+fn give_up(stage: &Stage, text: String) -> Stage {
+    let skip = |more| Skip::new(SkipCause::Silent, format!("gave up: {text}{more}"));
+    match stage {
+        Stage::Running(order) => Stage::Cancelling((*order, skip(""))),
+        Stage::Planned(_) => Stage::Skipped(skip("")),
+        _ => Stage::Skipped(skip("; the order may still take effect")),
+    }
+}

@@ -1,0 +1,418 @@
+//! Runs a placer against a model of two groups: g1 on n1 to n3, led by n2, and g2 on n4. The simulator runs it against real ones.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::ids::{Ballot, GroupId, Incarnation, NodeId, ReplicaId, ShardId, Term};
+use crate::message::local::Serve;
+use crate::message::members::{CloseDone, CloseResult, ClusterDone, FollowerStatus, MembersDone, MembersResult};
+use crate::message::moves::{CancelReason, MOVES_LIMIT, MoveAction, MoveOrder, OrderResult};
+use crate::message::operator::{LeaderPhase, LeaderStatus, MoveDone, MovePhase, MoveStatus, MovesPage};
+use crate::message::placer::{CatalogCall, EventsCall};
+use crate::model::{Member, MemberChange, MemberRole, Members};
+use crate::placement::cluster::GroupFact;
+use crate::placement::event::{EventKind, EventRequest, EventState, Goal, MembersGoal, MoveGoal};
+use crate::placement::layout::Layout;
+use crate::placement::map::Ownership;
+use crate::placement::policy::Setting;
+use crate::role::Effect;
+use crate::time::LogTime;
+
+const ME: Address = Address { node: NodeId(1), group: GroupId(0), role: RoleKind::Placer };
+const G1: GroupId = GroupId(1);
+const G2: GroupId = GroupId(2);
+const DEAD_AFTER: u64 = 5_000;
+
+struct World {
+    now: Time,
+    placer: Placer,
+    catalog: Catalog,
+    /// Proposals that are not applied yet, while the log is stalled.
+    stalled: Option<Vec<Command>>,
+    map: ClusterMap,
+    shards: ShardMap,
+    /// The moves out of g1.
+    moves: Vec<MoveStatus>,
+    members: BTreeMap<GroupId, Members>,
+    down: BTreeSet<NodeId>,
+    orders: Vec<OperatorCall>,
+    answer: Option<Response>,
+}
+
+fn nodes(ids: &[u16]) -> Vec<NodeId> {
+    ids.iter().copied().map(NodeId).collect()
+}
+
+fn shard(shard: u16) -> Goal {
+    Goal::Move(MoveGoal { shard: ShardId(shard), from: G1, to: G2 })
+}
+
+fn replace(group: GroupId, old: u16, new: u16) -> Goal {
+    let roles = vec![(NodeId(old), None), (NodeId(new), Some(MemberRole::Voter))];
+    Goal::Members(MembersGoal { group, roles, even: false })
+}
+
+impl World {
+    fn new() -> World {
+        let groups = [(G1, nodes(&[1, 2, 3])), (G2, nodes(&[4]))];
+        let member =
+            |node: &NodeId| Member { replica: ReplicaId(node.0.into()), node: *node, incarnation: Incarnation(1) };
+        let members = groups.iter().map(|(group, nodes)| (*group, Members::first(nodes.iter().map(member).collect())));
+        let facts = groups.clone().map(|(group, nodes)| GroupFact::founding(group, nodes, Vec::new()));
+        let map = ClusterMap::founding((1..=6).map(|node| (NodeId(node), format!("host:{node}"))), facts);
+        let shards = ShardMap::new(Layout::hash(100), vec![G1; 100]);
+        let mut world = World {
+            now: Time(0),
+            placer: Placer::new(ME, Arc::default(), shards.clone(), 0),
+            catalog: Catalog::default(),
+            stalled: None,
+            members: members.collect(),
+            map,
+            shards,
+            moves: Vec::new(),
+            down: BTreeSet::new(),
+            orders: Vec::new(),
+            answer: None,
+        };
+        world.fail_over();
+        world.order(CatalogOrder::Set(vec![(Setting::DeadAfter, DEAD_AFTER * 1000)]));
+        world
+    }
+
+    /// A new placer begins to serve.
+    fn fail_over(&mut self) {
+        let founding = ShardMap::new(Layout::hash(100), vec![G1; 100]);
+        self.placer = Placer::new(ME, Arc::new(self.map.clone()), founding.clone(), self.now.0);
+        let serve = Serve {
+            ballot: Ballot::default(),
+            time: LogTime(0),
+            date: Date(0),
+            counter: 0,
+            map: founding,
+            coordinated: Vec::new(),
+            in_doubt: Vec::new(),
+            bundles: Vec::new(),
+            bundle_ends: Vec::new(),
+            departures: Vec::new(),
+        };
+        self.apply(Vec::new());
+        self.step(Input::Message { from: ME, message: Message::Local(LocalMessage::Serve(serve)) });
+    }
+
+    fn apply(&mut self, commands: Vec<Command>) {
+        let (date, mut results) = (Date(self.now.0 + 1), Vec::new());
+        for command in commands {
+            let Command::Catalog(numbered) = command else { panic!("{command:?}") };
+            results.push((numbered.0, self.catalog.apply(numbered.1, date)));
+        }
+        let applied = CatalogApplied { catalog: Arc::new(self.catalog.clone()), date, results };
+        self.step(Input::Message { from: ME, message: Message::Local(LocalMessage::Catalog(applied)) });
+    }
+
+    fn step(&mut self, input: Input) {
+        let (mut effects, mut answers, mut proposals) = (Effects::new(ME), Vec::new(), Vec::new());
+        self.placer.step(self.now, input, &mut effects);
+        self.placer.step(self.now, Input::Turn, &mut effects);
+        while let Some(effect) = effects.pop() {
+            match effect {
+                Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => {
+                    proposals.extend(commands)
+                }
+                Effect::Send { to, message: Message::Txn(TxnMessage::Call(call)) } if !self.down.contains(&to.node) => {
+                    let answer =
+                        PlacerAnswer { group: to.group, number: call.number, response: self.respond(to, call.call) };
+                    answers.push(Input::Message { from: to, message: Message::Txn(TxnMessage::Answer(answer.into())) });
+                }
+                Effect::Reply { response, .. } => self.answer = Some(response),
+                _ => {}
+            }
+        }
+        answers.into_iter().for_each(|answer| self.step(answer));
+        match &mut self.stalled {
+            Some(stalled) => stalled.extend(proposals),
+            None if proposals.is_empty() => {}
+            None => self.apply(proposals),
+        }
+    }
+
+    fn respond(&mut self, Address { node, group, .. }: Address, call: OperatorCall) -> Response {
+        if group == G1 && node != NodeId(2) {
+            return Response::Refused(Refused { why: Why::NotLeader, leader: Some(NodeId(2)), after: Span(0) });
+        }
+        self.orders.extend(call.is_change().then(|| call.clone()));
+        Response::Operator(match call {
+            OperatorCall::Moves(_) => {
+                let moves = if group == G1 { self.moves.clone() } else { Vec::new() };
+                OperatorAnswer::Moves(MovesPage { moves, owners: self.shards.moved(), accounts: Vec::new() })
+            }
+            OperatorCall::Move(call) => OperatorAnswer::Move(MoveDone { result: self.move_order(call.order) }),
+            OperatorCall::LeaderStatus(_) => OperatorAnswer::LeaderStatus(self.status(group)),
+            OperatorCall::ChangeMembers(call) => {
+                let members = self.members.get_mut(&group).unwrap();
+                let result = if call.after == members.last { MembersResult::Ordered } else { MembersResult::Outdated };
+                if result == MembersResult::Ordered {
+                    let change = MemberChange { add: call.add, add_witnesses: Vec::new(), remove: call.remove };
+                    *members = Members { change, ..members.next() };
+                }
+                OperatorAnswer::ChangeMembers(MembersDone { result, members: members.clone().into() })
+            }
+            OperatorCall::ChangeCluster(call) => {
+                OperatorAnswer::ChangeCluster(ClusterDone { result: self.map.order(call.order) })
+            }
+            OperatorCall::Close(_) => OperatorAnswer::Close(CloseDone { result: CloseResult::HasShards }),
+            other => panic!("{other:?}"),
+        })
+    }
+
+    fn status(&self, group: GroupId) -> LeaderStatus {
+        let follower = |node| FollowerStatus { node, is_heard: !self.down.contains(&node), votes: true, lag: 7 };
+        let members = self.members.get(&group);
+        LeaderStatus {
+            phase: LeaderPhase::Serving,
+            ballot: Ballot::default(),
+            leader: None,
+            no_quorum: false,
+            waiting: 0,
+            in_flight: 0,
+            elections: 0,
+            clocks: None,
+            differ: Vec::new(),
+            members: members.cloned().map(Box::new),
+            followers: members.into_iter().flat_map(Members::nodes).map(follower).collect(),
+            forked: Vec::new(),
+            old_copies: Vec::new(),
+        }
+    }
+
+    fn move_order(&mut self, MoveOrder { shard, term, action }: MoveOrder) -> OrderResult {
+        if self.shards.ownership(shard).is_none_or(|it| (it.term, it.owner) != (term, G1)) {
+            return OrderResult::Outdated;
+        }
+        let open = self.moves.iter_mut().find(|it| it.shard == shard && it.phase != MovePhase::Cancelled);
+        match (action, open) {
+            (MoveAction::Start(to), Some(open)) if open.target != to.target => return OrderResult::OtherTarget,
+            (MoveAction::Start(_), Some(open)) => open.phase = MovePhase::Copying,
+            (MoveAction::Pause(_), Some(open)) => open.phase = MovePhase::Paused,
+            (MoveAction::Cancel(_), Some(open)) => {
+                (open.phase, open.cancelled) = (MovePhase::Cancelled, Some(CancelReason::Ordered))
+            }
+            (MoveAction::Start(to), None) => {
+                self.moves.retain(|it| it.shard != shard);
+                self.moves.push(MoveStatus {
+                    shard,
+                    term,
+                    target: to.target,
+                    phase: MovePhase::Copying,
+                    bytes: 5,
+                    bytes_per_second: 0,
+                    rounds: 0,
+                    rows_left: 0,
+                    attempts: 0,
+                    pause: 0,
+                    waits_for: None,
+                    cancelled: None,
+                });
+            }
+            (_, None) => return OrderResult::NotMoving,
+        }
+        OrderResult::Accepted
+    }
+
+    fn complete_moves(&mut self) {
+        for status in self.moves.iter_mut().filter(|status| status.phase == MovePhase::Copying) {
+            status.phase = MovePhase::Done;
+            let before = self.shards.ownership(status.shard).unwrap();
+            self.shards.learn([Ownership { term: Term(before.term.0 + 1), owner: status.target, ..before }]);
+        }
+        self.run(500);
+    }
+
+    fn run(&mut self, millis: u64) {
+        let end = self.now + Span::from_millis(millis);
+        while let Some(deadline) = self.placer.deadline().filter(|deadline| *deadline <= end) {
+            self.now = deadline.max(self.now + Span(1));
+            self.step(Input::Timer);
+        }
+        self.now = self.now.max(end);
+    }
+
+    fn call(&mut self, call: OperatorCall) -> Option<Response> {
+        let request = Request { group: ME.group, call: Call::Operator(call) };
+        self.step(Input::Request { origin: Origin::default(), request, by: Grant::UNRESTRICTED });
+        self.answer.take()
+    }
+
+    fn order(&mut self, order: CatalogOrder) {
+        self.call(OperatorCall::Catalog(CatalogCall { order }));
+        self.run(600);
+    }
+
+    fn submit(&mut self, kind: EventKind, goals: Vec<Goal>) {
+        self.order(CatalogOrder::Submit(
+            EventRequest::new(self.now.0.into(), kind, format!("{goals:?}"), goals).into(),
+        ));
+    }
+
+    /// The state and the detail of an event.
+    fn event(&mut self, number: u64) -> (EventState, String) {
+        let Some(Response::Operator(OperatorAnswer::Events(page))) =
+            self.call(OperatorCall::Events(EventsCall { ended: 9 }))
+        else {
+            panic!("the placer serves");
+        };
+        page.events.into_iter().find(|it| it.number == number).map(|it| (it.state, it.detail)).unwrap()
+    }
+
+    #[track_caller]
+    fn expect(&mut self, number: u64, state: EventState, detail: &str) {
+        assert_eq!(self.event(number), (state, detail.to_owned()));
+    }
+
+    fn phases(&self) -> Vec<MovePhase> {
+        self.moves.iter().map(|status| status.phase).collect()
+    }
+}
+
+#[test]
+fn a_step_is_logged_before_it_is_ordered_and_the_next_placer_continues_it() {
+    let mut world = World::new();
+    world.down.insert(NodeId(2));
+    world.submit(EventKind::Move, vec![shard(0)]);
+    (world.stalled, world.down) = (Some(Vec::new()), BTreeSet::new());
+    world.run(3_000);
+    let proposals = world.stalled.take().unwrap();
+    assert_eq!((proposals.len(), world.orders.len()), (1, 0));
+
+    world.stalled = Some(Vec::new());
+    world.apply(proposals);
+    world.run(100);
+    assert_eq!(world.phases(), [MovePhase::Copying]);
+    // The placer is lost before it has logged that the order was accepted, and the move ends without one.
+    world.complete_moves();
+    (world.stalled, world.moves) = (None, Vec::new());
+    world.fail_over();
+    world.run(1_000);
+    world.expect(1, EventState::Done, "");
+    assert_eq!((world.catalog.event(1).unwrap().configuration, world.moves.len()), (2, 0));
+    assert_eq!(world.catalog.configurations.newest().owners[0].owner, G2);
+}
+
+#[test]
+fn moves_out_of_a_group_run_in_waves() {
+    let mut world = World::new();
+    world.submit(EventKind::Move, (0..MOVES_LIMIT as u16 + 2).map(shard).collect());
+    assert_eq!(world.moves.len(), MOVES_LIMIT);
+    world.moves[0].phase = MovePhase::Draining;
+    world.complete_moves();
+    assert_eq!(world.moves.len(), MOVES_LIMIT);
+    world.moves[0].phase = MovePhase::Copying;
+    (0..2).for_each(|_| world.complete_moves());
+    world.expect(1, EventState::Done, "");
+}
+
+#[test]
+fn a_repair_pauses_moves_and_they_resume_after_it() {
+    let mut world = World::new();
+    world.submit(EventKind::Move, vec![shard(0), shard(1)]);
+    world.moves[1].phase = MovePhase::Paused;
+    world.submit(EventKind::Replace, vec![replace(G1, 3, 5)]);
+    world.expect(1, EventState::Waiting, "waits for event 2");
+    world.expect(2, EventState::Running, "g1: adding n5, removing n3; n5 is 7 entries behind");
+    assert_eq!(world.phases(), [MovePhase::Paused; 2]);
+
+    let members = world.members[&G1].admit(NodeId(5), Incarnation(2)).retire(NodeId(3));
+    world.members.insert(G1, Members { retired: Vec::new(), ..members });
+    world.run(1_000);
+    world.expect(2, EventState::Done, "");
+    assert_eq!(world.phases(), [MovePhase::Copying, MovePhase::Paused], "an operator has paused the second");
+    world.order(CatalogOrder::Resume(1));
+    assert_eq!(world.phases(), [MovePhase::Copying; 2]);
+    world.order(CatalogOrder::Pause(1));
+    world.order(CatalogOrder::Cancel(1));
+    assert_eq!((world.phases(), world.event(1).0), (vec![MovePhase::Cancelled; 2], EventState::Cancelled));
+}
+
+#[test]
+fn other_moves_are_left_alone() {
+    let mut world = World::new();
+    world.submit(EventKind::Move, vec![shard(0)]);
+    world.moves[0].target = GroupId(3);
+    world.order(CatalogOrder::Cancel(1));
+    world.submit(EventKind::Move, vec![shard(0)]);
+    world.expect(2, EventState::Failed, "s0 is already moving to g3");
+    assert_eq!((world.phases(), world.orders.len()), (vec![MovePhase::Copying], 1));
+}
+
+#[test]
+fn a_move_that_was_cancelled_elsewhere_is_not_started_again() {
+    let mut world = World::new();
+    world.submit(EventKind::ScaleDown, vec![shard(0), Goal::Close(G1)]);
+    // A new leader of the source knows nothing of it.
+    world.moves.clear();
+    world.run(1_000);
+    world.expect(1, EventState::Failed, "the move of s0 to g2 was cancelled; it stays in g1");
+    assert_eq!(world.moves, []);
+}
+
+#[test]
+fn a_step_whose_target_dies_is_cancelled_and_a_new_or_stalled_placer_counts_afresh() {
+    let mut world = World::new();
+    world.submit(EventKind::Move, vec![shard(0)]);
+    (world.moves[0].phase, world.moves[0].waits_for) = (MovePhase::Waiting, Some(G2));
+    world.run(DEAD_AFTER - 1_000);
+    world.fail_over();
+    world.run(DEAD_AFTER - 2_000);
+    world.now = world.now + Span::from_millis(10 * DEAD_AFTER);
+    world.run(100);
+    world.expect(1, EventState::Running, "no response from g2, the target of s0");
+    world.run(2_000);
+    world.expect(1, EventState::Failed, "gave up: no response from g2, the target of s0");
+    assert_eq!(world.phases(), [MovePhase::Cancelled]);
+}
+
+#[test]
+fn p16_a_drain_names_what_it_waits_for_and_what_it_has_skipped() {
+    let mut world = World::new();
+    world.down.extend(nodes(&[4, 5]));
+    world.submit(EventKind::Drain, vec![replace(G2, 4, 6), replace(G1, 3, 5)]);
+    world.expect(1, EventState::Running, "g2 has no leader");
+    world.run(DEAD_AFTER + 1_000);
+    world.expect(1, EventState::Running, "gave up: g2 has no leader; g1: adding n5, removing n3; no response from n5");
+    world.run(DEAD_AFTER);
+    world.expect(1, EventState::Failed, "gave up: g2 has no leader");
+    let last = world.catalog.event(1).unwrap().steps[1].stage.skip().unwrap();
+    assert!(last.text.ends_with("no response from n5") && world.members[&G1].is_settled(), "{last:?}");
+
+    world.down.clear();
+    world.submit(EventKind::ScaleDown, vec![Goal::Close(G1)]);
+    world.expect(2, EventState::Failed, "g1 has got s0 meanwhile; repeat the command to move it away");
+}
+
+#[test]
+fn g43_a_group_is_founded_only_when_a_majority_has_reserved_its_id() {
+    let mut world = World::new();
+    let found = |node| Goal::Found(GroupFact::founding(GroupId(3), nodes(&[node]), Vec::new()).into());
+    world.down.extend(nodes(&[1, 2, 3]));
+    world.submit(EventKind::ScaleUp, vec![found(5)]);
+    world.expect(1, EventState::Running, "only 3 of 6 nodes have agreed to create g3");
+    assert_eq!(world.map.open_groups().count(), 2);
+    world.down.remove(&NodeId(1));
+    world.run(1_000);
+    world.step(Input::Map(Arc::new(world.map.clone())));
+    world.run(1_000);
+    world.expect(1, EventState::Done, "");
+    world.submit(EventKind::ScaleUp, vec![found(6)]);
+    world.expect(2, EventState::Failed, "another order has reserved g3 for other nodes; choose another id");
+}
+
+#[test]
+fn a_deposed_placer_refuses_operators_and_sends_nothing() {
+    let mut world = World::new();
+    world.submit(EventKind::Move, vec![shard(0)]);
+    world.stalled = Some(Vec::new());
+    assert_eq!(world.call(OperatorCall::Catalog(CatalogCall { order: CatalogOrder::Pause(1) })), None);
+    let follow = Follow { leader: Some(NodeId(3)), no_quorum: false };
+    world.step(Input::Message { from: ME, message: Message::Local(LocalMessage::Follow(follow)) });
+    let refusal = Response::Refused(Refused { why: Why::NotLeader, leader: follow.leader, after: Span(0) });
+    assert_eq!((world.answer.take(), world.placer.deadline()), (Some(refusal), None));
+}

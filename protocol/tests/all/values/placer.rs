@@ -1,0 +1,162 @@
+//! Events, configurations, and the calls of the placer.
+
+use std::sync::Arc;
+
+use drachma_protocol::message::TxnMessage;
+use drachma_protocol::message::client::{Response, Why};
+use drachma_protocol::message::command::Command;
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::placer::{
+    CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, PlacementCall, PlacementPage,
+    PlacerAnswer, PlacerCall, StepWait,
+};
+use drachma_protocol::model::MemberRole;
+use drachma_protocol::placement::catalog::{Advance, CatalogCommand, CatalogOrder, CatalogResult, Mark};
+use drachma_protocol::placement::cluster::GroupFact;
+use drachma_protocol::placement::configuration::Configuration;
+use drachma_protocol::placement::event::{
+    Author, Event, EventKind, EventRequest, EventState, Figures, Goal, MembersGoal, MoveGoal, Order, Pace, Skip,
+    SkipCause, Stage, Step, Verb,
+};
+use drachma_protocol::placement::policy::{Policy, Setting};
+use drachma_protocol::wire::codec::Nothing;
+
+use super::*;
+
+fn fact() -> impl Strategy<Value = GroupFact> {
+    (group_id(), vec(node(), 0..3)).prop_map(|(group, nodes)| GroupFact::founding(group, nodes, Vec::new()))
+}
+
+fn request() -> BoxedStrategy<EventRequest> {
+    let roles = vec((node(), option::of(one_of(MemberRole::ALL))), 0..3);
+    let goal = prop_oneof![
+        (shard(), group_id(), group_id()).prop_map(|(shard, from, to)| Goal::Move(MoveGoal { shard, from, to })),
+        (group_id(), roles, any::<bool>()).prop_map(|(group, roles, even)| Goal::Members(MembersGoal {
+            group,
+            roles,
+            even
+        })),
+        fact().prop_map(|fact| Goal::Found(fact.into())),
+        group_id().prop_map(Goal::Close),
+        group_id().prop_map(Goal::Abandon),
+        (group_id(), node()).prop_map(Goal::Leader),
+    ];
+    let all = (u128s(), one_of(EventKind::ALL), text(), vec(goal, 0..3), option::of(u64s()));
+    all.prop_map(|(id, kind, subject, goals, rate)| {
+        let pace = Pace { bytes_per_second: rate, longest_pause: rate.map(Span) };
+        EventRequest { pace, ..EventRequest::new(id, kind, subject, goals) }
+    })
+    .boxed()
+}
+
+fn stage() -> BoxedStrategy<Stage> {
+    let order =
+        || (one_of(Verb::ALL), group_id(), u64s()).prop_map(|(verb, group, version)| Order { verb, group, version });
+    let skip = || (one_of(SkipCause::ALL), text()).prop_map(|(cause, text)| Skip { cause, text });
+    prop_oneof![
+        Just(Stage::PLANNED),
+        order().prop_map(Stage::Sending),
+        order().prop_map(Stage::Running),
+        (order(), skip()).prop_map(Stage::Cancelling),
+        u64s().prop_map(|bytes| Stage::Done(Figures { bytes, ..Figures::default() })),
+        skip().prop_map(Stage::Skipped),
+    ]
+    .boxed()
+}
+
+fn order() -> BoxedStrategy<CatalogOrder> {
+    prop_oneof![
+        request().prop_map(|request| CatalogOrder::Submit(request.into())),
+        u64s().prop_map(CatalogOrder::Pause),
+        u64s().prop_map(CatalogOrder::Resume),
+        u64s().prop_map(CatalogOrder::Cancel),
+        vec((one_of(Setting::ALL), u64s()), 0..3).prop_map(CatalogOrder::Set),
+        vec((node(), option::of(one_of(Mark::ALL))), 0..3).prop_map(CatalogOrder::Mark),
+    ]
+    .boxed()
+}
+
+fn configuration() -> impl Strategy<Value = Configuration> {
+    (u64s(), date(), vec(fact(), 0..3)).prop_map(|(number, date, groups)| Configuration {
+        number,
+        date,
+        groups,
+        owners: Vec::new(),
+    })
+}
+
+pub(super) fn command() -> BoxedStrategy<Command> {
+    let command = prop_oneof![
+        order().prop_map(|order| CatalogCommand::Order((order, Author::Placer(Nothing {})))),
+        (u64s(), u64s(), vec((u32s(), stage()), 0..3))
+            .prop_map(|(event, version, stages)| CatalogCommand::Advance(Advance { event, version, stages })),
+        configuration().prop_map(CatalogCommand::Configure),
+    ];
+    (u64s(), command).prop_map(|numbered| Command::Catalog(numbered.into())).boxed()
+}
+
+pub(super) fn message() -> BoxedStrategy<TxnMessage> {
+    let both = (group_id(), u64s(), any::<bool>()).prop_map(|(group, number, is_call)| match is_call {
+        true => TxnMessage::Call(PlacerCall { group, number, call: OperatorCall::Moves(NoArguments {}) }.into()),
+        false => TxnMessage::Answer(PlacerAnswer { group, number, response: Response::refused(Why::NotLeader) }.into()),
+    });
+    both.boxed()
+}
+
+pub(super) fn call() -> BoxedStrategy<OperatorCall> {
+    prop_oneof![
+        order().prop_map(|order| OperatorCall::Catalog(CatalogCall { order })),
+        u32s().prop_map(|ended| OperatorCall::Events(EventsCall { ended })),
+        u64s().prop_map(|number| OperatorCall::Event(EventCall { number })),
+        option::of(u64s()).prop_map(|number| OperatorCall::Placement(PlacementCall { number })),
+    ]
+    .boxed()
+}
+
+prop_compose! {
+    fn event()(request in request(), state in one_of(EventState::ALL), number in u64s(), at in date(), stages in vec(stage(), 0..3)) -> Event {
+        let steps = stages.into_iter().map(|stage| Step { stage, started: at, took: Span(number) }).collect();
+        let (by, waits_for) = (Author::User(None), number.checked_sub(1));
+        Event { number, request, by, state, waits_for, version: number, steps, submitted: at, changed: at, configuration: number }
+    }
+}
+
+pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
+    let result = prop_oneof![
+        u64s().prop_map(CatalogResult::Submitted),
+        one_of(EventState::ALL).prop_map(CatalogResult::TooLate)
+    ];
+    let summary = (event(), u32s(), text()).prop_map(|(event, steps, detail)| {
+        let Event {
+            number, request: EventRequest { kind, subject, reason, .. }, by, state, submitted, changed, ..
+        } = event;
+        EventSummary {
+            number,
+            kind,
+            state,
+            by,
+            subject,
+            reason,
+            steps,
+            done: steps,
+            skipped: 0,
+            detail,
+            submitted,
+            changed,
+        }
+    });
+    let wait = (u32s(), text()).prop_map(|(step, text)| StepWait { step, text, status: None });
+    let marks = vec((node(), one_of(Mark::ALL)), 0..3);
+    prop_oneof![
+        result.prop_map(|result| OperatorAnswer::Catalog(CatalogDone { result })),
+        (vec(summary, 0..2), date()).prop_map(|(events, date)| OperatorAnswer::Events(EventsPage { events, date })),
+        (option::of(event()), vec(wait, 0..2))
+            .prop_map(|(event, waits)| OperatorAnswer::Event(EventPage { event: event.map(Arc::new), waits })),
+        (marks, u64s(), option::of(configuration())).prop_map(|(marks, newest, configuration)| {
+            OperatorAnswer::Placement(
+                PlacementPage { policy: Policy::default(), marks, oldest: 1, newest, configuration }.into(),
+            )
+        }),
+    ]
+    .boxed()
+}
