@@ -11,13 +11,13 @@ use crate::message::members::{
     AcceptLossCall, CloseDone, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
 };
 use crate::message::moves::{AccountOrder, CancelReason, DeparturePhase, MoveOrder, OrderResult, Skip};
+use crate::message::placer::{
+    CatalogCall, CatalogDone, EventCall, EventPage, EventsCall, EventsPage, PlacementCall, PlacementPage,
+};
 use crate::model::{Account, Key, Members, Outcome, Posted, UserName, Value};
 use crate::placement::cluster::ClusterOrder;
 use crate::placement::guests::GuestList;
 use crate::placement::map::{Ownership, ShardMap};
-use crate::message::placer::{
-    CatalogCall, CatalogDone, EventCall, EventPage, EventsCall, EventsPage, PlacementCall, PlacementPage,
-};
 use crate::time::Date;
 use crate::wire::codec::{wire_enum, wire_tags};
 use crate::wire::tolerant::{strict, strict_field, tolerant};

@@ -171,6 +171,7 @@ impl PlacerCall {
         let is_needed = match &self.call {
             LeaderStatus(_) | ReplicaStatus(_) | Moves(_) => true,
             Move(_) | ChangeMembers(_) | Close(_) | LeaderTransfer(_) => true,
+            OperatorCall::MoveAccounts(_) | OperatorCall::AccountOrder(_) => true,
             OperatorCall::ChangeCluster(call) => match &call.order {
                 ClusterOrder::ReserveGroup(fact) | ClusterOrder::FoundGroup(fact) => fact.is_data(),
                 ClusterOrder::AbandonGroup(group) => !map.is_placement(*group),

@@ -211,10 +211,12 @@ impl Catalog {
         let wanted: BTreeSet<Vec<u8>> = request.goals.iter().map(key).collect();
         let alive = || self.open().filter(|event| event.state != EventState::Cancelling);
         let overlaps: Vec<(&Arc<Event>, usize)> = alive().map(|event| (event, shared(event, &wanted))).collect();
-        let is_named = !matches!(request.kind, EventKind::Move | EventKind::Reshard);
+        let is_named = request.kind != EventKind::Move;
         let is_same = |(event, shared): &&(&Arc<Event>, usize)| {
             let has_name = (event.request.kind, &event.request.subject) == (request.kind, &request.subject);
-            *shared == wanted.len() || is_named && has_name && event.first_skip().is_none()
+            // A second event for a plan would find its accounts in the moves of the first.
+            let is_alive = event.first_skip().is_none() || request.kind == EventKind::Reshard;
+            *shared == wanted.len() || is_named && has_name && is_alive
         };
         let same = overlaps.iter().find(is_same).map(|(event, _)| event.number);
         let paced = overlaps.iter().filter(|(_, shared)| *shared > 0).map(|(event, _)| event.number);

@@ -8,7 +8,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::cluster::GroupFact;
+use super::guests::AccountMove;
 use crate::ids::{GroupId, NodeId, ShardId};
+use crate::message::moves::MOVED_ACCOUNTS_LIMIT;
 use crate::model::{MemberRole, REPLICAS_LIMIT, UserName, are_distinct};
 use crate::time::{Date, Span};
 use crate::wire::codec::{Encode, Nothing, wire_enum, wire_struct, wire_tags};
@@ -118,6 +120,18 @@ pub struct MoveGoal {
 }
 wire_struct!(MoveGoal { shard, from, to });
 
+/// Accounts that shall move together. Those that are not in their shards any more are skipped.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct AccountsGoal {
+    /// Their group.
+    pub from: GroupId,
+    /// The target.
+    pub to: GroupId,
+    /// 1 to [`MOVED_ACCOUNTS_LIMIT`] different accounts, with their hosts.
+    pub accounts: Vec<AccountMove>,
+}
+wire_struct!(AccountsGoal { from, to, accounts });
+
 /// The roles that some nodes shall have in a group. Other members stay as they are.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct MembersGoal {
@@ -145,14 +159,16 @@ pub enum Goal {
     Abandon(GroupId),
     /// A group is led by this node.
     Leader((GroupId, NodeId)),
+    /// Some accounts are in a group.
+    Accounts(AccountsGoal),
 }
-wire_enum!(Goal { 1 => Move, 2 => Members, 3 => Found, 4 => Close, 5 => Abandon, 6 => Leader });
+wire_enum!(Goal { 1 => Move, 2 => Members, 3 => Found, 4 => Close, 5 => Abandon, 6 => Leader, 7 => Accounts });
 
 impl Goal {
     /// The groups that the step changes.
     pub fn groups(&self) -> [GroupId; 2] {
         match self {
-            Goal::Move(goal) => [goal.from, goal.to],
+            Goal::Move(MoveGoal { from, to, .. }) | Goal::Accounts(AccountsGoal { from, to, .. }) => [*from, *to],
             Goal::Members(MembersGoal { group, .. })
             | Goal::Close(group)
             | Goal::Abandon(group)
@@ -163,19 +179,23 @@ impl Goal {
 
     /// Whether it is a move. Consecutive moves run together, and can be paused; any other step runs alone.
     pub fn is_move(&self) -> bool {
-        matches!(self, Goal::Move(_))
+        matches!(self, Goal::Move(_) | Goal::Accounts(_))
     }
 
     /// Whether the event's further steps still begin after this one was refused. For example, a drain continues with the
     /// node's other groups, but a group is not closed if a shard could not leave.
     pub(super) fn is_independent(&self) -> bool {
-        matches!(self, Goal::Members(_) | Goal::Leader(_))
+        matches!(self, Goal::Members(_) | Goal::Leader(_) | Goal::Accounts(_))
     }
 
     fn is_sound(&self) -> bool {
         match self {
             Goal::Members(goal) => {
                 goal.roles.len() <= 4 * REPLICAS_LIMIT && are_distinct(goal.roles.iter().map(|(node, _)| node))
+            }
+            Goal::Accounts(AccountsGoal { accounts, .. }) => {
+                (1..=MOVED_ACCOUNTS_LIMIT).contains(&accounts.len())
+                    && are_distinct(accounts.iter().map(|it| it.account))
             }
             Goal::Found(fact) => fact.is_sound(),
             Goal::Move(_) | Goal::Close(_) | Goal::Abandon(_) | Goal::Leader(_) => true,
@@ -194,6 +214,10 @@ impl fmt::Display for Goal {
                 });
                 write!(f, "{group}: {}", words.collect::<Vec<_>>().join(", "))
             }
+            Goal::Accounts(AccountsGoal { from, to, accounts }) => match accounts[..] {
+                [only] => write!(f, "move account {} from {from} to {to}", only.account),
+                _ => write!(f, "move {} accounts from {from} to {to}", accounts.len()),
+            },
             Goal::Found(fact) => write!(f, "create {}", fact.group),
             Goal::Close(group) | Goal::Abandon(group) => write!(f, "close {group}"),
             Goal::Leader((group, node)) => write!(f, "make {node} the leader of {group}"),
@@ -218,7 +242,7 @@ pub struct EventRequest {
     pub id: u128,
     /// What it is for.
     pub kind: EventKind,
-    /// What it concerns, such as `n3 with n10`. Except for `Move` and `Reshard`, a request with the kind and the subject of an
+    /// What it concerns, such as `n3 with n10`. Except for `Move`, a request with the kind and the subject of an
     /// open event repeats that event, even if it was planned differently.
     pub subject: String,
     /// Why it was submitted; may be empty.

@@ -43,7 +43,9 @@ use std::sync::Arc;
 
 pub use driver::{Driver, Work, detail, summary};
 pub use reports::{Ask, Outgoing, Report, Reports};
-pub use steps::{GoalRefusal, Next, Surroundings, Veto, cancel_reason, judge_members, members_refusal, next_steps};
+pub use steps::{
+    GoalRefusal, Next, Surroundings, Veto, cancel_reason, judge_members, members_refusal, next_steps, skip_reason,
+};
 
 use crate::ids::Origin;
 use crate::message::address::{Address, RoleKind};

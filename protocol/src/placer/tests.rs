@@ -1,5 +1,7 @@
 //! Runs a placer against a model of two groups: g1 on n1 to n3, led by n2, and g2 on n4. The simulator runs it against real ones.
 
+mod accounts;
+
 use std::collections::BTreeSet;
 
 use super::*;
@@ -7,7 +9,9 @@ use crate::ids::{Ballot, GroupId, Incarnation, NodeId, ReplicaId, ShardId, Term}
 use crate::message::local::Serve;
 use crate::message::members::{CloseDone, CloseResult, ClusterDone, FollowerStatus, MembersDone, MembersResult};
 use crate::message::moves::{CancelReason, MOVES_LIMIT, MoveAction, MoveOrder, OrderResult};
-use crate::message::operator::{LeaderPhase, LeaderStatus, MoveDone, MovePhase, MoveStatus, MovesPage};
+use crate::message::operator::{
+    AccountOrderPage, AccountOrderStatus, LeaderPhase, LeaderStatus, MoveDone, MovePhase, MoveStatus, MovesPage,
+};
 use crate::message::placer::{CatalogCall, EventsCall};
 use crate::model::{Member, MemberChange, MemberRole, Members};
 use crate::placement::cluster::GroupFact;
@@ -33,6 +37,8 @@ struct World {
     shards: ShardMap,
     /// The moves out of g1.
     moves: Vec<MoveStatus>,
+    /// The orders for accounts that g1 has accepted.
+    accounts: BTreeMap<u64, AccountOrderStatus>,
     members: BTreeMap<GroupId, Members>,
     down: BTreeSet<NodeId>,
     orders: Vec<OperatorCall>,
@@ -50,6 +56,23 @@ fn shard(shard: u16) -> Goal {
 fn replace(group: GroupId, old: u16, new: u16) -> Goal {
     let roles = vec![(NodeId(old), None), (NodeId(new), Some(MemberRole::Voter))];
     Goal::Members(MembersGoal { group, roles, even: false })
+}
+
+fn copying(shard: ShardId, term: Term, target: GroupId) -> MoveStatus {
+    MoveStatus {
+        shard,
+        term,
+        target,
+        phase: MovePhase::Copying,
+        bytes: 5,
+        bytes_per_second: 0,
+        rounds: 0,
+        rows_left: 0,
+        attempts: 0,
+        pause: 0,
+        waits_for: None,
+        cancelled: None,
+    }
 }
 
 impl World {
@@ -70,6 +93,7 @@ impl World {
             map,
             shards,
             moves: Vec::new(),
+            accounts: BTreeMap::new(),
             down: BTreeSet::new(),
             orders: Vec::new(),
             answer: None,
@@ -143,9 +167,15 @@ impl World {
         Response::Operator(match call {
             OperatorCall::Moves(_) => {
                 let moves = if group == G1 { self.moves.clone() } else { Vec::new() };
-                OperatorAnswer::Moves(MovesPage { moves, owners: self.shards.moved(), accounts: Vec::new() })
+                OperatorAnswer::Moves(MovesPage { moves, owners: self.shards.moved(), accounts: self.account_moves() })
             }
             OperatorCall::Move(call) => OperatorAnswer::Move(MoveDone { result: self.move_order(call.order) }),
+            OperatorCall::MoveAccounts(call) => {
+                OperatorAnswer::MoveAccounts(MoveDone { result: self.account_order(call.order) })
+            }
+            OperatorCall::AccountOrder(call) => {
+                OperatorAnswer::AccountOrder(AccountOrderPage { order: self.accounts.get(&call.number).cloned() })
+            }
             OperatorCall::LeaderStatus(_) => OperatorAnswer::LeaderStatus(self.status(group)),
             OperatorCall::ChangeMembers(call) => {
                 let members = self.members.get_mut(&group).unwrap();
@@ -198,20 +228,7 @@ impl World {
             }
             (MoveAction::Start(to), None) => {
                 self.moves.retain(|it| it.shard != shard);
-                self.moves.push(MoveStatus {
-                    shard,
-                    term,
-                    target: to.target,
-                    phase: MovePhase::Copying,
-                    bytes: 5,
-                    bytes_per_second: 0,
-                    rounds: 0,
-                    rows_left: 0,
-                    attempts: 0,
-                    pause: 0,
-                    waits_for: None,
-                    cancelled: None,
-                });
+                self.moves.push(copying(shard, term, to.target));
             }
             (_, None) => return OrderResult::NotMoving,
         }

@@ -118,7 +118,6 @@
 //! While a target is lost, the transfers that it has voted on stay in doubt, as in any two-phase commit. So a bundle begins
 //! only with a group that has been heard a moment ago.
 
-pub mod account_orders;
 mod closed;
 mod coordinator;
 mod ends;

@@ -48,14 +48,14 @@ use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult, Mark};
 use drachma_protocol::placement::cluster::{
     ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupKind, GroupStage, NodeFact,
 };
+use drachma_protocol::placement::configuration::Configuration;
+use drachma_protocol::placement::event::{
+    AccountsGoal, Author, Event, EventKind, EventRequest, EventState, Figures, Goal, MembersGoal, MoveGoal, Order,
+    Pace, Skip as StepSkip, SkipCause, Stage, Step, Verb,
+};
 use drachma_protocol::placement::guests::{GuestList, Location};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout, SHARDS_LIMIT};
 use drachma_protocol::placement::map::{GuestTally, Ownership, ShardMap};
-use drachma_protocol::placement::configuration::Configuration;
-use drachma_protocol::placement::event::{
-    AccountsGoal, Author, Event, EventKind, EventRequest, EventState, Figures, Goal, MembersGoal, MoveGoal, Order, Pace, Skip as StepSkip,
-    SkipCause, Stage, Step, Verb,
-};
 use drachma_protocol::placement::policy::{Policy, Setting};
 use drachma_protocol::wire::codec::Nothing;
 use drachma_protocol::wire::frame::{Kind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};

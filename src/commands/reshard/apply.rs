@@ -4,28 +4,24 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Args;
-use drachma_admin::Error;
-use drachma_admin::reshard::{self, Execution, Mistake, Part, Stay};
+use drachma_admin::event::{Event, EventState, Goal};
+use drachma_admin::reshard::{self, Mistake, Part, Review, Stay};
 use drachma_admin::shard::Stop;
 use drachma_formats::literals::read;
 use drachma_formats::plan_file::{Column, PlanFile};
 use drachma_formats::text_file;
 use drachma_protocol::ids::{AccountId, GroupId, ShardId};
-use drachma_protocol::message::moves::OrderResult;
 use drachma_protocol::message::operator::AccountMoveStatus;
+use drachma_protocol::placement::event::SkipCause;
 use drachma_protocol::placement::plan::reshard::PlannedMove;
-use drachma_protocol::txn::account_orders::{AccountsGoal, Stage, Step};
 
 use crate::commands::Context;
 use crate::commands::shard::{self, MoveOptions};
-use crate::commands::watch::{self, Watch};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell, Format};
 
 /// Maximum number of accounts that stay in a table. JSON has all of them.
 const STAYS_SHOWN: usize = 20;
-/// Maximum number of moves in the status line.
-const STEPS_SHOWN: usize = 3;
 
 /// The arguments of `drachma reshard apply`.
 #[derive(Args, Clone, Debug)]
@@ -65,7 +61,8 @@ pub(super) async fn apply(context: &Context, ApplyArgs { plan, options }: &Apply
         };
         file.error(index, column, message)
     })?;
-    execute(context, file.moves(), options).await
+    let name = plan.file_name().unwrap_or_default().to_string_lossy();
+    execute(context, &name, file.moves(), options).await
 }
 
 /// `drachma account move`: a plan that takes the accounts from where they are.
@@ -82,75 +79,66 @@ pub async fn move_accounts(context: &Context, args: &MoveArgs) -> Outcome {
     };
     let plan: Vec<PlannedMove> = BTreeSet::from_iter(&args.accounts).into_iter().map(line).collect();
     reshard::check(&context.client.map(), &plan).map_err(Failure::usage)?;
-    execute(context, &plan, &args.options).await
+    let more = if plan.len() > 1 { format!(" and {} more", plan.len() - 1) } else { String::new() };
+    execute(context, &format!("account {}{more} to {to}", plan[0].account), &plan, &args.options).await
 }
 
-async fn execute(context: &Context, plan: &[PlannedMove], options: &MoveOptions) -> Outcome {
-    let (admin, pace) = (&context.admin(), options.pace.into());
-    let mut execution = Execution::new(admin, plan).await?;
+async fn execute(context: &Context, name: &str, plan: &[PlannedMove], options: &MoveOptions) -> Outcome {
+    let admin = &context.admin();
+    let mut review = Review::take(admin, plan).await?;
+    let in_place = review.arrived;
     if options.dry_run {
-        report(context.format, "would_move", execution.review.movable(), &execution)?;
+        report(context.format, ("would_move", review.movable()), in_place, &review.stays)?;
         return Ok(Exit::Done);
     }
-    if options.detach {
-        execution.start(admin, pace).await;
-        return report_start(context.format, &execution);
-    }
-    let exit = Watch::new(1)
-        .run(async |watch| execution.run(admin, pace, |now| watch.status(status_line(now, plan.len()))).await);
-    if watch::conclude(exit.await)? == Exit::Interrupted {
-        output::remark("Started moves continue; `drachma reshard cancel` ends them");
-        return Ok(Exit::Interrupted);
-    }
-    report(context.format, "moved", execution.review.arrived.saturating_sub(execution.in_place), &execution)?;
-    Ok(if execution.review.stays.is_empty() { Exit::Done } else { Exit::Failed })
-}
-
-/// Exit status 3 unless all moves have begun.
-fn report_start(format: Format, execution: &Execution<'_>) -> Outcome {
-    let size = |step: &Step| match step.goal.accounts.len() {
-        0 => in_progress(execution, step).map_or(0, |it| it.accounts as usize),
-        count => count,
-    };
-    let count = execution.steps.iter().filter(|step| matches!(step.stage, Stage::Running(_))).map(size).sum();
-    report(format, "moving", count, execution)?;
-    if execution.steps.iter().any(|step| !matches!(step.stage, Stage::Running(_))) {
-        return Err(Failure::unavailable("not all moves have begun").hint("repeat the command without --detach"));
-    }
-    Ok(Exit::Done)
-}
-
-fn in_progress<'a>(execution: &'a Execution<'_>, step: &Step) -> Option<&'a AccountMoveStatus> {
-    execution.sources.get(&step.goal.from)?.1.iter().find(|it| it.order == step.number)
-}
-
-fn status_line(execution: &Execution<'_>, total: usize) -> String {
-    let moved = execution.steps.iter().map(|step| if let Stage::Done(count) = step.stage { count as usize } else { 0 });
-    let arrived = moved.fold(execution.review.arrived, usize::saturating_add).min(total);
-    let doing = |step: &Step| {
-        let AccountsGoal { from, to, .. } = step.goal;
-        match step.stage {
-            Stage::Planned(_) | Stage::Running(_) if !execution.sources.contains_key(&from) => {
-                Some(Error::NoLeader(from).to_string())
+    while let Some(request) = review.event(name, plan) {
+        let (id, arrived, mut last) = (request.id, review.arrived, None);
+        let keep = |event: &Event| {
+            last = Some(event.clone());
+            Ok(())
+        };
+        let outcome = shard::run(context, request, options, keep).await;
+        let Some(event) = last else { return outcome };
+        if !event.state.has_ended() {
+            if matches!(outcome, Ok(Exit::Done)) {
+                report_start(context.format, &event, in_place, &review)?;
             }
-            Stage::Planned(Some(OrderResult::TargetDown)) => Some(format!("{from} does not reach {to}")),
-            Stage::Planned(Some(_)) => Some(format!("accounts wait for other moves out of {from}")),
-            Stage::Running(_) => shard::remark(&in_progress(execution, step)?.progress),
-            _ => None,
+            return outcome;
         }
-    };
-    let steps = execution.steps.iter().filter_map(doing).take(STEPS_SHOWN);
-    [format!("{arrived} of {total} accounts in place")].into_iter().chain(steps).collect::<Vec<_>>().join("; ")
+        review = match Review::take(admin, plan).await {
+            Ok(review) => review,
+            // If a group is down now, the event's own error says more.
+            Err(error) => return outcome.and(Err(error.into())),
+        };
+        // A large plan takes several events, and an event may have skipped what can move by now.
+        let is_called_off =
+            event.steps.iter().filter_map(|it| it.stage.skip()).any(|it| it.cause == SkipCause::Cancelled);
+        let has_chance = review.arrived > arrived || event.request.id != id;
+        if event.state == EventState::Cancelled || is_called_off || !has_chance {
+            review.give_up(&event);
+        }
+    }
+    report(context.format, ("moved", review.arrived.saturating_sub(in_place)), in_place, &review.stays)?;
+    Ok(if review.stays.is_empty() { Exit::Done } else { Exit::Failed })
+}
+
+fn report_start(format: Format, event: &Event, in_place: usize, review: &Review) -> std::io::Result<()> {
+    let size = |goal: &Goal| if let Goal::Accounts(goal) = goal { goal.accounts.len() } else { 0 };
+    let count = event.request.goals.iter().map(size).sum::<usize>().min(review.movable());
+    if count < review.movable() {
+        output::remark("The plan is too large for one event; repeat the command when this one has ended");
+    }
+    report(format, ("moving", count), in_place, &review.stays)
 }
 
 /// Prints the accounts that stay, and a summary with the `count` of those that `verb` describes.
 fn report(
     format: Format,
-    verb: &str,
-    count: usize,
-    Execution { in_place, review, .. }: &Execution<'_>,
+    (verb, count): (&str, usize),
+    in_place: usize,
+    stays: &[(PlannedMove, Stay)],
 ) -> std::io::Result<()> {
-    let (is_json, stays) = (format == Format::Json, &review.stays);
+    let is_json = format == Format::Json;
     let row = |(PlannedMove { account, from, to, .. }, stay): &(PlannedMove, Stay)| {
         vec![Cell::wide(account), Cell::text(from), Cell::text(to), Cell::text(stay.name()), Cell::text(stay)]
     };
@@ -162,7 +150,7 @@ fn report(
         return output::print(
             format,
             &[verb, "in_place", "skipped"],
-            &[[count, *in_place, stays.len()].map(Cell::number).into()],
+            &[[count, in_place, stays.len()].map(Cell::number).into()],
         );
     }
     if rows.len() < stays.len() {
@@ -170,7 +158,7 @@ fn report(
     }
     let mut parts =
         vec![format!("{count} {} {}", if count == 1 { "account" } else { "accounts" }, verb.replace('_', " "))];
-    parts.extend((*in_place > 0).then(|| format!("{in_place} already in place")));
+    parts.extend((in_place > 0).then(|| format!("{in_place} already in place")));
     parts.extend((!stays.is_empty()).then(|| format!("{} skipped", stays.len())));
     output::line(parts.join(", "))
 }

@@ -126,7 +126,7 @@ fn a_plan_is_applied_under_load_while_leaders_are_killed() {
     load.wait_committed(300);
 
     let slow = rig.spawn("reshard apply plan --rate 1KiB --timeout 30s");
-    for group in [G1, GroupId(2)] {
+    for group in [G1, GroupId(2), GroupId(0)] {
         rig.await_accounts(MovePhase::Copying);
         let leader = rig.await_leader(group, None);
         rig.cluster.kill(leader).unwrap();
@@ -253,12 +253,13 @@ fn applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target() {
     rig.expect(0, "reshard pause", "paused");
     rig.await_accounts(MovePhase::Paused);
     rig.expect(0, "transfer 1 3 1", "committed");
-    rig.expect(1, "account move 1 g3", "it is in another move");
+    rig.expect(1, "account move 1 g3 --direct", "it is in another move");
     let resumed = rig.spawn("reshard apply plan --rate 1KiB --timeout 30s");
     rig.await_accounts(MovePhase::Copying);
     rig.expect(0, "reshard cancel", "cancelled");
     let (out, _) = ended(&resumed.wait_with_output().unwrap(), 1);
     assert!(out.contains("not_moved  cancelled by an operator"), "{out}");
+    assert_eq!(rig.columns("events", &["kind", "state"]), "reshard failed");
 
     rig.cluster.kill(NodeId(2)).unwrap();
     rig.expect(3, "reshard apply plan", "g2 has no leader");

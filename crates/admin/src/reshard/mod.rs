@@ -1,11 +1,12 @@
 //! Plans and executes moves of single accounts.
 //!
 //! To make a plan, pass [`present`] and a [`sample()`] to the [planner](drachma_protocol::placement::plan::reshard). To apply one,
-//! [`check`] it, and run an [`Execution`]. Its [`Review`] then shows what has moved, and why the rest has not.
+//! [`check`] it, take a [`Review`], and submit its [event](Review::event). The next review shows what has moved, and why the rest
+//! has not.
 
-mod execute;
 mod review;
 mod sample;
+mod stop;
 
 use std::collections::BTreeSet;
 
@@ -13,9 +14,9 @@ use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::message::client::MapDone;
 use drachma_protocol::placement::plan::reshard::{PlannedMove, Present};
 
-pub use execute::{Execution, Sources, stop};
 pub use review::{Review, Stay};
 pub use sample::sample;
+pub use stop::stop;
 
 use crate::shard::Survey;
 use crate::text::list;

@@ -2,18 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use drachma_protocol::ids::{AccountId, GroupId};
-use drachma_protocol::message::moves::{CancelReason, MOVED_ACCOUNTS_LIMIT, MOVED_HOLDS_LIMIT, OrderResult, Skip};
+use drachma_protocol::message::moves::{MOVED_ACCOUNTS_LIMIT, MOVED_HOLDS_LIMIT, Skip};
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, Whereabouts, WhereaboutsCall};
-use drachma_protocol::placement::guests::{AccountMove, CLUSTER_GUESTS_LIMIT, GUESTS_LIMIT};
+use drachma_protocol::placement::event::{AccountsGoal, REQUEST_BYTES, STEPS_LIMIT, TEXT_LIMIT};
+use drachma_protocol::placement::guests::{AccountMove, CLUSTER_GUESTS_LIMIT};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::plan::reshard::{PlannedMove, Vacancies};
-use drachma_protocol::txn::account_orders::{AccountsGoal, Stage, Step};
+use drachma_protocol::placer::skip_reason;
+use drachma_protocol::wire::codec::Encode;
 use tokio::time::{Instant, sleep};
 
 use crate::admin::{ELECTION, PAUSE};
-use crate::shard::{Survey, cancel_reason};
+use crate::event::{Event, EventKind, EventRequest, Goal, request};
+use crate::shard::Survey;
 use crate::{Admin, Error};
 
 /// Why an account cannot move.
@@ -51,18 +55,7 @@ impl fmt::Display for Stay {
         match self {
             Stay::Elsewhere(group) => write!(f, "it is in {group} now"),
             Stay::ClusterFull => write!(f, "the cluster has {CLUSTER_GUESTS_LIMIT} moved accounts, which is the limit"),
-            Stay::Skipped(Skip::Missing) => f.write_str("it does not exist"),
-            Stay::Skipped(Skip::NotHere | Skip::Moving) => f.write_str("it is in another move"),
-            Stay::Skipped(Skip::Reserved) => f.write_str("it is the reserved account of a shard"),
-            Stay::Skipped(Skip::TooManyHolds) => {
-                write!(f, "it has more than {MOVED_HOLDS_LIMIT} holds, including ended ones")
-            }
-            Stay::Skipped(Skip::OrderFull) => f.write_str("its holds did not fit the move"),
-            Stay::Skipped(Skip::NoHost) => f.write_str("its host is not in the target group"),
-            Stay::Skipped(Skip::HostMoving) => f.write_str("its host is moving"),
-            Stay::Skipped(Skip::HostFull) => {
-                write!(f, "its host has {GUESTS_LIMIT} moved accounts, which is the limit")
-            }
+            Stay::Skipped(skip) => f.write_str(&skip_reason(*skip)),
             Stay::NotMoved(text) => f.write_str(text),
         }
     }
@@ -132,29 +125,34 @@ impl Review {
         self.moves.iter().map(|goal| goal.accounts.len()).sum()
     }
 
-    /// Counts the accounts that could still move as staying, for the reasons in the steps that should have moved them.
-    pub(super) fn give_up(&mut self, steps: &[Step]) {
-        let mut reasons = BTreeMap::new();
-        for Step { goal: AccountsGoal { from, to, accounts }, stage, skipped, .. } in steps {
-            let stay = match *stage {
-                Stage::Cancelled(CancelReason::Ordered) => None,
-                Stage::Cancelled(reason) => Some(Stay::NotMoved(cancel_reason(Some(reason), *to))),
-                Stage::Refused(OrderResult::TooManyGuests) => Some(Stay::ClusterFull),
-                Stage::Refused(result) => Some(Stay::NotMoved(format!("{from} has refused the order: {result:?}"))),
-                _ => None,
-            };
-            reasons.extend(accounts.iter().filter_map(|it| Some((it.account, stay.clone()?))));
-            reasons.extend(skipped.iter().map(|(account, skip)| (*account, Stay::Skipped(*skip))));
-        }
-        let usual = if steps.iter().any(Step::is_called_off) {
-            "cancelled by an operator"
-        } else {
-            "it has not arrived; repeat the command"
+    /// An event with as many of the moves as fit; `None` if there are none. While it is open, the event of any review of the same plan
+    /// with the same name repeats it.
+    pub fn event(&self, name: &str, plan: &[PlannedMove]) -> Option<EventRequest> {
+        let mut bytes = 4 * TEXT_LIMIT;
+        let fits = |goal: &Goal| {
+            bytes += goal.encoded_len();
+            bytes <= REQUEST_BYTES
         };
+        let goals = Vec::from_iter(self.moves.iter().cloned().map(Goal::Accounts).take_while(fits).take(STEPS_LIMIT));
+        let mut digest = DefaultHasher::new();
+        plan.iter().for_each(|it| (it.account, it.to, it.host).hash(&mut digest));
+        let name: String = name.chars().filter(|it| !it.is_control()).take(TEXT_LIMIT / 8).collect();
+        let subject = format!("{name} #{:08x}", digest.finish() as u32);
+        (!goals.is_empty()).then(|| request(EventKind::Reshard, subject, goals))
+    }
+
+    /// Counts the accounts that could still move as staying, for the reasons in the event that should have moved them.
+    pub fn give_up(&mut self, event: &Event) {
+        let mut reasons = BTreeMap::new();
+        for (goal, step) in event.goals() {
+            if let (Goal::Accounts(goal), Some(skip)) = (goal, step.stage.skip()) {
+                reasons.extend(goal.accounts.iter().map(|it| (it.account, &skip.text[..])));
+            }
+        }
         for AccountsGoal { from, to, accounts } in std::mem::take(&mut self.moves) {
             self.stays.extend(accounts.into_iter().map(|AccountMove { account, host, .. }| {
-                let stay = reasons.remove(&account).unwrap_or_else(|| Stay::NotMoved(usual.to_owned()));
-                (PlannedMove { account, from, to, host: Some(host) }, stay)
+                let reason = reasons.get(&account).copied().unwrap_or("the event has ended without it");
+                (PlannedMove { account, from, to, host: Some(host) }, Stay::NotMoved(reason.to_owned()))
             }));
         }
     }
@@ -223,7 +221,11 @@ async fn find(admin: &Admin, plan: &[PlannedMove]) -> Result<(ShardMap, BTreeMap
 #[cfg(test)]
 mod tests {
     use drachma_protocol::ids::ShardId;
+    use drachma_protocol::placement::catalog::{Advance, Catalog, CatalogCommand, CatalogOrder};
+    use drachma_protocol::placement::event::{self, Stage};
+    use drachma_protocol::placement::guests::GUESTS_LIMIT;
     use drachma_protocol::placement::layout::{AccountRange, Layout};
+    use drachma_protocol::time::Date;
 
     use super::*;
 
@@ -291,14 +293,18 @@ mod tests {
         map.guests[0].count = (CLUSTER_GUESTS_LIMIT - 120_000) as u32;
         let review = review(&map, (0..=120_000).map(|n| (Some((n % 33 + 1) as u16), live(G1, 0))));
         assert_eq!((review.movable(), names(&review)), (120_000, vec!["cluster_full"]));
+        assert!(review.event(&"\n\u{10000}".repeat(TEXT_LIMIT), &[]).unwrap().is_sound(), "it is cut to the limits");
     }
 
     #[test]
     fn an_account_that_was_ordered_in_vain_gets_the_reason_of_its_step() {
-        let mut review = review(&map(2), [(None, live(G1, 0)); 2]);
-        let (stage, skipped) = (Stage::Cancelled(CancelReason::TargetFull), vec![(AccountId(FIRST), Skip::HostMoving)]);
-        review.give_up(&[Step { stage, skipped, ..Step::new(1, review.moves[0].clone()) }]);
-        assert_eq!((review.movable(), names(&review)), (0, vec!["moving", "not_moved"]));
-        assert!(review.stays[1].1.to_string().starts_with("g2 has no room"));
+        let mut review = review(&map(2), [(None, live(G1, 0))]);
+        let submit = CatalogOrder::Submit(Box::new(review.event("plan", &[]).unwrap()));
+        let stages = vec![(0, Stage::Skipped(event::Skip::new(event::SkipCause::Refused, "no room")))];
+        let mut catalog = Catalog::default();
+        catalog.apply(CatalogCommand::Order((submit, event::Author::User(None))), Date(1));
+        catalog.apply(CatalogCommand::Advance(Advance { event: 1, version: 0, stages }), Date(1));
+        review.give_up(catalog.event(1).unwrap());
+        assert_eq!((review.movable(), &review.stays[0].1), (0, &Stay::NotMoved("no room".to_owned())));
     }
 }

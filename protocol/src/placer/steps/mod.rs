@@ -1,11 +1,13 @@
 //! [`next_steps`]: decides what an event does next. Each kind of goal has its own file.
 
+mod accounts;
 mod groups;
 mod members;
 mod moves;
 
 use std::collections::BTreeMap;
 
+pub use accounts::skip_reason;
 pub use members::{GoalRefusal, judge_members, members_refusal};
 pub use moves::cancel_reason;
 
@@ -193,6 +195,7 @@ fn decide(goal: &Goal, stage: &Stage, cx: &mut Context<'_>) -> Decision {
     }
     match goal {
         Goal::Move(goal) => moves::decide(*goal, stage, cx),
+        Goal::Accounts(goal) => accounts::decide(goal, stage, cx),
         Goal::Members(goal) => members::decide(goal, stage, cx),
         Goal::Found(fact) => groups::found(fact, stage, cx),
         Goal::Close(group) => groups::close(*group, stage, cx),

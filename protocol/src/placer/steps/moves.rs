@@ -47,7 +47,7 @@ pub(super) fn decide(goal: MoveGoal, stage: &Stage, cx: &mut Context<'_>) -> Dec
     }
 }
 
-fn moves<'a>(group: GroupId, cx: &mut Context<'a>) -> Result<&'a MovesPage, Progress> {
+pub(super) fn moves<'a>(group: GroupId, cx: &mut Context<'a>) -> Result<&'a MovesPage, Progress> {
     match cx.ask_leader(group, OperatorCall::Moves(NoArguments {}))? {
         OperatorAnswer::Moves(page) => Ok(page),
         _ => Err(super::no_leader(group)),
@@ -179,8 +179,9 @@ impl Move {
     fn cancelled(&self, order: Order, status: Option<&MoveStatus>) -> Progress {
         let MoveGoal { shard, to, .. } = self.goal;
         let reason = status.and_then(|status| status.cancelled);
-        let why =
-            status.filter(|_| reason.is_some()).map_or_else(String::new, |it| format!(" ({})", cancel_reason(it.cancelled, to)));
+        let why = status
+            .filter(|_| reason.is_some())
+            .map_or_else(String::new, |it| format!(" ({})", cancel_reason(it.cancelled, to)));
         let is_ordered = reason.is_none_or(|reason| reason == CancelReason::Ordered);
         let cause = if is_ordered { SkipCause::Cancelled } else { SkipCause::Refused };
         let text = format!("the move of {shard} to {to} was cancelled{why}; it stays in {}", order.group);

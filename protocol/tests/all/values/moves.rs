@@ -54,7 +54,7 @@ fn refusal() -> impl Strategy<Value = HostRefusal> {
     (shard(), one_of(Skip::ALL), u32s()).prop_map(|(host, why, room)| HostRefusal { host, why, room })
 }
 
-fn account_order() -> BoxedStrategy<AccountOrder> {
+pub(super) fn account_order() -> BoxedStrategy<AccountOrder> {
     let account =
         (account_id(), shard(), shard()).prop_map(|(account, from, host)| AccountMove { account, from, host });
     (u64s(), order(), vec(account, 0..4))
@@ -198,8 +198,11 @@ pub(super) fn answer(map: impl Strategy<Value = ShardMap> + 'static) -> BoxedStr
             applied
         })),
         one_of(OrderResult::ALL).prop_map(|result| OperatorAnswer::Move(MoveDone { result })),
-        (vec(status(), 0..3), vec(of_accounts, 0..3))
-            .prop_map(|(moves, accounts)| OperatorAnswer::Moves(MovesPage { moves, accounts, owners: Vec::new() })),
+        (vec(status(), 0..3), vec(of_accounts, 0..3)).prop_map(|(moves, accounts)| OperatorAnswer::Moves(MovesPage {
+            moves,
+            accounts,
+            owners: Vec::new()
+        })),
         account_answer(),
     ]
     .boxed()

@@ -15,8 +15,8 @@ use drachma_protocol::placement::catalog::{Advance, CatalogCommand, CatalogOrder
 use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::placement::configuration::Configuration;
 use drachma_protocol::placement::event::{
-    Author, Event, EventKind, EventRequest, EventState, Figures, Goal, MembersGoal, MoveGoal, Order, Pace, Skip,
-    SkipCause, Stage, Step, Verb,
+    AccountsGoal, Author, Event, EventKind, EventRequest, EventState, Figures, Goal, MembersGoal, MoveGoal, Order,
+    Pace, Skip, SkipCause, Stage, Step, Verb,
 };
 use drachma_protocol::placement::policy::{Policy, Setting};
 use drachma_protocol::wire::codec::Nothing;
@@ -40,6 +40,11 @@ fn request() -> BoxedStrategy<EventRequest> {
         group_id().prop_map(Goal::Close),
         group_id().prop_map(Goal::Abandon),
         (group_id(), node()).prop_map(Goal::Leader),
+        (group_id(), group_id(), moves::account_order()).prop_map(|(from, to, it)| Goal::Accounts(AccountsGoal {
+            from,
+            to,
+            accounts: it.accounts
+        })),
     ];
     let all = (u128s(), one_of(EventKind::ALL), text(), vec(goal, 0..3), option::of(u64s()));
     all.prop_map(|(id, kind, subject, goals, rate)| {

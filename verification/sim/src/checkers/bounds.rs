@@ -183,7 +183,13 @@ impl Checker for Bounds {
             self.seen.add_request(1, true, (command.body.len() + replies) as u64);
         }
         match &request.call {
-            Call::Operator(OperatorCall::Move(_) | OperatorCall::MoveAccounts(_) | OperatorCall::LeaderTransfer(_) | OperatorCall::ChangeMembers(_) | OperatorCall::Close(_)) => {
+            Call::Operator(
+                OperatorCall::Move(_)
+                | OperatorCall::MoveAccounts(_)
+                | OperatorCall::LeaderTransfer(_)
+                | OperatorCall::ChangeMembers(_)
+                | OperatorCall::Close(_),
+            ) => {
                 self.seen.add_request(0, false, 0);
             }
             // Each step logs a few stages and a configuration.
@@ -226,7 +232,12 @@ impl Checker for Bounds {
                 }
             }
             Message::Txn(
-                TxnMessage::LogPosition(_) | TxnMessage::Ping(_) | TxnMessage::AskGuests(_) | TxnMessage::Guests(_) | TxnMessage::Call(_) | TxnMessage::Answer(_),
+                TxnMessage::LogPosition(_)
+                | TxnMessage::Ping(_)
+                | TxnMessage::AskGuests(_)
+                | TxnMessage::Guests(_)
+                | TxnMessage::Call(_)
+                | TxnMessage::Answer(_),
             ) => self.seen.by_time += 1,
             Message::Paxos(PaxosMessage::Accepted(_) | PaxosMessage::Commit(_)) | Message::Txn(_) => {
                 self.seen.messages += 1;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use drachma_protocol::ids::{AccountId, GroupId, ShardId};
 use drachma_protocol::message::moves::{AccountMove, AccountOrder, MoveAction};
 use drachma_protocol::message::operator::{MoveAccountsCall, OperatorCall};
+use drachma_protocol::placement::event::{AccountsGoal, Goal};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::codec::Nothing;
 
@@ -84,6 +85,13 @@ impl ShardMover {
         // Not always just when the shards of this turn move.
         let delay = pick(&mut self.rng, &[0, 4 * self.duration, 8 * self.duration]);
         [start].into_iter().chain(more).map(|it| Order { after: it.after + delay, ..it }).collect()
+    }
+
+    /// A step of a reshard event, if accounts move in this run.
+    pub fn accounts_goal(&mut self, map: &ShardMap) -> Option<Goal> {
+        let (from, to, accounts) = (self.accounts.percent > 0).then(|| self.draw_accounts(map))?;
+        accounts.iter().for_each(|it| _ = self.accounts.named.entry(it.account).or_insert(it.from));
+        Some(Goal::Accounts(AccountsGoal { from, to, accounts }))
     }
 
     /// A source, a target, and some accounts of the source with their hosts.

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use drachma_protocol::ids::{GroupId, NodeId, Origin};
+use drachma_protocol::ids::{GroupId, NodeId, Origin, ShardId};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::members::ClusterDone;
@@ -107,6 +107,11 @@ fn deed_of_stage(goal: &Goal, stage: &Stage) -> Option<Deed> {
         (Goal::Move(it), Stage::Sending(order)) if order.verb == Verb::Pause => ("pause", it.shard.0, order.version),
         (Goal::Move(it), Stage::Sending(order)) => ("move", it.shard.0, order.version),
         (Goal::Move(it), Stage::Cancelling((order, _))) => ("cancel", it.shard.0, order.version),
+        (Goal::Accounts(_), Stage::Sending(order)) if order.verb == Verb::Pause => {
+            ("pause", ShardId::NONE.0, order.version)
+        }
+        (Goal::Accounts(_), Stage::Sending(order)) => ("move", ShardId::NONE.0, order.version),
+        (Goal::Accounts(_), Stage::Cancelling((order, _))) => ("cancel", ShardId::NONE.0, order.version),
         (Goal::Members(it), Stage::Sending(order)) => ("change", it.group.0, order.version),
         (Goal::Members(it), Stage::Cancelling(_)) => ("undo", it.group.0, 0),
         (Goal::Found(it), Stage::Sending(order)) if order.verb == Verb::Found => ("found", it.group.0, 0),
@@ -118,12 +123,14 @@ fn deed_of_stage(goal: &Goal, stage: &Stage) -> Option<Deed> {
 }
 
 fn deed_of_call(group: GroupId, call: &OperatorCall) -> Option<Deed> {
+    let verb = |action| match action {
+        MoveAction::Start(_) => "move",
+        MoveAction::Pause(_) => "pause",
+        MoveAction::Cancel(_) => "cancel",
+    };
     Some(match call {
-        OperatorCall::Move(it) => match it.order.action {
-            MoveAction::Start(_) => ("move", it.order.shard.0, it.order.term.0),
-            MoveAction::Pause(_) => ("pause", it.order.shard.0, it.order.term.0),
-            MoveAction::Cancel(_) => ("cancel", it.order.shard.0, it.order.term.0),
-        },
+        OperatorCall::Move(it) => (verb(it.order.action), it.order.shard.0, it.order.term.0),
+        OperatorCall::MoveAccounts(it) => (verb(it.order.action), ShardId::NONE.0, it.order.number),
         OperatorCall::ChangeMembers(it) if it.cancel => ("undo", group.0, 0),
         OperatorCall::ChangeMembers(it) => ("change", group.0, it.after.0.into()),
         OperatorCall::ChangeCluster(it) => match &it.order {

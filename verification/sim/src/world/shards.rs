@@ -41,7 +41,7 @@ pub(super) struct Newest {
     /// The transfers that one group has posted as a whole.
     pub(super) whole: BTreeSet<TxnId>,
     groups: BTreeMap<GroupId, Group>,
-    operator: ShardMover,
+    pub(super) operator: ShardMover,
     /// The guests that each node knows, by its index and start.
     directories: BTreeMap<(usize, u32), Directory>,
     rng: Rng,

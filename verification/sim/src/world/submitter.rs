@@ -114,6 +114,10 @@ fn request(world: &mut World<'_>, rng: &mut Rng) -> Option<EventRequest> {
         50..60 if world.swarm.moves.is_some() => {
             (EventKind::Balance, vec![Goal::Leader((group, pick(rng, &world.census.voters(group))))])
         }
+        60..80 if moves && world.swarm.account_moves > 0 => (
+            EventKind::Reshard,
+            (0..between(rng, 1, 3)).filter_map(|_| world.newest.operator.accounts_goal(&world.newest.map)).collect(),
+        ),
         _ if moves => (EventKind::Move, some_moves(world, rng, group)),
         _ => return None,
     };

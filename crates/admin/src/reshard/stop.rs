@@ -1,0 +1,54 @@
+//! Pauses or cancels moves of accounts at their sources, without the placement group.
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::moves::{AccountOrder, MoveAction, OrderResult};
+use drachma_protocol::message::operator::{
+    AccountMoveStatus, MoveAccountsCall, MovePhase, NoArguments, OperatorAnswer, OperatorCall,
+};
+use drachma_protocol::wire::codec::Nothing;
+
+use crate::shard::{Stop, is_in_progress};
+use crate::{Admin, Error};
+
+/// The groups that have a leader: that node, and its moves of accounts in progress.
+type Sources = BTreeMap<GroupId, (NodeId, Vec<AccountMoveStatus>)>;
+
+async fn sources(admin: &Admin) -> Sources {
+    let replicas = admin.full_replicas(|_| true);
+    let answers = admin.ask_replicas(&replicas, OperatorCall::Moves(NoArguments {})).await;
+    let mut sources = Sources::new();
+    for ((node, group), answer) in replicas.iter().zip(answers) {
+        if let Ok(OperatorAnswer::Moves(mut page)) = answer {
+            page.accounts.retain(|it| is_in_progress(&it.progress));
+            sources.insert(*group, (*node, page.accounts));
+        }
+    }
+    sources
+}
+
+/// Pauses or cancels all moves of accounts that have not committed. `stopped` gets each of them, with its source.
+///
+/// # Errors
+/// If a group has no leader or does not confirm an order. The moves out of the other groups are still stopped.
+pub async fn stop(admin: &Admin, how: Stop, mut stopped: impl FnMut(GroupId, &AccountMoveStatus)) -> Result<(), Error> {
+    let sources = sources(admin).await;
+    let leaderless = admin.client.map().map.owners.into_iter().find(|group| !sources.contains_key(group));
+    let mut result = leaderless.map_or(Ok(()), |group| Err(Error::NoLeader(group)));
+    let action = if how == Stop::Pause { MoveAction::Pause(Nothing {}) } else { MoveAction::Cancel(Nothing {}) };
+    for (group, (leader, moves)) in sources {
+        for status in moves.into_iter().filter(|it| it.progress.phase != MovePhase::Committed) {
+            let order = AccountOrder { number: status.order, action, accounts: Vec::new() };
+            match admin.ask(leader, group, OperatorCall::MoveAccounts(MoveAccountsCall { order })).await {
+                Ok(OperatorAnswer::MoveAccounts(done)) if done.result == OrderResult::Accepted => {
+                    stopped(group, &status)
+                }
+                // It has committed meanwhile.
+                Ok(_) => {}
+                Err(error) => result = Err(error.into()),
+            }
+        }
+    }
+    result
+}

@@ -1,0 +1,75 @@
+//! Moves of accounts out of g1.
+
+use super::*;
+use crate::ids::AccountId;
+use crate::message::moves::{AccountMove, AccountOrder, Skip};
+use crate::message::operator::AccountMoveStatus;
+use crate::placement::event::AccountsGoal;
+
+fn account(id: u128) -> Goal {
+    let accounts = vec![AccountMove { account: AccountId(id), from: ShardId(0), host: ShardId(1) }];
+    Goal::Accounts(AccountsGoal { from: G1, to: G2, accounts })
+}
+
+impl World {
+    pub(super) fn account_order(&mut self, AccountOrder { number, action, .. }: AccountOrder) -> OrderResult {
+        let new = AccountOrderStatus {
+            target: G2,
+            phase: MovePhase::Copying,
+            cancelled: None,
+            accounts: 1,
+            skipped: Vec::new(),
+        };
+        let order = self.accounts.entry(number).or_insert(new);
+        if matches!(order.phase, MovePhase::Copying | MovePhase::Paused) {
+            (order.phase, order.cancelled) = match action {
+                MoveAction::Start(_) => (MovePhase::Copying, None),
+                MoveAction::Pause(_) => (MovePhase::Paused, None),
+                MoveAction::Cancel(_) => (MovePhase::Cancelled, Some(CancelReason::Ordered)),
+            };
+        }
+        OrderResult::Accepted
+    }
+
+    pub(super) fn account_moves(&self) -> Vec<AccountMoveStatus> {
+        let open = self.accounts.iter().filter(|(_, it)| matches!(it.phase, MovePhase::Copying | MovePhase::Paused));
+        let status = |(order, it): (&u64, &AccountOrderStatus)| {
+            let progress = MoveStatus { phase: it.phase, ..copying(ShardId::NONE, Term(0), G2) };
+            AccountMoveStatus { order: *order, accounts: it.accounts, progress }
+        };
+        open.map(status).collect()
+    }
+
+    fn account_phases(&self) -> Vec<MovePhase> {
+        self.accounts.values().map(|it| it.phase).collect()
+    }
+}
+
+#[test]
+fn a_move_of_accounts_is_ordered_once_and_follows_its_event() {
+    let mut world = World::new();
+    world.submit(EventKind::Reshard, vec![account(1), account(2)]);
+    world.fail_over();
+    world.order(CatalogOrder::Pause(1));
+    assert_eq!(world.account_phases(), [MovePhase::Paused; 2]);
+    world.submit(EventKind::Reshard, vec![account(1), account(2)]);
+    assert_eq!(world.account_phases(), [MovePhase::Copying; 2]);
+    world.accounts.first_entry().unwrap().get_mut().phase = MovePhase::Done;
+    world.order(CatalogOrder::Cancel(1));
+    assert_eq!(world.account_phases(), [MovePhase::Done, MovePhase::Cancelled]);
+    assert_eq!((world.event(1).0, world.catalog.event(1).unwrap().done()), (EventState::Cancelled, 1));
+}
+
+#[test]
+fn p16_a_reshard_names_the_accounts_that_stay_and_moves_the_others() {
+    let mut world = World::new();
+    world.submit(EventKind::Reshard, (0..=MOVES_LIMIT as u128).map(account).collect());
+    world.accounts.first_entry().unwrap().get_mut().skipped.push((AccountId(7), Skip::Missing));
+    for _ in 0..2 {
+        world.accounts.values_mut().for_each(|it| it.phase = MovePhase::Done);
+        world.run(1_000);
+    }
+    let (state, detail) = world.event(1);
+    assert!(state == EventState::Failed && detail.contains("stay in g1: 7 (it does not exist)"), "{state}: {detail}");
+    assert_eq!(world.catalog.event(1).unwrap().done(), MOVES_LIMIT);
+}
