@@ -69,6 +69,9 @@ pub enum Error {
     /// These shards have no move to pause or cancel.
     #[error("there is no move of {} in progress", ranges(.0))]
     NotMoving(Vec<ShardId>),
+    /// The leader has not responded to an order for a shard.
+    #[error("{group} has not confirmed the order for {shard}: {error}")]
+    MoveUnconfirmed { group: GroupId, shard: ShardId, error: ClientError },
 
     /// The node is not in the group.
     #[error("{node} is not a member of {group}; its members are {}", list(.members))]
