@@ -11,13 +11,11 @@ use crate::placement::map::ShardMap;
 use crate::time::{Date, Span};
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
 
-pub use crate::placement::guests::AccountMove;
+pub use crate::placement::guests::{AccountMove, MOVED_ACCOUNTS_LIMIT};
 
 /// Maximum number of shards that a group copies to others at a time.
 pub const MOVES_LIMIT: usize = 64;
 
-/// Maximum number of accounts in a move.
-pub const MOVED_ACCOUNTS_LIMIT: usize = 512;
 /// Maximum number of pending transfers that the accounts of a move have together, including those that have ended. They are
 /// copied while the accounts are frozen. One between two of these accounts counts twice.
 pub const MOVED_HOLDS_LIMIT: usize = 2048;

@@ -8,9 +8,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::cluster::GroupFact;
-use super::guests::AccountMove;
+use super::guests::{AccountMove, MOVED_ACCOUNTS_LIMIT};
 use crate::ids::{GroupId, NodeId, ShardId};
-use crate::message::moves::MOVED_ACCOUNTS_LIMIT;
 use crate::model::{MemberRole, REPLICAS_LIMIT, UserName, are_distinct};
 use crate::time::{Date, Span};
 use crate::wire::codec::{Encode, Nothing, wire_enum, wire_struct, wire_tags};

@@ -18,6 +18,8 @@ use crate::wire::codec::wire_struct;
 pub const GUESTS_LIMIT: usize = 4096;
 /// Number of guests in a cluster from which no further move is ordered. Moves in progress may exceed it.
 pub const CLUSTER_GUESTS_LIMIT: usize = 262_144;
+/// Maximum number of accounts in a move.
+pub const MOVED_ACCOUNTS_LIMIT: usize = 512;
 /// Maximum number of accounts that a client locates with one request: both accounts of a full batch.
 pub const LOCATE_LIMIT: usize = 16_384;
 /// Maximum number of guests that a client remembers.

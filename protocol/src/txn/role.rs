@@ -17,6 +17,7 @@ use crate::message::output::TxnOutput;
 use crate::message::txn::{Redirect, Relay, TxnMessage};
 use crate::model::{Action, Grant};
 use crate::placement::Participants;
+use crate::placement::cluster::GroupFact;
 use crate::placement::guests::Hosts;
 use crate::placement::map::{Ownership, ShardMap};
 use crate::rng::Rng;
@@ -246,6 +247,13 @@ impl<S: Service> GroupRole<S> {
         }
     }
 
+    fn on_groups(&mut self, groups: &[GroupFact], now: Time, effects: &mut Effects) {
+        groups.iter().filter(|fact| fact.is_data()).for_each(|fact| self.shared.leaders.update(fact));
+        if let Phase::Serving(serving) = &mut self.phase {
+            serving.on_groups(&mut Context { now, shared: &mut self.shared, effects });
+        }
+    }
+
     fn on_relay(&mut self, sender: Address, relay: Relay, now: Time, effects: &mut Effects) {
         let (from, mut cx) = (relay.from, Context { now, shared: &mut self.shared, effects });
         match cx.on_relay(sender, relay) {
@@ -337,12 +345,7 @@ impl<S: Service> Role for GroupRole<S> {
                     serving.on_link_lost(node, &mut Context { now, shared: &mut self.shared, effects });
                 }
             }
-            Input::Groups(groups) => {
-                groups.iter().filter(|fact| fact.is_data()).for_each(|fact| self.shared.leaders.update(fact));
-                if let Phase::Serving(serving) = &mut self.phase {
-                    serving.on_groups(&mut Context { now, shared: &mut self.shared, effects });
-                }
-            }
+            Input::Groups(groups) => self.on_groups(&groups, now, effects),
             Input::Owners(owners) => learn_known(owners, &mut Context { now, shared: &mut self.shared, effects }),
             Input::Timer | Input::Turn => {
                 self.shared.answers.on_turn(effects);
