@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler};
 use drachma_protocol::message::moves::OrderResult;
-use drachma_protocol::placement::guests::Directory;
+use drachma_protocol::placement::guests::{Directory, Hosts};
 
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, Origin};
 use drachma_protocol::message::Message;
@@ -25,11 +25,13 @@ use drachma_protocol::message::members::{ClusterDone, ClusterPage};
 use drachma_protocol::message::operator::{
     Counter, Founding, LeaderTransferCall, MoveDone, NoArguments, NodeStatus, OperatorAnswer, OperatorCall,
 };
+use drachma_protocol::message::placer::{EventsCall, PlacementCall};
 use drachma_protocol::model::Grant;
 use drachma_protocol::placement::cluster::{ClusterMap, ClusterOrder, ClusterResult};
 use drachma_protocol::placement::keeper::MapMessage;
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::role::Input;
+use drachma_protocol::time::Span;
 use tokio::sync::oneshot;
 
 use crate::clock::Clock;
@@ -43,6 +45,7 @@ use crate::metrics::{self, Snapshot};
 use crate::outcomes::Outcomes;
 use crate::performance::Recorder;
 use crate::problems::{CHECK_EVERY, Problems, Recent, Vitals};
+use crate::reports::Reporter;
 use crate::security::{Audit, Security};
 use crate::shell::{Log, blocking};
 use crate::transport::{Bells, Client, Faults, InboundHandler, Links, admission};
@@ -114,7 +117,7 @@ impl actix::Message for GroupGone {
 
 /// Timeout for the roles' status. After that, the responses received so far are used.
 const STATUS_POLL: Duration = Duration::from_millis(500);
-/// Maximum number of scrapes that wait for the same poll.
+/// Maximum number of scrapes, and of requests for a load report, that wait for the same poll.
 const SCRAPES: usize = 16;
 
 /// A request of the node to its own roles.
@@ -132,6 +135,8 @@ struct StatusPoll {
     // The number of missing responses.
     open: usize,
     views: BTreeMap<GroupId, GroupView>,
+    // The requests for a load report that it answers.
+    reports: Vec<Origin>,
 }
 
 /// The connection number of the node's own requests. Clients are numbered from 1.
@@ -252,6 +257,7 @@ pub(crate) struct GatewayActor {
     scrapes: Vec<Scrape>,
     operators: Vec<Origin>,
     problems: Problems,
+    reporter: Reporter,
     duplicates: Recent,
     oversized: Recent,
     lost_lines: Recent,
@@ -286,6 +292,7 @@ impl Responder {
                 OperatorCall::NodeStatus(_)
                 | OperatorCall::Performance(_)
                 | OperatorCall::Problems(_)
+                | OperatorCall::Load(_)
                 | OperatorCall::Faults(_)
                 | OperatorCall::Founding(_)
                 | OperatorCall::Cluster(_)
@@ -305,6 +312,7 @@ impl Responder {
                 | OperatorCall::Placement(_) => Responder::Role(RoleKind::Placer),
                 OperatorCall::ReplicaStatus(_)
                 | OperatorCall::AcceptLoss(_)
+                | OperatorCall::Measure(_)
                 | OperatorCall::Shards(_)
                 | OperatorCall::AccountOrder(_)
                 | OperatorCall::Guests(_)
@@ -351,6 +359,7 @@ impl GatewayActor {
             scrapes: Vec::new(),
             operators: Vec::new(),
             problems: Problems::default(),
+            reporter: Reporter::default(),
             duplicates: Recent::default(),
             oversized: Recent::default(),
             lost_lines: Recent::default(),
@@ -380,6 +389,10 @@ impl GatewayActor {
                 Call::Operator(OperatorCall::ChangeCluster(call)) => return self.order(origin, call.order),
                 Call::Operator(OperatorCall::Resume(_)) => return self.resume(origin, request.group),
                 Call::Operator(OperatorCall::Problems(_)) => return self.operators.push(origin),
+                Call::Operator(OperatorCall::Load(_)) if self.reporter.waiting.len() < SCRAPES => {
+                    return self.reporter.waiting.push(origin);
+                }
+                Call::Operator(OperatorCall::Load(_)) => Response::refused(Why::Overloaded),
                 call => self.own_answer(origin, &call, by),
             };
             return self.answer(origin, &response);
@@ -551,20 +564,25 @@ impl GatewayActor {
         }
     }
 
-    /// Requests the status of every leader role, replica and mover, unless a poll is in progress.
+    /// Requests the status of the roles, and their load if a report is wanted, unless a poll is in progress.
     fn poll_status(&mut self, ctx: &mut Context<Self>) {
         if self.poll_status.is_some() {
             return;
         }
         let number = self.last_question;
         use OperatorCall::{InDoubt, LeaderStatus, Moves, ReplicaStatus, Shards};
-        let calls = [LeaderStatus, ReplicaStatus, InDoubt, Shards, Moves];
-        let of_group = |group| calls.map(|call| (group, call(NoArguments {})));
+        let mut calls = [LeaderStatus, ReplicaStatus, InDoubt, Shards, Moves].map(|call| call(NoArguments {})).to_vec();
+        // There is no configuration 0, so none is copied.
+        calls.push(OperatorCall::Placement(PlacementCall { number: Some(0) }));
+        calls.push(OperatorCall::Events(EventsCall { ended: 0 }));
+        let reports = std::mem::take(&mut self.reporter.waiting);
+        calls.extend(reports.first().map(|_| OperatorCall::Measure(NoArguments {})));
+        let of_group = |group| calls.iter().map(move |call| (group, call.clone()));
         let mut questions: Vec<_> = self.registry.groups().into_iter().flat_map(of_group).collect();
         questions.retain(|(group, call)| {
             matches!(Responder::of(&Call::Operator(call.clone())), Responder::Role(role) if self.registry.has_role(*group, role))
         });
-        self.poll_status = Some(StatusPoll { number, open: questions.len(), views: BTreeMap::new() });
+        self.poll_status = Some(StatusPoll { number, open: questions.len(), views: BTreeMap::new(), reports });
         if questions.is_empty() {
             return self.end_status_poll();
         }
@@ -593,6 +611,9 @@ impl GatewayActor {
             Response::Operator(OperatorAnswer::Moves(page)) => {
                 (view.moves, view.orders) = (page.moves.clone(), page.accounts.clone())
             }
+            Response::Operator(OperatorAnswer::Measure(load)) => view.load = Some(load.clone()),
+            Response::Operator(OperatorAnswer::Placement(page)) => view.placement = Some(page.clone()),
+            Response::Operator(OperatorAnswer::Events(page)) => view.events = Some(page.clone()),
             _ => {}
         }
         poll_status.open -= 1;
@@ -622,8 +643,15 @@ impl GatewayActor {
     }
 
     fn end_status_poll(&mut self) {
-        let Some(poll_status) = self.poll_status.take() else { return };
+        let Some(mut poll_status) = self.poll_status.take() else { return };
         let (node, map, vitals) = (self.about.node, self.about.view.map(), self.vitals());
+        if !poll_status.reports.is_empty() {
+            let own = (Span(self.about.clock.now().0), vitals.space);
+            let report =
+                self.reporter.report(own, &mut poll_status.views, &self.registry, |it| self.about.guests.host(it));
+            let response = Response::Operator(OperatorAnswer::Load(report));
+            poll_status.reports.iter().for_each(|origin| self.answer(*origin, &response));
+        }
         self.problems.update(self.about.clock.now(), (node, &map), &vitals, &poll_status.views);
         let problems = self.problems.current();
         for origin in std::mem::take(&mut self.operators) {
@@ -801,7 +829,10 @@ impl Handler<Scrape> for GatewayActor {
 impl Handler<EndOfTurn> for GatewayActor {
     type Result = ();
 
-    fn handle(&mut self, _: EndOfTurn, _: &mut Context<Self>) {
+    fn handle(&mut self, _: EndOfTurn, ctx: &mut Context<Self>) {
+        if !self.reporter.waiting.is_empty() {
+            self.poll_status(ctx);
+        }
         self.turning = false;
         for (group, role, inputs) in self.routed.drain(..) {
             // If the group has stopped in this turn, `GroupGone` follows.

@@ -1,8 +1,10 @@
 //! The status of a group on this node, from which its problems, metrics and readiness are derived.
 
+use drachma_protocol::message::load::Measurement;
 use drachma_protocol::message::operator::{
     AccountMoveStatus, InDoubtPage, LeaderStatus, MoveStatus, ReplicaStatus, ShardStatus,
 };
+use drachma_protocol::message::placer::{EventsPage, PlacementPage};
 use drachma_protocol::time::Span;
 
 /// Maximum number of entries by which a ready replica may lag behind its leader. Under load, some entries are always in
@@ -21,6 +23,11 @@ pub(crate) struct GroupView {
     pub(crate) moves: Vec<MoveStatus>,
     /// Its moves of accounts, if this node leads.
     pub(crate) orders: Vec<AccountMoveStatus>,
+    /// Only on the leader, in a poll for a load report.
+    pub(crate) load: Option<Measurement>,
+    /// Only on the placement group's leader, like its open events.
+    pub(crate) placement: Option<Box<PlacementPage>>,
+    pub(crate) events: Option<EventsPage>,
 }
 
 /// The age of the oldest transaction in doubt. If the leader's date is known, it is more accurate than the one of the

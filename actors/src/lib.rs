@@ -35,6 +35,7 @@ mod outcomes;
 mod panics;
 mod performance;
 mod problems;
+mod reports;
 mod role_actor;
 mod security;
 mod shell;

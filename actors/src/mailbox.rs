@@ -22,6 +22,8 @@ use drachma_protocol::placement::cluster::GroupFact;
 use drachma_protocol::placement::guests::GuestList;
 use drachma_protocol::placement::map::Ownership;
 use drachma_protocol::role::Input;
+use drachma_protocol::time::Span;
+use tokio::runtime::Handle;
 
 /// Maximum size in bytes of the messages from outside that wait in a mailbox. Further messages from peers are dropped.
 pub(crate) const MAILBOX_BYTES: u64 = 64 * 1024 * 1024;
@@ -125,12 +127,14 @@ impl Gauge {
 pub(crate) struct Mailbox {
     recipient: Recipient<Inbound>,
     gauge: Arc<Gauge>,
+    /// The event loop of the role's thread.
+    thread: Handle,
 }
 
 impl Mailbox {
-    /// A mailbox for an actor that reports handled messages to `gauge`.
+    /// A mailbox for an actor of the current thread that reports handled messages to `gauge`.
     pub(crate) fn new(recipient: Recipient<Inbound>, gauge: Arc<Gauge>) -> Mailbox {
-        Mailbox { recipient, gauge }
+        Mailbox { recipient, gauge, thread: Handle::current() }
     }
 
     /// Delivers a batch, `bytes` of which came from outside.
@@ -263,6 +267,14 @@ impl MailboxRegistry {
     /// The groups of this node.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
         self.read().keys().copied().collect()
+    }
+
+    /// How long each group's thread has not been waiting for work. The runtime counts that anyway.
+    pub(crate) fn worked(&self) -> BTreeMap<GroupId, Span> {
+        let worked =
+            |mailbox: &Mailbox| Span(mailbox.thread.metrics().worker_total_busy_duration(0).as_micros() as u64);
+        let of_group = |(group, all): (&GroupId, &GroupMailboxes)| Some((*group, worked(all.iter().flatten().next()?)));
+        self.read().iter().filter_map(of_group).collect()
     }
 
     pub(crate) fn gateway(&self) -> &GatewayMailbox {

@@ -4,11 +4,13 @@
 //! run a workload and record a [`stats`]; [`cost`] has the resources used by the processes. Together they are a
 //! [`result`], which [`page`] shows as diagrams. [`run`] makes one measurement, or one for each value of a sweep;
 //! [`figures`] makes all measurements that are published. [`moves`] measures shard moves under load, [`reclaim`] their disk space,
-//! [`growth`] changes of nodes and groups, [`reshard`] moves of accounts, and [`costly`] the effect of one user on another; they use the clients of [`transfers`].
+//! [`growth`] changes of nodes and groups, [`reshard`] moves of accounts, [`balance`] automatic balancing, and [`costly`] the effect
+//! of one user on another; they use the clients of [`transfers`].
 //!
 //! The nodes of a new cluster run this same binary, so they are of the same build: `drachma-bench node` is `drachma
 //! node`, and so are the commands that change them.
 
+mod balance;
 mod calls;
 mod clients;
 mod cluster;
@@ -42,7 +44,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| {
-        ["node", "leader", "member", "group", "shard", "reshard"].iter().any(|command| word == *command)
+        ["node", "leader", "member", "group", "shard", "reshard", "placement"].iter().any(|command| word == *command)
     }) {
         return drachma::cli::main();
     }
@@ -53,6 +55,7 @@ fn main() -> ExitCode {
         Command::Costly(options) => on_one_thread(costly::measure(&options)),
         Command::Replace(options) => on_one_thread(growth::replace(&options)),
         Command::Grow(options) => on_one_thread(growth::grow(&options)),
+        Command::Balance(options) => on_one_thread(balance::measure(&options)),
         Command::Plan(options) => reshard::plan(&options),
         Command::Reshard(options) => on_one_thread(reshard::apply(&options)),
         Command::Page(options) => page::main(&options),

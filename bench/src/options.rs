@@ -36,6 +36,8 @@ pub(crate) enum Command {
     Replace(crate::growth::GrowthOptions),
     /// Grow from one group to six under load, and compare the capacity with what `drachma group add` predicts
     Grow(crate::growth::GrowthOptions),
+    /// Skew the load, and measure how automatic balancing spreads it
+    Balance(crate::balance::BalanceOptions),
     /// Plan account moves for generated workloads, without a cluster, and show the gain and the time
     Plan(crate::reshard::PlanOptions),
     /// Plan and apply account moves under load, and measure the gain and the impact on clients

@@ -121,7 +121,13 @@ impl Load {
 
 /// Sends single transfers of a set until the load is over.
 pub(crate) async fn singles(client: Client, set: usize, load: Shared) {
+    mixed(client, || set, load).await;
+}
+
+/// The same with a new choice of the set for each transfer.
+pub(crate) async fn mixed(client: Client, mut choose: impl FnMut() -> usize, load: Shared) {
     while !load.borrow().is_over {
+        let set = choose();
         let transfer = load.borrow_mut().transfers[set].next();
         let (period, begun) = (load.borrow().latencies.len().checked_sub(1), Instant::now());
         let status = client.transfer(transfer, None).await.status;

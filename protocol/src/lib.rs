@@ -13,10 +13,11 @@
 //! | data and storage | [`model`]: accounts, transfers, keys, transactions; [`lsm`]: rows that never change; [`wal`]: the write-ahead log |
 //! | data placement | [`placement`] |
 //! | messages | [`message`] |
-//! | replicated state machine | [`ledger`] |
+//! | replicated state machine; policies | [`ledger`]; [`balancer`]: when to move shards and leaders, and to replace nodes |
 //! | interface of the roles | [`role`] |
 //! | roles | [`paxos`] replicates the log within a group, [`txn`] commits transactions across groups, and moves shards, [`placer`] executes placement events |
 
+pub mod balancer;
 pub mod collections;
 pub mod durable;
 #[cfg(test)]

@@ -105,6 +105,9 @@ bugs! {
     WitnessForgets = "witness-forgets", Safety: "A witness deletes chosen entries that a full replica lacks.";
     TruncatedLogVotes = "truncated-log-votes", Safety: "A log that may have lost its end counts like any other (hazard S28).";
     OldCopyVotes = "old-copy-votes", Liveness: "A replica that has lost what it had acknowledged counts like any other.";
+    SilenceInherited = "silence-inherited", Safety:
+        "A new placer counts a node's silence from the start of its own process, not from zero (hazard P13).";
+    NoRest = "no-rest", Safety: "Balancing moves a shard again at once (hazard P8).";
     FullDiskTakesCopy = "full-disk-takes-copy", Safety: "A group takes the copy of a shard although a disk has no room for it.";
     DigestIgnored = "digest-ignored", Liveness: "Replicas tell digests of their states, and nobody compares them.";
     LogTimeBack = "log-time-back", Safety: "Log time is the entry's own, even if it goes back (hazard S26).";

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use clap::{Args, Subcommand};
-use drachma_admin::{Error, leader};
+use drachma_admin::{Error, leader, placement};
 use drachma_protocol::ids::{GroupId, NodeId};
 
 use super::{Context, advice};
@@ -56,7 +56,7 @@ pub async fn leader(context: &Context) -> Outcome {
     Ok(exit)
 }
 
-/// Transfers the leadership of `group` to `node`, and waits until it serves requests.
+/// Transfers the leadership of `group` to `node`, and waits until it serves requests. Balancing then leaves it there for `rest_for`.
 ///
 /// # Errors
 /// Exit status 2 if the group does not exist or has no replica on the node, 3 if the node does not become leader.
@@ -70,12 +70,18 @@ pub async fn move_to(context: &Context, group: GroupId, node: NodeId) -> Outcome
     if done.was_leader {
         output::remark(format!("{node} already leads {group}"));
     }
+    let took = begun.elapsed();
+    if placement::keep_leader(&context.admin(), group).await.is_err() {
+        output::remark(format!(
+            "warning: the placement group does not respond, so balancing may move {group}'s leader again"
+        ));
+    }
     let row = vec![
         Cell::text(group),
         Cell::text(done.from),
         Cell::text(node),
         Cell::text(done.ballot),
-        Cell::number(begun.elapsed().as_millis() as u64),
+        Cell::number(took.as_millis() as u64),
     ];
     output::print(context.format, &["group", "from", "leader", "ballot", "ms"], &[row])?;
     Ok(Exit::Done)

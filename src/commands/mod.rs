@@ -25,6 +25,7 @@ pub mod lookup;
 pub mod member;
 pub mod node;
 pub mod nodes;
+mod outlook;
 mod paging;
 pub mod pending;
 pub mod performance;

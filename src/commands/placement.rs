@@ -13,8 +13,8 @@ use drachma_protocol::placement::policy::{Policy, Unit};
 use drachma_protocol::time::Span;
 use serde_json::json;
 
-use super::Context;
 use super::watch::{self, Watch};
+use super::{Context, outlook};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell, Format};
 
@@ -64,32 +64,46 @@ pub async fn placement(context: &Context, args: &PlacementArgs) -> Outcome {
 fn show(context: &Context, page: &PlacementPage) -> Outcome {
     let configuration = page.configuration.clone().unwrap_or_default();
     let open = configuration.groups.iter().filter(|fact| fact.stage == GroupStage::Open);
-    let rows = Vec::from_iter(open.map(|fact| group_row(fact, &configuration)));
+    let (mut columns, mut rows) =
+        (GROUPS.to_vec(), Vec::from_iter(open.clone().map(|fact| group_row(fact, &configuration))));
+    // The load belongs to the present.
+    let is_newest = configuration.number == page.newest;
+    if is_newest {
+        columns.extend(outlook::COLUMNS);
+        rows.iter_mut().zip(open).for_each(|(row, fact)| row.extend(outlook::cells(&page.outlook, fact.group)));
+    }
     let marked =
         |wanted| Vec::from_iter(page.marks.iter().filter(|(_, mark)| *mark == wanted).map(|it| it.0.to_string()));
     let (spares, maintenance) = (marked(Mark::Spare), marked(Mark::Maintenance));
     if context.format == Format::Json {
         let object = |headers: &[&str], row: &[Cell]| serde_json::from_str(&output::object(headers, row)).ok();
-        let groups: Vec<Option<serde_json::Value>> = rows.iter().map(|row| object(&GROUPS, row)).collect();
+        let groups: Vec<Option<serde_json::Value>> = rows.iter().map(|row| object(&columns, row)).collect();
         let date: Option<serde_json::Value> = object(&["date"], &[Cell::moment(configuration.date)]);
         let settings = BTreeMap::from_iter(settings().map(|name| (name.name(), value(name, &page.policy))));
         output::json_line(&json!({
             "configuration": configuration.number, "date": date.map(|it| it["date"].clone()),
             "oldest": page.oldest.max(1), "newest": page.newest, "groups": groups,
             "settings": settings, "spares": spares, "maintenance": maintenance,
+            "outlook": is_newest.then(|| outlook::object(&page.outlook)),
         }))?;
         return Ok(Exit::Done);
     }
-    let newest = if configuration.number == page.newest { String::new() } else { format!(" of {}", page.newest) };
-    let [balance, repair] = [Setting::Balance, Setting::Repair].map(|name| value(name, &page.policy));
-    output::line(format!("Configuration {}{newest}. balance: {balance}. repair: {repair}.", configuration.number))?;
-    output::print(context.format, &GROUPS, &rows)?;
+    output::line(headline(page, configuration.number))?;
+    output::print(context.format, &columns, &rows)?;
     for (title, nodes) in [("Spares", spares), ("In maintenance", maintenance)] {
         if !nodes.is_empty() {
             output::line(format!("{title}: {}", output::list(nodes)))?;
         }
     }
+    outlook::lines(&page.outlook).into_iter().filter(|_| is_newest).try_for_each(output::line)?;
     Ok(Exit::Done)
+}
+
+/// Names a configuration, and the modes of balancing and repair.
+pub(super) fn headline(page: &PlacementPage, number: u64) -> String {
+    let newest = if number == page.newest { String::new() } else { format!(" of {}", page.newest) };
+    let [balance, repair] = [Setting::Balance, Setting::Repair].map(|name| value(name, &page.policy));
+    format!("Configuration {number}{newest}. balance: {balance}. repair: {repair}.")
 }
 
 fn group_row(fact: &GroupFact, configuration: &Configuration) -> Vec<Cell> {
@@ -198,8 +212,12 @@ mod tests {
         for name in settings() {
             assert_eq!(setting(&format!("{}={}", name.name(), value(name, &policy))), Ok((name, policy.get(name))));
         }
-        let cases =
-            [("balance", "NAME=VALUE"), ("x=1", "dead_after"), ("balance=1", "off, advise"), ("disk_limit=0", "1 to")];
+        let cases = [
+            ("balance", "NAME=VALUE"),
+            ("x=1", "dead_after"),
+            ("balance=1", "off, advise"),
+            ("disk_limit=101", "0 to 100"),
+        ];
         for (text, part) in cases {
             assert!(setting(text).unwrap_err().contains(part), "{text}");
         }

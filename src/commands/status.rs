@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use drachma_admin::health::Health;
+use drachma_admin::placement::Overview;
 use drachma_admin::replicas::{self, Absence, Group, Replica};
 use drachma_admin::{Admin, Role, Standing, node};
 use drachma_config::TlsConfig;
@@ -11,9 +12,9 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderPhase, MoveStatus, NodeStatus};
 use drachma_protocol::model::Members;
 
-use super::{Context, health, shard};
+use super::{Context, health, outlook, shard};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output::{self, Cell};
+use crate::output::{self, Cell, Format};
 
 /// `drachma status`.
 #[derive(Args, Clone, Copy, Debug)]
@@ -45,10 +46,11 @@ pub async fn status(context: &Context, actors: bool) -> Outcome {
     Ok(exit)
 }
 
-/// Prints all replicas, and then what to do about their problems.
+/// Prints all replicas, the state of the placement service, and then what to do about their problems.
 async fn show_replicas(context: &Context) -> Outcome {
     let admin = &context.admin();
-    let (health, moves, nodes) = tokio::join!(Health::take(admin), moves(admin), node::statuses(admin));
+    let (health, moves, nodes, overview) =
+        tokio::join!(Health::take(admin), moves(admin), node::statuses(admin), Overview::take(admin));
     let placement_outage = health.placement_outage();
     let Health { groups, reports, .. } = health;
     let mut rows = Vec::new();
@@ -62,6 +64,7 @@ async fn show_replicas(context: &Context) -> Outcome {
         }
     }
     output::print(context.format, &REPLICAS, &rows)?;
+    overview.iter().filter(|_| context.format == Format::Table).flat_map(outlook::summary).for_each(output::remark);
     hints(&groups, &nodes).into_iter().for_each(output::remark);
     health::hints(reports.all().map(|(_, problem)| problem.advice.as_str()));
     if let Some(outage) = placement_outage {

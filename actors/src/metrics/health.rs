@@ -6,15 +6,15 @@ use super::{Labels, Snapshot, Writer, flag, seconds};
 use crate::storage::Space;
 
 /// A row whose labels own their values. Labels without a value are left out.
-type Row = (Vec<(&'static str, Option<String>)>, f64);
+pub(super) type Row = (Vec<(&'static str, Option<String>)>, f64);
 
-fn borrowed(rows: &[Row]) -> impl Iterator<Item = (Labels<'_>, f64)> {
+pub(super) fn borrowed(rows: &[Row]) -> impl Iterator<Item = (Labels<'_>, f64)> {
     rows.iter().map(|(labels, value)| {
         (labels.iter().filter_map(|(name, label)| Some((*name, label.as_deref()?))).collect(), *value)
     })
 }
 
-fn label(name: &'static str, value: Option<impl ToString>) -> (&'static str, Option<String>) {
+pub(super) fn label(name: &'static str, value: Option<impl ToString>) -> (&'static str, Option<String>) {
     (name, value.map(|value| value.to_string()))
 }
 

@@ -7,6 +7,7 @@ mod health;
 pub(crate) mod http;
 mod members;
 mod moves;
+mod placement;
 mod ready;
 
 use std::collections::BTreeMap;
@@ -185,6 +186,7 @@ impl Collector for Snapshot {
         self.cluster(&mut writer)?;
         self.members(&mut writer)?;
         self.witness(&mut writer)?;
+        placement::all(&self.groups, &mut writer)?;
         moves::shards(&self.groups, &mut writer)?;
         moves::moves(&self.groups, &mut writer)
     }

@@ -1,8 +1,9 @@
 //! Derives a node's problems from its state. Has no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::load::DeadNode;
 use drachma_protocol::message::operator::{ClocksStatus, LeaderPhase, LeaderStatus, MovePhase, ReplicaStatus};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::quorum::Quorum;
@@ -90,7 +91,12 @@ pub(super) fn all(
     let silent = GroupView::default();
     for fact in map.open_groups().filter(|fact| fact.nodes().any(|member| member == node)) {
         found.group = Some(fact.group);
-        of_group(node, fact, views.get(&fact.group).unwrap_or(&silent), &mut found);
+        let view = views.get(&fact.group).unwrap_or(&silent);
+        of_group(node, fact, view, &mut found);
+        of_placer(view, &mut found);
+        if view.leader.as_ref().is_some_and(|leader| leader.phase == LeaderPhase::Serving) {
+            of_zones(map, fact, &mut found);
+        }
     }
     found.all
 }
@@ -215,6 +221,23 @@ fn of_leader(fact: &GroupFact, leader: &LeaderStatus, view: &GroupView, found: &
     let stuck: Vec<_> =
         shards.chain(orders.map(|it| format!("{} accounts to {}", it.accounts, it.progress.target))).collect();
     found.add_if(!stuck.is_empty(), &kinds::MOVE_STUCK, &format!("the move of {} cannot continue", list(&stuck)));
+}
+
+fn of_placer(view: &GroupView, found: &mut Findings) {
+    let dead = view.placement.iter().flat_map(|page| &page.outlook.dead).filter_map(DeadNode::complaint);
+    let dead = dead.collect::<Vec<_>>().join("; ");
+    found.add_if(!dead.is_empty(), &kinds::NODE_DEAD, &dead);
+    if let Some(event) = view.events.iter().flat_map(|page| &page.events).find(|event| event.is_stuck()) {
+        found.add(&kinds::EVENT_STUCK, format!("event {} ({}) is stuck: {}", event.number, event.kind, event.detail));
+    }
+}
+
+/// With fewer than three zones, one of them has a majority whatever an operator does.
+fn of_zones(map: &ClusterMap, fact: &GroupFact, found: &mut Findings) {
+    let zones = || map.present_nodes().filter_map(|node| node.zone.as_deref()).collect::<BTreeSet<_>>().len();
+    if let Some(zone) = map.majority_zone(&fact.voters).filter(|_| zones() >= 3) {
+        found.add(&kinds::ZONE_MAJORITY, format!("a majority of the voters is in zone {zone}"));
+    }
 }
 
 fn wrong_clocks(clocks: &ClocksStatus) -> Option<String> {

@@ -49,6 +49,9 @@ kinds! {
     MEMBER_LAGS: "member_lags", Warning, shown_after(10), "check the disk and network of PEER, and stop no other node of GROUP meanwhile";
     IN_DOUBT: "in_doubt", Warning, logged_after(0), "`drachma in-doubt` names the group that decides: restore its majority, or the links to it";
     MOVE_STUCK: "move_stuck", Warning, shown_after(30), "`drachma shard list --moving` says what it waits for";
+    EVENT_STUCK: "event_stuck", Warning, logged_after(0), "start the node that it waits for, or run `drachma events cancel ID`";
+    NODE_DEAD: "node_dead", Warning, logged_after(0), "start the dead node, provide a spare with `drachma node mark NEW --spare`, or run `drachma member replace OLD NEW`";
+    ZONE_MAJORITY: "zone_majority", Warning, logged_after(0), "move a replica of GROUP to another zone with `drachma member replace OLD NEW`";
     NEAR_LIMIT: "near_limit", Warning, logged_after(0), "raise the limit on all nodes, or move shards to other groups";
     WRONG_CLOCK: "wrong_clock", Warning, logged_after(5), "synchronise the clocks with NTP";
     LINK_DOWN: "link_down", Warning, shown_after(3), "start PEER if it is down; otherwise check its address, name resolution, its certificate and the network";

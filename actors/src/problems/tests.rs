@@ -1,7 +1,11 @@
 //! Tests how problems are derived and reported, and that each has an alert.
 
+use drachma_protocol::message::load::{DeadNode, GroupFigures, Outlook};
 use drachma_protocol::message::members::FollowerStatus;
 use drachma_protocol::message::operator::{LeaderPhase, LeaderStatus, ReplicaStatus};
+use drachma_protocol::message::placer::{EventSummary, EventsPage, PlacementPage};
+use drachma_protocol::placement::event::{Author, EventKind, EventState};
+use drachma_protocol::time::Date;
 
 use super::*;
 use crate::storage::Space;
@@ -84,6 +88,55 @@ fn a_leader_names_the_member_and_the_command() {
     assert_eq!(leads(true, 1_000), None);
     assert!(leads(true, 1_001).unwrap().starts_with("n2 is 1001 entries behind; check the disk and network of n2"));
     assert!(leads(false, 0).unwrap().ends_with("run `drachma member replace n2 NEW`"));
+}
+
+#[test]
+fn the_placer_reports_dead_nodes_and_stuck_events_as_problems_and_metrics() {
+    let dead = |node, obstacle: Option<&str>| DeadNode { node: NodeId(node), obstacle: obstacle.map(str::to_owned) };
+    let groups = vec![GroupFigures { group: GroupId(1), leader: NodeId(1), busy: 78, load: 9, of_mean: 160 }];
+    let (overloaded, dead) = (Some(GroupId(1)), vec![dead(2, Some("there is no spare")), dead(3, None)]);
+    let outlook = Outlook { groups, overloaded, dead, ..Outlook::default() };
+    let (policy, marks) = Default::default();
+    let placement = Some(PlacementPage { policy, marks, oldest: 1, newest: 43, configuration: None, outlook }.into());
+    let event = |number, silence| EventSummary {
+        number,
+        kind: EventKind::Drain,
+        state: EventState::Running,
+        by: Author::User(None),
+        subject: String::new(),
+        reason: String::new(),
+        steps: 4,
+        done: 1,
+        skipped: 0,
+        detail: "no response from n5".to_owned(),
+        submitted: Date(0),
+        changed: Date(SECOND),
+        silence: Span(silence * SECOND),
+    };
+    let events = Some(EventsPage { events: vec![event(8, 29), event(7, 30)], date: Date(61 * SECOND) });
+    let (leader, replica) = follower();
+    let view = GroupView { leader: Some(leader), replica: Some(replica), placement, events, ..GroupView::default() };
+    let (mut problems, groups) = (Problems::default(), [(GroupId(1), view)].into());
+    let map = map(&[1, 2].map(|node| (node, format!("a:{node}"))), &[1]);
+    problems.update(Time(0), (NodeId(1), &map), &Vitals::default(), &groups);
+    assert_eq!(
+        problems.lasting().into_iter().map(|problem| problem.text).collect::<Vec<_>>(),
+        ["event 7 (drain) is stuck: no response from n5", "n2 is dead and is not replaced: there is no spare"]
+    );
+    let text = crate::metrics::Snapshot { groups, ..Default::default() }.into_text();
+    for sample in [
+        "drachma_configuration 43",
+        r#"drachma_placement_mode{balance="advise",repair="on"} 1"#,
+        r#"drachma_group_load_to_mean_ratio{group="g1"} 1.6"#,
+        r#"drachma_group_overloaded{group="g1"} 1"#,
+        r#"drachma_dead_node{peer="n2",replaceable="false"} 1"#,
+        r#"drachma_events{state="running"} 2"#,
+        "drachma_events_stuck 1",
+        r#"drachma_event_progress_ratio{event="7",kind="drain"} 0.25"#,
+        r#"drachma_event_idle_seconds{event="7",kind="drain"} 60"#,
+    ] {
+        assert!(text.contains(sample), "no {sample} in {text}");
+    }
 }
 
 #[test]

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId};
+pub use drachma_protocol::message::load::Outlook;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 pub use drachma_protocol::message::placer::PlacementPage;
-use drachma_protocol::message::placer::{CatalogCall, PlacementCall};
+use drachma_protocol::message::placer::{CatalogCall, EventSummary, EventsCall, PlacementCall};
 pub use drachma_protocol::placement::catalog::Mark;
 use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult};
 use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult, GroupFact, GroupStage};
@@ -20,6 +21,8 @@ use crate::{Admin, Error, checks};
 
 /// Interval between requests to a leader that does not answer.
 const PAUSE: Duration = Duration::from_millis(20);
+/// A leader transfer works without the placement group, and must not wait long for it.
+const KEEP_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Successors take their ids from here on, and leave the small ones to data groups.
 const FIRST_SUCCESSOR: u16 = 1000;
 
@@ -77,6 +80,41 @@ pub async fn show(admin: &Admin, number: Option<u64>) -> Result<PlacementPage, E
         (OperatorAnswer::Placement(page), _) => Ok(*page),
         (other, _) => Err(Error::unexpected(&other)),
     }
+}
+
+/// The state of the placement group, without a configuration.
+#[derive(Clone, Debug)]
+pub struct Overview {
+    /// The settings, the marks, and the placer's conclusions.
+    pub page: PlacementPage,
+    /// The open events, the newest first.
+    pub events: Vec<EventSummary>,
+}
+
+impl Overview {
+    /// Asks the placement group's nodes once; `None` if none of them leads.
+    pub async fn take(admin: &Admin) -> Option<Overview> {
+        let group = admin.client.map().placement?.group;
+        let (leader, _) = admin.leader(group).await?;
+        let ask = |call| admin.ask(leader, group, call);
+        let calls =
+            (OperatorCall::Placement(PlacementCall { number: Some(0) }), OperatorCall::Events(EventsCall { ended: 0 }));
+        match tokio::join!(ask(calls.0), ask(calls.1)) {
+            (Ok(OperatorAnswer::Placement(page)), Ok(OperatorAnswer::Events(it))) => {
+                Some(Overview { page: *page, events: it.events })
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Makes balancing leave a group's leader alone for `rest_for`.
+///
+/// # Errors
+/// If the placement group has no leader, for which it waits at most a second.
+pub async fn keep_leader(admin: &Admin, group: GroupId) -> Result<(), Error> {
+    let hasty = Admin::new(admin.client.clone(), admin.timeout.min(KEEP_LEADER_TIMEOUT));
+    change(&hasty, CatalogOrder::KeepLeader(group)).await
 }
 
 /// Changes settings: all of them, or none. Each value is in its setting's [unit](Setting::unit).

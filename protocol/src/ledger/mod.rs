@@ -30,6 +30,7 @@ pub mod commit;
 mod digest;
 mod genesis;
 mod history;
+mod meter;
 mod moves;
 mod query;
 mod replies;

@@ -1,12 +1,13 @@
-//! Load reports: a node's measurements for the placer. They are in no log.
+//! Load reports: a node's measurements for the placer, and the placer's conclusions for operators. They are in no log.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AccountId, Ballot, GroupId, NodeId, ShardId, Term};
+use crate::message::operator::{LeaderPhase, LeaderStatus};
 use crate::time::Span;
 use crate::wire::tolerant::{strict, tolerant};
 
-tolerant!(NodeReport, GroupLoad);
+tolerant!(NodeReport, Measurement);
 
 /// Maximum number of sampled operations in a group's report.
 pub const PAIRS_LIMIT: usize = 1024;
@@ -22,12 +23,13 @@ pub struct NodeReport {
     pub groups: Vec<GroupReport>,
 }
 
-/// The size of a disk.
+/// The disk space of a node. The files of other programs do not count, so a shared disk that they have filled to 85 % is an empty,
+/// smaller one.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct DiskUse {
     /// The free bytes.
     pub free: u64,
-    /// All bytes.
+    /// The free bytes, and those of the node's data directory.
     pub total: u64,
 }
 
@@ -54,12 +56,49 @@ pub struct GroupReport {
     pub load: GroupLoad,
 }
 
+impl GroupReport {
+    /// The report of a node whose thread has `worked` for this long during the measurement; `None` unless the node serves as the
+    /// leader. `host` locates accounts that have moved.
+    pub fn of(
+        group: GroupId,
+        leader: &LeaderStatus,
+        Measurement { mut load, partners }: Measurement,
+        worked: Span,
+        host: impl Fn(AccountId) -> Option<ShardId>,
+    ) -> Option<GroupReport> {
+        for (at, account) in partners {
+            if let Some((pair, shard)) = load.pairs.get_mut(usize::from(at)).zip(host(account)) {
+                pair.1 = shard;
+            }
+        }
+        let silent = leader.followers.iter().filter(|it| !it.is_heard).map(|it| it.node).collect();
+        let busy = worked.0.saturating_mul(100).checked_div(load.span.0).unwrap_or_default().min(100) as u8;
+        (leader.phase == LeaderPhase::Serving).then_some(GroupReport {
+            group,
+            ballot: leader.ballot,
+            silent,
+            busy,
+            load,
+        })
+    }
+}
+
+/// A replica's part of a report.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Measurement {
+    /// Its load. The pairs have the birth shards of other groups' accounts, because only the node knows where those have moved.
+    pub load: GroupLoad,
+    /// These accounts, each with the index of its pair.
+    #[serde(with = "strict")]
+    pub partners: Vec<(u16, AccountId)>,
+}
+
 /// The operations of a replica since it was last asked.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct GroupLoad {
     /// The measured time; zero if nothing was measured yet, which says nothing about the load.
     pub span: Span,
-    /// The number of transfers, key writes and confirmed reads in that time.
+    /// The number of transfers, rejections, key writes and reads at the leader in that time.
     pub operations: u64,
     /// A uniform sample of them, at most [`PAIRS_LIMIT`]: a shard of this group, and that of a transfer's other account. Other
     /// operations name their shard twice.
@@ -79,6 +118,74 @@ pub struct ShardSize {
     pub shard: ShardId,
     /// Its term.
     pub term: Term,
-    /// The estimated bytes of a copy, with its history.
+    /// The estimated bytes that it takes on the disk of each replica.
     pub bytes: u64,
+}
+
+/// The placer's conclusions from the latest reports.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Outlook {
+    /// The data groups whose load is known, by id.
+    pub groups: Vec<GroupFigures>,
+    /// The busiest group, if it has been overloaded for a whole period.
+    pub overloaded: Option<GroupId>,
+    /// The step that `balance = on` takes next.
+    pub advice: Option<Advice>,
+    /// Why there is no advice for the overloaded group.
+    pub obstacle: Option<String>,
+    /// The dead nodes that are still members of a group.
+    pub dead: Vec<DeadNode>,
+    /// The spares that are up and in no group.
+    pub spares: Vec<NodeId>,
+    /// The groups with a majority of their voters in one zone.
+    pub crowded: Vec<Crowding>,
+}
+
+/// A group that the outage of one zone would stop.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Crowding {
+    /// The group.
+    pub group: GroupId,
+    /// The zone.
+    pub zone: String,
+}
+
+/// The load of a group, from its latest report.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct GroupFigures {
+    /// The group.
+    pub group: GroupId,
+    /// Its leader.
+    pub leader: NodeId,
+    /// How busy the leader's thread is, in percent.
+    pub busy: u8,
+    /// Operations per second; the group's side of a transfer across groups counts 1.4 times.
+    pub load: u64,
+    /// The load relative to the mean of these groups, in percent.
+    pub of_mean: u64,
+}
+
+/// A step of balancing.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Advice {
+    /// The commands with which an operator would take it.
+    pub commands: Vec<String>,
+    /// Why, and the expected result.
+    pub reason: String,
+}
+
+/// A node that has been silent for `dead_after`.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct DeadNode {
+    /// The node.
+    pub node: NodeId,
+    /// Why it is not replaced; `None` if it is, or will be without an operator.
+    pub obstacle: Option<String>,
+}
+
+impl DeadNode {
+    /// The sentence for operators, if it needs one.
+    pub fn complaint(&self) -> Option<String> {
+        Some(format!("{} is dead and is not replaced: {}", self.node, self.obstacle.as_ref()?))
+    }
 }

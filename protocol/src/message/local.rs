@@ -7,7 +7,7 @@ use super::command::{BundleEnd, Command};
 use crate::ids::{AccountId, Ballot, GroupId, MoveId, NodeId, Origin, ReplicaId, ShardId, Slot};
 use crate::message::moves::{Departure, Pull, Pulled};
 use crate::message::output::{ClientOutput, Coordinated, InDoubt, PreparedBundle, TxnOutput};
-use crate::model::{Grant, Members, Operation};
+use crate::model::{Grant, Members, Operation, Subject};
 use crate::placement::catalog::{Catalog, CatalogResult};
 use crate::placement::guests::GuestList;
 use crate::placement::map::{Ownership, ShardMap};
@@ -209,6 +209,14 @@ impl Read {
         match self {
             Read::Account(ticket) => &ticket.by,
             Read::Query(ticket) => &ticket.by,
+        }
+    }
+
+    /// The first account or key that it reads.
+    pub fn subject(&self) -> Option<Subject<'_>> {
+        match self {
+            Read::Account(ticket) => Some(Subject::Account(ticket.account)),
+            Read::Query(ticket) => ticket.operations.first()?.subjects()[0],
         }
     }
 

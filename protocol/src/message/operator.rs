@@ -7,6 +7,7 @@ use crate::ids::{AccountId, Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, 
 use crate::message::command::Capacity;
 use crate::message::faults::{FaultsCall, FaultsDone};
 use crate::message::health::ProblemsPage;
+use crate::message::load::{Measurement, NodeReport};
 use crate::message::members::{
     AcceptLossCall, CloseDone, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
 };
@@ -86,6 +87,10 @@ pub enum OperatorCall {
     Event(EventCall),
     /// The settings, the marks and a configuration.
     Placement(PlacementCall),
+    /// The node's load report, which covers the time since the previous such request. To [`GroupId::NONE`].
+    Load(NoArguments),
+    /// A replica's part of it. Only for the leader.
+    Measure(NoArguments),
     /// Start, pause or cancel a move of accounts. Only for the leader of their group.
     MoveAccounts(MoveAccountsCall),
     /// The state of an order for accounts, with those that were skipped, according to a replica of the source.
@@ -101,6 +106,7 @@ wire_enum!(OperatorCall {
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
+    40 => Load, 41 => Measure,
     50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts,
 });
 
@@ -198,6 +204,10 @@ pub enum OperatorAnswer {
     Event(EventPage),
     /// To [`OperatorCall::Placement`].
     Placement(Box<PlacementPage>),
+    /// To [`OperatorCall::Load`].
+    Load(NodeReport),
+    /// To [`OperatorCall::Measure`].
+    Measure(Measurement),
     /// To [`OperatorCall::MoveAccounts`].
     MoveAccounts(MoveDone),
     /// To [`OperatorCall::AccountOrder`].
@@ -213,6 +223,7 @@ wire_enum!(OperatorAnswer {
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
+    40 => Load, 41 => Measure,
     50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts,
 });
 

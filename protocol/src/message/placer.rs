@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::address::{Address, RoleKind};
 use super::client::Response;
+use super::load::Outlook;
 use super::operator::{MoveStatus, OperatorCall};
 use crate::ids::{GroupId, NodeId, Origin};
 use crate::placement::catalog::{CatalogOrder, CatalogResult, Mark};
@@ -13,7 +14,7 @@ use crate::placement::cluster::{ClusterMap, ClusterOrder};
 use crate::placement::configuration::Configuration;
 use crate::placement::event::{Author, Event, EventKind, EventState};
 use crate::placement::policy::Policy;
-use crate::time::Date;
+use crate::time::{Date, Span};
 use crate::wire::codec::wire_struct;
 use crate::wire::tolerant::{strict, strict_field, tolerant};
 
@@ -79,6 +80,15 @@ pub struct EventSummary {
     pub submitted: Date,
     /// When its state or one of its steps last changed.
     pub changed: Date,
+    /// The longest time for which one of its steps has been waiting for a silent node or group.
+    pub silence: Span,
+}
+
+impl EventSummary {
+    /// Whether it has been waiting for a silent node or group for so long that an operator should look.
+    pub fn is_stuck(&self) -> bool {
+        self.silence >= Span::from_millis(30_000)
+    }
 }
 
 /// Asks for one event.
@@ -132,6 +142,8 @@ pub struct PlacementPage {
     /// The configuration; `None` if it is not kept.
     #[serde(with = "strict")]
     pub configuration: Option<Configuration>,
+    /// The load, the advice and the dead nodes.
+    pub outlook: Outlook,
 }
 
 /// An operator's request that a placer sends over the links between nodes. The receiving node handles it like a client's.
@@ -169,7 +181,7 @@ impl PlacerCall {
     pub fn admit(&self, map: &ClusterMap, from: NodeId, target: GroupId) -> Option<Origin> {
         use OperatorCall::{ChangeMembers, Close, LeaderStatus, LeaderTransfer, Move, Moves, ReplicaStatus};
         let is_needed = match &self.call {
-            LeaderStatus(_) | ReplicaStatus(_) | Moves(_) => true,
+            LeaderStatus(_) | ReplicaStatus(_) | Moves(_) | OperatorCall::Load(_) => true,
             Move(_) | ChangeMembers(_) | Close(_) | LeaderTransfer(_) => true,
             OperatorCall::MoveAccounts(_) | OperatorCall::AccountOrder(_) => true,
             OperatorCall::ChangeCluster(call) => match &call.order {

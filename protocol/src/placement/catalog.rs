@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::cluster::NODES_LIMIT;
-use super::configuration::{Configuration, Configurations, LastMove};
+use super::cluster::{GROUPS_LIMIT, NODES_LIMIT};
+use super::configuration::{Configuration, Configurations};
 use super::event::{Author, Event, EventKind, EventRequest, EventState, Goal, Skip, SkipCause, Stage, Step, Verb};
 use super::layout::SHARDS_LIMIT;
-use super::policy::{Policy, Setting};
+use super::policy::{BalanceMode, Policy, Rest, Setting};
 use crate::ids::{GroupId, NodeId, ShardId};
 use crate::time::{Date, Span};
 use crate::wire::codec::{Encode, Nothing, to_vec, wire_enum, wire_struct, wire_tags};
@@ -52,8 +52,10 @@ pub enum CatalogOrder {
     Set(Vec<(Setting, u64)>),
     /// Set the marks of nodes; `None` clears one.
     Mark(Vec<(NodeId, Option<Mark>)>),
+    /// An operator has chosen this group's leader: balancing leaves it alone for `rest_for`.
+    KeepLeader(GroupId),
 }
-wire_enum!(CatalogOrder { 1 => Submit, 2 => Pause, 3 => Resume, 4 => Cancel, 5 => Set, 6 => Mark });
+wire_enum!(CatalogOrder { 1 => Submit, 2 => Pause, 3 => Resume, 4 => Cancel, 5 => Set, 6 => Mark, 7 => KeepLeader });
 
 impl CatalogOrder {
     /// Whether it is within all limits.
@@ -64,7 +66,10 @@ impl CatalogOrder {
                 values.len() <= Setting::ALL.len() && values.iter().all(|(name, value)| name.unit().allows(*value))
             }
             CatalogOrder::Mark(marks) => marks.len() <= NODES_LIMIT,
-            CatalogOrder::Pause(_) | CatalogOrder::Resume(_) | CatalogOrder::Cancel(_) => true,
+            CatalogOrder::Pause(_)
+            | CatalogOrder::Resume(_)
+            | CatalogOrder::Cancel(_)
+            | CatalogOrder::KeepLeader(_) => true,
         }
     }
 }
@@ -126,13 +131,15 @@ pub enum CatalogRow {
     /// The mark of a node.
     Mark((NodeId, Mark)),
     /// The last move of a shard.
-    LastMove((ShardId, LastMove)),
+    Rest((ShardId, Rest)),
     /// The oldest configuration, or the next difference.
     Configuration(Arc<Configuration>),
     /// An event.
     Event(Arc<Event>),
+    /// The last deliberate transfer of a group's leadership.
+    LeaderMove((GroupId, Date)),
 }
-wire_enum!(CatalogRow { 1 => Policy, 2 => Mark, 3 => LastMove, 4 => Configuration, 5 => Event });
+wire_enum!(CatalogRow { 1 => Policy, 2 => Mark, 3 => Rest, 4 => Configuration, 5 => Event, 6 => LeaderMove });
 
 /// The replicated state of the placement group. Clones share the large parts.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -141,6 +148,8 @@ pub struct Catalog {
     pub policy: Policy,
     /// The marks of nodes.
     pub marks: BTreeMap<NodeId, Mark>,
+    /// When each group's leadership was last moved on purpose, by an operator or an event.
+    pub leader_moves: BTreeMap<GroupId, Date>,
     /// The newest configurations.
     pub configurations: Configurations,
     open: BTreeMap<u64, Arc<Event>>,
@@ -169,10 +178,19 @@ impl Catalog {
     pub fn apply(&mut self, command: CatalogCommand, date: Date) -> CatalogResult {
         let result = match command {
             CatalogCommand::Order((order, _)) if !order.is_sound() => INVALID,
+            CatalogCommand::Order((CatalogOrder::Submit(request), Author::Placer(_)))
+                if !self.allows(&request, date) =>
+            {
+                INVALID
+            }
             CatalogCommand::Order((order, by)) => self.order(order, by, date),
             CatalogCommand::Advance(advance) => self.advance(advance, date),
             CatalogCommand::Configure(difference) => {
-                return if self.configurations.push(Configuration { date, ..difference }) { DONE } else { INVALID };
+                return if self.configurations.push(Configuration { date, ..difference }, &self.policy) {
+                    DONE
+                } else {
+                    INVALID
+                };
             }
         };
         self.schedule(date);
@@ -185,6 +203,10 @@ impl Catalog {
             CatalogOrder::Pause(number) => self.control(number, EventState::Paused, date),
             CatalogOrder::Resume(number) => self.control(number, EventState::Running, date),
             CatalogOrder::Cancel(number) => self.control(number, EventState::Cancelling, date),
+            CatalogOrder::KeepLeader(group) => {
+                self.keep_leader(group, date);
+                DONE
+            }
             CatalogOrder::Set(values) => {
                 values.into_iter().for_each(|(name, value)| _ = self.policy.set(name, value));
                 DONE
@@ -201,6 +223,24 @@ impl Catalog {
                 self.marks = next;
                 DONE
             }
+        }
+    }
+
+    /// Whether the placer may submit an event of its own. It has decided by an earlier state, and by its own clock.
+    fn allows(&self, request: &EventRequest, date: Date) -> bool {
+        let has_rested = |goal: &Goal| {
+            let Goal::Move(goal) = goal else { return true };
+            self.configurations.rests.get(&goal.shard).is_none_or(|rest| date >= rest.end(&self.policy))
+        };
+        match request.kind {
+            EventKind::Replace => self.policy.repairs(),
+            _ => self.policy.balance() == BalanceMode::On && request.goals.iter().all(has_rested),
+        }
+    }
+
+    fn keep_leader(&mut self, group: GroupId, date: Date) {
+        if self.leader_moves.len() < GROUPS_LIMIT || self.leader_moves.contains_key(&group) {
+            self.leader_moves.insert(group, date);
         }
     }
 
@@ -235,6 +275,12 @@ impl Catalog {
         if let Some(number) = same {
             self.control(number, EventState::Running, date);
             return CatalogResult::Repeated(number);
+        }
+        // Also if the transfer fails, so that balancing goes on to the shards.
+        for goal in request.goals.iter() {
+            if let Goal::Leader((group, _)) = goal {
+                self.keep_leader(*group, date);
+            }
         }
         let last = self.open.keys().next_back().max(self.ended.keys().next_back());
         let number = last.map_or(1, |last| last.saturating_add(1));
@@ -367,12 +413,14 @@ impl Catalog {
     fn unsealed_rows(&self) -> impl Iterator<Item = CatalogRow> {
         let policy = (self.policy != Policy::default()).then_some(CatalogRow::Policy(self.policy));
         let marks = self.marks.iter().map(|(node, mark)| CatalogRow::Mark((*node, *mark)));
-        let moves = self.configurations.moves.iter().map(|(shard, last)| CatalogRow::LastMove((*shard, *last)));
+        let moves = self.configurations.rests.iter().map(|(shard, last)| CatalogRow::Rest((*shard, *last)));
+        let leaders = self.leader_moves.iter().map(|(group, date)| CatalogRow::LeaderMove((*group, *date)));
         let configurations = self.configurations.kept().cloned().map(CatalogRow::Configuration);
         policy
             .into_iter()
             .chain(marks)
             .chain(moves)
+            .chain(leaders)
             .chain(configurations)
             .chain(self.open().cloned().map(CatalogRow::Event))
     }
@@ -393,10 +441,11 @@ impl Catalog {
                 Setting::ALL.iter().all(|(name, _)| name.unit().allows(policy.get(*name)))
             }
             CatalogRow::Mark((node, mark)) => self.marks.insert(node, mark).is_none(),
-            CatalogRow::LastMove((shard, last)) => {
-                let is_new = Arc::make_mut(&mut self.configurations.moves).insert(shard, last).is_none();
+            CatalogRow::Rest((shard, last)) => {
+                let is_new = Arc::make_mut(&mut self.configurations.rests).insert(shard, last).is_none();
                 is_new && usize::from(shard.0) < SHARDS_LIMIT
             }
+            CatalogRow::LeaderMove((group, date)) => self.leader_moves.insert(group, date).is_none(),
             CatalogRow::Configuration(row) => self.configurations.load(row),
             CatalogRow::Event(event) => {
                 let is_sound = event.request.is_sound()

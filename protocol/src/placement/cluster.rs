@@ -143,6 +143,11 @@ impl GroupFact {
         [&self.voters, &self.joining, &self.read_only, &self.retired].into_iter().flatten().copied()
     }
 
+    /// The nodes that have the group's state, or shall get it.
+    pub fn full_replicas(&self) -> Vec<NodeId> {
+        self.nodes().filter(|node| !self.witnesses.contains(node) && !self.retired.contains(node)).collect()
+    }
+
     /// Whether a node has a replica or shall get one.
     pub fn has(&self, node: NodeId) -> bool {
         self.nodes().any(|other| other == node)

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use super::cluster::{ClusterMap, GROUPS_LIMIT, GroupFact, GroupStage};
 use super::layout::SHARDS_LIMIT;
 use super::map::{Ownership, ShardMap};
-use crate::ids::{GroupId, ShardId};
+use super::policy::{Policy, Rest};
+use crate::ids::ShardId;
 use crate::time::Date;
 use crate::wire::codec::{Encode, wire_struct};
 
@@ -78,18 +79,6 @@ fn upsert<T: Clone, K: Ord>(rows: &mut Vec<T>, new: &[T], key: fn(&T) -> K) {
     }
 }
 
-/// The last move of a shard to another group.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct LastMove {
-    /// When the placer logged it.
-    pub at: Date,
-    /// The group that it left.
-    pub from: GroupId,
-    /// How many moves in a row have taken it back to the group that it came from.
-    pub returns: u8,
-}
-wire_struct!(LastMove { at, from, returns });
-
 /// The newest configurations.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Configurations {
@@ -98,7 +87,7 @@ pub struct Configurations {
     newest: Arc<Configuration>,
     /// The encoded size of the differences.
     bytes: usize,
-    pub(super) moves: Arc<BTreeMap<ShardId, LastMove>>,
+    pub(super) rests: Arc<BTreeMap<ShardId, Rest>>,
 }
 
 impl Configurations {
@@ -119,9 +108,9 @@ impl Configurations {
         (found.number == number && number > 0).then_some(found)
     }
 
-    /// The last move of a shard; `None` if it has not moved since the first configuration.
-    pub fn last_move(&self, shard: ShardId) -> Option<LastMove> {
-        self.moves.get(&shard).copied()
+    /// The last move of each shard that has moved since the first configuration.
+    pub fn rests(&self) -> &BTreeMap<ShardId, Rest> {
+        &self.rests
     }
 
     /// The oldest configuration in full, and then the differences.
@@ -130,7 +119,7 @@ impl Configurations {
     }
 
     /// Appends the next difference, and drops what exceeds the limits. Returns false if it is not the next one, or invalid.
-    pub(super) fn push(&mut self, difference: Configuration) -> bool {
+    pub(super) fn push(&mut self, difference: Configuration, policy: &Policy) -> bool {
         let before = self.newest.clone();
         let (date, owners) = (difference.date, difference.owners.clone());
         if before.number.checked_add(1) != Some(difference.number) || !self.load(Arc::new(difference)) {
@@ -140,9 +129,8 @@ impl Configurations {
             let Some(from) = before.owner(now.shard).map(|it| it.owner).filter(|from| *from != now.owner) else {
                 continue;
             };
-            let back = self.last_move(now.shard).filter(|last| last.from == now.owner);
-            let returns = back.map_or(0, |last| last.returns.saturating_add(1));
-            Arc::make_mut(&mut self.moves).insert(now.shard, LastMove { at: date, from, returns });
+            let rest = Rest::after(self.rests.get(&now.shard).copied(), (from, now.owner), date, policy);
+            Arc::make_mut(&mut self.rests).insert(now.shard, rest);
         }
         while self.kept.len() > CONFIGURATIONS_LIMIT || self.bytes > CONFIGURATIONS_BYTES {
             let Some(next) = self.kept.remove(1) else { break };
@@ -170,7 +158,7 @@ impl Configurations {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{NodeId, ReplicaId, Term};
+    use crate::ids::{GroupId, NodeId, ReplicaId, Term};
     use crate::placement::layout::Layout;
 
     fn maps() -> (ClusterMap, ShardMap) {
@@ -179,7 +167,7 @@ mod tests {
     }
 
     fn log(all: &mut Configurations, (map, shards): &(ClusterMap, ShardMap)) -> bool {
-        all.newest().difference(map, shards).is_some_and(|difference| all.push(difference))
+        all.newest().difference(map, shards).is_some_and(|difference| all.push(difference, &Policy::default()))
     }
 
     #[test]
@@ -192,7 +180,10 @@ mod tests {
         assert!(log(&mut all, &now) && !log(&mut all, &maps()), "a map that lags takes nothing back");
         let voters = |number| all.get(number).map(|it| it.groups[0].voters[0].0);
         assert_eq!([0, 1, 2, 3].map(voters), [None, Some(1), Some(3), None]);
-        assert!(!all.push(Configuration { number: 2, ..Configuration::default() }), "a repeated proposal");
+        assert!(
+            !all.push(Configuration { number: 2, ..Configuration::default() }, &Policy::default()),
+            "a repeated proposal"
+        );
     }
 
     #[test]
@@ -209,7 +200,7 @@ mod tests {
             let owners = all.get(number).unwrap().owners;
             assert_eq!((owners[0].owner, owners[1].owner, owners[1].term.0), (GroupId(1), owner(number), number));
         }
-        let last = LastMove { at: Date(0), from: GroupId(1), returns: u8::MAX };
-        assert_eq!([0, 1].map(|shard| all.last_move(ShardId(shard))), [None, Some(last)]);
+        let last = Rest { since: Date(0), from: GroupId(1), doublings: 10 };
+        assert_eq!([0, 1].map(|shard| all.rests().get(&ShardId(shard)).copied()), [None, Some(last)]);
     }
 }

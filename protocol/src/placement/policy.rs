@@ -1,10 +1,14 @@
-//! The settings of balancing and repair, which operators change with `drachma placement set`.
+//! The settings of balancing and repair, which operators change with `drachma placement set`, and the rest of moved shards.
 
-use crate::time::Span;
+use crate::ids::GroupId;
+use crate::planted::{Bug, planted};
+use crate::time::{Date, Span};
 use crate::wire::codec::{wire_struct, wire_tags};
 
 const SECOND: u64 = 1_000_000;
 const DAY: u64 = 86_400 * SECOND;
+/// How often a shard's rest doubles at most: an hour becomes 43 days.
+const DOUBLINGS_LIMIT: u8 = 10;
 
 /// What the placer does about uneven load.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -95,14 +99,14 @@ settings! {
     6 SkewAbove skew_above: Unit::Percent(100, 1000), 125;
     /// How long a node must have been up before balancing involves its groups.
     7 UpFor up_for: Unit::Duration(0, DAY), 300 * SECOND;
-    /// How long balancing leaves a moved shard or leader alone. Doubles for a shard each time that it returns.
+    /// How long balancing leaves a moved shard or leader alone; see [`Rest`].
     8 RestFor rest_for: Unit::Duration(SECOND / 10, 30 * DAY), 3600 * SECOND;
     /// The silence after which a node is dead.
     9 DeadAfter dead_after: Unit::Duration(SECOND / 2, 30 * DAY), 600 * SECOND;
     /// No copy begins that would fill a disk beyond this.
-    10 DiskLimit disk_limit: Unit::Percent(1, 100), 80;
+    10 DiskLimit disk_limit: Unit::Percent(0, 100), 80;
     /// A copy is cancelled once a disk is filled beyond this, or beyond `disk_limit` if that is higher.
-    11 DiskCancel disk_cancel: Unit::Percent(1, 100), 90;
+    11 DiskCancel disk_cancel: Unit::Percent(0, 100), 90;
 }
 
 impl Unit {
@@ -136,9 +140,58 @@ impl Policy {
     }
 }
 
+/// The last move of a shard, after which balancing leaves it alone for a while (hazard P8).
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Rest {
+    /// The date of the move.
+    pub since: Date,
+    /// The group that the shard has left.
+    pub from: GroupId,
+    /// How often [`Setting::RestFor`] is doubled.
+    pub doublings: u8,
+}
+wire_struct!(Rest { since, from, doublings });
+
+impl Rest {
+    /// The rest of a shard that moves `from` one group `to` another. It doubles if the shard returns, or moves on before
+    /// twice its last rest is over, because it may be circling through three groups.
+    pub fn after(last: Option<Rest>, (from, to): (GroupId, GroupId), now: Date, policy: &Policy) -> Rest {
+        let doublings = last.map_or(0, |last| {
+            let is_restless = last.from == to || now < last.since + Span(last.length(policy).0.saturating_mul(2));
+            last.doublings.saturating_add(is_restless.into()).min(DOUBLINGS_LIMIT)
+        });
+        Rest { since: now, from, doublings }
+    }
+
+    /// The date from which balancing may move the shard again.
+    pub fn end(self, policy: &Policy) -> Date {
+        planted!(Bug::NoRest => self.since, else self.since + self.length(policy))
+    }
+
+    fn length(self, policy: &Policy) -> Span {
+        Span(policy.rest_for.saturating_mul(1 << self.doublings.min(DOUBLINGS_LIMIT)))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn p8_the_rest_doubles_when_a_shard_returns_or_circles() {
+        let (policy, hour) = (Policy::default(), 3600 * SECOND);
+        let rests = |moves: &[(u64, u16, u16)]| {
+            let mut last = None;
+            let rest = |(at, from, to): &(u64, u16, u16)| {
+                let rest = Rest::after(last, (GroupId(*from), GroupId(*to)), Date(at * hour), &policy);
+                last = Some(rest);
+                rest.end(&policy).0 / hour - at
+            };
+            moves.iter().map(rest).collect::<Vec<_>>()
+        };
+        assert_eq!(rests(&[(0, 1, 2), (100, 2, 1), (200, 1, 2), (300, 2, 3)]), [1, 2, 4, 4]);
+        assert_eq!(rests(&[(0, 1, 2), (1, 2, 3), (3, 3, 1), (7, 1, 2)]), [1, 2, 4, 8]);
+    }
 
     #[test]
     fn a_setting_only_takes_the_values_of_its_unit() {

@@ -149,7 +149,11 @@ impl Driver {
 
     /// An event in one row.
     pub fn summary(&self, event: &Event) -> EventSummary {
-        summary(event, self.waits(event).next())
+        let silences = self.watches.get(&event.number).into_iter().flat_map(|watch| watch.reports.silences.values());
+        EventSummary {
+            silence: silences.max().copied().unwrap_or_default(),
+            ..summary(event, self.waits(event).next())
+        }
     }
 
     fn waits<'a>(&'a self, event: &'a Event) -> impl Iterator<Item = &'a StepWait> {
@@ -174,6 +178,7 @@ pub fn summary(event: &Event, wait: Option<&StepWait>) -> EventSummary {
         detail: detail(event, wait),
         submitted: event.submitted,
         changed: event.changed,
+        silence: Span(0),
     }
 }
 

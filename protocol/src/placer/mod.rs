@@ -13,7 +13,8 @@
 //! ```
 //!
 //! The role runs beside the placement group's leader. It makes the same calls as an operator, so the data groups have no code for
-//! it, and no client request depends on it. [`next_steps`] makes all decisions, and a [`Driver`] turns them into calls.
+//! it, and no client request depends on it. [`next_steps`] makes all decisions, and a [`Driver`] turns them into calls. The
+//! [`balancer`](crate::balancer) submits events of its own.
 //!
 //! # Why it is safe
 //!
@@ -33,6 +34,7 @@
 //! that belong to no event.
 
 mod driver;
+mod policies;
 mod reports;
 mod steps;
 #[cfg(test)]
@@ -47,10 +49,12 @@ pub use steps::{
     GoalRefusal, Next, Surroundings, Veto, cancel_reason, judge_members, members_refusal, next_steps, skip_reason,
 };
 
-use crate::ids::Origin;
+use crate::balancer::assess;
+use crate::ids::{NodeId, Origin};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, Refused, Request, Response, Why};
 use crate::message::command::Command;
+use crate::message::load::DiskUse;
 use crate::message::local::{CatalogApplied, Follow};
 use crate::message::operator::{OperatorAnswer, OperatorCall};
 use crate::message::placer::{CatalogDone, EventPage, EventsPage, PlacementPage, PlacerAnswer, PlacerCall};
@@ -64,6 +68,7 @@ use crate::rng::Rng;
 use crate::role::{Effects, Event, Input, Role, Summary};
 use crate::time::{Date, Span, Time};
 use crate::wire::codec::Nothing;
+use policies::{Policies, situation};
 
 /// Maximum number of operators' orders that wait for the log. Each may have 2 MiB.
 const ORDERS_LIMIT: usize = 32;
@@ -88,6 +93,9 @@ pub struct Placer {
 #[derive(Clone, Debug)]
 struct Serving {
     driver: Driver,
+    policies: Policies,
+    /// Until when the driver waits for the first reports of nodes.
+    held: Option<Time>,
     /// The number of the last command. It begins at random, because one from an earlier leadership may still be applied.
     number: u64,
     /// The commands that are not applied yet, each with the operator who waits for it.
@@ -133,6 +141,11 @@ impl Placer {
         vec![("phase", "serves".to_owned()), ("events", lines.collect::<Vec<_>>().join("\n"))]
     }
 
+    /// What it knows of a node's disk, for checkers.
+    pub fn disk(&self, node: NodeId) -> Option<DiskUse> {
+        self.serving.as_ref()?.policies.observer.disk(node)
+    }
+
     /// The group's date.
     fn date(&self, now: Time) -> Date {
         self.clock.0 + now.since(self.clock.1)
@@ -158,8 +171,14 @@ impl Placer {
                 // Halved, so that the numbers take no special care near their end.
                 let [calls, number] = [(); 2].map(|()| self.rng.next_u64() / 2);
                 let driver = Driver::new(self.map.clone(), self.founding.clone(), calls);
-                self.serving =
-                    Some(Box::new(Serving { driver, number, proposed: BTreeMap::new(), proposals: Vec::new() }));
+                self.serving = Some(Box::new(Serving {
+                    driver,
+                    policies: Policies::new(self.rng.fork()),
+                    held: None,
+                    number,
+                    proposed: BTreeMap::new(),
+                    proposals: Vec::new(),
+                }));
             }
             LocalMessage::Follow(follow) => {
                 self.follow = follow;
@@ -208,12 +227,14 @@ impl Placer {
             ),
             OperatorCall::Placement(call) => {
                 let (all, newest) = (&catalog.configurations, catalog.configurations.newest().number);
+                let situation = situation((now, date), catalog, serving.driver.map(), serving.driver.shards());
                 OperatorAnswer::Placement(Box::new(PlacementPage {
                     policy: catalog.policy,
                     marks: catalog.marks.iter().map(|(node, mark)| (*node, *mark)).collect(),
                     oldest: all.oldest(),
                     newest,
                     configuration: all.get(call.number.unwrap_or(newest)),
+                    outlook: assess(&serving.policies.observer, &situation).0,
                 }))
             }
             _ => return effects.reply(origin, Response::refused(Why::Malformed)),
@@ -222,22 +243,44 @@ impl Placer {
     }
 
     fn on_answer(&mut self, now: Time, from: Address, answer: PlacerAnswer) {
-        if let Some(serving) = &mut self.serving {
-            serving.driver.on_response(now, from.node, answer.number, answer.response);
+        let date = self.date(now);
+        let Some(Serving { driver, policies, .. }) = self.serving.as_deref_mut() else { return };
+        match answer.response {
+            Response::Operator(OperatorAnswer::Load(report)) => {
+                let situation = situation((now, date), &self.catalog, driver.map(), driver.shards());
+                policies.on_report((from.node, answer.number), &report, &situation);
+            }
+            response => driver.on_response(now, from.node, answer.number, response),
         }
     }
 
     fn on_turn(&mut self, now: Time, effects: &mut Effects) {
+        let date = self.date(now);
         let Some(serving) = &mut self.serving else { return };
-        if !serving.awaits_log() {
-            // First, so that an event that ends names the configuration with its result.
-            let newest = self.catalog.configurations.newest();
-            if let Some(difference) = newest.difference(serving.driver.map(), serving.driver.shards()) {
-                serving.propose(CatalogCommand::Configure(difference), None);
-            }
-            let Work { advances, calls } = serving.driver.run(now, &self.catalog, &|_, _, _| None);
+        let is_free = !serving.awaits_log();
+        // First, so that an event that ends names the configuration with its result, and the policies know every move.
+        if is_free
+            && let Some(difference) =
+                self.catalog.configurations.newest().difference(serving.driver.map(), serving.driver.shards())
+        {
+            serving.propose(CatalogCommand::Configure(difference), None);
+        }
+        let shards = serving.driver.shards().clone();
+        let situation = situation((now, date), &self.catalog, &self.map, &shards);
+        // An order on its way to the log may be an event, or may switch the policies off.
+        let (polls, event) = serving.policies.run(&situation, serving.proposed.is_empty());
+        polls.into_iter().for_each(|call| send(self.me, call, effects));
+        serving.held = serving.policies.observer.awaits(now);
+        if is_free && serving.held.is_none() {
+            let Work { advances, calls } = serving.driver.run(now, &self.catalog, &serving.policies.veto(&situation));
             advances.into_iter().for_each(|advance| serving.propose(CatalogCommand::Advance(advance), None));
             calls.into_iter().for_each(|call| send(self.me, call, effects));
+        }
+        if let Some(request) = event {
+            serving.propose(
+                CatalogCommand::Order((CatalogOrder::Submit(request.into()), Author::Placer(Nothing {}))),
+                None,
+            );
         }
         if !serving.proposals.is_empty() {
             effects.send_local(RoleKind::Leader, LocalMessage::Propose(std::mem::take(&mut serving.proposals)));
@@ -282,6 +325,8 @@ impl Role for Placer {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.serving.as_ref().filter(|serving| !serving.awaits_log())?.driver.deadline()
+        let serving = self.serving.as_ref()?;
+        let driver = serving.held.or(serving.driver.deadline().filter(|_| !serving.awaits_log()));
+        driver.into_iter().chain([serving.policies.observer.next_poll(&self.catalog.policy)]).min()
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::ids::{Ballot, GroupId, Incarnation, NodeId, ReplicaId, ShardId, Term};
+use crate::message::load::{DiskUse, NodeReport};
 use crate::message::local::Serve;
 use crate::message::members::{CloseDone, CloseResult, ClusterDone, FollowerStatus, MembersDone, MembersResult};
 use crate::message::moves::{CancelReason, MOVES_LIMIT, MoveAction, MoveOrder, OrderResult};
@@ -41,6 +42,8 @@ struct World {
     accounts: BTreeMap<u64, AccountOrderStatus>,
     members: BTreeMap<GroupId, Members>,
     down: BTreeSet<NodeId>,
+    /// How full the disks are, in percent.
+    disks: BTreeMap<NodeId, u64>,
     orders: Vec<OperatorCall>,
     answer: Option<Response>,
 }
@@ -95,6 +98,7 @@ impl World {
             moves: Vec::new(),
             accounts: BTreeMap::new(),
             down: BTreeSet::new(),
+            disks: BTreeMap::new(),
             orders: Vec::new(),
             answer: None,
         };
@@ -188,6 +192,10 @@ impl World {
             }
             OperatorCall::ChangeCluster(call) => {
                 OperatorAnswer::ChangeCluster(ClusterDone { result: self.map.order(call.order) })
+            }
+            OperatorCall::Load(_) => {
+                let disk = Some(DiskUse { free: 100 - self.disks.get(&node).unwrap_or(&0), total: 100 });
+                OperatorAnswer::Load(NodeReport { uptime: Span(u64::MAX), disk, groups: Vec::new() })
             }
             OperatorCall::Close(_) => OperatorAnswer::Close(CloseDone { result: CloseResult::HasShards }),
             other => panic!("{other:?}"),
@@ -347,6 +355,43 @@ fn a_repair_pauses_moves_and_they_resume_after_it() {
     world.order(CatalogOrder::Pause(1));
     world.order(CatalogOrder::Cancel(1));
     assert_eq!((world.phases(), world.event(1).0), (vec![MovePhase::Cancelled; 2], EventState::Cancelled));
+}
+
+#[test]
+fn p11_a_copy_is_refused_at_the_disk_limit_and_cancelled_beyond_it() {
+    let mut world = World::new();
+    world.disks = [(NodeId(4), 81), (NodeId(5), 81)].into();
+    world.fail_over();
+    world.submit(EventKind::Move, vec![shard(0)]);
+    world.expect(1, EventState::Failed, "the disk of n4 would be 81 % full; disk_limit is 80 %; --force ignores that");
+    world.submit(EventKind::Replace, vec![replace(G1, 3, 5)]);
+    assert_eq!((world.event(2).0, world.orders.len()), (EventState::Failed, 0));
+    world.order(CatalogOrder::Set(vec![(Setting::DiskLimit, 85)]));
+    world.submit(EventKind::Move, vec![shard(0)]);
+    for (used, phase) in [(90, MovePhase::Copying), (91, MovePhase::Cancelled)] {
+        world.disks.insert(NodeId(4), used);
+        world.run(6_000);
+        assert_eq!(world.phases(), [phase]);
+    }
+    world.expect(3, EventState::Failed, "the disk of n4 is 91 % full; disk_cancel is 90 %");
+    let forced = EventRequest { force: true, ..EventRequest::new(1, EventKind::Move, String::new(), vec![shard(0)]) };
+    world.order(CatalogOrder::Submit(forced.into()));
+    assert_eq!(world.phases(), [MovePhase::Copying]);
+}
+
+#[test]
+fn p14_only_a_forced_event_puts_a_majority_into_one_zone() {
+    let mut world = World::new();
+    world.map.nodes.iter_mut().zip("abcdaa".chars()).for_each(|(fact, zone)| fact.zone = Some(zone.into()));
+    world.fail_over();
+    let found = Goal::Found(GroupFact::founding(GroupId(3), nodes(&[4, 5, 6]), Vec::new()).into());
+    world.submit(EventKind::ScaleUp, vec![found]);
+    world.expect(1, EventState::Failed, "a majority of g3 would be in zone a; --force allows that");
+    let request = EventRequest::new(1, EventKind::Replace, String::new(), vec![replace(G1, 3, 5)]);
+    world.order(CatalogOrder::Submit(request.clone().into()));
+    assert_eq!((world.event(2).0, world.orders.len()), (EventState::Failed, 0));
+    world.order(CatalogOrder::Submit(EventRequest { id: 2, force: true, ..request }.into()));
+    assert_eq!(world.members[&G1].change.add, [NodeId(5)]);
 }
 
 #[test]

@@ -14,7 +14,7 @@ const LAYERS: &[&[&str]] = &[
     &["model", "lsm", "wal"],
     &["placement"],
     &["message"],
-    &["ledger"],
+    &["ledger", "balancer"],
     &["role"],
     &["paxos", "txn", "placer"],
 ];
@@ -22,7 +22,7 @@ const LAYERS: &[&[&str]] = &[
 /// The same for the modules of `ledger`.
 const LEDGER: &[&[&str]] = &[
     &["digest", "section", "genesis"],
-    &["users"],
+    &["users", "meter"],
     &["history"],
     &["shards"],
     &["admission"],

@@ -15,6 +15,10 @@ use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome}
 use drachma_protocol::message::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
 };
+use drachma_protocol::message::load::{
+    Advice, Crowding, DeadNode, DiskUse, GroupFigures, GroupLoad, GroupReport, Measurement, NodeReport, Outlook,
+    ShardSize,
+};
 use drachma_protocol::message::members::{
     AcceptLossCall, CloseDone, CloseResult, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall,
     MembersDone, MembersResult,
@@ -214,9 +218,14 @@ fn every_definition_is_the_codes() {
     tolerant_records!(definitions, checked:
         CatalogCall, CatalogDone, EventsCall, EventsPage, EventSummary, EventCall, EventPage, StepWait, PlacementCall, PlacementPage,
     );
+    tolerant_records!(definitions, checked:
+        NodeReport, DiskUse, GroupReport, GroupLoad, ShardSize, Measurement, Outlook, GroupFigures, Advice, DeadNode, Crowding,
+    );
     choices!(definitions, checked, owned, KINDS: CatalogOrder, CatalogResult, Goal, Author, Stage);
     choices!(definitions, checked, named, ALL: Setting, Mark, EventKind, EventState, MemberRole, Verb, SkipCause);
-    for pair in ["SettingValue", "NodeMark", "NodeRole", "LeaderGoal", "Cancellation"] {
+    for pair in
+        ["SettingValue", "NodeMark", "NodeRole", "LeaderGoal", "Cancellation", "ShardPair", "AccountCount", "Partner"]
+    {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());
     }

@@ -12,6 +12,8 @@ use crate::output::{self, Cell, Format};
 
 /// From this share of transfers across groups on, locality is worth a hint.
 const MANY_ACROSS: f64 = 0.2;
+/// From this rise of that share on, a reshard plan is.
+const MORE_ACROSS: f64 = 0.05;
 
 /// Shows the moves and the capacity afterwards: as the result of a dry run, otherwise as remarks.
 pub(super) async fn show(context: &Context, rebalance: &Rebalance, options: &MoveOptions) -> Result<(), Failure> {
@@ -65,6 +67,9 @@ fn capacity(forecast: &Forecast, layout: &Layout) -> String {
         forecast.gain,
         forecast.gain_in_batches
     );
+    if forecast.sample.is_some() && forecast.across_after >= forecast.across_now + MORE_ACROSS {
+        text += "\nhint: afterwards, `drachma reshard plan` shows whether moving accounts brings their partners together again";
+    }
     if forecast.across_after >= MANY_ACROSS {
         text += "\nhint: a transfer across groups costs about three times as much. ";
         text += &match layout {

@@ -186,6 +186,7 @@ async fn add(context: &Context, place: &Place, is_empty: bool, options: MoveOpti
     }
     let (exists, nodes) = (addition.exists, output::list(addition.nodes()));
     if options.dry_run {
+        addition.crowding().iter().for_each(|why| output::remark(format!("warning: {why}; that needs --force")));
         output::remark(format!("Dry run: {group} {} on {nodes}", if exists { "exists" } else { "would be created" }));
         return Ok(Exit::Done);
     }

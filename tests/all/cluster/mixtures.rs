@@ -91,6 +91,7 @@ fn shape(rig: &Rig) -> Shape {
     let none = Span(0);
     Shape {
         has_placement: false,
+        zones: 0,
         witnesses: 0,
         spares: Vec::new(),
         groups: settings.groups().iter().map(|group| (group.id, group.nodes.clone())).collect(),

@@ -2,6 +2,7 @@
 //!
 //! Environment variables set the duration, see `docs/internals/testing.md`.
 
+mod balance;
 mod cleanup;
 mod commands;
 mod coordinators;

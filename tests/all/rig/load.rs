@@ -24,11 +24,13 @@ pub(crate) struct Plan {
     pub(crate) deadline: Duration,
     /// No client uses this account.
     pub(crate) spare: Option<AccountId>,
+    /// No transfer leaves its shard.
+    pub(crate) is_local: bool,
 }
 
 impl Default for Plan {
     fn default() -> Plan {
-        Plan { clients: 16, across_percent: None, deadline: Duration::from_millis(100), spare: None }
+        Plan { clients: 16, across_percent: None, deadline: Duration::from_millis(100), spare: None, is_local: false }
     }
 }
 
@@ -114,7 +116,12 @@ async fn run(shared: Arc<Shared>, target: Target, plan: Plan, seed: u64) {
         let transfers = Transfers::new(settings, target.map.clone(), seed.wrapping_add(number));
         // The client's own deadline is very long: half of them do not give up.
         let deadline = (number % 2 == 1).then_some(plan.deadline);
-        clients.spawn_local(one(Arc::clone(&shared), client.clone(), transfers, deadline, plan.spare));
+        let map = target.map.clone();
+        let is_wanted = move |&Transfer { debit, credit, .. }: &Transfer| {
+            plan.spare.is_none_or(|spare| ![debit, credit].contains(&spare))
+                && (!plan.is_local || map.shard_of(debit) == map.shard_of(credit))
+        };
+        clients.spawn_local(one(Arc::clone(&shared), client.clone(), transfers, deadline, is_wanted));
     }
     while let Some(ended) = clients.join_next().await {
         ended.expect("a client ends without a panic");
@@ -126,11 +133,11 @@ async fn one(
     client: Client,
     mut transfers: Transfers,
     deadline: Option<Duration>,
-    spare: Option<AccountId>,
+    is_wanted: impl Fn(&Transfer) -> bool,
 ) {
     while !shared.stop.load(Ordering::SeqCst) {
         let transfer = transfers.draw();
-        if spare.is_some_and(|spare| [transfer.debit, transfer.credit].contains(&spare)) {
+        if !is_wanted(&transfer) {
             continue;
         }
         let begun = Instant::now();

@@ -253,7 +253,7 @@ impl Draw<'_> {
             }
             19 => Call::Operator(self.pick(&[OperatorCall::LeaderStatus, OperatorCall::ReplicaStatus])(nothing)),
             _ if self.once_in(2) => Call::Operator(self.move_call()),
-            _ => Call::Operator(self.pick(&[InDoubt, Totals, Shards, Moves])(nothing)),
+            _ => Call::Operator(self.pick(&[InDoubt, Totals, Shards, Moves, OperatorCall::Measure])(nothing)),
         }
     }
 

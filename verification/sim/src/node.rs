@@ -9,6 +9,8 @@ use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::Message;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::Request;
+use drachma_protocol::message::load::{DiskUse, Measurement};
+use drachma_protocol::message::operator::LeaderStatus;
 use drachma_protocol::placement::cluster::{ClusterMap, Duty, GroupFact};
 use drachma_protocol::placement::keeper::Keeper;
 use drachma_protocol::placement::map::Ownership;
@@ -40,6 +42,21 @@ pub trait Hosted: Role {
     /// The nodes whose states diverge, if this role leads a group and has noticed.
     fn differ(&self) -> &[NodeId] {
         &[]
+    }
+
+    /// The status, if this is a leader role.
+    fn status(&self) -> Option<LeaderStatus> {
+        None
+    }
+
+    /// The load since the previous call, if this is a replica that serves.
+    fn measure(&mut self, _now: Time) -> Option<Measurement> {
+        None
+    }
+
+    /// What this role knows of a node's disk, if it is a placer.
+    fn disk(&self, _node: NodeId) -> Option<DiskUse> {
+        None
     }
 
     /// Corrupts the replicated state, if this role has it, as faulty memory does.

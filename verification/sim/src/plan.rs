@@ -106,6 +106,8 @@ const KNOBS: &[Knob] = &[
     ),
     knob("placement", 1, |s| s.shape.has_placement.into(), |s, n| s.shape.has_placement = n > 0),
     knob("new-groups", 100, |s| s.new_groups as u64, |s, n| s.new_groups = n as usize),
+    knob("policies", 60_000_000, |s| s.policies.unwrap_or(0), |s, n| s.policies = (n > 0).then_some(n)),
+    knob("zones", 100, |s| s.shape.zones.into(), |s, n| s.shape.zones = n as u16),
     knob("repairs", 3_600_000_000, |s| s.repairs.unwrap_or(0), |s, n| s.repairs = (n > 0).then_some(n)),
     knob("rights", 3_600_000_000, |s| s.rights.unwrap_or(0), |s, n| s.rights = (n > 0).then_some(n)),
     knob(
@@ -145,6 +147,7 @@ account-moves=N (percent of these turns that move accounts, too) \
 members=N (microseconds between two orders to change members or groups; 0 for none) \
 witnesses=N (in each group at first; 0 for none at any time) new-groups=N (at most; 0 to found and close none) \
 placement=N (1 to found a placement group; 0 for none) \
+policies=N (microseconds between two load reports; 0 for no balancing and repair) zones=N (0 for none) \
 repairs=N (microseconds between two looks at the disks, lost ones of which are replaced; 0 for none) \
 rights=N (microseconds between two changes of the users' rights; 0 for no users) \
 greedy=1 (a client that aims at every limit; 0 for none) \

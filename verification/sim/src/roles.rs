@@ -4,7 +4,8 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request};
-use drachma_protocol::message::operator::OperatorCall;
+use drachma_protocol::message::load::{DiskUse, Measurement};
+use drachma_protocol::message::operator::{LeaderStatus, OperatorCall};
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
 use drachma_protocol::placement::cluster::ClusterMap;
 use drachma_protocol::placement::routes::Routes;
@@ -29,6 +30,10 @@ impl Hosted for Replica {
 
     fn may_vote(&self) -> bool {
         Replica::may_vote(self)
+    }
+
+    fn measure(&mut self, now: Time) -> Option<Measurement> {
+        Replica::measure(self, now)
     }
 
     fn damage(&mut self) {
@@ -72,11 +77,25 @@ macro_rules! hosted {
         }
     )+};
 }
-hosted!(Coordinator, Participant, Mover, Placer);
+hosted!(Coordinator, Participant, Mover);
+
+impl Hosted for Placer {
+    fn disk(&self, node: NodeId) -> Option<DiskUse> {
+        Placer::disk(self, node)
+    }
+
+    fn shown(&self) -> Summary {
+        Placer::shown(self)
+    }
+}
 
 impl Hosted for Leader {
     fn date(&self, now: Time) -> Option<Date> {
         Leader::date(self, now)
+    }
+
+    fn status(&self) -> Option<LeaderStatus> {
+        Some(Leader::status(self))
     }
 
     fn differ(&self) -> &[NodeId] {

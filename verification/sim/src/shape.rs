@@ -22,6 +22,8 @@ pub struct Shape {
     pub groups: Vec<(GroupId, Vec<NodeId>)>,
     /// Whether it is founded with a placement group.
     pub has_placement: bool,
+    /// The number of zones, over which the first nodes are spread in turn; 0 for none.
+    pub zones: u16,
     /// 1 if the last node of each group of three or more is a witness, otherwise 0.
     pub witnesses: usize,
     /// Nodes that begin without a replica. The last one must join first.
@@ -58,6 +60,7 @@ impl Shape {
         Shape {
             groups: (0..groups).map(|group| (GroupId(group + 1), members(group))).collect(),
             has_placement: false,
+            zones: 0,
             witnesses: 0,
             spares: Vec::new(),
             map: shard_map(rng, groups, accounts),
@@ -113,14 +116,21 @@ impl Shape {
             let full = nodes.len() - self.witnesses.min(nodes.len().saturating_sub(1) / 2);
             GroupFact::founding(*group, nodes.clone(), nodes[full..].to_vec())
         };
-        let map = ClusterMap::founding(
+        let mut map = ClusterMap::founding(
             self.nodes()
                 .into_iter()
                 .filter(|node| Some(node) != self.spares.last())
                 .map(|node| (node, node.to_string())),
             self.groups.iter().map(founding),
         );
+        map.nodes.iter_mut().for_each(|fact| fact.zone = self.zone(fact.node));
         if self.has_placement { map.with_placement_group() } else { map }
+    }
+
+    /// The zone of a node. The one that joins later has none.
+    pub fn zone(&self, node: NodeId) -> Option<String> {
+        let zone = node.0.checked_rem(self.zones).filter(|_| Some(&node) != self.spares.last())?;
+        Some(format!("z{zone}"))
     }
 
     /// The replicas with which a node begins.

@@ -5,6 +5,7 @@
 //! goes first is drawn. Messages that leave a node are encoded, and decoded on arrival.
 
 mod altered;
+mod balancing;
 mod census;
 mod damage;
 mod effects;

@@ -7,6 +7,7 @@ use drachma_protocol::message::moves::Destination;
 use drachma_protocol::message::operator::{PageCall, PostedPage, ShardStatus};
 use drachma_protocol::model::{Posted, Sides};
 use drachma_protocol::placement::guests::Hosts;
+use drachma_protocol::placement::plan::balance::choose_by_traffic;
 use drachma_protocol::placement::plan::capacity::{COST_IN_BATCHES, COST_OF_SINGLES, Traffic};
 use drachma_protocol::placement::plan::reshard::Present;
 
@@ -83,6 +84,19 @@ pub(super) async fn forecast(
         gain: gain(COST_OF_SINGLES),
         gain_in_batches: gain(COST_IN_BATCHES),
     }))
+}
+
+/// Exchanges shards in a plan for others of the same groups, if the recent transfers favour them.
+pub(super) async fn improve(admin: &Admin, survey: &Survey, targets: &mut Targets) -> Result<(), Error> {
+    let owners: Vec<GroupId> = survey.ids().map(|shard| survey.heading(shard)).collect();
+    let planned: Vec<GroupId> =
+        survey.ids().zip(&owners).map(|(shard, now)| *targets.get(&shard).unwrap_or(now)).collect();
+    // A shard that is on its way cannot be given another target.
+    if planned != owners && survey.ids().all(|shard| survey.undecided(shard).is_none()) {
+        let traffic = traffic(&reshard::locate(admin, survey).await?, newest(admin, survey).await?.values());
+        *targets = survey.ids().zip(choose_by_traffic(&owners, planned, &traffic)).collect();
+    }
+    Ok(())
 }
 
 /// The newest transfers of each group that has shards and a leader.

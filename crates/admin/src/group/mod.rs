@@ -9,6 +9,7 @@ mod resume;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use drachma_protocol::balancer::check_zones;
 use drachma_protocol::ids::{GroupId, NodeId, ShardId};
 use drachma_protocol::message::members::AcceptLossCall;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
@@ -118,10 +119,16 @@ impl Addition {
         survey.await_leaders(admin, groups.clone()).await.map_err(Error::NoLeader)?;
         groups.insert(group);
         let mut targets = shard::even(&survey, &groups).unwrap_or_default();
+        forecast::improve(admin, &survey, &mut targets).await?;
         // Moves between other groups keep their rate, or stay paused.
         targets.retain(|shard, to| *to == group || survey.undecided(*shard).is_none());
         let rebalance = Some(Rebalance::new(map.data_groups().chain([&order]), survey, targets));
         Ok(Addition { map, order, exists, rebalance })
+    }
+
+    /// Why the rule of zones refuses the group, unless its event is forced.
+    pub fn crowding(&self) -> Option<String> {
+        check_zones(&self.map, self.order.group, &[], &self.order.voters).err().filter(|_| !self.exists)
     }
 
     /// The group's nodes: those with a full replica, then the witnesses.

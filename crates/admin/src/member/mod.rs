@@ -95,8 +95,8 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Plans to replace nodes in all their groups, with those nodes in `to` that are up and have the fewest replicas. An empty
-    /// `to` stands for all nodes.
+    /// Plans to replace nodes in all their groups, with those nodes in `to` that are up, give no zone a majority if possible, and
+    /// have the fewest replicas. An empty `to` stands for all nodes.
     ///
     /// # Errors
     /// Those of [`Plan::add`]; also if no node can take over a replica.
@@ -122,7 +122,13 @@ impl Plan {
                 let is_free = |node| {
                     Standing::of(&led.members, node).is_none() && goal.roles.iter().all(|(named, _)| *named != node)
                 };
-                let new = choose(&mut loads, is_free).ok_or(Error::NoSuccessor { node: *old, group: led.group })?;
+                let keeps_zones = |node| {
+                    let roles = [&goal.roles[..], &[(node, Some(role))]].concat();
+                    MembersGoal { roles, ..goal.clone() }.check_zones(&led.members, &map).is_ok()
+                };
+                let new = choose(&mut loads, |node| is_free(node) && keeps_zones(node))
+                    .or_else(|| choose(&mut loads, is_free));
+                let new = new.ok_or(Error::NoSuccessor { node: *old, group: led.group })?;
                 goal.roles.push((new, Some(role)));
             }
             changes.push((led, goal));

@@ -35,6 +35,8 @@ pub struct Plan {
 pub struct Step {
     /// The nodes that have not reached their roles yet.
     pub goal: MembersGoal,
+    /// Why the rule of zones refuses the step, unless its event is forced.
+    pub crowding: Option<String>,
     leader: NodeId,
 }
 
@@ -85,7 +87,8 @@ impl Plan {
             let call = call.map_err(|why| refusal(group, &members, why))?;
             new.extend(call.iter().flat_map(|call| [&call.add, &call.add_witnesses, &call.add_read_only]).flatten());
             roles.sort_by_key(|(node, _)| *node);
-            steps.push(Step { goal: MembersGoal { roles, ..goal }, leader });
+            let crowding = goal.check_zones(&members, map).err();
+            steps.push(Step { goal: MembersGoal { roles, ..goal }, crowding, leader });
         }
         checks::can_host(admin, map, &new).await?;
         Ok(Plan { kind, subject, steps, unchanged, omitted: None })

@@ -3,6 +3,7 @@
 use super::balances::Legs;
 use crate::collections::small_map::SmallMap;
 use crate::ids::{TransferId, TxnId};
+use crate::ledger::meter::Sample;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::evaluate::{nested, swapped};
 use crate::ledger::shards::post::Posting;
@@ -44,6 +45,7 @@ impl LedgerState {
         let before = self.shards.key_sums().bytes;
         for (key, value) in writes.into_entries() {
             if self.shards.scope(listed).owns(&key) {
+                self.history.meter.count(|| Sample::Key(self.shards.map().shard_of_key(&key)));
                 self.shards.set_key(&key, value, self.clock.applied);
             }
         }

@@ -10,6 +10,7 @@ use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::{AccountEffect, AccountEffects, LockSet, WaitPoint};
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
 use crate::ledger::admission::queue::{QueuedKind, QueuedTransfer, Requester};
+use crate::ledger::meter::Sample;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::moves::Closing;
 use crate::ledger::shards::post;
@@ -168,6 +169,9 @@ impl LedgerState {
 
     /// Records the first outcome of an id.
     pub(crate) fn record(&mut self, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, by: UserNumber) {
+        if outcome != Outcome::Committed {
+            self.history.meter.count(|| Sample::Accounts(txn.first, txn.first));
+        }
         self.history.record(txn, digest, outcome, self.clock.stamp(by));
     }
 
@@ -178,6 +182,7 @@ impl LedgerState {
             let row = self.shards.post(post, stamp, transaction);
             self.history.push_posted(&row, post.checksum);
             post.shards().for_each(|shard| self.history.count_row(shard));
+            self.history.meter.count(|| Sample::Accounts(post.transfer.debit, post.transfer.credit));
             // A transaction writes the rows of all its operations together.
             if transaction.is_none() && post.places().any(|place| self.shards.row(place).flags.has(Flags::HISTORY)) {
                 let mut legs = Legs::default();

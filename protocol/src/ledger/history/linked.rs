@@ -140,7 +140,8 @@ impl History {
     /// Captures the current rows.
     pub(crate) fn snapshot(&self) -> HistorySnapshot {
         // Prefetched pages only matter within an entry, and the residents are derived.
-        let History { posted, outcomes, balances, prefetch: _, residents: _, rows_by_shard, is_stale: _ } = self;
+        let History { posted, outcomes, balances, prefetch: _, residents: _, rows_by_shard, is_stale: _, meter: _ } =
+            self;
         let (posted, ids, balances) = (posted.snapshot(), outcomes.snapshot(), balances.snapshot());
         let linked = Linked {
             ids: ids.links.clone(),

@@ -16,6 +16,7 @@ pub(crate) mod sweep;
 use std::sync::Arc;
 
 use crate::ids::{AccountId, ShardId, TxnId};
+use crate::ledger::meter::Meter;
 use crate::ledger::section::Rows;
 use crate::lsm::StorageTask;
 use crate::lsm::row_log::{RowLog, RowsSnapshot};
@@ -41,6 +42,8 @@ pub(crate) struct History {
     rows_by_shard: Vec<u64>,
     /// Whether rows have stopped counting since the last sweep began. Replicas differ in it.
     is_stale: bool,
+    /// The recent operations, for load reports.
+    pub(crate) meter: Meter,
 }
 
 impl History {
@@ -54,6 +57,7 @@ impl History {
             rows_by_shard: vec![0; residents.shards.len()],
             residents: Arc::new(residents),
             is_stale: false,
+            meter: Meter::new(seed),
         }
     }
 

@@ -4,6 +4,7 @@ mod cursor;
 pub(super) mod export;
 pub(super) mod guests;
 mod lists;
+mod load;
 mod pages;
 pub(super) mod pass;
 #[cfg(any(feature = "planted", debug_assertions))]

@@ -40,7 +40,7 @@ impl Leader {
     }
 
     /// Its status for operators.
-    pub(in crate::paxos) fn status(&self) -> LeaderStatus {
+    pub fn status(&self) -> LeaderStatus {
         let common = &self.common;
         let status = LeaderStatus {
             phase: LeaderPhase::Following,

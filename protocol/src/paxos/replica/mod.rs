@@ -35,7 +35,7 @@ use crate::ids::{Ballot, GroupId, Incarnation, NodeId, Origin, Slot};
 use crate::ledger::{Genesis, Ledger};
 use crate::message::address::{Address, RoleKind};
 use crate::message::client::{Call, CancelCall, OutcomeDone, Request, Response, Why};
-use crate::message::local::HeartbeatSeen;
+use crate::message::local::{HeartbeatSeen, Read};
 use crate::message::paxos::{ChosenEntries, Evidence, Heartbeat, HeartbeatAck, Prepare};
 use crate::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
 use crate::model::Grant;
@@ -305,6 +305,8 @@ impl Replica {
         let mut cx = self.common.with(effects);
         match message {
             LocalMessage::Read(reads) => {
+                let subjects = reads.reads.iter().filter_map(Read::subject);
+                subjects.for_each(|subject| self.executor.ledger.count_read(subject));
                 self.reads.on_confirmed(reads, self.executor.serving.is_some(), &mut cx);
             }
             LocalMessage::Follow(follow) => {

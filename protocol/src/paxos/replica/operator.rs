@@ -2,10 +2,12 @@
 
 use crate::ids::Origin;
 use crate::message::client::{Response, Why};
+use crate::message::load::Measurement;
 use crate::message::moves::MOVED_ACCOUNTS_LIMIT;
 use crate::message::operator::{NoArguments, OperatorAnswer, OperatorCall, ReplicaStatus};
 use crate::model::BATCH_LIMIT;
 use crate::role::Effects;
+use crate::time::Time;
 
 use super::Replica;
 
@@ -24,6 +26,10 @@ impl Replica {
             _ if self.is_restoring() || self.common.is_witness() => {
                 return effects.reply(origin, Response::refused(Why::Lagging));
             }
+            OperatorCall::Measure(_) => match self.measure(self.common.now) {
+                Some(measurement) => OperatorAnswer::Measure(measurement),
+                None => return effects.reply(origin, self.common.not_leader()),
+            },
             OperatorCall::Accounts(call) => OperatorAnswer::Accounts(ledger.view().accounts_page(&call)),
             OperatorCall::Keys(call) => OperatorAnswer::Keys(ledger.view().keys_page(&call)),
             OperatorCall::Posted(call) => OperatorAnswer::Posted(ledger.view().posted_page(&call)),
@@ -45,6 +51,11 @@ impl Replica {
             _ => return effects.reply(origin, Response::refused(Why::Malformed)),
         };
         effects.reply(origin, Response::Operator(answer));
+    }
+
+    /// Returns the load since the previous call; `None` unless this node serves as the leader.
+    pub fn measure(&mut self, now: Time) -> Option<Measurement> {
+        self.executor.serving.map(|_| self.executor.ledger.take_load(now))
     }
 
     pub(in crate::paxos) fn status(&self) -> ReplicaStatus {

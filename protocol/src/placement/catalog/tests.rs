@@ -61,6 +61,23 @@ impl Log {
 }
 
 #[test]
+fn the_placer_submits_nothing_that_the_settings_or_a_rest_forbid_by_now() {
+    let mut catalog = Catalog::default();
+    let submit = |catalog: &mut Catalog, kind, date: u64| {
+        let goals = vec![Goal::Move(MoveGoal { shard: ShardId(0), from: GroupId(1), to: GroupId(2) })];
+        let order = CatalogOrder::Submit(EventRequest::new(1, kind, String::new(), goals).into());
+        catalog.apply(CatalogCommand::Order((order, Author::Placer(Nothing {}))), Date(date))
+    };
+    catalog.policy.set(Setting::Repair, 0);
+    assert_eq!([EventKind::Balance, EventKind::Replace].map(|kind| submit(&mut catalog, kind, 1)), [INVALID; 2]);
+    catalog.policy.set(Setting::Balance, 2);
+    catalog.load(CatalogRow::Rest((ShardId(0), Rest { since: Date(0), from: GroupId(2), doublings: 0 }))).unwrap();
+    let end = catalog.policy.get(Setting::RestFor);
+    let results = [end - 1, end].map(|date| submit(&mut catalog, EventKind::Balance, date));
+    assert_eq!(results, [INVALID, Submitted(1)]);
+}
+
+#[test]
 fn events_on_different_groups_run_together_and_the_others_in_order() {
     let mut log = Log::default();
     for goal in [shard(0, 1, 2), shard(1, 3, 4), shard(2, 2, 5), members(5)] {

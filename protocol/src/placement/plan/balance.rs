@@ -3,7 +3,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::GroupId;
+use super::capacity::{COST_OF_SINGLES, Traffic};
+use crate::ids::{GroupId, ShardId};
+
+/// Fewer sampled transfers do not justify a choice of shards.
+const SMALLEST_SAMPLE: usize = 2_000;
+/// The capacity that a choice by traffic must add, on transfers that it has not seen.
+const LEAST_GAIN: f64 = 1.05;
 
 /// New owners for the shards, so that only `groups` have any, and their counts differ by at most one. No such assignment
 /// changes fewer owners. Returns `None` if there is no group.
@@ -35,6 +41,56 @@ pub fn too_few_shards(shards: usize, groups: usize) -> Option<String> {
              {SHARDS_PER_GROUP} for each group that it will ever have"
         )
     })
+}
+
+/// Improves an assignment that changes `owners` to `planned`. Each group gives as many shards to each other one, but those that
+/// even out the load, and keep shards that pay each other together. It is `planned` itself, unless the choice, made on half of
+/// the sample, raises the capacity by 5 % on the other half.
+pub fn choose_by_traffic(owners: &[GroupId], planned: Vec<GroupId>, traffic: &Traffic) -> Vec<GroupId> {
+    let Traffic::Sampled(pairs) = traffic else { return planned };
+    if pairs.len() < SMALLEST_SAMPLE {
+        return planned;
+    }
+    let half = |first: usize| pairs.iter().copied().skip(first).step_by(2).collect::<Vec<_>>();
+    let (chosen, unseen) = (choose(owners, &planned, &half(0)), Traffic::Sampled(half(1)));
+    let capacity = |owners: &[GroupId]| unseen.load(owners).capacity(COST_OF_SINGLES);
+    if capacity(&chosen) >= LEAST_GAIN * capacity(&planned) { chosen } else { planned }
+}
+
+/// Makes the moves one by one, each time the one that lowers the sum of the squared loads most.
+fn choose(owners: &[GroupId], planned: &[GroupId], pairs: &[(ShardId, ShardId)]) -> Vec<GroupId> {
+    const SIDE: f64 = COST_OF_SINGLES / 2.0;
+    let mut quotas: BTreeMap<GroupId, Vec<GroupId>> = BTreeMap::new();
+    for (from, to) in owners.iter().zip(planned).filter(|(from, to)| from != to) {
+        quotas.entry(*from).or_default().push(*to);
+    }
+    let (mut within, mut partners) = (vec![0.0; owners.len()], vec![Vec::new(); owners.len()]);
+    let mut loads: BTreeMap<GroupId, f64> = owners.iter().chain(planned).map(|group| (*group, 0.0)).collect();
+    let indexes = pairs.iter().map(|(one, two)| (usize::from(one.0), usize::from(two.0)));
+    for (one, two) in indexes.filter(|(one, two)| *one.max(two) < owners.len()) {
+        for (own, other) in [(one, two), (two, one)] {
+            *loads.entry(owners[own]).or_default() += if owners[own] == owners[other] { 0.5 } else { SIDE };
+            if own == other { within[own] += 0.5 } else { partners[own].push(other) }
+        }
+    }
+    let mut now = owners.to_vec();
+    loop {
+        let option = |shard: usize| {
+            let (from, to) = (owners[shard], *quotas.get(&owners[shard])?.last()?);
+            let mut after = (loads[&from] - within[shard], loads[&to] + within[shard]);
+            for group in partners[shard].iter().map(|partner| now[*partner]) {
+                after.0 += if group == from { SIDE - 1.0 } else { -SIDE };
+                after.1 += if group == to { 1.0 - SIDE } else { SIDE };
+            }
+            let change = after.0.powi(2) + after.1.powi(2) - loads[&from].powi(2) - loads[&to].powi(2);
+            Some((change, shard, to, after))
+        };
+        let options = (0..owners.len()).filter(|shard| now[*shard] == owners[*shard]).filter_map(option);
+        let Some((_, shard, to, after)) = options.min_by(|one, two| one.0.total_cmp(&two.0)) else { return now };
+        quotas.entry(owners[shard]).or_default().pop();
+        loads.extend([(owners[shard], after.0), (to, after.1)]);
+        now[shard] = to;
+    }
 }
 
 #[cfg(test)]
@@ -92,6 +148,23 @@ mod tests {
             let fewest = even.iter().map(|after| moves(&owners, after)).min();
             assert_eq!(even_out(&owners, &groups(3)).map(|after| moves(&owners, &after)), fewest, "{owners:?}");
         }
+    }
+
+    #[test]
+    fn a_new_group_gets_shards_that_pay_each_other_and_noise_chooses_nothing() {
+        let owners: Vec<GroupId> = (0..48).map(|shard| GroupId(shard / 16 + 1)).collect();
+        let planned = even_out(&owners, &groups(4)).unwrap();
+        let mut rng = crate::rng::Rng::new(1);
+        let mut traffic = |partner: fn(u16, u16) -> u16| {
+            let mut shard = || rng.below(48) as u16;
+            let pairs = (0..8_000).map(|_| (shard(), shard()));
+            Traffic::Sampled(pairs.map(|(one, other)| (ShardId(one), ShardId(partner(one, other)))).collect())
+        };
+        let (paired, random) = (traffic(|one, _| one ^ 8), traffic(|_, other| other));
+        let chosen = choose_by_traffic(&owners, planned.clone(), &paired);
+        assert!(is_even(&chosen, &groups(4)) && moves(&owners, &chosen) == moves(&owners, &planned));
+        assert!(paired.load(&planned).across() > 0.4 && paired.load(&chosen).across() == 0.0);
+        assert_eq!(choose_by_traffic(&owners, planned.clone(), &random), planned);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The steps that found or close a group, or transfer its leadership. None of them can be undone.
 
 use super::{Context, Decision, Progress, Report, no_leader};
+use crate::balancer::check_zones;
 use crate::ids::{GroupId, NodeId};
 use crate::message::members::{CloseResult, ClusterCall};
 use crate::message::operator::{LeaderTransferCall, LeaderTransferEnd, NoArguments, OperatorAnswer, OperatorCall};
@@ -45,6 +46,10 @@ fn order_all<'a>(order: ClusterOrder, is_asked: impl Fn(NodeId) -> bool, cx: &mu
 /// Reserves the group's id at a majority of the nodes, so that no second group gets it (hazard G43). Then founds the group, and
 /// waits for its first leader.
 pub(super) fn found(fact: &GroupFact, stage: &Stage, cx: &mut Context<'_>) -> Decision {
+    // A placement group is spread over the zones as well as its nodes allow, and must not be missing for their sake.
+    if *stage == Stage::PLANNED && fact.is_data() && cx.around.map.group(fact.group).is_none() {
+        cx.unless_forced(check_zones(cx.around.map, fact.group, &[], &fact.voters))?;
+    }
     let (group, order) = (fact.group, logged(fact.group, stage)?);
     cx.require_open(group)?;
     if matches!(stage, Stage::Running(_)) {

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::{Context, Decision, Progress, Report, no_leader};
+use crate::balancer::check_zones;
 use crate::ids::{GroupId, NodeId};
 use crate::message::members::{FollowerStatus, MembersCall, MembersResult};
 use crate::message::operator::{LeaderStatus, NoArguments, OperatorAnswer, OperatorCall};
 use crate::model::{MemberRole, Members, REPLICAS_LIMIT, Standing};
+use crate::placement::cluster::ClusterMap;
 use crate::placement::event::{MembersGoal, Order, Skip, SkipCause, Stage, Verb};
 use crate::quorum::Quorum;
 
@@ -63,6 +65,16 @@ impl MembersGoal {
         call.even = self.even || voters == members.voters.len();
         judge_members(&roles, call.even, is_up).map_err(GoalRefusal::Members)?;
         Ok(Some(call))
+    }
+
+    /// Checks the voters once the goal is reached.
+    ///
+    /// # Errors
+    /// Those of [`check_zones`].
+    pub fn check_zones(&self, members: &Members, map: &ClusterMap) -> Result<(), String> {
+        let before: Vec<NodeId> = members.voters.iter().map(|member| member.node).collect();
+        let after = self.result(members).into_iter().filter(|(_, role)| *role != MemberRole::ReadOnly);
+        check_zones(map, self.group, &before, &Vec::from_iter(after.map(|(node, _)| node)))
     }
 
     /// The members once the goal is reached.
@@ -172,7 +184,10 @@ impl Change<'_> {
         let is_up = |node| self.members.voter(node).is_none() || self.lag(node).is_some();
         let order = Order { verb: Verb::Start, group: self.goal.group, version: self.members.last.0.into() };
         Ok(match self.goal.order(self.members, is_up) {
-            Ok(Some(_)) => Progress::To(Stage::Sending(order)),
+            Ok(Some(_)) => {
+                cx.unless_forced(self.goal.check_zones(self.members, cx.around.map))?;
+                Progress::To(Stage::Sending(order))
+            }
             // These members have the order already.
             Ok(None) => Progress::To(Stage::Running(Order { version: order.version.saturating_sub(1), ..order })),
             Err(refusal) => self.refused(refusal),

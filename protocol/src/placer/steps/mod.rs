@@ -21,7 +21,7 @@ use crate::placement::event::{Event, EventState, Figures, Goal, Skip, SkipCause,
 use crate::placement::map::ShardMap;
 use crate::time::Span;
 
-/// The rules for zones and disks. Gets an event, a goal, and whether its step is running already; returns why the step must not
+/// The rule for disks, which needs reports. Gets an event, a goal, and whether its step is running already; returns why the step must not
 /// begin, or must be cancelled.
 pub type Veto<'a> = &'a dyn Fn(&Event, &Goal, bool) -> Option<String>;
 
@@ -112,6 +112,14 @@ impl<'a> Context<'a> {
     /// Refuses the step if a group was removed.
     fn require_open(&self, group: GroupId) -> Result<(), Progress> {
         if self.is_closed(group) { Err(Progress::refused(format!("{group} was removed"))) } else { Ok(()) }
+    }
+
+    /// Refuses the step if it breaks a rule, unless its event is forced.
+    fn unless_forced(&self, check: Result<(), String>) -> Result<(), Progress> {
+        match check {
+            Err(why) if !self.event.request.force => Err(Progress::refused(format!("{why}; --force allows that"))),
+            _ => Ok(()),
+        }
     }
 
     fn is_running(&self) -> bool {

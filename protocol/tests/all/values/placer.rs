@@ -5,6 +5,10 @@ use std::sync::Arc;
 use drachma_protocol::message::TxnMessage;
 use drachma_protocol::message::client::{Response, Why};
 use drachma_protocol::message::command::Command;
+use drachma_protocol::message::load::{
+    Advice, Crowding, DeadNode, DiskUse, GroupFigures, GroupLoad, GroupReport, Measurement, NodeReport, Outlook,
+    ShardSize,
+};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, PlacementCall, PlacementPage,
@@ -77,6 +81,7 @@ fn order() -> BoxedStrategy<CatalogOrder> {
         u64s().prop_map(CatalogOrder::Cancel),
         vec((one_of(Setting::ALL), u64s()), 0..3).prop_map(CatalogOrder::Set),
         vec((node(), option::of(one_of(Mark::ALL))), 0..3).prop_map(CatalogOrder::Mark),
+        group_id().prop_map(CatalogOrder::KeepLeader),
     ]
     .boxed()
 }
@@ -114,6 +119,8 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         u32s().prop_map(|ended| OperatorCall::Events(EventsCall { ended })),
         u64s().prop_map(|number| OperatorCall::Event(EventCall { number })),
         option::of(u64s()).prop_map(|number| OperatorCall::Placement(PlacementCall { number })),
+        Just(OperatorCall::Load(NoArguments {})),
+        Just(OperatorCall::Measure(NoArguments {})),
     ]
     .boxed()
 }
@@ -123,6 +130,35 @@ prop_compose! {
         let steps = stages.into_iter().map(|stage| Step { stage, started: at, took: Span(number) }).collect();
         let (by, waits_for) = (Author::User(None), number.checked_sub(1));
         Event { number, request, by, state, waits_for, version: number, steps, submitted: at, changed: at, configuration: number }
+    }
+}
+
+prop_compose! {
+    fn load()(number in u64s(), pairs in vec((shard(), shard()), 0..3), hottest in option::of((u128s().prop_map(AccountId), u32s()))) -> GroupLoad {
+        let shards = pairs.iter().map(|(shard, _)| ShardSize { shard: *shard, term: Term(number), bytes: number }).collect();
+        GroupLoad { span: Span(number), operations: number, pairs, hottest, shards }
+    }
+}
+
+prop_compose! {
+    fn report()(free in option::of(u64s()), groups in vec((group_id(), ballot(), vec(node(), 0..3), any::<u8>(), load()), 0..2)) -> NodeReport {
+        let groups = groups.into_iter().map(|(group, ballot, silent, busy, load)| GroupReport { group, ballot, silent, busy, load });
+        let disk = free.map(|free| DiskUse { free, total: free });
+        NodeReport { uptime: Span(free.unwrap_or_default()), disk, groups: groups.collect() }
+    }
+}
+
+prop_compose! {
+    fn outlook()(group in group_id(), node in node(), load in u64s(), words in option::of(text())) -> Outlook {
+        Outlook {
+            groups: vec![GroupFigures { group, leader: node, busy: load as u8, load, of_mean: load }],
+            overloaded: words.as_ref().map(|_| group),
+            advice: words.clone().map(|reason| Advice { commands: vec![reason.clone()], reason }),
+            obstacle: words.clone(),
+            dead: vec![DeadNode { node, obstacle: words.clone() }],
+            spares: vec![node],
+            crowded: words.into_iter().map(|zone| Crowding { group, zone }).collect(),
+        }
     }
 }
 
@@ -148,6 +184,7 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
             detail,
             submitted,
             changed,
+            silence: Span(number),
         }
     });
     let wait = (u32s(), text()).prop_map(|(step, text)| StepWait { step, text, status: None });
@@ -157,9 +194,12 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
         (vec(summary, 0..2), date()).prop_map(|(events, date)| OperatorAnswer::Events(EventsPage { events, date })),
         (option::of(event()), vec(wait, 0..2))
             .prop_map(|(event, waits)| OperatorAnswer::Event(EventPage { event: event.map(Arc::new), waits })),
-        (marks, u64s(), option::of(configuration())).prop_map(|(marks, newest, configuration)| {
+        report().prop_map(OperatorAnswer::Load),
+        (load(), vec((any::<u16>(), u128s().prop_map(AccountId)), 0..3))
+            .prop_map(|(load, partners)| OperatorAnswer::Measure(Measurement { load, partners })),
+        (marks, u64s(), option::of(configuration()), outlook()).prop_map(|(marks, newest, configuration, outlook)| {
             OperatorAnswer::Placement(
-                PlacementPage { policy: Policy::default(), marks, oldest: 1, newest, configuration }.into(),
+                PlacementPage { policy: Policy::default(), marks, oldest: 1, newest, configuration, outlook }.into(),
             )
         }),
     ]

@@ -9,13 +9,16 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use drachma_protocol::ids::{MoveId, Slot};
+use drachma_protocol::message::address::RoleKind;
 use drachma_protocol::message::client::{Call, Request};
+use drachma_protocol::message::command::Command;
 use drachma_protocol::message::moves::MoveMessage;
 use drachma_protocol::message::operator::OperatorCall;
-use drachma_protocol::message::{Message, PaxosMessage, TxnMessage};
+use drachma_protocol::message::{LocalMessage, Message, PaxosMessage, TxnMessage};
 use drachma_protocol::model::REPLIES_LIMIT;
-use drachma_protocol::placement::catalog::CatalogOrder;
+use drachma_protocol::placement::catalog::{CatalogCommand, CatalogOrder};
 use drachma_protocol::placement::cluster::GroupFact;
+use drachma_protocol::placement::event::Author;
 use drachma_protocol::wal::record::Record;
 
 use super::{Applied, Checker, End, Persisted, Restarted, Sent, State, Verdict};
@@ -213,6 +216,15 @@ impl Checker for Bounds {
         let message = opened.as_ref().unwrap_or(sent.message);
         if let Message::Txn(TxnMessage::Move(message)) = message {
             self.see_move(message)?;
+        }
+        if let (RoleKind::Placer, Message::Local(LocalMessage::Propose(commands))) = (sent.from.role, message) {
+            for command in commands {
+                if let Command::Catalog(it) = command
+                    && let CatalogCommand::Order((CatalogOrder::Submit(event), Author::Placer(_))) = &it.1
+                {
+                    self.seen.add_request(STAGES * event.goals.len() as u64, true, 0);
+                }
+            }
         }
         if matches!(message, Message::Txn(TxnMessage::Call(call)) if call.call.is_change()) {
             self.seen.add_request(0, false, 0);

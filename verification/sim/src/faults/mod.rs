@@ -356,6 +356,8 @@ pub struct Swarm {
     pub account_moves: u64,
     /// Mean time between two turns of an operator who changes members, in microseconds, if there is one.
     pub members: Option<u64>,
+    /// The interval between load reports in microseconds, if the placer balances and repairs in this run.
+    pub policies: Option<u64>,
     /// This operator uses witnesses.
     pub witnesses: bool,
     /// The most groups that it founds, if shards move. With none, it closes none either.
@@ -423,6 +425,7 @@ impl Swarm {
             shard_moves: None,
             account_moves,
             members: None,
+            policies: None,
             witnesses: false,
             new_groups: pick(&mut own, &[1, 1, 3]),
             repairs,
@@ -440,6 +443,9 @@ impl Swarm {
             (swarm.witnesses, swarm.shape.witnesses) = (true, pick(&mut own, &[0, 1, 1]));
         }
         swarm.shape.has_placement = own.chance(85);
+        let mut own = Rng::new(own.next_u64() ^ 0x6261_6c61_6e63);
+        swarm.policies = own.chance(50).then(|| between(&mut own, 200_000, 600_000));
+        swarm.shape.zones = pick(&mut own, &[0, 0, 3, 5]);
         swarm
     }
 
@@ -476,7 +482,7 @@ impl Swarm {
         self.kinds.clear();
         self.rights = None;
         self.move_shards(None);
-        (self.members, self.clients.changing) = (None, false);
+        (self.members, self.policies, self.clients.changing) = (None, None, false);
         (self.drift, self.malformed_client, self.moves, self.repairs) = (Drift::None, false, None, None);
         (self.echoes, self.late, self.asked_around) = (0, 0, 0);
         self.network = NetworkOptions::calm(mean_delay);

@@ -45,6 +45,7 @@ pub fn shape(groups: Vec<(GroupId, Vec<NodeId>)>, genesis: &Genesis, heartbeat: 
         groups,
         // Scripts choose their victims by the data groups alone.
         has_placement: false,
+        zones: 0,
         witnesses: 0,
         spares: Vec::new(),
         map: genesis.map.clone(),

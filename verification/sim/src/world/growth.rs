@@ -46,6 +46,7 @@ pub(super) struct Operator {
     pub(super) closing: Option<GroupId>,
     pub(super) submitter: Submitter,
     pub(super) logged: Logged,
+    pub(super) terms: super::balancing::Terms,
 }
 
 impl Operator {
@@ -55,6 +56,7 @@ impl Operator {
             (Submitter::new(Rng::new(rng.clone().next_u64() ^ 0x6576_656e_7473)), Logged::default());
         Operator {
             changer,
+            terms: BTreeMap::new(),
             submitter,
             logged,
             rng,

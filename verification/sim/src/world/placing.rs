@@ -21,8 +21,8 @@ use drachma_protocol::placement::configuration::Configuration;
 use drachma_protocol::placement::event::{Goal, Stage, Verb};
 use drachma_protocol::role::Input;
 
-use super::World;
 use super::census::Group;
+use super::{World, balancing};
 use crate::checkers::Class;
 use crate::coverage::Kind;
 
@@ -59,6 +59,7 @@ pub(super) fn look(world: &mut World<'_>, node: usize, role_slot: usize) {
     for event in catalog.ended().filter(|it| before.event(it.number).is_none_or(|old| !old.state.has_ended())) {
         world.count(Kind::Growth, &format!("event {}", event.state));
     }
+    balancing::judge_applied(world, &before, &catalog);
     let (old, new) = (before.configurations.newest().number, catalog.configurations.newest().number);
     let judge = |number| match catalog.configurations.get(number).filter(|it| it.number == number) {
         Some(configuration) => untrue(world, &configuration).map(|text| format!("configuration {number} {text}")),
@@ -88,6 +89,9 @@ pub(super) fn unrest(world: &World<'_>) -> Option<String> {
     let (group, catalog) = catalog(world)?;
     if let Some(event) = catalog.open().next() {
         return Some(format!("an event of {group} does not end: {event:?}"));
+    }
+    if !balancing::orders(world, catalog).is_empty() {
+        return Some(format!("the policies of {group} are not switched off"));
     }
     let newest = catalog.configurations.newest();
     let is_logged = |group: &&Group| {
@@ -146,6 +150,7 @@ fn deed_of_call(group: GroupId, call: &OperatorCall) -> Option<Deed> {
 
 /// Checks a message that a role sends.
 pub(super) fn on_sent(world: &mut World<'_>, from: Address, to: Address, message: &Message) {
+    balancing::on_sent(world, from, message);
     let Message::Txn(TxnMessage::Call(call)) = message else { return };
     let Some(deed) = deed_of_call(to.group, &call.call) else { return };
     if !world.operator.logged.deeds.contains(&(from.group, deed)) {
@@ -176,6 +181,9 @@ fn on_call(world: &mut World<'_>, node: usize, (from, group): (NodeId, GroupId),
     let response = match request.call {
         _ if paused && (!is_allowed || group == GroupId::NONE) => return,
         _ if !is_allowed => Response::refused(Why::Malformed),
+        Call::Operator(OperatorCall::Load(_)) => {
+            Response::Operator(OperatorAnswer::Load(balancing::report(world, node)))
+        }
         Call::Operator(OperatorCall::ChangeCluster(call)) => {
             let (result, writes) =
                 world.with_keeper(node, |keeper, _| (keeper.order(call.order), keeper.writes_left()));

@@ -34,7 +34,7 @@ pub struct Scale {
     pub nodes: u64,
     /// The messages that an idle node sends in a second, on average.
     pub idle: u64,
-    /// The most peers that an idle node needs links to.
+    /// The most peers that an idle node needs links to, except for the placer's, which polls every node.
     pub links: u64,
     /// An undisturbed move.
     pub announced: Spread,
@@ -81,6 +81,7 @@ pub fn measure(simulation: &Simulation<'_>, groups: u16, seed: u64) -> Result<Sc
     });
     let (nodes, map) = (world.nodes.len() as u64, swarm.shape.cluster());
     peers.iter_mut().for_each(|(node, peers)| peers.extend(kept_peers(&map, *node)));
+    peers.retain(|node, _| world.leaders.get(&GroupId(0)) != Some(node));
     let links = peers.values().map(|peers| peers.len() as u64).max().unwrap_or(0);
     let scale = Scale { nodes, idle: idle.all / (nodes * WINDOW), links, announced, lost };
     world.violation.map_or(Ok(scale), |violation| Err(violation.text))

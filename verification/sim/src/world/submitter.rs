@@ -16,7 +16,7 @@ use drachma_protocol::rng::Rng;
 
 use super::census::Group;
 use super::events::Event;
-use super::{World, placing};
+use super::{World, balancing, placing};
 use crate::coverage::Kind;
 use crate::draw::{between, exponential, pick};
 use crate::faults::Swarm;
@@ -65,7 +65,9 @@ pub(super) fn on_turn(world: &mut World<'_>) {
     let open = Vec::from_iter(catalog.open().map(|event| (event.number, event.state)));
     let paused = open.iter().filter(|(_, state)| *state == EventState::Paused).map(|it| CatalogOrder::Resume(it.0));
     let dead_after = |value| CatalogOrder::Set(vec![(Setting::DeadAfter, value)]);
+    let settings = balancing::orders(world, catalog);
     let orders: Vec<CatalogOrder> = match (rng.below(100), open.is_empty()) {
+        _ if !settings.is_empty() => settings,
         _ if world.healed => {
             let is_patient = !open.is_empty() && catalog.policy.get(Setting::DeadAfter) > DEAD_AFTER;
             paused.chain(is_patient.then(|| dead_after(DEAD_AFTER))).collect()

@@ -37,6 +37,16 @@ fn a_lie_that_is_believed_is_found() {
     }
 }
 
+#[test]
+#[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
+fn a_hasty_placer_is_found() {
+    for bug in [Bug::NoRest, Bug::SilenceInherited] {
+        let found = look(&REAL, bug, seeds(0, 4 * FEW));
+        println!("{}: {found:?}", bug.name());
+        assert!(found.is_some(), "{} is not found", bug.name());
+    }
+}
+
 // The hunt runs each failing seed again without the bug, and counts it only if that passes.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]

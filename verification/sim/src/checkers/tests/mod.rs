@@ -35,6 +35,7 @@ fn swarm() -> Swarm {
     swarm.shape = Shape {
         groups: vec![(G1, nodes(1)), (G2, nodes(4))],
         has_placement: false,
+        zones: 0,
         witnesses: 0,
         spares: Vec::new(),
         map: ShardMap::new(Layout::Range(vec![range(1, 5), range(6, 10)]), vec![G1, G2]),

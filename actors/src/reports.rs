@@ -1,0 +1,47 @@
+//! Makes the node's load reports for the placer from a poll of its roles.
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{AccountId, GroupId, Origin, ShardId};
+use drachma_protocol::message::load::{DiskUse, GroupReport, NodeReport};
+use drachma_protocol::time::Span;
+
+use crate::group_view::GroupView;
+use crate::mailbox::MailboxRegistry;
+use crate::storage::Space;
+
+/// The requests for a report, and the readings of the previous one.
+#[derive(Debug, Default)]
+pub(crate) struct Reporter {
+    /// The requests that wait for the next poll.
+    pub(crate) waiting: Vec<Origin>,
+    /// How long each group's thread had worked at the previous report.
+    worked: BTreeMap<GroupId, Span>,
+    /// The disk space of each replica when it last responded.
+    bytes: BTreeMap<GroupId, u64>,
+}
+
+impl Reporter {
+    /// The report from a poll that has asked for the groups' load. `host` locates accounts that have moved.
+    pub(crate) fn report(
+        &mut self,
+        (uptime, space): (Span, Option<Space>),
+        views: &mut BTreeMap<GroupId, GroupView>,
+        registry: &MailboxRegistry,
+        host: impl Fn(AccountId) -> Option<ShardId>,
+    ) -> NodeReport {
+        let before = std::mem::replace(&mut self.worked, registry.worked());
+        let of_group = |(group, view): (&GroupId, &mut GroupView)| {
+            let worked = self.worked.get(group)?.0.saturating_sub(before.get(group).map_or(0, |it| it.0));
+            GroupReport::of(*group, view.leader.as_ref()?, view.load.take()?, Span(worked), &host)
+        };
+        let groups = views.iter_mut().filter_map(of_group).collect();
+        self.bytes.retain(|group, _| self.worked.contains_key(group));
+        self.bytes
+            .extend(views.iter().filter_map(|(group, view)| Some((*group, view.replica.as_ref()?.history.disk_bytes))));
+        // The replicas count their entries, but not the rest of the log's segments.
+        let own = |log: u64| self.bytes.values().copied().fold(0, u64::saturating_add).max(log);
+        let disk = space.map(|Space { free, log, .. }| DiskUse { free, total: free.saturating_add(own(log)) });
+        NodeReport { uptime, disk, groups }
+    }
+}

@@ -1,0 +1,121 @@
+//! The placer's policies: when to move leaders and shards, when to replace a node, and which copies are allowed.
+//!
+//! The placer asks every node for a [report](crate::message::load::NodeReport), and gives the answers to its [`Observer`].
+//! [`assess`] then proposes at most one event. Nothing here is replicated: a new placer starts with a new observer, and so
+//! waits for a whole period of load, and for a whole `dead_after` of silence (hazards P10, P13).
+//!
+//! - `repair` replaces a dead node by a spare. It comes first, and has its own switch (hazard P15).
+//! - `balance` has one objective, the load of the busiest group (hazard P9); `relief` searches the shards that lower it.
+//! - [`Observer::check_copy`] and [`check_zones`] also apply to the events of operators.
+
+mod balance;
+mod observer;
+mod period;
+mod relief;
+mod repair;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use observer::Observer;
+pub use rules::check_zones;
+
+use crate::ids::{GroupId, NodeId, ShardId};
+use crate::message::load::{Advice, Crowding, Outlook};
+use crate::placement::cluster::{ClusterMap, GroupFact};
+use crate::placement::map::ShardMap;
+use crate::placement::policy::{BalanceMode, Policy, Rest};
+use crate::time::{Date, Span, Time};
+
+/// Everything that the policies use besides the reports.
+#[derive(Clone, Debug)]
+pub struct Situation<'a> {
+    /// The placer's clock.
+    pub now: Time,
+    /// The placement group's date.
+    pub date: Date,
+    /// The settings.
+    pub policy: &'a Policy,
+    /// The nodes and groups.
+    pub map: &'a ClusterMap,
+    /// The owners of the shards.
+    pub shards: &'a ShardMap,
+    /// The nodes marked as spares.
+    pub spares: BTreeSet<NodeId>,
+    /// The nodes in maintenance.
+    pub maintenance: BTreeSet<NodeId>,
+    /// The last move of each shard.
+    pub rests: &'a BTreeMap<ShardId, Rest>,
+    /// When each group's leadership was last moved on purpose.
+    pub leader_moves: &'a BTreeMap<GroupId, Date>,
+    /// Whether any event has not ended.
+    pub has_events: bool,
+    /// The nodes that an open event replaces, and whether that event is paused.
+    pub replaced: BTreeMap<NodeId, bool>,
+    /// The old and the new node of recent replacements that ended before they had changed all groups.
+    pub unfinished: BTreeSet<(NodeId, NodeId)>,
+}
+
+/// An event that the placer submits itself.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Proposal {
+    /// What to do.
+    pub action: Action,
+    /// The explanation for operators.
+    pub reason: String,
+}
+
+/// What a [`Proposal`] does.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Action {
+    /// Moves each shard to its group.
+    MoveShards(Vec<(ShardId, GroupId)>),
+    /// Transfers a group's leadership to a node.
+    MoveLeader(GroupId, NodeId),
+    /// Replaces a node in all its groups.
+    Replace {
+        /// The node that leaves.
+        dead: NodeId,
+        /// The node that takes its place.
+        spare: NodeId,
+    },
+}
+
+impl Action {
+    /// The commands that do the same.
+    fn commands(&self) -> Vec<String> {
+        match self {
+            Action::MoveShards(moves) => {
+                let targets: BTreeSet<GroupId> = moves.iter().map(|(_, to)| *to).collect();
+                let shards = |target| moves.iter().filter(move |(_, to)| *to == target).map(|(it, _)| it.to_string());
+                let command = |to| format!("drachma shard move {} {to}", Vec::from_iter(shards(to)).join(","));
+                targets.into_iter().map(command).collect()
+            }
+            Action::MoveLeader(group, node) => vec![format!("drachma leader move {group} {node}")],
+            Action::Replace { dead, spare } => vec![format!("drachma member replace {dead} {spare}")],
+        }
+    }
+}
+
+/// Returns the conclusions for operators, and the event to submit now, if any.
+pub fn assess(observer: &Observer, situation: &Situation<'_>) -> (Outlook, Option<Proposal>) {
+    let map = situation.map;
+    let crowding =
+        |fact: &GroupFact| Some(Crowding { group: fact.group, zone: map.majority_zone(&fact.voters)?.to_owned() });
+    let (groups, crowded) = (balance::figures(observer, situation), map.open_groups().filter_map(crowding).collect());
+    let mut outlook = Outlook { groups, crowded, ..Outlook::default() };
+    let repair = repair::propose(observer, situation, &mut outlook);
+    let mode = situation.policy.balance();
+    let step = (mode != BalanceMode::Off).then(|| balance::propose(observer, situation, &mut outlook)).flatten();
+    outlook.advice = step.as_ref().map(|it| Advice { commands: it.action.commands(), reason: it.reason.clone() });
+    (outlook, repair.or(step.filter(|_| mode == BalanceMode::On)))
+}
+
+/// A duration in its largest unit that has at least two whole ones.
+fn rough(span: Span) -> String {
+    let units = [(3_600_000_000, "h"), (60_000_000, "min"), (1_000_000, "s")];
+    let (size, unit) = units.into_iter().find(|(size, _)| span.0 >= 2 * size).unwrap_or((1_000, "ms"));
+    format!("{} {unit}", span.0 / size)
+}

@@ -1,0 +1,47 @@
+//! The rules of disks and zones, which apply to every step, whoever has submitted its event.
+
+use super::{Observer, Situation};
+use crate::ids::{GroupId, NodeId};
+use crate::placement::cluster::ClusterMap;
+use crate::placement::policy::Setting;
+
+impl Observer {
+    /// Checks the nodes that are to get `bytes` more, before the copy begins: their disks must stay within `disk_limit`
+    /// (hazard P11). The disk of a node that is down is unknown, and refuses nothing.
+    ///
+    /// # Errors
+    /// Which disk would be too full.
+    pub fn check_copy(&self, nodes: &[NodeId], bytes: u64, situation: &Situation<'_>) -> Result<(), String> {
+        let limit = situation.policy.get(Setting::DiskLimit);
+        match self.fullest(nodes, bytes).filter(|(_, percent)| *percent > limit) {
+            Some((node, percent)) => {
+                Err(format!("the disk of {node} would be {percent} % full; disk_limit is {limit} %"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Why a running copy to these nodes must be cancelled, if a disk is beyond `disk_cancel` (hazard P11).
+    pub fn overflow(&self, nodes: &[NodeId], situation: &Situation<'_>) -> Option<String> {
+        let limit = situation.policy.get(Setting::DiskCancel).max(situation.policy.get(Setting::DiskLimit));
+        let (node, percent) = self.fullest(nodes, 0).filter(|(_, percent)| *percent > limit)?;
+        Some(format!("the disk of {node} is {percent} % full; disk_cancel is {limit} %"))
+    }
+
+    fn fullest(&self, nodes: &[NodeId], more: u64) -> Option<(NodeId, u64)> {
+        let percent = |node: &NodeId| Some((*node, self.disk(*node)?.percent_with(more)));
+        nodes.iter().filter_map(percent).max_by_key(|(_, percent)| *percent)
+    }
+}
+
+/// Checks a change of a group's voters, `before` being empty for a new group (hazard P14). A zone that has a majority already may
+/// keep it, but gets no further voter: with two zones, a dead node can still be replaced.
+///
+/// # Errors
+/// If a zone gets a majority, or a larger one.
+pub fn check_zones(map: &ClusterMap, group: GroupId, before: &[NodeId], after: &[NodeId]) -> Result<(), String> {
+    let Some(zone) = map.majority_zone(after) else { return Ok(()) };
+    let count = |voters: &[NodeId]| voters.iter().filter(|node| map.zone(**node) == Some(zone)).count();
+    let is_no_worse = map.majority_zone(before) == Some(zone) && count(after) <= count(before);
+    if is_no_worse { Ok(()) } else { Err(format!("a majority of {group} would be in zone {zone}")) }
+}

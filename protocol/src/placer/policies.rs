@@ -1,0 +1,180 @@
+//! Connects the [`balancer`](crate::balancer) to the placer: polls the nodes, turns proposals into events, and vetoes copies.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::reports::Outgoing;
+use crate::balancer::{Action, Observer, Proposal, Situation, assess};
+use crate::ids::{GroupId, NodeId};
+use crate::message::load::NodeReport;
+use crate::message::operator::{NoArguments, OperatorCall};
+use crate::model::MemberRole;
+use crate::placement::catalog::{Catalog, Mark};
+use crate::placement::cluster::{ClusterMap, GroupFact};
+use crate::placement::event::{Event, EventKind, EventRequest, EventState, Goal, MembersGoal, MoveGoal};
+use crate::placement::map::ShardMap;
+use crate::rng::Rng;
+use crate::time::{Date, Time};
+
+/// The number of ended events among which an unfinished repair is looked for.
+const RECENT_EVENTS: usize = 32;
+
+/// The policies' view of a catalog and the maps.
+pub(super) fn situation<'a>(
+    (now, date): (Time, Date),
+    catalog: &'a Catalog,
+    map: &'a ClusterMap,
+    shards: &'a ShardMap,
+) -> Situation<'a> {
+    let marked = |wanted| catalog.marks.iter().filter(|(_, mark)| **mark == wanted).map(|(node, _)| *node).collect();
+    let is_paused = |event: &Event| event.state == EventState::Paused;
+    let replaced = catalog.open().flat_map(|event| exchanges(event).map(|(old, _)| (old, is_paused(event)))).collect();
+    let ended = catalog.ended().rev().take(RECENT_EVENTS).filter(|event| event.state != EventState::Done);
+    let unfinished = ended.flat_map(|event| exchanges(event).filter_map(|(old, new)| Some((old, new?)))).collect();
+    Situation {
+        now,
+        date,
+        policy: &catalog.policy,
+        map,
+        shards,
+        spares: marked(Mark::Spare),
+        maintenance: marked(Mark::Maintenance),
+        rests: catalog.configurations.rests(),
+        leader_moves: &catalog.leader_moves,
+        has_events: catalog.open().next().is_some(),
+        replaced,
+        unfinished,
+    }
+}
+
+/// For each step of a replacement: the node that leaves, and the one that takes its place.
+fn exchanges(event: &Event) -> impl Iterator<Item = (NodeId, Option<NodeId>)> {
+    let goals = if event.request.kind == EventKind::Replace { &event.request.goals[..] } else { &[] };
+    goals.iter().filter_map(|goal| {
+        let Goal::Members(goal) = goal else { return None };
+        let find = |leaves: bool| goal.roles.iter().find(|(_, role)| role.is_none() == leaves).map(|(node, _)| *node);
+        Some((find(true)?, find(false)))
+    })
+}
+
+/// The state of the policies while a placer serves.
+#[derive(Clone, Debug)]
+pub(super) struct Policies {
+    pub(super) observer: Observer,
+    /// The number of all its calls. Any report is welcome, however late.
+    number: u64,
+    /// The nodes that have not answered the last poll; `None` once the policies have judged it.
+    awaited: Option<BTreeSet<NodeId>>,
+    rng: Rng,
+}
+
+impl Policies {
+    pub(super) fn new(mut rng: Rng) -> Policies {
+        Policies { observer: Observer::default(), number: rng.next_u64(), awaited: None, rng }
+    }
+
+    pub(super) fn on_report(&mut self, (node, number): (NodeId, u64), report: &NodeReport, situation: &Situation<'_>) {
+        if number == self.number {
+            self.observer.on_report(node, report, situation);
+            self.awaited.iter_mut().for_each(|awaited| _ = awaited.remove(&node));
+        }
+    }
+
+    /// Returns the requests for reports that are due, and the event to submit. The policies judge each poll once: when all nodes
+    /// have answered it, or else when the next one begins.
+    pub(super) fn run(&mut self, situation: &Situation<'_>, may_submit: bool) -> (Vec<Outgoing>, Option<EventRequest>) {
+        let is_due = situation.now >= self.observer.next_poll(situation.policy);
+        // First, so that a stalled placer has forgotten what it knew.
+        let asked = self.observer.poll(situation);
+        let is_complete = self.awaited.take_if(|awaited| may_submit && (is_due || awaited.is_empty())).is_some();
+        let proposal = is_complete.then(|| assess(&self.observer, situation).1).flatten();
+        if is_due {
+            self.awaited = Some(asked.iter().copied().collect());
+        }
+        let call = OperatorCall::Load(NoArguments {});
+        let ask = |node| Outgoing { node, group: GroupId::NONE, number: self.number, call: call.clone() };
+        let calls = asked.into_iter().map(ask).collect();
+        (calls, proposal.map(|proposal| request(self.rng.next_u128(), proposal, situation)))
+    }
+
+    /// The [`Veto`](super::Veto) of the rule for disks.
+    pub(super) fn veto<'a>(
+        &'a self,
+        situation: &'a Situation<'_>,
+    ) -> impl Fn(&Event, &Goal, bool) -> Option<String> + 'a {
+        let arriving = RefCell::new(BTreeMap::new());
+        move |event, goal, is_running| {
+            let (observer, nodes) = (&self.observer, receivers(goal, is_running, situation));
+            if event.request.force || nodes.is_empty() {
+                return None;
+            } else if is_running {
+                return observer.overflow(&nodes, situation);
+            }
+            let bytes = match goal {
+                // An event's moves to one group fit together, or not at all.
+                Goal::Move(MoveGoal { to, .. }) => {
+                    let count = || arriving_bytes(event, *to, observer, situation.shards);
+                    *arriving.borrow_mut().entry((event.number, *to)).or_insert_with(count)
+                }
+                goal => observer.bytes(goal.groups()[0]),
+            };
+            observer.check_copy(&nodes, bytes, situation).err().map(|why| format!("{why}; --force ignores that"))
+        }
+    }
+}
+
+/// The nodes to whose disks a step still copies.
+fn receivers(goal: &Goal, is_running: bool, situation: &Situation<'_>) -> Vec<NodeId> {
+    match goal {
+        Goal::Move(goal) if situation.shards.ownership(goal.shard).is_some_and(|it| it.owner == goal.to) => Vec::new(),
+        Goal::Members(goal) => {
+            let Some(fact) = situation.map.group(goal.group) else { return Vec::new() };
+            let is_new = |node: &NodeId| !fact.voters.contains(node) && (is_running || !fact.read_only.contains(node));
+            let full = goal.roles.iter().filter(|(_, role)| role.is_some_and(|role| role != MemberRole::Witness));
+            full.map(|(node, _)| *node).filter(is_new).collect()
+        }
+        goal if goal.is_move() => {
+            situation.map.group(goal.groups()[1]).map(GroupFact::full_replicas).unwrap_or_default()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// The size of the shards that an event has yet to move to a group.
+fn arriving_bytes(event: &Event, target: GroupId, observer: &Observer, shards: &ShardMap) -> u64 {
+    let bytes = |(goal, _): (&Goal, _)| {
+        let Goal::Move(MoveGoal { shard, to, .. }) = goal else { return None };
+        let sizes = observer.shards(shards.ownership(*shard).filter(|it| *to == target && it.owner != target)?.owner);
+        sizes.binary_search_by_key(shard, |size| size.shard).ok().map(|at| sizes[at].bytes)
+    };
+    event.goals().filter(|(_, step)| !step.stage.has_ended()).filter_map(bytes).fold(0, u64::saturating_add)
+}
+
+fn request(id: u128, Proposal { action, reason }: Proposal, situation: &Situation<'_>) -> EventRequest {
+    let (kind, subject, goals) = match action {
+        Action::MoveShards(moves) => {
+            let subject = moves.iter().map(|(shard, to)| format!("{shard} to {to}")).collect::<Vec<_>>().join(", ");
+            let goal = |(shard, to)| Goal::Move(MoveGoal { shard, from: situation.shards.owner(shard), to });
+            (EventKind::Balance, subject, moves.into_iter().map(goal).collect())
+        }
+        Action::MoveLeader(group, node) => {
+            (EventKind::Balance, format!("leader of {group} to {node}"), vec![Goal::Leader((group, node))])
+        }
+        Action::Replace { dead, spare } => {
+            let goal = |fact: &GroupFact| {
+                let role = match () {
+                    () if fact.read_only.contains(&dead) => MemberRole::ReadOnly,
+                    () if !fact.voters.contains(&dead) => return None,
+                    () if fact.witnesses.contains(&dead) => MemberRole::Witness,
+                    () => MemberRole::Voter,
+                };
+                let roles = vec![(dead, None), (spare, Some(role))];
+                Some(Goal::Members(MembersGoal { group: fact.group, roles, even: false }))
+            };
+            // The placement group comes last, because the data is what cannot be founded again.
+            let groups = situation.map.data_groups().chain(situation.map.placement_group());
+            (EventKind::Replace, format!("{dead} with {spare}"), groups.filter_map(goal).collect())
+        }
+    };
+    EventRequest { reason, ..EventRequest::new(id, kind, subject, goals) }
+}
