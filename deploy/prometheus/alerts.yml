@@ -102,6 +102,37 @@ groups:
         annotations:
           summary: "a shard cannot leave {{ $labels.group }}"
           runbook: docs/guides/runbook.md#move_stuck
+      - alert: DrachmaEventStuck
+        expr: drachma_problem{kind="event_stuck"}
+        labels: { severity: warning }
+        annotations:
+          summary: "a placement event waits for a node that does not respond"
+          runbook: docs/guides/runbook.md#event_stuck
+      - alert: DrachmaEventIdle
+        expr: drachma_event_idle_seconds > 6 * 3600
+        labels: { severity: warning }
+        annotations:
+          summary: "placement event {{ $labels.event }} makes no progress"
+          runbook: docs/guides/runbook.md#event_idle
+      - alert: DrachmaLoadSkewed
+        expr: max by (group) (avg_over_time(drachma_group_overloaded[5m])) > 0.5
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.group }} is busy, and has much more load than other groups"
+          runbook: docs/guides/runbook.md#load_skewed
+      - alert: DrachmaNodeDead
+        expr: drachma_problem{kind="node_dead"}
+        labels: { severity: critical }
+        annotations:
+          summary: "a dead node cannot be replaced from a spare"
+          runbook: docs/guides/runbook.md#node_dead
+      - alert: DrachmaZoneMajority
+        expr: drachma_problem{kind="zone_majority"}
+        labels: { severity: warning }
+        annotations:
+          summary: "the outage of one zone would stop {{ $labels.group }}"
+          runbook: docs/guides/runbook.md#zone_majority
       - alert: DrachmaNearLimit
         expr: drachma_problem{kind="near_limit"}
         labels: { severity: warning }

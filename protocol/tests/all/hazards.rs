@@ -62,6 +62,11 @@ fn every_hazard_has_the_tests_that_are_listed() {
 }
 
 #[test]
+fn every_hazard_of_balancing_has_the_tests_that_are_listed() {
+    assert_eq!(check("Balancing and repair\n"), 8);
+}
+
+#[test]
 fn every_attack_has_the_tests_that_are_listed() {
     assert_eq!(check("Attacks\n"), 25);
 }
