@@ -251,7 +251,13 @@ impl Replica {
             return;
         }
         if is_earlier {
-            return self.take_earlier(entries, node, effects);
+            // Entries from before the own log are applied, but not written.
+            let wanted = self.snapshots.start().distance_from(self.lacks_from());
+            effects.trace(Event::Restored, || format!("{} entries from {node}", entries.len().min(wanted)));
+            self.executor.backlog.extend(entries.into_iter().take(wanted));
+            // The next part is requested once these are applied. A snapshot offered by another replica is no longer needed.
+            self.learner.end_catch_up();
+            return self.transfer.give_up_fetching();
         }
         if !entries.is_empty() {
             self.acceptor.learn(entries, effects);

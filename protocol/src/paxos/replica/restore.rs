@@ -10,9 +10,7 @@
 //! applied the chosen entries. It takes the current members from messages, because the ones in the entries on its way
 //! are outdated.
 
-use bytes::Bytes;
-
-use crate::ids::{NodeId, Slot};
+use crate::ids::Slot;
 use crate::role::{Effects, Event};
 
 use super::Replica;
@@ -43,22 +41,14 @@ impl Replica {
     pub(super) fn lacks_from(&self) -> Slot {
         if self.is_restoring() { self.executor.end() } else { self.acceptor.log().chosen() }
     }
-
-    /// Handles chosen entries from before the own log. They are applied, but not written.
-    pub(super) fn take_earlier(&mut self, entries: Vec<Bytes>, from: NodeId, effects: &mut Effects) {
-        let wanted = self.snapshots.start().distance_from(self.lacks_from());
-        effects.trace(Event::Restored, || format!("{} entries from {from}", entries.len().min(wanted)));
-        self.executor.backlog.extend(entries.into_iter().take(wanted));
-        // The next part is requested once these are applied. A snapshot offered by another replica is no longer needed.
-        self.learner.end_catch_up();
-        self.transfer.give_up_fetching();
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
-    use crate::ids::{AccountId, Ballot, Epoch, GroupId, Incarnation, ReplicaId, TransferId};
+    use crate::ids::{AccountId, Ballot, Epoch, GroupId, Incarnation, NodeId, ReplicaId, TransferId};
     use crate::ledger::{Genesis, Ledger, Limits};
     use crate::message::address::{Address, RoleKind};
     use crate::message::command::{ClientCommand, Command, CommandKind, Content, Entry, FORMAT, LeaderStart};
