@@ -53,8 +53,6 @@ use crate::view::View;
 
 mod placer;
 
-pub(crate) use placer::divert_calls;
-
 /// The clients, by the number of their connection, which is never reused.
 #[derive(Clone, Default)]
 pub(crate) struct Clients {
@@ -167,7 +165,7 @@ impl InboundHandler for Front {
 
     fn on_messages(&self, to: Address, mut inputs: Vec<Input>, bytes: usize) {
         if to.role == RoleKind::Placer {
-            if !divert_calls(&self.registry, to.group, &mut inputs, bytes) {
+            if !self.registry.gateway().divert_calls(to.group, &mut inputs, bytes) {
                 self.counters.peer_messages_dropped.bump();
             }
             if inputs.is_empty() {

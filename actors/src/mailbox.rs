@@ -171,12 +171,21 @@ impl GatewayMailbox {
         GatewayMailbox { recipient: address.recipient(), learned, calls, gauge }
     }
 
-    /// Delivers calls of placers, unless too many are waiting. Returns whether it has.
-    pub(crate) fn call(&self, calls: PlacerCalls) -> bool {
+    /// Delivers the calls among the inputs for a placer's address, and leaves the other inputs. Returns false if they were dropped
+    /// instead, because too many are waiting. `bytes` of the inputs came from outside.
+    pub(crate) fn divert_calls(&self, group: GroupId, inputs: &mut Vec<Input>, bytes: usize) -> bool {
+        use drachma_protocol::message::{Message::Txn, TxnMessage};
+        let mut calls = Vec::new();
+        for input in std::mem::take(inputs) {
+            match input {
+                Input::Message { from, message: Txn(TxnMessage::Call(call)) } => calls.push((from.node, *call)),
+                other => inputs.push(other),
+            }
+        }
         let has_room = self.gauge.bytes.load(Ordering::Relaxed) <= MAILBOX_BYTES;
-        if has_room {
-            self.gauge.sent(calls.bytes);
-            self.calls.do_send(calls);
+        if has_room && !calls.is_empty() {
+            self.gauge.sent(bytes);
+            self.calls.do_send(PlacerCalls { group, calls, bytes });
         }
         has_room
     }

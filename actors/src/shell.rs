@@ -29,7 +29,6 @@ use drachma_protocol::wire::frame::LIMIT_PEER;
 
 use crate::clock::Clock;
 use crate::counters::Counters;
-use crate::gateway::divert_calls;
 use crate::mailbox::{Learned, MailboxRegistry, name};
 use crate::panics;
 use crate::storage::{Closed, Full, LogHandle, Progress, SnapshotState, Space, StorageError};
@@ -319,7 +318,7 @@ impl Shell {
         for (group, role, mut inputs) in self.local.drain(..) {
             if self.me.role == RoleKind::Placer && role == RoleKind::Placer {
                 // It only sends calls there, and repeats those that are dropped.
-                divert_calls(&self.wiring.registry, group, &mut inputs, 0);
+                self.wiring.registry.gateway().divert_calls(group, &mut inputs, 0);
                 continue;
             }
             // A replica and its leader also address roles that their group does not run.

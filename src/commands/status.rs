@@ -12,7 +12,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderPhase, MoveStatus, NodeStatus};
 use drachma_protocol::model::Members;
 
-use super::{Context, health, outlook, shard};
+use super::{Context, health, outlook};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell, Format};
 
@@ -84,7 +84,7 @@ async fn show_replicas(context: &Context) -> Outcome {
 
 /// The moves in progress, as each replica reports them.
 async fn moves(admin: &Admin) -> BTreeMap<(NodeId, GroupId), Vec<String>> {
-    let remarks = |moves: Vec<MoveStatus>| moves.iter().filter_map(shard::remark).collect();
+    let remarks = |moves: Vec<MoveStatus>| moves.iter().filter_map(super::moves::remark).collect();
     drachma_admin::shard::moves(admin).await.into_iter().map(|(at, moves)| (at, remarks(moves))).collect()
 }
 

@@ -1,7 +1,7 @@
 //! The calls of placers. They arrive over the links between nodes, and are then handled like an operator's.
 
 use actix::{Context, Handler};
-use drachma_protocol::ids::{GroupId, Origin};
+use drachma_protocol::ids::Origin;
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::placer::PlacerAnswer;
 use drachma_protocol::message::{Message, TxnMessage};
@@ -9,21 +9,8 @@ use drachma_protocol::model::Grant;
 use drachma_protocol::role::Input;
 
 use super::GatewayActor;
-use crate::mailbox::{MailboxRegistry, PlacerCalls};
+use crate::mailbox::PlacerCalls;
 use crate::security::Audit;
-
-/// Passes the calls among the inputs for a placer's address to the gateway, and leaves the other inputs. Returns false if they
-/// were dropped instead, because the gateway is behind. `bytes` of the inputs came from outside.
-pub(crate) fn divert_calls(registry: &MailboxRegistry, group: GroupId, inputs: &mut Vec<Input>, bytes: usize) -> bool {
-    let mut calls = Vec::new();
-    for input in std::mem::take(inputs) {
-        match input {
-            Input::Message { from, message: Message::Txn(TxnMessage::Call(call)) } => calls.push((from.node, *call)),
-            other => inputs.push(other),
-        }
-    }
-    calls.is_empty() || registry.gateway().call(PlacerCalls { group, calls, bytes })
-}
 
 impl Handler<PlacerCalls> for GatewayActor {
     type Result = ();

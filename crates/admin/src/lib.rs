@@ -83,6 +83,7 @@ pub mod placement;
 pub mod replay;
 pub mod replicas;
 pub mod reshard;
+mod service;
 pub mod shard;
 mod text;
 

@@ -7,66 +7,22 @@ use drachma_protocol::ids::{GroupId, NodeId};
 pub use drachma_protocol::message::load::Outlook;
 use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall};
 pub use drachma_protocol::message::placer::PlacementPage;
-use drachma_protocol::message::placer::{CatalogCall, EventSummary, EventsCall, PlacementCall};
+use drachma_protocol::message::placer::{EventSummary, EventsCall, PlacementCall};
 pub use drachma_protocol::placement::catalog::Mark;
 use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult};
 use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult, GroupFact, GroupStage};
 pub use drachma_protocol::placement::policy::Setting;
 use drachma_protocol::quorum::Quorum;
-use tokio::time::{Instant, sleep};
 
 use crate::event::{self, EventKind, Following, Goal, Until};
 use crate::node::order_all;
+use crate::service::Service;
 use crate::{Admin, Error, checks};
 
-/// Interval between requests to a leader that does not answer.
-const PAUSE: Duration = Duration::from_millis(20);
 /// A leader transfer works without the placement group, and must not wait long for it.
 const KEEP_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Successors take their ids from here on, and leave the small ones to data groups.
 const FIRST_SUCCESSOR: u16 = 1000;
-
-/// A placement group, and its last known leader.
-pub(crate) struct Service {
-    group: GroupId,
-    leader: NodeId,
-}
-
-impl Service {
-    /// Waits for an election if necessary.
-    pub(crate) async fn find(admin: &Admin) -> Result<Service, Error> {
-        admin.client.refresh_map(admin.timeout).await;
-        let group = admin.client.map().placement.ok_or(Error::NoPlacementGroup)?.group;
-        let (leader, _) = admin.elected(group).await.ok_or(Error::PlacementDown(group))?;
-        Ok(Service { group, leader })
-    }
-
-    /// Repeats a request until a leader answers it. The first attempt may have taken effect.
-    pub(crate) async fn ask(&mut self, admin: &Admin, call: OperatorCall) -> Result<OperatorAnswer, Error> {
-        let (group, end) = (self.group, Instant::now() + 2 * admin.timeout);
-        while Instant::now() < end {
-            if let Ok(answer) = admin.ask(self.leader, group, call.clone()).await {
-                return Ok(answer);
-            }
-            sleep(PAUSE).await;
-            match admin.elected(group).await {
-                Some((leader, _)) => self.leader = leader,
-                None if admin.client.map().closed.contains(&group) => return Err(Error::PlacementReplaced(group)),
-                None => break,
-            }
-        }
-        Err(Error::PlacementDown(group))
-    }
-
-    pub(crate) async fn order(&mut self, admin: &Admin, order: CatalogOrder) -> Result<CatalogResult, Error> {
-        match self.ask(admin, OperatorCall::Catalog(CatalogCall { order })).await {
-            Ok(OperatorAnswer::Catalog(done)) => Ok(done.result),
-            Ok(other) => Err(Error::unexpected(&other)),
-            Err(Error::PlacementDown(group)) => Err(Error::PlacementUnconfirmed(group)),
-            Err(error) => Err(error),
-        }
-    }
-}
 
 /// The settings, the marks, and the configuration with this number, or else the newest.
 ///

@@ -8,7 +8,7 @@ use drachma_protocol::placement::event::{MoveGoal, TEXT_LIMIT};
 use drachma_protocol::placer::detail;
 
 use crate::commands::watch::Watch;
-use crate::commands::{Context, shard};
+use crate::commands::{Context, moves};
 use crate::exit::{Exit, Outcome};
 use crate::output;
 
@@ -112,5 +112,5 @@ fn show(following: &Following, told: &mut [bool], watch: &mut Watch) {
 
 /// What a step waits for, with the progress of a move.
 pub(super) fn waiting(wait: &StepWait) -> String {
-    wait.status.as_ref().and_then(shard::remark).unwrap_or_else(|| wait.text.clone())
+    wait.status.as_ref().and_then(moves::remark).unwrap_or_else(|| wait.text.clone())
 }

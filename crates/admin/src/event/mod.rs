@@ -17,7 +17,7 @@ use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult};
 pub use drachma_protocol::placement::event::{Event, EventKind, EventRequest, EventState, Goal, Stage};
 use tokio::time::{Instant, sleep};
 
-use crate::placement::Service;
+use crate::service::Service;
 use crate::{Admin, Error};
 use direct::Direct;
 

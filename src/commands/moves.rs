@@ -1,4 +1,4 @@
-//! Describes shard moves.
+//! Describes moves.
 
 use drachma_admin::shard::{cancel_reason, is_in_progress};
 use drachma_protocol::ids::ShardId;
@@ -47,7 +47,7 @@ pub(super) fn detail(status: &MoveStatus) -> Option<String> {
 }
 
 /// A move in one line, if it is in progress.
-pub(in crate::commands) fn remark(status: &MoveStatus) -> Option<String> {
+pub(super) fn remark(status: &MoveStatus) -> Option<String> {
     let detail = detail(status).filter(|_| is_in_progress(status))?;
     let subject = if status.shard == ShardId::NONE { "accounts".to_owned() } else { status.shard.to_string() };
     Some(format!("{subject} to {}: {} ({detail})", status.target, phase(status.phase)))
