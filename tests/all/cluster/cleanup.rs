@@ -5,7 +5,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::message::operator::{HistoryStatus, NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::Transfer;
 
-use crate::rig::{PATIENCE, Rig, transfer};
+use crate::rig::{PATIENCE, Rig, transfer, until};
 
 /// g1 has s0 to s7, with accounts 1 to 800, on three nodes; g2 has the other shards on one.
 const CLUSTER: &str = r#"
@@ -70,7 +70,7 @@ fn shards_that_leave_give_their_space_back_and_return_with_their_ids_and_lists()
     let limit = 16 * TRANSFERS as u64;
     for node in &nodes {
         let is_clean = |status: HistoryStatus| !status.is_cleaning && status.disk_bytes < limit;
-        rig.until("the space is back", || is_clean(history(&rig, *node)) && snapshot_bytes(&rig, *node) < limit);
+        until("the space is back", || is_clean(history(&rig, *node)) && snapshot_bytes(&rig, *node) < limit);
     }
 
     rig.says(0, "shard move s0-s5 g1");

@@ -18,9 +18,15 @@ fn is_healthy(rig: &Rig) -> bool {
     rig.cli(&HEALTH.split(' ').collect::<Vec<_>>()).status.success()
 }
 
+/// The nodes of g0, as `member list` shows them.
+fn members(rig: &Rig) -> Vec<String> {
+    let list = rig.says(0, "member list");
+    list.lines().filter_map(|line| Some(line.strip_prefix("g0 ")?.split_whitespace().next()?.to_owned())).collect()
+}
+
 #[test]
 fn without_the_placement_group_requests_are_served_and_only_health_fails() {
-    let mut rig = apart("g0-down");
+    let mut rig = apart("placement-down");
     until("the cluster is healthy", || is_healthy(&rig));
     rig.expect(0, HEALTH, "nodes: 4, groups: 2");
     for line in ["leader", "group list", "status"] {
@@ -28,7 +34,7 @@ fn without_the_placement_group_requests_are_served_and_only_health_fails() {
     }
     let nodes = rig.says(0, "node list");
     assert!(nodes.lines().any(|line| ["n2", "east", "g0"].iter().all(|part| line.contains(part))), "{nodes}");
-    assert_eq!(rig.says(0, "member list").matches("g0").count(), 3);
+    assert_eq!(members(&rig), ["n2", "n3", "n4"]);
     rig.expect(2, "group remove g0", "g0 is the placement group");
     rig.expect(2, "shard move s0 g0", "g0");
     rig.expect(1, "health --may-stop n2,n3", "g0");
@@ -43,13 +49,11 @@ fn without_the_placement_group_requests_are_served_and_only_health_fails() {
 
 #[test]
 fn a_node_that_has_only_the_placement_group_is_removed_without_a_drain() {
-    let rig = apart("g0-moves");
+    let rig = apart("placement-moves");
     rig.expect(0, "node remove n4", "removed");
-    let members = rig.says(0, "member list");
-    let nodes = members.lines().filter(|line| line.starts_with("g0")).filter_map(|line| line.split_whitespace().nth(1));
-    assert_eq!(nodes.collect::<Vec<_>>(), ["n2", "n3", "n1"], "{members}");
+    assert_eq!(members(&rig), ["n2", "n3", "n1"]);
     // No node is left to take over, so the group shrinks.
     rig.expect(0, "node remove n3", "removed");
-    assert_eq!(rig.says(0, "member list").matches("g0").count(), 2);
+    assert_eq!(members(&rig), ["n2", "n1"]);
     rig.expect(0, "leader move g0 n1", "n1");
 }
