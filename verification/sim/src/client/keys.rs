@@ -3,7 +3,7 @@
 //! Clients do not plan ahead: a client remembers the last value that it has seen of each key, and uses it as the
 //! condition of its next operation.
 
-use drachma_protocol::ids::{GroupId, Session, ShardId, Slot, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, GroupId, Session, ShardId, Slot, TransferId, TxnId};
 use drachma_protocol::message::client::{Call, Found, QueryCall, TransactionDone, TransactionsDone};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{
@@ -290,13 +290,19 @@ impl Client {
         self.transact(now, Vec::new(), operations, history);
     }
 
-    /// Writes or deletes a key in a shard, if that has any.
-    pub(super) fn change_key_in(&mut self, now: u64, shard: ShardId, history: &mut History) {
+    /// Writes or deletes a key in a shard, if that has any. With an account, it reads that first, so the id and the replies belong to it.
+    pub(super) fn change_key_in(
+        &mut self,
+        now: u64,
+        shard: ShardId,
+        account: Option<AccountId>,
+        history: &mut History,
+    ) {
         let mut keys = self.key_ranges.everywhere(KeyRange::Odd).into_iter();
-        let Some(key) = keys.find(|key| self.map.shard_of_key(key) == shard) else { return };
+        let Some(key) = keys.find(|key| account.is_some() || self.map.shard_of_key(key) == shard) else { return };
         let operation =
             if self.rng.chance(50) { Operation::Delete(key) } else { Operation::Put(Put { key, value: self.token() }) };
-        self.transact(now, Vec::new(), vec![operation], history);
+        self.transact(now, Vec::new(), account.map(Operation::Read).into_iter().chain([operation]).collect(), history);
     }
 
     /// A new transaction.

@@ -119,11 +119,13 @@ impl Client {
         self.begun += 1;
         let drawn: Vec<Transfer> = (0..DRAWS).map(|_| self.draw_transfers()[0]).collect();
         let is_in = |it: &Transfer| [it.debit, it.credit].iter().any(|id| self.map.shard_of(*id) == Some(shard));
+        let mut accounts = drawn.iter().flat_map(|it| [it.debit, it.credit]);
+        let account = accounts.find(|id| self.map.shard_of(*id) == Some(shard)).filter(|_| self.rng.chance(50));
         if let Some(transfer) = drawn.into_iter().find(is_in) {
             self.start_job(now, None, drachma_workload::Operation::Transfers(vec![transfer]), history);
         }
         if self.options.keys > 0 {
-            self.change_key_in(now, shard, history);
+            self.change_key_in(now, shard, account, history);
             self.ask_again_in(now, shard);
         }
         if self.options.pending_accounts > 0 {

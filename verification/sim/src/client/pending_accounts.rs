@@ -176,7 +176,8 @@ impl Client {
     /// Reserves an amount of an account in a shard, if that has one, for about as long as a handover takes.
     pub(super) fn pend_in(&mut self, now: u64, shard: ShardId, history: &mut History) {
         let drawn: Vec<Transfer> = (0..DRAWS).map(|_| self.pending_transfer(CODE)).collect();
-        if let Some(transfer) = drawn.into_iter().find(|it| self.map.shard_of(it.debit) == Some(shard)) {
+        let is_in = |it: &Transfer| [it.debit, it.credit].iter().any(|id| self.map.shard_of(*id) == Some(shard));
+        if let Some(transfer) = drawn.into_iter().find(is_in) {
             let longest = pick(&mut self.rng, &[3_000, 10_000, 50_000]);
             let timeout = Some(Span(between(&mut self.rng, 1, longest)));
             self.alone(now, Operation::Pend(Pend { transfer, timeout }), history);
