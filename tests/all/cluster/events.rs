@@ -49,7 +49,7 @@ fn events_on_other_groups_run_together_and_the_rest_in_order() {
     rig.expect(0, &format!("shard move {} g4", rig.shard_of(3)), "moved");
     rig.expect(0, "member add g2 n3 --read-only --detach", "Event 3 continues after event 1");
     rig.expect(0, "events", "s0 to g2; testing; copying s0 to g2");
-    assert_eq!(rig.columns("events", &["kind", "state"]), "relocate waiting, move done, move running");
+    assert_eq!(rig.columns("events", &["id", "kind", "state"]), "1 move running, 2 move done, 3 relocate waiting");
 
     // A paused event holds up no other.
     rig.expect(0, "events pause 1", "paused");
@@ -130,7 +130,7 @@ fn without_the_placement_group_changes_run_directly_and_a_reset_replaces_it() {
     rig.says(0, "placement set balance=off");
     rig.cluster.kill_all(&[NodeId(4), NodeId(5)]).unwrap();
     until("g0 has no leader", || rig.block_on(rig.client.leader(G0, Duration::from_secs(1))).is_none());
-    rig.expect(3, "shard move s0 g2 --timeout 2s", "add --direct");
+    rig.expect(3, "shard move s0 g2", "add --direct");
     rig.expect(0, "shard move s0 g2 --direct", "moved");
     rig.expect(0, "member add g1 n3 --read-only --direct", "changed");
     rig.expect(0, "group add g5 n2 --empty --direct", "g5 was created");
