@@ -361,6 +361,11 @@ impl Audit {
                     return judgement.report.incomplete(keeps_moving(group));
                 }
                 (round, passes) = (self.settle(settle).await, passes + 1);
+                // Otherwise some replicas would not be asked, and the verdict is from a round in which all were there.
+                let is_silent = |view: &GroupView| view.seen().count() < view.replicas.len();
+                if !round.placement.is_whole() || round.groups.iter().any(is_silent) {
+                    return judgement.report.incomplete(keeps_moving(group));
+                }
             };
             for (group, node, places, outcomes) in answers {
                 match outcomes {
