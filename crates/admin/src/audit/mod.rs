@@ -11,7 +11,8 @@
 //!   and different ones are reported. The accounts of a replica with a different digest are recomputed from its
 //!   postings.
 //! - Every transfer that was answered `committed` must be known as committed by every replica of its debit account's
-//!   group. So it must in its credit account's group, if no move has ever affected that: ids only move with the debit account.
+//!   group. Ids only move with the debit account, so the credit account's group is only asked if no move has affected that
+//!   group, or none has affected the shards of the two accounts.
 //! - If there are at most [`MATCH_LIMIT`] postings, or if the sums do not agree, the postings of all groups are
 //!   matched: nothing twice, and both sides of every transfer. With more postings, the counts and sums must suffice.
 //!
@@ -398,7 +399,8 @@ impl Audit {
         let unmoved: BTreeSet<GroupId> = round.groups.iter().filter(is_unmoved).map(|view| view.group).collect();
         let groups_of = |account| round.placement.groups_of(account).iter().copied();
         for (place, transfer) in batch.iter().enumerate() {
-            let of_credit = groups_of(transfer.credit).filter(|group| unmoved.contains(group));
+            let has_stayed = round.placement.has_stayed(transfer.debit) && round.placement.has_stayed(transfer.credit);
+            let of_credit = groups_of(transfer.credit).filter(|group| has_stayed || unmoved.contains(group));
             let owners: BTreeSet<GroupId> = groups_of(transfer.debit).chain(of_credit).collect();
             owners.into_iter().for_each(|group| places.entry(group).or_default().push(place));
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{AccountId, GroupId, ShardId};
+use drachma_protocol::ids::{AccountId, GroupId, ShardId, Term};
 use drachma_protocol::placement::guests::{GuestList, Hosts};
 use drachma_protocol::placement::map::{Ownership, ShardMap};
 
@@ -52,6 +52,11 @@ impl Placement {
     pub(super) fn groups_of(&self, account: AccountId) -> &[GroupId] {
         let shard = self.hosts.shard_of(&self.map, account).filter(|_| self.map.has_each_account_once());
         shard.and_then(|shard| self.groups.get(&shard)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether an account has certainly never changed its group: no move has affected its birth shard.
+    pub(super) fn has_stayed(&self, account: AccountId) -> bool {
+        self.map.shard_of(account).and_then(|shard| self.map.ownership(shard)).is_some_and(|it| it.term == Term(1))
     }
 
     /// Reports the shards that are not in exactly one group. Two owners are a violation only if they were seen

@@ -351,6 +351,18 @@ fn p7_an_audit_counts_only_if_it_has_seen_both_ends_of_an_account_move() {
 }
 
 #[test]
+fn the_move_of_a_shard_leaves_the_accounts_of_other_shards_unaffected() {
+    let map = ShardMap::new(Layout::hash(2), vec![GroupId(1); 2]);
+    let [stayed, moved] = [0, 1].map(|shard| map.ownership(ShardId(shard)).unwrap());
+    let moved = Ownership { term: Term(2), owner: GroupId(2), ..moved };
+    let listed = [stayed, moved].map(|of| (of.owner, Some((vec![of], Vec::new()))));
+    let placement = Placement::new(&map, listed.into());
+    for account in (1..=20).map(AccountId) {
+        assert_eq!(placement.has_stayed(account), map.shard_of(account) == Some(ShardId(0)));
+    }
+}
+
+#[test]
 fn a_double_that_all_replicas_share_is_found_by_matching() {
     let (debit, credit) = (posted(1, 1, 5, 2, Sides::Debit), posted(1, 1, 5, 2, Sides::Credit));
     let report = matched(&[(1, debit), (2, credit), (2, credit)]);
