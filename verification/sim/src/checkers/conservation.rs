@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use drachma_protocol::ids::{AccountId, Epoch, TxnId};
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, TxnId};
 use drachma_protocol::message::operator::Totals;
-use drachma_protocol::model::{Account, Sides};
+use drachma_protocol::model::Sides;
 
 use super::{Applied, Checker, End, ReplicaView, Verdict};
 use crate::shape::Shape;
@@ -39,7 +39,7 @@ impl Checker for Conservation {
             for totals in &replica.totals.ledgers {
                 let (sent, received) = posted.get(&totals.ledger).copied().unwrap_or_default();
                 let carried = if replica.totals.epoch == Epoch(1) { 0 } else { totals.sent.wrapping_sub(sent) };
-                let opened = if totals.ledger == 1 { foreign_openings(end, replica) } else { 0 };
+                let opened = if totals.ledger == 1 { foreign_openings(end, group) } else { 0 };
                 if (sent.wrapping_add(carried), received.wrapping_add(carried).wrapping_add(opened))
                     != (totals.sent, totals.received)
                 {
@@ -72,16 +72,14 @@ fn balanced(totals: &Totals) -> Verdict {
     Ok(())
 }
 
-/// The opening balances of a group's accounts, less what its reserved accounts have paid for opening balances.
-fn foreign_openings(end: &End<'_>, replica: &ReplicaView) -> u128 {
-    let shape = end.shape;
-    let opening = |account: &Account| match account.id.0 {
-        _ if shape.map.layout.is_reserved(account.id) => account.debits_posted.wrapping_neg(),
-        id if (1..=u128::from(shape.accounts)).contains(&id) => shape.initial_balance,
-        _ => 0,
-    };
-    let has_guests = end.map.guests.iter().any(|it| it.count > 0);
-    replica.accounts.iter().filter(|_| has_guests).map(opening).fold(0, u128::wrapping_add)
+/// The opening balances that accounts have brought to a group, less those that they have taken from its shards. It follows from
+/// the moves alone: taken from the group's own rows, it would explain any row that is lost or wrong.
+fn foreign_openings(end: &End<'_>, group: GroupId) -> u128 {
+    let opening = |owner: Option<GroupId>| if owner == Some(group) { end.shape.initial_balance } else { 0 };
+    let opened = end.hosts.keys().filter(|account| (1..=u128::from(end.shape.accounts)).contains(&account.0));
+    let brought =
+        |account: &AccountId| opening(end.owner_of(*account)).wrapping_sub(opening(end.map.owner_of(*account)));
+    opened.map(brought).fold(0, u128::wrapping_add)
 }
 
 /// The postings with only one side.

@@ -209,3 +209,24 @@ fn an_account_that_is_in_two_groups_or_arrives_without_a_move_or_at_a_low_term_i
     assert!(moved(None, true, 4).unwrap_err().contains("without a committed move"));
     assert!(moved(Some(COMMITTED), true, 2).unwrap_err().contains("has had"));
 }
+
+#[test]
+fn an_opening_balance_moves_only_with_its_account() {
+    let judged = |hosts: &[(AccountId, ShardId)], carried: u128| {
+        let mut story = Story::new();
+        for index in 0..3 {
+            let totals = &mut story.replica(G1, index).totals;
+            (totals.epoch, totals.ledgers[0].debits, totals.ledgers[0].sent) = (Epoch(2), carried, carried);
+            let totals = &mut story.replica(G2, index).totals;
+            (totals.epoch, totals.ledgers[0].credits, totals.ledgers[0].received) = (Epoch(2), carried, carried);
+        }
+        let mut end = story.end();
+        end.hosts = hosts.iter().copied().collect();
+        crate::checkers::conservation::Conservation.at_end(&end).is_ok()
+    };
+    let guest = [(AccountId(1), ShardId(1))];
+    assert_eq!(
+        [judged(&guest, 10), judged(&guest, 0), judged(&guest, 20), judged(&[], 10)],
+        [true, false, false, false]
+    );
+}
