@@ -155,6 +155,16 @@ fn p1_a_group_votes_moved_unless_each_account_is_in_the_shard_that_the_attempt_n
     assert_eq!(vote(move_money(1, 1, 2, 4), &[(2, S1)]), [VoteKind::Yes]);
 }
 
+// A group that has nothing of an attempt votes `Moved` anyway. Here it has account 11, and only rule M4 saves the credit.
+#[test]
+fn p1_a_group_votes_moved_although_it_has_the_other_accounts_of_a_transaction() {
+    let (mut g1, mut g2) = pair();
+    let stale = Over::new(of(1, &[pay(1, 12, 4), Operation::Read(AccountId(11))]), 1);
+    assert_eq!(votes(&g2.clone().one(stale.prepare())), [VoteKind::Yes]);
+    move_accounts(&[12], S2, &mut g2, &mut g1);
+    assert_eq!(votes(&g2.one(stale.prepare())), [VoteKind::Moved]);
+}
+
 #[test]
 fn p1_an_account_that_arrives_after_the_vote_is_not_posted_again() {
     let (mut g1, mut g2) = pair();
