@@ -156,12 +156,12 @@ fn without_bug(simulation: &Simulation<'_>, with: &Overrides, seeds: Seeds) -> O
 fn overrides(bug: Bug) -> Overrides {
     match bug {
         Bug::ScanEndUncounted | Bug::BudgetWithoutEnd => "greedy=1".parse().expect("it is a valid list"),
-        Bug::AccountRepliesStay
-        | Bug::RelocatedUnchecked
-        | Bug::EndedMoveForgotten
-        | Bug::HoldExpiresWhileFrozen
-        | Bug::StayIgnored
-        | Bug::TokenNamesHost => "account-moves=100,shard-moves=400000".parse().expect("it is a valid list"),
+        Bug::RelocatedUnchecked | Bug::EndedMoveForgotten | Bug::HoldExpiresWhileFrozen | Bug::StayIgnored => {
+            "account-moves=100,shard-moves=400000,late-moves=300000".parse().expect("it is a valid list")
+        }
+        Bug::AccountRepliesStay | Bug::TokenNamesHost => {
+            "account-moves=100,shard-moves=400000".parse().expect("it is a valid list")
+        }
         _ => Overrides::default(),
     }
 }

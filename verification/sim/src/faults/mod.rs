@@ -354,6 +354,8 @@ pub struct Swarm {
     pub shard_moves: Option<u64>,
     /// In how many percent of its turns that operator also moves accounts.
     pub account_moves: u64,
+    /// The unit of the delays of some messages about accounts that move, in microseconds. Only on request.
+    pub late_moves: u64,
     /// Mean time between two turns of an operator who changes members, in microseconds, if there is one.
     pub members: Option<u64>,
     /// The interval between load reports in microseconds, if the placer balances and repairs in this run.
@@ -424,6 +426,7 @@ impl Swarm {
             moves,
             shard_moves: None,
             account_moves,
+            late_moves: 0,
             members: None,
             policies: None,
             witnesses: false,
@@ -519,7 +522,7 @@ impl Swarm {
         // that was ahead runs at half speed.
         let slowness = if self.wrong_majority { 2 } else { 1 };
         let expiry = if self.clients.pending_accounts > 0 { slowness * (2 * LONGEST_TIMEOUT + TOLD_AGAIN) } else { 0 };
-        let moves = if self.clients.moving { MOVE } else { 0 };
+        let moves = if self.clients.moving { MOVE + 8 * self.late_moves } else { 0 };
         // Each step of a change may need an election, and clients must then find nodes that they have never heard of.
         let members = if self.clients.changing { CHANGE + 2 * election + 2 * request } else { 0 };
         late + sync + election + expiry + moves + members + 2 * (request + pause) + 1_000_000

@@ -4,11 +4,14 @@
 //!
 //! No Begin arrives twice: a copy that came after its attempt was forgotten would begin it again, and no coordinator
 //! would end it.
+//!
+//! On request, also delays the messages whose races with a move of accounts are too short to be met by chance.
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::address::Address;
 use drachma_protocol::message::command::Command;
-use drachma_protocol::message::{LocalMessage, Message};
+use drachma_protocol::message::moves::MoveMessage;
+use drachma_protocol::message::{LocalMessage, Message, TxnMessage};
 use drachma_protocol::role::Input;
 
 use super::World;
@@ -88,4 +91,25 @@ impl World<'_> {
             self.at(self.now + delay, Event::Echo { node, boot, to, input: Box::new(input) });
         }
     }
+}
+
+/// How long a message from another node waits before its role gets it, in microseconds.
+pub(super) fn lateness(world: &mut World<'_>, input: &Input) -> u64 {
+    let Input::Message { message: Message::Txn(message), .. } = input else { return 0 };
+    if world.swarm.late_moves == 0 || world.healed {
+        return 0;
+    }
+    let (percent, units) = match message {
+        // Coordinators name the former shard of an account (hazard P1).
+        TxnMessage::Guests(_) => (100, 1),
+        // The move has ended by then (hazard P4).
+        TxnMessage::Move(MoveMessage::Offer(offer)) if offer.stream.id.is_of_accounts() => (10, 8),
+        // A cancelled copy gets rows after the next one has begun (hazard P3). Accounts stay frozen while holds are due.
+        TxnMessage::Move(MoveMessage::Piece(piece)) if piece.stream.id.is_of_accounts() => {
+            (if piece.number == 0 || piece.seal.is_some() { 60 } else { 0 }, 1)
+        }
+        TxnMessage::Move(MoveMessage::End(end)) if end.id.is_of_accounts() && end.committed.is_none() => (100, 2),
+        _ => return 0,
+    };
+    if world.rng.chance(percent) { units * world.swarm.late_moves } else { 0 }
 }

@@ -13,7 +13,7 @@ use drachma_protocol::wire::codec::{DecodeError, from_slice};
 use drachma_protocol::wire::frame::{self, Frame, FrameError, Kind, LIMIT_CLIENT, LIMIT_PEER};
 
 use super::events::{Change, Event};
-use super::{World, name, placing};
+use super::{World, late, name, placing};
 use crate::checkers::Class;
 use crate::coverage::{self, Wire};
 use crate::draw::{permille, pick};
@@ -313,6 +313,11 @@ impl World<'_> {
                     self.trace.event(self.now, bytes, || TraceEvent::Arrived(told(number, *from, to, message)));
                 }
                 let Some(node) = self.index_of(node) else { return };
+                let delay = late::lateness(self, &input);
+                if delay > 0 {
+                    let boot = self.nodes[node].boot;
+                    return self.at(self.now + delay, Event::Echo { node, boot, to, input: Box::new(input) });
+                }
                 if let Some(input) = placing::divert(self, node, to, input) {
                     self.nodes[node].receive(to, input);
                 }
