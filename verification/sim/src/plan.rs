@@ -98,6 +98,8 @@ const KNOBS: &[Knob] = &[
     knob("shard-moves", 3_600_000_000, |s| s.shard_moves.unwrap_or(0), |s, n| s.move_shards((n > 0).then_some(n))),
     knob("account-moves", 100, |s| s.account_moves, |s, n| s.account_moves = n),
     knob("late-moves", 10_000_000, |s| s.late_moves, |s, n| s.late_moves = n),
+    knob("levels", 100, |s| s.clients.levels, |s, n| s.clients.levels = n),
+    knob("handed-tokens", 90, |s| s.clients.handed_tokens, |s, n| s.clients.handed_tokens = n),
     knob("members", 3_600_000_000, |s| s.members.unwrap_or(0), |s, n| s.change_members((n > 0).then_some(n))),
     knob(
         "witnesses",
@@ -146,6 +148,8 @@ moves=N (microseconds between two leader transfers; 0 for none) \
 shard-moves=N (microseconds between two orders to move shards; 0 for none) \
 account-moves=N (percent of these turns that move accounts, too) \
 late-moves=N (microseconds by which some messages about these accounts are late) \
+levels=N (percent of operations with a consistency level) \
+handed-tokens=N (percent of a session's reads of a guest after which a client that knows no guests takes over) \
 members=N (microseconds between two orders to change members or groups; 0 for none) \
 witnesses=N (in each group at first; 0 for none at any time) new-groups=N (at most; 0 to found and close none) \
 placement=N (1 to found a placement group; 0 for none) \

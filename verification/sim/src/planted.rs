@@ -159,9 +159,10 @@ fn overrides(bug: Bug) -> Overrides {
         Bug::RelocatedUnchecked | Bug::EndedMoveForgotten | Bug::HoldExpiresWhileFrozen | Bug::StayIgnored => {
             "account-moves=100,shard-moves=400000,late-moves=300000".parse().expect("it is a valid list")
         }
-        Bug::AccountRepliesStay | Bug::TokenNamesHost => {
-            "account-moves=100,shard-moves=400000".parse().expect("it is a valid list")
+        Bug::TokenNamesHost => {
+            "account-moves=100,shard-moves=400000,levels=80,handed-tokens=50".parse().expect("it is a valid list")
         }
+        Bug::AccountRepliesStay => "account-moves=100,shard-moves=400000".parse().expect("it is a valid list"),
         _ => Overrides::default(),
     }
 }

@@ -232,6 +232,12 @@ impl Client {
                 None
             }
         };
+        let may_hand_on = self.options.handed_tokens > 0 && !self.stopped && self.map.is_guest(account);
+        let hands_on = may_hand_on && level == Level::Session && self.rng.chance(self.options.handed_tokens);
+        if hands_on {
+            // A new session that has only this read, so that it knows no position of the account's former groups.
+            self.known_slots.forget();
+        }
         let token = &mut self.known_slots.token;
         token.see(group, done.slot);
         match (self.map.in_token(account), before) {
@@ -241,6 +247,12 @@ impl Client {
         }
         let session = (self.number, self.known_slots.number);
         history.session_reads.push(SessionRead { session, level, account, invoked, completed: now, found });
+        if hands_on {
+            // It tries the birth shard, where a lagging replica may still have the account (hazard G13). A read is
+            // only judged by those that ended before it began.
+            self.map.forget_guests();
+            self.look_at(now + 1, account, level);
+        }
         self.close(now, number, PartEnd::Unknown, history);
     }
 

@@ -79,6 +79,8 @@ pub struct ClientOptions {
     pub pending_accounts: u64,
     /// Percentage of operations with a consistency level.
     pub levels: u64,
+    /// Percentage of a session's reads of a guest after which a client that knows no guests continues with the token. Only on request.
+    pub handed_tokens: u64,
     /// Of 1,000 transfers that a new leader commits, the number that another client learns of at once, and reads.
     pub hearsay: u64,
     /// Whether shards may move, so that valid requests may be told `Moved`.
@@ -131,6 +133,7 @@ impl ClientOptions {
             keys_across: pick(rng, &[0, 50, 100]),
             lists: between(rng, 1, 3),
             levels: 0, // Drawn from a separate stream.
+            handed_tokens: 0,
             hearsay: pick(&mut own, &[0, 1000, 1000]),
             moving: false,
             changing: false,

@@ -63,6 +63,14 @@ impl Whereabouts {
         transaction.participants_with(&self.shards, &self.guests)
     }
 
+    pub(super) fn is_guest(&self, account: AccountId) -> bool {
+        self.guests.host(account).is_some()
+    }
+
+    pub(super) fn forget_guests(&mut self) {
+        self.guests = Locations::default();
+    }
+
     /// The shard by which a session token names an account: that of its birth, which never changes.
     pub(super) fn in_token(&self, account: AccountId) -> Option<ShardId> {
         if is_planted(Bug::TokenNamesHost) { self.shard_of(account) } else { self.shards.shard_of(account) }
