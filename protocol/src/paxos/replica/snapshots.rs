@@ -47,6 +47,8 @@ pub(super) struct OwnSnapshots {
     start: Slot,
     // Bytes of entries applied since the last snapshot.
     applied: u64,
+    // Those before the snapshot that is being written. The log has them until it is durable.
+    covered: u64,
     // The size of the last snapshot; unknown after a start.
     size: u64,
     // Whether the node's log needs a new snapshot of this group.
@@ -127,7 +129,7 @@ impl OwnSnapshots {
         let is_unknown = self.size == 0 && self.start > Slot(0);
         let snapshot = if is_unknown { ledger.view().used().disk_bytes() + rows * ROW_BYTES } else { self.size };
         let is_cleaning = self.cleaner.is_busy() || self.is_freeing;
-        HistoryStatus { disk_bytes: files + snapshot + self.applied, rows_read, is_cleaning }
+        HistoryStatus { disk_bytes: files + snapshot + self.covered + self.applied, rows_read, is_cleaning }
     }
 
     /// Whether the node's log has asked for that since the last call.
@@ -213,8 +215,8 @@ impl Replica {
         if is_busy || !self.snapshots.is_due(slot, &self.common) {
             return;
         }
-        (self.snapshots.damaged, self.snapshots.applied, self.snapshots.due) = (false, 0, false);
-        self.snapshots.is_swept = false;
+        (self.snapshots.damaged, self.snapshots.due, self.snapshots.is_swept) = (false, false, false);
+        self.snapshots.covered = std::mem::take(&mut self.snapshots.applied);
         if slot == self.snapshots.start {
             self.snapshots.rewrites = (self.snapshots.rewrites.0 + 1, true);
         }
@@ -231,6 +233,7 @@ impl Replica {
     /// Handles a snapshot that has become durable: the log now begins there.
     pub(super) fn on_snapshotted(&mut self, slot: Slot, bytes: u64, effects: &mut Effects) {
         (self.snapshots.size, self.snapshots.damaged, self.snapshots.rewrites.1) = (bytes, false, false);
+        self.snapshots.covered = 0;
         self.snapshots.is_freeing &=
             self.snapshots.is_swept || self.snapshots.due && self.executor.ledger.applied() > slot;
         self.snapshots.begin_log_at(slot, &mut self.acceptor, effects);
