@@ -5,7 +5,7 @@
 //! snapshots, and waits for them.
 
 use super::common::Context;
-use crate::ids::Epoch;
+use crate::ids::{Epoch, GroupId};
 use crate::ledger::Ledger;
 use crate::lsm::sweep::SweepStep;
 use crate::role::{Effect, Event};
@@ -18,6 +18,8 @@ const QUIET: Span = Span::from_millis(1_000);
 /// It begins anyway after this many times its own duration, at the latest after [`LONGEST_WAIT`], because a move may be paused.
 const WAIT_FACTOR: u64 = 100;
 const LONGEST_WAIT: Span = Span::from_millis(600_000);
+/// A move of accounts frees little, so its sweep waits until this many times the duration have passed since the last one began.
+const REST_FACTOR: u64 = 20;
 /// The replaced bytes at which a sweep waits for a snapshot, unless snapshots are larger or more frequent.
 const REPLACED_LIMIT: u64 = 256 << 20;
 /// Free space that is enough for the files of a batch.
@@ -26,8 +28,11 @@ const BATCH_ROOM: u64 = 32 << 20;
 /// The clean-up of a replica.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cleaner {
-    /// The epoch at the last turn.
+    /// The epoch and the owners of the shards at the last turn.
     epoch: Option<Epoch>,
+    owners: Vec<GroupId>,
+    /// The earliest time for the next sweep.
+    rested: Time,
     /// Since when work has been due, and when the group last had a move; `None` if nothing waits to begin.
     waiting: Option<(Time, Time)>,
     is_sweeping: bool,
@@ -66,6 +71,11 @@ impl Cleaner {
         }
     }
 
+    /// A whole shard, or its copy, has come or gone, so the next sweep needs no rest.
+    pub(super) fn hurry(&mut self) {
+        self.rested = Time(0);
+    }
+
     /// A snapshot has captured the present files.
     pub(super) fn on_snapshot(&mut self) {
         self.replaced = 0;
@@ -73,14 +83,19 @@ impl Cleaner {
 
     /// Does what is due. `snapshot` is the size of the last one.
     pub(super) fn go_on(&mut self, ledger: &mut Ledger, snapshot: u64, cx: &mut Context<'_>) -> Option<Wish> {
-        let (now, epoch) = (cx.common.now, ledger.view().map().epoch);
-        let has_moved = self.epoch.replace(epoch).is_some_and(|before| before != epoch);
+        let (now, map) = (cx.common.now, ledger.view().map());
+        let before = self.epoch.replace(map.epoch);
+        if before != Some(map.epoch) && self.owners != map.owners {
+            self.owners.clone_from(&map.owners);
+            self.hurry();
+        }
+        let has_moved = before.is_some_and(|before| before != map.epoch);
         if has_moved || !self.is_busy() && ledger.needs_sweep() {
             self.waiting.get_or_insert((now, now)).1 = now;
         }
         self.wake = None;
         if !self.is_sweeping {
-            if !self.has_waited(ledger, now) {
+            if !self.has_waited(ledger.history_rows(), ledger.has_moves(), now) {
                 return None;
             }
             if !ledger.needs_sweep() {
@@ -92,16 +107,19 @@ impl Cleaner {
         self.sweep(ledger, snapshot, cx)
     }
 
-    /// Whether work was due, and may begin now.
-    fn has_waited(&mut self, ledger: &Ledger, now: Time) -> bool {
+    /// Whether work was due, and may begin now. `rows` are those of the history.
+    fn has_waited(&mut self, rows: u64, has_moves: bool, now: Time) -> bool {
         let Some((since, last_move)) = &mut self.waiting else { return false };
-        if ledger.has_moves() {
+        if has_moves {
             *last_move = now;
         }
-        let duration = ledger.history_rows().saturating_mul(64 * 1_000_000) / RATE; // A row has about 64 bytes.
+        let duration = rows.saturating_mul(64 * 1_000_000) / RATE; // A row has about 64 bytes.
         let at = (*last_move + QUIET).min(*since + Span(duration.saturating_mul(WAIT_FACTOR)).min(LONGEST_WAIT));
-        self.wake = Some(at).filter(|at| now < *at);
-        self.waiting.take_if(|_| at <= now).is_some()
+        self.wake = Some(at.max(self.rested)).filter(|at| now < *at);
+        if self.wake.is_none() {
+            (self.waiting, self.rested) = (None, now + Span(duration.saturating_mul(REST_FACTOR)));
+        }
+        self.wake.is_none()
     }
 
     fn sweep(&mut self, ledger: &mut Ledger, snapshot: u64, cx: &mut Context<'_>) -> Option<Wish> {
@@ -139,5 +157,37 @@ impl Cleaner {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A history whose sweep takes 64 s.
+    const ROWS: u64 = 1 << 26;
+
+    /// The seconds at which sweeps begin in an hour, if a move ends every ten seconds.
+    fn sweeps(is_of_shards: bool) -> Vec<u64> {
+        let (mut cleaner, mut begun) = (Cleaner::default(), Vec::new());
+        for second in 0..3_600_u64 {
+            let now = Time(second * 1_000_000);
+            if second.is_multiple_of(10) {
+                cleaner.waiting.get_or_insert((now, now)).1 = now;
+                if is_of_shards {
+                    cleaner.hurry();
+                }
+            }
+            if cleaner.has_waited(ROWS, false, now) {
+                begun.push(second);
+            }
+        }
+        begun
+    }
+
+    #[test]
+    fn moves_of_accounts_share_sweeps_and_those_of_shards_need_no_rest() {
+        assert_eq!(sweeps(false), [1, 1_281, 2_561]);
+        assert_eq!(sweeps(true)[..3], [1, 11, 21]);
     }
 }

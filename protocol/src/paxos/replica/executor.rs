@@ -266,6 +266,7 @@ impl Replica {
         }
         if self.executor.has_dropped_copy(self.common.config.group) {
             self.snapshots.on_move_ended(&self.common);
+            self.snapshots.cleaner.hurry();
         }
         // Before the outputs, so that a client that gets `Moved` finds the new owner in this node's map.
         self.executor.tell_owners(effects);
