@@ -83,6 +83,11 @@ impl History {
         self.residents = Arc::new(residents);
     }
 
+    /// Prepares an empty history for loading a snapshot, which says itself whether a sweep is due.
+    pub(crate) fn clear_residents(&mut self) {
+        Arc::make_mut(&mut self.residents).shards.fill(None);
+    }
+
     /// An estimate of the rows that a copy of a shard would have.
     pub(crate) fn rows_of(&self, shard: ShardId) -> u64 {
         self.rows_by_shard[usize::from(shard.0)]

@@ -263,8 +263,9 @@ impl SnapshotDecoder {
 
     /// Returns the history loaded so far, when the snapshot is abandoned.
     pub fn into_known(self) -> Option<KnownRows> {
-        let loading = self.loading.map(|(ledger, _)| KnownRows(ledger.history.into_known()));
-        loading.or(self.known)
+        let Some((mut ledger, _)) = self.loading else { return self.known };
+        update_history(&mut ledger, self.linked.as_ref());
+        Some(KnownRows(ledger.history.into_known()))
     }
 
     /// The next row that is needed before the next chunk, because the snapshot only links its file.
@@ -325,8 +326,7 @@ impl SnapshotDecoder {
         if self.refused || !self.buffer.is_empty() {
             return Err(SnapshotDecodeError::Incomplete);
         }
-        self.linked.iter().for_each(|linked| linked.restore_notes(&mut ledger.history));
-        ledger.history.set_residents(ledger.moves.residents(&ledger.shards));
+        update_history(&mut ledger, self.linked.as_ref());
         if Section::ALL.iter().any(|(section, _)| is_forgotten(*section)) {
             return Ok(ledger.into());
         }
@@ -472,12 +472,19 @@ impl SnapshotDecoder {
             return Err(SnapshotDecodeError::Fault("two heads"));
         }
         let mut ledger = state_of(self.tables, &head);
-        if let Some(KnownRows(history)) = self.known.take() {
-            ledger.history = history;
+        match self.known.take() {
+            Some(KnownRows(history)) => ledger.history = history,
+            None => ledger.history.clear_residents(),
         }
         self.loading = Some((ledger, head.counts));
         Ok(())
     }
+}
+
+/// Tells the history which of the loaded rows count, and whether a sweep is due.
+fn update_history(state: &mut LedgerState, linked: Option<&Linked>) {
+    linked.into_iter().for_each(|linked| linked.restore_notes(&mut state.history));
+    state.history.set_residents(state.moves.residents(&state.shards));
 }
 
 /// The log that a section belongs to.

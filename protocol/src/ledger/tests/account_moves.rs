@@ -122,6 +122,16 @@ fn an_account_takes_along_its_money_history_outcomes_and_replies() {
 }
 
 #[test]
+fn a_restart_does_not_repeat_the_sweep_after_an_account_has_left() {
+    let (mut g1, mut g2) = pair();
+    move_accounts(&[1], S1, &mut g1, &mut g2);
+    assert!(reloaded(&mut g1).needs_sweep());
+    g1.ledger.begin_sweep();
+    assert!(g1.ledger.sweep(u64::MAX).is_none(), "the history is empty");
+    assert!(!reloaded(&mut g1).needs_sweep());
+}
+
+#[test]
 fn p2_an_account_that_has_left_is_never_taken_for_missing() {
     let (mut g1, mut g2) = pair();
     let session = g1.register(5);
