@@ -6,7 +6,7 @@ use super::*;
 use crate::ids::ShardId;
 use crate::ledger::{Export, Pass};
 use crate::lsm::MemoryDevice;
-use crate::message::moves::{Destination, MoveAction, MoveCommand, MoveOrder, Pull};
+use crate::message::moves::{Destination, MOVES_LIMIT, MoveAction, MoveCommand, MoveOrder, Pull};
 use crate::rng::Rng;
 use crate::time::Time;
 
@@ -14,8 +14,8 @@ const SHARDS: u16 = 4;
 const STEP: Span = Span::from_millis(1);
 
 /// A group with a history in files, whose shards are all ordered to move.
-fn source() -> World {
-    let map = ShardMap::new(Layout::hash(SHARDS), vec![G1; SHARDS.into()]);
+fn source(shards: u16) -> World {
+    let map = ShardMap::new(Layout::hash(shards), vec![G1; shards.into()]);
     let genesis = Genesis { map, accounts: 40, initial_balance: 10_000, ..genesis(G1, Limits::default()) };
     let (mut world, mut rng) =
         (World { ledger: Ledger::with_parts(7, &genesis, 1), time: 0, log: Vec::new() }, Rng::new(1));
@@ -29,21 +29,21 @@ fn source() -> World {
         }
     }
     world.run_tasks();
-    for shard in (0..SHARDS).map(ShardId) {
+    for shard in (0..shards).map(ShardId) {
         let order = MoveOrder { shard, term: Term(1), action: MoveAction::Start(Destination::new(G2)) };
         world.one(Command::Move(MoveCommand::Order((1, order))));
     }
     world
 }
 
-/// Copies the first round of all shards, and checks that each gets the rows that it would get alone. `takes` says whether a
+/// Copies the first round of all moves, and checks that each gets the rows that it would get alone. `takes` says whether a
 /// shard's target takes a piece at a millisecond. Returns the rows read, as a multiple of the history, and when each round ended.
-fn copy(takes: impl Fn(u16, u64) -> bool) -> (f64, Vec<u64>) {
-    let (mut world, mut pass, mut now) = (source(), Pass::default(), Time(0));
+fn copy(mut world: World, takes: impl Fn(u16, u64) -> bool) -> (f64, Vec<u64>) {
+    let (shards, mut pass, mut now) = (world.ledger.moves.undecided().count() as u16, Pass::default(), Time(0));
     let alone = |world: &World, shard| Moving::offered(ShardId(shard), world, Default::default());
     let export =
         |shard| Export::new(Pull { stream: alone(&world, shard).offer.stream, history: Default::default() }, 1);
-    let mut exports: Vec<Export> = (0..SHARDS).map(export).collect();
+    let mut exports: Vec<Export> = (0..shards).map(export).collect();
     let (mut rows, mut ended) = (vec![Vec::new(); exports.len()], vec![None; exports.len()]);
     while ended.contains(&None) {
         assert!(now.0 < 60_000_000, "it ends");
@@ -64,29 +64,37 @@ fn copy(takes: impl Fn(u16, u64) -> bool) -> (f64, Vec<u64>) {
         }
         now = now + STEP;
     }
+    assert!(rows.iter().map(Vec::len).sum::<usize>() > 20_000);
     for (shard, rows) in (0..).zip(rows) {
         let expected: Vec<u8> =
             alone(&world, shard).pieces(&mut world).iter().flat_map(|it| it.rows.to_vec()).collect();
-        assert!(rows == expected && rows.len() > 5_000, "s{shard} has {} bytes, not {}", rows.len(), expected.len());
+        assert!(rows == expected, "s{shard} has {} bytes, not {}", rows.len(), expected.len());
     }
     (pass.rows_read() as f64 / world.ledger.history_rows() as f64, ended.into_iter().flatten().collect())
 }
 
 #[test]
 fn the_history_is_read_once_although_targets_differ_in_speed() {
-    let (reads, _) = copy(|shard, at| at % (1 + 7 * u64::from(shard)) == 0);
+    let (reads, _) = copy(source(SHARDS), |shard, at| at % (1 + 7 * u64::from(shard)) == 0);
     assert!((1.0..1.05).contains(&reads), "{reads}");
 }
 
 #[test]
+fn as_many_moves_as_the_limit_allows_share_one_pass() {
+    let (reads, ended) = copy(source(MOVES_LIMIT as u16 + 1), |_, _| true);
+    assert_eq!(ended.len(), MOVES_LIMIT, "the last order is refused");
+    assert!((1.0..1.2).contains(&reads), "{reads}");
+}
+
+#[test]
 fn a_later_move_catches_up_and_then_shares_the_pass() {
-    let (reads, _) = copy(|shard, at| at % 4 == 0 && (shard > 0 || at >= 20));
+    let (reads, _) = copy(source(SHARDS), |shard, at| at % 4 == 0 && (shard > 0 || at >= 20));
     assert!((1.05..1.5).contains(&reads), "{reads}");
 }
 
 #[test]
 fn a_stalled_target_falls_out_and_gets_a_later_pass() {
-    let (reads, ended) = copy(|shard, at| shard > 0 || !(5..10_000).contains(&at));
+    let (reads, ended) = copy(source(SHARDS), |shard, at| shard > 0 || !(5..10_000).contains(&at));
     assert!(ended[0] > 10_000 && ended[1..].iter().all(|at| (2_000..2_200).contains(at)), "{ended:?}");
     assert!((1.5..2.0).contains(&reads), "{reads}");
 }
