@@ -163,6 +163,10 @@ fn overrides(bug: Bug) -> Overrides {
             "account-moves=100,shard-moves=400000,levels=80,handed-tokens=50".parse().expect("it is a valid list")
         }
         Bug::AccountRepliesStay => "account-moves=100,shard-moves=400000".parse().expect("it is a valid list"),
+        // The first needs two moves out of one group at once.
+        Bug::PassSkipsSlowExport | Bug::SweepDropsCredits => {
+            "account-moves=30,shard-moves=200000".parse().expect("it is a valid list")
+        }
         _ => Overrides::default(),
     }
 }

@@ -399,7 +399,7 @@ impl Pass {
         let next = if self.running.is_none() { next_shares(&backlogs) } else { None };
         let Some((shares, front)) = next else { return Ok(None) };
         let mut at = self.next;
-        if !backlogs.iter().any(|backlog| backlog.is_urgent()) {
+        if planted!(Bug::PassSkipsSlowExport => false, else !backlogs.iter().any(|backlog| backlog.is_urgent())) {
             let rate = state.moves.undecided().map(|departure| departure.to.bytes_per_second).max().unwrap_or(0);
             let bytes = backlogs.iter().map(|backlog| backlog.bytes as u64).sum::<u64>();
             let patience = Span(PATIENCE.0 + 2 * bytes * 1_000_000 / rate.max(1));
