@@ -61,6 +61,7 @@
 //! nothing stays in doubt for longer than its deadline and a failover, so an attempt with enough time succeeds. Without the
 //! target's majority the shard keeps serving, unless the move is committed: then it waits for both groups.
 
+mod imports;
 mod source;
 mod stream;
 #[cfg(test)]
@@ -87,6 +88,7 @@ use crate::model::Grant;
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Summary};
 use crate::time::Time;
+use imports::Imports;
 use source::Source;
 use stream::{GroupPace, gentle_window};
 
@@ -99,7 +101,7 @@ const COPIES_ON_DISK: u64 = 3;
 /// The mover of a group, on one node. Active only while its node leads the group.
 pub type Mover = GroupRole<Serving>;
 
-/// The state of a mover while its node leads. As a target it needs none: it proposes what it gets, and reports the results.
+/// The state of a mover while its node leads. As a target it proposes what is new, and reports the results.
 #[derive(Clone, Debug)]
 pub struct Serving {
     ballot: Ballot,
@@ -112,6 +114,7 @@ pub struct Serving {
     /// What the leader was last told.
     open: Vec<ShardId>,
     proposals: Vec<MoveCommand>,
+    imports: Imports,
     /// The bytes that copies may still take on the fullest disk of this group.
     room: u64,
     /// The pace of its moves, and when a piece that waits for it is due.
@@ -182,9 +185,11 @@ impl Serving {
             MoveMessage::Piece(piece) if !self.has_room(piece.rows.len() as u64) => refuse(piece.stream, cx),
             MoveMessage::Offer(offer) => self.proposals.push(MoveCommand::Expect(offer)),
             MoveMessage::Piece(piece) => {
-                // The next measurement may come after many more pieces.
-                self.room = self.room.saturating_sub(COPIES_ON_DISK * piece.rows.len() as u64);
-                self.proposals.push(MoveCommand::Import(piece));
+                if self.imports.admit(piece.stream, piece.number) {
+                    // The next measurement may come after many more pieces.
+                    self.room = self.room.saturating_sub(COPIES_ON_DISK * piece.rows.len() as u64);
+                    self.proposals.push(MoveCommand::Import(piece));
+                }
             }
             MoveMessage::End(end) => self.proposals.push(MoveCommand::End(end)),
             MoveMessage::Progress(progress) => {
@@ -254,6 +259,7 @@ impl Service for Serving {
             orders: BTreeMap::new(),
             open: serve.map.plain_shards_of(cx.shared.me.group),
             proposals: Vec::new(),
+            imports: Imports::default(),
             room: u64::MAX,
             pace: Default::default(),
         }
@@ -290,9 +296,11 @@ impl Service for Serving {
                 self.ended.extend(of_shard.map(|source| (id.shard, source.last_status(cx))));
             }
             MoveOutput::Progress(it) if it.stream.id.source != here => {
+                self.imports.on_progress(it.stream, it.pieces);
                 cx.send(it.stream.id.source, None, TxnMessage::Move(MoveMessage::Progress(it)));
             }
             MoveOutput::Ended(id) if id.source != here => {
+                self.imports.on_ended(id);
                 cx.send(id.source, None, TxnMessage::Move(MoveMessage::Ended((id, here))));
             }
             MoveOutput::Progress(_) | MoveOutput::Ended(_) => {}
