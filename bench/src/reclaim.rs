@@ -95,17 +95,19 @@ pub(crate) async fn measure(options: &ReclaimOptions) -> Outcome {
     let (operator, directory) = (cluster.connect().await?, cluster.directory(NODE)?);
     let load = Rc::new(RefCell::new(Load::new([1..=SHARDS * ACCOUNTS * if options.across { 2 } else { 1 }])));
     preload(&operator, options.preload, &load).await;
-    let (first, log, _) = space(&operator, &directory).await?;
+    let before = space(&operator, &directory).await?;
+    // Until the first snapshot, the newest rows are only in the log.
+    let first = before.0 + before.1;
     line(format!(
-        "{:<22}{:>10}{:>8}{:>10}{:>10}{:>12}",
-        "on n1", "state MB", "times", "log MB", "move s", "clean-up s"
+        "{:<22}{:>10}{:>10}{:>8}{:>10}{:>12}",
+        "on n1", "state MB", "log MB", "times", "move s", "clean-up s"
     ))?;
     let row = |name: &str, (state, log, cleaned): (u64, u64, Duration), moved: Duration| {
         let ([state, log, first], [moved, cleaned]) =
             ([state, log, first].map(|it| it as f64 / 1e6), [moved, cleaned].map(|it| it.as_secs_f64()));
-        line(format!("{name:<22}{state:>10.0}{:>8.2}{log:>10.0}{moved:>10.1}{cleaned:>12.1}", state / first.max(1e-6)))
+        line(format!("{name:<22}{state:>10.0}{log:>10.0}{:>8.2}{moved:>10.1}{cleaned:>12.1}", (state + log) / first))
     };
-    row("before", (first, log, Duration::ZERO), Duration::ZERO)?;
+    row("before", (before.0, before.1, Duration::ZERO), Duration::ZERO)?;
     for _ in 0..options.trips {
         for (target, name) in [("g2", "half has left"), ("g1", "half has returned")] {
             let begun = Instant::now();
