@@ -65,7 +65,7 @@ impl fmt::Display for EventKind {
 /// The state of an event.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum EventState {
-    /// Another event goes first. Its own moves are paused.
+    /// Another event goes first. No step begins, and if that event is a repair, moves pause.
     Waiting,
     /// Its steps are being ordered.
     Running,

@@ -12,7 +12,7 @@ use crate::message::operator::OperatorAnswer;
 use crate::message::placer::{EventPage, EventSummary, StepWait};
 use crate::placement::catalog::{Advance, Catalog};
 use crate::placement::cluster::{ClusterMap, GroupStage};
-use crate::placement::event::{Event, EventState};
+use crate::placement::event::{Event, EventKind, EventState};
 use crate::placement::map::ShardMap;
 use crate::placement::policy::Setting;
 use crate::placement::routes::Routes;
@@ -111,8 +111,10 @@ impl Driver {
     pub fn run(&mut self, now: Time, catalog: &Catalog, veto: Veto<'_>) -> Work {
         let passed = now.since(std::mem::replace(&mut self.last_run, now)).min(Span(2 * RECHECK.0));
         let dead_after = catalog.policy.span(Setting::DeadAfter);
-        let (around, mut work) =
-            (Surroundings { map: &self.map, shards: &self.shards, dead_after, veto }, Work::default());
+        let is_repairing =
+            catalog.open().any(|it| (it.request.kind, it.state) == (EventKind::Replace, EventState::Running));
+        let around = Surroundings { map: &self.map, shards: &self.shards, dead_after, is_repairing, veto };
+        let mut work = Work::default();
         self.watches.retain(|number, _| catalog.event(*number).is_some_and(|event| !event.state.has_ended()));
         for event in catalog.open() {
             let Watch { version, reports, waits } = self.watches.entry(event.number).or_default();

@@ -358,6 +358,18 @@ fn a_repair_pauses_moves_and_they_resume_after_it() {
 }
 
 #[test]
+fn p16_a_resumed_event_does_not_wait_for_ever_for_the_moves_of_one_that_has_overtaken_it() {
+    let mut world = World::new();
+    world.submit(EventKind::Move, vec![shard(0)]);
+    world.order(CatalogOrder::Pause(1));
+    world.submit(EventKind::Move, vec![shard(1)]);
+    assert_eq!(world.phases(), [MovePhase::Paused, MovePhase::Copying]);
+    world.order(CatalogOrder::Resume(1));
+    world.expect(2, EventState::Waiting, "waits for event 1");
+    assert_eq!(world.phases(), [MovePhase::Copying; 2]);
+}
+
+#[test]
 fn p11_a_copy_is_refused_at_the_disk_limit_and_cancelled_beyond_it() {
     let mut world = World::new();
     world.disks = [(NodeId(4), 81), (NodeId(5), 81)].into();

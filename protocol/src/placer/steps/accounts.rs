@@ -78,7 +78,7 @@ fn watch(goal: &AccountsGoal, order: Order, cx: &mut Context<'_>) -> Decision {
     };
     let MoveStatus { phase, waits_for, .. } = running.progress;
     cx.status = Some(running.progress);
-    let verb = if cx.is_running() { Verb::Start } else { Verb::Pause };
+    let verb = cx.move_verb();
     Ok(match phase {
         MovePhase::Done | MovePhase::Cancelled => ended(goal, outcome(order, cx)?),
         MovePhase::Committed => Progress::Silence(format!("{to} has not confirmed the accounts from {from} yet")),

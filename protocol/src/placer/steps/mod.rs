@@ -17,7 +17,7 @@ use crate::message::moves::MOVES_LIMIT;
 use crate::message::operator::{MoveStatus, OperatorAnswer, OperatorCall};
 use crate::message::placer::StepWait;
 use crate::placement::cluster::{ClusterMap, GroupStage};
-use crate::placement::event::{Event, EventState, Figures, Goal, Skip, SkipCause, Stage};
+use crate::placement::event::{Event, EventState, Figures, Goal, Skip, SkipCause, Stage, Verb};
 use crate::placement::map::ShardMap;
 use crate::time::Span;
 
@@ -34,6 +34,8 @@ pub struct Surroundings<'a> {
     pub shards: &'a ShardMap,
     /// How long a step waits for a silent node or group before it is given up.
     pub dead_after: Span,
+    /// Whether a repair is in progress, for which all moves pause.
+    pub is_repairing: bool,
     /// See [`Veto`].
     pub veto: Veto<'a>,
 }
@@ -124,6 +126,13 @@ impl<'a> Context<'a> {
 
     fn is_running(&self) -> bool {
         self.event.state == EventState::Running
+    }
+
+    /// Whether moves that have begun go on or pause. They go on while their event waits for anything but a repair, because the
+    /// event before it may need their shards, or their places among the [`MOVES_LIMIT`].
+    fn move_verb(&self) -> Verb {
+        let goes_on = self.is_running() || self.event.state == EventState::Waiting && !self.around.is_repairing;
+        if goes_on { Verb::Start } else { Verb::Pause }
     }
 
     /// A group has refused an order for now. It is repeated, unless the event shall start nothing.

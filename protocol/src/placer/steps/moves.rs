@@ -106,7 +106,7 @@ impl Move {
             return Ok(self.outcome(order).unwrap_or(probe));
         };
         cx.status = Some(*status);
-        let verb = if cx.is_running() { Verb::Start } else { Verb::Pause };
+        let verb = cx.move_verb();
         Ok(match status.phase {
             MovePhase::Done => {
                 let figures = Figures { bytes: status.bytes, attempts: status.attempts, pause: Span(status.pause) };
