@@ -116,7 +116,9 @@ impl Policies {
                     let count = || arriving_bytes(event, *to, observer, situation.shards);
                     *arriving.borrow_mut().entry((event.number, *to)).or_insert_with(count)
                 }
-                goal => observer.bytes(goal.groups()[0]),
+                Goal::Members(goal) => observer.bytes(goal.group),
+                // The size of single accounts is unknown, and small beside their group.
+                _ => 0,
             };
             observer.check_copy(&nodes, bytes, situation).err().map(|why| format!("{why}; --force ignores that"))
         }

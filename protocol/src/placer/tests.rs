@@ -5,8 +5,8 @@ mod accounts;
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::ids::{Ballot, GroupId, Incarnation, NodeId, ReplicaId, ShardId, Term};
-use crate::message::load::{DiskUse, NodeReport};
+use crate::ids::{AccountId, Ballot, GroupId, Incarnation, NodeId, ReplicaId, ShardId, Term};
+use crate::message::load::{DiskUse, GroupLoad, GroupReport, NodeReport, ShardSize};
 use crate::message::local::Serve;
 use crate::message::members::{CloseDone, CloseResult, ClusterDone, FollowerStatus, MembersDone, MembersResult};
 use crate::message::moves::{CancelReason, MOVES_LIMIT, MoveAction, MoveOrder, OrderResult};
@@ -16,7 +16,8 @@ use crate::message::operator::{
 use crate::message::placer::{CatalogCall, EventsCall};
 use crate::model::{Member, MemberChange, MemberRole, Members};
 use crate::placement::cluster::GroupFact;
-use crate::placement::event::{EventKind, EventRequest, EventState, Goal, MembersGoal, MoveGoal};
+use crate::placement::event::{AccountsGoal, EventKind, EventRequest, EventState, Goal, MembersGoal, MoveGoal};
+use crate::placement::guests::AccountMove;
 use crate::placement::layout::Layout;
 use crate::placement::map::Ownership;
 use crate::placement::policy::Setting;
@@ -44,6 +45,8 @@ struct World {
     down: BTreeSet<NodeId>,
     /// How full the disks are, in percent.
     disks: BTreeMap<NodeId, u64>,
+    /// What n2 reports about g1.
+    reported: Vec<GroupReport>,
     orders: Vec<OperatorCall>,
     answer: Option<Response>,
 }
@@ -99,6 +102,7 @@ impl World {
             accounts: BTreeMap::new(),
             down: BTreeSet::new(),
             disks: BTreeMap::new(),
+            reported: Vec::new(),
             orders: Vec::new(),
             answer: None,
         };
@@ -195,7 +199,8 @@ impl World {
             }
             OperatorCall::Load(_) => {
                 let disk = Some(DiskUse { free: 100 - self.disks.get(&node).unwrap_or(&0), total: 100 });
-                OperatorAnswer::Load(NodeReport { uptime: Span(u64::MAX), disk, groups: Vec::new() })
+                let groups = if node == NodeId(2) { self.reported.clone() } else { Vec::new() };
+                OperatorAnswer::Load(NodeReport { uptime: Span(u64::MAX), disk, groups })
             }
             OperatorCall::Close(_) => OperatorAnswer::Close(CloseDone { result: CloseResult::HasShards }),
             other => panic!("{other:?}"),
@@ -389,6 +394,20 @@ fn p11_a_copy_is_refused_at_the_disk_limit_and_cancelled_beyond_it() {
     let forced = EventRequest { force: true, ..EventRequest::new(1, EventKind::Move, String::new(), vec![shard(0)]) };
     world.order(CatalogOrder::Submit(forced.into()));
     assert_eq!(world.phases(), [MovePhase::Copying]);
+}
+
+#[test]
+fn p11_a_new_replica_needs_room_for_its_whole_group_but_an_account_does_not() {
+    let mut world = World::new();
+    let shards = (0..100).map(|shard| ShardSize { shard: ShardId(shard), term: Term(1), bytes: 1 }).collect();
+    let load = GroupLoad { shards, ..GroupLoad::default() };
+    world.reported = vec![GroupReport { group: G1, load, ..GroupReport::default() }];
+    world.fail_over();
+    world.submit(EventKind::Replace, vec![replace(G1, 3, 5)]);
+    world.expect(1, EventState::Failed, "the disk of n5 would be 100 % full; disk_limit is 80 %; --force ignores that");
+    let accounts = vec![AccountMove { account: AccountId(7), from: ShardId(0), host: ShardId(1) }];
+    world.submit(EventKind::Reshard, vec![Goal::Accounts(AccountsGoal { from: G1, to: G2, accounts })]);
+    assert_eq!((world.event(2).0, world.accounts.len()), (EventState::Running, 1));
 }
 
 #[test]
