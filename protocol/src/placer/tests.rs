@@ -482,6 +482,18 @@ fn p16_a_drain_names_what_it_waits_for_and_what_it_has_skipped() {
 }
 
 #[test]
+fn p16_a_repair_does_not_wait_for_ever_behind_a_direct_change_whose_learner_is_dead() {
+    let mut world = World::new();
+    world.members.get_mut(&G1).unwrap().change.add = nodes(&[6]);
+    world.submit(EventKind::Replace, vec![replace(G1, 3, 5)]);
+    world.run(2 * DEAD_AFTER);
+    world.expect(1, EventState::Running, "g1 is already adding n6");
+    world.down.insert(NodeId(6));
+    world.run(2 * DEAD_AFTER);
+    world.expect(1, EventState::Failed, "gave up: g1 is already adding n6; no response from n6");
+}
+
+#[test]
 fn g43_a_group_is_founded_only_when_a_majority_has_reserved_its_id() {
     let mut world = World::new();
     let found = |node| Goal::Found(GroupFact::founding(GroupId(3), nodes(&[node]), Vec::new()).into());

@@ -181,7 +181,8 @@ impl Change<'_> {
         if let Some(text) = self.removed(cx) {
             return Ok(Progress::refused(text));
         }
-        let is_up = |node| self.members.voter(node).is_none() || self.lag(node).is_some();
+        let is_heard = |node: NodeId| self.lag(node).is_some();
+        let is_up = |node| self.members.voter(node).is_none() || is_heard(node);
         let order = Order { verb: Verb::Start, group: self.goal.group, version: self.members.last.0.into() };
         Ok(match self.goal.order(self.members, is_up) {
             Ok(Some(_)) => {
@@ -190,7 +191,11 @@ impl Change<'_> {
             }
             // These members have the order already.
             Ok(None) => Progress::To(Stage::Running(Order { version: order.version.saturating_sub(1), ..order })),
-            Err(refusal) => self.refused(refusal),
+            Err(refusal) => match (self.refused(refusal), self.members.change.joining().find(|it| !is_heard(*it))) {
+                // No event may own that change, and then nothing ends it.
+                (Progress::Wait(text), Some(node)) => Progress::Silence(format!("{text}; no response from {node}")),
+                (progress, _) => progress,
+            },
         })
     }
 
