@@ -367,7 +367,25 @@ impl Catalog {
             EventState::Cancelling => EventState::Cancelled,
             _ => EventState::Failed,
         };
-        self.open.remove(&number).into_iter().for_each(|event| self.seal(event));
+        let Some(event) = self.open.remove(&number) else { return };
+        if matches!(event.by, Author::Placer(_)) {
+            self.rest_skipped(&event);
+        }
+        self.seal(event);
+    }
+
+    /// Lets the shards of skipped moves rest as if they had moved. Otherwise balancing would copy them again in every period,
+    /// even after an operator has cancelled that (hazard P8).
+    fn rest_skipped(&mut self, event: &Event) {
+        for (goal, _) in event.goals().filter(|(_, step)| step.stage.skip().is_some()) {
+            if let Goal::Move(goal) = goal
+                && usize::from(goal.shard.0) < SHARDS_LIMIT
+            {
+                let rests = Arc::make_mut(&mut self.configurations.rests);
+                let last = rests.get(&goal.shard).copied();
+                rests.insert(goal.shard, Rest::after(last, (goal.from, goal.to), event.changed, &self.policy));
+            }
+        }
     }
 
     fn seal(&mut self, event: Arc<Event>) {

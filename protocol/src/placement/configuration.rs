@@ -108,7 +108,7 @@ impl Configurations {
         (found.number == number && number > 0).then_some(found)
     }
 
-    /// The last move of each shard that has moved since the first configuration.
+    /// The last move of each shard that has moved since the first configuration, or that balancing has tried to move.
     pub fn rests(&self) -> &BTreeMap<ShardId, Rest> {
         &self.rests
     }

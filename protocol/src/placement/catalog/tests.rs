@@ -78,6 +78,23 @@ fn the_placer_submits_nothing_that_the_settings_or_a_rest_forbid_by_now() {
 }
 
 #[test]
+fn p8_balancing_does_not_repeat_a_move_that_was_cancelled_or_has_failed() {
+    let mut log = Log::default();
+    log.order(CatalogOrder::Set(vec![(Setting::Balance, 2)]));
+    let balance = |log: &mut Log, at: u16| {
+        let order = CatalogOrder::Submit(log.request(EventKind::Balance, &[shard(at, 1, 2)]).into());
+        log.apply(CatalogCommand::Order((order, Author::Placer(Nothing {}))))
+    };
+    assert_eq!(balance(&mut log, 0), Submitted(1));
+    log.order(CatalogOrder::Cancel(1));
+    assert_eq!([0, 1].map(|at| balance(&mut log, at)), [INVALID, Submitted(2)]);
+    log.advance(2, 0, skipped(SkipCause::Refused));
+    assert_eq!(balance(&mut log, 1), INVALID);
+    log.date += log.catalog.policy.get(Setting::RestFor);
+    assert_eq!(balance(&mut log, 1), Submitted(3));
+}
+
+#[test]
 fn events_on_different_groups_run_together_and_the_others_in_order() {
     let mut log = Log::default();
     for goal in [shard(0, 1, 2), shard(1, 3, 4), shard(2, 2, 5), members(5)] {
