@@ -52,7 +52,7 @@ async fn show_replicas(context: &Context) -> Outcome {
     let (health, moves, nodes, overview) =
         tokio::join!(Health::take(admin), moves(admin), node::statuses(admin), Overview::take(admin));
     let placement_outage = health.placement_outage();
-    let Health { groups, reports, .. } = health;
+    let Health { groups, placement, reports, .. } = health;
     let mut rows = Vec::new();
     for group in &groups {
         for replica in &group.replicas {
@@ -66,6 +66,7 @@ async fn show_replicas(context: &Context) -> Outcome {
     output::print(context.format, &REPLICAS, &rows)?;
     overview.iter().filter(|_| context.format == Format::Table).flat_map(outlook::summary).for_each(output::remark);
     hints(&groups, &nodes).into_iter().for_each(output::remark);
+    placement.and_then(|group| growth_hint(&group, nodes.keys().copied())).into_iter().for_each(output::remark);
     health::hints(reports.all().map(|(_, problem)| problem.advice.as_str()));
     if let Some(outage) = placement_outage {
         output::remark(format!(
@@ -124,6 +125,17 @@ fn hints(groups: &[Group], up: &BTreeMap<NodeId, NodeStatus>) -> Vec<String> {
         .filter(is_replaceable)
         .map(hint)
         .collect()
+}
+
+/// The command that gives the placement group three voters, if it has fewer and enough nodes are `up`. It never grows by itself.
+fn growth_hint(placement: &Group, up: impl Iterator<Item = NodeId>) -> Option<String> {
+    let members = placement.members.as_ref().filter(|members| members.is_settled())?;
+    let missing = 3_usize.saturating_sub(members.voters.len());
+    let new: Vec<String> = up.filter(|node| members.voter(*node).is_none()).map(|node| node.to_string()).collect();
+    let (group, new) = (placement.id, new.get(..missing).filter(|_| missing > 0)?.join(","));
+    Some(format!(
+        "hint: the placement group {group} survives no failure of a voter; run `drachma member add {group} {new}`"
+    ))
 }
 
 /// A replica's part in a change of members, its lag if it does not vote, and what a witness has to keep.
@@ -219,9 +231,24 @@ async fn actor_rows(context: &Context) -> Vec<Vec<Cell>> {
 
 #[cfg(test)]
 mod tests {
+    use drachma_protocol::ids::{Incarnation, ReplicaId};
     use drachma_protocol::message::operator::Counter;
+    use drachma_protocol::model::Member;
 
     use super::*;
+
+    #[test]
+    fn a_small_placement_group_is_told_to_grow_once_there_are_three_nodes() {
+        let hint = |voters: u16, nodes: u16| {
+            let member = |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(1) };
+            let members = Some(Members::first((1..=voters).map(member).collect()));
+            let group = Group { id: GroupId(0), is_placement: true, members, replicas: Vec::new() };
+            growth_hint(&group, (1..=nodes).map(NodeId))
+        };
+        assert_eq!([hint(1, 2), hint(3, 9)], [None, None]);
+        assert!(hint(1, 9).unwrap().ends_with("run `drachma member add g0 n2,n3`"));
+        assert!(hint(2, 3).unwrap().ends_with("run `drachma member add g0 n3`"));
+    }
 
     #[test]
     fn the_hash_of_access_toml_is_shown_only_if_nodes_differ() {
