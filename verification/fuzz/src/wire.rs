@@ -106,7 +106,7 @@ pub fn message(data: &[u8]) {
         |bytes| reads::<Request>(bytes, |it| matches!(it.call, Call::Map(_) | Call::Operator(_))),
         |bytes| reads::<Response>(bytes, |it| matches!(it, Response::Map(_) | Response::Operator(_))),
         one_form::<PaxosMessage>,
-        one_form::<TxnMessage>,
+        |bytes| reads::<TxnMessage>(bytes, |it| matches!(it, TxnMessage::Call(_) | TxnMessage::Answer(_))),
         one_form::<Entry>,
         one_form::<Record>,
         |bytes| reads::<Hello>(bytes, |_| true),
