@@ -1,13 +1,115 @@
-//! Commands for the catalog of a placement group.
+//! Commands for the catalog of a placement group, and inputs to its placer.
 
-use drachma_protocol::placement::catalog::{Advance, CatalogCommand, CatalogOrder};
+use std::sync::Arc;
+
+use drachma_protocol::ids::{Ballot, GroupId, NodeId};
+use drachma_protocol::message::address::{Address, RoleKind};
+use drachma_protocol::message::client::Response;
+use drachma_protocol::message::command::Command;
+use drachma_protocol::message::load::{DiskUse, GroupLoad, GroupReport, NodeReport, ShardSize};
+use drachma_protocol::message::local::{CatalogApplied, Serve};
+use drachma_protocol::message::moves::OrderResult;
+use drachma_protocol::message::operator::{MoveDone, MovesPage, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::placer::PlacerAnswer;
+use drachma_protocol::message::{LocalMessage, Message, TxnMessage};
+use drachma_protocol::placement::catalog::{Advance, Catalog, CatalogCommand, CatalogOrder};
+use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 use drachma_protocol::placement::configuration::Configuration;
 use drachma_protocol::placement::event::{
     Author, EventKind, EventRequest, Figures, Goal, MoveGoal, Order, Skip, SkipCause, Stage, Verb,
 };
 use drachma_protocol::placement::policy::Setting;
+use drachma_protocol::placer::Placer;
+use drachma_protocol::role::{Effect, Effects, Input, Role};
+use drachma_protocol::time::{Date, LogTime, Time};
 
 use crate::draw::Draw;
+use crate::values::shard_map;
+
+const ME: Address = Address { node: NodeId(1), group: GroupId(0), role: RoleKind::Placer };
+/// Maximum number of the placer's turns per input.
+const TURNS: usize = 200;
+
+/// A placer whose log applies its commands and drawn ones, and whose calls get drawn answers. Each group has one node.
+pub(crate) fn placer(data: &[u8]) {
+    let group = |id: u16| GroupFact::founding(GroupId(id), vec![NodeId(id)], Vec::new());
+    let map = ClusterMap::founding((1..=3).map(|id| (NodeId(id), format!("host:{id}"))), (1..=3).map(group));
+    let mut role = Placer::new(ME, Arc::new(map.with_placement_group()), shard_map(), 0);
+    let (mut draw, mut catalog, mut now) = (Draw::new(data), Catalog::default(), Time(0));
+    let settings = vec![(Setting::Balance, 2), (Setting::SkewFor, 100_000), (Setting::UpFor, 0)];
+    catalog.apply(CatalogCommand::Order((CatalogOrder::Set(settings), Author::User(None))), Date(0));
+    let local = |message| Input::Message { from: ME, message: Message::Local(message) };
+    let mut inputs = vec![local(LocalMessage::Serve(serve()))];
+    for _ in 0..TURNS {
+        let (mut effects, mut results) = (Effects::new(ME), Vec::new());
+        for input in std::mem::take(&mut inputs).into_iter().chain([Input::Turn]) {
+            role.step(now, input, &mut effects);
+        }
+        if draw.is_empty() {
+            return;
+        }
+        now = now + draw.span();
+        let date = Date(now.0);
+        while let Some(effect) = effects.pop() {
+            match effect {
+                Effect::Send { message: Message::Local(LocalMessage::Propose(commands)), .. } => {
+                    for proposed in commands {
+                        let Command::Catalog(numbered) = proposed else { panic!("a placer proposes {proposed:?}") };
+                        results.push((numbered.0, catalog.apply(numbered.1, date)));
+                    }
+                }
+                Effect::Send { to, message: Message::Txn(TxnMessage::Call(call)) } if !draw.once_in(8) => {
+                    let response = Response::Operator(answer(&mut draw, to.node, &call.call));
+                    let answer = Box::new(PlacerAnswer { group: to.group, number: call.number, response });
+                    inputs.push(Input::Message { from: to, message: Message::Txn(TxnMessage::Answer(answer)) });
+                }
+                _ => {}
+            }
+        }
+        if draw.once_in(4) {
+            catalog.apply(command(&mut draw), date);
+        }
+        inputs.push(local(LocalMessage::Catalog(CatalogApplied { catalog: Arc::new(catalog.clone()), date, results })));
+    }
+}
+
+fn serve() -> Serve {
+    Serve {
+        ballot: Ballot::default(),
+        time: LogTime(0),
+        date: Date(0),
+        counter: 0,
+        map: shard_map(),
+        coordinated: Vec::new(),
+        in_doubt: Vec::new(),
+        bundles: Vec::new(),
+        bundle_ends: Vec::new(),
+        departures: Vec::new(),
+    }
+}
+
+fn answer(draw: &mut Draw<'_>, node: NodeId, call: &OperatorCall) -> OperatorAnswer {
+    match call {
+        OperatorCall::Load(_) => {
+            let size = draw.ownership();
+            let load = GroupLoad {
+                span: draw.span(),
+                operations: draw.number(),
+                pairs: (0..draw.below(4)).map(|_| (draw.ownership().shard, draw.ownership().shard)).collect(),
+                hottest: None,
+                shards: vec![ShardSize { shard: size.shard, term: size.term, bytes: draw.number() }],
+            };
+            let report = GroupReport { group: GroupId(node.0), busy: draw.byte(), load, ..GroupReport::default() };
+            let disk = Some(DiskUse { free: draw.number(), total: draw.number() });
+            OperatorAnswer::Load(NodeReport { uptime: draw.span(), disk, groups: vec![report] })
+        }
+        OperatorCall::Moves(_) => {
+            let owners = (0..draw.below(2)).map(|_| draw.ownership()).collect();
+            OperatorAnswer::Moves(MovesPage { moves: Vec::new(), accounts: Vec::new(), owners })
+        }
+        _ => OperatorAnswer::Move(MoveDone { result: draw.pick(OrderResult::ALL).0 }),
+    }
+}
 
 /// A command whose numbers are small enough to hit earlier events.
 pub(crate) fn command(draw: &mut Draw<'_>) -> CatalogCommand {

@@ -40,9 +40,10 @@ pub fn coordinator(data: &[u8]) {
     drive(data, RoleKind::Coordinator, 1);
 }
 
-/// The participant and the mover of a group with one node.
+/// The participant and the mover of a group with one node; and, with the same bytes, a placer.
 pub fn participant(data: &[u8]) {
     drive(data, RoleKind::Participant, 1);
+    crate::placement::placer(data);
 }
 
 fn drive(data: &[u8], target: RoleKind, count: u16) {
