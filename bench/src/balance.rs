@@ -1,7 +1,8 @@
 //! `drachma-bench balance`: measures how fast `balance = on` spreads a skewed load, and how it treats one that changes sides.
 //!
 //! Three groups have 16 shards each. No transfer leaves its shard, and the clients give each shard a fixed share, however
-//! slowly its group answers.
+//! slowly its group answers. Their rate is fixed, too: all nodes share one machine, so its highest rate is too unsteady for
+//! balancing, which judges by the lowest and the highest load of a period.
 
 use std::cell::RefCell;
 use std::fmt::Write;
@@ -19,7 +20,7 @@ use drachma_protocol::ids::{GroupId, ShardId};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::{Cluster, configuration};
 use crate::transfers::{self, Load};
@@ -40,11 +41,11 @@ const ANSWER: Duration = Duration::from_secs(20);
     after_help = "Exit status: 0 done; 1 a transfer or a command failed, or the audit found an error; 2 wrong options."
 )]
 pub(crate) struct BalanceOptions {
-    /// The setting `skew_for`. Nodes report 12 times in it, and a shard's first rest lasts 6 periods.
-    #[arg(long, default_value = "6s", value_name = "DURATION", value_parser = units::parse)]
+    /// The setting `skew_for`. Nodes report 8 times in it, and a shard's first rest lasts 6 periods.
+    #[arg(long, default_value = "4s", value_name = "DURATION", value_parser = units::parse)]
     period: Duration,
     /// How often the load changes sides afterwards, once in 3 periods.
-    #[arg(long, default_value_t = 32, value_name = "COUNT")]
+    #[arg(long, default_value_t = 16, value_name = "COUNT")]
     turns: u32,
     /// Replicas in each of the three groups.
     #[arg(long, default_value_t = 3, value_name = "COUNT")]
@@ -52,6 +53,9 @@ pub(crate) struct BalanceOptions {
     /// Clients.
     #[arg(long, default_value_t = 100, value_name = "COUNT")]
     clients: u64,
+    /// Transfers per second. Keep it well below what the machine can do.
+    #[arg(long, default_value_t = 1000, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    rate: u32,
     /// Directory for the nodes' data [default: a temporary one]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -63,6 +67,8 @@ struct Skew {
     sides: [Vec<ShardId>; 2],
     /// The transfers of each shard since they were last taken.
     counts: Vec<u64>,
+    /// The number of all transfers.
+    drawn: u32,
     rng: Rng,
 }
 
@@ -73,12 +79,14 @@ impl Skew {
         self.sides = [hot, others];
     }
 
-    fn draw(&mut self) -> usize {
+    /// The shard of the next transfer, and its number.
+    fn draw(&mut self) -> (usize, u32) {
         let [hot, others] = &self.sides;
         let side = if others.is_empty() || !hot.is_empty() && self.rng.chance(HOT) { hot } else { others };
         let shard = usize::from(side[self.rng.below(side.len() as u64) as usize].0);
         self.counts[shard] += 1;
-        shard
+        self.drawn += 1;
+        (shard, self.drawn)
     }
 
     /// The transfers of each group since the last call, by the present owners of their shards.
@@ -110,17 +118,24 @@ pub(crate) async fn measure(options: &BalanceOptions) -> Outcome {
     let mut cluster = Cluster::of(&text, options.data.clone(), TlsMode::Off).await?;
     let (operator, client, period) = (cluster.connect().await?, cluster.connect().await?, options.period);
     let load = Rc::new(RefCell::new(Load::new((0..SHARDS).map(accounts))));
-    let skew = Skew { sides: Default::default(), counts: vec![0; SHARDS.into()], rng: Rng::new(1) };
+    let skew = Skew { sides: Default::default(), counts: vec![0; SHARDS.into()], drawn: 0, rng: Rng::new(1) };
     let (skew, mut clients) = (Rc::new(RefCell::new(skew)), JoinSet::new());
     skew.borrow_mut().heat(&operator.map().map, GroupId(1));
     // All nodes share this machine, so no thread may get to be half busy.
-    let [skew_for, every, rest] = [period, period / 12, 6 * period].map(units::show);
+    let [skew_for, every, rest] = [period, period / 8, 6 * period].map(units::show);
     let settings =
         format!("balance=on busy_above=0 up_for=0s skew_for={skew_for} report_every={every} rest_for={rest}");
     cluster.command(&format!("placement set {settings}")).await?;
+    let (begun, gap) = (Instant::now(), Duration::from_secs(1) / options.rate);
     for _ in 0..options.clients {
-        let skew = skew.clone();
-        clients.spawn_local(transfers::mixed(client.clone(), move || skew.borrow_mut().draw(), load.clone()));
+        let (client, skew, load) = (client.clone(), skew.clone(), load.clone());
+        clients.spawn_local(async move {
+            while !load.borrow().is_over {
+                let (shard, turn) = skew.borrow_mut().draw();
+                sleep_until(begun + gap * turn).await;
+                transfers::single(&client, shard, &load).await;
+            }
+        });
     }
     line(format!(
         "{:>6}{:>10}{:>8}{:>8}{:>8}{:>14}{:>14}",

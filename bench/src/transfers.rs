@@ -58,7 +58,8 @@ pub(crate) struct Load {
     failed: u64,
     /// A sample of the acknowledged transfers, for the audit.
     acknowledged: Vec<Transfer>,
-    is_over: bool,
+    /// Whether the clients shall stop.
+    pub(crate) is_over: bool,
 }
 
 pub(crate) type Shared = Rc<RefCell<Load>>;
@@ -121,21 +122,20 @@ impl Load {
 
 /// Sends single transfers of a set until the load is over.
 pub(crate) async fn singles(client: Client, set: usize, load: Shared) {
-    mixed(client, || set, load).await;
+    while !load.borrow().is_over {
+        single(&client, set, &load).await;
+    }
 }
 
-/// The same with a new choice of the set for each transfer.
-pub(crate) async fn mixed(client: Client, mut choose: impl FnMut() -> usize, load: Shared) {
-    while !load.borrow().is_over {
-        let set = choose();
-        let transfer = load.borrow_mut().transfers[set].next();
-        let (period, begun) = (load.borrow().latencies.len().checked_sub(1), Instant::now());
-        let status = client.transfer(transfer, None).await.status;
-        let mut load = load.borrow_mut();
-        load.note(transfer, status);
-        if let Some(period) = period {
-            load.latencies[period][set].saturating_record(begun.elapsed().as_micros() as u64);
-        }
+/// Sends one transfer of a set.
+pub(crate) async fn single(client: &Client, set: usize, load: &Shared) {
+    let transfer = load.borrow_mut().transfers[set].next();
+    let (period, begun) = (load.borrow().latencies.len().checked_sub(1), Instant::now());
+    let status = client.transfer(transfer, None).await.status;
+    let mut load = load.borrow_mut();
+    load.note(transfer, status);
+    if let Some(period) = period {
+        load.latencies[period][set].saturating_record(begun.elapsed().as_micros() as u64);
     }
 }
 
