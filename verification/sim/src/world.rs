@@ -499,8 +499,13 @@ impl<'a> World<'a> {
 
     fn on_move(&mut self) {
         let Some(mean) = self.swarm.moves.filter(|_| !self.healed) else { return };
-        let (node, correlation, request) = self.leader_mover.ask(&self.present, &self.leaders);
-        self.ask(self.swarm.client_count + 1, node, correlation, &request);
+        let placement = placing::catalog(self).map(|(group, _)| group);
+        if let Some(group) = placement.filter(|_| self.rng.chance(20)) {
+            self.leader_transfer(group);
+        } else {
+            let (node, correlation, request) = self.leader_mover.ask(&self.present, &self.leaders);
+            self.ask(self.swarm.client_count + 1, node, correlation, &request);
+        }
         let pause = self.leader_mover.pause(mean);
         self.at(self.now + pause, Event::Move);
     }
