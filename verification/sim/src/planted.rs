@@ -167,6 +167,18 @@ fn overrides(bug: Bug) -> Overrides {
         Bug::PassSkipsSlowExport | Bug::SweepDropsCredits => {
             "account-moves=30,shard-moves=200000".parse().expect("it is a valid list")
         }
+        // Balancing needs a whole period without an election or an event. This interval gives the long rest.
+        Bug::NoRest => {
+            "placement=1,policies=200000,shard-moves=1000000,account-moves=0,members=0,moves=0,kinds=none,loss=0"
+                .parse()
+                .expect("it is a valid list")
+        }
+        // A new placer must find exactly one node down, and a spare free.
+        Bug::SilenceInherited => {
+            "placement=1,policies=200000,members=10000000,zones=0,moves=200000,shard-moves=0,loss=0"
+                .parse()
+                .expect("it is a valid list")
+        }
         _ => Overrides::default(),
     }
 }
