@@ -50,12 +50,12 @@ pub(super) fn object(outlook: &Outlook) -> Value {
     })
 }
 
-/// The lines with which `status` ends.
+/// The lines with which `status` ends; none if there is no event and all is well.
 pub(super) fn summary(Overview { page, events }: &Overview) -> Vec<String> {
     let events = events.iter().rev().map(|it| {
-        let detail = if it.detail.is_empty() { String::new() } else { format!(": {}", it.detail) };
-        let text = format!("{} {} is {}, {}/{} steps{detail}", it.kind, it.subject, it.state, it.done, it.steps);
-        format!("Event {}: {}", it.number, output::visible(&text))
+        let detail = if it.detail.is_empty() { String::new() } else { format!("; {}", it.detail) };
+        let text = format!("({}) is {}, {}/{} steps: {}{detail}", it.kind, it.state, it.done, it.steps, it.subject);
+        format!("Event {} {}", it.number, output::visible(&text))
     });
-    [super::placement::headline(page, page.newest)].into_iter().chain(events).chain(lines(&page.outlook)).collect()
+    events.chain(lines(&page.outlook)).collect()
 }

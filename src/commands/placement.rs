@@ -100,7 +100,7 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
 }
 
 /// Names a configuration, and the modes of balancing and repair.
-pub(super) fn headline(page: &PlacementPage, number: u64) -> String {
+fn headline(page: &PlacementPage, number: u64) -> String {
     let newest = if number == page.newest { String::new() } else { format!(" of {}", page.newest) };
     let [balance, repair] = [Setting::Balance, Setting::Repair].map(|name| value(name, &page.policy));
     format!("Configuration {number}{newest}. balance: {balance}. repair: {repair}.")

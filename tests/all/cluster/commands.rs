@@ -200,7 +200,7 @@ fn ends_with_its_reader(up: &Up) {
     let told = run("transfer 8999 9000 1 --id f1");
     assert!(told.contains("committed"), "{told}");
     for list in ["status", "account list", "transfer list --account 9000", "db", "audit", "audit --output json"] {
-        assert!(run(list).lines().all(|line| list == "status" && line.starts_with("Configuration ")), "{list}");
+        assert_eq!(run(list), "", "{list}");
     }
     run("log g3 --follow");
     let back = run("transfer 9000 8999 1 --id f2 --output json");

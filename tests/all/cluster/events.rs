@@ -50,6 +50,7 @@ fn events_on_other_groups_run_together_and_the_rest_in_order() {
     rig.expect(0, "member add g2 n3 --read-only --detach", "Event 3 continues after event 1");
     rig.expect(0, "events", "s0 to g2; testing; copying s0 to g2");
     assert_eq!(rig.columns("events", &["id", "kind", "state"]), "1 move running, 2 move done, 3 relocate waiting");
+    rig.expect(0, "status", "Event 1 (move) is running, 0/1 steps: s0 to g2");
 
     // A paused event holds up no other.
     rig.expect(0, "events pause 1", "paused");
