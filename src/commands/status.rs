@@ -1,6 +1,7 @@
 //! `drachma status`: shows the state of every replica.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use clap::Args;
 use drachma_admin::health::Health;
@@ -26,6 +27,8 @@ pub struct StatusArgs {
 
 const REPLICAS: [&str; 9] = ["group", "node", "state", "ballot", "length", "chosen", "applied", "waiting", "remark"];
 const ACTORS: [&str; 5] = ["node", "group", "role", "depth", "handled"];
+/// Maximum wait for the zones, which only improve a hint.
+const ZONES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shows every replica of a data group, or every role actor. Nodes that do not respond are `down`. Changes of members and moves of shards
 /// are shown at the leader of their group.
@@ -65,7 +68,7 @@ async fn show_replicas(context: &Context) -> Outcome {
     }
     output::print(context.format, &REPLICAS, &rows)?;
     overview.iter().filter(|_| context.format == Format::Table).flat_map(outlook::summary).for_each(output::remark);
-    hints(&groups, &nodes).into_iter().for_each(output::remark);
+    hints(context, &groups, &nodes).await.into_iter().for_each(output::remark);
     placement.and_then(|group| growth_hint(&group, nodes.keys().copied())).into_iter().for_each(output::remark);
     health::hints(reports.all().map(|(_, problem)| problem.advice.as_str()));
     if let Some(outage) = placement_outage {
@@ -105,26 +108,29 @@ pub(super) async fn background_work(context: &Context) -> Vec<String> {
     moves.chain(learners).collect()
 }
 
-/// The command that replaces a node that is down. A group without a leader cannot replace any.
-fn hints(groups: &[Group], up: &BTreeMap<NodeId, NodeStatus>) -> Vec<String> {
+/// The command that replaces a node that is down, if possible by one of its zone. A group without a leader cannot replace any.
+async fn hints(context: &Context, groups: &[Group], up: &BTreeMap<NodeId, NodeStatus>) -> Vec<String> {
     let has = |group: &Group, node: NodeId| group.replicas.iter().any(|replica| replica.node == node);
     let is_dead = |it: &&Replica| matches!(it.standing, Standing::Member(_)) && !up.contains_key(&it.node);
-    let dead: BTreeSet<NodeId> =
+    let mut dead: BTreeSet<NodeId> =
         groups.iter().flat_map(|group| &group.replicas).filter(is_dead).map(|it| it.node).collect();
-    let mut spares = up.keys().filter(|node| !groups.iter().any(|group| has(group, **node)));
+    let is_replaceable = |node: NodeId| groups.iter().all(|group| !has(group, node) || group.leader().is_some());
+    dead.retain(|node| replicas::absence(groups, *node) == Absence::Down && is_replaceable(*node));
+    let mut spares = Vec::from_iter(up.keys().copied().filter(|node| !groups.iter().any(|group| has(group, *node))));
+    let map = match !dead.is_empty() && spares.len() > 1 {
+        true => context.client.cluster_map(context.timeout.min(ZONES_TIMEOUT)).await.ok(),
+        false => None,
+    };
+    let is_apart = |one: NodeId, other: NodeId| map.as_ref().is_some_and(|map| map.zone(one) != map.zone(other));
     let hint = |node: NodeId| {
-        let how = match spares.next() {
+        let best = (0..spares.len()).min_by_key(|at| is_apart(node, spares[*at]));
+        let how = match best.map(|at| spares.remove(at)) {
             Some(spare) => format!("run `drachma member replace {node} {spare}`"),
             None => format!("let a new node join, and run `drachma member replace {node} NEW`"),
         };
         format!("hint: {node} is down. If it is lost for good, {how}")
     };
-    let is_replaceable = |node: &NodeId| groups.iter().all(|group| !has(group, *node) || group.leader().is_some());
-    dead.into_iter()
-        .filter(|node| replicas::absence(groups, *node) == Absence::Down)
-        .filter(is_replaceable)
-        .map(hint)
-        .collect()
+    dead.into_iter().map(hint).collect()
 }
 
 /// The command that gives the placement group three voters, if it has fewer and enough nodes are `up`. It never grows by itself.

@@ -54,7 +54,7 @@ fn a_dead_node_is_replaced_from_a_spare_without_a_command() {
     let why = "n3 is dead and is not replaced: with spare n4, a majority of g0 would be in zone a";
     rig.await_output("placement", |said| said.contains(why));
     rig.await_output("health", |said| has_line(said, &["node_dead", why]));
-    rig.await_output("status", |said| said.contains(why));
+    rig.await_output("status", |said| said.contains(why) && said.contains("`drachma member replace n3 n5`"));
     rig.says(0, "node mark n5 --spare");
     let members = |said: &str| !said.contains("n3") && said.matches("n5").count() >= 2;
     rig.await_output("events", |said| has_line(said, &["replace", "done", "placer", "n3 silent for", "spare n5"]));
