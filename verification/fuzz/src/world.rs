@@ -267,7 +267,8 @@ impl World {
 
     /// Passes one input to a role and carries out its effects.
     pub(crate) fn step(&mut self, node: usize, kind: RoleKind, input: Input) {
-        if self.torn {
+        // A data group has no placer, and its node drops what is sent to one.
+        if self.torn || kind == RoleKind::Placer {
             return;
         }
         let me = Address { node: self.nodes[node].id, group: OWN, role: kind };
