@@ -315,7 +315,8 @@ fn up_and_down_know_the_nodes_that_have_joined() {
     assert_eq!(file.lines().find(|line| line.contains("Seeds")).unwrap().matches("127.0.0.1").count(), 3);
     let tenth =
         Elsewhere::start(&machine, &["--join", "--identity", identity.to_str().unwrap(), "--address", &address]);
-    run("group relocate g3 n2 n3 n10 --timeout 30s");
+    // Two of the three are in one zone.
+    run("group relocate g3 n2 n3 n10 --force --timeout 30s");
     // The first answer may be `admitted`, if the change of members is not yet on enough disks.
     until("n10 is a member", || run("member replace-disk n10").contains("already a member"));
     assert!(!data.join("n10").exists());
