@@ -2,7 +2,7 @@
 //!
 //! Shards move if all of this holds:
 //! 1. For a whole period, the busiest group was above `busy_above`, and its load above `skew_above` of the mean.
-//! 2. Up to [`SHARDS_LIMIT`] of its shards lower the load by [`LEAST_GAIN`], judged by the source's lowest and the targets'
+//! 2. [A few](SHARD_LIMITS) of its shards lower the load by [`LEAST_GAIN`], judged by the source's lowest and the targets'
 //!    highest load of that period.
 //! 3. All voters of these groups have been up for `up_for`, and the period began after the last event.
 //! 4. These shards have [rested](crate::placement::policy::Rest).
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use super::observer::GroupState;
 use super::period::Period;
-use super::relief::{Relief, SHARDS_LIMIT, Target};
+use super::relief::{Relief, SHARD_LIMITS, Target};
 use super::{Action, Observer, Proposal, Situation, rough};
 use crate::ids::{GroupId, NodeId, ShardId};
 use crate::message::load::{GroupFigures, Outlook, ShardSize};
@@ -139,8 +139,10 @@ fn move_shards(
     };
     let before = state.period.lowest(|it| it.load);
     let search = |shards: &[ShardSize], has_room: &dyn Fn(GroupId, u64) -> bool| {
-        let relief = Relief::search(&state.period, (source, shards), &targets, situation.shards, has_room);
-        Some(relief).filter(|relief| !relief.moves.is_empty() && relief.highest <= before * (1.0 - LEAST_GAIN))
+        let within =
+            |limit| Relief::search(&state.period, (source, shards), limit, &targets, situation.shards, has_room);
+        let gains_enough = |relief: &Relief| !relief.moves.is_empty() && relief.highest <= before * (1.0 - LEAST_GAIN);
+        SHARD_LIMITS.into_iter().map(within).find(gains_enough)
     };
     let rested: Vec<ShardSize> = state.shards.iter().copied().filter(has_rested).collect();
     if let Some(Relief { moves, highest, bytes }) = search(&rested, &has_room) {
@@ -149,9 +151,9 @@ fn move_shards(
     }
     let Some(unhindered) = search(&state.shards, &|_, _| true) else {
         return Err(hot_account(&state.period, source).or(refusal).unwrap_or_else(|| {
+            let ([.., most], gain) = (SHARD_LIMITS, LEAST_GAIN * 100.0);
             format!(
-                "no {SHARDS_LIMIT} shards lower its load by {:.0} %; try `drachma reshard plan`",
-                LEAST_GAIN * 100.0
+                "no {most} shards lower its load by {gain:.0} %; try `drachma shard balance` or `drachma reshard plan`"
             )
         }));
     };

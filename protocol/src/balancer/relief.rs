@@ -9,8 +9,9 @@ use crate::ids::{GroupId, ShardId};
 use crate::message::load::ShardSize;
 use crate::placement::map::ShardMap;
 
-/// Maximum number of shards in one step of balancing.
-pub(super) const SHARDS_LIMIT: usize = 8;
+/// Maximum number of shards in one step of balancing: the first if that gains enough, else the second. With random partners, the
+/// first shards that leave a large group turn as many of its transfers into costlier ones across groups as they take away.
+pub(super) const SHARD_LIMITS: [usize; 2] = [8, CANDIDATES];
 /// The search considers this many of the source's busiest shards, and of the idlest targets. That bounds its time.
 const CANDIDATES: usize = 24;
 const TARGETS: usize = 8;
@@ -72,11 +73,12 @@ struct Search {
 }
 
 impl Relief {
-    /// The best moves among `shards`, from the source's lowest load in the period. `has_room` says whether a target can take
+    /// The best moves of up to `limit` of `shards`, from the source's lowest load in the period. `has_room` says whether a target can take
     /// some bytes.
     pub(super) fn search(
         period: &Period,
         (source, shards): (GroupId, &[ShardSize]),
+        limit: usize,
         targets: &[Target],
         map: &ShardMap,
         has_room: &dyn Fn(GroupId, u64) -> bool,
@@ -88,7 +90,7 @@ impl Relief {
         let mut search = Search { load, candidates, targets: targets.into_iter().map(|it| (it, None)).collect() };
         let (mut moves, least) = (Vec::new(), load * LEAST_WORTH);
         while search.load >= search.highest()
-            && let Some(step) = search.best(SHARDS_LIMIT - moves.len(), has_room).filter(|step| step.worth > least)
+            && let Some(step) = search.best(limit - moves.len(), has_room).filter(|step| step.worth > least)
         {
             let target = search.targets[step.target].0.group;
             moves.extend(step.members.iter().map(|member| (search.candidates[*member].size.shard, target)));

@@ -277,6 +277,19 @@ fn a_group_with_80_percent_of_the_load_is_relieved_within_three_periods() {
 }
 
 #[test]
+fn a_group_with_most_shards_is_relieved_although_partners_are_random() {
+    let mut cluster = Cluster::new();
+    (0..SHARDS).for_each(|shard| {
+        cluster.shards.owners[usize::from(shard)] = if shard < 50 { G1 } else { [G2, G3][usize::from(shard % 2)] }
+    });
+    cluster.traffic = (0..SHARDS).flat_map(|one| (0..SHARDS).map(move |two| (one, two, 0.2))).collect();
+    assert!(cluster.skew() > 1.9, "{}", cluster.skew());
+    cluster.run(3 * MINUTE);
+    assert!(cluster.skew() <= 1.25, "{} after {:?}; {}", cluster.skew(), cluster.done, cluster.obstacle());
+    assert_eq!(cluster.run(10 * MINUTE), []);
+}
+
+#[test]
 fn advice_is_what_on_would_do_and_changes_nothing() {
     let (mut on, mut advised, mut off) = (Cluster::skewed(), Cluster::skewed(), Cluster::skewed());
     advised.policy.set(Setting::Balance, 1);
