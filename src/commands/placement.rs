@@ -70,7 +70,7 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
     let is_newest = configuration.number == page.newest;
     if is_newest {
         columns.extend(outlook::COLUMNS);
-        rows.iter_mut().zip(open).for_each(|(row, fact)| row.extend(outlook::cells(&page.outlook, fact.group)));
+        rows.iter_mut().zip(open.clone()).for_each(|(row, fact)| row.extend(outlook::cells(&page.outlook, fact.group)));
     }
     let marked =
         |wanted| Vec::from_iter(page.marks.iter().filter(|(_, mark)| *mark == wanted).map(|it| it.0.to_string()));
@@ -90,6 +90,12 @@ fn show(context: &Context, page: &PlacementPage) -> Outcome {
     }
     output::line(headline(page, configuration.number))?;
     output::print(context.format, &columns, &rows)?;
+    // A spare keeps its mark after a repair, but cannot serve for another.
+    let spare = |(node, _): &(NodeId, Mark)| match is_newest && open.clone().any(|fact| fact.has(*node)) {
+        true => format!("{node} (in use)"),
+        false => node.to_string(),
+    };
+    let spares = Vec::from_iter(page.marks.iter().filter(|(_, mark)| *mark == Mark::Spare).map(spare));
     for (title, nodes) in [("Spares", spares), ("In maintenance", maintenance)] {
         if !nodes.is_empty() {
             output::line(format!("{title}: {}", output::list(nodes)))?;

@@ -72,7 +72,7 @@ fn events_on_other_groups_run_together_and_the_rest_in_order() {
     rig.expect(2, "node mark n9 --spare", "there is no node n9");
     rig.says(0, "node mark n4 n5 --spare");
     rig.says(0, "node mark n4 --clear");
-    rig.expect(0, "placement", "Spares: n5");
+    rig.expect(0, "placement", "Spares: n5 (in use)");
     rig.expect(0, "audit", "clean");
 }
 
