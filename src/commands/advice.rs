@@ -107,7 +107,7 @@ fn hint(error: &Error) -> Option<String> {
         }
         Error::NoSuchEvent(_) => "`drachma events` lists them; only the newest 1,000 are kept",
         Error::TooManyEvents => "wait for one of them, or cancel one; `drachma events` lists them",
-        Error::StepSkipped(_) => "repeating the command plans the remaining steps again",
+        Error::StepSkipped(_) => "remove the cause, and repeat the command; it plans only the remaining steps",
         Error::PanickedAgain { .. } => "see its log. Start it with a corrected build, and repeat the command",
         Error::ResumeUnconfirmed { .. } => "repeat the command when all nodes are up",
         Error::MovesLost { .. } => "put its newer data directories back, or restore all groups from one backup",

@@ -124,18 +124,20 @@ fn progress(done: usize, steps: usize) -> String {
     format!("{done}/{steps} steps")
 }
 
-/// Whether any of an event's steps is past its plan.
+/// Whether an event's steps are worth a table. If they were only refused, the error says it all.
 pub(super) fn has_begun(event: &Event) -> bool {
-    event.steps.iter().any(|step| result(step, ["", ""]) != NOT_STARTED)
+    event.steps.iter().any(|step| ![NOT_STARTED, REFUSED].contains(&result(step, ["", ""])))
 }
 
 const NOT_STARTED: &str = "not_started";
+const REFUSED: &str = "refused";
 
 /// A step's column `result`, given the words for a step that is running and for one that is done.
 pub(super) fn result(step: &Step, [running, done]: [&'static str; 2]) -> &'static str {
     match &step.stage {
         Stage::Planned(_) => NOT_STARTED,
         Stage::Skipped(skip) if skip.cause == SkipCause::NotStarted => NOT_STARTED,
+        Stage::Skipped(skip) if skip.cause == SkipCause::Refused => REFUSED,
         Stage::Skipped(_) => "cancelled",
         Stage::Sending(_) | Stage::Running(_) | Stage::Cancelling(_) => running,
         Stage::Done(_) => done,

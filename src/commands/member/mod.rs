@@ -208,7 +208,8 @@ pub(super) async fn execute(context: &Context, plan: Plan, options: &ChangeOptio
     let (admin, mut rows) = (&context.admin(), Vec::new());
     for step in plan.steps() {
         let copy = step.estimate(admin).await?;
-        if !options.dry_run && !copy.nodes.is_empty() {
+        let is_refused = step.crowding.is_some() && !options.event.force;
+        if !options.dry_run && !is_refused && !copy.nodes.is_empty() {
             let (size, time) = (output::bytes(copy.bytes), watch::time(copy.seconds));
             output::remark(format!(
                 "Copying {} to {}: about {size}, {time}",

@@ -95,7 +95,8 @@ fn a_skewed_load_is_advised_on_and_then_balanced() {
 #[test]
 fn p11_p14_operators_need_force_to_fill_a_disk_or_a_zone() {
     let rig = start("p11_p14_operators_need_force_to_fill_a_disk_or_a_zone", "abcaa");
-    rig.expect(1, "member replace n3 n4", "would be in zone a");
+    let said = rig.says(1, "member replace n3 n4");
+    assert!(said.contains("would be in zone a") && !said.contains("Copying") && !said.contains("cancelled"), "{said}");
     rig.expect(1, "member replace n3 n4 --direct", "would be in zone a");
     rig.expect(1, "group add g3 n1 n2 n5 --empty", "a majority of g3 would be in zone a");
     rig.says(0, "placement set disk_limit=0 disk_cancel=100");
