@@ -45,7 +45,7 @@ pub(crate) enum Ask {
     Group(GroupCommand),
     /// List, pause or cancel changes of groups, members and shards
     Events(EventsArgs),
-    /// Show configurations, or change balancing and repair
+    /// Show each group's shards and load, or set up balancing and repair
     Placement(PlacementArgs),
     /// Check that every node responds, and how fast
     Ping,

@@ -97,8 +97,8 @@ fn hint(error: &Error) -> Option<String> {
         Error::GroupStarting(_) => "repeat the command once it has one",
 
         Error::PlacementDown(_) => {
-            "requests are not affected. Start its nodes, which `drachma status` shows, or make a change without it: add \
-             --direct. If it is lost, `drachma placement reset` replaces it"
+            "requests are not affected. Start its nodes; `drachma status` names those that are down. To change groups, \
+             members or shards without it, add --direct. If it is lost for good, run `drachma placement reset`"
         }
         Error::NoPlacementGroup => "`drachma placement reset` founds one; until then, add --direct to make a change",
         Error::PlacementReplaced(_) => "repeat the command to finish the plan",

@@ -73,7 +73,7 @@ async fn show_replicas(context: &Context) -> Outcome {
     health::hints(reports.all().map(|(_, problem)| problem.advice.as_str()));
     if let Some(outage) = placement_outage {
         output::remark(format!(
-            "warning: the placement service is down ({}); {}",
+            "warning: the placement group is down ({}); {}",
             output::visible(&outage.detail),
             outage.advice
         ));

@@ -106,6 +106,7 @@ fn show(following: &Following, told: &mut [bool], watch: &mut Watch) {
         true => parts.push("the placement group has no leader, so new steps wait".to_owned()),
         false => parts.extend(following.waits().iter().take(SHOWN_STEPS).map(waiting)),
     }
+    parts.dedup();
     let name = following.number().map_or_else(String::new, |number| format!("event {number}: "));
     watch.status(format!("{name}{}", output::visible(&parts.join("; "))));
 }

@@ -67,9 +67,6 @@ fn capacity(forecast: &Forecast, layout: &Layout) -> String {
         forecast.gain,
         forecast.gain_in_batches
     );
-    if forecast.sample.is_some() && forecast.across_after >= forecast.across_now + MORE_ACROSS {
-        text += "\nhint: afterwards, `drachma reshard plan` shows whether moving accounts brings their partners together again";
-    }
     if forecast.across_after >= MANY_ACROSS {
         text += "\nhint: a transfer across groups costs about three times as much. ";
         text += &match layout {
@@ -80,6 +77,8 @@ fn capacity(forecast: &Forecast, layout: &Layout) -> String {
             Layout::Range(_) => "Keep ranges that pay each other in one group, with `drachma shard load`".to_owned(),
         };
         text += ". `drachma reshard plan` finds single accounts that should move";
+    } else if forecast.sample.is_some() && forecast.across_after >= forecast.across_now + MORE_ACROSS {
+        text += "\nhint: afterwards, `drachma reshard plan` shows whether moving accounts brings their partners together again";
     }
     text
 }

@@ -41,7 +41,7 @@ pub struct MoveArgs {
     pub accounts: Vec<AccountId>,
     /// The target group
     pub group: GroupId,
-    /// The shard of that group that takes them [default: their birth shard if it is there, or the one with the fewest guests]
+    /// The shard of that group that takes them [default: their original shard if it is there, or the one with the fewest moved accounts]
     #[arg(long, value_name = "SHARD")]
     pub host: Option<ShardId>,
     /// How to move them

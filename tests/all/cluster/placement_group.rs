@@ -42,7 +42,7 @@ fn without_the_placement_group_requests_are_served_and_only_health_fails() {
     rig.cluster.kill_all(&[NodeId(2), NodeId(3)]).unwrap();
     rig.assert_serves(1);
     rig.expect(1, HEALTH, "placement_down");
-    rig.expect(0, "status", "the placement service is down");
+    rig.expect(0, "status", "the placement group is down");
     rig.start_all();
     until("the cluster is healthy again", || is_healthy(&rig));
 }
