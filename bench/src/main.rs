@@ -43,9 +43,12 @@ use options::{Cli, Command};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    if std::env::args_os().nth(1).is_some_and(|word| {
-        ["node", "leader", "member", "group", "shard", "reshard", "placement"].iter().any(|command| word == *command)
-    }) {
+    let is_word = |at: usize, words: &[&str]| {
+        std::env::args_os().nth(at).is_some_and(|given| words.iter().any(|word| given == *word))
+    };
+    // Without a subcommand, `reshard` is the benchmark.
+    let is_reshard_command = is_word(1, &["reshard"]) && is_word(2, &["plan", "apply"]);
+    if is_reshard_command || is_word(1, &["node", "leader", "member", "group", "shard", "placement"]) {
         return drachma::cli::main();
     }
     let outcome = match drachma::cli::parse::<Cli>(std::env::args_os()).unwrap_or_else(|error| error.exit()).command {

@@ -126,3 +126,14 @@ fn a_cluster_that_goes_away_leaves_a_report_with_the_gap_in_it() {
     assert!(result["longest_gap_ms"].as_f64().unwrap() > 1000.0);
     assert_eq!(result["audit"]["verdict"], "incomplete");
 }
+
+#[test]
+fn the_planner_and_the_application_of_its_plan_are_measured() {
+    for (line, part) in [
+        ("plan communities", "communities"),
+        ("reshard --communities 6 --replicas 1 --clients 4 --duration 1s", "applying"),
+    ] {
+        let output = Command::new(env!("CARGO_BIN_EXE_drachma-bench")).args(line.split(' ')).output().unwrap();
+        assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(part), "{output:?}");
+    }
+}
