@@ -30,7 +30,7 @@ const ACTORS: [&str; 5] = ["node", "group", "role", "depth", "handled"];
 /// Maximum wait for the zones, which only improve a hint.
 const ZONES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Shows every replica of a data group, or every role actor. Nodes that do not respond are `down`. Changes of members and moves of shards
+/// Shows every replica of a data group, or every role actor. Nodes that do not respond are `down`. Changes of members and moves
 /// are shown at the leader of their group.
 ///
 /// # Errors
@@ -92,7 +92,7 @@ async fn moves(admin: &Admin) -> BTreeMap<(NodeId, GroupId), Vec<String>> {
     drachma_admin::shard::moves(admin).await.into_iter().map(|(at, moves)| (at, remarks(moves))).collect()
 }
 
-/// The work that groups do besides serving requests, a line each: moves of shards, and learners that catch up.
+/// The work that groups do besides serving requests, a line each: moves, and learners that catch up.
 pub(super) async fn background_work(context: &Context) -> Vec<String> {
     let admin = &context.admin();
     let (groups, moves) = tokio::join!(replicas::of_all_groups(admin), moves(admin));

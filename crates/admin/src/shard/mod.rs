@@ -72,7 +72,11 @@ pub fn is_in_progress(status: &MoveStatus) -> bool {
 pub async fn moves(admin: &Admin) -> BTreeMap<(NodeId, GroupId), Vec<MoveStatus>> {
     let replicas = admin.full_replicas(|_| true);
     let answers = admin.ask_replicas(&replicas, OperatorCall::Moves(NoArguments {})).await;
-    let moves = |(at, answer)| if let Ok(OperatorAnswer::Moves(page)) = answer { Some((at, page.moves)) } else { None };
+    let moves = |(at, answer)| {
+        let Ok(OperatorAnswer::Moves(mut page)) = answer else { return None };
+        page.moves.extend(page.accounts.iter().map(|it| it.progress));
+        Some((at, page.moves))
+    };
     replicas.into_iter().zip(answers).filter_map(moves).collect()
 }
 
