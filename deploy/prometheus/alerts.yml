@@ -100,7 +100,7 @@ groups:
         expr: drachma_problem{kind="move_stuck"}
         labels: { severity: warning }
         annotations:
-          summary: "a shard cannot leave {{ $labels.group }}"
+          summary: "a shard or accounts cannot leave {{ $labels.group }}"
           runbook: docs/guides/runbook.md#move_stuck
       - alert: DrachmaEventStuck
         expr: drachma_problem{kind="event_stuck"}

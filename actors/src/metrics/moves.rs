@@ -1,4 +1,4 @@
-//! Metrics for shards and shard moves.
+//! Metrics for shards, and for moves of shards and accounts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -61,13 +61,17 @@ pub(super) fn moves(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'
         ("move_copied_bytes", "Bytes that the target of a move has acknowledged", |it| it.bytes as f64),
         ("move_bytes_per_second", "Rate of copying in the current or last round", |it| it.bytes_per_second as f64),
         ("move_rows_left", "Rows that the current round has yet to examine", |it| it.rows_left as f64),
-        ("move_attempts", "Attempts to hand a shard over", |it| it.attempts as f64),
+        ("move_attempts", "Attempts to hand the shard or the accounts over", |it| it.attempts as f64),
         ("move_pause_seconds", "Time for which the last attempt has kept writes out", |it| seconds(it.pause)),
     ];
-    let moves = groups.iter().flat_map(|(group, view)| view.moves.iter().map(move |it| (group, it)));
-    let moves = moves.filter(|(_, it)| !matches!(it.phase, MovePhase::Done | MovePhase::Cancelled));
-    let rows: Vec<_> =
-        moves.map(|(group, it)| ([group.to_string(), it.shard.to_string(), it.target.to_string()], it)).collect();
+    let mut rows = Vec::new();
+    for (group, view) in groups {
+        let shards = view.moves.iter().map(|it| (it.shard.to_string(), it));
+        // Several moves of accounts may have the same source and target.
+        let accounts = view.orders.iter().map(|it| (format!("accounts-{:x}", it.order), &it.progress));
+        let open = shards.chain(accounts).filter(|(_, it)| !matches!(it.phase, MovePhase::Done | MovePhase::Cancelled));
+        rows.extend(open.map(|(subject, it)| ([group.to_string(), subject, it.target.to_string()], it)));
+    }
     write(writer, &GAUGES, ["group", "shard", "target"], &rows)?;
     let phases = rows.iter().map(|([group, shard, target], it)| {
         ([group, shard, target, &name(it.phase).to_owned()].map(String::clone), *it)
@@ -79,6 +83,7 @@ pub(super) fn moves(groups: &BTreeMap<GroupId, GroupView>, writer: &mut Writer<'
 #[cfg(test)]
 mod tests {
     use drachma_protocol::ids::{ShardId, Term};
+    use drachma_protocol::message::operator::AccountMoveStatus;
 
     use super::*;
     use crate::metrics::Snapshot;
@@ -101,6 +106,11 @@ mod tests {
         };
         let view = GroupView {
             moves: vec![status(3, MovePhase::DatesDiffer), status(4, MovePhase::Done)],
+            orders: vec![AccountMoveStatus {
+                order: 0xab,
+                accounts: 7,
+                progress: status(ShardId::NONE.0, MovePhase::Frozen),
+            }],
             ..GroupView::default()
         };
         let text = Snapshot { groups: [(GroupId(1), view)].into(), ..Snapshot::default() }.into_text();
@@ -109,6 +119,7 @@ mod tests {
             "{text}"
         );
         assert!(text.contains(r#"drachma_move_bytes_per_second{group="g1",shard="s3",target="g2"} 500"#), "{text}");
+        assert!(text.contains(r#"{group="g1",shard="accounts-ab",target="g2",phase="frozen"} 1"#), "{text}");
         assert!(!text.contains("s4"), "{text}");
     }
 }
