@@ -181,9 +181,10 @@ async def test_no_request_fails_while_accounts_move_away_and_back(moving: RealCl
                 assert (await client.transfers([Transfer(new_id(), other, debit, 1, ledger=1)]))[0].committed
                 assert (await session.transfer(debit, credit, 1, ledger=1, level=Level.ALL)).level_met
                 assert await session.balance(credit) == 1001
-                await session.transfer(credit, other, 1, ledger=1)
+                await session.transfer(credit, other, 1, ledger=1, code=80)
                 assert await session.balance(credit) == 1000
                 assert await client.create_accounts([NewAccount(debit, ledger=1)]) != [CreateResult.CREATED]
+                assert len(await client.posted_with(o.OfCode(80))) == len(rounds) + 1
                 rounds.append(None)
 
         async def moves() -> None:

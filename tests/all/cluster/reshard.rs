@@ -55,12 +55,14 @@ fn lines(accounts: RangeInclusive<u128>, groups: &str) -> String {
     accounts.map(|account| format!("{account} {groups}\n")).collect()
 }
 
-/// What clients have obtained before account 1 moves. Its balance is 9, of which 3 are held.
+/// What clients have obtained before account 1 moves. Its balance is 9, of which 3 are held for the library, and 1 for the command line.
 struct Before {
     token: SessionToken,
     cursor: Option<Cursor>,
     /// Each has to find out about the move by itself.
     clients: [Client; 7],
+    /// The cursor that the command line has printed. Its session token is in the file `session`.
+    printed: String,
 }
 
 impl Before {
@@ -76,6 +78,11 @@ impl Before {
         transfer(10_003, 1, 2000, 3)
     }
 
+    /// Its id is hexadecimal on the command line.
+    fn held_by_command() -> Transfer {
+        transfer(0xa000, 1, 2000, 1)
+    }
+
     fn take(rig: &Rig) -> Before {
         let session = rig.client.session();
         assert_eq!(
@@ -88,13 +95,17 @@ impl Before {
             rig.block_on(rig.client.pend(Pend { transfer: Before::held(), timeout: None }, None)).status,
             Status::Committed
         );
+        rig.says(0, "transfer 1 2000 1 --id a000 --pending");
         let clients = std::array::from_fn(|first| rig.connect(first, Some(PATIENCE)));
-        Before { token: session.token(), cursor: page(rig, &rig.client, None, 2).1, clients }
+        rig.expect(0, "balance 1 --session session", "9");
+        let listed = rig.says(0, "transfer list --account 1 --limit 2");
+        let printed = listed.split_once("--from ").unwrap().1.trim().to_owned();
+        Before { token: session.token(), cursor: page(rig, &rig.client, None, 2).1, clients, printed }
     }
 
     /// Checks that all of it is still right. Returns the transfers that it has committed.
-    fn check(self, rig: &Rig) -> [Transfer; 2] {
-        let Before { token, cursor, clients } = self;
+    fn check(self, rig: &Rig) -> [Transfer; 3] {
+        let Before { token, cursor, clients, printed } = self;
         let resumed = clients[0].resume(token).unwrap();
         let account = || rig.block_on(resumed.read(AccountId(1), Level::Session, None)).unwrap().0.unwrap();
         assert_eq!(account().balance().magnitude, 9);
@@ -112,7 +123,15 @@ impl Before {
         assert_eq!(states(), [Some(PendingState::Posted)]);
         assert_eq!(rig.block_on(clients[6].read(AccountId(1), None)).account.unwrap().unwrap().balance().magnitude, 6);
         assert_eq!(clients[6].group_of(AccountId(1)), Some(GroupId(2)));
-        [Before::paid(), Transfer { id: post.id, ..Before::held() }]
+
+        assert_eq!(rig.columns("balance 1 --session session", &["balance", "available"]), "6 5");
+        let retry = format!("transfer 1 2000 1 --id {:x}", Before::paid().id.0);
+        assert_eq!(rig.columns(&retry, &["outcome", "replayed"]), "committed true");
+        let next = rig.columns(&format!("transfer list --account 1 --limit 1 --from {printed}"), &["group", "id"]);
+        assert_eq!(next, format!("g2 {:032x}", 3));
+        rig.says(0, "transfer post a000 1 2000 --id a001");
+        let posted = Transfer { id: TransferId(0xa001), ..Before::held_by_command() };
+        [Before::paid(), Transfer { id: post.id, ..Before::held() }, posted]
     }
 }
 
@@ -204,6 +223,25 @@ fn after_a_run_the_shell_plans_and_applies_and_every_command_finds_the_accounts(
 }
 
 #[test]
+fn p7_lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move() {
+    let rig = small("p7_lists_of_all_groups_and_the_audit_see_each_account_once_while_accounts_move", "");
+    let paid: Vec<Transfer> = (1..=200).map(|id| transfer(id, id, id + 200, 1)).collect();
+    assert!(rig.block_on(rig.client.transfers(&paid, None)).iter().all(|it| it.status == Status::Committed));
+    let count = |line: &str| rig.columns(line, &["ledger"]).split(", ").count();
+    for groups in ["g1 g3", "g3 g2", "g2 g1"] {
+        rig.write("plan", lines(1..=150, groups));
+        let mut moving = rig.spawn("reshard apply plan --timeout 30s");
+        until("the accounts have moved", || {
+            let audit = rig.spawn("audit --timeout 30s");
+            assert_eq!((count("account list"), count("transfer list --code 1 --limit 1000")), (600, 200));
+            ended(&audit.wait_with_output().unwrap(), 0);
+            moving.try_wait().unwrap().is_some()
+        });
+        assert_eq!(ended(&moving.wait_with_output().unwrap(), 0).0, "150 accounts moved\n");
+    }
+}
+
+#[test]
 fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
     let rig = small("a_wrong_plan_is_refused_and_each_account_that_stays_is_named", "accounts = 250");
     for (plan, error) in [
@@ -252,6 +290,7 @@ fn applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target() {
     rig.expect(0, "reshard apply plan --rate 1KiB --detach", "1 account moving");
     rig.expect(0, "reshard pause", "paused");
     rig.await_accounts(MovePhase::Paused);
+    rig.expect(0, "status", "accounts to g2: paused");
     rig.expect(0, "transfer 1 3 1", "committed");
     rig.expect(1, "account move 1 g3 --direct", "it is in another move");
     let resumed = rig.spawn("reshard apply plan --rate 1KiB --timeout 30s");

@@ -158,7 +158,7 @@ fn assert_says(output: &Output, status: i32, part: &str) {
 }
 
 #[test]
-fn the_command_line_says_which_right_is_missing_and_who_moved_money() {
+fn the_command_line_says_which_right_is_missing_and_who_moved_money_or_accounts() {
     let mut rig = rig("who", &["payments --role poster --ledgers 1 --keys orders", "ops --role operator"]);
     rig.scratch.file("pay.csv", "from,to,amount\n3,1003,1\n");
     rig.scratch.file("price.txn", "[[operations]]\ndelete = \"prices/1\"\n");
@@ -177,6 +177,7 @@ fn the_command_line_says_which_right_is_missing_and_who_moved_money() {
         ("transfer list --account 100001", 1, "may not read account 100001"),
         ("account create 100002", 1, "it needs the role manager"),
         ("status", 1, "it needs the role operator"),
+        ("events", 1, "it needs the role operator"),
     ];
     for (command, status, part) in of_payments {
         assert_says(&rig.cli_as("payments", &Vec::from_iter(command.split(' '))), status, part);
@@ -189,6 +190,8 @@ fn the_command_line_says_which_right_is_missing_and_who_moved_money() {
         ("committed g1 --output json", 0, r#""by":"payments""#),
         ("log g2", 0, "Start> by payments"),
         ("audit", 0, "clean"),
+        ("account move 1001 g1 --timeout 30s", 0, "1 account moved"),
+        ("events --output json", 0, r#""by":"ops""#),
     ];
     for (command, status, part) in of_ops {
         assert_says(&rig.cli_as("ops", &Vec::from_iter(command.split(' '))), status, part);
