@@ -125,12 +125,32 @@ async def test_an_idle_client_learns_of_new_nodes(monkeypatch: pytest.MonkeyPatc
 async def test_an_id_is_found_in_a_group_that_the_client_did_not_know() -> None:
     row = o.Recorded(o.TxnId(1, 1), o.Reason.CANCELLED, datetime(2026, 1, 1, tzinfo=timezone.utc), None, None)
 
-    def script(node: int, _group: int, _call: Any) -> Any:
+    def script(node: int, _group: int, call: Any) -> Any:
+        if not isinstance(call, m.QueryCall):
+            return m.ReadDone(None, 70) if isinstance(call, m.ReadCall) else serve(call)
         return m.QueryDone(1, (m.Found(o.Listed(o.RecordedRows((row,) if node == 3 else ()), None, ()), 1),))
 
     async with early_client(script) as (client, fake):
         fake.change = lambda done: replace(replaced(done), closed=())
         assert await client.find(1) == [row]
+
+
+async def test_p7_a_list_of_all_groups_waits_while_accounts_are_between_two_groups() -> None:
+    def script(_node: int, _group: int, call: Any) -> Any:
+        if isinstance(call, m.QueryCall):
+            return m.QueryDone(1, (m.Found(o.Listed(o.PostedRows(()), None, ()), 1),))
+        return m.ReadDone(None, 70) if isinstance(call, m.ReadCall) else serve(call)
+
+    def crossed(terms: tuple[int, int], *crossings: int) -> Any:
+        guests = tuple(m.GuestTally(0, one) for one in crossings)
+        return lambda done: replace(done, map=replace(done.map, epoch=sum(terms) - 1, terms=terms, guests=guests))
+
+    async with nodes(script) as (client, fake):
+        fake.change = crossed((2, 1), 1, 0)
+        with pytest.raises(drachma.NotFinal):
+            await client.posted_with(o.OfCode(1), timeout=0.3)
+        fake.change = crossed((2, 2), 1, 2**64 - 1)
+        assert await client.posted_with(o.OfCode(1)) == []
 
 
 async def test_reads_use_read_only_members_and_nothing_goes_to_a_witness() -> None:

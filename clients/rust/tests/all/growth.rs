@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use drachma_client::{Client, Level, List, ListOf, Listed, ListedRows, MapDone, Options, Outcome, Recorded};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, ReplicaId, ShardId, Slot, TransferId, TxnId};
-use drachma_protocol::message::client::{Call, Found, GroupNodes, QueryDone, Response, Why};
+use drachma_protocol::message::client::{Call, Found, GroupNodes, QueryDone, ReadDone, Response, Why};
 use drachma_protocol::model;
 
 use crate::fake::{Fake, Question, Reply, group, refused, transfer};
@@ -120,6 +120,11 @@ async fn an_id_is_found_in_a_group_that_the_client_did_not_know() {
         state: None,
     };
     let fake = Fake::start(&[&[1, 2], &[3]], &[], move |asked| {
+        match asked.request.call {
+            Call::Read(_) => return Reply::Answer(Response::Read(ReadDone { account: None, slot: Slot(1) })),
+            Call::Position(_) => return serve(&asked),
+            _ => {}
+        }
         let rows = ListedRows::Recorded(if asked.node == 3 { vec![row] } else { Vec::new() });
         let reply = model::Reply::Listed(Listed { rows, next: None, by: Vec::new() });
         Reply::Answer(Response::Queried(QueryDone {
