@@ -72,9 +72,15 @@ impl ClusterMap {
     }
 
     /// Merges what a node without replicas would believe of the [valid](Self::check) maps of several nodes, beginning with the
-    /// first one. Also returns the nodes that have contributed.
+    /// first one whose placement group is not closed in most of them. Also returns the nodes that have contributed.
     pub fn gather(maps: &[(NodeId, ClusterMap)]) -> (ClusterMap, BTreeSet<NodeId>) {
-        let Some((first, map)) = maps.first() else { return Default::default() };
+        // No log records the end of a placement group, so no member's word would correct a node that has missed it.
+        let is_replaced = |open: &GroupFact| {
+            let facts = maps.iter().filter_map(|(_, map)| map.group(open.group));
+            2 * facts.filter(|fact| fact.stage == GroupStage::Closed).count() > maps.len()
+        };
+        let current = maps.iter().find(|(_, map)| !map.placement_group().is_some_and(is_replaced));
+        let Some((first, map)) = current.or(maps.first()) else { return Default::default() };
         let (mut map, mut sources) = (map.clone(), BTreeSet::from([*first]));
         // One map may name the members that are believed about the next change.
         loop {
@@ -417,5 +423,18 @@ mod tests {
         let maps = [(4, usual()), (9, with(closed())), (5, last.clone()), (2, next)];
         let (map, sources) = ClusterMap::gather(&maps.map(|(node, map)| (NodeId(node), map)));
         assert_eq!((map, Vec::from_iter(sources)), (last, ids(&[2, 4, 5])));
+    }
+
+    #[test]
+    fn a_node_that_has_missed_a_reset_is_outvoted() {
+        let old = usual().with_placement_group();
+        let mut new = old.clone();
+        new.groups[0].stage = GroupStage::Closed;
+        new.groups.push(GroupFact::founding_placement(GroupId(1000), ids(&[2])));
+        let gathered = |second: &ClusterMap| {
+            let maps = [(1, &old), (10, second), (11, &new)].map(|(node, map)| (NodeId(node), map.clone()));
+            ClusterMap::gather(&maps).0.placement_group().map(|fact| fact.group)
+        };
+        assert_eq!([gathered(&new), gathered(&old)], [Some(GroupId(1000)), Some(GroupId(0))]);
     }
 }
