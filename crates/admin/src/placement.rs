@@ -13,7 +13,9 @@ use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult};
 use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult, GroupFact, GroupStage};
 pub use drachma_protocol::placement::policy::Setting;
 use drachma_protocol::quorum::Quorum;
+use tokio::time::{Instant, sleep};
 
+use crate::admin::PAUSE;
 use crate::event::{self, EventKind, Following, Goal, Until};
 use crate::node::order_all;
 use crate::service::Service;
@@ -21,6 +23,8 @@ use crate::{Admin, Error, checks};
 
 /// A leader transfer works without the placement group, and must not wait long for it.
 const KEEP_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time within which a node learns a fact of the cluster map from its peers.
+const GOSSIP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Successors take their ids from here on, and leave the small ones to data groups.
 const FIRST_SUCCESSOR: u16 = 1000;
 
@@ -140,16 +144,27 @@ impl Reset {
     /// # Errors
     /// If no majority of all nodes agrees.
     pub async fn execute(&self, admin: &Admin, progress: impl FnMut(&Following)) -> Result<(), Error> {
-        let (group, nodes) = (self.successor.group, self.up.len() + self.silent.len());
         for lost in &self.lost {
-            let results = order_all(admin, &self.up, ClusterOrder::AbandonGroup(*lost)).await;
-            let agreed = results.iter().filter(|result| matches!(result, ClusterResult::Done(_))).count();
-            if !Quorum::new(nodes).is_quorum(agreed) {
-                return Err(Error::NoMajority { group, up: agreed, nodes });
-            }
+            self.close(admin, *lost).await?;
         }
         let goals = vec![Goal::Found(Box::new(self.successor.clone()))];
-        let request = event::request(EventKind::ScaleUp, group.to_string(), goals);
+        let request = event::request(EventKind::ScaleUp, self.successor.group.to_string(), goals);
         Following::direct(admin, request).await?.follow(admin, Until::Ended, progress).await
+    }
+
+    /// Repeats the order, because a node that has missed a reset learns of that successor only after it has closed the old group.
+    async fn close(&self, admin: &Admin, lost: GroupId) -> Result<(), Error> {
+        let (nodes, end) = (self.up.len() + self.silent.len(), Instant::now() + admin.timeout.max(GOSSIP_TIMEOUT));
+        loop {
+            let results = order_all(admin, &self.up, ClusterOrder::AbandonGroup(lost)).await;
+            let agreed = results.iter().filter(|result| matches!(result, ClusterResult::Done(_))).count();
+            if Quorum::new(nodes).is_quorum(agreed) {
+                return Ok(());
+            }
+            if Instant::now() >= end {
+                return Err(Error::NoMajority { group: self.successor.group, up: agreed, nodes });
+            }
+            sleep(PAUSE).await;
+        }
     }
 }

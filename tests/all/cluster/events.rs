@@ -125,6 +125,19 @@ fn p16_a_step_whose_target_dies_is_cancelled_and_says_so() {
 }
 
 #[test]
+fn a_second_reset_counts_a_node_that_has_missed_the_first() {
+    let text = configuration(4, &[&[1], &[2]]).replace("[placement]\n", "[placement]\nnodes = [\"n4\"]\n");
+    let mut rig = Rig::start("events-lost-twice", &text);
+    rig.cluster.kill(NodeId(4)).unwrap();
+    rig.expect(0, "placement reset --yes", "g1000 is the placement group now");
+    rig.expect(0, "group relocate g1000 n3", "changed");
+    rig.start_all();
+    rig.cluster.kill(NodeId(3)).unwrap();
+    rig.expect(0, "placement reset --yes", "g1001 is the placement group now");
+    rig.expect(0, "shard move s0 g2", "moved");
+}
+
+#[test]
 fn without_the_placement_group_changes_run_directly_and_a_reset_replaces_it() {
     let mut rig = apart("events-lost");
     rig.expect(1, "placement reset --yes", "the placement group g0 is not lost");
