@@ -166,6 +166,11 @@ fn report(
 /// `drachma reshard pause` and `cancel`.
 pub(super) async fn stop(context: &Context, how: Stop) -> Outcome {
     let (result, mut rows) = (if how == Stop::Pause { "paused" } else { "cancelled" }, Vec::new());
+    let (admin, mut events) = (&context.admin(), Vec::new());
+    let waiting = reshard::stop_waiting(admin, how, |number| events.push(number)).await;
+    for number in &events {
+        output::remark(format!("Event {number} is {result}"));
+    }
     let stopped = |from, it: &AccountMoveStatus| {
         rows.push(vec![
             Cell::text(from),
@@ -174,10 +179,10 @@ pub(super) async fn stop(context: &Context, how: Stop) -> Outcome {
             Cell::text(result),
         ]);
     };
-    let outcome = reshard::stop(&context.admin(), how, stopped).await;
+    let outcome = reshard::stop(admin, how, stopped).await.and(waiting);
     if !rows.is_empty() {
         output::print(context.format, &["from", "to", "accounts", "result"], &rows)?;
-    } else if outcome.is_ok() {
+    } else if outcome.is_ok() && events.is_empty() {
         output::remark("No account is moving");
     }
     outcome?;

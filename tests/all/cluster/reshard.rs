@@ -283,6 +283,17 @@ fn a_wrong_plan_is_refused_and_each_account_that_stays_is_named() {
 }
 
 #[test]
+fn pausing_and_cancelling_all_moves_include_the_plans_that_wait() {
+    let rig = small("pausing_and_cancelling_all_moves_include_the_plans_that_wait", "");
+    rig.lengthen_history();
+    rig.expect(0, "account move 1 g2 --rate 1KiB --detach", "1 account moving");
+    rig.expect(0, "account move 3 g2 --detach", "continues after event 1");
+    rig.expect(0, "reshard pause", "Event 2 is paused");
+    rig.expect(0, "reshard cancel", "Event 2 is cancelled");
+    assert_eq!(rig.columns("group list", &["group", "accounts"]), "g1 200, g2 200, g3 200");
+}
+
+#[test]
 fn applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target() {
     let mut rig = small("applying_a_plan_can_be_paused_cancelled_and_repeated_and_needs_its_target", "");
     rig.lengthen_history();

@@ -16,7 +16,7 @@ use drachma_protocol::placement::plan::reshard::{PlannedMove, Present};
 
 pub use review::{Review, Stay};
 pub use sample::sample;
-pub use stop::stop;
+pub use stop::{stop, stop_waiting};
 
 use crate::shard::Survey;
 use crate::text::list;

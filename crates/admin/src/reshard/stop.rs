@@ -1,4 +1,4 @@
-//! Pauses or cancels moves of accounts at their sources, without the placement group.
+//! Pauses or cancels moves of accounts at their sources, which needs no placement group, and the events that wait to order more.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,8 @@ use drachma_protocol::message::operator::{
 };
 use drachma_protocol::wire::codec::Nothing;
 
+use crate::event::{self, Control, EventKind, EventState};
+use crate::placement::Overview;
 use crate::shard::{Stop, is_in_progress};
 use crate::{Admin, Error};
 
@@ -26,6 +28,27 @@ async fn sources(admin: &Admin) -> Sources {
         }
     }
     sources
+}
+
+/// Pauses or cancels the events that would move accounts later, if the placement group has a leader. `stopped` gets their numbers.
+/// Call it before [`stop()`], which ends what they wait for.
+///
+/// # Errors
+/// If the placement group does not confirm an order.
+pub async fn stop_waiting(admin: &Admin, how: Stop, mut stopped: impl FnMut(u64)) -> Result<(), Error> {
+    let control = if how == Stop::Pause { Control::Pause } else { Control::Cancel };
+    // The newest first, so that none gets its turn.
+    for open in Overview::take(admin).await.map(|overview| overview.events).unwrap_or_default() {
+        let is_later = open.state == EventState::Waiting || (open.state, how) == (EventState::Paused, Stop::Cancel);
+        if open.kind == EventKind::Reshard && is_later {
+            match event::control(admin, open.number, control).await {
+                Ok(_) => stopped(open.number),
+                Err(Error::EventEnded { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Pauses or cancels all moves of accounts that have not committed. `stopped` gets each of them, with its source.
