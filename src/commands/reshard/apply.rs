@@ -11,6 +11,7 @@ use drachma_formats::literals::read;
 use drachma_formats::plan_file::{Column, PlanFile};
 use drachma_formats::text_file;
 use drachma_protocol::ids::{AccountId, GroupId, ShardId};
+use drachma_protocol::message::moves::Skip;
 use drachma_protocol::message::operator::AccountMoveStatus;
 use drachma_protocol::placement::event::SkipCause;
 use drachma_protocol::placement::plan::reshard::PlannedMove;
@@ -119,6 +120,12 @@ async fn execute(context: &Context, name: &str, plan: &[PlannedMove], options: &
         }
     }
     report(context.format, ("moved", review.arrived.saturating_sub(in_place)), in_place, &review.stays)?;
+    if review.stays.iter().any(|(_, stay)| *stay == Stay::Skipped(Skip::Moving)) {
+        output::remark(
+            "hint: repeat the command when the other moves have ended. `drachma reshard cancel` ends all moves of \
+             accounts, also those that --direct or a lost placement group has left behind",
+        );
+    }
     Ok(if review.stays.is_empty() { Exit::Done } else { Exit::Failed })
 }
 

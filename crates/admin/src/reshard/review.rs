@@ -1,6 +1,6 @@
 //! Compares a plan with the cluster: which accounts have arrived, which can move, and which cannot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -70,6 +70,8 @@ pub struct Review {
     pub moves: Vec<AccountsGoal>,
     /// The others.
     pub stays: Vec<(PlannedMove, Stay)>,
+    /// Those that are in a move already, which may be this plan's.
+    moving: BTreeSet<AccountId>,
 }
 
 /// An account's group, and what that says of it.
@@ -100,6 +102,7 @@ impl Review {
         for planned in plan {
             let Some((group, whereabouts)) = found.get(&planned.account) else { continue };
             let (from, to, holds) = (planned.from, planned.to, whereabouts.holds as usize);
+            review.moving.extend((whereabouts.obstacle == Some(Skip::Moving)).then_some(planned.account));
             match place(planned, (*group, *whereabouts), map, &mut vacancies) {
                 Err(stay) => review.stays.push((*planned, stay)),
                 Ok(None) => review.arrived += 1,
@@ -152,7 +155,11 @@ impl Review {
         for AccountsGoal { from, to, accounts } in std::mem::take(&mut self.moves) {
             self.stays.extend(accounts.into_iter().map(|AccountMove { account, host, .. }| {
                 let reason = reasons.get(&account).copied().unwrap_or("the event has ended without it");
-                (PlannedMove { account, from, to, host: Some(host) }, Stay::NotMoved(reason.to_owned()))
+                let stay = match self.moving.contains(&account) {
+                    true => Stay::Skipped(Skip::Moving),
+                    false => Stay::NotMoved(reason.to_owned()),
+                };
+                (PlannedMove { account, from, to, host: Some(host) }, stay)
             }));
         }
     }
@@ -298,7 +305,8 @@ mod tests {
 
     #[test]
     fn an_account_that_was_ordered_in_vain_gets_the_reason_of_its_step() {
-        let mut review = review(&map(2), [(None, live(G1, 0))]);
+        let moving = (G1, Whereabouts { obstacle: Some(Skip::Moving), ..live(G1, 0).1 });
+        let mut review = review(&map(2), [(None, live(G1, 0)), (None, moving)]);
         let submit = CatalogOrder::Submit(Box::new(review.event("plan", &[]).unwrap()));
         let stages = vec![(0, Stage::Skipped(event::Skip::new(event::SkipCause::Refused, "no room")))];
         let mut catalog = Catalog::default();
@@ -306,5 +314,6 @@ mod tests {
         catalog.apply(CatalogCommand::Advance(Advance { event: 1, version: 0, stages }), Date(1));
         review.give_up(catalog.event(1).unwrap());
         assert_eq!((review.movable(), &review.stays[0].1), (0, &Stay::NotMoved("no room".to_owned())));
+        assert_eq!(names(&review), ["not_moved", "moving"]);
     }
 }
