@@ -93,7 +93,7 @@ impl Move {
                 cx.require_open(to)?;
                 cx.retry(Progress::Silence(format!("{from} knows no group {to}")))
             }
-            _ => cx.retry(Progress::Wait(format!("{shard} waits for other moves out of {from}"))),
+            _ => cx.retry(Progress::Wait(format!("{shard} waits for other moves into or out of {from}"))),
         })
     }
 
