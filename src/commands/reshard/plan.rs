@@ -113,7 +113,9 @@ fn describe(Proposal { moves, effect }: &Proposal, is_history: bool) -> String {
         0 if is_history => "There are no transactions in that period; try an earlier --since".to_owned(),
         0 => "There are no transactions to plan for".to_owned(),
         _ if moves.is_empty() => {
-            format!("Across groups: {now:.0} % now, {after:.0} % at best ({judged}). There is nothing to gain")
+            // A plan that evens out the load can make more transactions cross.
+            let best = after.min(now);
+            format!("Across groups: {now:.0} % now, {best:.0} % at best ({judged}). There is nothing to gain")
         }
         _ => format!("Across groups: {now:.0} % now, {after:.0} % afterwards ({judged})"),
     }
@@ -149,4 +151,19 @@ fn report(
         output::remark(format!("warning: afterwards the busiest group has {busiest:.1} times the mean load"));
     }
     Ok(Exit::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::placement::plan::reshard::Effect;
+
+    use super::*;
+
+    #[test]
+    fn the_best_share_is_never_worse_than_the_present_one() {
+        let mut proposal = Proposal { moves: Vec::new(), effect: Effect::default() };
+        let effect = &mut proposal.effect;
+        (effect.transactions, effect.across_now, effect.across_after) = (100, 12, 59);
+        assert!(describe(&proposal, false).contains("12 % now, 12 % at best"));
+    }
 }
