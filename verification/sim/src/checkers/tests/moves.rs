@@ -222,7 +222,7 @@ fn an_opening_balance_moves_only_with_its_account() {
         }
         let mut end = story.end();
         end.hosts = hosts.iter().copied().collect();
-        crate::checkers::conservation::Conservation.at_end(&end).is_ok()
+        conservation::Conservation.at_end(&end).is_ok()
     };
     let guest = [(AccountId(1), ShardId(1))];
     assert_eq!(
