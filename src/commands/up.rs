@@ -272,6 +272,9 @@ fn announce(
         return Ok(());
     }
     let (nodes, groups) = (settings.nodes().len(), settings.groups().len());
+    for warning in settings.layout_warnings().iter().filter(|_| !matches!(old, OldData::Kept)) {
+        output::remark(format!("warning: {}: {warning}", settings.origin()));
+    }
     output::line(old.told(cluster.data()))?;
     output::line(format!("up: {nodes} nodes, {groups} groups, every group has a leader ({} ms)", took.as_millis()))?;
     let how = if detached { "`drachma down` stops the nodes" } else { "Ctrl-C stops the nodes" };

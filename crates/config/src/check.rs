@@ -287,8 +287,6 @@ fn groups(
             return Err(source.error(group.id.span(), format!("{id} is defined twice")));
         }
     }
-    let idle = nodes.iter().filter(|node| !hosted.contains_key(&node.id));
-    warnings.extend(idle.map(|node| format!("{} has no replica of any data group", node.id)));
     Ok(groups.into_values().collect())
 }
 
@@ -455,7 +453,6 @@ fn metrics(
 }
 
 fn warn(mut settings: Settings) -> Settings {
-    settings.warnings.extend(settings.layout_warnings());
     if settings.chaos {
         let why = "any client can inject faults into the nodes; use this only for tests";
         settings.warnings.push(format!("[chaos] allowed is true: {why}"));

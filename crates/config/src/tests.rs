@@ -228,7 +228,8 @@ fn what_is_unwise_is_warned_about() {
         assert!(settings.warnings().iter().any(|w| w.contains(part)), "{more}: {:?}", settings.warnings());
     };
     warned("[[group]]\nid = \"g2\"\nnodes = [\"n1\", \"n2\"]\n", "g2 has 2 replicas");
-    warned("[[node]]\nid = \"n4\"\n", "n4 has no replica");
+    let spare = small("[[node]]\nid = \"n4\"\n[placement]\nnodes = [\"n1\"]\n").unwrap();
+    assert!(spare.warnings().is_empty() && spare.layout_warnings() == ["n4 has no replica of any group"]);
     warned("[tls]\nmode = \"off\"\n[cluster]\nlisten = \"0.0.0.0\"\n", "listens on 0.0.0.0:7101");
     warned("[[node]]\nid = \"n4\"\naddress = \"10.0.0.1:7104\"\n[tls]\nmode = \"both\"\n", "listens on 10.0.0.1:7104");
     assert!(small("[cluster]\nlisten = \"::1\"\n").unwrap().warnings().is_empty());
@@ -477,7 +478,9 @@ fn the_placement_group_is_founded_by_zones_and_stays_where_it_was_founded() {
 #[test]
 fn zones_are_checked_and_exported() {
     let crowded = Settings::parse(&zoned("aababcabc"), "a").unwrap();
-    assert!(matches!(crowded.warnings(), [one] if one.starts_with("g1 has a majority of its voters in zone `a`")));
+    assert!(
+        matches!(&crowded.layout_warnings()[..], [one] if one.starts_with("g1 has a majority of its voters in zone `a`"))
+    );
     assert_eq!(Settings::parse(&crowded.export(), "again").unwrap().cluster_map(), crowded.cluster_map());
     let error = Settings::parse(&zoned("a b"), "a").unwrap_err();
     assert!(error.at.is_some() && error.message.starts_with("a zone must have 1 to 64"), "{error}");
@@ -486,5 +489,5 @@ fn zones_are_checked_and_exported() {
 #[test]
 fn fewer_than_eight_shards_for_each_group_get_a_warning() {
     let with = |shards| Settings::parse(&super::SAMPLE.replace("shards = 64", &format!("shards = {shards}")), "a");
-    assert_eq!([3, 23, 24].map(|shards| with(shards).unwrap().warnings().len()), [0, 1, 0]);
+    assert_eq!([3, 23, 24].map(|shards| with(shards).unwrap().layout_warnings().len()), [0, 1, 0]);
 }

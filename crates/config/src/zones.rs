@@ -1,5 +1,6 @@
 //! The zones of nodes, and warnings about a cluster's layout.
 
+use drachma_protocol::ids::NodeId;
 use drachma_protocol::placement::cluster::{ClusterMap, ZONE_LIMIT, is_zone_name};
 use drachma_protocol::placement::plan::balance::too_few_shards;
 
@@ -17,8 +18,9 @@ pub fn zone(text: &str) -> Result<String, String> {
 }
 
 impl Settings {
-    /// Warnings about the groups of the [cluster map](Settings::cluster_map): a majority in one zone, or too few shards. The
-    /// configured zones count, because the nodes publish them with their next start.
+    /// Warnings about the layout in the [cluster map](Settings::cluster_map): a majority in one zone, too few shards, or a node
+    /// without a replica. The configured zones count, because the nodes publish them with their next start. They are not among
+    /// the [warnings](Settings::warnings) that every command prints: a spare has no replica, and the number of shards is final.
     pub fn layout_warnings(&self) -> Vec<String> {
         let map = self.with_zones(self.present.clone());
         let crowded = map.open_groups().filter_map(|fact| {
@@ -28,7 +30,11 @@ impl Settings {
         // A configuration with one range for each group does not mean to balance them.
         let (shards, groups) = (self.map.owners.len(), self.groups.len());
         let is_fixed = shards == self.founded.data_groups().count();
-        crowded.chain(too_few_shards(shards, groups).filter(|_| !is_fixed)).collect()
+        let is_idle = |node: &NodeId| map.open_groups().all(|fact| !fact.has(*node));
+        let idle = self.listed.iter().map(|node| node.id).filter(is_idle);
+        let idle = idle.filter(|node| self.read_only.iter().all(|(_, member)| member != node));
+        let idle = idle.map(|node| format!("{node} has no replica of any group"));
+        crowded.chain(too_few_shards(shards, groups).filter(|_| !is_fixed)).chain(idle).collect()
     }
 
     /// A map with the configured zones.
