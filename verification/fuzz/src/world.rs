@@ -432,7 +432,7 @@ impl World {
         self.now = Time(self.now.0.saturating_add(span.0).min(u64::MAX / 4));
         for node in 0..self.nodes.len() {
             let own = Time(self.now.0 - self.nodes[node].booted.0);
-            for kind in RoleKind::ALL {
+            for kind in RoleKind::ALL.into_iter().filter(|kind| *kind != RoleKind::Placer) {
                 if self.nodes[node].role(kind).deadline().is_some_and(|deadline| deadline <= own) {
                     self.step(node, kind, Input::Timer);
                 }
