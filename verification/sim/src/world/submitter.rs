@@ -51,7 +51,8 @@ impl Submitter {
 
 /// Whether it works in this run.
 pub(super) fn is_active(swarm: &Swarm) -> bool {
-    swarm.shape.has_placement && (swarm.shard_moves.is_some() || swarm.members.is_some() || swarm.moves.is_some())
+    swarm.shape.has_placement
+        && [swarm.shard_moves, swarm.members, swarm.moves, swarm.policies].iter().any(Option::is_some)
 }
 
 /// Its turn.
