@@ -447,7 +447,7 @@ impl Swarm {
         }
         swarm.shape.has_placement = own.chance(85);
         let mut own = Rng::new(own.next_u64() ^ 0x6261_6c61_6e63);
-        swarm.policies = own.chance(50).then(|| between(&mut own, 200_000, 600_000));
+        swarm.policies = own.chance(70).then(|| between(&mut own, 200_000, 600_000));
         swarm.shape.zones = pick(&mut own, &[0, 0, 3, 5]);
         swarm
     }
