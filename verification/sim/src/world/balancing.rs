@@ -13,7 +13,7 @@ use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::load::{DiskUse, GroupReport, NodeReport};
 use drachma_protocol::message::operator::OperatorCall;
-use drachma_protocol::message::{LocalMessage, Message, TxnMessage};
+use drachma_protocol::message::placer::PlacerCall;
 use drachma_protocol::model::MemberRole;
 use drachma_protocol::placement::catalog::{Advance, Catalog, CatalogCommand, CatalogOrder, Mark};
 use drachma_protocol::placement::event::{Author, Event, EventKind, EventRequest, Goal, Stage};
@@ -155,33 +155,28 @@ fn crowding(world: &World<'_>, event: &Event) -> Option<String> {
     })
 }
 
-/// Checks what a placer sends or proposes.
-pub(super) fn on_sent(world: &mut World<'_>, from: Address, message: &Message) {
-    let Some(node) = world.index_of(from.node).filter(|_| from.role == RoleKind::Placer) else { return };
+/// Notes when a placer first asks for reports.
+pub(super) fn on_call(world: &mut World<'_>, from: Address, call: &PlacerCall) {
+    let Some(node) = world.index_of(from.node).filter(|_| matches!(call.call, OperatorCall::Load(_))) else { return };
     let now = world.nodes[node].told;
-    match message {
-        Message::Txn(TxnMessage::Call(call)) if matches!(call.call, OperatorCall::Load(_)) => {
-            let term = world.operator.terms.entry(from.node).or_insert((call.number, now));
-            if term.0 != call.number {
-                *term = (call.number, now);
-            }
-        }
-        Message::Local(LocalMessage::Propose(commands)) => {
-            let judge = |command: &Command| match command {
-                Command::Catalog(numbered) => match &numbered.1 {
-                    CatalogCommand::Order((CatalogOrder::Submit(request), Author::Placer(_))) => {
-                        hasty(world, node, request)
-                    }
-                    CatalogCommand::Advance(advance) => overfull(world, (node, from), advance),
-                    _ => None,
-                },
-                _ => None,
-            };
-            if let Some(text) = commands.iter().find_map(judge) {
-                world.fail("balancing", Class::Safety, format!("the placer on {} {text}", from.node));
-            }
-        }
-        _ => {}
+    let term = world.operator.terms.entry(from.node).or_insert((call.number, now));
+    if term.0 != call.number {
+        *term = (call.number, now);
+    }
+}
+
+/// Checks what a placer proposes.
+pub(super) fn judge_proposals(world: &mut World<'_>, node: usize, from: Address, commands: &[Command]) {
+    let judge = |command: &Command| match command {
+        Command::Catalog(numbered) => match &numbered.1 {
+            CatalogCommand::Order((CatalogOrder::Submit(request), Author::Placer(_))) => hasty(world, node, request),
+            CatalogCommand::Advance(advance) => overfull(world, (node, from), advance),
+            _ => None,
+        },
+        _ => None,
+    };
+    if let Some(text) = commands.iter().find_map(judge) {
+        world.fail("balancing", Class::Safety, format!("the placer on {} {text}", from.node));
     }
 }
 

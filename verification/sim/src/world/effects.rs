@@ -13,7 +13,7 @@ use drachma_protocol::role::{self, Effect, Input, Trace};
 use drachma_protocol::wal::record::Record;
 
 use super::events::Event;
-use super::{World, name, placing};
+use super::{World, balancing, name, placing};
 use crate::checkers::{Class, Persisted, Reply, Sent};
 use crate::client::ClientAction;
 use crate::coverage::{self, Kind, Wire};
@@ -103,6 +103,7 @@ impl World<'_> {
                 }
                 if let Message::Local(LocalMessage::Propose(commands)) = &message {
                     self.judge_room(node, commands);
+                    balancing::judge_proposals(self, node, from, commands);
                     self.echo((node, boot), (from, to), commands);
                 }
                 if matches!((&message, to.role), (Message::Local(LocalMessage::Serve(_)), RoleKind::Coordinator)) {

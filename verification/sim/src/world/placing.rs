@@ -150,8 +150,8 @@ fn deed_of_call(group: GroupId, call: &OperatorCall) -> Option<Deed> {
 
 /// Checks a message that a role sends.
 pub(super) fn on_sent(world: &mut World<'_>, from: Address, to: Address, message: &Message) {
-    balancing::on_sent(world, from, message);
     let Message::Txn(TxnMessage::Call(call)) = message else { return };
+    balancing::on_call(world, from, call);
     let Some(deed) = deed_of_call(to.group, &call.call) else { return };
     if !world.operator.logged.deeds.contains(&(from.group, deed)) {
         let text = format!("the placer on {} orders a step that is not logged: {:?}", from.node, call.call);
