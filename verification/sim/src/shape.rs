@@ -127,9 +127,10 @@ impl Shape {
         if self.has_placement { map.with_placement_group() } else { map }
     }
 
-    /// The zone of a node. The one that joins later has none.
+    /// The zone of a node. The one that joins later has none, nor has one that does not exist.
     pub fn zone(&self, node: NodeId) -> Option<String> {
-        let zone = node.0.checked_rem(self.zones).filter(|_| Some(&node) != self.spares.last())?;
+        let is_founder = Some(&node) != self.spares.last() && self.nodes().contains(&node);
+        let zone = node.0.checked_rem(self.zones).filter(|_| is_founder)?;
         Some(format!("z{zone}"))
     }
 
