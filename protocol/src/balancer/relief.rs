@@ -65,6 +65,13 @@ struct Step {
     worth: f64,
 }
 
+impl Step {
+    /// Its worth. While the source stays the busiest, that is the same for every target, and then the idlest one wins.
+    fn rank(&self) -> f64 {
+        self.worth - self.target_load * 1e-3
+    }
+}
+
 struct Search {
     load: f64,
     candidates: Vec<Candidate>,
@@ -171,7 +178,7 @@ impl Search {
                 pull.iter_mut().zip(self.candidates[member].with).for_each(|(sum, weight)| *sum += weight);
                 for target in 0..self.targets.len() {
                     let step = self.step(&members, between, target);
-                    if best.as_ref().is_none_or(|best| step.worth > best.worth)
+                    if best.as_ref().is_none_or(|best| step.rank() > best.rank())
                         && has_room(self.targets[target].0.group, step.bytes)
                     {
                         best = Some(Step { members: members.clone(), ..step });

@@ -272,6 +272,8 @@ fn a_group_with_80_percent_of_the_load_is_relieved_within_three_periods() {
     assert!(cluster.skew() <= 1.25, "{} after {:?}", cluster.skew(), cluster.done);
     assert!(cluster.done[0].1.reason.starts_with("g1 is 80 % busy, 2.4 x mean; busiest afterwards "));
     assert!(cluster.done[0].1.reason.ends_with(" %; copies 8.0 GiB"));
+    let to_g2 = cluster.moves()[..8].iter().filter(|(.., to)| *to == G2).count();
+    assert!((3..=5).contains(&to_g2), "the idle groups share the load: {:?}", cluster.done);
     cluster.sample = 16;
     assert_eq!(cluster.run(3 * HOUR), [], "steady load moves nothing more");
 }
