@@ -108,6 +108,7 @@ bugs! {
     SilenceInherited = "silence-inherited", Safety:
         "A new placer counts a node's silence from the start of its own process, not from zero (hazard P13).";
     NoRest = "no-rest", Safety: "Balancing moves a shard again at once (hazard P8).";
+    DiskLimitIgnored = "disk-limit-ignored", Safety: "The placer begins a copy to a disk beyond `disk_limit` (hazard P11).";
     FullDiskTakesCopy = "full-disk-takes-copy", Safety: "A group takes the copy of a shard although a disk has no room for it.";
     DigestIgnored = "digest-ignored", Liveness: "Replicas tell digests of their states, and nobody compares them.";
     LogTimeBack = "log-time-back", Safety: "Log time is the entry's own, even if it goes back (hazard S26).";

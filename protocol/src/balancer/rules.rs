@@ -4,6 +4,7 @@ use super::{Observer, Situation};
 use crate::ids::{GroupId, NodeId};
 use crate::placement::cluster::ClusterMap;
 use crate::placement::policy::Setting;
+use crate::planted::{Bug, planted};
 
 impl Observer {
     /// Checks the nodes that are to get `bytes` more, before the copy begins: their disks must stay within `disk_limit`
@@ -12,7 +13,7 @@ impl Observer {
     /// # Errors
     /// Which disk would be too full.
     pub fn check_copy(&self, nodes: &[NodeId], bytes: u64, situation: &Situation<'_>) -> Result<(), String> {
-        let limit = situation.policy.get(Setting::DiskLimit);
+        let limit = planted!(Bug::DiskLimitIgnored => 100, else situation.policy.get(Setting::DiskLimit));
         match self.fullest(nodes, bytes).filter(|(_, percent)| *percent > limit) {
             Some((node, percent)) => {
                 Err(format!("the disk of {node} would be {percent} % full; disk_limit is {limit} %"))

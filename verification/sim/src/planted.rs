@@ -173,6 +173,10 @@ fn overrides(bug: Bug) -> Overrides {
                 .parse()
                 .expect("it is a valid list")
         }
+        // With this interval, the disk of n1 is too full.
+        Bug::DiskLimitIgnored => {
+            "placement=1,policies=200015,shard-moves=400000,members=0".parse().expect("it is a valid list")
+        }
         // A new placer must find exactly one node down, and a spare free.
         Bug::SilenceInherited => {
             "placement=1,policies=200000,members=10000000,zones=0,moves=200000,shard-moves=0,loss=0"
