@@ -99,6 +99,8 @@ struct Content {
     made: bool,
     /// Whether its directory entry is on the disk.
     named: bool,
+    /// The file that had its name before a rename, until that entry is on the disk.
+    replaced: Option<Box<Content>>,
     /// Content as the process sees it.
     cache: Vec<u8>,
     dirty: Vec<Dirty>,
@@ -233,7 +235,11 @@ impl Device {
                 self.files.entry(file).or_insert(content);
             }
         }
-        self.files.retain(|_, content| content.named || rng.chance(50));
+        // A rename is atomic: if it is lost, the name is still that of the old file.
+        self.files.retain(|_, content| {
+            let replaced = content.replaced.take();
+            content.named || rng.chance(50) || replaced.map(|old| *content = *old).is_some()
+        });
         let mut reached = true;
         for content in self.files.values_mut() {
             content.named = true;
@@ -258,7 +264,7 @@ impl Device {
         match op {
             Op::Create { file, size } => {
                 let cache = self.files.remove(&file).map_or_else(|| vec![0; size], |content| content.cache);
-                let content = Content { durable: vec![0; size], made: true, named: true, cache, dirty: Vec::new() };
+                let content = Content { durable: vec![0; size], made: true, named: true, cache, ..Content::default() };
                 self.files.insert(file, content);
             }
             Op::Write { file, offset, bytes } => {
@@ -290,12 +296,16 @@ impl Device {
             }
             Op::Rename(from, to) => {
                 if let Some(content) = self.files.remove(&from) {
-                    self.files.insert(to, Content { named: false, ..content });
+                    let replaced = self
+                        .files
+                        .remove(&to)
+                        .and_then(|old| if old.named { Some(Box::new(old)) } else { old.replaced });
+                    self.files.insert(to, Content { named: false, replaced, ..content });
                 }
             }
             Op::SyncNames => {
                 self.removed.clear();
-                self.files.values_mut().for_each(|content| content.named = true);
+                self.files.values_mut().for_each(|content| (content.named, content.replaced) = (true, None));
             }
         }
     }
