@@ -359,10 +359,11 @@ impl History {
         assert!(self.pending_accounts.insert(txn, record).is_none(), "every transaction has its own id");
     }
 
-    /// A transaction within one group is sent to a coordinator, because a move has parted its shards.
-    pub fn coordinate(&mut self, txn: TxnId) {
-        if let Some(record) = self.transaction(txn).filter(|record| record.transaction.writes()) {
-            record.coordinated = true;
+    /// A transaction is sent in the other way, because a move has parted or joined its data. One that only reads has then been sent
+    /// without a coordinator, before or now, and such a request leaves no record.
+    pub fn send_otherwise(&mut self, txn: TxnId) {
+        if let Some(record) = self.transaction(txn) {
+            record.coordinated = record.transaction.writes();
         }
     }
 

@@ -190,8 +190,8 @@ impl Client {
                 if !is_parted && !is_joined && elsewhere(txn.first).is_none() {
                     return false;
                 }
-                if is_parted {
-                    history.coordinate(txn);
+                if is_parted || is_joined {
+                    history.send_otherwise(txn);
                 }
                 self.send_transaction(now, if is_parted { CommandKind::TransactOver } else { kind }, transaction);
                 self.hand_on(number);
