@@ -133,8 +133,10 @@ impl World<'_> {
         if copy.hosted() != host.disk.hosted() || !self.groups_with(host.id).all(is_unchanged) {
             return None;
         }
+        // The copy may have more than was acknowledged at its time. In an idle group, that may be all there is.
+        let recovered = copy.copy().start().ok()?;
         for group in self.groups_with(host.id).map(Group::id) {
-            let (now, then) = (host.disk.acknowledged(group)?, copy.acknowledged(group)?);
+            let (now, then) = (host.disk.acknowledged(group)?, recovered.get(&group)?);
             if (now.promise, reached(now)) == (then.promise, reached(then)) {
                 continue;
             }
