@@ -1,4 +1,4 @@
-//! The rules of disks and zones, which apply to every step, whoever has submitted its event.
+//! The rules of disks and zones, which apply to the steps of operators and of the placer alike.
 
 use super::{Observer, Situation};
 use crate::ids::{GroupId, NodeId};

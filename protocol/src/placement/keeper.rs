@@ -136,7 +136,7 @@ struct Unsent {
     for_some: ClusterMap,
 }
 
-/// The source of a change, which decides who is told.
+/// The source of a change, which determines the nodes to notify.
 #[derive(Clone, Copy, Debug)]
 enum Source {
     OwnLog,

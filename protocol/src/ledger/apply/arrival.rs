@@ -37,7 +37,7 @@ pub(super) fn expect(state: &mut LedgerState, Offer { stream, size }: Offer, out
     let is_cancelled = cancelled.get(&id.shard).is_some_and(|cancelled| id <= *cancelled);
     let has_ended = planted!(Bug::EndedMoveForgotten => false, else ended.contains(&id));
     let before = arrivals.get(&lane(id)).map(|arrival| (arrival.progress, arrival.copy.stay()));
-    // Only a faulty source has so many moves of accounts.
+    // Only a faulty source exceeds this number of account moves.
     let is_flood = before.is_none()
         && arrivals.keys().filter(|it| it.is_of_accounts() && it.source == id.source).count() > 2 * MOVES_LIMIT;
     if !may_arrive(&state.shards, id)
