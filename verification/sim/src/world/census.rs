@@ -129,6 +129,13 @@ impl Group {
         2 * members.voters.iter().filter(is_unaware).count() <= members.voters.len()
     }
 
+    /// Whether the voters whose admission is known have a majority without the bad nodes. For example, two voters that have just
+    /// admitted a third still need each other, because only the leader may know of it.
+    pub(super) fn tolerates_while_unaware(&self, is_bad: impl Fn(NodeId) -> bool) -> bool {
+        let known: Vec<NodeId> = self.voters().into_iter().filter(|node| self.knows_admission(*node)).collect();
+        2 * known.iter().filter(|node| is_bad(**node)).count() < known.len()
+    }
+
     /// A leader has proposed these members.
     pub(super) fn propose(&mut self, members: Members) {
         let is_newer = self.members.as_ref().is_some_and(|known| members.last > known.last);
@@ -229,5 +236,20 @@ mod tests {
         replaced.retired.clear();
         group.apply(replaced.next());
         assert!(group.is_steady() && tolerates(group, &[1, 3]));
+    }
+
+    #[test]
+    fn two_voters_survive_no_loss_until_the_admission_of_a_third_is_known() {
+        let member =
+            |n: u16| Member { replica: ReplicaId(n.into()), node: NodeId(n), incarnation: Incarnation(n.into()) };
+        let two = Members::first((1..=2).map(member).collect());
+        let mut group = Group::new(GroupFact::founding(GroupId(1), nodes(&two.voters), Vec::new()));
+        let three = two.admit(NodeId(3), Incarnation(3));
+        group.apply(three.clone());
+        group.report(Incarnation(1), three.last);
+        group.report(Incarnation(2), two.last);
+        assert!(!group.tolerates_while_unaware(|node| node == NodeId(1)));
+        group.report(Incarnation(2), three.last);
+        assert!(group.tolerates_while_unaware(|node| node == NodeId(1)));
     }
 }

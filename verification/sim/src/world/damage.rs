@@ -109,7 +109,9 @@ impl World<'_> {
             let is_whole = |other: &&Node| other.id != id && !other.damaged && involved.contains(&other.id);
             let whole = || self.nodes.iter().filter(is_whole);
             let begun = whole().filter(|other| voters.contains(&other.id) && other.disk.has_begun(group.id())).count();
-            group.tolerates(|other| other == id || self.is_damaged(other))
+            let is_bad = |other| other == id || self.is_damaged(other);
+            group.tolerates(is_bad)
+                && group.tolerates_while_unaware(is_bad)
                 && begun * 2 > voters.len()
                 && !whole().any(|other| other.disk.is_maybe_truncated())
         })
