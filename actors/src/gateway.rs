@@ -883,7 +883,7 @@ mod tests {
     fn every_call_has_a_responder() {
         use Responder::{Gateway, Role};
         use RoleKind::{Coordinator, Leader, Replica};
-        let cancel = CancelCall { txn: TxnId::default(), deadline: Span(1) };
+        let cancel = CancelCall { txn: TxnId::default(), deadline: Span(1), name: None };
         let read = ReadCall { account: AccountId(1), deadline: Span(1), epoch: Epoch(1) };
         let page = PageCall { from: Slot(0).0, limit: 1 };
         let accounts = AccountsCall { from: 0, limit: 1, changed: false, reserved: false };

@@ -209,7 +209,7 @@ pub(crate) async fn measure(options: &CostlyOptions) -> Outcome {
     let (reach, operator) = (cluster.add_poster("greedy")?, cluster.connect().await?);
     let (greedy, (stored, kinds)) = (connect(&reach).await?, kinds(&operator.map().map));
     for (id, operations) in (1..).zip(stored) {
-        let transaction = Transaction { id: TransferId(id), conditions: Vec::new(), operations };
+        let transaction = Transaction::new(TransferId(id), Vec::new(), operations);
         let status = greedy.transact(&transaction, Some(ANSWER)).await.status;
         if status != Status::Committed {
             return Err(Failure::failed(format!("cannot store the keys: {status:?}")));

@@ -80,6 +80,7 @@ fn lacking(grant: &Grant, operation: &Operation) -> Option<String> {
         UserRole::Manager => "create, close or open accounts",
         UserRole::Poster if matches!(operation.subjects()[0], Some(Subject::Key(_))) => "write",
         UserRole::Poster => "post",
+        UserRole::Importer => "set effective dates",
         UserRole::Reader | UserRole::Operator => "read",
     };
     if !grant.has(role) {

@@ -101,7 +101,7 @@ pub(super) async fn alone(
     operation: Operation,
 ) -> Outcome {
     let requests = Requests::open(context, at)?;
-    let transaction = Transaction { id, conditions: Vec::new(), operations: vec![operation] };
+    let transaction = Transaction::new(id, Vec::new(), vec![operation]);
     let WithLevel { answer: done, level_met } = txn::carry_out(&requests, &transaction).await?;
     let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
     told(context, &requests, id, first, &WithLevel { answer, level_met })

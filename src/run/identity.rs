@@ -31,10 +31,7 @@ impl Work {
             Work::Read(_) => None,
             Work::Transfer(transfer) => Some(TxnId::from(transfer)),
             Work::Transaction(transaction) => {
-                let first = transaction.subjects().find_map(|subject| match subject {
-                    Subject::Account(account) => Some(account),
-                    Subject::Key(_) => None,
-                });
+                let first = transaction.subjects().find_map(Subject::account);
                 first.map(|first| TxnId { id: transaction.id, first })
             }
         }
@@ -179,7 +176,7 @@ impl Identities {
 }
 
 fn transaction(id: TransferId, operations: Vec<Operation>) -> Work {
-    Work::Transaction(Transaction { id, conditions: Vec::new(), operations })
+    Work::Transaction(Transaction::new(id, Vec::new(), operations))
 }
 
 /// The id of a pending transfer: a hash of the run's id, the word `pending`, and the label in eight bytes, big-endian.

@@ -68,7 +68,7 @@ impl System for Drachma {
                 let value = Value::new(value).ok_or("a value is too large")?;
                 let operations = vec![Operation::Put(Put { key: key(number), value })];
                 let id = drachma_client::new_id();
-                done(client.transact(&Transaction { id, conditions: Vec::new(), operations }, None).await.status)
+                done(client.transact(&Transaction::new(id, Vec::new(), operations), None).await.status)
             }
             Job::Get { key: number } => {
                 let read = client.query(&[Operation::Get(key(number))], None).await;

@@ -49,7 +49,7 @@ impl Stage {
                 }
                 Opening::Transaction(operations) => {
                     let id = TransferId(rng.next_u128());
-                    transactions.push(Transaction { id, conditions: Vec::new(), operations });
+                    transactions.push(Transaction::new(id, Vec::new(), operations));
                 }
             }
         }

@@ -110,7 +110,7 @@ impl Batchable for Transfer {
 
     fn results(response: Response, count: usize) -> Option<Vec<TransactionDone>> {
         let Response::Transfers(done) = response else { return None };
-        let of = |(result, replayed)| TransactionDone { result, replayed, replies: None };
+        let of = |(result, replayed)| TransactionDone { result, replayed, replies: None, decision: None };
         results(count, &done).map(|results| results.into_iter().map(of).collect())
     }
 

@@ -364,6 +364,8 @@ pub struct TransactionAnswer {
     /// For a commit: the reply to each operation, in order. `None` if a retry comes so late that the replies are no
     /// longer stored.
     pub replies: Option<Vec<Reply>>,
+    /// For a named transaction with an outcome: the decision, the same in every repeat. `None` after an `id_conflict`.
+    pub decision: Option<drachma_protocol::model::Decision>,
     /// How often the request was put on a connection.
     pub attempts: u32,
 }
@@ -633,7 +635,7 @@ impl Client {
     }
 
     async fn settle_id(&self, txn: TxnId, deadline: Option<Duration>) -> Answer {
-        let call = |deadline, _: Epoch| Call::Cancel(CancelCall { txn, deadline });
+        let call = |deadline, _: Epoch| Call::Cancel(CancelCall { txn, deadline, name: None });
         let accept = |response| match response {
             Response::Outcome(done) => done.outcome,
             _ => None,

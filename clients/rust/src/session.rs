@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use drachma_protocol::ids::{AccountId, GroupId, ShardId, Slot, TransferId};
-use drachma_protocol::message::client::{Call, Response, Why};
+use drachma_protocol::message::client::{Call, Response, TransactionDone, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{Level, WriteCall, WriteResult};
 use drachma_protocol::message::token::SessionToken;
@@ -294,21 +294,22 @@ impl Session {
         loop {
             match retries.answer(&call).await {
                 AttemptResult::Answer(Response::Written(done)) => {
-                    let (result, replayed, replies) = match done.result {
+                    let TransactionDone { result, replayed, replies, decision } = match done.result {
                         WriteResult::Accepted(_) if level == Level::Any => {
                             return Some((TransactionAnswer::without(Status::Accepted), true));
                         }
-                        WriteResult::Transaction(told) => (told.result, told.replayed, told.replies),
+                        WriteResult::Transaction(told) => told,
                         WriteResult::Transfers(told) => match results(1, &told).as_deref() {
-                            Some([(result, replayed)]) => (*result, *replayed, None),
-                            _ => (TransferResult::Unknown, false, None),
+                            Some([(result, replayed)]) => TransactionDone { replayed: *replayed, ..(*result).into() },
+                            _ => TransferResult::Unknown.into(),
                         },
-                        WriteResult::Accepted(_) => (TransferResult::Unknown, false, None),
+                        WriteResult::Accepted(_) => TransferResult::Unknown.into(),
                     };
                     match result {
                         TransferResult::Done(outcome) => {
                             self.saw(group, done.slot, shards.iter().copied());
-                            let told = TransactionAnswer { status: outcome.into(), replayed, replies, attempts: 0 };
+                            let told =
+                                TransactionAnswer { status: outcome.into(), replayed, replies, decision, attempts: 0 };
                             return Some((told, done.level_met || level != Level::All));
                         }
                         TransferResult::Moved => return None,
@@ -555,6 +556,7 @@ fn used<'a>(route: &Route, subjects: impl Iterator<Item = Subject<'a>>) -> BTree
         let shard = match subject {
             Subject::Account(account) => route.shards().shard_of(account),
             Subject::Key(key) => Some(route.shards().shard_of_key(key)),
+            Subject::Name(name) => Some(route.shards().layout.shard_of_name(name)),
         };
         if let Some((group, shard)) = route.owner(subject).zip(shard) {
             groups.entry(group).or_default().insert(shard);

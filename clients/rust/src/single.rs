@@ -64,7 +64,7 @@ pub(crate) async fn ask<T>(
 
 /// The outcome of an id, if it has one.
 pub(crate) async fn lookup(inner: &Inner, txn: TxnId, deadline: Option<Duration>) -> Result<Option<Outcome>, Status> {
-    let call = |deadline, _: Epoch| Call::Lookup(CancelCall { txn, deadline });
+    let call = |deadline, _: Epoch| Call::Lookup(CancelCall { txn, deadline, name: None });
     let accept = |response| match response {
         Response::Outcome(done) => Some(done.outcome),
         _ => None,

@@ -221,11 +221,12 @@ async fn settle(
 
 impl TransactionAnswer {
     fn of(outcome: Outcome, done: TransactionDone) -> TransactionAnswer {
-        TransactionAnswer { status: outcome.into(), replayed: done.replayed, replies: done.replies, attempts: 0 }
+        let TransactionDone { replayed, replies, decision, .. } = done;
+        TransactionAnswer { status: outcome.into(), replayed, replies, decision, attempts: 0 }
     }
 
     pub(crate) fn without(status: Status) -> TransactionAnswer {
-        TransactionAnswer { status, replayed: false, replies: None, attempts: 0 }
+        TransactionAnswer { status, replayed: false, replies: None, decision: None, attempts: 0 }
     }
 
     fn unsent(reason: Reason) -> TransactionAnswer {
@@ -391,7 +392,7 @@ async fn list_in(
 /// removed one by one.
 async fn locked(inner: &Arc<Inner>, operations: &[Operation], deadline: Option<Instant>) -> Result<Vec<Reply>, Status> {
     let id = TransferId(u128::from(random()) << 64 | u128::from(random()));
-    let transaction = Transaction { id, conditions: Vec::new(), operations: operations.to_vec() };
+    let transaction = Transaction::new(id, Vec::new(), operations.to_vec());
     let done = transact(inner, &transaction, deadline).await;
     match (done.status, done.replies) {
         (Status::Committed, Some(replies)) => Ok(replies),

@@ -288,7 +288,7 @@ fn transfer(transfer: &Transfer) -> String {
 }
 
 fn transaction(transaction: &Transaction) -> String {
-    let Transaction { id: TransferId(id), conditions, operations } = transaction;
+    let Transaction { id: TransferId(id), conditions, operations, .. } = transaction;
     let kinds: Vec<&str> = operations.iter().map(|operation| operation.kind()).collect();
     let conditions = if conditions.is_empty() { "" } else { " under conditions" };
     format!("{}{conditions} ({id:x})", kinds.join(", "))

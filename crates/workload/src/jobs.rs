@@ -36,7 +36,7 @@ pub trait Jobs {
 
 /// A transaction with a random id.
 pub(crate) fn transaction(rng: &mut Rng, conditions: Vec<Condition>, operations: Vec<Operation>) -> Job {
-    Job::Transact(Transaction { id: TransferId(rng.next_u128() | 1), conditions, operations })
+    Job::Transact(Transaction::new(TransferId(rng.next_u128() | 1), conditions, operations))
 }
 
 /// The key with this name.

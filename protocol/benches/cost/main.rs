@@ -194,7 +194,7 @@ fn transactions(rounds: usize) -> usize {
             let is = |key: &Key| Condition::Is(KeyIs { key: key.clone(), value: before.clone() });
             let id = TransferId((1 << 64) + (round * SINGLES + number) as u128);
             let operations = keys.iter().map(put).collect();
-            let transaction = Transaction { id, conditions: keys.iter().map(is).collect(), operations };
+            let transaction = Transaction::new(id, keys.iter().map(is).collect(), operations);
             command(CommandKind::TransactOver, 1, to_vec(&transaction).into())
         };
         cluster.request(GROUP, RoleKind::Coordinator, keys.iter().enumerate().map(command));

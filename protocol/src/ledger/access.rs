@@ -8,6 +8,8 @@
 //!   does not exist may still get any ledger, so only users of all ledgers may use its ids, and a manager who tries to create it.
 //!   The ids of transactions that begin
 //!   with a key belong to all users with keys in that shard.
+//! - **A name belongs to the posters who may use it**, whatever their ledgers. Its identity is under the home of names, which is
+//!   denied to every call that does not carry the name, even without a user (hazard H19).
 
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::shards::accounts::Lookup;
@@ -16,8 +18,8 @@ use crate::message::client::Why;
 use crate::message::txn::VoteKind;
 use crate::model::UserRole::{Manager, Poster, Reader};
 use crate::model::{
-    Action, Grant, Operation, Pend, PostPending, Recorded, Reply, Subject, Transaction, Transfer, TransferResult,
-    UserRole, VoidPending,
+    Action, Condition, Grant, Operation, Pend, PostPending, Recorded, Reply, Subject, Transaction, Transfer,
+    TransferResult, TxnName, UserRole, VoidPending,
 };
 use crate::planted::{Bug, planted};
 
@@ -89,10 +91,11 @@ impl<'a> Access<'a> {
     /// Checks a transfer whose debit and credit accounts are looked up already.
     #[inline]
     pub(super) fn transfer(self, transfer: &Transfer, [debit, credit]: [Lookup; 2]) -> Result<(), Barred> {
-        if self.grant.has_everywhere(Poster) {
+        require(!transfer.debit.is_name_home())?;
+        if self.grant.has_everywhere(transfer.role()) {
             return Ok(());
         }
-        require(self.grant.has_in_ledger(Poster, transfer.ledger))?;
+        require(self.grant.has_in_ledger(transfer.role(), transfer.ledger))?;
         planted!(Bug::ClaimedLedgerTrusted => return Ok(()), else {});
         self.owner(Poster, transfer.debit, debit)?;
         self.account(Poster, transfer.credit, credit)
@@ -109,12 +112,16 @@ impl<'a> Access<'a> {
 
     /// Checks a transaction under its id.
     pub(super) fn transaction(self, txn: TxnId, transaction: &Transaction) -> Result<(), Barred> {
+        require(!transaction.subjects().filter_map(Subject::account).any(AccountId::is_name_home))?;
+        require(transaction.has_names_within(self.grant))?;
+        let mut conditions = transaction.conditions.iter().filter_map(Condition::subject);
+        conditions.try_for_each(|subject| self.subject(Reader, subject))?;
         if self.grant.has_everywhere(Manager) {
-            return Ok(());
+            return require(transaction.operations.iter().all(|operation| self.grant.has(operation.role())));
         }
-        transaction.conditions.iter().try_for_each(|condition| self.subject(Reader, condition.subject()))?;
         self.operations(&transaction.operations)?;
-        let (mut owners, mut created) = (Vec::from_iter(transaction.writes().then_some(txn.first)), Vec::new());
+        let has_raw_id = transaction.writes() && transaction.naming.is_none();
+        let (mut owners, mut created) = (Vec::from_iter(has_raw_id.then_some(txn.first)), Vec::new());
         for operation in &transaction.operations {
             match operation {
                 Operation::Transfer(Transfer { debit, .. })
@@ -151,8 +158,18 @@ impl<'a> Access<'a> {
         require(!replies.iter().any(is_hidden))
     }
 
+    /// Checks a cancel (`Poster`) or a lookup (`Reader`) of an id, or of the name that is given with it.
+    pub(super) fn id(self, role: UserRole, txn: TxnId, name: Option<&TxnName>) -> Result<(), Barred> {
+        let Some(name) = name else { return self.ids(role, txn.first) };
+        require(name.txn(self.state.shards.map()) == txn)?;
+        self.subject(role, Subject::Name(name))
+    }
+
     /// Checks the use of the ids under an account.
-    pub(super) fn ids(self, role: UserRole, account: AccountId) -> Result<(), Barred> {
+    fn ids(self, role: UserRole, account: AccountId) -> Result<(), Barred> {
+        if account.is_name_home() {
+            return require(role == Reader && self.grant.sees_all_names());
+        }
         self.owner(role, account, self.state.shards.lookup(account))
     }
 
@@ -172,6 +189,8 @@ impl<'a> Access<'a> {
             Subject::Key(key) => {
                 planted!(Bug::KeysUnbounded => Ok(()), else require(self.grant.has_for_key(role, key)))
             }
+            Subject::Name(name) if role == Reader => require(self.grant.may_see(name)),
+            Subject::Name(name) => require(self.grant.has(role) && self.grant.may_use(name)),
         }
     }
 

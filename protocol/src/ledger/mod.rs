@@ -57,7 +57,7 @@ use crate::lsm::file::reads;
 use crate::lsm::sweep::SweepStep;
 use crate::message::client::Why;
 use crate::message::output::Output;
-use crate::model::{Grant, Operation, Outcome, UserRole};
+use crate::model::{Grant, Operation, Outcome, TxnName, UserRole};
 use crate::placement::catalog::Catalog;
 use crate::planted::{Bug, planted};
 use crate::time::Date;
@@ -247,15 +247,15 @@ impl Ledger {
         self.state.view().look(operations, by, asked)
     }
 
-    /// The outcome of an id, for a user.
+    /// The outcome of an id or name, for a user.
     ///
     /// # Errors
     /// If the id belongs to another group, or the user may not know it.
-    pub(crate) fn outcome_for(&self, txn: TxnId, by: &Grant) -> Result<Option<Outcome>, Why> {
+    pub(crate) fn outcome_for(&self, txn: TxnId, name: Option<&TxnName>, by: &Grant) -> Result<Option<Outcome>, Why> {
         if self.shards.lookup(txn.first) == Lookup::Remote {
             return Err(Why::Moved);
         }
-        Access::whole(self, by).ids(UserRole::Reader, txn.first)?;
+        Access::whole(self, by).id(UserRole::Reader, txn, name)?;
         Ok(self.view().outcome(txn))
     }
 

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{AccountId, Epoch, GroupId, NodeId, ReplicaId, Session, Slot, TxnId};
 use crate::model::{
-    Account, CreateResult, Grant, ItemResult, OPERATIONS_LIMIT, Operation, Outcome, Reply, Scan, TransferResult,
-    UserRole,
+    Account, CreateResult, Decision, Grant, ItemResult, OPERATIONS_LIMIT, Operation, Outcome, Reply, Scan,
+    TransferResult, TxnName, UserRole,
 };
 use crate::placement::cluster::{ClusterMap, GroupFact, GroupStage, NodeFact};
 use crate::placement::guests::Location;
@@ -145,15 +145,17 @@ pub struct ReadCall {
 }
 wire_struct!(ReadCall { account, deadline, epoch });
 
-/// Cancels or looks up an id, in the group of its debit account.
+/// Cancels or looks up an id, in the group of its debit account; or a name, in the group of its shard.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct CancelCall {
     /// The id and its debit account.
     pub txn: TxnId,
     /// The client's remaining time.
     pub deadline: Span,
+    /// The name, if `txn` is [the identity of one](TxnName::txn). Rights are checked against it (hazard H19).
+    pub name: Option<TxnName>,
 }
-wire_struct!(CancelCall { txn, deadline });
+wire_struct!(CancelCall { txn, deadline; name });
 
 /// Asks a node whether it still works on a request. A client that has waited for long sends this instead of a copy of the
 /// request, which would cost as much as the request itself.
@@ -247,19 +249,21 @@ pub struct TransactionDone {
     pub replayed: bool,
     /// After a commit: the reply to each operation, in order. `None` if they are no longer stored.
     pub replies: Option<Vec<Reply>>,
+    /// For a named transaction with an outcome: the decision, as in its [record](crate::model::Record::of).
+    pub decision: Option<Decision>,
 }
-wire_struct!(TransactionDone { result, replayed, replies });
+wire_struct!(TransactionDone { result, replayed, replies; decision });
 
 impl From<TransferResult> for TransactionDone {
     fn from(result: TransferResult) -> TransactionDone {
-        TransactionDone { result, replayed: false, replies: None }
+        TransactionDone { result, replayed: false, replies: None, decision: None }
     }
 }
 
 /// The results of a batch of transactions.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct TransactionsDone {
-    /// Results of all transactions except those that simply committed now without replies.
+    /// Results of all transactions except those that simply committed now, without replies and without a name.
     pub items: Vec<TransactionItem>,
 }
 wire_struct!(TransactionsDone { items });

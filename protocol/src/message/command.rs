@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, Session, TxnId};
 use crate::message::moves::MoveCommand;
-use crate::model::{EncodedAction, Grant, Member, Members, OperationReply, Reason, Reply, UserName};
+use crate::model::{EncodedAction, Grant, Member, Members, OperationReply, Reason, Reply, TxnName, UserName};
 use crate::placement::Participants;
 use crate::placement::catalog::CatalogCommand;
 use crate::time::{Date, LogTime, Span};
@@ -465,8 +465,10 @@ pub struct Cancel {
     pub txn: TxnId,
     /// The user, and its rights.
     pub by: Grant,
+    /// The name, if `txn` is the identity of one.
+    pub name: Option<TxnName>,
 }
-wire_struct!(Cancel { txn, by });
+wire_struct!(Cancel { txn, by; name });
 
 mod verdict {
     use super::Verdict;

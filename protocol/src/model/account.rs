@@ -195,6 +195,11 @@ impl Account {
         Balance::of(self.credits_posted, self.debits_posted)
     }
 
+    /// The amount that is pending against it, by which [`available`](Account::available) differs from the balance.
+    pub fn held(&self) -> u128 {
+        if self.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS) { self.credits_pending } else { self.debits_pending }
+    }
+
     /// The balance after posting everything that is pending against it: pending debits, or pending credits for accounts
     /// whose credits must not exceed their debits. The maximum that can be moved, if the account has such a rule.
     pub fn available(&self) -> Balance {
@@ -244,7 +249,7 @@ pub enum CreateResult {
     Exists,
     /// It already exists with different content; nothing was changed.
     ExistsDifferent,
-    /// The id is outside all ranges, reserved, or owned by another group.
+    /// The id is outside all ranges, reserved, derived from a name, or owned by another group.
     Moved,
     /// The group has reached its limit, `[limits] accounts`.
     Limit,

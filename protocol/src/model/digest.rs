@@ -10,7 +10,7 @@ use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_bin, to_vec
 ///
 /// Clients choose both contents, so the hash must resist collisions, and must not be shortened: 128 bits would fall to
 /// 2^64 attempts. Digests are stored permanently, so their definition can never change. Transfers, transactions,
-/// operations and expiries are arrays of different lengths, so their encodings never coincide.
+/// operations and expiries differ in the number or the types of their fields, so their encodings never coincide.
 #[derive(Clone, Copy, Default, Eq, PartialEq)]
 pub struct ContentDigest([u8; 32]);
 

@@ -7,14 +7,15 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, wire_newtype};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
 use super::key::Key;
+use super::name::TxnName;
 
-/// Maximum length in bytes of a user's name, and of a part of keys in a user's rights.
+/// Maximum length in bytes of a user's name, and of a part of keys or a prefix of names in a user's rights.
 pub const NAME_LIMIT: usize = 63;
 
-/// Maximum number of ledgers in a user's rights, and of parts of keys. Each command in the log carries them.
+/// Maximum number of ledgers in a user's rights, of parts of keys, and of prefixes of names. Each command in the log carries them.
 pub const BOUNDS_LIMIT: usize = 64;
 
 /// The name of a user: a DNS label in lower case, because it is part of the name in a certificate.
@@ -73,11 +74,14 @@ pub enum UserRole {
     Manager,
     /// Runs the cluster, and reads everything for audits. Changes no account and no key.
     Operator,
+    /// A poster who may also set the effective date of a transfer. No other role includes it.
+    Importer,
 }
 
 impl UserRole {
     /// All roles.
-    pub const ALL: [UserRole; 4] = [UserRole::Reader, UserRole::Poster, UserRole::Manager, UserRole::Operator];
+    pub const ALL: [UserRole; 5] =
+        [UserRole::Reader, UserRole::Poster, UserRole::Manager, UserRole::Operator, UserRole::Importer];
 
     /// The role's name in `access.toml`.
     pub fn word(self) -> &'static str {
@@ -86,6 +90,7 @@ impl UserRole {
             UserRole::Poster => "poster",
             UserRole::Manager => "manager",
             UserRole::Operator => "operator",
+            UserRole::Importer => "importer",
         }
     }
 
@@ -96,6 +101,7 @@ impl UserRole {
             UserRole::Poster => 0b0011,
             UserRole::Manager => 0b0111,
             UserRole::Operator => 0b1001,
+            UserRole::Importer => 0b1_0011,
         }
     }
 }
@@ -104,7 +110,10 @@ impl FromStr for UserRole {
     type Err = &'static str;
 
     fn from_str(word: &str) -> Result<UserRole, &'static str> {
-        UserRole::ALL.into_iter().find(|role| role.word() == word).ok_or("reader, poster, manager or operator")
+        UserRole::ALL
+            .into_iter()
+            .find(|role| role.word() == word)
+            .ok_or("reader, poster, manager, operator or importer")
     }
 }
 
@@ -115,7 +124,7 @@ impl fmt::Display for UserRole {
 }
 
 /// The rights of an authenticated user.
-#[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Rights {
     user: UserName,
     roles: u8,
@@ -123,7 +132,10 @@ struct Rights {
     ledgers: Option<Vec<u32>>,
     /// Parts of keys; `None` for all.
     keys: Option<Vec<String>>,
+    /// Prefixes of the names of transactions, without the colon that follows them; `None` for all.
+    names: Option<Vec<String>>,
 }
+wire_struct!(Rights { user, roles, ledgers, keys; names });
 
 impl Rights {
     fn checked(self) -> Result<Rights, &'static str> {
@@ -134,37 +146,37 @@ impl Rights {
         if keys.iter().any(|part| part.len() > NAME_LIMIT || part.contains('/')) {
             return Err("parts of keys: the text before the first `/`, of at most 63 bytes");
         }
+        let names = self.names.as_deref().unwrap_or_default();
+        let is_prefix = |it: &String| it.len() <= NAME_LIMIT && !it.ends_with(':') && TxnName::is_valid(it);
+        if names.len() > BOUNDS_LIMIT || !names.iter().all(is_prefix) {
+            return Err(
+                "at most 64 prefixes of names, each a name of at most 63 bytes, without the `:` that follows it",
+            );
+        }
         Ok(self)
-    }
-}
-
-impl Encode for Rights {
-    fn encode(&self, out: &mut Vec<u8>) {
-        encode_array_len(out, 4);
-        self.user.encode(out);
-        self.roles.encode(out);
-        self.ledgers.encode(out);
-        self.keys.encode(out);
-    }
-
-    fn encoded_len(&self) -> usize {
-        1 + self.user.encoded_len() + self.roles.encoded_len() + self.ledgers.encoded_len() + self.keys.encoded_len()
-    }
-}
-
-impl Decode for Rights {
-    fn decode(reader: &mut Reader<'_>) -> Result<Rights, DecodeError> {
-        reader.array_of(4)?;
-        let (user, roles) = (Decode::decode(reader)?, Decode::decode(reader)?);
-        let (ledgers, keys) = (Decode::decode(reader)?, Decode::decode(reader)?);
-        Rights { user, roles, ledgers, keys }.checked().map_err(DecodeError::Expected)
     }
 }
 
 /// The user behind a request, with the rights that the user had when it was admitted. Cheap to clone.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Grant(Option<Arc<Rights>>);
-wire_newtype!(Grant);
+
+impl Encode for Grant {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.0.encode(out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.0.encoded_len()
+    }
+}
+
+impl Decode for Grant {
+    fn decode(reader: &mut Reader<'_>) -> Result<Grant, DecodeError> {
+        let rights = Option::<Rights>::decode(reader)?.map(Rights::checked).transpose();
+        Ok(Grant(rights.map_err(DecodeError::Expected)?.map(Arc::new)))
+    }
+}
 
 impl Grant {
     /// No user, and every right: for connections without TLS, and for the cluster's own work.
@@ -182,7 +194,38 @@ impl Grant {
         keys: Option<Vec<String>>,
     ) -> Result<Grant, &'static str> {
         let roles = roles.iter().fold(0, |bits, role| bits | role.bits());
-        Ok(Grant(Some(Arc::new(Rights { user, roles, ledgers, keys }.checked()?))))
+        Ok(Grant(Some(Arc::new(Rights { user, roles, ledgers, keys, names: None }.checked()?))))
+    }
+
+    /// The same grant for only those names of transactions that begin with one of the prefixes and a colon: `shop` allows
+    /// `shop:order-1`, but not `shop` or `shopping:1`. `None` allows all. A grant without a user stays unrestricted.
+    ///
+    /// # Errors
+    /// The expected form, if the prefixes are too many or malformed.
+    pub fn with_names(self, names: Option<Vec<String>>) -> Result<Grant, &'static str> {
+        let rights = self.0.map(|rights| Rights { names, ..Arc::unwrap_or_clone(rights) }.checked());
+        Ok(Grant(rights.transpose()?.map(Arc::new)))
+    }
+
+    /// The user's prefixes of names; `None` for all.
+    pub fn names(&self) -> Option<&[String]> {
+        self.0.as_ref()?.names.as_deref()
+    }
+
+    /// Whether a name is within the user's prefixes. Sending or cancelling its transaction needs a poster, too.
+    pub fn may_use(&self, name: &TxnName) -> bool {
+        let fits = |prefix: &String| name.as_str().strip_prefix(prefix).is_some_and(|rest| rest.starts_with(':'));
+        self.names().is_none_or(|prefixes| prefixes.iter().any(fits))
+    }
+
+    /// Whether the user may know the outcome of a name. Operators read everything.
+    pub fn may_see(&self, name: &TxnName) -> bool {
+        self.sees_all_names() || (self.has(UserRole::Reader) && self.may_use(name))
+    }
+
+    /// Whether the user may know the outcome of every name.
+    pub fn sees_all_names(&self) -> bool {
+        self.has(UserRole::Reader) && self.bounds(UserRole::Reader).is_none_or(|rights| rights.names.is_none())
     }
 
     /// The user, if there is one.

@@ -14,6 +14,7 @@ use super::account::BalancesAt;
 use super::grant::UserName;
 use super::outcome::Outcome;
 use super::pending::{PendingState, PendingTransfer};
+use super::record::Blame;
 use super::transfer::{Posted, Transfer};
 
 /// The maximum number of rows in one page of a list.
@@ -215,8 +216,10 @@ pub struct Recorded {
     pub transfer: Option<Transfer>,
     /// For a pending transfer: its current state.
     pub state: Option<PendingState>,
+    /// For a rejection: its cause, unless it has no single one.
+    pub blame: Option<Blame>,
 }
-wire_struct!(Recorded { txn, outcome, at, transfer, state });
+wire_struct!(Recorded { txn, outcome, at, transfer, state; blame });
 
 impl ListedRows {
     /// The number of rows.

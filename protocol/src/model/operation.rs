@@ -3,11 +3,13 @@
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::wire::codec::{wire_enum, wire_struct};
 
-use super::account::{Balance, NewAccount};
+use super::account::{Account, Balance, NewAccount};
 use super::digest::ContentDigest;
 use super::grant::{Grant, UserRole};
 use super::key::{Key, Value};
 use super::list::List;
+use super::name::TxnName;
+use super::outcome::Reason;
 use super::pending::{Pend, PostPending, VoidPending};
 use super::reply::Reply;
 use super::transfer::Transfer;
@@ -28,8 +30,26 @@ pub enum Condition {
     /// The account's balance is at most this. If the account does not exist, the transaction is rejected with a
     /// separate reason.
     AtMost(BalanceIs),
+    /// As `AtLeast`, for the [available](Account::available) amount, which counts holds.
+    AvailableAtLeast(BalanceIs),
+    /// As `AtMost`, for the available amount.
+    AvailableAtMost(BalanceIs),
+    /// As `AtLeast`, for the [held](Account::held) amount.
+    HeldAtLeast(HeldIs),
+    /// As `AtMost`, for the held amount.
+    HeldAtMost(HeldIs),
+    /// The account has no open pending transfer, in either direction.
+    NoHolds(AccountId),
+    /// The transaction with this name has committed. This one then follows it in every order of changes (hazard B20).
+    Committed(TxnName),
+    /// Never holds, and rejects with this reason, before anything else is checked. It lets a client make a rejection of its own
+    /// the outcome of a name. Only in named transactions, and not with `Cancelled`, `IdConflict` or `ZeroId`.
+    Never(Reason),
 }
-wire_enum!(Condition { 1 => Is, 2 => IsNot, 3 => AtLeast, 4 => AtMost });
+wire_enum!(Condition {
+    1 => Is, 2 => IsNot, 3 => AtLeast, 4 => AtMost, 5 => AvailableAtLeast, 6 => AvailableAtMost, 7 => HeldAtLeast,
+    8 => HeldAtMost, 9 => NoHolds, 10 => Committed, 11 => Never,
+});
 
 /// Compares a key's value.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -50,6 +70,16 @@ pub struct BalanceIs {
     pub balance: Balance,
 }
 wire_struct!(BalanceIs { account, balance });
+
+/// Compares an account's held amount.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct HeldIs {
+    /// The account.
+    pub account: AccountId,
+    /// The amount to compare with.
+    pub amount: u128,
+}
+wire_struct!(HeldIs { account, amount });
 
 /// An operation of a transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -87,11 +117,17 @@ pub enum Operation {
     /// Creates an account, which the transfers of the same transaction may use. If the account exists with the same
     /// content, nothing changes; if its content differs, the transaction is rejected. Returns `Done`.
     Create(NewAccount),
+    /// Reads the record of a name, by the [identity](TxnName::txn) of its transaction. Only for queries. Returns `Record`.
+    Record(TxnId),
+    /// Reads the label with which an account was created. Only for queries. Returns `Label`.
+    Label(AccountId),
+    /// Reads a pending transfer, by its id and debit account. Only for queries. Returns `Hold`.
+    Hold(TxnId),
 }
 wire_enum!(Operation {
     1 => Transfer, 2 => Put, 3 => Delete, 4 => Append, 5 => Add, 6 => Swap, 7 => Get, 8 => Scan, 9 => Read,
     10 => Pend, 11 => Post, 12 => Void, 13 => Close, 14 => Open, 15 => List,
-    16 => Create,
+    16 => Create, 17 => Record, 18 => Label, 19 => Hold,
 });
 
 /// Sets or extends the value of a key.
@@ -150,14 +186,38 @@ pub enum Subject<'a> {
     Account(AccountId),
     /// A key.
     Key(&'a Key),
+    /// The name of a transaction.
+    Name(&'a TxnName),
 }
 
 impl Condition {
-    /// The account or key that it examines.
-    pub fn subject(&self) -> Subject<'_> {
-        match self {
+    /// The account, key or name that it examines, if any.
+    pub fn subject(&self) -> Option<Subject<'_>> {
+        Some(match self {
             Condition::Is(KeyIs { key, .. }) | Condition::IsNot(KeyIs { key, .. }) => Subject::Key(key),
-            Condition::AtLeast(is) | Condition::AtMost(is) => Subject::Account(is.account),
+            Condition::AtLeast(BalanceIs { account, .. })
+            | Condition::AtMost(BalanceIs { account, .. })
+            | Condition::AvailableAtLeast(BalanceIs { account, .. })
+            | Condition::AvailableAtMost(BalanceIs { account, .. })
+            | Condition::HeldAtLeast(HeldIs { account, .. })
+            | Condition::HeldAtMost(HeldIs { account, .. })
+            | Condition::NoHolds(account) => Subject::Account(*account),
+            Condition::Committed(name) => Subject::Name(name),
+            Condition::Never(_) => return None,
+        })
+    }
+
+    /// Whether it holds for its account; true if it is not about an account.
+    pub fn holds_for(&self, account: &Account) -> bool {
+        match self {
+            Condition::AtLeast(is) => account.balance().is_at_least(is.balance),
+            Condition::AtMost(is) => is.balance.is_at_least(account.balance()),
+            Condition::AvailableAtLeast(is) => account.available().is_at_least(is.balance),
+            Condition::AvailableAtMost(is) => is.balance.is_at_least(account.available()),
+            Condition::HeldAtLeast(is) => account.held() >= is.amount,
+            Condition::HeldAtMost(is) => account.held() <= is.amount,
+            Condition::NoHolds(_) => account.debits_pending == 0 && account.credits_pending == 0,
+            Condition::Is(_) | Condition::IsNot(_) | Condition::Committed(_) | Condition::Never(_) => true,
         }
     }
 }
@@ -171,7 +231,18 @@ impl Operation {
             Operation::Close(_) | Operation::Open(_) | Operation::Create(_) => false,
             Operation::Append(_) | Operation::Add(_) | Operation::Swap(_) => true,
             Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) => true,
+            Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) => true,
         }
+    }
+
+    /// Whether it reads the history, which only a query can do, not a transaction.
+    pub fn is_query_only(&self) -> bool {
+        matches!(self, Operation::List(_) | Operation::Record(_) | Operation::Label(_) | Operation::Hold(_))
+    }
+
+    /// Whether it changes accounts, and so is part of the record of a name.
+    pub fn is_recorded(&self) -> bool {
+        self.writes() && matches!(self.subjects()[0], Some(Subject::Account(_)))
     }
 
     /// The accounts and keys that it uses, in the order in which they are written.
@@ -190,9 +261,12 @@ impl Operation {
             | Operation::Get(key)
             | Operation::Scan(Scan { from: key, .. }) => [Some(Subject::Key(key)), None],
             Operation::Swap(Swap { left, right }) => [Some(Subject::Key(left)), Some(Subject::Key(right))],
-            Operation::Read(account) | Operation::Close(account) | Operation::Open(account) => {
-                [Some(Subject::Account(*account)), None]
-            }
+            Operation::Read(account)
+            | Operation::Close(account)
+            | Operation::Open(account)
+            | Operation::Label(account)
+            | Operation::Record(TxnId { first: account, .. })
+            | Operation::Hold(TxnId { first: account, .. }) => [Some(Subject::Account(*account)), None],
             Operation::List(list) => [list.of.account().map(Subject::Account), None],
             Operation::Create(new) => [Some(Subject::Account(new.id)), None],
         }
@@ -232,6 +306,7 @@ impl Operation {
     pub fn role(&self) -> UserRole {
         match self {
             Operation::Create(_) | Operation::Close(_) | Operation::Open(_) => UserRole::Manager,
+            Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => transfer.role(),
             _ if self.writes() => UserRole::Poster,
             _ => UserRole::Reader,
         }
@@ -253,7 +328,7 @@ impl Operation {
 
     /// Whether it changes any data.
     pub fn writes(&self) -> bool {
-        !matches!(self, Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_))
+        !matches!(self, Operation::Get(_) | Operation::Scan(_) | Operation::Read(_)) && !self.is_query_only()
     }
 
     /// Whether `reply` has the right type for this operation.

@@ -59,6 +59,16 @@ pub enum Reason {
     NoHistory,
     /// The id is 0, which means "none": two payments with it could not be distinguished. Not recorded.
     ZeroId,
+    /// The reversals of a transfer would exceed its amount. Given by a client, in a [condition](super::Condition::Never).
+    ExceedsReversible,
+    /// The transaction to capture or release is not a hold. Given by a client, in a [condition](super::Condition::Never).
+    NotAHold,
+    /// The transaction to reverse has posted nothing. Given by a client, in a [condition](super::Condition::Never).
+    NotReversible,
+    /// The transaction to capture, release or reverse has not committed. Given by a client, in a [condition](super::Condition::Never).
+    NoSuchTransaction,
+    /// The account to close has a balance or holds. Given by a client, in a [condition](super::Condition::Never).
+    NotEmpty,
 }
 wire_tags!(Reason {
     1 => ExceedsCredits, 2 => ExceedsDebits, 3 => NoSuchAccount, 4 => SameAccount, 5 => ZeroAmount,
@@ -66,7 +76,7 @@ wire_tags!(Reason {
     12 => TooLarge, 13 => NotANumber, 14 => PendingNotFound, 15 => PendingAlreadyPosted, 16 => PendingAlreadyVoided,
     17 => PendingExpired, 18 => ExceedsPendingAmount, 19 => PendingDifferentAccounts, 20 => LinkedEventFailed,
     21 => LinkedEventChainOpen, 22 => ExistsDifferent, 23 => AccountsLimit, 24 => KeyBytesLimit, 25 => NoHistory,
-    26 => ZeroId,
+    26 => ZeroId, 27 => ExceedsReversible, 28 => NotAHold, 29 => NotReversible, 30 => NoSuchTransaction, 31 => NotEmpty,
 });
 
 impl fmt::Display for Reason {
@@ -98,6 +108,11 @@ impl fmt::Display for Reason {
             Reason::KeyBytesLimit => "key_bytes_limit",
             Reason::NoHistory => "no_history",
             Reason::ZeroId => "zero_id",
+            Reason::ExceedsReversible => "exceeds_reversible",
+            Reason::NotAHold => "not_a_hold",
+            Reason::NotReversible => "not_reversible",
+            Reason::NoSuchTransaction => "no_such_transaction",
+            Reason::NotEmpty => "not_empty",
         })
     }
 }

@@ -6,6 +6,9 @@ use crate::wire::codec::{Encode, Nothing, wire_enum, wire_struct};
 use super::account::Account;
 use super::key::{Key, Value};
 use super::list::Listed;
+use super::name::Label;
+use super::pending::PendingTransfer;
+use super::record::RecordReply;
 
 /// The maximum size of all replies of a transaction in bytes. They are sent in votes and in the decision.
 pub const REPLIES_LIMIT: usize = 2 * 1024 * 1024;
@@ -35,9 +38,16 @@ pub enum Reply {
     Swapped(Swapped),
     /// A page of a list.
     Listed(Listed),
+    /// The record of a name.
+    Record(RecordReply),
+    /// The label with which an account was created; `None` if it has none, or does not exist.
+    Label(Option<Label>),
+    /// A pending transfer, open or ended; `None` if there is none.
+    Hold(Option<Box<PendingTransfer>>),
 }
 wire_enum!(Reply {
     1 => Done, 2 => Value, 3 => Account, 4 => Rows, 5 => Number, 6 => Length, 7 => Swapped, 8 => Listed,
+    9 => Record, 10 => Label, 11 => Hold,
 });
 
 impl Reply {

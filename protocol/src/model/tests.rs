@@ -21,7 +21,7 @@ fn swap(left: &str, right: &str) -> Operation {
 }
 
 fn transaction(operations: Vec<Operation>) -> Transaction {
-    Transaction { id: TransferId(1), conditions: Vec::new(), operations }
+    Transaction::new(TransferId(1), Vec::new(), operations)
 }
 
 fn decodes(transaction: &Transaction) -> bool {

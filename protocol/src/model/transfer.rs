@@ -5,6 +5,7 @@ use crate::time::Date;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, to_vec, wire_struct, wire_tags};
 
 use super::digest::ContentDigest;
+use super::grant::UserRole;
 use super::outcome::{Outcome, Reason};
 
 /// The maximum number of transfers in a batch.
@@ -31,13 +32,22 @@ pub struct Transfer {
     pub user_data_64: u64,
     /// Arbitrary user data.
     pub user_data_32: u32,
+    /// The date on which it counts for the business, if that is not the date of its posting; 0 for none. Only importers may
+    /// set it. Limits and running balances follow the order of posting.
+    pub effective_at: Date,
 }
-wire_struct!(Transfer { id, debit, credit, amount, ledger, code, user_data_128, user_data_64, user_data_32 });
+wire_struct!(Transfer { id, debit, credit, amount, ledger, code, user_data_128, user_data_64, user_data_32; effective_at });
 
 impl Transfer {
     /// A digest of the whole content. The same id with a different digest is an `id_conflict`.
     pub fn digest(&self) -> ContentDigest {
         ContentDigest::of(self)
+    }
+
+    /// The role that a user needs for it.
+    #[inline]
+    pub fn role(&self) -> UserRole {
+        if self.effective_at == Date(0) { UserRole::Poster } else { UserRole::Importer }
     }
 
     /// A fast hash of the whole content, for the digest of the state. Clients can make it collide, so it must never
@@ -146,6 +156,14 @@ pub struct ItemResult {
     pub replayed: bool,
 }
 wire_struct!(ItemResult { index, result, replayed });
+
+impl TxnId {
+    /// The id under which the transaction posts its operation with this index, if that has no id of its own. It is the same in
+    /// all groups.
+    pub fn posting(self, index: usize) -> TransferId {
+        TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&(self, index as u64))))
+    }
+}
 
 /// The identity of a transaction that consists of a single transfer.
 impl From<&Transfer> for TxnId {

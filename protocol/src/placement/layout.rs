@@ -3,7 +3,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ids::{AccountId, ShardId};
-use crate::model::Key;
+use crate::model::{Key, TxnName};
 use crate::wire::codec::{wire_enum, wire_struct};
 
 /// The maximum number of shards in a cluster.
@@ -15,7 +15,8 @@ pub const LOCALITY_LIMIT: u8 = 127;
 /// How accounts and keys are divided into shards.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Layout {
-    /// By ranges of account ids, one per shard, in ascending order. Accounts outside all ranges cannot exist.
+    /// By ranges of account ids, one per shard, in ascending order. Accounts outside all ranges cannot exist, except for
+    /// named ones, which are spread over the shards in both layouts.
     Range(Vec<AccountRange>),
     /// By a hash of the account id.
     Hash(HashLayout),
@@ -75,15 +76,23 @@ impl Layout {
         }
     }
 
-    /// Whether an account is the reserved one of a shard.
+    /// Whether an account is one of the two reserved ones of a shard: that of its opening balances and keys, or the home of its
+    /// names.
     pub fn is_reserved(&self, account: AccountId) -> bool {
-        u128::MAX - account.0 < self.shards() as u128
+        u128::MAX - account.0 < self.shards() as u128 || account.is_name_home()
     }
 
     /// The shard of an account; `None` if the id is outside all ranges.
     pub fn shard_of(&self, account: AccountId) -> Option<ShardId> {
+        if account.is_name_home() {
+            let shard = ShardId(account.0 as u16);
+            return (usize::from(shard.0) < self.shards() && account == AccountId::name_home(shard)).then_some(shard);
+        }
         if self.is_reserved(account) {
             return Some(ShardId((u128::MAX - account.0) as u16));
+        }
+        if account.needs_label() {
+            return Some(self.spread(account.0));
         }
         match self {
             Layout::Range(ranges) => {
@@ -95,6 +104,16 @@ impl Layout {
                 Some(ShardId((xxh3_64(&prefix.to_be_bytes()) % u64::from(hash.shards)) as u16))
             }
         }
+    }
+
+    /// The shard that records the outcome of a name.
+    pub fn shard_of_name(&self, name: &TxnName) -> ShardId {
+        self.spread(name.id().0)
+    }
+
+    /// The shard for a number that is derived from a name.
+    fn spread(&self, number: u128) -> ShardId {
+        ShardId((number % self.shards() as u128) as u16)
     }
 
     /// The shard of a key, determined by a hash of its part, so that keys with the same part are together.

@@ -5,7 +5,7 @@ use std::fmt;
 use smallvec::{SmallVec, smallvec};
 
 use crate::ids::{AccountId, GroupId, ShardId, TxnId};
-use crate::model::{Action, Subject, Transaction};
+use crate::model::{Action, Subject, Transaction, TxnName};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, array_head_len, encode_array_len};
 
 use super::guests::Hosts;
@@ -197,6 +197,7 @@ impl Subject<'_> {
         match self {
             Subject::Account(account) => hosts.shard_of(map, account),
             Subject::Key(key) => Some(map.shard_of_key(key)),
+            Subject::Name(name) => Some(map.layout.shard_of_name(name)),
         }
     }
 
@@ -211,13 +212,23 @@ impl Subject<'_> {
     }
 }
 
+impl TxnName {
+    /// The identity of the transaction with this name: its id, and the home of names in the id's shard.
+    pub fn txn(&self, map: &ShardMap) -> TxnId {
+        TxnId { id: self.id(), first: AccountId::name_home(map.layout.shard_of_name(self)) }
+    }
+}
+
 impl Transaction {
-    /// The transaction's identity: its id and first account. If it begins with a key, the reserved account of the key's
-    /// shard takes that place.
+    /// The transaction's identity: [that of its name](TxnName::txn), or else its id and first account. If it begins with a key, or
+    /// with a condition on a name, the reserved account of that shard takes the account's place.
     pub fn txn(&self, map: &ShardMap) -> TxnId {
         let first = match self.subjects().next() {
             Some(Subject::Account(account)) => account,
             Some(Subject::Key(key)) => ShardMap::reserved(map.shard_of_key(key)),
+            Some(Subject::Name(name)) if self.naming.is_some() => return name.txn(map),
+            // Never the home of names: the id is the client's choice (hazard H19).
+            Some(Subject::Name(name)) => ShardMap::reserved(map.layout.shard_of_name(name)),
             None => AccountId(0),
         };
         TxnId { id: self.id, first }

@@ -328,7 +328,7 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
         operations.map(one).collect()
     };
     let (own, other) = (yields(0..reads[0]), yields(reads[0]..operations.len()));
-    let transaction = Transaction { id: TransferId(7), conditions: Vec::new(), operations };
+    let transaction = Transaction::new(TransferId(7), Vec::new(), operations);
     let command = ClientCommand {
         kind: CommandKind::TransactOver,
         session: None,

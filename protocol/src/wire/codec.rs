@@ -4,7 +4,8 @@
 //! arrays of the wrong length, longer forms of numbers, and trailing bytes. No type is recursive, so no input can
 //! exhaust the stack. A container allocates memory as its elements arrive, not as its header announces.
 //!
-//! Only [`Tolerant`](super::tolerant::Tolerant) messages may have more or fewer fields at the end than this version knows.
+//! Optional fields at the end of a struct are omitted while they have their defaults. Only
+//! [`Tolerant`](super::tolerant::Tolerant) messages may have more fields than this version knows.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -45,6 +46,9 @@ pub enum DecodeError {
     #[error("a field is missing or of another type")]
     Field,
 }
+
+/// The error for a trailing field that should have been omitted.
+pub(crate) const DEFAULT_AT_END: DecodeError = DecodeError::Expected("no default value in the last, optional field");
 
 /// A value that can be encoded.
 pub trait Encode {
@@ -190,6 +194,29 @@ impl<'a> Reader<'a> {
     pub fn array_of(&mut self, expected: u32) -> Result<(), DecodeError> {
         let found = self.array_len()?;
         if found == expected { Ok(()) } else { Err(DecodeError::Length { expected, found }) }
+    }
+
+    /// Reads the head of an array with `least` to `most` elements. Returns how many it has beyond `least`.
+    pub(crate) fn array_within(&mut self, least: usize, most: usize) -> Result<usize, DecodeError> {
+        let found = self.array_len()?;
+        let expected = (found as usize).clamp(least, most);
+        if expected == found as usize {
+            Ok(expected - least)
+        } else {
+            Err(DecodeError::Length { expected: expected as u32, found })
+        }
+    }
+
+    /// Reads a trailing field, or returns its default if none is `left`.
+    #[inline]
+    pub(crate) fn trailing_field<T: Default>(
+        &mut self,
+        left: &mut usize,
+        decode: impl FnOnce(&mut Reader<'a>) -> Result<T, DecodeError>,
+    ) -> Result<T, DecodeError> {
+        let Some(rest) = left.checked_sub(1) else { return Ok(T::default()) };
+        *left = rest;
+        decode(self)
     }
 
     /// Reads a byte string without copying it.
@@ -689,8 +716,67 @@ macro_rules! wire_newtype {
 }
 pub(crate) use wire_newtype;
 
+/// The number of trailing fields that are encoded: up to the last one that does not have its default.
+pub(crate) fn trailing<const N: usize>(are_set: [bool; N]) -> usize {
+    are_set.iter().rposition(|is_set| *is_set).map_or(0, |last| last + 1)
+}
+
+/// Whether a trailing field differs from its default.
+pub(crate) fn is_set<T: Default + PartialEq>(field: &T) -> bool {
+    *field != T::default()
+}
+
 /// `wire_struct!(Name { field, field })`: encodes a struct as an array of its fields in that order.
+///
+/// Fields after a semicolon, as in `Name { field; later, later }`, are *trailing*: the array ends with the last of them that
+/// does not have its default. So adding one changes neither the encoding nor the digest of a value that does not use it.
 macro_rules! wire_struct {
+    ($name:ident { $($field:ident),+ ; $($later:ident),+ $(,)? }) => {
+        impl $crate::wire::codec::Encode for $name {
+            fn encode(&self, out: &mut Vec<u8>) {
+                let mut more = self.trailing_fields();
+                $crate::wire::codec::encode_array_len(out, $name::REQUIRED + more);
+                $($crate::wire::codec::Encode::encode(&self.$field, out);)+
+                $(if more > 0 {
+                    more -= 1;
+                    $crate::wire::codec::Encode::encode(&self.$later, out);
+                })+
+                debug_assert_eq!(more, 0, "all announced fields follow");
+            }
+            fn encoded_len(&self) -> usize {
+                let more = self.trailing_fields();
+                let later = [$($crate::wire::codec::Encode::encoded_len(&self.$later)),+];
+                $crate::wire::codec::array_head_len($name::REQUIRED + more)
+                    $(+ $crate::wire::codec::Encode::encoded_len(&self.$field))+
+                    + later[..more].iter().sum::<usize>()
+            }
+        }
+        impl $crate::wire::codec::Decode for $name {
+            fn decode(
+                reader: &mut $crate::wire::codec::Reader<'_>,
+            ) -> Result<$name, $crate::wire::codec::DecodeError> {
+                let more = reader.array_within($name::REQUIRED, $name::FIELDS.len())?;
+                let mut left = more;
+                let value = $name {
+                    $($field: $crate::wire::codec::Decode::decode(reader)?,)+
+                    $($later: reader.trailing_field(&mut left, $crate::wire::codec::Decode::decode)?,)+
+                };
+                if value.trailing_fields() == more { Ok(value) } else { Err($crate::wire::codec::DEFAULT_AT_END) }
+            }
+        }
+        #[allow(unreachable_pub)]
+        impl $name {
+            /// The names of the fields, in the order of their encoding.
+            pub const FIELDS: &'static [&'static str] = &[$(stringify!($field),)+ $(stringify!($later)),+];
+            /// The number of fields that are never omitted.
+            pub const REQUIRED: usize = [$(stringify!($field)),+].len();
+
+            #[inline]
+            fn trailing_fields(&self) -> usize {
+                $crate::wire::codec::trailing([$($crate::wire::codec::is_set(&self.$later)),+])
+            }
+        }
+    };
     ($name:ident { $($field:ident),* $(,)? }) => {
         impl $crate::wire::codec::Encode for $name {
             #[allow(unused_variables)]

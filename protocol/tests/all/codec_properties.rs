@@ -268,6 +268,7 @@ fn the_longest_batch_fits_a_clients_frame_and_a_clients_frame_fits_an_accept() {
         user_data_128: most,
         user_data_64: u64::MAX,
         user_data_32: u32::MAX,
+        ..Transfer::default()
     };
     let batch = request(to_vec(&vec![transfer; BATCH_LIMIT]));
     let mut bytes = Vec::new();

@@ -149,6 +149,7 @@ fn largest() -> Transfer {
         user_data_128: u128::MAX,
         user_data_64: u64::MAX,
         user_data_32: u32::MAX,
+        effective_at: Date(0),
     }
 }
 
@@ -165,15 +166,15 @@ fn transaction() -> Transaction {
     let balance = |negative, magnitude| Balance { negative, magnitude };
     let (debit, credit) = (AccountId(17), AccountId(4_211));
     let put = |name: &str, value: &str| Put { key: key(name), value: text(value) };
-    Transaction {
-        id: TransferId(0xabc),
-        conditions: vec![
+    Transaction::new(
+        TransferId(0xabc),
+        vec![
             Condition::Is(KeyIs { key: key("user/7"), value: None }),
             Condition::IsNot(KeyIs { key: key("state"), value: Some(text("closed")) }),
             Condition::AtLeast(BalanceIs { account: AccountId(17), balance: balance(false, 250) }),
             Condition::AtMost(BalanceIs { account: AccountId(4_211), balance: balance(true, 1) }),
         ],
-        operations: vec![
+        vec![
             Operation::Transfer(Transfer { id: TransferId(0), ..transfer() }),
             Operation::Put(put("user/7", "Ada")),
             Operation::Delete(key("user/6")),
@@ -201,7 +202,7 @@ fn transaction() -> Transaction {
             Operation::Open(AccountId(19)),
             Operation::Create(NewAccount { id: AccountId(20), ledger: 1, code: 1, ..NewAccount::default() }),
         ],
-    }
+    )
 }
 
 /// A client's request that posts a pending transfer in full: the transaction and the posting share their id.
@@ -209,7 +210,7 @@ fn posting() -> Transaction {
     let transfer = transfer();
     let (id, debit, credit) = (TransferId(5), transfer.debit, transfer.credit);
     let post = PostPending { id, pending: transfer.id, debit, credit, amount: None, ..PostPending::default() };
-    Transaction { id, conditions: Vec::new(), operations: vec![Operation::Post(post)] }
+    Transaction::new(id, Vec::new(), vec![Operation::Post(post)])
 }
 
 fn results() -> Vec<Value> {
@@ -307,7 +308,7 @@ fn posted() -> Posted {
 fn recorded() -> Recorded {
     let (at, state) = (Date(1_800_000_005_000_000), Some(PendingState::Voided));
     let (txn, transfer) = (TxnId::from(&transfer()), Some(transfer()));
-    Recorded { txn, outcome: Outcome::Committed, at, transfer, state }
+    Recorded { txn, outcome: Outcome::Committed, at, transfer, state, blame: None }
 }
 
 /// A request for the second page of an account's postings, newest first.
@@ -395,8 +396,8 @@ fn requests() -> Vec<Value> {
         ("a page of an account's postings", 1, list()),
         ("a new account", 1, command(CommandKind::CreateAccounts, Some(session()), 1, to_vec(&vec![account]))),
         ("read an account", 2, Call::Read(ReadCall { account: AccountId(4_211), deadline, epoch: Epoch(1) })),
-        ("cancel an id", 1, Call::Cancel(CancelCall { txn, deadline })),
-        ("look an id up", 1, Call::Lookup(CancelCall { txn, deadline })),
+        ("cancel an id", 1, Call::Cancel(CancelCall { txn, deadline, name: None })),
+        ("look an id up", 1, Call::Lookup(CancelCall { txn, deadline, name: None })),
         ("ask for the map", GroupId::NONE.0, Call::Map(MapCall::default())),
         ("does a node still work on a request", GroupId::NONE.0, Call::Ping(PingCall { request: 7 })),
         ("who is the user", GroupId::NONE.0, Call::Grant(Nothing {})),
@@ -452,7 +453,7 @@ fn found() -> Vec<Found> {
 const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 
 fn transaction_item(index: u32, result: TransferResult, replies: Option<Vec<Reply>>) -> TransactionItem {
-    TransactionItem { index, done: TransactionDone { result, replayed: false, replies } }
+    TransactionItem { index, done: TransactionDone { result, replayed: false, replies, decision: None } }
 }
 
 fn responses() -> Vec<Value> {
@@ -490,6 +491,7 @@ fn responses() -> Vec<Value> {
                 result: TransferResult::Done(Outcome::Committed),
                 replayed: false,
                 replies: Some(replies()),
+                decision: None,
             }),
         ),
         (
@@ -498,6 +500,7 @@ fn responses() -> Vec<Value> {
                 result: TransferResult::Done(Outcome::Rejected(Reason::Condition)),
                 replayed: true,
                 replies: None,
+                decision: None,
             }),
         ),
         (

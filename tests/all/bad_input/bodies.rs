@@ -47,9 +47,9 @@ fn every_call(deadline: Span) -> Vec<Call> {
     let mut calls = vec![
         Call::Read(ReadCall { account: AccountId(1), deadline, epoch: Epoch(1) }),
         Call::Read(ReadCall { account: AccountId(u128::MAX), deadline, epoch: Epoch(u64::MAX) }),
-        Call::Cancel(CancelCall { txn: TxnId { first: AccountId(u128::MAX), ..txn }, deadline }),
-        Call::Cancel(CancelCall { txn: TxnId { first: AccountId(1001), ..txn }, deadline }),
-        Call::Lookup(CancelCall { txn, deadline }),
+        Call::Cancel(CancelCall { txn: TxnId { first: AccountId(u128::MAX), ..txn }, deadline, name: None }),
+        Call::Cancel(CancelCall { txn: TxnId { first: AccountId(1001), ..txn }, deadline, name: None }),
+        Call::Lookup(CancelCall { txn, deadline, name: None }),
         Call::Map(MapCall { epoch: Epoch(u64::MAX), accounts: Vec::new() }),
         with(CommandKind::Transfers, 1, no_account.clone()),
         with(CommandKind::Transact, 1, no_account),

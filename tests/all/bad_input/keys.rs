@@ -34,7 +34,7 @@ fn pay(debit: u128, credit: u128, amount: u128) -> Operation {
 }
 
 fn of(id: u128, operations: Vec<Operation>) -> Transaction {
-    Transaction { id: TransferId(id), conditions: Vec::new(), operations }
+    Transaction::new(TransferId(id), Vec::new(), operations)
 }
 
 fn when(id: u128, conditions: Vec<Condition>, operations: Vec<Operation>) -> Transaction {

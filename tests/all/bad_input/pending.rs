@@ -120,7 +120,7 @@ fn a_closed_account_takes_nothing_but_a_voiding() {
     let rig = Rig::small("closed");
     assert_eq!(rig.one(pend(1, 1, 2, 2, 0)), Status::Committed);
     let switch = |id, operation| {
-        let transaction = Transaction { id: TransferId(id), conditions: vec![], operations: vec![operation] };
+        let transaction = Transaction::new(TransferId(id), vec![], vec![operation]);
         rig.block_on(rig.client.transact(&transaction, Some(PATIENCE))).status
     };
     assert_eq!(switch(50, Operation::Close(AccountId(2))), Status::Committed);

@@ -242,6 +242,7 @@ fn a_batch_at_the_limit_is_answered_and_one_past_it_is_refused() {
         user_data_128: u128::MAX,
         user_data_64: u64::MAX,
         user_data_32: u32::MAX,
+        ..Transfer::default()
     };
     for (kind, credit, start) in [(CommandKind::Transfers, 2, 0), (CommandKind::Transact, 1002, 10_000)] {
         let transfers: Vec<Transfer> = (0..=BATCH_LIMIT as u128).map(|n| large(start + n, 1, credit)).collect();

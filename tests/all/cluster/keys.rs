@@ -230,6 +230,7 @@ fn the_sample_transactions_cover_every_operation_and_condition_and_commit() {
         Condition::IsNot(is) => ("is_not", is.value.is_some()),
         Condition::AtLeast(_) => ("at_least", true),
         Condition::AtMost(_) => ("at_most", true),
+        other => (other.kind(), true),
     };
     let kinds: BTreeSet<_> = all.iter().flat_map(|transaction| &transaction.conditions).map(kind).collect();
     assert_eq!(kinds.len(), 6, "every condition: {kinds:?}");

@@ -36,7 +36,7 @@ fn every_list_has_a_cursor_and_conditions_combine() {
     for first in [1, 3001] {
         let marked = |id| Transfer { code: 9, user_data_32: 1 + id as u32 % 2, ..transfer(id, id, 6001, 1) };
         let operations = (first..first + 300).map(marked).map(Operation::Transfer).collect();
-        let transaction = Transaction { id: TransferId(10_000), conditions: Vec::new(), operations };
+        let transaction = Transaction::new(TransferId(10_000), Vec::new(), operations);
         assert_eq!(rig.block_on(rig.client.transact(&transaction, Some(PATIENCE))).status, Status::Committed);
     }
     (1..=5).for_each(|id| {

@@ -223,5 +223,5 @@ async fn read(client: &Client, shared: &Shared) {
 }
 
 fn of(rng: &mut Rng, operations: Vec<Operation>) -> Transaction {
-    Transaction { id: TransferId(rng.next_u128()), conditions: Vec::new(), operations }
+    Transaction::new(TransferId(rng.next_u128()), Vec::new(), operations)
 }

@@ -78,7 +78,7 @@ fn measure_a_multi_get_against_single_reads() {
         keys.push(key);
     }
     let operations = keys.iter().map(|key| Operation::Put(Put { key: key.clone(), value: Value::from(7) })).collect();
-    let transaction = Transaction { id: TransferId(1), conditions: Vec::new(), operations };
+    let transaction = Transaction::new(TransferId(1), Vec::new(), operations);
     assert_eq!(rig.block_on(rig.client.transact(&transaction, None)).status, Status::Committed);
     let gets: Vec<Operation> = keys.into_iter().map(Operation::Get).collect();
     // In turn, so that other load on the machine affects all of them.

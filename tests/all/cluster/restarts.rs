@@ -52,8 +52,7 @@ fn a_client_that_restarts_with_the_same_ids_gets_the_same_answers() {
     let key = |text: &str| Key::new(text.to_owned()).unwrap();
     let add = |text| Operation::Add(Add { key: key(text), delta: 1 });
     let (poor, rich) = (transfer(rig.rng.next_u128(), 1, 3001, 11), transfer(rig.rng.next_u128(), 1, 3001, 3));
-    let one =
-        Transaction { id: TransferId(71), conditions: Vec::new(), operations: vec![add("a"), add("b"), add("c")] };
+    let one = Transaction::new(TransferId(71), Vec::new(), vec![add("a"), add("b"), add("c")]);
     let (mut answers, mut sent) = (Vec::new(), Vec::new());
     for round in 0..3 {
         let client = rig.connect(round, Some(crate::rig::PATIENCE));

@@ -192,7 +192,7 @@ async fn open(
         all.push((0..table.records).flat_map(|record| table.insert(record, rng)).collect());
     }
     for operations in all {
-        let transaction = Transaction { id: TransferId(rng.next_u128()), conditions: Vec::new(), operations };
+        let transaction = Transaction::new(TransferId(rng.next_u128()), Vec::new(), operations);
         committed(client.transact(&transaction, None).await.status, &transaction.id);
     }
     let created = client.create_accounts(&accounts(bank), None).await;

@@ -103,7 +103,7 @@ impl Draw<'_> {
     pub(crate) fn raw_transaction(&mut self) -> Transaction {
         let conditions = (0..self.below(3)).map(|_| self.condition()).collect();
         let operations = (0..self.below(5)).map(|_| self.operation()).collect();
-        Transaction { id: TransferId(u128::from(self.below(8))), conditions, operations }
+        Transaction::new(TransferId(u128::from(self.below(8))), conditions, operations)
     }
 
     /// A transfer, or a transaction as received from the network, with its id.

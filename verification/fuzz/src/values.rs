@@ -224,8 +224,8 @@ impl Draw<'_> {
                 let (account, deadline) = (AccountId(u128::from(self.below(14))), self.span());
                 Call::Read(ReadCall { account, deadline, epoch: Epoch(self.number()) })
             }
-            10 => Call::Cancel(CancelCall { txn: self.txn(), deadline: self.span() }),
-            11 => Call::Lookup(CancelCall { txn: self.txn(), deadline: self.span() }),
+            10 => Call::Cancel(CancelCall { txn: self.txn(), deadline: self.span(), name: None }),
+            11 => Call::Lookup(CancelCall { txn: self.txn(), deadline: self.span(), name: None }),
             12 if self.once_in(2) => Call::Ping(PingCall { request: self.number() }),
             12 => Call::Map(MapCall { epoch: Epoch(self.number()), accounts: self.few_accounts() }),
             13 => Call::Operator(OperatorCall::Accounts(AccountsCall {
@@ -420,7 +420,7 @@ impl Draw<'_> {
                     let attempt = self.own_attempt(leader);
                     Command::Forget(Forget { ended: vec![(self.txn(), attempt)], bundles: vec![self.bundle_id()] })
                 }
-                1 => Command::Cancel(Cancel { txn: self.txn(), by: self.grant() }),
+                1 => Command::Cancel(Cancel { txn: self.txn(), by: self.grant(), name: None }),
                 _ => {
                     let account = AccountId(u128::from(self.below(14)));
                     Command::Read(ReadCommand { account, deadline: self.span() })

@@ -98,7 +98,7 @@ impl GreedyClient {
     }
 
     fn transaction(&mut self, operations: Vec<Operation>) -> Transaction {
-        Transaction { id: TransferId(self.rng.next_u128()), conditions: Vec::new(), operations }
+        Transaction::new(TransferId(self.rng.next_u128()), Vec::new(), operations)
     }
 
     fn batch(&mut self, count: usize, operations: &[Operation]) -> Call {

@@ -66,8 +66,8 @@ impl MalformedClient {
         let deadline = Span(self.rng.below(100_000));
         match self.rng.below(10) {
             0 => Call::Read(ReadCall { account, deadline, epoch: shape.map.epoch }),
-            1 => Call::Lookup(CancelCall { txn, deadline }),
-            2 => Call::Cancel(CancelCall { txn, deadline }),
+            1 => Call::Lookup(CancelCall { txn, deadline, name: None }),
+            2 => Call::Cancel(CancelCall { txn, deadline, name: None }),
             3 | 4 => Call::Operator(self.operator()),
             5 => {
                 let session = SessionId(self.rng.next_u128());

@@ -347,7 +347,11 @@ async fn no_cancel_denies_what_has_committed_under_another_account() {
     let paid = move |id| {
         let paid = transfer(2, 101, 1);
         let (txn, outcome, at, transfer) = (TxnId::from(&paid), Outcome::Committed, Date(5), Some(paid));
-        if id == TransferId(2) { vec![Recorded { txn, outcome, at, transfer, state: None }] } else { Vec::new() }
+        if id == TransferId(2) {
+            vec![Recorded { txn, outcome, at, transfer, state: None, blame: None }]
+        } else {
+            Vec::new()
+        }
     };
     let fake = Fake::start(&[&[1], &[2]], &[], move |question| {
         Reply::Answer(match &question.request.call {

@@ -18,7 +18,7 @@ fn taken(question: Question) -> Reply {
         let items = (0..question.command().count).map(|index| item(index, CONFLICT)).collect();
         TransfersDone { items }
     };
-    let transaction = TransactionDone { result: CONFLICT, replayed: false, replies: None };
+    let transaction = TransactionDone { result: CONFLICT, replayed: false, replies: None, decision: None };
     Reply::Answer(match &question.request.call {
         Call::Lookup(call) => {
             let outcome = match call.txn.id.0 {
@@ -82,7 +82,7 @@ async fn a_transaction_with_a_transfer_whose_id_is_taken_says_so() {
     let client = fake.client().await;
     let put = Put { key: Key::new("a").unwrap(), value: Value::new("1").unwrap() };
     let operations = vec![Operation::Read(AccountId(1)), Operation::Transfer(transfer(1, 1, 2)), Operation::Put(put)];
-    let transaction = Transaction { id: TransferId(50), conditions: Vec::new(), operations };
+    let transaction = Transaction::new(TransferId(50), Vec::new(), operations);
     let done = client.transact(&transaction, None).await;
     assert_eq!(done.status, Status::IdConflict(Some(Outcome::Committed)));
 }

@@ -244,7 +244,7 @@ async fn a_chain_does_not_wait_for_what_stands_beside_it() {
     let fake = Fake::start(&[&[1]], &[], |question| match &question.request.call {
         Call::Command(command) if command.kind == CommandKind::TransactionsAtOnce => {
             let result = TransferResult::Done(Outcome::Committed);
-            question.transacted(&TransactionDone { result, replayed: false, replies: Some(Vec::new()) })
+            question.transacted(&TransactionDone { result, replayed: false, replies: Some(Vec::new()), decision: None })
         }
         _ => Reply::Silence,
     })

@@ -30,13 +30,13 @@ fn put(key: Key) -> Operation {
 }
 
 fn of(operations: Vec<Operation>) -> Transaction {
-    Transaction { id: TransferId(7), conditions: Vec::new(), operations }
+    Transaction::new(TransferId(7), Vec::new(), operations)
 }
 
 const COMMITTED: TransferResult = TransferResult::Done(Outcome::Committed);
 
 fn done(question: &Question, result: TransferResult, replies: Option<Vec<Yielded>>) -> Reply {
-    question.transacted(&TransactionDone { result, replayed: false, replies })
+    question.transacted(&TransactionDone { result, replayed: false, replies, decision: None })
 }
 
 fn query(question: &Question) -> Option<&QueryCall> {
@@ -144,7 +144,10 @@ async fn transactions_of_many_callers_go_out_together_and_each_is_told_its_own()
         let number = |transaction: &Transaction| transaction.id.0 as i64;
         let item = |(index, transaction): (u32, &Transaction)| {
             let replies = Some(vec![Yielded::Number(number(transaction))]);
-            TransactionItem { index, done: TransactionDone { result: COMMITTED, replayed: false, replies } }
+            TransactionItem {
+                index,
+                done: TransactionDone { result: COMMITTED, replayed: false, replies, decision: None },
+            }
         };
         let items = (0..).zip(&question.transactions()).map(item).collect();
         Reply::Answer(Response::Transactions(TransactionsDone { items }))

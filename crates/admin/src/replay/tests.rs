@@ -188,8 +188,14 @@ fn a_debit_that_waits_is_ended_by_what_it_waited_for() {
 fn a_cancel_ends_an_id_that_nobody_has_used() {
     let mut replay = log(1);
     let txn = TxnId { id: TransferId(9), first: AccountId(5) };
-    assert_eq!(told(&mut replay, vec![Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED })]), ["<9, Abort>"]);
-    assert_eq!(told(&mut replay, vec![Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED })]), Vec::<String>::new());
+    assert_eq!(
+        told(&mut replay, vec![Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED, name: None })]),
+        ["<9, Abort>"]
+    );
+    assert_eq!(
+        told(&mut replay, vec![Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED, name: None })]),
+        Vec::<String>::new()
+    );
 }
 
 #[test]
@@ -213,7 +219,7 @@ fn put(key: &Key, text: &str) -> Operation {
 }
 
 fn transaction(id: u128, operations: Vec<Operation>) -> Transaction {
-    Transaction { id: TransferId(id), conditions: Vec::new(), operations }
+    Transaction::new(TransferId(id), Vec::new(), operations)
 }
 
 fn alone(transaction: &Transaction) -> Command {

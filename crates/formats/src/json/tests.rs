@@ -26,6 +26,7 @@ fn a_transfer_is_one_flat_object_and_its_table_has_the_same_fields() {
         user_data_128: 6,
         user_data_64: 7,
         user_data_32: 8,
+        effective_at: Date(0),
     };
     let posted = Posted { transfer, sides: Sides::Both, posted_at: Date(9), transaction: None };
     let row = PostedTransfer::new(GroupId(1), &posted, None);

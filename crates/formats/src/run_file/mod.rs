@@ -63,10 +63,7 @@ impl Action {
 
     /// The accounts involved.
     pub fn accounts(&self) -> impl Iterator<Item = AccountId> {
-        self.operations().iter().flat_map(Operation::subjects).flatten().filter_map(|subject| match subject {
-            Subject::Account(account) => Some(account),
-            Subject::Key(_) => None,
-        })
+        self.operations().iter().flat_map(Operation::subjects).flatten().filter_map(Subject::account)
     }
 
     /// Whether it is executed as a transaction and not as a transfer.

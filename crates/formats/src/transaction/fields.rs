@@ -257,6 +257,7 @@ impl TransferFields {
             user_data_128: or(self.user_data_128, 0),
             user_data_64: or(self.user_data_64, 0),
             user_data_32: or(self.user_data_32, 0),
+            ..Transfer::default()
         };
         match self.pending {
             true => Operation::Pend(Pend { transfer, timeout: self.expires.map(|timeout| timeout.0) }),

@@ -86,7 +86,7 @@ impl Raw {
     fn transaction(self) -> Result<Transaction, String> {
         let id = self.id.map_or(NO_ID, |id| id.0);
         let conditions = self.conditions.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
-        let mut transaction = Transaction { id, conditions, operations: Vec::with_capacity(self.operations.len()) };
+        let mut transaction = Transaction::new(id, conditions, Vec::with_capacity(self.operations.len()));
         for operation in self.operations {
             transaction.operations.extend(operation.operations()?);
         }

@@ -135,7 +135,7 @@ impl TransactionBatch {
         let plain = |reply: &Reply| matches!(reply, Reply::Done(_));
         let replies = result.replies.as_deref().unwrap_or_default();
         let committed = result.result == TransferResult::Done(Outcome::Committed);
-        if !committed || result.replayed || !replies.iter().all(plain) {
+        if !committed || result.replayed || result.decision.is_some() || !replies.iter().all(plain) {
             self.bytes += replies.iter().map(Reply::bytes).sum::<usize>();
             self.items.push(TransactionItem { index: self.next as u32, done: result });
         }
@@ -383,7 +383,7 @@ impl LedgerState {
         if Access::part(self, by).operations(&[Operation::Create(new)]).is_err() {
             return CreateResult::Denied;
         }
-        if self.shards.is_reserved(new.id) {
+        if self.shards.is_reserved(new.id) || new.id.needs_label() {
             return CreateResult::Moved;
         }
         match self.shards.lookup(new.id) {

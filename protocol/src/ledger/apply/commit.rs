@@ -457,11 +457,11 @@ impl LedgerState {
     }
 
     /// Gives an id its final outcome. This must be the id's own group.
-    pub(crate) fn cancel(&mut self, Cancel { txn, by }: Cancel, outputs: &mut Vec<Output>) -> CommandResult {
+    pub(crate) fn cancel(&mut self, Cancel { txn, by, name }: Cancel, outputs: &mut Vec<Output>) -> CommandResult {
         if self.shards.lookup(txn.first) == Lookup::Remote {
             return CommandResult::Refused(Why::Moved);
         }
-        let allowed = Access::whole(self, &by).ids(UserRole::Poster, txn.first);
+        let allowed = Access::whole(self, &by).id(UserRole::Poster, txn, name.as_ref());
         if let Err(barred) = planted!(Bug::CancelUnchecked => Ok(()), else allowed) {
             return CommandResult::Refused(barred.into());
         }

@@ -15,7 +15,6 @@ use crate::model::{
 };
 use crate::placement::Share;
 use crate::planted::{Bug, planted};
-use crate::wire::codec::to_vec;
 
 impl LedgerState {
     /// Executes a transaction's operations on the `listed` shards, or on all of this group. `values` contains the previous
@@ -112,7 +111,7 @@ fn postings(scope: Scope<'_>, txn: TxnId, transaction: &Transaction) -> (Vec<Pos
             _ => None,
         };
         let Some(transfer) = transfer else { continue };
-        let id = if transfer.id == TransferId(0) { unnamed(txn, index) } else { transfer.id };
+        let id = if transfer.id == TransferId(0) { txn.posting(index) } else { transfer.id };
         let (transfer, places) = (Transfer { id, ..transfer }, scope.places(transfer.debit, transfer.credit));
         let Some(posting) = Posting::new(transfer, transfer.checksum(), places) else { continue };
         planted!(Bug::ChainInPart => if !posts.is_empty() { continue }, else {});
@@ -123,9 +122,4 @@ fn postings(scope: Scope<'_>, txn: TxnId, transaction: &Transaction) -> (Vec<Pos
         posts.push(posting);
     }
     (posts, legs)
-}
-
-/// A derived id for posting a transfer without its own id: the same in both groups, and unique.
-fn unnamed(txn: TxnId, index: usize) -> TransferId {
-    TransferId(xxhash_rust::xxh3::xxh3_128(&to_vec(&(txn, index as u64))))
 }

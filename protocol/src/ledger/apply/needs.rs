@@ -15,7 +15,9 @@ use crate::ledger::shards::accounts::{AccountRow, Lookup, SideChange};
 use crate::ledger::shards::pending::PendingRow;
 use crate::ledger::shards::scope::Scope;
 use crate::ledger::state::LedgerState;
-use crate::model::{Action, Key, NewAccount, Operation, PendingRef, Reason, Scan, Subject, Transaction, Transfer};
+use crate::model::{
+    Action, Condition, Key, NewAccount, Operation, PendingRef, Reason, Scan, Subject, Transaction, Transfer,
+};
 use crate::placement::Share;
 use crate::planted::{Bug, planted};
 
@@ -106,10 +108,11 @@ impl<'a> LockSetBuilder<'a> {
     ) -> Result<LockSet, OperationError> {
         let mut needs = LockSetBuilder::new(state, state.shards.scope(listed));
         transaction.creations().try_for_each(|new| needs.creation(new))?;
-        for condition in &transaction.conditions {
-            match condition.subject() {
+        for subject in transaction.conditions.iter().filter_map(Condition::subject) {
+            match subject {
                 Subject::Account(account) => needs.read(account)?,
                 Subject::Key(key) => planted!(Bug::ConditionUnlocked => {}, else needs.key(key, false)),
+                Subject::Name(_) => {}
             }
         }
         for operation in &transaction.operations {
@@ -160,8 +163,11 @@ impl<'a> LockSetBuilder<'a> {
             Operation::Get(key) => self.key(key, false),
             Operation::Scan(scan) => planted!(Bug::ScanUnlocked => {}, else self.range(scan)),
             Operation::Read(account) => self.read(*account)?,
-            Operation::List(_) => self.elsewhere = true, // Never part of a transaction.
-            Operation::Create(_) => {}                   // Looked at before the others, which may use the account.
+            // Never part of a transaction.
+            Operation::List(_) | Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) => {
+                self.elsewhere = true
+            }
+            Operation::Create(_) => {} // Looked at before the others, which may use the account.
         }
         Ok(())
     }

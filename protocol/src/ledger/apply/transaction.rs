@@ -82,7 +82,7 @@ impl LedgerState {
     pub(crate) fn known_result(&self, txn: TxnId, digest: ContentDigest) -> Option<TransactionDone> {
         let (outcome, replayed) = self.view().known(txn, digest).answer()?;
         let replies = if outcome == Outcome::Committed { self.replies.of(txn) } else { None };
-        Some(TransactionDone { result: TransferResult::Done(outcome), replayed, replies })
+        Some(TransactionDone { result: TransferResult::Done(outcome), replayed, replies, decision: None })
     }
 
     /// Reconsiders a waiting transaction after a change.
@@ -141,6 +141,6 @@ impl LedgerState {
             self.replies.keep(txn, &replies);
         }
         let result = TransferResult::Done(Outcome::Committed);
-        TransactionDone { result, replayed: false, replies: Some(replies) }
+        TransactionDone { result, replayed: false, replies: Some(replies), decision: None }
     }
 }

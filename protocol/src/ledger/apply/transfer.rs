@@ -267,7 +267,7 @@ impl LedgerState {
                 self.sessions.end_waiting(session, self.clock.time);
             }
             let replayed = result.is_outcome() && (was_told || place > 0);
-            let done = TransactionDone { result, replayed, replies: replies.map(<[_]>::to_vec) };
+            let done = TransactionDone { result, replayed, replies: replies.map(<[_]>::to_vec), decision: None };
             let result = if requester.alone {
                 CommandResult::Transaction(done)
             } else {

@@ -16,6 +16,7 @@ impl Ledger {
         meter.count(|| match subject {
             Subject::Account(account) => Sample::Accounts(account, account),
             Subject::Key(key) => Sample::Key(map.shard_of_key(key)),
+            Subject::Name(name) => Sample::Key(map.layout.shard_of_name(name)),
         });
     }
 

@@ -102,7 +102,7 @@ impl View<'_> {
 /// The record for an outcome, with the transfer that was reserved or posted under it.
 fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> Vec<Recorded> {
     let OutcomeRow { outcome, at, .. } = *row;
-    let alone = Recorded { txn, outcome, at, transfer: None, state: None };
+    let alone = Recorded { txn, outcome, at, transfer: None, state: None, blame: None };
     if outcome != Outcome::Committed {
         return vec![alone];
     }
@@ -137,5 +137,5 @@ fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> V
 
 fn recorded(txn: TxnId, posted: &Posted) -> Recorded {
     let Posted { transfer, posted_at, .. } = *posted;
-    Recorded { txn, outcome: Outcome::Committed, at: posted_at, transfer: Some(transfer), state: None }
+    Recorded { txn, outcome: Outcome::Committed, at: posted_at, transfer: Some(transfer), state: None, blame: None }
 }

@@ -6,8 +6,8 @@ use super::scope::Scope;
 use crate::collections::small_map::SmallMap;
 use crate::ids::TxnId;
 use crate::model::{
-    Action, Condition, ContentDigest, Key, NUMBER_LIMIT, Operation, OperationReply, REPLIES_LIMIT, Reason, Reply, Swap,
-    Swapped, Transaction, VALUE_LIMIT, Value,
+    Action, Condition, ContentDigest, Key, NUMBER_LIMIT, Operation, OperationReply, REPLIES_LIMIT, Reason, Reply,
+    Subject, Swap, Swapped, Transaction, VALUE_LIMIT, Value,
 };
 use crate::wire::codec::{Encode, Nothing};
 
@@ -88,15 +88,13 @@ pub(crate) fn evaluate_new(
 
 /// Whether a condition holds, as far as this group can tell.
 fn holds(scope: Scope<'_>, condition: &Condition) -> bool {
-    let balance = |account| match scope.lookup(account) {
-        Lookup::Local(place) => Some(scope.row(place).account().balance()),
-        _ => None,
-    };
     match condition {
         Condition::Is(is) => !scope.owns(&is.key) || scope.value(&is.key) == is.value.as_ref(),
         Condition::IsNot(is) => !scope.owns(&is.key) || scope.value(&is.key) != is.value.as_ref(),
-        Condition::AtLeast(is) => balance(is.account).is_none_or(|balance| balance.is_at_least(is.balance)),
-        Condition::AtMost(is) => balance(is.account).is_none_or(|balance| is.balance.is_at_least(balance)),
+        _ => match condition.subject().and_then(Subject::account).map(|account| scope.lookup(account)) {
+            Some(Lookup::Local(place)) => condition.holds_for(&scope.row(place).account()),
+            _ => true,
+        },
     }
 }
 

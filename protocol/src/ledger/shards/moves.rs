@@ -28,11 +28,12 @@ impl Cargo<'_> {
         }
     }
 
-    /// Whether it has an account or a key.
+    /// Whether it has an account, a key or a name.
     pub(crate) fn has_subject(self, shards: &Shards, subject: Subject<'_>) -> bool {
         match subject {
             Subject::Account(account) => self.has(shards, account),
             Subject::Key(key) => matches!(self, Cargo::Shard(shard) if shards.map.shard_of_key(key) == shard),
+            Subject::Name(name) => self.has(shards, name.txn(&shards.map).first),
         }
     }
 
@@ -90,6 +91,7 @@ pub(crate) fn closing_of<'a>(shards: &Shards, subjects: impl IntoIterator<Item =
             shards.closing.get(&Leaving::Account(account)).copied().or_else(|| shards.closing(shards.locate(account)))
         }
         Subject::Key(key) => shards.closing([shards.map.shard_of_key(key)]),
+        Subject::Name(name) => shards.closing([shards.map.layout.shard_of_name(name)]),
     };
     subjects.into_iter().filter_map(closing).max()
 }

@@ -269,7 +269,7 @@ fn commands_of_one_entry_wait_for_their_pages_together() {
     let (mut world, ids) = settled();
     let waits = apply_and_wait(
         &mut world,
-        ids.iter().map(|&txn| Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED })).collect(),
+        ids.iter().map(|&txn| Command::Cancel(Cancel { txn, by: Grant::UNRESTRICTED, name: None })).collect(),
     );
     assert!((1..=2 * ids.len() / 64 + 2).contains(&waits), "{waits} waits for {} ids", ids.len());
 }
@@ -451,11 +451,8 @@ fn chunks_have_their_limit_whatever_the_rows_have() {
     // Large values, small ones, and a waiting transaction of 3 MiB.
     let put = |key: Key, bytes: usize| Operation::Put(Put { key, value: Value::new(vec![7; bytes]).expect("it fits") });
     let operations: Vec<Operation> = keys.take(12).map(|key| put(key, VALUE_LIMIT)).collect();
-    let transaction = |id, operations: &[Operation]| Transaction {
-        id: crate::ids::TransferId(id),
-        conditions: Vec::new(),
-        operations: operations.to_vec(),
-    };
+    let transaction =
+        |id, operations: &[Operation]| Transaction::new(crate::ids::TransferId(id), Vec::new(), operations.to_vec());
     story::run_transaction(&mut world, &transaction(1, &operations));
     let batch: Vec<_> = (0..8190).map(|id| move_money(10 + id, 1 + id % 2, 2 - id % 2, 1)).collect();
     world.one(transfers(&batch));

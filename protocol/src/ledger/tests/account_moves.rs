@@ -143,7 +143,7 @@ fn p2_an_account_that_has_left_is_never_taken_for_missing() {
         assert_eq!([home.transfer(move_money(1, 1, 2, 1)), home.transfer(move_money(2, 2, 1, 1))], [MOVED; 2]);
         assert_eq!(home.ledger.query(&[Operation::Read(AccountId(1))], &Grant::UNRESTRICTED), QueryState::Moved);
         assert_eq!(
-            home.ledger.outcome_for(TxnId::from(&move_money(1, 1, 2, 1)), &Grant::UNRESTRICTED),
+            home.ledger.outcome_for(TxnId::from(&move_money(1, 1, 2, 1)), None, &Grant::UNRESTRICTED),
             Err(Why::Moved)
         );
     }

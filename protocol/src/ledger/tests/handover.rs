@@ -158,7 +158,7 @@ fn g9_g16_a_copy_serves_nothing_until_the_source_has_decided() {
     moving.freeze(&mut g1, 1);
     assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Complete);
     assert_eq!((g2.transfer(transfer), g2.ledger.view().totals().accounts), (Some(TransferResult::Moved), 11));
-    assert_eq!(g2.ledger.outcome_for(txn(1, 1), &Grant::UNRESTRICTED), Err(Why::Moved));
+    assert_eq!(g2.ledger.outcome_for(txn(1, 1), None, &Grant::UNRESTRICTED), Err(Why::Moved));
     let end = moving.commit(&mut g1, 1).unwrap();
     g2.step(MoveCommand::End(end));
     assert_eq!((g1.transfer(transfer), g2.transfer(transfer)), (Some(TransferResult::Moved), Some(COMMITTED)));

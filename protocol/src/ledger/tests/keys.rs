@@ -53,8 +53,7 @@ pub(crate) fn of(id: u128, operations: &[Operation]) -> Transaction {
 }
 
 pub(super) fn when(id: u128, conditions: &[Condition], operations: &[Operation]) -> Transaction {
-    let transaction =
-        Transaction { id: TransferId(id), conditions: conditions.to_vec(), operations: operations.to_vec() };
+    let transaction = Transaction::new(TransferId(id), conditions.to_vec(), operations.to_vec());
     assert_eq!(transaction.fault(), None);
     transaction
 }
@@ -281,7 +280,7 @@ fn a_transaction_takes_effect_once_and_a_copy_gets_the_same_replies() {
     world.committed(&of(2, &[Operation::Add(Add { key: a.clone(), delta: 1 })]));
     let again = world.transact(&add).expect("it does not wait");
     let replies = Some(vec![Reply::Number(1)]);
-    assert_eq!(again, TransactionDone { result: COMMITTED, replayed: true, replies });
+    assert_eq!(again, TransactionDone { result: COMMITTED, replayed: true, replies, decision: None });
     let other = world.transact(&of(1, &[put(&a, "x")])).expect("it does not wait");
     assert_eq!(other.result, rejected(Reason::IdConflict));
     assert!(world.holds(&a, Some("2")));
@@ -720,7 +719,7 @@ fn of_transactions_at_once_only_what_says_more_than_that_it_committed_is_listed(
     let batch = [of(1, &[put(&key, "4")]), add.clone(), when(3, &[is(&key, Some("4"))], &[put(&key, "x")]), add];
     let outputs = world.one(at_once(&batch));
     let item = |index, result, replayed, replies| {
-        let done = TransactionDone { result, replayed, replies };
+        let done = TransactionDone { result, replayed, replies, decision: None };
         TransactionItem { index, done }
     };
     let number = Some(vec![Reply::Number(7)]);

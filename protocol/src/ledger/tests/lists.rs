@@ -273,7 +273,6 @@ fn what_cannot_be_listed_is_told_from_what_is_empty() {
 
 #[test]
 fn a_transaction_has_no_lists() {
-    let transaction =
-        crate::model::Transaction { id: TransferId(1), conditions: Vec::new(), operations: vec![Operation::List(ALL)] };
+    let transaction = crate::model::Transaction::new(TransferId(1), Vec::new(), vec![Operation::List(ALL)]);
     assert!(transaction.fault().is_some());
 }

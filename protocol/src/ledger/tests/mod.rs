@@ -332,7 +332,7 @@ pub(super) fn read(account: u128) -> Command {
 }
 
 pub(super) fn cancel(transfer: Transfer) -> Command {
-    Command::Cancel(Cancel { txn: TxnId::from(&transfer), by: Grant::UNRESTRICTED })
+    Command::Cancel(Cancel { txn: TxnId::from(&transfer), by: Grant::UNRESTRICTED, name: None })
 }
 
 pub(super) fn votes(outputs: &[Output]) -> Vec<VoteKind> {

@@ -587,7 +587,7 @@ fn a_log_with_pending_transfers_replays_in_any_slices() {
 #[test]
 fn what_a_transaction_may_not_say_of_pending_transfers() {
     let fault = |id: u128, operations: &[Operation]| {
-        Transaction { id: TransferId(id), conditions: Vec::new(), operations: operations.to_vec() }.fault().is_some()
+        Transaction::new(TransferId(id), Vec::new(), operations.to_vec()).fault().is_some()
     };
     let reserve = |id| Operation::Pend(Pend { transfer: move_money(id, 1, 2, 1), timeout: FOR_EVER });
     let ending = |id, pending| post(id, (pending, 1, 2), None).operations[0].clone();

@@ -61,7 +61,7 @@ fn pay(world: &mut World, by: &Grant, transfer: Transfer) -> TransferResult {
 }
 
 fn transaction(id: u128, operations: &[Operation]) -> Transaction {
-    Transaction { id: TransferId(id), conditions: Vec::new(), operations: operations.to_vec() }
+    Transaction::new(TransferId(id), Vec::new(), operations.to_vec())
 }
 
 fn transact(world: &mut World, by: &Grant, transaction: &Transaction) -> TransferResult {
@@ -119,6 +119,7 @@ fn every_operation_needs_its_role_in_its_ledger_or_for_its_keys() {
     for (needed, asked) in operations.map(|(role, it)| (role, transaction(9, &[it]))).into_iter().chain(conditions) {
         for (role, is_within) in UserRole::ALL.into_iter().flat_map(|role| [(role, true), (role, false)]) {
             let by = if is_within { user("u", &[role], 1, &[&own]) } else { user("u", &[role], 2, &[&other]) };
+            let role = if role == UserRole::Importer { Poster } else { role };
             let is_allowed = if role == Operator { needed == Reader } else { is_within && role >= needed };
             let mut world = before.clone();
             let expected = if is_allowed { COMMITTED } else { TransferResult::Denied };
@@ -157,7 +158,7 @@ fn no_user_uses_up_the_ids_of_another_ledger() {
         let outputs = world.one(sent_by(&mallory(), begin(across, 1, 1)));
         assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Denied { .. })]), "{outputs:?}");
         assert_eq!(world.ledger.view().totals().ids, 0);
-        assert_eq!(world.ledger.outcome_for(TxnId::from(&honest), &mallory()), Err(Why::Denied));
+        assert_eq!(world.ledger.outcome_for(TxnId::from(&honest), None, &mallory()), Err(Why::Denied));
     }
 }
 

@@ -69,11 +69,8 @@ fn two_payments_with_the_id_0_are_not_taken_for_one() {
     for amount in [1, 1, 2] {
         assert_eq!(world.transfer(move_money(0, 1, 2, amount)), Some(rejected(Reason::ZeroId)));
     }
-    let transaction = |id| Transaction {
-        id: TransferId(id),
-        conditions: Vec::new(),
-        operations: vec![Operation::Transfer(move_money(0, 1, 2, 3))],
-    };
+    let transaction =
+        |id| Transaction::new(TransferId(id), Vec::new(), vec![Operation::Transfer(move_money(0, 1, 2, 3))]);
     assert_eq!(world.transact(&transaction(0)).map(|done| done.result), Some(rejected(Reason::ZeroId)));
     assert_eq!(world.ledger.view().totals().ids, 0, "it is no outcome of the id");
     assert_eq!(world.transact(&transaction(1)).map(|done| done.result), Some(COMMITTED), "in it the id is derived");

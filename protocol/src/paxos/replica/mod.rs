@@ -331,8 +331,10 @@ impl Replica {
         match request.call {
             Call::Operator(call) => self.on_operator(origin, call, effects),
             // The outcome of an id, if it is already known.
-            Call::Lookup(CancelCall { txn, .. }) if serves => {
-                let found = ledger.outcome_for(txn, &by).map(|outcome| Response::Outcome(OutcomeDone { outcome }));
+            Call::Lookup(CancelCall { txn, name, .. }) if serves => {
+                let found = ledger
+                    .outcome_for(txn, name.as_ref(), &by)
+                    .map(|outcome| Response::Outcome(OutcomeDone { outcome }));
                 effects.reply(origin, found.unwrap_or_else(Response::refused));
             }
             Call::Query(query) if !query.is_sound() => effects.reply(origin, Response::refused(Why::Malformed)),

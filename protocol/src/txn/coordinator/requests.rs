@@ -142,7 +142,7 @@ impl Requests {
         match open.form {
             Form::Alone => effects.reply(open.origin, Response::Transaction(done.clone())),
             Form::Late => {
-                let done = TransactionDone { result, replayed, replies: None };
+                let done = TransactionDone { result, replayed, replies: None, decision: None };
                 effects.reply(open.origin, Response::Late(TransactionItem { index: waiter.index, done }));
             }
             Form::Whole | Form::AtOnce => {

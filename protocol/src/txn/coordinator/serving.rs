@@ -335,7 +335,12 @@ impl Serving {
             return Attached::Decided(TransferResult::Retry.into()); // The ledger has the rights and the replies.
         }
         let outcome = if same { outcome } else { Outcome::Rejected(Reason::IdConflict) };
-        Attached::Decided(TransactionDone { result: TransferResult::Done(outcome), replayed: same, replies: None })
+        Attached::Decided(TransactionDone {
+            result: TransferResult::Done(outcome),
+            replayed: same,
+            replies: None,
+            decision: None,
+        })
     }
 
     // Begins a new attempt. Applied state shows that all earlier ones have ended.
@@ -479,7 +484,7 @@ impl Serving {
         let replies = Some(replies).filter(|_| verdict == Verdict::Commit);
         // The leader that proposed the decision reports the outcome as new.
         let replayed = result.is_outcome() && (had_committed || leader != self.ballot);
-        self.finish(id, &TransactionDone { result, replayed, replies }, cx);
+        self.finish(id, &TransactionDone { result, replayed, replies, decision: None }, cx);
     }
 
     // Ends a transaction: all waiting requests get the same result, but only the first one gets it as new.
@@ -654,7 +659,7 @@ impl Service for Serving {
             TxnOutput::Known { txn, attempt, outcome, replayed, replies } => {
                 if self.void(txn, attempt, cx).is_some() {
                     let result = TransferResult::Done(outcome);
-                    self.finish(txn, &TransactionDone { result, replayed, replies }, cx);
+                    self.finish(txn, &TransactionDone { result, replayed, replies, decision: None }, cx);
                 }
             }
             TxnOutput::Denied { txn, attempt } => {

@@ -19,7 +19,7 @@ fn serving() -> (Coordinator, Effects) {
 fn begins((role, effects): &mut (Coordinator, Effects), id: u64, by: &Grant) -> bool {
     let put = Put { key: Key::new("orders/1").unwrap(), value: Value::new(vec![0; VALUE_LIMIT]).unwrap() };
     let operations = vec![Operation::Read(AccountId(1)), Operation::Read(AccountId(101)), Operation::Put(put)];
-    let body = to_vec(&Transaction { id: TransferId(id.into()), conditions: Vec::new(), operations }).into();
+    let body = to_vec(&Transaction::new(TransferId(id.into()), Vec::new(), operations)).into();
     let (kind, deadline) = (CommandKind::TransactOver, Span(100));
     let command = ClientCommand { session: None, sequence: 0, deadline, epoch: Epoch(1), kind, count: 1, body };
     let request = Request { group: GroupId(1), call: Call::Command(command) };
@@ -56,7 +56,7 @@ fn large_transactions_count_after_their_requests_have_timed_out() {
 fn endless_read((role, effects): &mut (Coordinator, Effects), id: u64, by: &Grant) -> Begin {
     let get = Operation::Get(Key::new("orders/1").unwrap());
     let operations = vec![Operation::Read(AccountId(1)), Operation::Read(AccountId(101)), get];
-    let body = to_vec(&Transaction { id: TransferId(id.into()), conditions: Vec::new(), operations }).into();
+    let body = to_vec(&Transaction::new(TransferId(id.into()), Vec::new(), operations)).into();
     let (kind, deadline) = (CommandKind::TransactOver, Span(u64::MAX));
     let command = ClientCommand { session: None, sequence: 0, deadline, epoch: Epoch(1), kind, count: 1, body };
     let request = Request { group: GroupId(1), call: Call::Command(command) };

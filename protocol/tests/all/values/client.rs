@@ -67,7 +67,7 @@ fn call() -> impl Strategy<Value = Call> {
 }
 
 fn cancel_call() -> impl Strategy<Value = CancelCall> {
-    (txn(), span()).prop_map(|(txn, deadline)| CancelCall { txn, deadline })
+    (txn(), span()).prop_map(|(txn, deadline)| CancelCall { txn, deadline, name: None })
 }
 
 fn page_call() -> impl Strategy<Value = PageCall> {
@@ -165,7 +165,7 @@ fn found() -> impl Strategy<Value = Option<Vec<Found>>> {
 
 fn transaction_done() -> impl Strategy<Value = TransactionDone> {
     (transfer_result(), any::<bool>(), option::of(vec(reply(), 0..5)))
-        .prop_map(|(result, replayed, replies)| TransactionDone { result, replayed, replies })
+        .prop_map(|(result, replayed, replies)| TransactionDone { result, replayed, replies, decision: None })
 }
 
 fn write_result() -> impl Strategy<Value = WriteResult> {

@@ -75,7 +75,7 @@ fn command() -> BoxedStrategy<Command> {
         moves::command().prop_map(Command::Move),
         placer::command(),
         (account_id(), span()).prop_map(|(account, deadline)| Command::Read(ReadCommand { account, deadline })),
-        (txn(), grant()).prop_map(|(txn, by)| Command::Cancel(Cancel { txn, by })),
+        (txn(), grant()).prop_map(|(txn, by)| Command::Cancel(Cancel { txn, by, name: None })),
     ]
     .boxed()
 }

@@ -142,7 +142,7 @@ prop_compose! {
         id in transfer_id(), debit in account_id(), credit in account_id(), amount in u128s(), ledger in u32s(),
         code in u16s(), user_data_128 in u128s(), user_data_64 in u64s(), user_data_32 in u32s(),
     ) -> Transfer {
-        Transfer { id, debit, credit, amount, ledger, code, user_data_128, user_data_64, user_data_32 }
+        Transfer { id, debit, credit, amount, ledger, code, user_data_128, user_data_64, user_data_32, effective_at: Date(0) }
     }
 }
 

@@ -140,7 +140,7 @@ fn listed() -> impl Strategy<Value = Listed> {
         });
     let (kept, states) = (option::of(transfer()), option::of(one_of(PendingState::ALL)));
     let recorded = (transfer_id(), account_id(), u64s(), kept, states).prop_map(|(id, first, at, transfer, state)| {
-        Recorded { txn: TxnId { id, first }, outcome: Outcome::Committed, at: Date(at), transfer, state }
+        Recorded { txn: TxnId { id, first }, outcome: Outcome::Committed, at: Date(at), transfer, state, blame: None }
     });
     let rows = prop_oneof![
         vec(posted, 0..4).prop_map(ListedRows::Posted),
@@ -160,7 +160,7 @@ pub(crate) fn transaction() -> BoxedStrategy<Transaction> {
     let drawn = (transfer_id(), vec(condition(), 0..4), vec(operation(), 0..6));
     drawn
         .prop_filter_map("a transaction with a fault", |(id, conditions, operations)| {
-            let transaction = Transaction { id, conditions, operations };
+            let transaction = Transaction::new(id, conditions, operations);
             transaction.fault().is_none().then_some(transaction)
         })
         .boxed()

@@ -76,7 +76,7 @@ fn role_of(operation: &Operation) -> UserRole {
 
 /// The items of a command, each as a transaction.
 fn items_of(command: &ClientCommand) -> Vec<Transaction> {
-    let alone = |id, operation| Transaction { id, conditions: Vec::new(), operations: vec![operation] };
+    let alone = |id, operation| Transaction::new(id, Vec::new(), vec![operation]);
     match command.kind {
         CommandKind::Transfers | CommandKind::TransfersAtOnce | CommandKind::Transact | CommandKind::TransactAtOnce => {
             let transfers: Vec<Transfer> = from_slice(&command.body).unwrap_or_default();
@@ -99,6 +99,7 @@ impl Grants {
             Subject::Key(key) => has(rights, role, || {
                 rights.keys.as_ref().is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
             }),
+            Subject::Name(_) => has(rights, role, || true),
         }
     }
 
@@ -115,7 +116,7 @@ impl Grants {
         }
         let used =
             operations.iter().flat_map(|it| it.subjects().into_iter().flatten().map(|subject| (role_of(it), subject)));
-        let used = used.chain(conditions.iter().map(|condition| (Reader, condition.subject())));
+        let used = used.chain(conditions.iter().filter_map(|condition| Some((Reader, condition.subject()?))));
         let home = place(map, transaction.txn(map).first);
         let allowed = used.map(|(role, subject)| match subject {
             _ if self.may_use(rights, role, subject) => Allowed::All,

@@ -96,6 +96,12 @@ fn is_true(end: &End<'_>, accounts: &BTreeMap<AccountId, Account>, transfer: &Tr
         | Reason::AccountsLimit
         | Reason::KeyBytesLimit
         | Reason::NoHistory => false,
+        // Only the conditions of named transactions give these.
+        Reason::ExceedsReversible
+        | Reason::NotAHold
+        | Reason::NotReversible
+        | Reason::NoSuchTransaction
+        | Reason::NotEmpty => false,
         // A conflict concerns content that the history does not have under this id.
         Reason::Cancelled | Reason::IdConflict => true,
     }

@@ -374,7 +374,7 @@ impl Client {
                 Some(("a read elsewhere", read, Vec::new(), Vec::new()))
             }
             1 if found && owner == other => {
-                let cancel = Call::Cancel(CancelCall { txn: TxnId::from(&transfer), deadline });
+                let cancel = Call::Cancel(CancelCall { txn: TxnId::from(&transfer), deadline, name: None });
                 Some(("a cancel elsewhere", cancel, Vec::new(), Vec::new()))
             }
             // To another group, or with the kind for the other type of transfer.

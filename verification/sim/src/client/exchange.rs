@@ -226,8 +226,8 @@ impl Exchange {
             Ask::Position { everywhere, .. } => {
                 Call::Position(PositionCall { everywhere: *everywhere, deadline, epoch })
             }
-            Ask::Cancel { txn } => Call::Cancel(CancelCall { txn: *txn, deadline }),
-            Ask::Lookup { txn } => Call::Lookup(CancelCall { txn: *txn, deadline }),
+            Ask::Cancel { txn } => Call::Cancel(CancelCall { txn: *txn, deadline, name: None }),
+            Ask::Lookup { txn } => Call::Lookup(CancelCall { txn: *txn, deadline, name: None }),
             Ask::Later { call, .. } | Ask::Bad { call, .. } => call.clone(),
         };
         Request { group: self.group, call }

@@ -307,7 +307,7 @@ impl Client {
 
     /// A new transaction.
     fn transact(&mut self, now: u64, conditions: Vec<Condition>, operations: Vec<Operation>, history: &mut History) {
-        let transaction = Transaction { id: TransferId(self.rng.next_u128()), conditions, operations };
+        let transaction = Transaction::new(TransferId(self.rng.next_u128()), conditions, operations);
         self.submit(now, transaction, history);
     }
 
@@ -350,6 +350,7 @@ impl Client {
                 result: TransferResult::Done(Outcome::Committed),
                 replayed: false,
                 replies: Some(vec![Reply::Done(Nothing {}); transaction.operations.len()]),
+                decision: None,
             });
             history.tell_transaction((self.number, number as u64 * super::COPIES), txn, &done);
             match self.on_transaction(now, txn, &transaction.operations, &done, history) {
@@ -476,7 +477,7 @@ impl Client {
         let mut append = |key| Operation::Append(Put { key, value: self.token() });
         let (here, there) = (append(here), append(there));
         let id = TransferId(self.rng.next_u128());
-        let made = |operations| Transaction { id, conditions: Vec::new(), operations };
+        let made = |operations| Transaction::new(id, Vec::new(), operations);
         let one = to_vec(&made(vec![here.clone()]));
         let kind = pick(&mut self.rng, &[CommandKind::Transaction, CommandKind::TransactOver]);
         let single = CommandKind::Transaction;

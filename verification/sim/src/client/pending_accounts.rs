@@ -275,7 +275,7 @@ impl Client {
         history: &mut History,
     ) {
         let id = id.unwrap_or_else(|| TransferId(self.rng.next_u128()));
-        let transaction = Transaction { id, conditions, operations };
+        let transaction = Transaction::new(id, conditions, operations);
         assert_eq!(transaction.fault(), None, "clients draw valid operations");
         let across = self.map.participants(&transaction).are_several();
         let kind = if across || self.rng.chance(5) { CommandKind::TransactOver } else { CommandKind::Transaction };

@@ -93,7 +93,7 @@ impl Client {
             Opening::Transfers(transfers) => self.start_job(now, None, Operation::Transfers(transfers), history),
             Opening::Transaction(operations) => {
                 let id = TransferId(self.rng.next_u128());
-                self.submit(now, Transaction { id, conditions: Vec::new(), operations }, history);
+                self.submit(now, Transaction::new(id, Vec::new(), operations), history);
             }
         }
     }

@@ -144,7 +144,7 @@ impl Reader {
             (_, true) => return Ok(Begun::Weak),
             (RecordedRequest::Transfer { content: transfer, .. }, _) => {
                 let operations = vec![Operation::Transfer(transfer)];
-                ("transfer", Transaction { id: transfer.id, conditions: Vec::new(), operations })
+                ("transfer", Transaction::new(transfer.id, Vec::new(), operations))
             }
             (RecordedRequest::Transact { content, .. }, _) => ("transact", content),
             (RecordedRequest::Query { content: operations }, _) => {
@@ -230,7 +230,7 @@ impl Reader {
         for asked in &self.asked {
             keys.extend(asked.transaction.subjects().filter_map(|subject| match subject {
                 Subject::Key(key) => Some(key.clone()),
-                Subject::Account(_) => None,
+                Subject::Account(_) | Subject::Name(_) => None,
             }));
             if let End::Done(_, _, Some(replies)) = &asked.end {
                 let rows = replies.iter().filter_map(|reply| match reply {
@@ -259,7 +259,8 @@ impl Asked {
     fn is(&self, txn: TxnId) -> bool {
         let is_first = match self.transaction.subjects().next() {
             Some(Subject::Account(account)) => account == txn.first,
-            Some(Subject::Key(_)) => u128::MAX - txn.first.0 < SHARDS_LIMIT as u128,
+            Some(Subject::Name(_)) if self.transaction.naming.is_some() => txn.first.is_name_home(),
+            Some(Subject::Key(_) | Subject::Name(_)) => u128::MAX - txn.first.0 < SHARDS_LIMIT as u128,
             None => false,
         };
         is_first && self.transaction.id == txn.id
@@ -303,8 +304,7 @@ pub fn of(history: &History) -> Recorded {
     };
     for record in history.transfers.values() {
         let id = record.transfer.id;
-        let transaction =
-            Transaction { id, conditions: Vec::new(), operations: vec![Operation::Transfer(record.transfer)] };
+        let transaction = Transaction::new(id, Vec::new(), vec![Operation::Transfer(record.transfer)]);
         add(format!("transfer {id}"), record.invoked, transaction, end(record.answers.first().copied(), None));
     }
     for record in history.transactions.values() {
@@ -470,7 +470,7 @@ mod tests {
         /// A transaction that took effect at once.
         fn did(&mut self, at: u64, id: u128, conditions: Vec<Condition>, done: Vec<(Operation, Reply)>) {
             let (operations, replies) = done.into_iter().unzip();
-            let transaction = Transaction { id: TransferId(id), conditions, operations };
+            let transaction = Transaction::new(TransferId(id), conditions, operations);
             let number = self.begin(at, "transact", to_hex(&transaction));
             self.end(number, at + 1, "committed", Some(replies));
         }
@@ -526,7 +526,7 @@ mod tests {
         let unknown = |outcome: &str| {
             let mut story = Story::default();
             story.did(10, 1, vec![], vec![done(put("a", "1"))]);
-            let transaction = Transaction { id: TransferId(2), conditions: vec![], operations: vec![put("a", "2")] };
+            let transaction = Transaction::new(TransferId(2), vec![], vec![put("a", "2")]);
             let number = story.begin(20, "transact", to_hex(&transaction));
             story.end(number, 21, outcome, None);
             story.query(30, vec![(Operation::Get(key("a")), found("2"))]);
@@ -632,8 +632,7 @@ mod tests {
         let doubled = |story: &mut Story| story.query(at, accounts(2_501, 2_501));
         assert_eq!(about(&doubled), Some("account 1".to_owned()), "a transfer that took effect twice");
         let aborted = |story: &mut Story| {
-            let transaction =
-                Transaction { id: TransferId(90_003), conditions: vec![], operations: vec![put("x", "no")] };
+            let transaction = Transaction::new(TransferId(90_003), vec![], vec![put("x", "no")]);
             let number = story.begin(at, "transact", to_hex(&transaction));
             story.end(number, at + 1, "rejected", None);
             story.query(at + 2, vec![get("x", "no")]);
@@ -642,7 +641,7 @@ mod tests {
         // Each key on its own is possible, because the write is still in progress.
         let fractured = |story: &mut Story| {
             let operations = vec![put("x", "new"), put("y", "new")];
-            let transaction = Transaction { id: TransferId(90_004), conditions: vec![], operations };
+            let transaction = Transaction::new(TransferId(90_004), vec![], operations);
             let number = story.begin(at, "transact", to_hex(&transaction));
             story.query(at + 10, vec![get("x", "new"), get("y", "2499")]);
             story.end(number, at + 20, "committed", None);

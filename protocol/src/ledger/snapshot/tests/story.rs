@@ -232,7 +232,7 @@ impl Story {
             82..86 => register(u128::from(self.rng.below(9))),
             86..91 => self.accounts(),
             91..95 => Command::Read(ReadCommand { account: self.account(true), deadline: LONG }),
-            95..97 => Command::Cancel(Cancel { txn: self.some_txn(), by: Grant::UNRESTRICTED }),
+            95..97 => Command::Cancel(Cancel { txn: self.some_txn(), by: Grant::UNRESTRICTED, name: None }),
             _ => {
                 let ended = (0..3).map(|_| (self.some_txn(), attempt(1 + self.rng.below(2))));
                 Command::Forget(Forget { ended: ended.collect(), ..Forget::default() })
@@ -437,7 +437,7 @@ impl Story {
                 let here = !over || self.rng.chance(50);
                 self.operation(here)
             });
-            let transaction = Transaction { id: TransferId(0), conditions, operations: operations.collect() };
+            let transaction = Transaction::new(TransferId(0), conditions, operations.collect());
             let id = match transaction.operations[..] {
                 [Operation::Pend(Pend { transfer, .. })] if self.rng.chance(50) => transfer.id,
                 _ => TransferId(self.id()),
@@ -463,11 +463,11 @@ impl Story {
                 5 | 6 => {
                     let transfer = self.transfer(true);
                     let operations = vec![self.pend(transfer)];
-                    Transaction { id: TransferId(transfer.id.0.max(1)), conditions: Vec::new(), operations }.into()
+                    Transaction::new(TransferId(transfer.id.0.max(1)), Vec::new(), operations).into()
                 }
                 7 => {
                     let operations = vec![self.ending()];
-                    Transaction { id: TransferId(self.id()), conditions: Vec::new(), operations }.into()
+                    Transaction::new(TransferId(self.id()), Vec::new(), operations).into()
                 }
                 _ => Action::from(self.transaction(true)),
             };
@@ -545,7 +545,9 @@ fn reply_to(operation: &Operation) -> Reply {
         Operation::Transfer(_) | Operation::Put(_) | Operation::Delete(_) => Reply::Done(Nothing {}),
         Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) => Reply::Done(Nothing {}),
         Operation::Close(_) | Operation::Open(_) | Operation::Create(_) => Reply::Done(Nothing {}),
-        Operation::List(_) => unreachable!("transactions never contain one"),
+        Operation::List(_) | Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) => {
+            unreachable!("transactions never contain one")
+        }
         Operation::Append(_) => Reply::Length(7),
         Operation::Add(_) => Reply::Number(-7),
         Operation::Swap(_) => Reply::Swapped(Swapped { left: Some(Value::from(1)), right: None }),
@@ -585,7 +587,7 @@ fn try_it(map: &ShardMap, action: Action, number: u64, counter: u64, deadline: S
 /// Begins a transaction across both groups.
 pub(super) fn over(id: u128, operations: Vec<Operation>) -> Command {
     let map = genesis(G1, Limits::default()).map;
-    let transaction = Transaction { id: TransferId(id), conditions: Vec::new(), operations };
+    let transaction = Transaction::new(TransferId(id), Vec::new(), operations);
     try_it(&map, transaction.into(), 1, 1, LONG)
 }
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::collections::turns::{Queue, Turns};
 use crate::ids::{Origin, TxnId};
 use crate::message::command::{COMMAND_LIMIT, Cancel, ClientCommand, Command};
-use crate::model::{Grant, UserName, is_within_share};
+use crate::model::{Grant, TxnName, UserName, is_within_share};
 use crate::time::{Span, Time};
 use crate::wire::codec::Encode;
 
@@ -40,7 +40,7 @@ pub(in crate::paxos::leader) struct Pending {
 #[derive(Clone, Debug)]
 pub(super) enum ClientWork {
     Command(ClientCommand),
-    Cancel(TxnId),
+    Cancel(TxnId, Option<TxnName>),
 }
 
 /// The room that a command takes in an entry, in bytes: never less than its encoding.
@@ -53,7 +53,7 @@ impl Pending {
     pub(super) fn bytes(&self) -> usize {
         let bytes = match &self.command {
             ClientWork::Command(command) => (0u8, (command, &self.by)).encoded_len(),
-            ClientWork::Cancel(txn) => (0u8, (txn, &self.by)).encoded_len(),
+            ClientWork::Cancel(txn, name) => (0u8, (txn, &self.by, name)).encoded_len(),
         };
         bytes.max(SMALLEST)
     }
@@ -63,7 +63,7 @@ impl Pending {
         let (deadline, by) = (Span(self.deadline.0 - waited.0), self.by);
         match self.command {
             ClientWork::Command(command) => Command::client(ClientCommand { deadline, ..command }, by),
-            ClientWork::Cancel(txn) => Command::Cancel(Cancel { txn, by }),
+            ClientWork::Cancel(txn, name) => Command::Cancel(Cancel { txn, by, name }),
         }
     }
 }
@@ -195,7 +195,7 @@ mod tests {
             wanted: AckLevel::Result,
             arrived: Time(0) + Span::from_millis(millis),
             deadline: Span::from_millis(10_000),
-            command: ClientWork::Cancel(txn),
+            command: ClientWork::Cancel(txn, None),
             by: Grant::UNRESTRICTED,
         }
     }

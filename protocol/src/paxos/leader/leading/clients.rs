@@ -39,8 +39,8 @@ impl ClientCall {
             Call::Command(command) if !command.kind.is_coordinated() => {
                 pending(command.deadline, AckLevel::Result, ClientWork::Command(command))
             }
-            Call::Cancel(CancelCall { txn, deadline, .. }) => {
-                pending(deadline, AckLevel::Result, ClientWork::Cancel(txn))
+            Call::Cancel(CancelCall { txn, deadline, name }) => {
+                pending(deadline, AckLevel::Result, ClientWork::Cancel(txn, name))
             }
             Call::Write(WriteCall { level, command }) => match command.kind {
                 CommandKind::Transfers | CommandKind::Transaction => {

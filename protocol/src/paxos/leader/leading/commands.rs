@@ -280,7 +280,7 @@ mod tests {
         let large = Bundle { id, count: 1, body: vec![0; ENTRY_BYTES].into(), by: BundleGrants::default() };
         commands.push_internal(vec![Command::Bundle(large); 4], Time(0), &mut effects);
         let has_client = [0, 1, 2, 3].map(|slot| {
-            let command = ClientWork::Cancel(TxnId { id: TransferId(1), first: AccountId(1) });
+            let command = ClientWork::Cancel(TxnId { id: TransferId(1), first: AccountId(1) }, None);
             let (origin, by) = (Origin { connection: 1, correlation: slot }, Grant::UNRESTRICTED);
             let pending =
                 Pending { origin, wanted: AckLevel::Result, arrived: Time(0), deadline: Span(1), command, by };
@@ -403,7 +403,7 @@ mod tests {
 
     #[test]
     fn a_deadline_beyond_the_limit_counts_as_the_limit() {
-        let call = Call::Cancel(CancelCall { txn: TxnId::default(), deadline: Span(u64::MAX) });
+        let call = Call::Cancel(CancelCall { txn: TxnId::default(), deadline: Span(u64::MAX), name: None });
         let call = ClientCall::new(Origin::default(), call, Grant::UNRESTRICTED, Time(0));
         assert!(matches!(call, Ok(ClientCall::Command(Pending { deadline: DEADLINE_LIMIT, .. }))), "{call:?}");
     }

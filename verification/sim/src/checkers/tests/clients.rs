@@ -111,7 +111,7 @@ fn an_answer_cancelled_without_a_cancel_in_the_log_is_found() {
     let judged = |is_logged: bool| {
         let (mut story, t) = (Story::new(), transfer(1, 1, 2, 3));
         if is_logged {
-            let cancel = Command::Cancel(Cancel { txn: TxnId::from(&t), by: Grant::UNRESTRICTED });
+            let cancel = Command::Cancel(Cancel { txn: TxnId::from(&t), by: Grant::UNRESTRICTED, name: None });
             // Only calls the checker of rejections, because others would require the entry to be on disk.
             let bytes: Entry = from_slice(&entry(1, vec![cancel])).unwrap();
             story.happens(move |checker| checker.on_entry(&Chosen { group: G1, slot: Slot(0), entry: &bytes }));

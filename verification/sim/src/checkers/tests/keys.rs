@@ -41,7 +41,7 @@ const DONE: Reply = Reply::Done(Nothing {});
 impl Story {
     /// Requests a transaction across groups; returns its identity.
     fn transacts(&mut self, id: u128, from: u64, conditions: Vec<Condition>, operations: Vec<Operation>) -> TxnId {
-        let transaction = Transaction { id: TransferId(id), conditions, operations };
+        let transaction = Transaction::new(TransferId(id), conditions, operations);
         let txn = transaction.txn(&self.swarm.shape.map);
         self.history.transact(from, txn, &transaction, true);
         txn
@@ -210,7 +210,7 @@ fn answers_to_copies_say_the_same() {
 #[test]
 fn what_only_reads_in_one_group_is_read_anew_for_everyone_who_asks() {
     let mut story = good();
-    let transaction = Transaction { id: TransferId(3), conditions: Vec::new(), operations: vec![get(1)] };
+    let transaction = Transaction::new(TransferId(3), Vec::new(), vec![get(1)]);
     let txn = transaction.txn(&story.swarm.shape.map);
     story.history.transact(5, txn, &transaction, false);
     story.told(txn, 12, COMMITTED, Some(vec![NOTHING])).told(txn, 40, COMMITTED, Some(vec![held("bbbbbb")]));

@@ -67,7 +67,7 @@ pub(super) fn create_account(slot: Slot) -> Vec<Command> {
 
 /// The command that cancels the id of a transfer.
 pub(super) fn cancel(number: u8) -> Command {
-    Command::Cancel(Cancel { txn: TxnId::from(&transfer(number)), by: Grant::UNRESTRICTED })
+    Command::Cancel(Cancel { txn: TxnId::from(&transfer(number)), by: Grant::UNRESTRICTED, name: None })
 }
 
 /// A client's command with one item.

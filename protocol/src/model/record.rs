@@ -1,0 +1,149 @@
+//! The record of a name: what was asked under it, and what was decided.
+
+use bytes::Bytes;
+
+use crate::ids::AccountId;
+use crate::time::Date;
+use crate::wire::codec::{Decode, DecodeError, Encode, Nothing, Reader, wire_enum, wire_struct};
+
+use super::grant::{Grant, UserName, UserRole};
+use super::name::{Label, TxnName};
+use super::operation::Operation;
+use super::outcome::{Outcome, Reason};
+use super::transaction::Transaction;
+
+/// The maximum size in bytes of what a named transaction leaves in its record: name, ledgers, note, labels, and operations on
+/// accounts. 100 transfers between accounts with the longest names take a quarter of it.
+pub const RECORD_LIMIT: usize = 256 * 1024;
+
+/// The part of a transaction that caused its rejection.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Blame {
+    /// An account: it is missing, closed or of another ledger, or its rule forbids the net effect on it.
+    Account(AccountId),
+    /// The condition with this index does not hold.
+    Condition(u32),
+    /// The operation with this index is not possible.
+    Operation(u32),
+}
+wire_enum!(Blame { 1 => Account, 2 => Condition, 3 => Operation });
+
+/// The outcome of a name. Every repeat gets the same.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Decision {
+    /// The outcome; never `IdConflict`.
+    pub outcome: Outcome,
+    /// For a rejection: its cause, unless it has no single one.
+    pub blame: Option<Blame>,
+    /// The date of the decision, which is also that of the postings.
+    pub at: Date,
+}
+wire_struct!(Decision { outcome, blame, at });
+
+/// What a named transaction has besides its conditions and operations.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Naming {
+    /// The name.
+    pub name: TxnName,
+    /// Its ledgers, besides those that its operations and labels name: those of the holds that it ends, for example. Only
+    /// readers of all its ledgers see the record.
+    pub ledgers: Vec<u32>,
+    /// Stored in the record. Nodes do not interpret it.
+    pub note: Bytes,
+}
+wire_struct!(Naming { name, ledgers, note });
+
+impl From<TxnName> for Naming {
+    fn from(name: TxnName) -> Naming {
+        Naming { name, ledgers: Vec::new(), note: Bytes::new() }
+    }
+}
+
+/// What the home of a name stores permanently, for commits and rejections alike. Keys and values are never part of it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Record {
+    /// The name.
+    pub name: TxnName,
+    /// The outcome.
+    pub decision: Decision,
+    /// All ledgers of the transaction, sorted, each once.
+    pub ledgers: Vec<u32>,
+    /// The operations that change accounts, each with its index in the transaction.
+    pub operations: Vec<(u32, Operation)>,
+    /// The transaction's labels.
+    pub labels: Vec<Label>,
+    /// See [`Naming::note`].
+    pub note: Bytes,
+}
+wire_struct!(Record { name, decision, ledgers, operations, labels, note });
+
+impl Record {
+    /// The record that a transaction leaves with this decision; `None` if it has no name.
+    pub fn of(transaction: &Transaction, decision: Decision) -> Option<Record> {
+        let Naming { name, note, .. } = transaction.naming.as_deref()?;
+        if decision.outcome == Outcome::Rejected(Reason::Cancelled) {
+            return Some(Record::cancelled(name.clone(), decision.at));
+        }
+        let mut ledgers = Vec::from_iter(transaction.ledgers());
+        ledgers.sort_unstable();
+        ledgers.dedup();
+        let operations = transaction.recorded().map(|(index, operation)| (index, operation.clone())).collect();
+        let labels = transaction.labels.clone();
+        Some(Record { name: name.clone(), decision, ledgers, operations, labels, note: note.clone() })
+    }
+
+    /// The record of a name that was cancelled. It answers every content, so it has none.
+    pub fn cancelled(name: TxnName, at: Date) -> Record {
+        let decision = Decision { outcome: Outcome::Rejected(Reason::Cancelled), blame: None, at };
+        Record { name, decision, ledgers: Vec::new(), operations: Vec::new(), labels: Vec::new(), note: Bytes::new() }
+    }
+
+    /// What a user gets who asks for this record. `author` is the user who sent or cancelled the transaction.
+    pub fn shown_to(self, by: &Grant, author: Option<UserName>) -> RecordReply {
+        if !by.may_see(&self.name) {
+            RecordReply::Absent
+        } else if !self.ledgers.iter().all(|ledger| by.has_in_ledger(UserRole::Reader, *ledger)) {
+            RecordReply::Hidden
+        } else {
+            RecordReply::Found(Box::new(self), author.filter(|_| by.has(UserRole::Operator)))
+        }
+    }
+}
+
+/// The result of reading a record.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum RecordReply {
+    /// The name has no outcome yet, or the user may not use it.
+    Absent,
+    /// The name has an outcome, but the user may not read all of its ledgers.
+    Hidden,
+    /// The record; and for operators, the user who sent or cancelled the transaction.
+    Found(Box<Record>, Option<UserName>),
+}
+
+impl RecordReply {
+    /// The name of every variant with its tag.
+    pub const KINDS: &'static [(&'static str, u64)] = &[("Absent", 1), ("Hidden", 2), ("Found", 3)];
+}
+
+impl Encode for RecordReply {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            RecordReply::Absent => (1u8, Nothing {}).encode(out),
+            RecordReply::Hidden => (2u8, Nothing {}).encode(out),
+            RecordReply::Found(record, by) => (3u8, (record, by)).encode(out),
+        }
+    }
+}
+
+impl Decode for RecordReply {
+    fn decode(reader: &mut Reader<'_>) -> Result<RecordReply, DecodeError> {
+        reader.array_of(2)?;
+        match reader.uint()? {
+            1 => Nothing::decode(reader).map(|_| RecordReply::Absent),
+            2 => Nothing::decode(reader).map(|_| RecordReply::Hidden),
+            3 => Decode::decode(reader).map(|(record, by)| RecordReply::Found(record, by)),
+            tag => Err(DecodeError::Tag(tag)),
+        }
+    }
+}
