@@ -280,6 +280,18 @@ bugs! {
         "The source deletes the record of a move before the target has acknowledged its end (hazard G31).";
     ClosedWithRecord = "closed-with-record", Safety:
         "A group closes although another one has not acknowledged one of its decisions (hazard G31).";
+    // The cut.
+    DatesAsTimestamps = "dates-as-timestamps", Safety: "Changes are ordered by their dates (hazard B1).";
+    DecisionNotRaised = "decision-not-raised", Safety: "A decision does not raise the timestamps of its groups (rule C4).";
+    ReadNotRaised = "read-not-raised", Safety: "A decision does not raise the timestamp of a group that only reads (rule C4).";
+    VoteStampedOnArrival = "vote-stamped-on-arrival", Safety:
+        "A vote has the timestamp of its prepare's arrival, even after waiting (rule C2).";
+    OutcomeStampedLocally = "outcome-stamped-locally", Safety: "An outcome gets a timestamp of its own (hazard B2).";
+    NestedOutcomeAlone = "nested-outcome-alone", Safety:
+        "The outcome of a transfer inside a transaction does not name the transaction (hazard B21).";
+    ArrivalNotRaised = "arrival-not-raised", Safety: "An arriving shard or account does not raise the timestamp (rule C5).";
+    RaisedToFreeze = "raised-to-freeze", Safety:
+        "An arrival raises the timestamp to that of the copied rows, not to that of the commit (hazard B6).";
     // The placer.
     OrderedBeforeLogged = "ordered-before-logged", Safety: "The placer orders a step before it is logged.";
 }

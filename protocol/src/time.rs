@@ -2,7 +2,7 @@
 
 use std::ops::{Add, Sub};
 
-use crate::wire::codec::wire_newtype;
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_newtype};
 use crate::wire::tolerant::strict_field;
 
 /// A time of the local monotonic clock, in microseconds since the process (or the simulation) began.
@@ -22,7 +22,23 @@ pub struct LogTime(pub u64);
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Date(pub u64);
 
-wire_newtype!(Span, LogTime, Date);
+/// The place of a change in the order of all changes of a cluster: a hybrid logical clock, in nanoseconds since 1970.
+///
+/// It follows the date of a group, but is raised by each change, and by decisions of groups whose clocks are ahead. So a cause
+/// has a lower timestamp than its effect, whatever the clocks say. Changes with equal timestamps are independent.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Timestamp(pub u64);
+
+/// The date and the timestamp of a change, a vote or a decision.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+pub struct Moment {
+    /// What users see.
+    pub date: Date,
+    /// What orders changes.
+    pub timestamp: Timestamp,
+}
+
+wire_newtype!(Span, LogTime, Date, Timestamp);
 strict_field!(Span, Date);
 
 impl Span {
@@ -62,6 +78,68 @@ impl Date {
     /// The duration from `earlier` to this date; zero if `earlier` is later.
     pub fn since(self, earlier: Date) -> Span {
         Span(self.0.saturating_sub(earlier.0))
+    }
+}
+
+/// The first timestamp of a date.
+impl From<Date> for Timestamp {
+    fn from(date: Date) -> Timestamp {
+        Timestamp(date.0.saturating_mul(1000))
+    }
+}
+
+impl Timestamp {
+    /// The following timestamp.
+    #[must_use]
+    pub fn next(self) -> Timestamp {
+        Timestamp(self.0.saturating_add(1))
+    }
+}
+
+/// The first moment of a date.
+impl From<Date> for Moment {
+    fn from(date: Date) -> Moment {
+        Moment { date, timestamp: date.into() }
+    }
+}
+
+impl Moment {
+    /// The moment whose timestamp is `lead` nanoseconds ahead of `date`.
+    pub fn with_lead(date: Date, lead: u64) -> Moment {
+        Moment { date, timestamp: Timestamp(Timestamp::from(date).0.wrapping_add(lead)) }
+    }
+
+    /// How far the timestamp is ahead of the date, in nanoseconds. This is what is stored: it usually takes 1 to 3 bytes, not 9.
+    pub fn lead(self) -> u64 {
+        self.timestamp.0.wrapping_sub(Timestamp::from(self.date).0)
+    }
+
+    /// The later date, and the greater timestamp.
+    #[must_use]
+    pub fn latest(self, other: Moment) -> Moment {
+        Moment { date: self.date.max(other.date), timestamp: self.timestamp.max(other.timestamp) }
+    }
+
+    /// The earlier date, and the lower timestamp.
+    #[must_use]
+    pub fn earliest(self, other: Moment) -> Moment {
+        Moment { date: self.date.min(other.date), timestamp: self.timestamp.min(other.timestamp) }
+    }
+}
+
+impl Encode for Moment {
+    fn encode(&self, out: &mut Vec<u8>) {
+        (self.date, self.lead()).encode(out);
+    }
+
+    fn encoded_len(&self) -> usize {
+        (self.date, self.lead()).encoded_len()
+    }
+}
+
+impl Decode for Moment {
+    fn decode(reader: &mut Reader<'_>) -> Result<Moment, DecodeError> {
+        Decode::decode(reader).map(|(date, lead)| Moment::with_lead(date, lead))
     }
 }
 

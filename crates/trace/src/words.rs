@@ -308,7 +308,7 @@ fn bundle_vote(vote: &BundleVote) -> String {
 }
 
 fn bundle_end(end: &BundleEnd) -> String {
-    match end.date {
+    match end.at {
         Some(_) => format!("end of bundle {}, {} of {} refused", end.id, end.refused.len(), end.count),
         None => format!("end of bundle {}, which never began", end.id),
     }

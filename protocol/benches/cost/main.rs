@@ -26,7 +26,7 @@ use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::rng::Rng;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
-use drachma_protocol::time::{Date, LogTime, Span, Time};
+use drachma_protocol::time::{Date, LogTime, Moment, Span, Time};
 use drachma_protocol::wire::codec::{from_slice, to_vec};
 
 const GROUP: GroupId = GroupId(1);
@@ -121,7 +121,8 @@ fn bundles(rounds: usize) -> usize {
         let body: Vec<Transfer> = (0..BUNDLE_LIMIT).map(|_| transfer(&mut source)).collect();
         let id = BundleId { home: GROUP, target: OTHER, ballot: Ballot::default(), number };
         let bundle = Bundle { id, count: BUNDLE_LIMIT as u32, body: to_vec(&body).into(), by: Default::default() };
-        let end = BundleEnd { id, count: bundle.count, date: Some(Date(0)), refused: Vec::new(), body: Bytes::new() };
+        let end =
+            BundleEnd { id, count: bundle.count, at: Some(Moment::default()), refused: Vec::new(), body: Bytes::new() };
         for command in [Command::Bundle(bundle), Command::BundleEnd(end)] {
             let content = Content::Commands(vec![command]);
             let entry = to_vec(&Entry { format: FORMAT, time: LogTime(0), date: Date(0), content });

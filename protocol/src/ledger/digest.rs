@@ -6,19 +6,19 @@ use crate::wire::codec::Encode;
 
 /// Hashes a small row of fixed form without an allocation, because every transfer needs it.
 pub(crate) struct RowHasher {
-    bytes: [u8; 72],
+    bytes: [u8; 80],
     len: usize,
 }
 
 impl RowHasher {
     /// Begins a row of the given kind. Each kind has its own letter.
     pub(crate) fn new(kind: u8) -> RowHasher {
-        let mut bytes = [0; 72];
+        let mut bytes = [0; 80];
         bytes[0] = kind;
         RowHasher { bytes, len: 1 }
     }
 
-    /// Appends a field. A row has at most 72 bytes.
+    /// Appends a field. A row has at most 80 bytes.
     pub(crate) fn put(mut self, field: &[u8]) -> RowHasher {
         self.bytes[self.len..self.len + field.len()].copy_from_slice(field);
         self.len += field.len();

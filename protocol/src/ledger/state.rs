@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::ids::{Ballot, Epoch, Slot};
+use crate::ids::{Ballot, Epoch, Slot, TxnId};
 use crate::ledger::admission::Admission;
 use crate::ledger::commit::CommitRecords;
 use crate::ledger::digest::DigestSum;
@@ -16,7 +16,8 @@ use crate::ledger::users::{Stamp, UserNumber, Users};
 use crate::message::command::Capacity;
 use crate::model::Members;
 use crate::placement::catalog::Catalog;
-use crate::time::{Date, LogTime};
+use crate::planted::{Bug, planted};
+use crate::time::{Date, LogTime, Moment, Timestamp};
 use crate::wal::lineage::Lineage;
 
 /// The group's clocks, current leader and members, according to its log.
@@ -28,6 +29,8 @@ pub(super) struct Clock {
     pub(super) time: LogTime,
     /// The replicated date.
     pub(super) date: Date,
+    /// The greatest timestamp that the group has given or applied.
+    pub(super) last: Timestamp,
     /// The ballot of the last applied `LeaderStart`.
     pub(super) leader: Ballot,
     /// The last applied `LeaderStart`s.
@@ -41,13 +44,37 @@ pub(super) struct Clock {
 impl Clock {
     /// Adds the clocks to a digest, with the other numbers that are in no table.
     pub(super) fn digest(&self, arrivals: u64, capacity: Capacity, epoch: Epoch, sum: &mut DigestSum) {
-        let Clock { applied, time, date, leader, lineage, members, ages } = self;
-        sum.row(b'g', &[applied, time, date, ages, &arrivals, leader, lineage, members, &capacity, &epoch]);
+        let Clock { applied, time, date, last, leader, lineage, members, ages } = self;
+        sum.row(b'g', &[applied, time, date, last, ages, &arrivals, leader, lineage, members, &capacity, &epoch]);
     }
 
-    /// The stamp of a change that takes effect now.
-    pub(super) fn stamp(&self, by: UserNumber) -> Stamp {
-        Stamp { date: self.date, by }
+    /// The moment that [`Clock::fresh`] would return. It never goes back.
+    pub(super) fn next(&self) -> Moment {
+        let today = Moment::from(self.date);
+        planted!(Bug::DatesAsTimestamps => today, else Moment { timestamp: today.timestamp.max(self.last.next()), ..today })
+    }
+
+    /// Takes a timestamp above all that the group has given or applied.
+    pub(super) fn fresh(&mut self) -> Moment {
+        let now = self.next();
+        self.last = now.timestamp;
+        now
+    }
+
+    /// Makes all later timestamps greater than one of another group. The date stays, so that wrong clocks there misdate nothing here.
+    pub(super) fn raise(&mut self, timestamp: Timestamp) {
+        self.last = self.last.max(timestamp);
+    }
+
+    /// The stamp of a transaction that takes effect now, within this group (rule C1).
+    pub(super) fn stamp(&mut self, by: UserNumber, txn: TxnId) -> Stamp {
+        Stamp::new(self.fresh(), by, txn)
+    }
+
+    /// The stamp of a decision across groups that takes effect here now (rule C4).
+    pub(super) fn stamp_decided(&mut self, at: Moment, by: UserNumber, txn: TxnId) -> Stamp {
+        planted!(Bug::DecisionNotRaised => {}, else self.raise(at.timestamp));
+        Stamp::new(at, by, txn)
     }
 
     /// Raises the age counter to at least that of another group (hazard L6).

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use crate::ids::TxnId;
 use crate::ledger::digest::DigestSum;
 use crate::ledger::section::{Fault, Row};
 use crate::model::{Grant, UserName};
-use crate::time::Date;
-use crate::wire::codec::wire_newtype;
+use crate::time::{Date, Moment, Timestamp};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_newtype};
 
 /// A user's number in one group, from 1. Never reused.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -25,12 +26,37 @@ pub(crate) struct Author {
     pub(crate) number: UserNumber,
 }
 
-/// When a change takes effect, and who asked for it.
-#[derive(Clone, Copy, Debug)]
+/// When a change takes effect, who asked for it, and in which transaction. All its rows have the same stamp (rules C1, C4).
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Stamp {
     /// This group's date, or that of a decision across groups.
     pub(crate) date: Date,
+    pub(crate) timestamp: Timestamp,
     pub(crate) by: UserNumber,
+    /// For a single transfer, its own id. An account that is created outside a transaction has the id 0.
+    pub(crate) txn: TxnId,
+}
+
+impl Stamp {
+    pub(crate) fn new(Moment { date, timestamp }: Moment, by: UserNumber, txn: TxnId) -> Stamp {
+        Stamp { date, timestamp, by, txn }
+    }
+
+    pub(crate) fn moment(&self) -> Moment {
+        Moment { date: self.date, timestamp: self.timestamp }
+    }
+}
+
+impl Encode for Stamp {
+    fn encode(&self, out: &mut Vec<u8>) {
+        (self.moment(), self.by, self.txn).encode(out);
+    }
+}
+
+impl Decode for Stamp {
+    fn decode(reader: &mut Reader<'_>) -> Result<Stamp, DecodeError> {
+        Decode::decode(reader).map(|(at, by, txn)| Stamp::new(at, by, txn))
+    }
 }
 
 /// The users of a group, in the order of their first commands. Only names from a node's `access.toml` get here.

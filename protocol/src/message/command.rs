@@ -7,7 +7,7 @@ use crate::message::moves::MoveCommand;
 use crate::model::{EncodedAction, Grant, Member, Members, OperationReply, Reason, Reply, TxnName, UserName};
 use crate::placement::Participants;
 use crate::placement::catalog::CatalogCommand;
-use crate::time::{Date, LogTime, Span};
+use crate::time::{Date, LogTime, Moment, Span};
 use crate::wal::entry;
 use crate::wire::codec::{Decode, DecodeError, Reader, wire_enum, wire_struct, wire_tags};
 use crate::wire::frame::LIMIT_PEER;
@@ -333,12 +333,12 @@ pub struct Decide {
     pub attempt: Attempt,
     /// The decision.
     pub verdict: Verdict,
-    /// The latest date in the votes; the transaction's date is not before it.
-    pub date: Date,
+    /// The latest date and the greatest timestamp in the votes. Those of the decision are not below them (rule C3).
+    pub at: Moment,
     /// For a commit: the reply to each operation, in order. Empty for a single transfer.
     pub replies: Vec<Reply>,
 }
-wire_struct!(Decide { txn, attempt, verdict, date, replies });
+wire_struct!(Decide { txn, attempt, verdict, at, replies });
 
 /// Carries out the decision at a participant.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -349,12 +349,12 @@ pub struct Resolve {
     pub attempt: Attempt,
     /// The decision.
     pub verdict: Verdict,
-    /// For a commit: its date, which is the same in all groups.
-    pub date: Date,
+    /// For a commit or a rejection: its date and timestamp, which are the same in all groups (rule C4).
+    pub at: Moment,
     /// For a commit: the previous values of its swaps' keys that other groups write (hazard S5).
     pub values: Vec<OperationReply>,
 }
-wire_struct!(Resolve { txn, attempt, verdict, date, values });
+wire_struct!(Resolve { txn, attempt, verdict, at, values });
 
 /// Deletes records of the coordinator that are no longer needed.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -438,15 +438,15 @@ pub struct BundleEnd {
     pub id: BundleId,
     /// The number of its transfers.
     pub count: u32,
-    /// The date of those that commit, the same in both groups: the later one of the two votes. `None` if the bundle never
-    /// took effect at its home, so that none commits.
-    pub date: Option<Date>,
+    /// The date and timestamp of its outcomes, the same in both groups: the latest of the two votes (rule C3). `None` if the
+    /// bundle never took effect at its home, so that none commits.
+    pub at: Option<Moment>,
     /// The transfers that do not commit, by their index, in ascending order.
     pub refused: Vec<(u32, Verdict)>,
     /// The transfers, if the target has no record of the bundle: it then checks that it has posted them before.
     pub body: Bytes,
 }
-wire_struct!(BundleEnd { id, count, date, refused, body });
+wire_struct!(BundleEnd { id, count, at, refused, body });
 
 /// Reads an account once nothing there is in doubt. All waiting reads of an account share one such command.
 #[derive(Clone, Debug, Eq, PartialEq)]

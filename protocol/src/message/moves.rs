@@ -8,7 +8,7 @@ use super::members::CloseResult;
 use crate::ids::{Ballot, GroupId, MoveId, ShardId, Term};
 use crate::placement::guests::CLUSTER_GUESTS_LIMIT;
 use crate::placement::map::ShardMap;
-use crate::time::{Date, Span};
+use crate::time::{Date, Moment, Span};
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
 
 pub use crate::placement::guests::{AccountMove, MOVED_ACCOUNTS_LIMIT};
@@ -227,8 +227,8 @@ pub enum DeparturePhase {
     Draining(u64),
     /// In the attempt with this number, nothing in the shard is in doubt, and nothing changes it.
     Frozen(u64),
-    /// The shard has belonged to the target since this date.
-    Committed(Date),
+    /// The shard has belonged to the target since this moment (rule C5).
+    Committed(Moment),
     /// The shard stays.
     Cancelled(CancelReason),
 }
@@ -416,8 +416,8 @@ wire_tags!(CopyState { 1 => Partial, 2 => Complete, 3 => DatesDiffer, 4 => Diffe
 pub struct MoveEnd {
     /// The move.
     pub id: MoveId,
-    /// The date of the commit; `None` if the move is cancelled.
-    pub committed: Option<Date>,
+    /// The moment of the commit; `None` if the move is cancelled.
+    pub committed: Option<Moment>,
     /// See [`Departure::term`].
     pub term: Term,
 }

@@ -8,7 +8,7 @@ use crate::message::txn::{BundleVote, VoteKind};
 use crate::model::{Account, Action, CreateResult, Expire, Grant, ItemResult, OperationReply, Outcome, Reply};
 use crate::placement::Participants;
 use crate::placement::catalog::CatalogResult;
-use crate::time::{Date, LogTime};
+use crate::time::{LogTime, Moment};
 use crate::wire::codec::wire_struct;
 
 /// One output of an applied entry.
@@ -112,8 +112,8 @@ pub enum TxnOutput {
         vote: VoteKind,
         /// The group's age counter.
         counter: u64,
-        /// The group's date.
-        date: Date,
+        /// When the vote was given.
+        at: Moment,
         /// For a yes vote: the replies to operations on this group's data.
         values: Vec<OperationReply>,
     },
@@ -127,8 +127,8 @@ pub enum TxnOutput {
         verdict: Verdict,
         /// The leader that proposed the decision. Only this one may report the outcome as new to the client.
         leader: Ballot,
-        /// For a commit: its date in all groups.
-        date: Date,
+        /// Its date and timestamp in all groups.
+        at: Moment,
         /// For a commit: the reply to each operation. Empty for a single transfer.
         replies: Vec<Reply>,
     },
@@ -180,27 +180,14 @@ pub struct Coordinated {
     pub values: Vec<OperationReply>,
     /// The decision, if there is one.
     pub verdict: Option<Verdict>,
-    /// For a commit: its date in all groups.
-    pub date: Date,
+    /// For a decision: its date and timestamp in all groups.
+    pub at: Moment,
     /// For a commit: the previous values of its swaps' keys, which other participants need.
     pub swapped: Vec<OperationReply>,
     /// The user, and its rights.
     pub by: Grant,
 }
-wire_struct!(Coordinated {
-    txn,
-    attempt,
-    age,
-    participants,
-    action,
-    deadline,
-    vote,
-    values,
-    verdict,
-    date,
-    swapped,
-    by
-});
+wire_struct!(Coordinated { txn, attempt, age, participants, action, deadline, vote, values, verdict, at, swapped, by });
 
 /// A transaction that is prepared here and decided by another group. It holds what it needs until the decision arrives,
 /// however long that takes (hazard S10).
@@ -210,8 +197,8 @@ pub struct InDoubt {
     pub txn: TxnId,
     /// The attempt.
     pub attempt: Attempt,
-    /// The date since which it has been in doubt, by this group's clock.
-    pub since: Date,
+    /// The moment of its yes vote; while it waits, that of its arrival.
+    pub since: Moment,
     /// Whether it is still waiting to be prepared. Otherwise it has voted yes.
     pub waiting: bool,
     /// Whether its vote contains values. These are not stored: a repeated `Prepare` computes them again.

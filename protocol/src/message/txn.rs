@@ -12,7 +12,7 @@ use crate::message::moves::MoveMessage;
 use crate::message::placer::{PlacerAnswer, PlacerCall};
 use crate::model::{OperationReply, Outcome, Reason};
 use crate::placement::guests::GuestList;
-use crate::time::Date;
+use crate::time::{Date, Moment};
 use crate::wal::lineage::Lineage;
 use crate::wire::codec::{from_slice, to_vec, wire_enum, wire_struct};
 
@@ -191,13 +191,12 @@ pub struct Vote {
     pub vote: VoteKind,
     /// The participant's age counter. The coordinator raises its own to it.
     pub counter: u64,
-    /// The participant's date. A commit is never dated before it, so a transaction in doubt at some moment is not dated
-    /// before that moment.
-    pub date: Date,
+    /// When the vote was given (rule C2). The decision has neither an earlier date nor a lower timestamp.
+    pub at: Moment,
     /// For a yes vote: the replies to operations on this group's data, read under its locks (hazard S5).
     pub values: Vec<OperationReply>,
 }
-wire_struct!(Vote { txn, attempt, group, vote, counter, date, values });
+wire_struct!(Vote { txn, attempt, group, vote, counter, at, values });
 
 /// Acknowledges a `Resolve`, from applied state.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -260,12 +259,12 @@ pub type Refusals = Vec<(u32, Refusal)>;
 pub struct BundleVote {
     /// The bundle.
     pub id: BundleId,
-    /// The group's date.
-    pub date: Date,
+    /// When the votes were given (rule C2).
+    pub at: Moment,
     /// The transfers that it has not prepared. It holds what all others need until the home decides.
     pub refused: Refusals,
 }
-wire_struct!(BundleVote { id, date, refused });
+wire_struct!(BundleVote { id, at, refused });
 
 /// Acknowledges the end of a bundle, from applied state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

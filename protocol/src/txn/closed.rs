@@ -53,7 +53,7 @@ use crate::message::moves::MoveMessage;
 use crate::message::txn::{
     BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Refusal, Resolved, TxnMessage, Vote, VoteKind,
 };
-use crate::time::Date;
+use crate::time::Moment;
 
 /// Maximum number of responses that a role handles in one step.
 const SLICE: usize = 512;
@@ -81,14 +81,14 @@ impl StandIn {
 }
 
 fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
-    let (date, values) = (Date(0), Vec::new());
+    let (at, values) = (Moment::default(), Vec::new());
     Some(match message {
         TxnMessage::Prepare(Prepare { txn, attempt, .. }) => {
-            TxnMessage::Vote(Vote { txn, attempt, group, vote: VoteKind::Moved, counter: 0, date, values })
+            TxnMessage::Vote(Vote { txn, attempt, group, vote: VoteKind::Moved, counter: 0, at, values })
         }
         TxnMessage::Bundle(Bundle { id, count, .. }) => {
             let refused = (0..count).map(|index| (index, Refusal::Moved)).collect();
-            TxnMessage::BundleVote(BundleVote { id, date, refused })
+            TxnMessage::BundleVote(BundleVote { id, at, refused })
         }
         TxnMessage::Resolve(Resolve { txn, attempt, .. }) => TxnMessage::Resolved(Resolved { txn, attempt, group }),
         TxnMessage::BundleEnd(BundleEnd { id, .. }) => TxnMessage::BundleEnded(BundleEnded { id }),
@@ -98,7 +98,7 @@ fn response(group: GroupId, message: TxnMessage) -> Option<TxnMessage> {
         }
         TxnMessage::Inquire(Inquire { txn, attempt, .. })
         | TxnMessage::Vote(Vote { txn, attempt, vote: VoteKind::Yes, .. }) => {
-            TxnMessage::Resolve(Resolve { txn, attempt, verdict: Verdict::Abort, date, values })
+            TxnMessage::Resolve(Resolve { txn, attempt, verdict: Verdict::Abort, at, values })
         }
         TxnMessage::BundleVote(BundleVote { id, .. }) => {
             TxnMessage::BundleEnd(BundleEnd { id, ..BundleEnd::default() })

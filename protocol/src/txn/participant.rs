@@ -26,7 +26,7 @@ use crate::message::output::{InDoubt, TxnOutput};
 use crate::message::txn::{Inquire, PROBE_LIMIT, Probe, ProbeReply, Redirect, Resolved, TxnMessage, Vote, VoteKind};
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Summary, Timer};
-use crate::time::{Date, Span, Time};
+use crate::time::{Moment, Span, Time};
 
 /// Maximum number of inquiries and votes sent in one step.
 const SLICE: usize = 512;
@@ -58,9 +58,9 @@ pub struct Serving {
 struct Entry {
     // The node that last sent a message about it for its home.
     node: Option<NodeId>,
-    // The vote with the age counter and date, from applied state; `None` while the `Prepare` is in the log or in the
+    // The vote with the age counter and its moment, from applied state; `None` while the `Prepare` is in the log or in the
     // queue.
-    vote: Option<(VoteKind, u64, Date)>,
+    vote: Option<(VoteKind, u64, Moment)>,
     // The yes vote contains values, which are not stored here: a repeated `Prepare` computes them again.
     yields: bool,
     // A `Resolve` is in the log.
@@ -74,9 +74,9 @@ struct Entry {
 impl Serving {
     // Takes over an attempt from the previous leader. A yes vote is repeated from applied state on request (hazard
     // L13).
-    fn recover(&mut self, record: InDoubt, (counter, date): (u64, Date), cx: &Context<'_>) {
-        let InDoubt { txn, attempt, waiting, yields, .. } = record;
-        let vote = (!waiting).then_some((VoteKind::Yes, counter, date));
+    fn recover(&mut self, record: InDoubt, counter: u64, cx: &Context<'_>) {
+        let InDoubt { txn, attempt, since, waiting, yields } = record;
+        let vote = (!waiting).then_some((VoteKind::Yes, counter, since));
         let before = self.insert((txn, attempt), Entry { vote, yields, ..Entry::new(None, cx) });
         assert!(before.is_none(), "an attempt is in doubt only once");
     }
@@ -240,24 +240,24 @@ impl Service for Serving {
     const IGNORED: Event = Event::ParticipantIgnored;
 
     fn begin(serve: Serve, cx: &mut Context<'_>) -> Serving {
-        let Serve { counter, date, in_doubt, bundles, .. } = serve;
+        let Serve { counter, in_doubt, bundles, .. } = serve;
         let mut serving = Serving::default();
         serving.bundles.recover(bundles, cx);
-        in_doubt.into_iter().for_each(|record| serving.recover(record, (counter, date), cx));
+        in_doubt.into_iter().for_each(|record| serving.recover(record, counter, cx));
         serving
     }
 
     fn on_event(&mut self, event: TxnOutput, cx: &mut Context<'_>) {
         match event {
-            TxnOutput::Voted { txn, attempt, vote, counter, date, values } if attempt.home != cx.shared.me.group => {
+            TxnOutput::Voted { txn, attempt, vote, counter, at, values } if attempt.home != cx.shared.me.group => {
                 let key = (txn, attempt);
                 if !self.attempts.contains_key(&key) {
                     self.insert(key, Entry::new(None, cx));
                 }
                 let Some(entry) = self.attempts.get_mut(&key) else { return };
-                entry.vote = Some((vote, counter, date));
+                entry.vote = Some((vote, counter, at));
                 entry.yields = !values.is_empty();
-                let vote = Vote { txn, attempt, group: cx.shared.me.group, vote, counter, date, values };
+                let vote = Vote { txn, attempt, group: cx.shared.me.group, vote, counter, at, values };
                 cx.send(attempt.home, entry.node, TxnMessage::Vote(vote));
             }
             TxnOutput::Resolved { txn, attempt } => {
@@ -366,9 +366,9 @@ impl Entry {
 
     // Sends the vote, if there is one and it contains no values, which are not stored.
     fn tell(&self, (txn, attempt): Key, cx: &mut Context<'_>) {
-        if let Some((vote, counter, date)) = self.vote.filter(|_| !self.yields) {
+        if let Some((vote, counter, at)) = self.vote.filter(|_| !self.yields) {
             let (group, values) = (cx.shared.me.group, Vec::new());
-            let vote = Vote { txn, attempt, group, vote, counter, date, values };
+            let vote = Vote { txn, attempt, group, vote, counter, at, values };
             cx.send(attempt.home, self.node, TxnMessage::Vote(vote));
         }
     }

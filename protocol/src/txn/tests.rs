@@ -29,7 +29,7 @@ use crate::placement::layout::{AccountRange, Layout};
 use crate::placement::map::ShardMap;
 use crate::placement::routes::Routes;
 use crate::role::{Effect, Effects, Input, Role, Trace};
-use crate::time::{Date, Span, Time};
+use crate::time::{Moment, Span, Time};
 use crate::txn::{Coordinator, Participant, TxnConfig};
 use crate::wire::codec::to_vec;
 
@@ -246,13 +246,13 @@ fn a_large_batch_is_begun_in_slices() {
 fn applied(command: Command) -> Vec<TxnOutput> {
     let voted = |txn, attempt| {
         let (vote, values) = (VoteKind::Yes, Vec::new());
-        TxnOutput::Voted { txn, attempt, vote, counter: 1, date: Date(0), values }
+        TxnOutput::Voted { txn, attempt, vote, counter: 1, at: Moment::default(), values }
     };
     match command {
         Command::Begin(Begin { txn, attempt, .. }) => vec![TxnOutput::Begun { txn, attempt }, voted(txn, attempt)],
         Command::Prepare(Prepare { txn, attempt, .. }) => vec![voted(txn, attempt)],
-        Command::Decide(Decide { txn, attempt, verdict, date, replies }) => {
-            vec![TxnOutput::Decided { txn, attempt, verdict, leader: attempt.ballot, date, replies }]
+        Command::Decide(Decide { txn, attempt, verdict, at, replies }) => {
+            vec![TxnOutput::Decided { txn, attempt, verdict, leader: attempt.ballot, at, replies }]
         }
         Command::Resolve(Resolve { txn, attempt, .. }) => vec![TxnOutput::Resolved { txn, attempt }],
         Command::Forget(_) => Vec::new(),
@@ -357,11 +357,11 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
     else {
         panic!("a transaction begins")
     };
-    let (txn, attempt, vote, counter, date) = (begin.txn, begin.attempt, VoteKind::Yes, 0, Date(0));
-    let voted = TxnOutput::Voted { txn, attempt, vote, counter, date, values: own };
+    let (txn, attempt, vote, counter, at) = (begin.txn, begin.attempt, VoteKind::Yes, 0, Moment::default());
+    let voted = TxnOutput::Voted { txn, attempt, vote, counter, at, values: own };
     let events = LocalMessage::Events(vec![TxnOutput::Begun { txn, attempt }, voted]);
     assert_eq!(step(Input::Message { from: me, message: Message::Local(events) }), None, "the other group must vote");
-    let vote = Vote { txn, attempt, group: GroupId(2), vote, counter, date, values: other };
+    let vote = Vote { txn, attempt, group: GroupId(2), vote, counter, at, values: other };
     let from = Address { node: NodeId(4), group: GroupId(2), role: RoleKind::Participant };
     match step(Input::Message { from, message: Message::Txn(TxnMessage::Vote(vote)) }) {
         Some(Command::Decide(decide)) => decide.verdict,

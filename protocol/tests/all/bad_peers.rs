@@ -19,7 +19,7 @@ use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
-use drachma_protocol::time::{Date, LogTime, Span, Time};
+use drachma_protocol::time::{Date, LogTime, Moment, Span, Time};
 use drachma_protocol::txn::{Coordinator, Participant, TxnConfig};
 use drachma_protocol::wal::record::Recovered;
 use drachma_protocol::wire::codec::to_vec;
@@ -332,7 +332,7 @@ fn a_group_is_spoken_for_by_its_own_nodes_alone() {
     let me = |role| Address { node: NodeId(1), group: GROUP, role };
     let mut participant = Participant::new(TxnConfig::new(me(RoleKind::Participant), routes(), map.clone(), 7));
     let mut coordinator = Coordinator::new(TxnConfig::new(me(RoleKind::Coordinator), routes(), map, 7));
-    let resolve = Resolve { txn, attempt, verdict: Verdict::Commit, date: Date(0), values: Vec::new() };
+    let resolve = Resolve { txn, attempt, verdict: Verdict::Commit, at: Moment::default(), values: Vec::new() };
     let (resolve, inquire) =
         (TxnMessage::Resolve(resolve), TxnMessage::Inquire(Inquire { txn, attempt, group: GroupId(2) }));
     let mut is_heard = |node: u16, group: u16, message: &TxnMessage| {

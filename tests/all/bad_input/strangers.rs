@@ -12,7 +12,7 @@ use drachma_protocol::message::hello::{Hello, Refusal, Welcome};
 use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use drachma_protocol::message::paxos::{Accept, ChosenEntries, Heartbeat, Prepare, Refused};
 use drachma_protocol::message::{Message, PaxosMessage, TxnMessage, peer};
-use drachma_protocol::time::{Date, LogTime};
+use drachma_protocol::time::{Date, LogTime, Moment};
 use drachma_protocol::wire::codec::to_vec;
 use drachma_protocol::wire::frame::{self, Kind};
 use drachma_tls::{Credentials, files};
@@ -45,7 +45,7 @@ fn forgeries(ballot: Ballot, slot: Slot) -> Vec<(&'static str, Message)> {
     ];
     let (txn, attempt) =
         (TxnId::from(&transfer(7, 1001, 1, 1_000_000)), Attempt { term: Term(1), home: GroupId(2), ballot, number: 1 });
-    let commit = Resolve { txn, attempt, verdict: Verdict::Commit, date: Date(0), values: Vec::new() };
+    let commit = Resolve { txn, attempt, verdict: Verdict::Commit, at: Moment::default(), values: Vec::new() };
     let paxos = paxos.into_iter().map(|(what, message)| (what, Message::Paxos(message)));
     paxos.chain([("another group's commit", Message::Txn(TxnMessage::Resolve(commit)))]).collect()
 }

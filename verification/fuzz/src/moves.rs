@@ -80,10 +80,10 @@ impl Draw<'_> {
                     let (sides, transaction) = (self.pick(Sides::ALL).0, self.once_in(4).then(|| self.txn()));
                     let posted =
                         Posted { transfer: self.transfer(), sides, posted_at: Date(self.number()), transaction };
-                    rows.extend([0x92, 2, 0x94]); // The tag of the row, and the head of its four fields.
+                    rows.extend([0x92, 2, 0x95]); // The tag of the row, and the head of its five fields.
                     posted.encode(&mut rows);
                     self.once_in(2).encode(&mut rows);
-                    [self.below(3), self.below(3)].iter().for_each(|number| number.encode(&mut rows));
+                    [self.below(3), self.below(3), self.below(3)].iter().for_each(|number| number.encode(&mut rows));
                 }
                 _ => rows.extend(self.bytes()),
             }
@@ -93,7 +93,7 @@ impl Draw<'_> {
     }
 
     fn move_end(&mut self) -> MoveEnd {
-        MoveEnd { id: self.move_id(), committed: self.once_in(2).then(|| Date(self.number())), term: self.term() }
+        MoveEnd { id: self.move_id(), committed: self.once_in(2).then(|| self.moment()), term: self.term() }
     }
 
     fn move_action(&mut self) -> MoveAction {

@@ -24,7 +24,7 @@ use drachma_protocol::model::{Action, Flags, Grant, NewAccount, Reason, Transfer
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::{Participant, Participants};
-use drachma_protocol::time::{Date, LogTime, Span};
+use drachma_protocol::time::{Date, LogTime, Moment, Span};
 use drachma_protocol::wire::codec::{Encode, encode_array_len, from_slice, to_vec};
 
 use crate::draw::Draw;
@@ -309,7 +309,7 @@ impl Draw<'_> {
                     group,
                     vote,
                     counter: self.number(),
-                    date: Date(self.number()),
+                    at: self.moment(),
                     values: self.answers(),
                 })
             }
@@ -317,7 +317,7 @@ impl Draw<'_> {
                 txn,
                 attempt,
                 verdict: self.verdict(),
-                date: Date(self.number()),
+                at: self.moment(),
                 values: self.answers(),
             }),
             5 => TxnMessage::Resolved(Resolved { txn, attempt, group }),
@@ -333,7 +333,7 @@ impl Draw<'_> {
             9 => TxnMessage::Bundle(self.bundle()),
             10 => {
                 let refused = if self.once_in(2) { vec![(0, Refusal::Later)] } else { Vec::new() };
-                TxnMessage::BundleVote(BundleVote { id: self.bundle_id(), date: Date(self.number()), refused })
+                TxnMessage::BundleVote(BundleVote { id: self.bundle_id(), at: self.moment(), refused })
             }
             11 => TxnMessage::BundleEnd(self.bundle_end()),
             14 | 15 => self.move_message(),
@@ -382,12 +382,16 @@ impl Draw<'_> {
         Bundle { id: self.bundle_id(), count, body: body.into(), by: self.bundle_grants() }
     }
 
+    pub(crate) fn moment(&mut self) -> Moment {
+        Moment::with_lead(Date(self.number()), self.number())
+    }
+
     fn bundle_end(&mut self) -> BundleEnd {
         let Bundle { id, count, body, .. } = self.bundle();
-        let date = self.once_in(4).then(|| Date(self.number()));
+        let at = self.once_in(4).then(|| self.moment());
         let refused = (0..self.below(3)).map(|_| (u32::from(self.below(4)), self.verdict())).collect();
         let body = if self.once_in(2) { body } else { Default::default() };
-        BundleEnd { id, count, date, refused, body }
+        BundleEnd { id, count, at, refused, body }
     }
 
     /// A command that a leader of this group may write to the log.
@@ -402,7 +406,7 @@ impl Draw<'_> {
             6 => {
                 let attempt = self.own_attempt(leader);
                 let (verdict, replies) = (self.verdict(), self.replies());
-                Command::Decide(Decide { txn: self.txn(), attempt, verdict, date: Date(self.number()), replies })
+                Command::Decide(Decide { txn: self.txn(), attempt, verdict, at: self.moment(), replies })
             }
             7 | 8 => Command::Prepare(self.prepare()),
             9 => {
@@ -411,7 +415,7 @@ impl Draw<'_> {
                     txn: self.txn(),
                     attempt: self.attempt(),
                     verdict,
-                    date: Date(self.number()),
+                    at: self.moment(),
                     values,
                 })
             }

@@ -320,7 +320,7 @@ impl Replay {
                     if matches!(verdict, Some(Verdict::Reject(reason)) if reason != Reason::IdConflict) {
                         self.begin(txn, transfer.into(), records);
                     }
-                    let verdict = if end.date.is_none() { Verdict::Abort } else { verdict.unwrap_or(Verdict::Commit) };
+                    let verdict = if end.at.is_none() { Verdict::Abort } else { verdict.unwrap_or(Verdict::Commit) };
                     self.end(txn, Some(verdict), &Elsewhere::new(), records);
                 }
             }

@@ -136,7 +136,7 @@ fn each_group_tells_its_own_side_of_a_transaction() {
             txn,
             attempt: ATTEMPT,
             verdict: Verdict::Commit,
-            date: Date(1),
+            at: Date(1).into(),
             replies: vec![],
         })]
     };
@@ -159,7 +159,7 @@ fn each_group_tells_its_own_side_of_a_transaction() {
             txn,
             attempt: ATTEMPT,
             verdict: Verdict::Commit,
-            date: Date(1),
+            at: Date(1).into(),
             values: vec![],
         })]
     };
@@ -179,7 +179,7 @@ fn a_debit_that_waits_is_ended_by_what_it_waited_for() {
         Begin { txn, attempt: ATTEMPT, age, participants, action: out.into(), deadline, by: Grant::UNRESTRICTED };
     assert_eq!(told(&mut replay, vec![Command::Begin(begin)]), ["<1, Start>"]);
     assert_eq!(told(&mut replay, vec![batch(1, &[transfer(2, 5, 6, 7)])]), ["<2, Start>"]);
-    let decide = Decide { txn, attempt: ATTEMPT, verdict: Verdict::Abort, date: Date(1), replies: vec![] };
+    let decide = Decide { txn, attempt: ATTEMPT, verdict: Verdict::Abort, at: Date(1).into(), replies: vec![] };
     let expected = ["<1, Abort>", "<2, Update, 5, 3>", "<2, Update, 6, 17>", "<2, Commit>"];
     assert_eq!(told(&mut replay, vec![Command::Decide(decide)]), expected);
 }
@@ -298,7 +298,7 @@ fn a_swap_between_groups_tells_on_each_side_what_came_from_the_other() {
     };
     assert_eq!(told(&mut coordinator, vec![Command::Begin(begin)]), ["<1, Start>"]);
     let replies = vec![Reply::Swapped(held.clone())];
-    let decide = Decide { txn, attempt: ATTEMPT, verdict: Verdict::Commit, date: Date(1), replies };
+    let decide = Decide { txn, attempt: ATTEMPT, verdict: Verdict::Commit, at: Date(1).into(), replies };
     let expected = ["<1, Update, k, r>", "<1, Commit>"];
     assert_eq!(told_of(&left, &mut coordinator, vec![Command::Decide(decide)]), expected);
 
@@ -308,7 +308,7 @@ fn a_swap_between_groups_tells_on_each_side_what_came_from_the_other() {
         Prepare { txn, attempt: ATTEMPT, age, participants, action: action.into(), deadline, by: Grant::UNRESTRICTED };
     assert_eq!(told(&mut participant, vec![Command::Prepare(prepare)]), ["<1, Start>"]);
     let values = vec![OperationReply { operation: 0, reply: Reply::Swapped(Swapped { right: None, ..held }) }];
-    let resolve = Resolve { txn, attempt: ATTEMPT, verdict: Verdict::Commit, date: Date(1), values };
+    let resolve = Resolve { txn, attempt: ATTEMPT, verdict: Verdict::Commit, at: Date(1).into(), values };
     let expected = ["<1, Update, k, l>", "<1, Commit>"];
     assert_eq!(told_of(&right, &mut participant, vec![Command::Resolve(resolve)]), expected);
 }
@@ -336,7 +336,8 @@ fn what_waited_is_told_after_what_it_waited_for() {
     let again = at_once(&[transaction(2, vec![put(&here, "second")])]);
     assert_eq!(told(&mut replay, vec![again]), Vec::<String>::new(), "that it is to try again is not its end");
     let replies = vec![Reply::Done(drachma_protocol::wire::codec::Nothing {}); 2];
-    let decide = Command::Decide(Decide { txn, attempt: ATTEMPT, verdict: Verdict::Commit, date: Date(1), replies });
+    let decide =
+        Command::Decide(Decide { txn, attempt: ATTEMPT, verdict: Verdict::Commit, at: Date(1).into(), replies });
     let late = alone(&transaction(3, vec![put(&here, "third")]));
     let expected = [
         "<1, Update, k, first>",
@@ -371,8 +372,9 @@ fn a_log_without_its_beginning_tells_what_became_of_its_transactions() {
     ];
     assert_eq!(told, expected);
     // An aborted attempt may be followed by another one; an ended transaction may not.
-    let decide =
-        |txn, verdict| Command::Decide(Decide { txn, attempt: ATTEMPT, verdict, date: Date(1), replies: Vec::new() });
+    let decide = |txn, verdict| {
+        Command::Decide(Decide { txn, attempt: ATTEMPT, verdict, at: Date(1).into(), replies: Vec::new() })
+    };
     for (verdict, count) in [(Verdict::Abort, 1), (Verdict::Commit, 1), (Verdict::Commit, 0)] {
         let page = rest.read(&entry(Content::Commands(vec![decide(three, verdict)]))).unwrap();
         assert_eq!(rest.records(&page, &BTreeMap::new()).len(), count, "{verdict:?}");

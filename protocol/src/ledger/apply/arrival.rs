@@ -21,7 +21,7 @@ use crate::message::output::Output;
 use crate::model::{Outcome, Reason};
 use crate::placement::guests::GUESTS_LIMIT;
 use crate::planted::{Bug, planted};
-use crate::time::{Date, Span};
+use crate::time::{Moment, Span};
 use crate::wire::codec::{Decode, Reader};
 
 /// How far the source's date may be ahead of this group's. The target takes it over, so that the dates of a shard never go
@@ -208,7 +208,7 @@ impl Importing {
         state.moves.arrivals.insert(lane(id), arrival);
         outputs.push(output(MoveOutput::Progress(progress)));
         planted!(
-            Bug::ServesUndecided => if progress.state == CopyState::Complete { arrive(state, id, Date(0), Term(0)) },
+            Bug::ServesUndecided => if progress.state == CopyState::Complete { arrive(state, id, Moment::default(), Term(0)) },
             else {}
         );
         None
@@ -226,7 +226,7 @@ pub(super) fn end(state: &mut LedgerState, MoveEnd { id, committed, term }: Move
     let copy = arrival.map(|arrival| (arrival.progress.stream.id, arrival.progress.state));
     let is_possible = || !id.is_of_accounts() || arrival.is_some_and(|it| tenants::may_admit(&state.shards, &it.copy));
     match committed {
-        Some(date) if copy == Some((id, CopyState::Complete)) && is_possible() => arrive(state, id, date, term),
+        Some(at) if copy == Some((id, CopyState::Complete)) && is_possible() => arrive(state, id, at, term),
         // Only this group's own moves raise a term in its map, so it has had the shard since.
         Some(_) if known.is_some_and(|known| known.term > id.term) || state.moves.ended.contains(&id) => {}
         Some(_) => return,
@@ -246,7 +246,7 @@ pub(super) fn end(state: &mut LedgerState, MoveEnd { id, committed, term }: Move
 }
 
 /// `left` is the greatest term of the shards that its accounts have left.
-fn arrive(state: &mut LedgerState, id: MoveId, date: Date, left: Term) {
+fn arrive(state: &mut LedgerState, id: MoveId, at: Moment, left: Term) {
     let arrival = state.moves.arrivals.remove(&lane(id)).expect("only a copy becomes a shard");
     assert_eq!(arrival.progress.state, CopyState::Complete, "only a complete copy becomes a shard");
     if id.is_of_accounts() {
@@ -256,5 +256,11 @@ fn arrive(state: &mut LedgerState, id: MoveId, date: Date, left: Term) {
         moves::put(&mut state.shards, arrival.copy, Term(id.term.0 + 1));
         state.moves.cancelled.remove(&id.shard);
     }
-    state.clock.date = state.clock.date.max(date);
+    state.clock.date = state.clock.date.max(at.date);
+    let timestamp = planted!(
+        Bug::ArrivalNotRaised => state.clock.last,
+        Bug::RaisedToFreeze => super::planted::newest_posting(state),
+        else at.timestamp
+    );
+    state.clock.raise(timestamp); // Rule C5.
 }

@@ -9,8 +9,8 @@ use crate::ledger::shards::post::Posting;
 use crate::ledger::shards::scope::Scope;
 use crate::ledger::shards::{AccountRef, Shards};
 use crate::ledger::state::LedgerState;
+use crate::ledger::users::Stamp;
 use crate::model::{Account, BalancesAt, Flags, PendingRef, Transfer};
-use crate::time::Date;
 
 /// The changes of one operation or transaction to accounts that store their balances.
 #[derive(Default)]
@@ -63,7 +63,8 @@ impl Legs {
     }
 
     /// Writes the rows. All changes must have taken effect.
-    pub(super) fn write(mut self, state: &mut LedgerState, at: Date) {
+    pub(super) fn write(mut self, state: &mut LedgerState, stamp: Stamp) {
+        let (at, lead) = (stamp.date, stamp.moment().lead());
         // The limited side first falls, then rises to its final amount, while the other side has its own already.
         self.0.sort_by_key(|leg| (leg.place, leg.is_limited, leg.change.released == 0));
         for legs in self.0.chunk_by(|one, other| one.place == other.place) {
@@ -76,7 +77,7 @@ impl Legs {
             for Leg { transfer, change, .. } in legs {
                 totals = totals.with(change);
                 let after = totals.in_row(BalancesAt { transfer: *transfer, ..last });
-                state.history.push_balances(BalanceRow { after, change: *change, stay: 0 });
+                state.history.push_balances(BalanceRow { after, change: *change, stay: 0, lead });
             }
             assert_eq!(totals, AccountTotals::of(&last), "an account's rows add up to its totals");
         }

@@ -15,7 +15,7 @@ use crate::ledger::shards::AccountRef;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::post::Posting;
 use crate::ledger::state::LedgerState;
-use crate::ledger::users::{Stamp, UserNumber};
+use crate::ledger::users::UserNumber;
 use crate::message::command::{Bundle, BundleEnd, Verdict};
 use crate::message::output::{Output, TxnOutput};
 use crate::message::txn::{BundleVote, Refusal, Refusals};
@@ -139,7 +139,7 @@ impl Preparing {
             return Some(self);
         }
         let Preparing { bundle, transfers, refused, .. } = *self;
-        let vote = BundleVote { id: bundle.id, date: state.clock.date, refused };
+        let vote = BundleVote { id: bundle.id, at: state.clock.fresh(), refused };
         outputs.push(Output::Txn(TxnOutput::BundleVoted(vote.clone())));
         planted!(Bug::VotesForgotten => if !is_home && vote.refused.len() == transfers.len() { return None }, else {});
         state.commits.bundles.insert(OpenBundle { bundle, vote, transfers });
@@ -237,8 +237,8 @@ impl Ending {
     pub(super) fn open(state: &mut LedgerState, end: BundleEnd, outputs: &mut Vec<Output>) -> Option<Box<Ending>> {
         let id = end.id;
         let (is_home, open) = (is_home(state, id), state.commits.bundles.open(id));
-        // Without a date nothing commits, because the home does not know the bundle: it never tells itself that.
-        let fits = |open: &OpenBundle| open.fits(&end) && (!is_home || end.date.is_some());
+        // Without a moment nothing commits, because the home does not know the bundle: it never tells itself that.
+        let fits = |open: &OpenBundle| open.fits(&end) && (!is_home || end.at.is_some());
         let row = table::bundle_end(is_home, open.map(fits), || Ending::is_posted(state, &end));
         state.commits.count(row.row());
         match row {
@@ -257,7 +257,7 @@ impl Ending {
 
     /// Whether everything that a bundle commits is posted here. If the end does not say what that is, it must be nothing.
     fn is_posted(state: &LedgerState, end: &BundleEnd) -> bool {
-        if end.date.is_none() || end.refused.len() == end.count as usize {
+        if end.at.is_none() || end.refused.len() == end.count as usize {
             return true;
         }
         let bundle = Bundle { id: end.id, count: end.count, body: end.body.clone(), ..Bundle::default() };
@@ -306,7 +306,7 @@ impl Ending {
 
     fn end_one(state: &mut LedgerState, end: &BundleEnd, it: &BundledTransfer, verdict: Verdict, by: UserNumber) {
         let (is_home, transfer, txn) = (is_home(state, end.id), &it.transfer, TxnId::from(&it.transfer));
-        let verdict = if end.date.is_none() { Verdict::Abort } else { verdict };
+        let verdict = if end.at.is_none() { Verdict::Abort } else { verdict };
         if let Some(place) = it.place {
             let effect = effect(end.id, is_home, transfer, place);
             state.admission.release_alone(&mut state.shards, &effect, state.clock.applied);
@@ -323,6 +323,7 @@ impl Ending {
         if planted!(Bug::OutcomeLeavesHeld => false, else !is_home && state.commits.held(txn).is_some()) {
             state.let_go(txn);
         }
+        let stamp = state.clock.stamp_decided(end.at.unwrap_or_default(), by, txn);
         match verdict {
             Verdict::Commit => {
                 // Without a place, it had committed here before: this was a late copy of the bundle.
@@ -330,14 +331,14 @@ impl Ending {
                 let places = if is_home { (Some(place), None) } else { (None, Some(place)) };
                 let posting = Posting::new(*transfer, it.checksum, places).expect("one account is here");
                 // Even if the outcome has come first, with the debit account, which may leave again (hazards G3, G7).
-                state.post_all(&[posting.named()], Stamp { date: end.date.unwrap_or_default(), by }, None);
+                state.post_all(&[posting.named()], stamp, None);
             }
             Verdict::Reject(reason) if !is_home => {
-                state.history.pin(txn, Some(transfer.digest()), Outcome::Rejected(reason), state.clock.stamp(by));
+                state.history.pin(txn, Some(transfer.digest()), Outcome::Rejected(reason), stamp);
             }
             Verdict::Reject(reason) => {
                 if state.view().outcome(txn).is_none() {
-                    state.record(txn, Some(transfer.digest()), Outcome::Rejected(reason), by);
+                    state.record(txn, Some(transfer.digest()), Outcome::Rejected(reason), stamp);
                 }
             }
             Verdict::Abort => {}

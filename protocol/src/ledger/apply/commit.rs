@@ -33,7 +33,7 @@ use crate::model::{
 };
 use crate::placement::guests::Hosts;
 use crate::planted::{Bug, planted};
-use crate::time::{Date, LogTime};
+use crate::time::{LogTime, Moment};
 
 /// The vote on a transaction whose needs here could not be determined.
 fn refusal(error: &OperationError) -> VoteKind {
@@ -71,8 +71,9 @@ impl LedgerState {
         }
         let prepared = self.commits.held(txn).filter(|_| vote == VoteKind::Yes);
         let values = prepared.map(|held| replies_to(held.scope(&self.shards), &held.action)).unwrap_or_default();
-        let (counter, date) = (self.clock.ages, self.clock.date);
-        Output::Txn(TxnOutput::Voted { txn, attempt, vote, counter, date, values })
+        // A yes keeps the moment at which it was given (rule C2).
+        let at = prepared.map_or_else(|| self.clock.fresh(), |held| held.since);
+        Output::Txn(TxnOutput::Voted { txn, attempt, vote, counter: self.clock.ages, at, values })
     }
 
     /// Coordinator: begins a transaction. `action` is `None` if it is malformed.
@@ -119,7 +120,7 @@ impl LedgerState {
         let Begin { txn, attempt, age, participants, action: _, deadline, by } = begin;
         let number = self.users.number(by.user());
         let deadline = self.clock.time + deadline;
-        let (verdict, date) = (None, Date(0));
+        let (verdict, at) = (None, Moment::default());
         let held_participants = participants.clone();
         let (vote, values, swapped) = (None, Vec::new(), Vec::new());
         let of_record = action.clone();
@@ -133,7 +134,7 @@ impl LedgerState {
             vote,
             values,
             verdict,
-            date,
+            at,
             swapped,
             by,
         };
@@ -147,7 +148,7 @@ impl LedgerState {
             action,
             digest,
             needs: LockSet::default(),
-            since: self.clock.date,
+            since: self.clock.next(),
             waiting: None,
             by: number,
         };
@@ -173,7 +174,7 @@ impl LedgerState {
             let row = table::prepare(known, held);
             self.commits.count(row.row());
             let txn_age = TxnAge { age, txn };
-            let (needs, since, waiting) = (LockSet::default(), self.clock.date, None);
+            let (needs, since, waiting) = (LockSet::default(), self.clock.next(), None);
             let by = self.users.number(grant.user());
             let new = Participation { txn, attempt, participants, txn_age, action, digest, needs, since, waiting, by };
             self.vote_on(row, new, &grant, self.clock.time + deadline)
@@ -237,7 +238,7 @@ impl LedgerState {
     }
 
     /// Votes on an attempt that can proceed. With a yes vote, holds what it needs.
-    fn vote_now(&mut self, held: Participation) -> VoteKind {
+    fn vote_now(&mut self, mut held: Participation) -> VoteKind {
         let (scope, transaction) = (held.scope(&self.shards), held.action.transaction());
         if transaction.is_some_and(|transaction| !self.admission.budget.admits(held.by, transaction)) {
             return VoteKind::Expired;
@@ -258,6 +259,7 @@ impl LedgerState {
         ledgers.into_iter().for_each(|ledger| self.shards.add_ledger(ledger));
         planted!(Bug::WrittenAtPrepare => super::planted::write_prepared(self, &held), else {});
         self.admission.hold(&mut self.shards, &held.needs, held.txn_age, self.clock.applied);
+        held.since = planted!(Bug::VoteStampedOnArrival => held.since, else self.clock.fresh());
         self.commits.hold(held, &self.shards);
         VoteKind::Yes
     }
@@ -317,7 +319,7 @@ impl LedgerState {
 
     /// Coordinator: decides a transaction.
     pub(crate) fn decide_transaction(&mut self, decide: Decide, outputs: &mut Vec<Output>) {
-        let Decide { txn, attempt, verdict, date, replies } = decide;
+        let Decide { txn, attempt, verdict, at, replies } = decide;
         let record = self.commits.compare_record(txn, attempt);
         let held = self.commits.held(txn);
         let prepared = held.is_some_and(|held| {
@@ -330,32 +332,33 @@ impl LedgerState {
             DecideRow::NoBegin | DecideRow::OtherAttempt | DecideRow::Second | DecideRow::Unprepared => {}
             DecideRow::Commit | DecideRow::Abort | DecideRow::Reject(_) => {
                 let by = self.users.number(self.commits.record(txn).and_then(|record| record.by.user()));
-                self.conclude(txn, verdict, (date, replies), by, outputs);
+                self.conclude(txn, verdict, (at, replies), by, outputs);
             }
         }
     }
 
-    /// Carries out the decision on a live record in this group. `date` is the latest date in the votes, and `replies`
+    /// Carries out the decision on a live record in this group. `voted` is the latest moment in the votes, and `replies`
     /// those of a commit. A rejection is recorded with the user `by`.
     fn conclude(
         &mut self,
         txn: TxnId,
         verdict: Verdict,
-        (voted, replies): (Date, Vec<Reply>),
+        (voted, replies): (Moment, Vec<Reply>),
         by: UserNumber,
         outputs: &mut Vec<Output>,
     ) {
-        let date = self.clock.date.max(voted);
+        let at = self.clock.fresh().latest(voted); // Rule C3.
         let swapped = swapped_of(&replies);
         let is_repeatable =
             |record: &Coordinated| record.action.transaction().is_some_and(|it| it.keeps_id(&record.by));
         let keeps_replies = self.commits.record(txn).is_some_and(is_repeatable);
-        let (attempt, digest, requesters) = self.commits.decide(txn, verdict, date, swapped.clone());
+        let (attempt, digest, requesters) = self.commits.decide(txn, verdict, at, swapped.clone());
         let held = self.let_go(txn);
         let result = match verdict {
             Verdict::Commit => {
                 let held = held.expect("a commit requires this group's own yes vote");
-                self.take_effect(&held, &swapped, date);
+                let stamp = self.clock.stamp_decided(at, held.by, txn);
+                self.take_effect(&held, &swapped, stamp);
                 if keeps_replies {
                     self.replies.keep(txn, &replies);
                 }
@@ -365,29 +368,28 @@ impl LedgerState {
             Verdict::Reject(reason) => {
                 // A conflict concerns one content only, so it is not the outcome of the id.
                 if reason != Reason::IdConflict {
-                    self.record(txn, Some(digest), Outcome::Rejected(reason), by);
+                    let stamp = self.clock.stamp_decided(at, by, txn);
+                    self.record(txn, Some(digest), Outcome::Rejected(reason), stamp);
                 }
                 TransferResult::Done(Outcome::Rejected(reason))
             }
         };
         planted!(Bug::ForgottenOnDecision => self.commits.forget(txn, attempt, self.shards.group()), else {});
         let leader = self.clock.leader;
-        outputs.push(Output::Txn(TxnOutput::Decided { txn, attempt, verdict, leader, date, replies: replies.clone() }));
+        outputs.push(Output::Txn(TxnOutput::Decided { txn, attempt, verdict, leader, at, replies: replies.clone() }));
         // The coordinator has already responded to the clients that began it.
         self.tell(&requesters, true, result, (verdict == Verdict::Commit).then_some(&replies), outputs);
     }
 
-    /// Applies a prepared transaction. `swapped` contains the previous values of its swaps' keys, `date` is that of the
-    /// decision.
-    fn take_effect(&mut self, held: &Participation, swapped: &[OperationReply], date: Date) {
+    /// Applies a prepared transaction. `swapped` contains the previous values of its swaps' keys.
+    fn take_effect(&mut self, held: &Participation, swapped: &[OperationReply], stamp: Stamp) {
         assert!(held.waiting.is_none(), "only attempts with a yes vote are applied");
-        let stamp = Stamp { date, by: held.by };
         match &held.action {
             Action::Transfer(transfer) => {
                 self.post_all(&[alone(transfer, transfer.checksum(), &held.needs.effects)], stamp, None);
             }
             Action::Expire(expire) => {
-                self.end_expired(expire.named(), Some(held.listed(&self.shards)), date);
+                self.end_expired(expire.named(), Some(held.listed(&self.shards)), stamp);
             }
             Action::Transaction(transaction) => {
                 let examined = evaluate_prepared(held.scope(&self.shards), transaction);
@@ -405,15 +407,15 @@ impl LedgerState {
             }
         }
         if held.attempt.home == self.shards.group() {
-            return self.record(held.txn, Some(held.digest), Outcome::Committed, held.by);
+            return self.record(held.txn, Some(held.digest), Outcome::Committed, stamp);
         }
         planted!(Bug::OutcomeForgotten => return, else {});
-        self.history.pin(held.txn, Some(held.digest), Outcome::Committed, self.clock.stamp(held.by));
+        self.history.pin(held.txn, Some(held.digest), Outcome::Committed, stamp);
     }
 
     /// Participant: applies the coordinator's decision.
     pub(crate) fn resolve_transaction(&mut self, resolve: Resolve, outputs: &mut Vec<Output>) {
-        let Resolve { txn, attempt, verdict, date, values } = resolve;
+        let Resolve { txn, attempt, verdict, at, values } = resolve;
         if attempt.home == self.shards.group() {
             return; // This group decides it.
         }
@@ -438,7 +440,11 @@ impl LedgerState {
             ResolveRow::Acknowledge | ResolveRow::Other => {}
             ResolveRow::Apply => {
                 let held = self.let_go(txn).expect("the attempt was just compared");
-                self.take_effect(&held, &values, date);
+                let stamp = planted!(
+                    Bug::ReadNotRaised => super::planted::raise_for_writes(self, &held, at),
+                    else self.clock.stamp_decided(at, held.by, txn)
+                );
+                self.take_effect(&held, &values, stamp);
             }
             ResolveRow::Release | ResolveRow::TakeOut | ResolveRow::ReleaseOlder | ResolveRow::Record => {
                 let (digest, by) = self.let_go(txn).map(|held| (held.digest, held.by)).unzip();
@@ -448,7 +454,7 @@ impl LedgerState {
                 if let Verdict::Reject(reason) = verdict
                     && (reason == Reason::Cancelled || (has_content && reason != Reason::IdConflict))
                 {
-                    let stamp = self.clock.stamp(by.unwrap_or(UserNumber::NONE));
+                    let stamp = self.clock.stamp_decided(at, by.unwrap_or(UserNumber::NONE), txn);
                     self.history.pin(txn, digest, Outcome::Rejected(reason), stamp);
                 }
             }
@@ -482,17 +488,18 @@ impl LedgerState {
         match row {
             CancelRow::Settled => return CommandResult::Outcome(settled.expect("this row has an outcome")),
             CancelRow::Decide => {
-                self.conclude(txn, Verdict::Reject(Reason::Cancelled), (Date(0), Vec::new()), by, outputs)
+                self.conclude(txn, Verdict::Reject(Reason::Cancelled), (Moment::default(), Vec::new()), by, outputs)
             }
             CancelRow::TakeOut => {
                 let waiter = self.admission.dequeue(&mut self.shards, waiting.expect("this row has a waiter"));
-                self.record(txn, None, cancelled, by);
+                let stamp = self.clock.stamp(by, txn);
+                self.record(txn, None, cancelled, stamp);
                 self.tell(&waiter.requesters, false, TransferResult::Done(cancelled), None, outputs);
             }
-            CancelRow::Record => planted!(
-                Bug::CancelNotRecorded => {},
-                else self.record(txn, None, cancelled, by)
-            ),
+            CancelRow::Record => {
+                let stamp = self.clock.stamp(by, txn);
+                planted!(Bug::CancelNotRecorded => {}, else self.record(txn, None, cancelled, stamp));
+            }
         }
         CommandResult::Outcome(cancelled)
     }

@@ -300,7 +300,8 @@ pub(super) fn commit(state: &mut LedgerState, handover: Handover, summary: &Shar
         return enter(state, id, DeparturePhase::Cancelled(CancelReason::CopyDiffers), outputs);
     };
     state.moves.departures.entry(id).and_modify(|departure| departure.term = term);
-    enter(state, id, DeparturePhase::Committed(state.clock.date), outputs);
+    let at = state.clock.fresh(); // Above every mark that the group has reported for them (rule C5).
+    enter(state, id, DeparturePhase::Committed(at), outputs);
 }
 
 /// Cancels a move that the target cannot take.

@@ -55,7 +55,7 @@ impl LedgerState {
             self.carry_out_on_pending(operation, listed, stamp);
         }
         self.post_all(&posts, stamp, Some(txn));
-        legs.write(self, stamp.date);
+        legs.write(self, stamp);
         for operation in transaction.operations.iter().filter(|operation| operation.pending().is_some()) {
             for subject in operation.subjects() {
                 if let Some(Subject::Account(account)) = subject
@@ -66,7 +66,7 @@ impl LedgerState {
             }
         }
         for (named, digest) in nested(self.shards.scope(listed), txn, transaction) {
-            self.record(named, Some(digest), Outcome::Committed, stamp.by);
+            self.record(named, Some(digest), Outcome::Committed, stamp);
         }
     }
 
@@ -77,11 +77,11 @@ impl LedgerState {
             Operation::Post(post) => {
                 if let Some(row) = self.shards.scope(listed).pending(post.named()) {
                     let posted = post.amount.unwrap_or(row.pending.transfer.amount);
-                    self.end_pending(post.named(), listed, (PendingState::Posted, posted), stamp.date);
+                    self.end_pending(post.named(), listed, (PendingState::Posted, posted), stamp);
                 }
             }
             Operation::Void(void) if self.shards.scope(listed).pending(void.named()).is_some() => {
-                self.end_pending(void.named(), listed, (PendingState::Voided, 0), stamp.date);
+                self.end_pending(void.named(), listed, (PendingState::Voided, 0), stamp);
             }
             Operation::Close(account) | Operation::Open(account) => {
                 if let Lookup::Local(place) = self.shards.scope(listed).lookup(*account) {

@@ -11,12 +11,12 @@ use crate::ledger::shards::moves::Closing;
 use crate::ledger::shards::reserve::look_again;
 use crate::ledger::shards::{AccountRef, reserve};
 use crate::ledger::state::LedgerState;
-use crate::ledger::users::Stamp;
+use crate::ledger::users::{Stamp, UserNumber};
 use crate::message::output::{Output, TxnOutput};
 use crate::model::{Action, Expire, Pend, PendingRef, PendingState, PendingTransfer, Transfer};
 use crate::placement::Share;
 use crate::planted::{Bug, planted};
-use crate::time::{Date, Span};
+use crate::time::Span;
 use crate::wire::codec::to_vec;
 
 /// Interval for retrying to end an expired pending transfer that is in doubt.
@@ -40,18 +40,18 @@ impl LedgerState {
         named: PendingRef,
         listed: Option<Share<'_>>,
         end: (PendingState, u128),
-        date: Date,
+        stamp: Stamp,
     ) {
-        let places = self.shards.end_pending(named, listed, end, date);
+        let places = self.shards.end_pending(named, listed, end, stamp.date);
         self.changed(places);
     }
 
     /// Releases the amount of an expired pending transfer on the `listed` shards.
-    pub(crate) fn end_expired(&mut self, named: PendingRef, listed: Option<Share<'_>>, date: Date) {
+    pub(crate) fn end_expired(&mut self, named: PendingRef, listed: Option<Share<'_>>, stamp: Stamp) {
         let mut legs = Legs::default();
         legs.end(self.shards.scope(listed), named, None);
-        self.end_pending(named, listed, (PendingState::Expired, 0), date);
-        legs.write(self, date);
+        self.end_pending(named, listed, (PendingState::Expired, 0), stamp);
+        legs.write(self, stamp);
     }
 
     /// Closes or reopens an account of this group.
@@ -94,7 +94,8 @@ impl LedgerState {
         else self.shards.closing_at([debit, credit])
         );
         if free && closing != Some(Closing::Frozen) {
-            self.end_expired(expire.named(), None, now);
+            let stamp = self.clock.stamp(UserNumber::NONE, TxnId { id, first: debit });
+            self.end_expired(expire.named(), None, stamp);
         } else {
             look_again(&mut self.shards, &due, now + LOOK_AGAIN);
         }

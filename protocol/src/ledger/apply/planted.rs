@@ -6,10 +6,10 @@ use crate::ids::TxnId;
 use crate::ledger::commit::Participation;
 use crate::ledger::shards::evaluate::evaluate_prepared;
 use crate::ledger::state::LedgerState;
-use crate::ledger::users::UserNumber;
+use crate::ledger::users::{Stamp, UserNumber};
 use crate::message::output::CommandResult;
-use crate::model::{Expire, Outcome, Reason};
-use crate::time::{Date, Span};
+use crate::model::{Expire, Operation, Outcome, Reason, Subject};
+use crate::time::{Date, Moment, Span, Timestamp};
 
 /// Prepared attempts are released after this time.
 const PATIENCE: Span = Span::from_millis(2_000);
@@ -32,7 +32,8 @@ pub(super) fn post_again(state: &mut LedgerState, txn: TxnId) {
     if let Some(transfer) = transfer
         && let Ok(effects) = effects_in(state, state.shards.scope(None), &transfer)
     {
-        state.post_all(&[alone(&transfer, transfer.checksum(), &effects)], state.clock.stamp(UserNumber::NONE), None);
+        let stamp = state.clock.stamp(UserNumber::NONE, txn);
+        state.post_all(&[alone(&transfer, transfer.checksum(), &effects)], stamp, None);
     }
 }
 
@@ -40,26 +41,50 @@ pub(super) fn post_again(state: &mut LedgerState, txn: TxnId) {
 pub(super) fn write_prepared(state: &mut LedgerState, held: &Participation) {
     if let Some(transaction) = held.action.transaction() {
         let writes = evaluate_prepared(held.scope(&state.shards), transaction).writes;
-        state.execute(held.txn, transaction, Some(held.listed(&state.shards)), writes, &[], state.clock.stamp(held.by));
+        let stamp = state.clock.stamp(held.by, held.txn);
+        state.execute(held.txn, transaction, Some(held.listed(&state.shards)), writes, &[], stamp);
     }
 }
 
 /// Cancels an id without looking for an operation in progress.
 pub(super) fn cancel_unseen(state: &mut LedgerState, txn: TxnId) -> CommandResult {
     let cancelled = Outcome::Rejected(Reason::Cancelled);
-    state.record(txn, None, cancelled, UserNumber::NONE);
+    let stamp = state.clock.stamp(UserNumber::NONE, txn);
+    state.record(txn, None, cancelled, stamp);
     CommandResult::Outcome(cancelled)
 }
 
 /// Ends an expired pending transfer in this group only. Returns true, because there was one.
 pub(super) fn expire_here(state: &mut LedgerState, expire: Expire) -> bool {
-    state.end_expired(expire.named(), None, state.clock.date);
+    let stamp = state.clock.stamp(UserNumber::NONE, TxnId { id: expire.id, first: expire.debit });
+    state.end_expired(expire.named(), None, stamp);
     true
 }
 
 /// Gives the id of a denied transfer an outcome.
 pub(super) fn record_denial(state: &mut LedgerState, txn: TxnId, by: UserNumber) {
     if state.view().outcome(txn).is_none() && !state.is_under_way(txn) {
-        state.record(txn, None, Outcome::Rejected(Reason::Cancelled), by);
+        let stamp = state.clock.stamp(by, txn);
+        state.record(txn, None, Outcome::Rejected(Reason::Cancelled), stamp);
     }
+}
+
+/// The stamp of a decision, which only raises the group's timestamp if it writes something here.
+pub(super) fn raise_for_writes(state: &mut LedgerState, held: &Participation, at: Moment) -> Stamp {
+    let scope = held.scope(&state.shards);
+    let is_here = |subject: Subject<'_>| match subject {
+        Subject::Account(account) => scope.lookup(account).is_own(),
+        Subject::Key(key) => scope.owns(key),
+        Subject::Name(_) => false,
+    };
+    let writes = |it: &Operation| it.writes() && it.subjects().into_iter().flatten().any(is_here);
+    match held.action.transaction().is_none_or(|it| it.operations.iter().any(writes)) {
+        true => state.clock.stamp_decided(at, held.by, held.txn),
+        false => Stamp::new(at, held.by, held.txn),
+    }
+}
+
+/// The greatest timestamp among the postings, including those of copies: all that was known when a shard was frozen.
+pub(super) fn newest_posting(state: &LedgerState) -> Timestamp {
+    state.history.posted().rows(0..u64::MAX).map(|(_, row)| row.moment().timestamp).max().unwrap_or_default()
 }

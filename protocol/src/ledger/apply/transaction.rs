@@ -115,7 +115,8 @@ impl LedgerState {
             OperationError::Never(reason) => {
                 // Do not record rejections of read-only transactions: a retry runs them again.
                 if it.transaction.writes() && *reason != Reason::IdConflict {
-                    self.record(it.txn, Some(it.digest), Outcome::Rejected(*reason), it.by);
+                    let stamp = self.clock.stamp(it.by, it.txn);
+                    self.record(it.txn, Some(it.digest), Outcome::Rejected(*reason), stamp);
                 }
                 TransferResult::Done(Outcome::Rejected(*reason))
             }
@@ -134,10 +135,11 @@ impl LedgerState {
         if let Err(reason) = checked {
             return self.in_trouble(it, &OperationError::Never(reason));
         }
-        self.execute(txn, transaction, None, examined.writes, &examined.answers, self.clock.stamp(by));
+        let stamp = self.clock.stamp(by, txn);
+        self.execute(txn, transaction, None, examined.writes, &examined.answers, stamp);
         let replies = replies_of(transaction, examined.answers);
         if transaction.writes() {
-            self.record(txn, Some(digest), Outcome::Committed, by);
+            self.record(txn, Some(digest), Outcome::Committed, stamp);
             self.replies.keep(txn, &replies);
         }
         let result = TransferResult::Done(Outcome::Committed);

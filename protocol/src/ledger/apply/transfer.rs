@@ -111,7 +111,8 @@ impl LedgerState {
         match self.admission.judge_effects(&self.shards, &effects, Ahead::All) {
             Fit::Never(reason) => self.reject_now(transfer, reason, by),
             Fit::Now => {
-                self.post_all(&[alone(transfer, checksum, &effects).named()], self.clock.stamp(by), None);
+                let stamp = self.clock.stamp(by, txn);
+                self.post_all(&[alone(transfer, checksum, &effects).named()], stamp, None);
                 Submitted::Committed
             }
             Fit::Later => {
@@ -160,19 +161,21 @@ impl LedgerState {
     }
 
     fn reject_now(&mut self, transfer: &Transfer, reason: Reason, by: UserNumber) -> Submitted {
+        let stamp = self.clock.stamp(by, TxnId::from(transfer));
         planted!(
             Bug::RejectionNotRecorded => {},
-            else self.record(TxnId::from(transfer), Some(transfer.digest()), Outcome::Rejected(reason), by)
+            else self.record(stamp.txn, Some(transfer.digest()), Outcome::Rejected(reason), stamp)
         );
         Submitted::now(TransferResult::Done(Outcome::Rejected(reason)))
     }
 
     /// Records the first outcome of an id.
-    pub(crate) fn record(&mut self, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, by: UserNumber) {
+    pub(crate) fn record(&mut self, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, stamp: Stamp) {
         if outcome != Outcome::Committed {
             self.history.meter.count(|| Sample::Accounts(txn.first, txn.first));
         }
-        self.history.record(txn, digest, outcome, self.clock.stamp(by));
+        let stamp = planted!(Bug::OutcomeStampedLocally => self.clock.stamp(stamp.by, stamp.txn), else stamp);
+        self.history.record(txn, digest, outcome, stamp);
     }
 
     /// Posts transfers that have passed all checks. They are posted together: each account obeys its rules before and
@@ -187,7 +190,7 @@ impl LedgerState {
             if transaction.is_none() && post.places().any(|place| self.shards.row(place).flags.has(Flags::HISTORY)) {
                 let mut legs = Legs::default();
                 legs.posting(&self.shards, post);
-                legs.write(self, stamp.date);
+                legs.write(self, stamp);
             }
         }
         for posting in posts {
@@ -233,15 +236,12 @@ impl LedgerState {
                     Fit::Now => Outcome::Committed,
                 };
                 let waiter = self.admission.dequeue(&mut self.shards, turn);
-                assert!(self.view().outcome(TxnId::from(&transfer)).is_none(), "an outcome is final");
+                let stamp = self.clock.stamp(by, TxnId::from(&transfer));
+                assert!(self.view().outcome(stamp.txn).is_none(), "an outcome is final");
                 if outcome == Outcome::Committed {
-                    self.post_all(
-                        &[alone(&transfer, transfer.checksum(), &effects).named()],
-                        self.clock.stamp(by),
-                        None,
-                    );
+                    self.post_all(&[alone(&transfer, transfer.checksum(), &effects).named()], stamp, None);
                 } else {
-                    self.record(TxnId::from(&transfer), Some(transfer.digest()), outcome, by);
+                    self.record(stamp.txn, Some(transfer.digest()), outcome, stamp);
                 }
                 self.tell(&waiter.requesters, false, TransferResult::Done(outcome), None, outputs);
             }

@@ -53,8 +53,8 @@ impl OpenBundle {
         let mut refused = self.vote.refused.iter();
         ascending
             && within
-            && (end.date.is_none() || end.count as usize == self.transfers.len())
-            && (end.date.is_none() || refused.all(|(index, refusal)| is_over(*refusal) || is_refused(*index)))
+            && (end.at.is_none() || end.count as usize == self.transfers.len())
+            && (end.at.is_none() || refused.all(|(index, refusal)| is_over(*refusal) || is_refused(*index)))
     }
 
     /// The number of transfers that are held.
@@ -194,14 +194,14 @@ impl Bundles {
     pub(crate) fn transfers(&self) -> impl Iterator<Item = (BundleId, Date, &BundledTransfer)> {
         self.open.values().flat_map(|open| {
             let held = open.transfers.iter().filter(|transfer| transfer.place.is_some());
-            held.map(|transfer| (open.bundle.id, open.vote.date, transfer))
+            held.map(|transfer| (open.bundle.id, open.vote.at.date, transfer))
         })
     }
 
     /// Whether any transfer that satisfies `is` was held by `asked`, and may still commit with a date before `until`.
     pub(crate) fn is_any_held(&self, until: Option<Date>, asked: Date, is: impl Fn(&BundledTransfer) -> bool) -> bool {
         let in_time = |since: Date| since <= asked && until.is_none_or(|until| since < until);
-        let mut open = self.open.values().filter(|open| in_time(open.vote.date));
+        let mut open = self.open.values().filter(|open| in_time(open.vote.at.date));
         open.any(|open| open.transfers.iter().any(|transfer| transfer.place.is_some() && is(transfer)))
     }
 

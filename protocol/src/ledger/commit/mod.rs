@@ -31,7 +31,7 @@ use crate::message::output::{Coordinated, InDoubt};
 use crate::message::txn::VoteKind;
 use crate::model::{Action, ContentDigest, Operation, OperationReply, REQUESTERS_LIMIT};
 use crate::placement::{Participants, Share};
-use crate::time::Date;
+use crate::time::{Date, Moment};
 use crate::wire::codec::{Encode, wire_struct};
 use bundles::{BundledTransfer, Bundles};
 use table::{HeldAttempt, Record, RowCounts};
@@ -47,7 +47,8 @@ pub(crate) struct Participation {
     pub(crate) action: Action,
     pub(crate) digest: ContentDigest,
     pub(crate) needs: LockSet,
-    pub(crate) since: Date,
+    /// The moment of its yes vote (rule C2); while it waits, that of its arrival.
+    pub(crate) since: Moment,
     /// Its position in the queue; `None` once it has voted yes.
     pub(crate) waiting: Option<QueuePosition>,
     pub(crate) by: UserNumber,
@@ -155,7 +156,8 @@ impl CommitRecords {
     /// Whether any action that satisfies `is` had voted yes by `asked`, and may still take effect with a date before
     /// `until`.
     pub(crate) fn is_any_held(&self, until: Option<Date>, asked: Date, is: impl Fn(&Participation) -> bool) -> bool {
-        let in_time = |held: &Participation| held.since <= asked && until.is_none_or(|until| held.since < until);
+        let in_time =
+            |held: &Participation| held.since.date <= asked && until.is_none_or(|until| held.since.date < until);
         self.participations.unsorted().any(|held| held.waiting.is_none() && in_time(held) && is(held))
     }
 
@@ -171,7 +173,7 @@ impl CommitRecords {
         let awaited = move |all: &Participants| all.groups().find(|group| *group != here).unwrap_or(here);
         let held =
             self.participations.unsorted().filter(move |held| cargo.is_used_by(held.listed(shards), &held.action));
-        let held = held.map(move |held| (held.since, awaited(&held.participants)));
+        let held = held.map(move |held| (held.since.date, awaited(&held.participants)));
         // After its own refusal, a record holds nothing, but may still give the id an outcome.
         let records = self.coordinated.unsorted().map(|coordination| &coordination.record);
         let live = records.filter(move |record| record.verdict.is_none() && is_in(record.txn));
@@ -183,7 +185,7 @@ impl CommitRecords {
         let bundles = self.bundles.all_open().filter(move |open| open.transfers.iter().any(uses));
         let bundles = bundles.map(move |open| {
             let id = open.bundle.id;
-            (open.vote.date, if id.home == here { id.target } else { id.home })
+            (open.vote.at.date, if id.home == here { id.target } else { id.home })
         });
         held.chain(live).chain(bundles)
     }
@@ -337,12 +339,12 @@ impl CommitRecords {
         &mut self,
         txn: TxnId,
         verdict: Verdict,
-        date: Date,
+        at: Moment,
         swapped: Vec<OperationReply>,
     ) -> (Attempt, ContentDigest, Vec<Requester>) {
         let coordination = Arc::make_mut(self.coordinated.get_mut(&txn).expect("only a live record can be decided"));
         assert!(coordination.record.verdict.is_none(), "only the first decision counts");
-        (coordination.record.verdict, coordination.record.date) = (Some(verdict), date);
+        (coordination.record.verdict, coordination.record.at) = (Some(verdict), at);
         coordination.record.swapped = swapped;
         let requesters = std::mem::take(&mut coordination.requesters);
         self.attached -= requesters.len();
@@ -386,7 +388,7 @@ impl CommitRecords {
     #[cfg(any(feature = "planted", debug_assertions))]
     pub(crate) fn prepared_for_others(&self, group: GroupId, now: Date, patience: crate::time::Span) -> Vec<TxnId> {
         let old = |held: &&Arc<Participation>| {
-            held.waiting.is_none() && held.attempt.home != group && held.since + patience <= now
+            held.waiting.is_none() && held.attempt.home != group && held.since.date + patience <= now
         };
         self.participations.sorted().filter(old).map(|held| held.txn).collect()
     }
@@ -434,13 +436,13 @@ impl Row for CoordinatorRecord {
             vote,
             values: _,
             verdict,
-            date,
+            at,
             swapped,
             by,
         } = record;
         let asked = requesters.len() as u64;
         let names: [&dyn Encode; 5] = [txn, attempt, age, participants, by];
-        let rest: [&dyn Encode; 7] = [digest, deadline, vote, verdict, date, swapped, &asked];
+        let rest: [&dyn Encode; 7] = [digest, deadline, vote, verdict, at, swapped, &asked];
         sum.row(b'c', &[&names[..], &rest[..]].concat());
     }
 }

@@ -39,8 +39,10 @@ pub(crate) struct BalanceRow {
     pub(crate) change: BalanceChange,
     /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
     pub(crate) stay: u64,
+    /// Its timestamp, as the [distance](crate::time::Moment::lead) from its date.
+    pub(crate) lead: u64,
 }
-wire_struct!(BalanceRow { after, change, stay });
+wire_struct!(BalanceRow { after, change, stay, lead });
 
 impl BalanceRow {
     pub(crate) fn origin(&self, position: u64) -> Origin {

@@ -17,8 +17,9 @@ use crate::ledger::history::attribute::Attribute;
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::lsm::attribute_index::Indexed;
 use crate::model::{ContentDigest, Outcome, Reason, Transfer};
-use crate::time::Date;
-use crate::wire::codec::wire_struct;
+use crate::planted::{Bug, planted};
+use crate::time::{Date, Moment};
+use crate::wire::codec::{to_vec, wire_struct};
 
 /// The recorded outcome of an id, compared with the content of a transaction.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -53,8 +54,10 @@ pub(crate) struct OutcomeRow {
     /// Whether the outcome applies to any content, because the content is unknown or irrelevant.
     pub(crate) any: bool,
     pub(crate) outcome: Outcome,
-    /// The date when it was recorded.
-    pub(crate) at: Date,
+    /// When it was decided.
+    pub(crate) at: Moment,
+    /// For an operation with its own id inside a transaction: that transaction (hazard B21).
+    pub(crate) within: Option<TxnId>,
     /// The number of transfers that the group had posted by then. The transaction's own are the last of these.
     pub(crate) posted: u64,
     /// The user who asked for the operation, or cancelled it.
@@ -64,7 +67,7 @@ pub(crate) struct OutcomeRow {
     /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
     pub(crate) stay: u64,
 }
-wire_struct!(OutcomeRow { digest, any, outcome, at, posted, by, is_pinned, stay });
+wire_struct!(OutcomeRow { digest, any, outcome, at, within, posted, by, is_pinned, stay });
 
 impl OutcomeRow {
     pub(crate) fn origin(&self, position: u64) -> Origin {
@@ -150,7 +153,7 @@ impl History {
     /// Records an outcome at the id's home. It must be the first one of the id.
     pub(crate) fn record(&mut self, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, stamp: Stamp) {
         assert!(self.find(txn).is_none(), "an outcome is final");
-        let row = new_row(self, digest, outcome, stamp);
+        let row = new_row(self, txn, digest, outcome, stamp);
         push(self, txn, row);
     }
 
@@ -158,7 +161,7 @@ impl History {
     /// for as long as its first account is here (hazards G3, G7).
     pub(crate) fn pin(&mut self, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, stamp: Stamp) {
         if outcome == Outcome::Committed || self.find(txn).is_none() {
-            let row = OutcomeRow { is_pinned: true, ..new_row(self, digest, outcome, stamp) };
+            let row = OutcomeRow { is_pinned: true, ..new_row(self, txn, digest, outcome, stamp) };
             self.outcomes.push(&(txn, row), hash(txn, &row));
         }
     }
@@ -171,18 +174,14 @@ impl History {
     }
 }
 
-fn new_row(
-    history: &History,
-    digest: Option<ContentDigest>,
-    outcome: Outcome,
-    Stamp { date: at, by }: Stamp,
-) -> OutcomeRow {
+fn new_row(history: &History, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, stamp: Stamp) -> OutcomeRow {
     assert!(outcome != Outcome::Rejected(Reason::IdConflict), "a conflict is not recorded");
     // Outcomes of cancels apply to any content: either the id was unknown, or the cancel ended whatever was in
     // progress.
     let any = digest.is_none() || outcome == Outcome::Rejected(Reason::Cancelled);
     let (digest, posted) = (digest.unwrap_or_default(), history.posted.len());
-    OutcomeRow { digest, any, outcome, at, posted, by, is_pinned: false, stay: 0 }
+    let within = planted!(Bug::NestedOutcomeAlone => None, else Some(stamp.txn).filter(|whole| *whole != txn));
+    OutcomeRow { digest, any, outcome, at: stamp.moment(), within, posted, by: stamp.by, is_pinned: false, stay: 0 }
 }
 
 fn push(history: &mut History, txn: TxnId, row: OutcomeRow) {
@@ -195,12 +194,14 @@ pub(super) fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {
         Outcome::Committed => 0,
         Outcome::Rejected(reason) => reason as u8 + 1,
     };
+    let within = row.within.map_or(0, |whole| xxhash_rust::xxh3::xxh3_128(&to_vec(&whole)));
     RowHasher::new(b'i')
         .put(&txn.id.0.to_be_bytes())
         .put(&txn.first.0.to_be_bytes())
-        .put(&(row.digest.checksum() ^ u128::from(row.stay)).to_be_bytes())
+        .put(&(row.digest.checksum() ^ within ^ u128::from(row.stay)).to_be_bytes())
         .put(&[tag, u8::from(row.any) | u8::from(row.is_pinned) << 1])
-        .put(&row.at.0.to_be_bytes())
+        .put(&row.at.date.0.to_be_bytes())
+        .put(&row.at.timestamp.0.to_be_bytes())
         .put(&row.posted.to_be_bytes())
         .put(&row.by.0.to_be_bytes())
         .hash()

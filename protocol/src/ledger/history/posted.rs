@@ -14,7 +14,7 @@ use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::Indexed;
 use crate::model::{Posted, Sides};
 use crate::planted::{Bug, planted};
-use crate::time::Date;
+use crate::time::{Date, Moment};
 use crate::wire::codec::{to_vec, wire_struct};
 
 /// A posted transfer.
@@ -27,8 +27,10 @@ pub(crate) struct PostedRow {
     pub(crate) by: UserNumber,
     /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
     pub(crate) stay: u64,
+    /// Its timestamp, as the [distance](Moment::lead) from its date.
+    pub(crate) lead: u64,
 }
-wire_struct!(PostedRow { posted, named, by, stay });
+wire_struct!(PostedRow { posted, named, by, stay, lead });
 
 impl Indexed for PostedRow {
     type Attribute = Attribute;
@@ -53,6 +55,10 @@ impl Indexed for PostedRow {
 }
 
 impl PostedRow {
+    pub(crate) fn moment(&self) -> Moment {
+        Moment::with_lead(self.posted.posted_at, self.lead)
+    }
+
     pub(crate) fn origin(&self, position: u64) -> Origin {
         Origin { log: Log::Posted, position, stay: self.stay }
     }
@@ -91,6 +97,7 @@ impl PostedRow {
             .put(&self.posted.posted_at.0.to_be_bytes())
             .put(&self.by.0.to_be_bytes())
             .put(&self.stay.to_be_bytes())
+            .put(&self.lead.to_be_bytes())
             .hash()
     }
 }

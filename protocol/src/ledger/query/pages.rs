@@ -130,7 +130,7 @@ impl View<'_> {
         let rows = self.state.commits.in_doubt().take(PENDING_LIMIT).map(|row| InDoubtRow {
             txn: row.txn,
             attempt: row.attempt,
-            since: row.since,
+            since: row.since.date,
             waiting: row.waiting,
         });
         let bundles = &self.state.commits.bundles;

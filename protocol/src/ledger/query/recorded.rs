@@ -101,7 +101,7 @@ impl View<'_> {
 
 /// The record for an outcome, with the transfer that was reserved or posted under it.
 fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> Vec<Recorded> {
-    let OutcomeRow { outcome, at, .. } = *row;
+    let (outcome, at) = (row.outcome, row.at.date);
     let alone = Recorded { txn, outcome, at, transfer: None, state: None, blame: None };
     if outcome != Outcome::Committed {
         return vec![alone];

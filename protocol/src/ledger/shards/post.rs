@@ -92,7 +92,7 @@ impl Shards {
             Sides::Both => {}
         }
         let posted = Posted { transfer: *transfer, sides: *sides, posted_at: stamp.date, transaction };
-        PostedRow { posted, named: *named, by: stamp.by, stay: 0 }
+        PostedRow { posted, named: *named, by: stamp.by, stay: 0, lead: stamp.moment().lead() }
     }
 }
 

@@ -26,7 +26,7 @@ impl Shards {
         &mut self,
         pend: &Pend,
         (debit, credit): (Option<AccountRef>, Option<AccountRef>),
-        Stamp { date: made_at, by }: Stamp,
+        Stamp { date: made_at, by, .. }: Stamp,
         today: Date,
     ) -> [Option<AccountRef>; 2] {
         const FITS: &str = "what was granted can be applied";

@@ -60,7 +60,7 @@ pub use decode::{KnownRows, LinkedRows, SnapshotDecodeError, SnapshotDecoder};
 pub use encode::SnapshotEncoder;
 
 /// The format version of snapshots written by this build.
-pub const SNAPSHOT_FORMAT: u8 = 11;
+pub const SNAPSHOT_FORMAT: u8 = 12;
 
 /// Maximum size of a chunk's rows in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -119,15 +119,15 @@ struct Head {
 }
 
 /// The number of fields of [`Head`]. Those of the clock are encoded inline.
-const HEAD_LEN: usize = 15;
+const HEAD_LEN: usize = 16;
 
 impl Encode for Head {
     fn encode(&self, out: &mut Vec<u8>) {
         let Head { format, group, limits, capacity, clock, arrivals, map, shards, counts } = self;
-        let Clock { applied, time, date, leader, lineage, members, ages } = clock;
+        let Clock { applied, time, date, last, leader, lineage, members, ages } = clock;
         encode_array_len(out, HEAD_LEN);
         let first: [&dyn Encode; 4] = [format, group, limits, capacity];
-        let clock: [&dyn Encode; 7] = [applied, time, date, leader, lineage, members, ages];
+        let clock: [&dyn Encode; 8] = [applied, time, date, last, leader, lineage, members, ages];
         let rest: [&dyn Encode; 4] = [arrivals, map, shards, counts];
         first.iter().chain(&clock).chain(&rest).for_each(|field| field.encode(out));
     }
@@ -145,6 +145,7 @@ impl Decode for Head {
                 applied: Decode::decode(reader)?,
                 time: Decode::decode(reader)?,
                 date: Decode::decode(reader)?,
+                last: Decode::decode(reader)?,
                 leader: Decode::decode(reader)?,
                 lineage: Decode::decode(reader)?,
                 members: Decode::decode(reader)?,

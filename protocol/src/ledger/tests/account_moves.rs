@@ -489,7 +489,10 @@ fn a_full_host_takes_only_as_many_guests_as_fit() {
             }
         }
         run(&mut g1, MoveCommand::Commit((moving.attempt(1), moving.summary.clone())));
-        run(&mut g2, MoveCommand::End(MoveEnd { id: moving.id, committed: Some(Date(0)), term: Term(g1.term(S0)) }));
+        run(
+            &mut g2,
+            MoveCommand::End(MoveEnd { id: moving.id, committed: Some(Date(0).into()), term: Term(g1.term(S0)) }),
+        );
     }
     assert_eq!(tenants::guests(&g2.ledger.shards, S1).unwrap().accounts.len(), GUESTS_LIMIT);
     assert_eq!(g1.skipped(8), [(all[GUESTS_LIMIT].account.0, Skip::HostFull)]);

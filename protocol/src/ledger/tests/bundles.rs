@@ -22,7 +22,7 @@ pub(super) fn bundle(id: BundleId, transfers: &[Transfer]) -> Command {
 /// An end that commits everything but `refused`.
 pub(super) fn end(id: BundleId, transfers: &[Transfer], refused: &[(u32, Verdict)]) -> BundleEnd {
     let (count, refused, body) = (transfers.len() as u32, refused.to_vec(), to_vec(transfers).into());
-    BundleEnd { id, count, date: Some(Date(0)), refused, body }
+    BundleEnd { id, count, at: Some(Date(0).into()), refused, body }
 }
 
 /// The refusals in the votes on a bundle; `None` if there is no vote.

@@ -117,7 +117,7 @@ fn finish(mut moving: Moving, from: &mut Pair, to: &mut Pair) {
     from.step(&MoveCommand::Drain(moving.attempt(1)));
     moving.pieces(&mut from.swept).into_iter().for_each(|piece| drop(to.step(&MoveCommand::Import(piece))));
     from.step(&MoveCommand::Commit((moving.attempt(1), moving.summary.clone())));
-    let end = MoveCommand::End(MoveEnd { id: moving.id, committed: Some(Date(0)), term: Term(0) });
+    let end = MoveCommand::End(MoveEnd { id: moving.id, committed: Some(Date(0).into()), term: Term(0) });
     assert_eq!(to.step(&end), [MoveOutput::Ended(moving.id)]);
     from.step(&MoveCommand::Forget(moving.id));
 }

@@ -200,7 +200,7 @@ fn g12_a_shard_has_one_target_and_a_cancelled_move_never_commits() {
     assert_eq!((g1.order(S0, CANCEL), moving.commit(&mut g1, 1)), (OrderResult::Accepted, None));
     g2.step(MoveCommand::End(MoveEnd { id: moving.id, committed: None, term: Term(0) }));
     assert_eq!((moves(g2.step(MoveCommand::Expect(moving.offer))), g2.ledger.view().arrivals()), (vec![], vec![]));
-    let end = MoveEnd { id: moving.id, committed: Some(Date(0)), term: Term(0) };
+    let end = MoveEnd { id: moving.id, committed: Some(Date(0).into()), term: Term(0) };
     assert_eq!(moves(g2.step(MoveCommand::End(end))), [], "S11: no commit is acknowledged without its copy");
     move_shard(S0, &mut g1, &mut g2);
     assert_eq!(g1.order_at(MoveOrder { shard: S0, term: Term(1), action: CANCEL }), OrderResult::Outdated);

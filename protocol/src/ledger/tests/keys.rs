@@ -182,11 +182,11 @@ impl Over {
     }
 
     pub(super) fn decide(&self, verdict: Verdict, replies: Vec<Reply>) -> Command {
-        Command::Decide(Decide { txn: self.txn, attempt: self.attempt(), verdict, date: Date(0), replies })
+        Command::Decide(Decide { txn: self.txn, attempt: self.attempt(), verdict, at: Date(0).into(), replies })
     }
 
     pub(super) fn resolve(&self, verdict: Verdict, values: Vec<OperationReply>) -> Command {
-        Command::Resolve(Resolve { txn: self.txn, attempt: self.attempt(), verdict, date: Date(0), values })
+        Command::Resolve(Resolve { txn: self.txn, attempt: self.attempt(), verdict, at: Date(0).into(), values })
     }
 
     /// Prepares with yes votes of both groups; returns the replies.

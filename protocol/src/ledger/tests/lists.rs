@@ -163,10 +163,10 @@ fn a_list_waits_for_what_was_in_doubt_when_it_was_asked_for_and_for_nothing_else
     // Both sides have one date: the latest in the votes.
     g1.begin(transfer(1), 1, 1);
     let (txn, attempt, verdict) = (TxnId::from(&transfer(1)), attempt(1), Verdict::Commit);
-    let decide = Decide { txn, attempt, verdict, date: Date(200), replies: Vec::new() };
+    let decide = Decide { txn, attempt, verdict, at: Date(200).into(), replies: Vec::new() };
     let outputs = g1.one(Command::Decide(decide));
     let decided = outputs.iter().find_map(|output| match output {
-        Output::Txn(TxnOutput::Decided { date, .. }) => Some(*date),
+        Output::Txn(TxnOutput::Decided { at, .. }) => Some(at.date),
         _ => None,
     });
     assert_eq!(
@@ -175,7 +175,7 @@ fn a_list_waits_for_what_was_in_doubt_when_it_was_asked_for_and_for_nothing_else
         "the group's own date is not moved by another's"
     );
     g2.time = 900;
-    g2.one(Command::Resolve(Resolve { txn, attempt, verdict, date: Date(200), values: Vec::new() }));
+    g2.one(Command::Resolve(Resolve { txn, attempt, verdict, at: Date(200).into(), values: Vec::new() }));
     for (world, account) in [(&g1, 1), (&g2, 11)] {
         let ListedRows::Posted(rows) = listed(world, of(ListOf::Account(AccountId(account)), None)).unwrap().rows
         else {
@@ -193,7 +193,7 @@ fn dates_that_go_back_and_forth_are_filtered_and_pages_go_on_by_position() {
         let transfer = move_money(id, 1, 11, 1);
         g2.prepare(transfer, 1, 1);
         let (txn, attempt, verdict) = (TxnId::from(&transfer), attempt(1), Verdict::Commit);
-        g2.one(Command::Resolve(Resolve { txn, attempt, verdict, date: Date(date), values: Vec::new() }));
+        g2.one(Command::Resolve(Resolve { txn, attempt, verdict, at: Date(date).into(), values: Vec::new() }));
     }
     let all = List { of: ListOf::Account(AccountId(11)), limit: 1, ..ALL };
     for (since, until, mut expected) in [

@@ -44,7 +44,7 @@ use crate::model::{Action, Grant, ItemResult, NewAccount, Outcome, Reason, Trans
 use crate::placement::Participants;
 use crate::placement::layout::{AccountRange, Layout};
 use crate::placement::map::ShardMap;
-use crate::time::{Date, LogTime, Span};
+use crate::time::{Date, LogTime, Moment, Span};
 use crate::wire::codec::{Encode, to_vec};
 
 pub(super) const G1: GroupId = GroupId(1);
@@ -312,7 +312,7 @@ pub(super) fn decide(transfer: Transfer, number: u64, verdict: Verdict) -> Comma
         txn: TxnId::from(&transfer),
         attempt: attempt_at(home(transfer), number),
         verdict,
-        date: Date(0),
+        at: Moment::default(),
         replies: Vec::new(),
     })
 }
@@ -322,7 +322,7 @@ pub(super) fn resolve(transfer: Transfer, number: u64, verdict: Verdict) -> Comm
         txn: TxnId::from(&transfer),
         attempt: attempt_at(home(transfer), number),
         verdict,
-        date: Date(0),
+        at: Moment::default(),
         values: Vec::new(),
     })
 }

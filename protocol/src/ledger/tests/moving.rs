@@ -141,8 +141,8 @@ impl Moving {
     /// Commits an attempt; returns the decision if that takes effect.
     pub(super) fn commit(&self, from: &mut World, number: u64) -> Option<MoveEnd> {
         from.step(MoveCommand::Commit((self.attempt(number), self.summary.clone())));
-        let DeparturePhase::Committed(date) = self.phase(from) else { return None };
-        Some(MoveEnd { id: self.id, committed: Some(date), term: from.ledger.moves.departures[&self.id].term })
+        let DeparturePhase::Committed(at) = self.phase(from) else { return None };
+        Some(MoveEnd { id: self.id, committed: Some(at), term: from.ledger.moves.departures[&self.id].term })
     }
 
     /// Does everything from the freeze on.

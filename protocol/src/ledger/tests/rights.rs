@@ -193,7 +193,13 @@ fn each_transfer_of_a_bundle_has_its_own_user() {
         let [Output::Txn(TxnOutput::BundleVoted(vote))] = &outputs[..] else { panic!("{outputs:?}") };
         assert_eq!(vote.refused, [(1, Refusal::Denied)]);
         let refused = vec![(1, Verdict::Abort)];
-        world.one(Command::BundleEnd(BundleEnd { id, count: 4, date: Some(Date(0)), refused, body: Bytes::new() }));
+        world.one(Command::BundleEnd(BundleEnd {
+            id,
+            count: 4,
+            at: Some(Date(0).into()),
+            refused,
+            body: Bytes::new(),
+        }));
         assert_eq!((posted_by(&world).as_str(), world.ledger.view().totals().ids), ("alice bob alice", 3));
     }
     let more = (4..).take_while(|at| by.set(*at, &user("u", &[Poster], *at, &[]))).count();

@@ -45,8 +45,8 @@ fn decided_elsewhere(world: &mut World, transfer: Transfer, date: u64) {
     prepare.attempt.home = G2;
     let (txn, attempt) = (prepare.txn, prepare.attempt);
     assert_eq!(votes(&world.one(Command::Prepare(prepare))), [VoteKind::Yes]);
-    let (verdict, date) = (Verdict::Commit, Date(date));
-    world.one(Command::Resolve(Resolve { txn, attempt, verdict, date, values: Vec::new() }));
+    let (verdict, at) = (Verdict::Commit, Date(date).into());
+    world.one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
 }
 
 /// Transfers whose dates go back and forth, each with its date and what it adds to the balance, in the order of posting.

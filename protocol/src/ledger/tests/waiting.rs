@@ -41,7 +41,7 @@ fn another_group_cannot_end_an_operation_that_waits_here() {
     assert_eq!(world.transfer(waits), None);
     let attempt = attempt_at(G2, 1);
     let (txn, verdict) = (TxnId::from(&waits), Verdict::Reject(Reason::Closed));
-    let end = Command::Resolve(Resolve { txn, attempt, verdict, date: Date(0), values: Vec::new() });
+    let end = Command::Resolve(Resolve { txn, attempt, verdict, at: Date(0).into(), values: Vec::new() });
     assert_eq!(world.one(end), []);
     let outputs = world.resolve(credit, 1, Verdict::Commit);
     assert_eq!(late(&outputs).len(), 1, "it still gets its own result");

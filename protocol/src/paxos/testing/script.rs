@@ -265,8 +265,8 @@ fn prepare(id: u64) -> Command {
 
 fn commit(id: u64) -> Command {
     let (transfer, attempt) = attempt(id);
-    let (txn, verdict, date) = (TxnId::from(&transfer), Verdict::Commit, Date(EPOCH));
-    Command::Resolve(Resolve { txn, attempt, verdict, date, values: Vec::new() })
+    let (txn, verdict, at) = (TxnId::from(&transfer), Verdict::Commit, Date(EPOCH).into());
+    Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() })
 }
 
 fn play(name: &str) {

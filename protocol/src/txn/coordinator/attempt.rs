@@ -4,7 +4,7 @@ use crate::ids::Attempt;
 use crate::message::command::Verdict;
 use crate::message::txn::VoteKind;
 use crate::model::{OperationReply, Reply};
-use crate::time::{Date, Time};
+use crate::time::{Moment, Time};
 
 /// An attempt from its proposal to its decision.
 ///
@@ -16,8 +16,8 @@ pub(super) struct AttemptState {
     /// Whether the `Begin` is applied and took effect.
     pub(super) begun: bool,
     pub(super) votes: Vec<Option<VoteKind>>,
-    /// The latest date in the votes.
-    pub(super) date: Date,
+    /// The latest date and the greatest timestamp in the votes.
+    pub(super) at: Moment,
     /// The replies from participants that have voted yes.
     pub(super) answers: Vec<OperationReply>,
     /// When preparing ends.
@@ -66,7 +66,7 @@ impl AttemptState {
             attempt,
             begun: false,
             votes: vec![None; participants],
-            date: Date(0),
+            at: Moment::default(),
             answers: Vec::new(),
             give_up,
             given_up: false,

@@ -28,7 +28,7 @@ use crate::message::txn::{BundleVote, Probe, Refusal, Refusals, TxnMessage};
 use crate::model::{Action, Outcome, Transfer, TransferResult};
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Timer};
-use crate::time::{Date, Time};
+use crate::time::{Moment, Time};
 use crate::txn::ends::Ends;
 use crate::txn::role::Context;
 use crate::wire::codec::{Encode, encode_array_len};
@@ -90,8 +90,8 @@ struct Voting {
     bundle: Bundle,
     // Empty if another leader began the bundle. Clients that no longer wait have no item.
     items: Vec<(Option<RequestItem>, Transfer)>,
-    own: Option<(Date, Refusals)>,
-    other: Option<(Date, Refusals)>,
+    own: Option<(Moment, Refusals)>,
+    other: Option<(Moment, Refusals)>,
     // When the first client's time is over.
     until: Option<Time>,
 }
@@ -131,7 +131,7 @@ impl Bundles {
     pub(super) fn recover(&mut self, serve: &mut Serve, peers: &mut Peers, cx: &Context<'_>) {
         for prepared in std::mem::take(&mut serve.bundles) {
             planted!(Bug::BundlesForgotten => continue, else {});
-            let (id, own) = (prepared.bundle.id, Some((prepared.vote.date, prepared.vote.refused)));
+            let (id, own) = (prepared.bundle.id, Some((prepared.vote.at, prepared.vote.refused)));
             peers.add([id.target], cx.now);
             let voting = Voting { bundle: prepared.bundle, items: Vec::new(), own, other: None, until: None };
             self.progress.insert(id, Progress::Voting(Box::new(voting)));
@@ -197,7 +197,7 @@ impl Bundles {
         cx: &mut Context<'_>,
     ) -> Vec<(RequestItem, Action)> {
         if let Some(Progress::Voting(voting)) = self.progress.get_mut(&vote.id) {
-            voting.own.get_or_insert((vote.date, vote.refused));
+            voting.own.get_or_insert((vote.at, vote.refused));
         }
         self.decide(vote.id, requests, cx)
     }
@@ -213,7 +213,7 @@ impl Bundles {
         let id = vote.id;
         let (row, end) = match self.progress.get_mut(&id) {
             Some(Progress::Voting(voting)) => {
-                voting.other.get_or_insert((vote.date, vote.refused));
+                voting.other.get_or_insert((vote.at, vote.refused));
                 return self.decide(id, requests, cx);
             }
             Some(Progress::Ending) => return Vec::new(),
@@ -237,12 +237,12 @@ impl Bundles {
         }
         let Some(Progress::Voting(voting)) = self.progress.insert(id, Progress::Ending) else { return Vec::new() };
         let Voting { bundle, items, own: Some(own), other: Some(other), .. } = *voting else { return Vec::new() };
-        let (date, refusals) = (own.0.max(other.0), merge(own.1, other.1));
+        let (at, refusals) = (own.0.latest(other.0), merge(own.1, other.1));
         let mut alone = Vec::new();
         let mut refused = refusals.iter().peekable();
         let committed = TransactionDone::from(TransferResult::Done(Outcome::Committed));
         for (index, (item, transfer)) in (0..).zip(items) {
-            let refusal = refused.next_if(|(at, _)| *at == index).map(|(_, refusal)| *refusal);
+            let refusal = refused.next_if(|(refused, _)| *refused == index).map(|(_, refusal)| *refusal);
             let Some(item) = item else { continue };
             let done = match refusal {
                 None => {
@@ -267,7 +267,7 @@ impl Bundles {
             requests.finish(item, &done, cx.effects);
         }
         let refused = refusals.into_iter().map(|(index, refusal)| (index, verdict(refusal))).collect();
-        let end = BundleEnd { id, count: bundle.count, date: Some(date), refused, body: Bytes::new() };
+        let end = BundleEnd { id, count: bundle.count, at: Some(at), refused, body: Bytes::new() };
         planted!(Bug::BundleEndTooEarly => cx.send(id.target, None, TxnMessage::BundleEnd(end.clone())), else {});
         self.ends.push(end, cx.now);
         alone
@@ -279,7 +279,7 @@ impl Bundles {
         if let Some(Progress::Voting(voting)) = self.progress.insert(id, Progress::Ending) {
             let count = voting.bundle.count;
             let refused = (0..count).map(|index| (index, Verdict::Abort)).collect();
-            self.ends.push(BundleEnd { id, count, date: Some(Date(0)), refused, body: Bytes::new() }, now);
+            self.ends.push(BundleEnd { id, count, at: Some(Moment::default()), refused, body: Bytes::new() }, now);
         }
     }
 

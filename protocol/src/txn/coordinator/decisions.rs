@@ -9,7 +9,7 @@ use crate::message::command::{Command, Forget, Resolve, Verdict};
 use crate::model::{Action, Grant, OperationReply, Outcome};
 use crate::planted::{Bug, planted};
 use crate::role::{Effects, Timer};
-use crate::time::{Date, Span, Time};
+use crate::time::{Moment, Span, Time};
 use crate::txn::role::Context;
 use crate::txn::{label, shown};
 
@@ -34,8 +34,8 @@ pub(super) struct Decisions {
 #[derive(Clone, Debug)]
 pub(super) struct Decided {
     pub(super) verdict: Verdict,
-    /// For a commit: its date.
-    pub(super) date: Date,
+    /// Its date and timestamp.
+    pub(super) at: Moment,
     pub(super) action: Action,
     pub(super) by: Grant,
     /// For a commit: the previous values of its swaps' keys.
@@ -203,7 +203,7 @@ impl Decisions {
 
 impl Ending {
     fn message(&self, (txn, attempt): Key) -> TxnMessage {
-        let Decided { verdict, date, ref swapped, .. } = self.decided;
-        TxnMessage::Resolve(Resolve { txn, attempt, verdict, date, values: swapped.clone() })
+        let Decided { verdict, at, ref swapped, .. } = self.decided;
+        TxnMessage::Resolve(Resolve { txn, attempt, verdict, at, values: swapped.clone() })
     }
 }

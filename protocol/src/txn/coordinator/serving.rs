@@ -29,7 +29,7 @@ use crate::placement::guests::Hosts;
 use crate::placement::map::ShardMap;
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Event, Summary, Timer};
-use crate::time::{Date, LogTime, Span, Time};
+use crate::time::{LogTime, Moment, Span, Time};
 use crate::txn::recovery::{self, Answer, Known, RecoveryAction};
 use crate::txn::role::{Context, Phase, Service, refused};
 use crate::txn::{label, shown};
@@ -158,7 +158,7 @@ impl Serving {
     /// Continues a record of the previous leader: rows T2 to T5.
     fn recover(&mut self, record: Coordinated, log_time: LogTime, cx: &mut Context<'_>) {
         let Coordinated { txn, attempt, age, participants, action, deadline, vote, values, verdict, .. } = record;
-        let (date, swapped, by) = (record.date, record.swapped, record.by);
+        let (at, swapped, by) = (record.at, record.swapped, record.by);
         let key = (txn, attempt);
         assert_eq!(attempt.home, cx.shared.me.group, "a record belongs to the home of its attempt");
         let others: Vec<GroupId> = participants.others().collect();
@@ -173,11 +173,11 @@ impl Serving {
         );
         let (mut current, past) = match next {
             RecoveryAction::Tell(verdict) => {
-                let decided = Decided { verdict, date, action, by, swapped };
+                let decided = Decided { verdict, at, action, by, swapped };
                 return self.decisions.recover(key, decided, others, &mut self.peers, cx.now);
             }
             RecoveryAction::Forget => {
-                let decided = Decided { verdict: Verdict::Abort, date, action, by, swapped: Vec::new() };
+                let decided = Decided { verdict: Verdict::Abort, at, action, by, swapped: Vec::new() };
                 return self.decisions.recover(key, decided, Vec::new(), &mut self.peers, cx.now);
             }
             RecoveryAction::AskAgain(rest) => {
@@ -387,7 +387,8 @@ impl Serving {
         let txn = self.txns.get_mut(&id)?;
         txn.trying(attempt)?;
         for group in txn.others() {
-            let resolve = Resolve { txn: id, attempt, verdict: Verdict::Abort, date: Date(0), values: Vec::new() };
+            let resolve =
+                Resolve { txn: id, attempt, verdict: Verdict::Abort, at: Moment::default(), values: Vec::new() };
             cx.send(group, None, TxnMessage::Resolve(resolve));
         }
         txn.current.take()
@@ -397,7 +398,7 @@ impl Serving {
         &mut self,
         id: TxnId,
         group: GroupId,
-        (vote, date): (VoteKind, Date),
+        (vote, at): (VoteKind, Moment),
         values: Vec<OperationReply>,
         cx: &mut Context<'_>,
     ) {
@@ -411,7 +412,7 @@ impl Serving {
             current.answer(place, values, |operation| has_left(action, operation, shards, &cx.shared.map));
         }
         current.vote(place, vote);
-        current.date = current.date.max(date);
+        current.at = current.at.latest(at);
         self.propose_decision(id);
     }
 
@@ -441,7 +442,7 @@ impl Serving {
             txn: id,
             attempt: current.attempt,
             verdict,
-            date: current.date,
+            at: current.at,
             replies,
         }));
     }
@@ -450,7 +451,7 @@ impl Serving {
     fn on_decided(
         &mut self,
         key: Key,
-        (verdict, leader, date): (Verdict, Ballot, Date),
+        (verdict, leader, at): (Verdict, Ballot, Moment),
         replies: Vec<Reply>,
         cx: &mut Context<'_>,
     ) {
@@ -466,7 +467,7 @@ impl Serving {
             cx.effects.note(Event::CommittedWithoutRecord, label(id, attempt));
         }
         let decided =
-            Decided { verdict, date, action: txn.action.clone(), by: txn.by.clone(), swapped: swapped_of(&replies) };
+            Decided { verdict, at, action: txn.action.clone(), by: txn.by.clone(), swapped: swapped_of(&replies) };
         self.decisions.tell(key, decided, txn.others().collect(), &mut self.peers, cx);
         let told = planted!(
             Bug::AbortIsFinal => if verdict == Verdict::Abort { Verdict::Reject(Reason::Cancelled) } else { verdict },
@@ -541,7 +542,7 @@ impl Serving {
         let counts = |attempt| planted!(Bug::OlderVoteCounted => true, else attempt == vote.attempt);
         let is_current = txn.current.as_ref().is_some_and(|current| counts(current.attempt));
         if is_current && txn.others().any(|group| group == vote.group) {
-            self.take_vote(vote.txn, vote.group, (vote.vote, vote.date), vote.values.clone(), cx);
+            self.take_vote(vote.txn, vote.group, (vote.vote, vote.at), vote.values.clone(), cx);
         } else {
             self.on_stray_vote(from, vote, cx);
         }
@@ -563,7 +564,8 @@ impl Serving {
         let (row, answer) = recovery::answer(self.ballot, attempt.ballot, known);
         cx.effects.trace(Event::Inquiry, || format!("{row} {}", label(txn, attempt)));
         if let Answer::Resolve(verdict) = answer {
-            let presumed = || TxnMessage::Resolve(Resolve { txn, attempt, verdict, date: Date(0), values: Vec::new() });
+            let presumed =
+                || TxnMessage::Resolve(Resolve { txn, attempt, verdict, at: Moment::default(), values: Vec::new() });
             let resolve = self.decisions.message((txn, attempt)).unwrap_or_else(presumed);
             cx.send(group, Some(from.node), resolve);
         }
@@ -647,14 +649,14 @@ impl Service for Serving {
                     self.propose_decision(txn);
                 }
             }
-            TxnOutput::Voted { txn, attempt, vote, counter, date, values } if attempt.home == cx.shared.me.group => {
+            TxnOutput::Voted { txn, attempt, vote, counter, at, values } if attempt.home == cx.shared.me.group => {
                 self.counter = self.counter.max(counter);
                 if self.trying(txn, attempt).is_some() {
-                    self.take_vote(txn, attempt.home, (vote, date), values, cx);
+                    self.take_vote(txn, attempt.home, (vote, at), values, cx);
                 }
             }
-            TxnOutput::Decided { txn, attempt, verdict, leader, date, replies } => {
-                self.on_decided((txn, attempt), (verdict, leader, date), replies, cx);
+            TxnOutput::Decided { txn, attempt, verdict, leader, at, replies } => {
+                self.on_decided((txn, attempt), (verdict, leader, at), replies, cx);
             }
             TxnOutput::Known { txn, attempt, outcome, replayed, replies } => {
                 if self.void(txn, attempt, cx).is_some() {

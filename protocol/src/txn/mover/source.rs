@@ -292,7 +292,7 @@ impl Source {
     fn tell_target(&mut self, cx: &mut Context<'_>) {
         let Some(tell) = &mut self.tell else { return };
         if tell.is_due(URGENT, cx.now) {
-            let committed = if let DeparturePhase::Committed(date) = self.record.phase { Some(date) } else { None };
+            let committed = if let DeparturePhase::Committed(at) = self.record.phase { Some(at) } else { None };
             let end = MoveEnd { id: self.record.id, committed, term: self.record.term };
             cx.send(self.record.to.target, None, TxnMessage::Move(MoveMessage::End(end)));
         }

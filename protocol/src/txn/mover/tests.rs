@@ -45,7 +45,7 @@ use crate::placement::layout::{AccountRange, Layout};
 use crate::placement::map::ShardMap;
 use crate::placement::routes::Routes;
 use crate::role::{Effect, Effects, Input, Role};
-use crate::time::{Date, LogTime, Span, Time};
+use crate::time::{Date, LogTime, Moment, Span, Time};
 use crate::txn::TxnConfig;
 use crate::wire::codec::{Nothing, to_vec};
 
@@ -312,9 +312,13 @@ impl World {
             (action.participants(&map()), Age::default(), Span(1), Grant::UNRESTRICTED);
         let command = match is_held {
             true => Command::Prepare(Prepare { txn, attempt, age, participants, action: action.into(), deadline, by }),
-            false => {
-                Command::Resolve(Resolve { txn, attempt, verdict: Verdict::Abort, date: Date(0), values: Vec::new() })
-            }
+            false => Command::Resolve(Resolve {
+                txn,
+                attempt,
+                verdict: Verdict::Abort,
+                at: Moment::default(),
+                values: Vec::new(),
+            }),
         };
         self.apply(0, Content::Commands(vec![command]));
     }

@@ -5,13 +5,13 @@ use crate::ids::Age;
 use crate::message::address::Address;
 use crate::message::command::Resolve;
 use crate::message::txn::{Resolved, TxnMessage, VoteKind};
-use crate::time::Date;
+use crate::time::Moment;
 use crate::txn::role::Context;
 
 impl Entry {
     /// Votes yes on an attempt whose `Prepare` is not applied.
     pub(super) fn voted(mut self, key: Key, age: Age, cx: &mut Context<'_>) -> Entry {
-        self.vote = Some((VoteKind::Yes, age.counter, Date(0)));
+        self.vote = Some((VoteKind::Yes, age.counter, Moment::default()));
         self.tell(key, cx);
         self
     }

@@ -32,7 +32,7 @@ impl Words<'_> {
     }
 
     fn bundle_vote(&mut self) -> BundleVote {
-        BundleVote { id: self.bundle_id(), date: self.date(), refused: self.refusals() }
+        BundleVote { id: self.bundle_id(), at: self.date().into(), refused: self.refusals() }
     }
 
     fn bundle_end(&mut self) -> BundleEnd {
@@ -42,8 +42,8 @@ impl Words<'_> {
             _ => Verdict::Abort,
         };
         let refused = self.refusals().into_iter().map(|(index, refusal)| (index, verdict(refusal))).collect();
-        let date = (!self.flag("void")).then(|| self.date());
-        BundleEnd { id, count: self.key("count").unwrap_or(1), date, refused, body: Bytes::new() }
+        let at = (!self.flag("void")).then(|| self.date().into());
+        BundleEnd { id, count: self.key("count").unwrap_or(1), at, refused, body: Bytes::new() }
     }
 
     /// `bundles ID...`: those that a group lacks.
@@ -58,14 +58,14 @@ impl Words<'_> {
     /// `open_bundle ID TRANSFER... INDEX:REFUSAL...`
     pub(super) fn prepared(&mut self) -> PreparedBundle {
         let bundle = self.bundle();
-        let vote = BundleVote { id: bundle.id, date: self.date(), refused: self.refusals() };
+        let vote = BundleVote { id: bundle.id, at: self.date().into(), refused: self.refusals() };
         PreparedBundle { bundle, vote }
     }
 
     /// `ended_bundle ID TRANSFER...`
     pub(super) fn ended(&mut self) -> BundleEnd {
         let Bundle { id, count, body, .. } = self.bundle();
-        BundleEnd { id, count, date: Some(self.date()), refused: Vec::new(), body }
+        BundleEnd { id, count, at: Some(self.date().into()), refused: Vec::new(), body }
     }
 }
 
@@ -114,12 +114,12 @@ pub(super) fn show_vote(vote: &BundleVote) -> String {
         "BundleVote {}{}{}",
         vote.id,
         list(&vote.refused, |refusal| format!("{refusal:?}")),
-        super::show::date(vote.date)
+        super::show::date(vote.at)
     )
 }
 
 pub(super) fn show_end(end: &BundleEnd) -> String {
-    let date = end.date.map_or(" void".to_owned(), super::show::date);
+    let date = end.at.map_or(" void".to_owned(), super::show::date);
     let with = if end.body.is_empty() { "" } else { " with its transfers" };
     format!("BundleEnd {}{}{date}{with}", end.id, list(&end.refused, |verdict| format!("{verdict:?}")))
 }

@@ -20,7 +20,7 @@ use crate::message::{Message, TxnMessage};
 use crate::model::{Grant, Outcome, Reason, Transfer, TransferResult};
 use crate::rng::{Rng, rounds};
 use crate::role::{Effect, Effects, Input, Role};
-use crate::time::{Date, LogTime, Span, Time};
+use crate::time::{Date, LogTime, Moment, Span, Time};
 use crate::txn::{Coordinator, Participant};
 use crate::wire::codec::to_vec;
 
@@ -86,13 +86,13 @@ impl Ledger {
             vote,
             values,
             verdict,
-            date: Date(0),
+            at: Moment::default(),
             swapped,
             by: Grant::UNRESTRICTED,
         };
         self.records.insert((txn, attempt), (record, vote));
         let counter = age.counter;
-        let voted = |vote| TxnOutput::Voted { txn, attempt, vote, counter, date: Date(0), values: Vec::new() };
+        let voted = |vote| TxnOutput::Voted { txn, attempt, vote, counter, at: Moment::default(), values: Vec::new() };
         let voted = vote.map(voted);
         [TxnOutput::Begun { txn, attempt }].into_iter().chain(voted).collect()
     }
@@ -111,7 +111,7 @@ impl Ledger {
             Verdict::Reject(reason) => drop(self.outcomes.insert(txn, Outcome::Rejected(reason))),
             Verdict::Abort => {}
         }
-        vec![TxnOutput::Decided { txn, attempt, verdict, leader: self.ballot, date: Date(0), replies }]
+        vec![TxnOutput::Decided { txn, attempt, verdict, leader: self.ballot, at: Moment::default(), replies }]
     }
 
     fn prepare(&mut self, prepare: &Prepare, rng: &mut Rng) -> Vec<TxnOutput> {
@@ -131,7 +131,7 @@ impl Ledger {
             }
         };
         let counter = prepare.age.counter;
-        let voted = |vote| TxnOutput::Voted { txn, attempt, vote, counter, date: Date(0), values: Vec::new() };
+        let voted = |vote| TxnOutput::Voted { txn, attempt, vote, counter, at: Moment::default(), values: Vec::new() };
         vote.map(voted).into_iter().collect()
     }
 
@@ -163,14 +163,28 @@ impl Ledger {
                 (*vote, record.vote) = (Some(VoteKind::Yes), Some(VoteKind::Yes));
                 let (txn, attempt) = (record.txn, record.attempt);
                 let vote = VoteKind::Yes;
-                outputs.push(TxnOutput::Voted { txn, attempt, vote, counter: 0, date: Date(0), values: Vec::new() });
+                outputs.push(TxnOutput::Voted {
+                    txn,
+                    attempt,
+                    vote,
+                    counter: 0,
+                    at: Moment::default(),
+                    values: Vec::new(),
+                });
             }
         }
         for (txn, (attempt, yes)) in &mut self.held {
             if !*yes && rng.chance(3) {
                 *yes = true;
                 let (txn, attempt, vote) = (*txn, *attempt, VoteKind::Yes);
-                outputs.push(TxnOutput::Voted { txn, attempt, vote, counter: 0, date: Date(0), values: Vec::new() });
+                outputs.push(TxnOutput::Voted {
+                    txn,
+                    attempt,
+                    vote,
+                    counter: 0,
+                    at: Moment::default(),
+                    values: Vec::new(),
+                });
             }
         }
         outputs
@@ -374,7 +388,7 @@ impl World {
                 .map(|(txn, (attempt, yes))| InDoubt {
                     txn: *txn,
                     attempt: *attempt,
-                    since: Date(0),
+                    since: Moment::default(),
                     yields: false,
                     waiting: !yes,
                 })

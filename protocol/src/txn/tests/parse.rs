@@ -138,7 +138,7 @@ impl<'a> Words<'a> {
             vote: self.key::<String>("vote").map(|word| vote(&word)),
             values: Vec::new(),
             verdict: self.key::<String>("verdict").map(|word| verdict(&word)),
-            date: self.date(),
+            at: self.date().into(),
             swapped: Vec::new(),
             by: Grant::UNRESTRICTED,
         }
@@ -149,7 +149,7 @@ impl<'a> Words<'a> {
         InDoubt {
             txn: self.txn(),
             attempt: self.attempt(HOME),
-            since: Date(0),
+            since: self.date().into(),
             waiting: self.flag("waiting"),
             yields: self.flag("yields"),
         }
@@ -302,18 +302,18 @@ fn event(verb: &str, words: &mut Words<'_>) -> TxnOutput {
         return TxnOutput::Due(Expire { id, pending, debit, credit });
     }
     let home = words.key("home").unwrap_or(HOME);
-    let (txn, attempt, date) = (words.txn(), words.attempt(home), words.date());
+    let (txn, attempt, at) = (words.txn(), words.attempt(home), words.date().into());
     match verb {
         "begun" => TxnOutput::Begun { txn, attempt },
         "void" => TxnOutput::Void { txn, attempt },
         "denied" => TxnOutput::Denied { txn, attempt },
         "voted" => {
             let (vote, counter) = (words.vote(), words.key("counter").unwrap_or(0));
-            TxnOutput::Voted { txn, attempt, vote, counter, date, values: Vec::new() }
+            TxnOutput::Voted { txn, attempt, vote, counter, at, values: Vec::new() }
         }
         "decided" => {
             let (verdict, leader) = (words.verdict(), words.key("leader").map_or(attempt.ballot, round));
-            TxnOutput::Decided { txn, attempt, verdict, leader, date, replies: Vec::new() }
+            TxnOutput::Decided { txn, attempt, verdict, leader, at, replies: Vec::new() }
         }
         "resolved" => TxnOutput::Resolved { txn, attempt },
         _ => {
@@ -350,14 +350,14 @@ fn message(me: Address, verb: &str, words: &mut Words<'_>) -> Input {
                 txn,
                 attempt,
                 verdict: words.verdict(),
-                date: words.date(),
+                at: words.date().into(),
                 values: Vec::new(),
             })
         }
         "vote" => {
             let (txn, attempt) = (words.txn(), words.attempt(HOME));
             let (vote, counter) = (words.vote(), words.key("counter").unwrap_or(0));
-            TxnMessage::Vote(Vote { txn, attempt, group, vote, counter, date: words.date(), values: Vec::new() })
+            TxnMessage::Vote(Vote { txn, attempt, group, vote, counter, at: words.date().into(), values: Vec::new() })
         }
         "ack" => TxnMessage::Resolved(Resolved { txn: words.txn(), attempt: words.attempt(HOME), group }),
         "inquire" => TxnMessage::Inquire(Inquire { txn: words.txn(), attempt: words.attempt(HOME), group }),

@@ -10,7 +10,7 @@ use crate::message::txn::{TxnMessage, VoteKind};
 use crate::model::{Action, EncodedAction};
 use crate::placement::Participants;
 use crate::role::{Effect, Trace};
-use crate::time::{Date, Span, Time};
+use crate::time::{Date, Moment, Span, Time};
 
 pub(super) fn deadline(deadline: Option<Time>) -> String {
     deadline.map_or("deadline none".to_owned(), |time| format!("deadline {}", millis(Span(time.0))))
@@ -62,7 +62,7 @@ fn content(action: &EncodedAction, age: &Age, participants: &Participants, deadl
     format!("{what} age {age} in {groups} within {}", millis(deadline))
 }
 
-pub(super) fn date(date: Date) -> String {
+pub(super) fn date(Moment { date, .. }: Moment) -> String {
     if date == Date(0) { String::new() } else { format!(" date {}", date.0) }
 }
 
@@ -82,8 +82,8 @@ fn command(command: &Command) -> String {
         Command::Prepare(p) => {
             format!("Prepare {} {}", txn(&p.txn, &p.attempt), content(&p.action, &p.age, &p.participants, p.deadline))
         }
-        Command::Decide(d) => format!("Decide {} {}{}", txn(&d.txn, &d.attempt), verdict(d.verdict), date(d.date)),
-        Command::Resolve(r) => format!("Resolve {} {}{}", txn(&r.txn, &r.attempt), verdict(r.verdict), date(r.date)),
+        Command::Decide(d) => format!("Decide {} {}{}", txn(&d.txn, &d.attempt), verdict(d.verdict), date(d.at)),
+        Command::Resolve(r) => format!("Resolve {} {}{}", txn(&r.txn, &r.attempt), verdict(r.verdict), date(r.at)),
         Command::Forget(f) => {
             let bundles: String = f.bundles.iter().map(|id| format!(" {id}")).collect();
             format!("Forget {}{bundles}", keys(&f.ended)).replace("  ", " ")
@@ -103,7 +103,7 @@ fn txn_message(message: &TxnMessage) -> String {
                 VoteKind::No(reason) => format!("no {reason}"),
                 other => format!("{other:?}").to_lowercase(),
             };
-            format!("Vote {} {kind} counter {}{}", txn(&v.txn, &v.attempt), v.counter, date(v.date))
+            format!("Vote {} {kind} counter {}{}", txn(&v.txn, &v.attempt), v.counter, date(v.at))
         }
         TxnMessage::Resolved(r) => format!("Resolved {}", txn(&r.txn, &r.attempt)),
         TxnMessage::Inquire(i) => format!("Inquire {}", txn(&i.txn, &i.attempt)),

@@ -5,7 +5,7 @@ use crate::message::command::{Begin, Command, Verdict};
 use crate::message::output::TxnOutput;
 use crate::message::txn::VoteKind;
 use crate::model::{OperationReply, Put, Reply, UserRole};
-use crate::time::Date;
+use crate::time::Moment;
 
 fn serving() -> (Coordinator, Effects) {
     let me = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Coordinator };
@@ -92,7 +92,7 @@ fn the_votes_of_ended_attempts_do_not_add_up() {
     for _ in 0..200 {
         let Begin { txn, attempt, .. } = endless_read(&mut coordinator, 1, &by);
         let values = vec![OperationReply { operation: 2, reply: Reply::Value(Value::new(vec![0; VALUE_LIMIT])) }];
-        let voted = TxnOutput::Voted { txn, attempt, vote: VoteKind::Yes, counter: 0, date: Date(0), values };
+        let voted = TxnOutput::Voted { txn, attempt, vote: VoteKind::Yes, counter: 0, at: Moment::default(), values };
         let (role, effects) = &mut coordinator;
         let from = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica };
         for events in [vec![TxnOutput::Begun { txn, attempt }, voted], vec![TxnOutput::Denied { txn, attempt }]] {
@@ -108,7 +108,7 @@ fn replies_in_votes_count_towards_the_memory_of_their_user() {
     let mut is_aborted = |id, name| {
         let Begin { txn, attempt, .. } = endless_read(&mut coordinator, id, &user(name, UserRole::Reader, "orders"));
         let values = vec![OperationReply { operation: 2, reply: Reply::Value(Value::new(vec![0; VALUE_LIMIT])) }];
-        let voted = TxnOutput::Voted { txn, attempt, vote: VoteKind::Yes, counter: 0, date: Date(0), values };
+        let voted = TxnOutput::Voted { txn, attempt, vote: VoteKind::Yes, counter: 0, at: Moment::default(), values };
         let message = Message::Local(LocalMessage::Events(vec![TxnOutput::Begun { txn, attempt }, voted]));
         let (role, effects) = &mut coordinator;
         let from = Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica };

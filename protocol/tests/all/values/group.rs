@@ -101,22 +101,22 @@ fn verdict() -> impl Strategy<Value = Verdict> {
 
 fn resolve() -> impl Strategy<Value = Resolve> {
     let values = vec(answered(), 0..4);
-    (txn(), attempt(), verdict(), date(), values).prop_map(|(txn, attempt, verdict, date, values)| Resolve {
+    (txn(), attempt(), verdict(), moment(), values).prop_map(|(txn, attempt, verdict, at, values)| Resolve {
         txn,
         attempt,
         verdict,
-        date,
+        at,
         values,
     })
 }
 
 fn decide() -> impl Strategy<Value = Decide> {
     let replies = vec(reply(), 0..4);
-    (txn(), attempt(), verdict(), date(), replies).prop_map(|(txn, attempt, verdict, date, replies)| Decide {
+    (txn(), attempt(), verdict(), moment(), replies).prop_map(|(txn, attempt, verdict, at, replies)| Decide {
         txn,
         attempt,
         verdict,
-        date,
+        at,
         replies,
     })
 }
@@ -124,9 +124,9 @@ fn decide() -> impl Strategy<Value = Decide> {
 pub(crate) fn txn_message() -> impl Strategy<Value = TxnMessage> {
     prop_oneof![
         prepare().prop_map(TxnMessage::Prepare),
-        (txn(), attempt(), group_id(), vote_kind(), u64s(), date(), vec(answered(), 0..4)).prop_map(
-            |(txn, attempt, group, vote, counter, date, values)| {
-                TxnMessage::Vote(Vote { txn, attempt, group, vote, counter, date, values })
+        (txn(), attempt(), group_id(), vote_kind(), u64s(), moment(), vec(answered(), 0..4)).prop_map(
+            |(txn, attempt, group, vote, counter, at, values)| {
+                TxnMessage::Vote(Vote { txn, attempt, group, vote, counter, at, values })
             }
         ),
         resolve().prop_map(TxnMessage::Resolve),
@@ -148,8 +148,8 @@ pub(crate) fn txn_message() -> impl Strategy<Value = TxnMessage> {
         (group_id(), attempts(), vec(bundle_id(), 0..3))
             .prop_map(|(group, missing, bundles)| TxnMessage::ProbeReply(ProbeReply { group, missing, bundles })),
         bundle().prop_map(TxnMessage::Bundle),
-        (bundle_id(), date(), vec((any::<u32>(), refusal()), 0..4))
-            .prop_map(|(id, date, refused)| TxnMessage::BundleVote(BundleVote { id, date, refused })),
+        (bundle_id(), moment(), vec((any::<u32>(), refusal()), 0..4))
+            .prop_map(|(id, at, refused)| TxnMessage::BundleVote(BundleVote { id, at, refused })),
         bundle_end().prop_map(TxnMessage::BundleEnd),
         moves::message(),
         placer::message(),
@@ -182,11 +182,11 @@ prop_compose! {
     fn bundle_end()(
         id in bundle_id(),
         count in any::<u32>(),
-        date in option::of(date()),
+        at in option::of(moment()),
         refused in vec((any::<u32>(), verdict()), 0..4),
         body in bytes(),
     ) -> BundleEnd {
-        BundleEnd { id, count, date, refused, body }
+        BundleEnd { id, count, at, refused, body }
     }
 }
 

@@ -15,7 +15,7 @@ use drachma_protocol::ids::{
 use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::model::{Flags, Grant, Outcome, Reason, Transfer, UserName, UserRole};
-use drachma_protocol::time::{Date, LogTime, Span};
+use drachma_protocol::time::{Date, LogTime, Moment, Span, Timestamp};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -24,6 +24,10 @@ pub(crate) use client::{map_done, operator_answer, operator_call, request, respo
 pub(crate) use group::{client_command, entry, paxos_message, txn_message};
 
 /// Numbers of every encoded length.
+pub(crate) fn moment() -> impl Strategy<Value = Moment> {
+    (date(), u64s()).prop_map(|(date, timestamp)| Moment { date, timestamp: Timestamp(timestamp) })
+}
+
 pub(crate) fn date() -> impl Strategy<Value = Date> {
     u64s().prop_map(Date)
 }

@@ -20,7 +20,9 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
-use super::{account_id, ballot, bytes, capacity, date, epoch, group_id, one_of, shard, slot, span, u32s, u64s, u128s};
+use super::{
+    account_id, ballot, bytes, capacity, date, epoch, group_id, moment, one_of, shard, slot, span, u32s, u64s, u128s,
+};
 
 fn term() -> impl Strategy<Value = Term> {
     u64s().prop_map(Term)
@@ -105,7 +107,7 @@ fn piece() -> BoxedStrategy<Piece> {
 }
 
 fn end() -> impl Strategy<Value = MoveEnd> {
-    (id(), option::of(date()), term()).prop_map(|(id, committed, term)| MoveEnd { id, committed, term })
+    (id(), option::of(moment()), term()).prop_map(|(id, committed, term)| MoveEnd { id, committed, term })
 }
 
 pub(super) fn command() -> BoxedStrategy<MoveCommand> {

@@ -14,7 +14,7 @@ use drachma_protocol::message::command::{Command, Content, Decide, Resolve, Verd
 use drachma_protocol::message::operator::Totals;
 use drachma_protocol::model::{Action, Posted, Sides};
 use drachma_protocol::placement::Participants;
-use drachma_protocol::time::Date;
+use drachma_protocol::time::Moment;
 use drachma_workload::play::Play;
 
 use super::pending::is_pending_account;
@@ -52,8 +52,8 @@ impl Default for Atomicity {
     }
 }
 
-/// The end of a bundle: the date of what commits, and what does not.
-type Ended = (Option<Date>, Vec<(u32, Ending)>);
+/// The end of a bundle: the moment of what commits, and what does not.
+type Ended = (Option<Moment>, Vec<(u32, Ending)>);
 
 /// What the logs contain about one attempt.
 #[derive(Default)]
@@ -106,8 +106,8 @@ impl Atomicity {
                     self.forget(group, *txn, *attempt)?;
                 }
             }
-            Command::BundleEnd(end) if end.date.is_some() => {
-                let verdicts = (end.date, end.refused.clone());
+            Command::BundleEnd(end) if end.at.is_some() => {
+                let verdicts = (end.at, end.refused.clone());
                 let first = self.bundles.entry(end.id).or_insert_with(|| verdicts.clone());
                 if *first != verdicts {
                     return Err(format!("{group} ends bundle {} in another way than before", end.id));

@@ -256,7 +256,7 @@ impl Chosen<'_> {
     fn date(&self) -> Date {
         let Content::Commands(commands) = &self.entry.content else { return self.entry.date };
         let committed = |command: &Command| match command {
-            Command::Move(MoveCommand::End(end)) => end.committed,
+            Command::Move(MoveCommand::End(end)) => end.committed.map(|at| at.date),
             _ => None,
         };
         commands.iter().filter_map(committed).fold(self.entry.date, Date::max)

@@ -273,8 +273,8 @@ impl Story {
             _ => (*index, Verdict::Abort),
         };
         let refused = vote.refused.iter().map(verdict).collect();
-        let (date, body) = (Some(vote.date), bundle.body.clone());
-        Command::BundleEnd(BundleEnd { id: bundle.id, count: bundle.count, date, refused, body })
+        let (at, body) = (Some(vote.at), bundle.body.clone());
+        Command::BundleEnd(BundleEnd { id: bundle.id, count: bundle.count, at, refused, body })
     }
 
     fn client(&mut self, kind: CommandKind, body: Vec<u8>, count: u32) -> Command {
@@ -512,9 +512,9 @@ impl Story {
             _ => Vec::new(),
         };
         if owner(&self.map, &action) == Some(G1) {
-            Command::Decide(Decide { txn, attempt, verdict, date: Date(7), replies })
+            Command::Decide(Decide { txn, attempt, verdict, at: Date(7).into(), replies })
         } else {
-            Command::Resolve(Resolve { txn, attempt, verdict, date: Date(9), values: swapped_of(&replies) })
+            Command::Resolve(Resolve { txn, attempt, verdict, at: Date(9).into(), values: swapped_of(&replies) })
         }
     }
 

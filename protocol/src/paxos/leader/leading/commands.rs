@@ -269,7 +269,7 @@ mod tests {
     use crate::paxos::leader::leading::ClientCall;
     use crate::placement::layout::{AccountRange, Layout};
     use crate::placement::map::ShardMap;
-    use crate::time::Date;
+    use crate::time::Moment;
     use crate::wire::codec::to_vec;
 
     #[test]
@@ -298,7 +298,7 @@ mod tests {
     fn decision(scans: usize) -> Command {
         let replies = vec![Reply::Rows(Rows { rows: Vec::new(), next: Key::new(vec![b'k'; KEY_LIMIT]) }); scans];
         let (txn, attempt) = (TxnId::default(), Attempt::default());
-        Command::Decide(Decide { txn, attempt, verdict: Verdict::Commit, date: Date(0), replies })
+        Command::Decide(Decide { txn, attempt, verdict: Verdict::Commit, at: Moment::default(), replies })
     }
 
     /// The entries for these commands of the node's roles.
@@ -389,7 +389,13 @@ mod tests {
     fn large_transactions_across_groups_are_overtaken_but_not_by_their_own_steps() {
         let resolve = |id| {
             let (txn, attempt) = (TxnId { id: TransferId(id), ..TxnId::default() }, Attempt::default());
-            Command::Resolve(Resolve { txn, attempt, verdict: Verdict::Commit, date: Date(0), values: Vec::new() })
+            Command::Resolve(Resolve {
+                txn,
+                attempt,
+                verdict: Verdict::Commit,
+                at: Moment::default(),
+                values: Vec::new(),
+            })
         };
         let mut leader = Pipeline(Commands::default(), 0);
         let later = vec![resolve(0), Command::Bundle(Bundle::default()), resolve(1)];

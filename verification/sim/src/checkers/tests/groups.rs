@@ -128,11 +128,23 @@ impl Try {
     }
 
     fn decide(&self, verdict: Ending) -> Command {
-        Command::Decide(Decide { txn: self.txn(), attempt: self.attempt, verdict, date: Date(0), replies: Vec::new() })
+        Command::Decide(Decide {
+            txn: self.txn(),
+            attempt: self.attempt,
+            verdict,
+            at: Date(0).into(),
+            replies: Vec::new(),
+        })
     }
 
     fn resolve(&self, verdict: Ending) -> Command {
-        Command::Resolve(Resolve { txn: self.txn(), attempt: self.attempt, verdict, date: Date(0), values: Vec::new() })
+        Command::Resolve(Resolve {
+            txn: self.txn(),
+            attempt: self.attempt,
+            verdict,
+            at: Date(0).into(),
+            values: Vec::new(),
+        })
     }
 
     fn forget(&self) -> Command {

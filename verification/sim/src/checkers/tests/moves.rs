@@ -3,12 +3,13 @@
 use drachma_protocol::ids::{MoveId, ShardId, Term};
 use drachma_protocol::message::moves::{CancelReason, DeparturePhase, Destination};
 use drachma_protocol::placement::map::{GuestTally, Ownership};
+use drachma_protocol::time::{Moment, Timestamp};
 
 use super::*;
 use crate::history::{ListRecord, PageRecord};
 
 const NOTHING: [&str; 0] = [];
-const COMMITTED: DeparturePhase = DeparturePhase::Committed(Date(0));
+const COMMITTED: DeparturePhase = DeparturePhase::Committed(Moment { date: Date(0), timestamp: Timestamp(0) });
 
 /// The founding map, or that after the first shard has moved to the second group.
 fn map(has_moved: bool) -> ShardMap {

@@ -26,7 +26,7 @@ use drachma_protocol::message::moves::MoveOrder;
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::message::txn::VoteKind;
 use drachma_protocol::model::{Outcome, Reason};
-use drachma_protocol::time::{Date, LogTime, Time};
+use drachma_protocol::time::{LogTime, Moment, Time};
 
 use super::explore::{self, Sometimes};
 use super::network::{Envelope, Network};
@@ -684,7 +684,7 @@ fn ends_are_known(model: &Commit, state: &State) -> bool {
         target.sides.iter().any(|side| *side != (None, false))
             || open.into_iter().all(|prepared| {
                 let Bundle { id, count, body, .. } = prepared.bundle;
-                let end = BundleEnd { id, count, date: Some(Date(0)), refused: Default::default(), body };
+                let end = BundleEnd { id, count, at: Some(Moment::default()), refused: Default::default(), body };
                 let content = Content::Commands(vec![Command::BundleEnd(end)]);
                 let (_, results) = target.apply(target.ledger.time(), content, model.setup);
                 !results.events.iter().any(|event| matches!(event, TxnOutput::BundleEnded(_)))
