@@ -21,6 +21,7 @@ use crate::commands::log::LogArgs;
 use crate::commands::member::{MemberCommand, NodeCommand};
 use crate::commands::node::NodeArgs;
 use crate::commands::nodes::TargetArgs;
+use crate::commands::token::TokenArgs;
 use crate::commands::up::UpArgs;
 use crate::commands::{self, ask};
 use crate::exit::{Exit, Failure, Outcome};
@@ -76,6 +77,8 @@ pub(crate) enum Command {
     Ask(Ask),
     /// Create, renew or show node and user certificates
     Cert(CertArgs),
+    /// Create, list or revoke bearer tokens for the HTTP API
+    Token(TokenArgs),
     /// Check a configuration, or export a running cluster's
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -180,6 +183,7 @@ pub fn main() -> ExitCode {
         }
         Command::Ask(asked) => ask(globals, async |context| asked.carry_out(context, globals).await),
         Command::Cert(args) => commands::cert::cert(args, globals),
+        Command::Token(args) => commands::token::token(args, globals),
         Command::Config(ConfigCommand::Check) => commands::config::check(globals),
         Command::Config(ConfigCommand::Export) => ask(globals, commands::config::export),
         Command::Sim(_) | Command::Check(_) | Command::Chaos(_) | Command::Verify(_) => {
@@ -306,10 +310,12 @@ mod tests {
             "bench run transfer --embedded --html a.html",
             "cert create --dir new",
             "cert user a --role poster,operator --ledgers 1,2 --keys all --days 30",
+            "token create shop --role poster --ledgers 978 --names shop",
+            "token revoke 0123456789ab",
             "cert show a.pem",
             "cert join n10",
             "cert renew n1 payments --days 30",
-            "node --id n1 --address a:1 --listen :: --metrics 0.0.0.0:9100",
+            "node --id n1 --address a:1 --listen :: --metrics 0.0.0.0:9100 --http 0.0.0.0:7100",
             "ping --identity a.pem",
             "bench --help",
             "sim --help",

@@ -77,6 +77,16 @@ counters! {
     tunnels_refused,
     /// Bytes passed through tunnels, in both directions.
     tunnel_bytes,
+    /// Open connections to the HTTP API and the metrics.
+    http_connections_open,
+    /// Such connections that were closed because they were silent, or to make room for another.
+    http_connections_closed,
+    /// Requests that the HTTP API has answered.
+    http_requests,
+    /// Those without a valid token (401).
+    http_unauthorized,
+    /// Those that got no final answer (429 or 5xx).
+    http_unavailable,
     /// Connections that the operating system failed to accept.
     accept_errors,
     /// Connections closed because Hello did not arrive in time.
@@ -85,7 +95,7 @@ counters! {
     handshakes,
     /// Callers that failed the TLS handshake, or came without TLS although it is required.
     handshakes_failed,
-    /// Open connections closed because their certificate, user or CA lost its access.
+    /// Open connections closed because their certificate, token, user or CA lost its access.
     connections_revoked,
     /// Changes of the node's identity file or access.toml that took effect.
     tls_reloads,

@@ -1,17 +1,28 @@
-//! Starts the listeners. With TLS they get their own thread, which also reloads the certificates.
+//! Starts the listeners. With TLS they get their own thread, which also reloads the certificates. The HTTP API has another.
 
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use actix::Recipient;
 use actix_rt::Arbiter;
+use drachma_protocol::model::Grant;
+use drachma_tls::Token;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use crate::metrics::http::{self, Scrape};
+use crate::security::Security;
 use crate::security::reload::Reloader;
 use crate::transport::handshake::Handshakes;
 use crate::transport::{ServerState, admission, listener};
+use crate::web::{Kind, Router, Server};
+
+/// Finds the rights of a token's user in the `access.toml` in force.
+pub type Tokens = Arc<dyn Fn(&Token) -> Option<Grant> + Send + Sync>;
+
+/// Makes the routes of the HTTP API, on its thread. The API is a client of the cluster, so this crate does not contain it.
+pub type Api = Box<dyn FnOnce(Tokens) -> Router + Send>;
 
 /// The listening sockets of a node, and where their connections go.
 pub(crate) struct Doors {
@@ -23,9 +34,9 @@ pub(crate) struct Doors {
 
 impl Doors {
     /// Accepts connections without TLS, on the current thread.
-    pub(crate) fn open_plain(self) {
-        if let Some(metrics) = self.metrics {
-            self.server.tasks.spawn(http::serve(metrics, self.scrape, None));
+    pub(crate) fn open_plain(mut self) {
+        if let Some((socket, metrics)) = self.metrics_server() {
+            self.server.tasks.spawn(metrics.run(socket));
         }
         self.server.tasks.spawn(listener::accept(self.main, self.server.clone()));
     }
@@ -34,24 +45,57 @@ impl Doors {
     ///
     /// # Errors
     /// If the sockets cannot be moved there.
-    pub(crate) fn open_tls(self, reloader: Reloader) -> io::Result<Arbiter> {
-        let Doors { main, server, metrics, scrape } = self;
-        let (main, metrics) = (main.into_std()?, metrics.map(TcpListener::into_std).transpose()?);
+    pub(crate) fn open_tls(mut self, reloader: Reloader) -> io::Result<Arbiter> {
+        let metrics = self.metrics_server().map(|(socket, metrics)| socket.into_std().map(|it| (it, metrics)));
+        let (main, server, metrics) = (self.main.into_std()?, self.server, metrics.transpose()?);
         let (security, counters, tasks) = (reloader.security.clone(), server.counters.clone(), server.tasks.clone());
         let (arrivals, arrived) = mpsc::channel(listener::AT_ONCE);
         let handshakes =
             Handshakes { security: security.clone(), limits: server.limits, counters: counters.clone(), arrivals };
-        tasks.spawn(admission::judge_again(server.clone(), security.clone()));
+        tasks.spawn(admission::judge_again(server.clone(), security));
         tasks.spawn(listener::receive(arrived, server));
         let thread = Arbiter::new();
         thread.spawn_fn(move || {
-            let adopt = |socket| TcpListener::from_std(socket).expect("a node that cannot listen must not run");
             tasks.spawn(handshakes.accept(adopt(main)));
-            if let Some(metrics) = metrics {
-                tasks.spawn(http::serve(adopt(metrics), scrape, Some(security)));
+            if let Some((socket, metrics)) = metrics {
+                tasks.spawn(metrics.run(adopt(socket)));
             }
             tasks.spawn(reloader.run(counters));
         });
         Ok(thread)
     }
+
+    fn metrics_server(&mut self) -> Option<(TcpListener, Server)> {
+        let (socket, ServerState { security, counters, tasks, .. }) = (self.metrics.take()?, &*self.server);
+        let is_local = socket.local_addr().is_ok_and(|address| address.ip().is_loopback());
+        let router = http::router(&self.scrape, is_local || security.as_ref().is_none_or(|it| it.allows_plain));
+        let (security, counters, tasks) = (security.clone(), counters.clone(), tasks.clone());
+        Some((socket, Server { kind: Kind::Metrics, router, limit: http::CONNECTIONS, security, counters, tasks }))
+    }
+}
+
+/// Serves the HTTP API on a new thread, which is returned. So JSON delays no heartbeat.
+///
+/// # Errors
+/// If the socket cannot be moved there.
+pub(crate) fn open_api(
+    socket: TcpListener,
+    api: Api,
+    node: &ServerState,
+    security: Arc<Security>,
+) -> io::Result<Arbiter> {
+    let (socket, limit, counters, tasks) =
+        (socket.into_std()?, node.limits.http_connections, node.counters.clone(), node.tasks.clone());
+    let (thread, users) = (Arbiter::new(), security.clone());
+    thread.spawn_fn(move || {
+        let router = api(Arc::new(move |token| users.bearer(token.digest())));
+        let server =
+            Server { kind: Kind::Api, router, limit, security: Some(security), counters, tasks: tasks.clone() };
+        tasks.spawn(server.run(adopt(socket)));
+    });
+    Ok(thread)
+}
+
+fn adopt(socket: std::net::TcpListener) -> TcpListener {
+    TcpListener::from_std(socket).expect("a node that cannot listen must not run")
 }

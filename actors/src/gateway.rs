@@ -630,7 +630,7 @@ impl GatewayActor {
             stalled: disk.stalled_for(now),
             links: links.states(),
             certificate_expires: security.as_ref().map(|security| security.expires_in()),
-            certificate_due: security.as_ref().and_then(|security| security.credentials().due()),
+            certificate_due: security.as_ref().and_then(|security| security.due()),
             has_lost_lines: self.lost_lines.has_grown(crate::logging::dropped(), now),
             reload_fails: security.as_ref().is_some_and(|security| security.reload_fails()),
             has_duplicates: self.duplicates.has_grown(duplicates, now),
@@ -716,7 +716,7 @@ impl GatewayActor {
         if response.has_denial() {
             self.about.counters.requests_denied.bump();
             if let Some(security) = &self.about.security {
-                security.audit.denied(client.place.address, client.place.proof.as_ref(), waiting.kind);
+                security.audit.denied(client.place.address, client.place.audited().as_ref(), waiting.kind);
             }
         }
         self.recorder.record(waiting.kind, now.since(waiting.since), response);

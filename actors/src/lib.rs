@@ -46,3 +46,4 @@ mod tasks;
 mod testing;
 mod transport;
 mod view;
+pub mod web;

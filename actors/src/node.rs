@@ -2,7 +2,7 @@
 //!
 //! With one data group everything runs on one thread: roles, links, gateway and connections. So requests cross threads only
 //! for the log. With several groups each one has its own thread, and the gateway has the main thread. The log always
-//! has its own, and so have TLS handshakes.
+//! has its own, and so have TLS handshakes and the HTTP API.
 //!
 //! To start, a node recovers its log, loads the snapshots at which the groups' logs begin, starts the log thread, starts
 //! the groups that its cluster map gives it, and listens. It stops in reverse order. A panic on any thread ends the
@@ -36,7 +36,7 @@ use tokio::task::JoinHandle;
 
 use crate::clock::{Clock, duration};
 use crate::disk;
-use crate::doors::Doors;
+use crate::doors::{self, Doors};
 use crate::factory::{self, RealRoles, RoleFactory};
 use crate::gateway::{About, Clients, Front, GatewayActor, TransferAllLeaders};
 use crate::group::Environment;
@@ -55,6 +55,8 @@ use crate::tasks::Tasks;
 use crate::transport::seeds::{self, Seeker};
 use crate::transport::{Bells, Faults, Identity, Links, ServerState, admission, listener};
 use crate::view::{self, View};
+
+pub use crate::doors::{Api, Tokens};
 
 /// Maximum time for transferring this node's leaderships when it stops.
 const LEAVE: Duration = Duration::from_secs(3);
@@ -77,9 +79,11 @@ pub enum NodeError {
          under a new id"
     )]
     Removed(NodeId),
-    /// Metrics cannot be served.
-    #[error("cannot serve metrics on {address}: {error}")]
-    Metrics {
+    /// Metrics or the HTTP API cannot be served.
+    #[error("cannot serve {what} on {address}: {error}")]
+    Serve {
+        /// `metrics` or `http`, as in the configuration.
+        what: &'static str,
         /// The address.
         address: String,
         /// The error of the operating system.
@@ -95,18 +99,20 @@ pub enum NodeError {
     },
 }
 
-/// Runs a node until it is asked to `stop`. Calls `ready` with its address when it has recovered and listens.
+/// Runs a node until it is asked to `stop`. Calls `ready` with its address when it has recovered and listens. `api` is
+/// used if the node serves HTTP.
 ///
 /// # Errors
 /// If the node cannot start, or is removed from its cluster. A later disk error ends the process.
-pub fn run(config: &NodeConfig, stop: &Stop, ready: impl FnOnce(SocketAddr)) -> Result<(), NodeError> {
+pub fn run(config: &NodeConfig, stop: &Stop, api: Api, ready: impl FnOnce(SocketAddr)) -> Result<(), NodeError> {
     abort_on_panic();
     // Opening the directory says what is wrong if there is no map.
     let map = storage::cluster_map(&config.data, config.cluster, config.node).unwrap_or_default();
     if map.node(config.node).is_some_and(|own| own.is_removed) {
         return Err(NodeError::Removed(config.node));
     }
-    let limits = NodeLimits::default().within(raise_file_limit(), view::peer_connections(&map, config.node));
+    let peers = view::peer_connections(&map, config.node);
+    let limits = NodeLimits::default().within(raise_file_limit(), peers, config.http.is_some());
     let disk = || {
         let Opened { directory, map, groups, log } =
             storage::open(&config.data, config.cluster, config.node, config.storage)?;
@@ -121,7 +127,7 @@ pub fn run(config: &NodeConfig, stop: &Stop, ready: impl FnOnce(SocketAddr)) -> 
         stop.make_graceful();
         ready(address);
     };
-    serve(config, limits, Arc::new(RealRoles(config.clone())), disk, ready, stop.requested())
+    serve(config, limits, Arc::new(RealRoles(config.clone())), Some(api), disk, ready, stop.requested())
 }
 
 // Loads the snapshots at which the logs begin, of all groups concurrently, because the node serves nothing before the
@@ -182,13 +188,15 @@ pub(crate) fn serve(
     config: &NodeConfig,
     limits: NodeLimits,
     factory: Arc<dyn RoleFactory>,
+    api: Option<Api>,
     open: impl FnOnce() -> Result<Disk, StorageError>,
     ready: impl FnOnce(SocketAddr),
     stop: impl Future<Output = ()> + 'static,
 ) -> Result<(), NodeError> {
     let cannot_listen = |error| NodeError::Listen { address: config.listen.clone(), error };
     let clock = Clock::start().ahead(config.clock_ahead);
-    let reloader = config.tls.as_ref().map(|tls| Reloader::load(tls, config.node)).transpose()?;
+    let https = config.http.as_ref().and_then(|http| http.certificate.clone());
+    let reloader = config.tls.as_ref().map(|tls| Reloader::load(tls, config.node, https)).transpose()?;
     let security = reloader.as_ref().map(|reloader| reloader.security.clone());
     let limits = if security.is_some() { limits.with_tls() } else { limits };
     let system = System::new();
@@ -196,16 +204,21 @@ pub(crate) fn serve(
     let outcome = system.block_on(async {
         // Bind first, so that a wrong address is reported without waiting for recovery.
         let socket = listener::bind(&config.listen).map_err(cannot_listen)?;
-        let metrics = bind_metrics(config)?;
+        let metrics = config.metrics.as_ref().map(|address| bind("metrics", address, http::BACKLOG)).transpose()?;
+        let web = config.http.as_ref().map(|http| bind("http", &http.address, listener::BACKLOG)).transpose()?;
         let disk = open()?;
         let node = assemble(config, limits, factory, disk, clock, security).await;
         let listener = socket.listen(listener::BACKLOG).map_err(cannot_listen)?;
         let address = listener.local_addr().map_err(cannot_listen)?;
+        let metrics = metrics.map(|listen| listen()).transpose()?;
         let doors =
             Doors { main: listener, server: node.server.clone(), metrics, scrape: node.gateway.clone().recipient() };
         match reloader {
             Some(reloader) => arbiters.push(doors.open_tls(reloader).map_err(cannot_listen)?),
             None => doors.open_plain(),
+        }
+        if let (Some(listen), Some(api), Some(security)) = (web, api, node.server.security.clone()) {
+            arbiters.push(doors::open_api(listen()?, api, &node.server, security).map_err(cannot_listen)?);
         }
         tracing::info!(node = %config.node, %address, groups = node.groups, "serves");
         ready(address);
@@ -400,11 +413,15 @@ fn sink(registry: MailboxRegistry) -> Sink {
     })
 }
 
-// Binds the address for metrics, if one is configured.
-fn bind_metrics(config: &NodeConfig) -> Result<Option<TcpListener>, NodeError> {
-    let Some(address) = &config.metrics else { return Ok(None) };
-    let listener = listener::bind(address).and_then(|socket| socket.listen(http::BACKLOG));
-    listener.map(Some).map_err(|error| NodeError::Metrics { address: address.clone(), error })
+// Binds the address for metrics or HTTP. The returned function starts listening, so that callers do not wait for the recovery.
+fn bind(
+    what: &'static str,
+    address: &str,
+    backlog: u32,
+) -> Result<impl FnOnce() -> Result<TcpListener, NodeError>, NodeError> {
+    let failed = move |error| NodeError::Serve { what, address: address.to_owned(), error };
+    let socket = listener::bind(address).map_err(failed)?;
+    Ok(move || socket.listen(backlog).map_err(failed))
 }
 
 // Each of the two steps of a leadership transfer takes at most an election timeout.

@@ -203,6 +203,7 @@ pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
         storage: StorageConfig { fsync: Fsync::Never, segment_bytes: 1 << 20, snapshot_every_bytes: u64::MAX },
         capacity: Capacity::default(),
         metrics: None,
+        http: None,
         tls: None,
         faults: false,
         clock_ahead: 0,
@@ -253,7 +254,7 @@ impl TestNode {
             let stop = async {
                 let _ = stopped.await;
             };
-            serve(&config, limits, factory, open, |address| tell.send(address).unwrap(), stop).unwrap();
+            serve(&config, limits, factory, None, open, |address| tell.send(address).unwrap(), stop).unwrap();
         });
         let address = told.recv_timeout(Duration::from_secs(10)).expect("the node starts");
         TestNode { address, stop: Some(stop), thread: Some(thread) }
@@ -330,7 +331,16 @@ pub(crate) fn count(status: &NodeStatus, name: &str) -> u64 {
 
 /// The Hello of a client.
 pub(crate) fn client_hello() -> Hello {
-    Hello { lowest: 1, highest: 1, cluster: None, caller: Caller::Client, node: None, directory: None, process: None }
+    Hello {
+        lowest: 1,
+        highest: 1,
+        cluster: None,
+        caller: Caller::Client,
+        node: None,
+        directory: None,
+        process: None,
+        token: None,
+    }
 }
 
 /// The Hello of a peer.

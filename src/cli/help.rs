@@ -8,7 +8,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
         "Inspect",
         &["status", "health", "leader", "ping", "audit", "in-doubt", "performance", "log", "db", "committed", "whoami"],
     ),
-    ("Administer", &["node", "member", "group", "shard", "reshard", "events", "placement", "cert", "config"]),
+    ("Administer", &["node", "member", "group", "shard", "reshard", "events", "placement", "cert", "token", "config"]),
     ("Local cluster", &["up", "down", "start", "stop", "fail"]),
     ("Other", &["shell", "run", "completions", "version"]),
     (TOOLS, &["sim", "check", "chaos", "verify", "bench"]),

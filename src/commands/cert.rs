@@ -60,18 +60,53 @@ enum CertCommand {
 struct UserArgs {
     /// Lower-case letters, digits and hyphens
     name: UserName,
-    /// reader, poster, manager or operator; several are comma-separated
-    #[arg(long, value_delimiter = ',')]
-    role: Vec<UserRole>,
-    /// The user's ledgers, comma-separated [default: all]
-    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
-    ledgers: Option<Vec<u32>>,
-    /// The user's keys, by their part before the first `/`, comma-separated; or `all` [default: none]
-    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
-    keys: Vec<String>,
+    #[command(flatten)]
+    rights: RightsArgs,
     /// Validity of the certificate
     #[arg(long, default_value_t = USER_DAYS, value_parser = clap::value_parser!(u16).range(1..=7300))]
     days: u16,
+}
+
+/// The rights of a new user.
+#[derive(Args, Clone, Debug)]
+pub(super) struct RightsArgs {
+    /// reader, poster, importer, manager or operator; several are comma-separated
+    #[arg(long, value_delimiter = ',')]
+    role: Vec<UserRole>,
+    /// The numbers of the user's ledgers, comma-separated [default: all]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
+    ledgers: Option<Vec<u32>>,
+    /// Prefixes of the user's transaction names, comma-separated: `shop` allows only `shop:...` [default: all names]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
+    names: Option<Vec<String>>,
+    /// The user's keys, by their part before the first `/`, comma-separated; or `all` [default: none]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "role")]
+    keys: Vec<String>,
+}
+
+impl RightsArgs {
+    /// The entry for `access.toml`; `None` without a role, which means an existing user.
+    pub(super) fn user(self, name: &UserName) -> Option<NewUser> {
+        let RightsArgs { role: roles, ledgers, names, keys } = self;
+        let keys = if keys == ["all"] { Keys::All } else { Keys::Parts(keys) };
+        (!roles.is_empty()).then(|| NewUser { name: name.clone(), roles, ledgers, keys, names })
+    }
+}
+
+/// The warning if users of different ledgers can use up each other's transaction names.
+pub(super) fn shared_names(directory: &Directory) -> Option<String> {
+    let (_, access) = directory.read_access().ok()?;
+    let [left, right] = access.shared_names()?;
+    Some(format!(
+        "{left} and {right} have no ledger in common, but can use up or cancel each other's transaction names: give each a \
+         prefix with `names` in {}",
+        directory.access().display()
+    ))
+}
+
+/// Prints that warning.
+pub(super) fn warn_of_shared_names(directory: &Directory) {
+    shared_names(directory).into_iter().for_each(|warning| output::remark(format!("warning: {warning}")));
 }
 
 /// Runs a `cert` command.
@@ -129,14 +164,14 @@ fn create(directory: &Directory, settings: &Settings) -> Result<Created, FileErr
 }
 
 fn user(directory: &Directory, args: UserArgs) -> Result<Created, FileError> {
-    let UserArgs { name, role: roles, ledgers, keys, days } = args;
+    let UserArgs { name, rights, days } = args;
     // The file is the only record of the serial number.
     let old = certificates(&directory.identity(&name)).ok().and_then(|all| all.into_iter().next());
     let serial = old.map(|old| format!(" ({})", old.serial)).unwrap_or_default();
-    if roles.is_empty() {
+    let Some(user) = rights.user(&name) else {
         let advice = format!("The previous certificate{serial} stays valid unless you revoke it in access.toml");
         return Ok((vec![directory.renew_user(&name, days)?], advice));
-    }
+    };
     let mut advice = format!(
         "Added {name} to {}; copy that to nodes on other machines. Nodes read it within two seconds",
         directory.access().display()
@@ -145,8 +180,9 @@ fn user(directory: &Directory, args: UserArgs) -> Result<Created, FileError> {
         advice +=
             &format!("\nEarlier certificates of {name}{serial} are valid again unless you revoke them in access.toml");
     }
-    let keys = if keys == ["all"] { Keys::All } else { Keys::Parts(keys) };
-    Ok((vec![directory.add_user(&NewUser { name, roles, ledgers, keys }, days)?], advice))
+    let file = directory.add_user(&user, days)?;
+    warn_of_shared_names(directory);
+    Ok((vec![file], advice))
 }
 
 fn renew(directory: &Directory, names: &[UserName], days: Option<u16>) -> Result<Created, FileError> {

@@ -10,7 +10,7 @@ use super::join::Survey;
 use super::{Context, data_dir};
 use crate::exit::{Exit, Outcome};
 use crate::globals::Globals;
-use crate::local::data;
+use crate::local::{data, tls};
 use crate::output::{self, Cell};
 
 /// `drachma config`.
@@ -41,7 +41,8 @@ pub async fn export(context: &Context) -> Outcome {
 pub fn check(globals: &Globals) -> Outcome {
     let written = Settings::load(globals.config.as_deref())?;
     let settings = data::joined_by_all(&written, &data_dir(globals, &written))?;
-    let warnings = written.warnings().iter().chain(settings.warnings()).cloned();
+    let users = super::cert::shared_names(&tls::directory(&settings, &data_dir(globals, &settings)));
+    let warnings = written.warnings().iter().chain(settings.warnings()).cloned().chain(users);
     let warnings: BTreeSet<String> =
         warnings.chain(settings.missing_read_only()).chain(settings.layout_warnings()).collect();
     for warning in &warnings {

@@ -56,7 +56,10 @@ impl Context {
         let identity = identity(globals, &settings);
         let connected = match verified {
             true => connect(&settings, endpoints, identity, Some(timeout)).await,
-            false => Client::connect(Options { endpoints, cluster: None, deadline: Some(timeout), identity }).await,
+            false => {
+                Client::connect(Options { endpoints, cluster: None, deadline: Some(timeout), identity, token: None })
+                    .await
+            }
         };
         let client = connected.map_err(|error| match error {
             ClientError::Unreachable(_) => {
@@ -132,7 +135,8 @@ pub async fn connect(
 ) -> Result<Client, ClientError> {
     // Connecting anyway tells a cluster that was never started from a missing file.
     let lacks_identity = identity == Identity::None && settings.tls_mode() == TlsMode::Required;
-    let client = Client::connect(Options { endpoints, cluster: settings.known_id(), deadline, identity }).await?;
+    let client =
+        Client::connect(Options { endpoints, cluster: settings.known_id(), deadline, identity, token: None }).await?;
     if lacks_identity {
         let origin = settings.origin();
         let advice = "name your identity file with --identity, or the nodes' configuration with --config";

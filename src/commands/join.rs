@@ -260,7 +260,10 @@ impl Applicant<'_> {
         let identity = self.identity_file().map_or(Identity::None, Identity::File);
         Ok(match self.is_configured() {
             true => connect(self.settings, endpoints, identity, Some(timeout)).await,
-            false => Client::connect(Options { endpoints, cluster: None, deadline: Some(timeout), identity }).await,
+            false => {
+                Client::connect(Options { endpoints, cluster: None, deadline: Some(timeout), identity, token: None })
+                    .await
+            }
         })
     }
 

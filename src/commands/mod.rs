@@ -37,6 +37,7 @@ pub mod rights;
 pub mod shard;
 pub mod status;
 pub mod text;
+pub mod token;
 pub mod transfer;
 pub mod txn;
 pub mod up;

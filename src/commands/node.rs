@@ -51,6 +51,9 @@ pub struct NodeArgs {
     /// The address for metrics and health checks [default: from the configuration]
     #[arg(long, value_name = "HOST:PORT", value_parser = bindable)]
     pub metrics: Option<String>,
+    /// The address for the HTTP API and the console [default: from the configuration]
+    #[arg(long, value_name = "HOST:PORT", value_parser = bindable)]
+    pub http: Option<String>,
     /// Process id of the parent; the node ends with it
     #[arg(long, hide = true, value_name = "PROCESS")]
     pub die_with_parent: Option<u32>,
@@ -72,7 +75,7 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
         die_with(parent)?;
     }
     let (id, seeds) = (args.id, args.join.as_deref());
-    let own = OwnAddresses { address: args.address, listen: args.listen, metrics: args.metrics };
+    let own = OwnAddresses { address: args.address, listen: args.listen, metrics: args.metrics, http: args.http };
     let globals = &Globals { identity: identity(globals), ..globals.clone() };
     let written = Settings::load(globals.config.as_deref())?.with_node_identity(globals.identity.clone());
     let root = data_dir(globals, &written);
@@ -109,7 +112,8 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
             }
         });
     };
-    node::run(&config, &stop, ready).map_err(|error| failure(&error))?;
+    node::run(&config, &stop, Box::new(|_| drachma_actors::web::Router::new()), ready)
+        .map_err(|error| failure(&error))?;
     Ok(Exit::Done)
 }
 
@@ -138,8 +142,8 @@ fn settings_of(node: NodeId, mut settings: Settings, root: &Path) -> Result<Sett
 fn failure(error: &NodeError) -> Failure {
     match error {
         NodeError::Listen { address, error } => cannot_listen(address, error),
-        NodeError::Metrics { error: cause, .. } if cause.kind() == std::io::ErrorKind::AddrInUse => Failure::usage(
-            format!("{error}: another program uses that port; choose another with `[metrics] address` or --metrics"),
+        NodeError::Serve { what, error: cause, .. } if cause.kind() == std::io::ErrorKind::AddrInUse => Failure::usage(
+            format!("{error}: another program uses that port; choose another with `[{what}] address` or --{what}"),
         ),
         NodeError::Tls(error) => Failure::from(error.clone())
             .hint("a node needs its own identity file and access.toml; `drachma cert create` creates them"),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use drachma_actors::signals::StopSignals;
 use drachma_client::{Client, ClientError};
-use drachma_config::Settings;
+use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::{GroupId, NodeId};
 
 use super::{block_on, data_dir, settings};
@@ -61,6 +61,11 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
     if !matches!(old, OldData::Kept) {
         cluster.settings().missing_read_only().for_each(|warning| output::remark(format!("warning: {warning}")));
     }
+    if cluster.settings().tls_mode() != TlsMode::Off
+        && let Err(why) = cluster.enable_http()
+    {
+        output::remark(format!("warning: the HTTP API and the console are off: {why}"));
+    }
     block_on(async {
         let mut stop = StopSignals::new()?;
         let began = Instant::now();
@@ -79,7 +84,8 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
                 return Err(failure);
             }
         }
-        announce(&cluster, globals.output, old, began.elapsed(), args.detach)?;
+        let (took, has_demo) = (began.elapsed(), false);
+        announce(&cluster, globals.output, (old, has_demo), took, args.detach)?;
         if args.detach {
             return Ok(Exit::Done);
         }
@@ -223,6 +229,25 @@ async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> Result<(), 
     Ok(())
 }
 
+/// The console's address, and a request to try; nothing without HTTP.
+fn first_steps(cluster: &LocalCluster, has_demo: bool) -> Option<String> {
+    let (url, file) = (cluster.http_urls().into_iter().next()?, cluster.tls().owner_token());
+    let here = std::env::current_dir().and_then(|here| here.canonicalize()).unwrap_or_default();
+    let file = file.strip_prefix(here).unwrap_or(&file).display().to_string();
+    let is_plain = file.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
+    let quoted = if is_plain { file.clone() } else { format!("'{}'", file.replace('\'', r"'\''")) };
+    let token = format!("-H \"Authorization: Bearer $(cat {quoted})\"");
+    let request = match has_demo {
+        true => format!(
+            "A first payment:\n  curl {url}/v1/transactions {token} \\\n    -H 'Idempotency-Key: first' -H 'Content-Type: \
+             application/json' \\\n    -d '{}'",
+            r#"{"transfers":[{"ledger":"demo","from":"~1","to":"~2","amount":"5"}]}"#
+        ),
+        false => format!("A first request:\n  curl {url}/v1/whoami {token}"),
+    };
+    Some(format!("Console: {url} (sign in with the token in {file}, or run `drachma console`)\n{request}"))
+}
+
 /// What became of the data that was there before the start.
 #[derive(Clone, Copy, Debug)]
 enum OldData {
@@ -253,13 +278,13 @@ impl OldData {
 fn announce(
     cluster: &LocalCluster,
     format: Format,
-    old: OldData,
+    (old, has_demo): (OldData, bool),
     took: Duration,
     detached: bool,
 ) -> Result<(), Failure> {
     let settings = cluster.settings();
     if format == Format::Json {
-        let headers = ["kind", "nodes", "groups", "data", "state", "ready_ms"];
+        let headers = ["kind", "nodes", "groups", "data", "state", "ready_ms", "http", "token_file"];
         let row = vec![
             Cell::text("up"),
             Cell::number(settings.nodes().len()),
@@ -267,6 +292,8 @@ fn announce(
             Cell::text(cluster.data().display()),
             Cell::text(old.state()),
             Cell::number(took.as_millis() as u64),
+            Cell::list(cluster.http_urls()),
+            Cell::maybe(cluster.http_urls().first().map(|_| cluster.tls().owner_token().display().to_string())),
         ];
         output::print(format, &headers, &[row])?;
         return Ok(());
@@ -277,6 +304,7 @@ fn announce(
     }
     output::line(old.told(cluster.data()))?;
     output::line(format!("up: {nodes} nodes, {groups} groups, every group has a leader ({} ms)", took.as_millis()))?;
+    first_steps(cluster, has_demo).iter().try_for_each(output::line)?;
     let how = if detached { "`drachma down` stops the nodes" } else { "Ctrl-C stops the nodes" };
     output::line(how)?;
     Ok(())

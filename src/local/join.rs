@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use drachma_actors::storage;
 use drachma_protocol::ids::NodeId;
 
-use super::{LocalCluster, LocalError, data, ports, state};
+use super::{LocalCluster, LocalError, data, state};
 
 /// Polling interval.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -55,6 +55,10 @@ impl LocalCluster {
         let seeds = seeds.join(",");
         for node in nodes.iter().copied() {
             self.complete_tls_of(&[node])?;
+            // A node whose port is taken serves no HTTP; the others do.
+            if !self.http.is_empty() && self.assign_http(node).is_ok() && !self.owned {
+                state::save_http(&self.data, &self.http)?;
+            }
             let address = self.address_for(node)?;
             let words = ["--join", &seeds, "--address", &address]
                 .into_iter()
@@ -94,10 +98,6 @@ impl LocalCluster {
         {
             return Ok(address);
         }
-        let taken = ports::take(1, crate::id::random().unwrap_or(0) as u64);
-        let taken = taken.map_err(|error| LocalError::io("cannot find a free port".to_owned(), error))?;
-        let address = format!("127.0.0.1:{}", taken.ports[0]);
-        self.ports.push(taken);
-        Ok(address)
+        Ok(format!("127.0.0.1:{}", self.free_port()?))
     }
 }

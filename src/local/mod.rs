@@ -5,6 +5,7 @@
 //! find them. A process id is trusted only while the process has the arguments of that node.
 
 pub mod data;
+mod http;
 mod join;
 pub mod ports;
 mod process;
@@ -107,6 +108,8 @@ pub struct LocalCluster {
     // The identity file of that client, unless it is the owner's.
     identity: Option<PathBuf>,
     ports: Vec<Ports>,
+    // The HTTP addresses that the configuration lacks, by the number of the node.
+    http: BTreeMap<u16, String>,
 }
 
 impl LocalCluster {
@@ -151,7 +154,7 @@ impl LocalCluster {
         let tls = std::path::absolute(self.tls().path()).ok();
         state::write(&self.config, &self.settings.clone().with_tls_dir(tls).to_toml())?;
         if !self.owned {
-            state::save(&self.data, &self.settings)?;
+            state::save(&self.data, &self.settings, &self.http)?;
         }
         self.noted = true;
         Ok(())
@@ -175,7 +178,7 @@ impl LocalCluster {
             }
             settings => {
                 let mut cluster = LocalCluster::open(settings, data, &LocalOptions::detached())?;
-                cluster.noted = true;
+                (cluster.noted, cluster.http) = (true, state.http);
                 Ok(cluster)
             }
         }
@@ -220,6 +223,7 @@ impl LocalCluster {
             client: None,
             identity: None,
             ports: Vec::new(),
+            http: BTreeMap::new(),
         };
         cluster.refresh();
         Ok(cluster)
@@ -310,6 +314,8 @@ impl LocalCluster {
         }
         self.note()?;
         let said = std::fs::metadata(process::log_file(&self.data, node)).map_or(0, |metadata| metadata.len());
+        let http = self.http.get(&node.0).into_iter().flat_map(|address| ["--http".to_owned(), address.clone()]);
+        let more = &more.iter().cloned().chain(http).collect::<Vec<_>>();
         let start = Start {
             executable: &self.executable,
             node,

@@ -1,6 +1,7 @@
 //! The state files by which later commands find the nodes started by `up`: `up.json`, and one file with the process id
 //! of each node, so that commands running at the same time do not write the same file.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use drachma_actors::storage::private;
@@ -17,6 +18,9 @@ pub(super) struct UpState {
     pub(super) config: String,
     /// The nodes that belong to it.
     pub(super) nodes: Vec<String>,
+    /// The HTTP addresses that `up` has chosen, by the number of the node.
+    #[serde(default)]
+    pub(super) http: BTreeMap<u16, String>,
 }
 
 /// A hash of the whole configuration, except for the path of the certificates, which the nodes' copy spells out.
@@ -38,10 +42,18 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), LocalError> {
         .map_err(|error| LocalError::io(format!("cannot write {}", path.display()), error))
 }
 
-pub(super) fn save(data: &Path, settings: &Settings) -> Result<(), LocalError> {
+pub(super) fn save(data: &Path, settings: &Settings, http: &BTreeMap<u16, String>) -> Result<(), LocalError> {
     let nodes = settings.nodes().iter().map(|node| node.id.to_string()).collect();
-    let state = UpState { config: fingerprint(settings), nodes };
-    let text = serde_json::to_string(&state).map_err(|error| LocalError::State(error.to_string()))?;
+    store(data, &UpState { config: fingerprint(settings), nodes, http: http.clone() })
+}
+
+/// Replaces the HTTP addresses, after a node has joined.
+pub(super) fn save_http(data: &Path, http: &BTreeMap<u16, String>) -> Result<(), LocalError> {
+    load(data)?.map_or(Ok(()), |state| store(data, &UpState { http: http.clone(), ..state }))
+}
+
+fn store(data: &Path, state: &UpState) -> Result<(), LocalError> {
+    let text = serde_json::to_string(state).map_err(|error| LocalError::State(error.to_string()))?;
     write(&up_file(data), &text)
 }
 

@@ -48,12 +48,16 @@ impl LocalCluster {
     /// The options for a client of this cluster.
     pub fn client_options(&self, deadline: Option<Duration>) -> Options {
         let cluster = Some(self.settings.cluster_id());
-        Options { endpoints: self.endpoints(), cluster, deadline, identity: self.identity() }
+        Options { endpoints: self.endpoints(), cluster, deadline, identity: self.identity(), token: None }
     }
 
-    /// Creates the certificates that the cluster lacks.
+    /// Creates the certificates that the cluster lacks, and the owner's token if it serves HTTP.
     pub(super) fn complete_tls(&self) -> Result<(), LocalError> {
-        self.complete_tls_of(&self.local_nodes())
+        self.complete_tls_of(&self.local_nodes())?;
+        if self.http_urls().is_empty() {
+            return Ok(());
+        }
+        self.tls().complete_token().map_err(|error| LocalError::Data(error.to_string()))
     }
 
     /// Creates the certificates that these nodes lack, if the cluster uses TLS.

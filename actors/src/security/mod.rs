@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use drachma_config::TlsConfig;
 use drachma_protocol::ids::NodeId;
 use drachma_protocol::message::operator::Counter;
-use drachma_tls::{Access, Credentials, Principal, Proof};
+use drachma_protocol::model::Grant;
+use drachma_tls::{Access, Credentials, Https, Principal, Proof, TokenHash};
 use tokio::sync::watch;
 
 pub(crate) use audit::Audit;
@@ -18,6 +19,7 @@ pub(crate) use audit::Audit;
 #[derive(Clone)]
 pub(crate) struct Trust {
     credentials: Arc<Credentials>,
+    https: Option<Arc<Https>>,
     access: Arc<Access>,
     // The text from which `access` was parsed.
     access_text: Arc<str>,
@@ -36,6 +38,16 @@ impl Security {
     /// The node's current credentials.
     pub(crate) fn credentials(&self) -> Arc<Credentials> {
         self.trust.borrow().credentials.clone()
+    }
+
+    /// The current certificate for HTTPS, if the node has one.
+    pub(crate) fn https(&self) -> Option<Arc<Https>> {
+        self.trust.borrow().https.clone()
+    }
+
+    /// The current rights of the user with a token.
+    pub(crate) fn bearer(&self, token: TokenHash) -> Option<Grant> {
+        self.trust.borrow().access.bearer(token)
     }
 
     /// The owner of a certificate according to the current files. Expiry is only checked in handshakes, so that it
@@ -68,10 +80,16 @@ impl Security {
 
     /// Seconds until a certificate that the node uses expires; 0 if one has.
     pub(crate) fn expires_in(&self) -> u64 {
-        u64::try_from(self.credentials().expires() - drachma_tls::now()).unwrap_or(0)
+        let first = self.credentials().expires().min(self.https().map_or(i64::MAX, |https| https.expires()));
+        u64::try_from(first - drachma_tls::now()).unwrap_or(0)
     }
 
-    /// Whether the identity file or `access.toml` cannot be reloaded at the moment.
+    /// The same for the most urgent certificate that is due for renewal, if any.
+    pub(crate) fn due(&self) -> Option<u64> {
+        self.credentials().due().into_iter().chain(self.https().and_then(|https| https.due())).min()
+    }
+
+    /// Whether a certificate or `access.toml` cannot be reloaded at the moment.
     pub(crate) fn reload_fails(&self) -> bool {
         self.unusable_files.load(Ordering::Relaxed) > 0
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use drachma_config::TlsConfig;
 use drachma_protocol::ids::NodeId;
 use drachma_tls::files::{self, Protection};
-use drachma_tls::{Access, Credentials, Domain, FileError};
+use drachma_tls::{Access, Credentials, Domain, FileError, Https};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -76,15 +76,16 @@ impl<T> Watched<T> {
 pub(crate) struct Reloader {
     pub(crate) security: Arc<Security>,
     identity: Watched<Credentials>,
+    https: Option<Watched<Https>>,
     access: Watched<Access>,
 }
 
 impl Reloader {
-    /// Reads the files of `node`.
+    /// Reads the files of `node`, and its certificate for HTTPS, if it has one.
     ///
     /// # Errors
     /// If one is missing, unprotected or invalid.
-    pub(crate) fn load(config: &TlsConfig, node: NodeId) -> Result<Reloader, FileError> {
+    pub(crate) fn load(config: &TlsConfig, node: NodeId, https: Option<PathBuf>) -> Result<Reloader, FileError> {
         let domain = Domain::new(&config.domain);
         let parse: Parser<Credentials> = Box::new(move |text, path| {
             let credentials = Credentials::parse(text).and_then(|parsed| parsed.of_node(node, &domain));
@@ -94,14 +95,18 @@ impl Reloader {
         let domain = Domain::new(&config.domain);
         let parse: Parser<Access> = Box::new(move |text, path| Access::parse(text, path, &domain));
         let (access, users) = Watched::load(config.access.clone(), Protection::Trusted, parse)?;
-        let trust = watch::Sender::new(Trust { credentials, access: users, access_text: access.text.as_str().into() });
+        let parse: Parser<Https> =
+            Box::new(|text, path| Https::parse(text).map_err(|message| FileError::new(path, message)));
+        let (https, served) = https.map(|file| Watched::load(file, Protection::Secret, parse)).transpose()?.unzip();
+        let access_text = access.text.as_str().into();
+        let trust = watch::Sender::new(Trust { credentials, https: served, access: users, access_text });
         let security = Arc::new(Security {
             allows_plain: config.allows_plain,
             audit: Audit::default(),
             trust,
             unusable_files: 0.into(),
         });
-        Ok(Reloader { security, identity, access })
+        Ok(Reloader { security, identity, https, access })
     }
 
     /// Polls the files until it is dropped. Its reads block, so it must not share a thread with a role.
@@ -121,7 +126,15 @@ impl Reloader {
                 self.security.trust.send_modify(|trust| trust.credentials = credentials);
                 counters.tls_reloads.bump();
             }
-            let unusable = u64::from(self.access.error.is_some()) + u64::from(self.identity.error.is_some());
+            if let Some(file) = &mut self.https
+                && let Some(https) = file.poll(&counters).await
+            {
+                self.security.trust.send_modify(|trust| trust.https = Some(https));
+                counters.tls_reloads.bump();
+            }
+            let errors =
+                [Some(&self.access.error), Some(&self.identity.error), self.https.as_ref().map(|it| &it.error)];
+            let unusable = errors.into_iter().flatten().flatten().count() as u64;
             self.security.unusable_files.store(unusable, Ordering::Relaxed);
         }
     }

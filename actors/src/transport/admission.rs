@@ -7,7 +7,7 @@ use std::sync::Arc;
 use drachma_protocol::ids::{NodeId, ProcessId};
 use drachma_protocol::message::hello::{Goodbye, Hello, Refusal, Welcome};
 use drachma_protocol::model::{Grant, UserRole};
-use drachma_tls::{JOIN_DAYS, Principal};
+use drachma_tls::{JOIN_DAYS, Principal, Token};
 
 use super::ServerState;
 use super::hello::{Admitted, goodbye, removed};
@@ -21,10 +21,16 @@ use crate::view::View;
 /// # Errors
 /// The Goodbye, if the caller is refused.
 pub(crate) fn judge(server: &ServerState, place: &Place, hello: &Hello) -> Result<(Admitted, Welcome), Goodbye> {
-    let Some(security) = &server.security else { return server.identity.judge(hello) };
+    let Some(security) = &server.security else {
+        // Ignoring it would give its user every right.
+        let refused = || Err(stranger("this node has no TLS, and so no users or tokens".to_owned()));
+        return if hello.token.is_some() { refused() } else { server.identity.judge(hello) };
+    };
     // The certificate comes first, because other refusals tell something about the cluster.
     let judged = identify(security, place).and_then(|principal| {
         let (admitted, welcome) = server.identity.judge(hello)?;
+        let token = hello.token.as_deref().map(str::parse::<Token>).transpose();
+        place.token.set(token.map_err(|form| stranger(format!("expected {form}")))?.map(|token| token.digest()));
         place.grant.replace(grant(server, place, principal, admitted)?);
         Ok((admitted, welcome))
     });
@@ -67,7 +73,7 @@ pub(crate) fn judge_again(server: Rc<ServerState>, security: Arc<Security>) -> i
         while changes.changed().await.is_ok() {
             for (place, side) in server.places.admitted() {
                 if let Err(word) = renew(&server, &security, &place, side) {
-                    security.audit.refused(place.address, place.proof.as_ref(), &word.text);
+                    security.audit.refused(place.address, place.audited().as_ref(), &word.text);
                     server.counters.connections_revoked.bump();
                     place.dismiss(&word);
                 }
@@ -118,7 +124,7 @@ pub(crate) fn certified_node(server: &ServerState, place: &Place) -> Option<Node
 fn renew(server: &ServerState, security: &Security, place: &Place, side: Admitted) -> Result<(), Goodbye> {
     let grant = grant(server, place, identify(security, place)?, side)?;
     if grant.user() != place.grant.borrow().user() {
-        return Err(stranger("the certificate now belongs to another user: reconnect".to_owned()));
+        return Err(stranger("the certificate or token now belongs to another user: reconnect".to_owned()));
     }
     place.grant.replace(grant);
     Ok(())
@@ -133,7 +139,26 @@ fn identify(security: &Security, place: &Place) -> Result<Option<Principal>, Goo
     }
 }
 
+/// A connection with a token has only the rights of that token's user. A field "on behalf of" would instead let a stolen node file
+/// post as anyone (hazard H13).
 fn grant(server: &ServerState, place: &Place, principal: Option<Principal>, claim: Admitted) -> Result<Grant, Goodbye> {
+    let is_api = matches!((&principal, claim), (Some(Principal::Node(_)), Admitted::Client));
+    let own = certified(server, place, principal, claim)?;
+    let Some(token) = place.token.get() else { return Ok(own) };
+    if !is_api {
+        return Err(stranger("only a node's HTTP API may present a token: use your identity file".to_owned()));
+    }
+    let user = server.security.as_ref().and_then(|security| security.bearer(token));
+    user.ok_or_else(|| stranger(format!("token {} is not in the access.toml of {}", token.id(), server.identity.node)))
+}
+
+/// The rights that the caller's certificate gives.
+fn certified(
+    server: &ServerState,
+    place: &Place,
+    principal: Option<Principal>,
+    claim: Admitted,
+) -> Result<Grant, Goodbye> {
     match (principal, claim) {
         (None, _) => Ok(Grant::UNRESTRICTED),
         (Some(Principal::User(grant)), Admitted::Client) => Ok(grant),

@@ -41,6 +41,7 @@ impl Identity {
             node: Some(self.node),
             directory: Some(self.directory),
             process: Some(self.process),
+            token: None,
         }
     }
 

@@ -20,7 +20,7 @@ use drachma_protocol::message::hello::{Goodbye, Refusal};
 use drachma_protocol::model::Grant;
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_HELLO};
-use drachma_tls::Proof;
+use drachma_tls::{Proof, TokenHash};
 use tokio::task::AbortHandle;
 
 use super::hello::{Admitted, goodbye};
@@ -43,6 +43,8 @@ pub(crate) struct Place {
     pub(crate) address: IpAddr,
     /// The caller's certificate; `None` without TLS.
     pub(crate) proof: Option<Proof>,
+    /// The token in its Hello, if a node's HTTP API calls for a user.
+    pub(crate) token: Cell<Option<TokenHash>>,
     /// The caller's current rights, from its Hello on. Their user never changes after that.
     pub(crate) grant: RefCell<Grant>,
     /// Whether the connection carries another node's bytes, between which no frame of this one may come.
@@ -65,6 +67,7 @@ impl Place {
             outbox: Rc::new(outbox),
             address,
             proof: None,
+            token: Cell::new(None),
             grant: RefCell::new(Grant::UNRESTRICTED),
             is_tunnel: Cell::new(false),
             task: OnceCell::new(),
@@ -78,6 +81,15 @@ impl Place {
     /// The same place for a caller with this certificate.
     pub(crate) fn with_proof(self, proof: Option<Proof>) -> Place {
         Place { proof, ..self }
+    }
+
+    /// The caller for the audit log: its certificate, with the user and id of its token as name and serial number, if it has one.
+    pub(crate) fn audited(&self) -> Option<Proof> {
+        let mut proof = self.proof.clone()?;
+        if let Some((token, user)) = self.token.get().zip(self.grant.borrow().user()) {
+            (proof.names, proof.serial) = (vec![user.to_string()], format!("token {}", token.id()));
+        }
+        Some(proof)
     }
 
     fn owner(&self) -> Owner {

@@ -137,7 +137,7 @@ use crate::connection::ConnectionError;
 use crate::dial::Dialer;
 use crate::group_sessions::Sessions;
 use crate::hedge::Hedging;
-use crate::history::{Asked, Begun, Ended, Recording};
+use crate::history::{Asked, Ended};
 use crate::link::Link;
 use crate::race::within;
 use crate::request::deadline_in;
@@ -160,7 +160,7 @@ pub use drachma_protocol::model::{
 pub use drachma_protocol::time::{LogTime, Span};
 
 pub use crate::find::LookupError;
-pub use crate::history::Recorder;
+pub use crate::history::{Begun, Recorder, Recording};
 pub use crate::id::new_id;
 pub use crate::identity::Identity;
 pub use crate::session::{LevelError, OtherCluster, ReadAtLevel, ReadError, Session, WithLevel};
@@ -197,6 +197,8 @@ pub struct Options {
     pub deadline: Option<Duration>,
     /// How the client proves who it is.
     pub identity: Identity,
+    /// The token of the user for whom a node's HTTP API calls. Nodes accept it only together with a node's identity.
+    pub token: Option<drachma_tls::Token>,
 }
 
 impl Options {
@@ -216,7 +218,7 @@ impl Default for Options {
 
 impl From<Vec<String>> for Options {
     fn from(endpoints: Vec<String>) -> Options {
-        Options { endpoints, cluster: None, deadline: Some(DEADLINE), identity: Identity::Discover }
+        Options { endpoints, cluster: None, deadline: Some(DEADLINE), identity: Identity::Discover, token: None }
     }
 }
 
@@ -389,7 +391,8 @@ impl Client {
     /// If none responds within the deadline (5 s by default), or all that respond refuse.
     pub async fn connect(options: impl Into<Options>) -> Result<Client, ClientError> {
         let options = options.into();
-        let hello = Hello { cluster: options.cluster, ..router::hello() };
+        let token = options.token.as_ref().map(|token| token.as_str().to_owned());
+        let hello = Hello { cluster: options.cluster, token, ..router::hello() };
         let dialer = Dialer::new(hello, options.identity.file(), &options.endpoints);
         if let Some(file) = &dialer.identity {
             drachma_tls::Credentials::load(file).map_err(|error| ClientError::Identity(error.to_string()))?;

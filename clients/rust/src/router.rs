@@ -551,7 +551,16 @@ pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<(MapDone, He
 pub(crate) fn hello() -> Hello {
     use drachma_protocol::wire::frame::VERSIONS;
     let (lowest, highest) = (*VERSIONS.start(), *VERSIONS.end());
-    Hello { lowest, highest, cluster: None, caller: Caller::Client, node: None, directory: None, process: None }
+    Hello {
+        lowest,
+        highest,
+        cluster: None,
+        caller: Caller::Client,
+        node: None,
+        directory: None,
+        process: None,
+        token: None,
+    }
 }
 
 #[cfg(test)]

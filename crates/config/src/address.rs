@@ -16,6 +16,8 @@ pub struct OwnAddresses {
     pub listen: Option<(IpAddr, Option<u16>)>,
     /// Where it serves metrics.
     pub metrics: Option<String>,
+    /// Where it serves HTTP.
+    pub http: Option<String>,
 }
 
 /// Checks an address to connect to, and returns its canonical form. Names are not resolved, because they may not exist yet.
@@ -85,6 +87,15 @@ pub fn split(address: &str) -> (&str, u16) {
     (host.trim_matches(['[', ']']), port.parse().unwrap_or(0))
 }
 
+/// The address at which a program on the same machine reaches a listener: loopback instead of a wildcard.
+pub fn on_this_machine(listening: &str) -> String {
+    match split(listening) {
+        ("0.0.0.0", port) => format!("127.0.0.1:{port}"),
+        ("::", port) => format!("[::1]:{port}"),
+        _ => listening.to_owned(),
+    }
+}
+
 pub(super) fn is_loopback(address: &str) -> bool {
     let (host, _) = split(address);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
@@ -104,14 +115,14 @@ impl Settings {
     pub fn metrics_address(&self, node: NodeId) -> Option<String> {
         let configured = || {
             let (host, port) = self.metrics.as_ref()?;
-            Some(format!("{host}:{}", port.saturating_add(self.metrics_offset(node))))
+            Some(format!("{host}:{}", port.saturating_add(self.port_offset(node))))
         };
         self.own.metrics.clone().or_else(configured)
     }
 
-    /// How far a node's metrics port is beyond the configured one: not at all if the node has its own host; otherwise counted
+    /// How far a node's metrics or HTTP port is from the configured one: not at all if the node has its own host; otherwise counted
     /// from n1. Only the configuration counts, so that the port does not change with the cluster map.
-    pub(super) fn metrics_offset(&self, node: NodeId) -> u16 {
+    pub(super) fn port_offset(&self, node: NodeId) -> u16 {
         let Some(address) = self.node_address(node) else { return 0 };
         let (host, port) = split(address);
         let is_neighbour =

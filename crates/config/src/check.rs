@@ -20,7 +20,7 @@ use tracing_subscriber::EnvFilter;
 use super::raw::{self, Number, Raw, Value};
 use super::{
     Fsync, GROUPS_PER_NODE_LIMIT, Group, LogSettings, NODES_LIMIT, Node, OwnAddresses, REPLICAS_LIMIT, Settings,
-    SettingsError, StorageConfig, Timers, address, placement, tls,
+    SettingsError, StorageConfig, Timers, address, http, placement, tls,
 };
 
 const MEBI: u128 = 1 << 20;
@@ -131,13 +131,14 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         initial_balance,
         log: log(source, &raw.log)?,
         metrics: None,
+        http: http::Http::default(),
         tls: tls::check(source, raw.tls.as_ref())?,
         chaos: raw.chaos.allowed.unwrap_or(false),
         clocks,
         warnings,
     };
     let metrics = metrics(source, &raw.metrics, &settings)?;
-    Ok(warn(Settings { metrics, ..settings }))
+    http::check(source, &raw.http, Settings { metrics, ..settings }).map(warn)
 }
 
 /// Wall clocks that are deliberately wrong by this much: `-1h` is slow by an hour.
@@ -439,7 +440,7 @@ fn metrics(
         return wrong(format!("expected host:port, got `{text}`"));
     };
     for node in nodes {
-        let own = u32::from(port) + u32::from(settings.metrics_offset(node.id));
+        let own = u32::from(port) + u32::from(settings.port_offset(node.id));
         if own > u32::from(u16::MAX) {
             return wrong(format!("{} would serve its metrics at port {own} ({port}, counted from n1)", node.id));
         }

@@ -6,6 +6,7 @@
 
 pub mod address;
 mod check;
+mod http;
 mod node;
 mod placement;
 mod present;
@@ -42,6 +43,7 @@ pub const GROUPS_PER_NODE_LIMIT: usize = drachma_protocol::placement::cluster::G
 pub use address::OwnAddresses;
 pub use check::Source;
 pub use drachma_protocol::model::REPLICAS_LIMIT;
+pub use http::HttpConfig;
 pub use node::{Fsync, NodeConfig, NodeLimits, StorageConfig, Timers, TlsConfig};
 pub use placement::shards_row;
 pub use tls::TlsMode;
@@ -137,8 +139,9 @@ pub struct Settings {
     accounts: u64,
     initial_balance: u128,
     log: LogSettings,
-    // See `metrics_offset` for nodes that share a host.
+    // See `port_offset` for nodes that share a host.
     metrics: Option<(String, u16)>,
+    http: http::Http,
     tls: tls::Tls,
     // Whether nodes accept requests for fault injection.
     chaos: bool,
@@ -340,6 +343,7 @@ impl Settings {
             storage: self.storage,
             capacity: self.capacity,
             metrics: self.metrics_address(node),
+            http: self.http_config(node),
             faults: self.chaos,
             clock_ahead: self.clocks.iter().find(|(id, _)| *id == node).map_or(0, |(_, ahead)| *ahead),
         })
@@ -351,11 +355,11 @@ impl Settings {
         Settings { chaos: true, ..self }
     }
 
-    /// The same cluster with different addresses and without metrics, whose ports might be in use. Nodes that are not
+    /// The same cluster with different addresses and without metrics and HTTP, whose ports might be in use. Nodes that are not
     /// named keep their address.
     #[must_use]
     pub fn with_ports(mut self, addresses: Vec<(NodeId, String)>) -> Settings {
-        (self.listen, self.metrics) = (None, None);
+        (self.listen, self.metrics, self.http) = Default::default();
         for (id, address) in addresses {
             let facts = self.founded.nodes.iter_mut().chain(&mut self.present.nodes).filter(|fact| fact.node == id);
             let listed = self.listed.iter_mut().filter(|node| node.id == id).map(|node| &mut node.address);

@@ -41,6 +41,8 @@ pub struct NodeConfig {
     pub capacity: Capacity,
     /// The address on which metrics are served, as `host:port`; `None` for no metrics.
     pub metrics: Option<String>,
+    /// The HTTP API; `None` if it is not served.
+    pub http: Option<super::HttpConfig>,
     /// The TLS settings; `None` for plain connections only.
     pub tls: Option<TlsConfig>,
     /// Whether fault injection is allowed, for tests of whole clusters.
@@ -109,6 +111,8 @@ pub struct NodeLimits {
     pub before_hello: usize,
     /// Maximum number of clients' tunnels to other nodes. An owner may have at most as many as are still free.
     pub tunnels: usize,
+    /// Maximum number of connections to the HTTP API.
+    pub http_connections: usize,
     /// Minimum idle time after which a client may be replaced by another.
     pub idle: Span,
     /// Timeout for the Hello of a connection.
@@ -150,6 +154,7 @@ impl Default for NodeLimits {
             clients: 12_000,
             before_hello: 1_024,
             tunnels: 2_048,
+            http_connections: 4_096,
             idle: Span::from_millis(1_000),
             hello: Span::from_millis(5_000),
             frame: Span::from_millis(60_000),
@@ -177,13 +182,17 @@ impl NodeLimits {
 
     /// Reduces the number of connections so that the process can always open files on disk, given that it may have
     /// `files` open files. `peers` of them are for connections to and from other nodes.
-    pub fn within(self, files: usize, peers: usize) -> NodeLimits {
+    pub fn within(self, files: usize, peers: usize, serves_http: bool) -> NodeLimits {
         const FILES: usize = 256;
         let room = files.saturating_sub(FILES + peers);
+        let http_connections = if serves_http { self.http_connections.min(room / 4) } else { 0 };
+        // Half as many again for the API's own connections to the nodes.
+        let room = room - http_connections * 3 / 2;
         let before_hello = self.before_hello.min(room / 8);
         let tunnels = self.tunnels.min(room / 16);
         // Twice, because as many replaced connections may not be closed yet.
-        NodeLimits { clients: self.clients.min(room - 2 * before_hello - tunnels), before_hello, tunnels, ..self }
+        let clients = self.clients.min(room - 2 * before_hello - tunnels);
+        NodeLimits { clients, before_hello, tunnels, http_connections, ..self }
     }
 }
 
@@ -194,12 +203,14 @@ mod tests {
     #[test]
     fn connections_leave_files_for_the_disk() {
         let limits = |files, peers| {
-            let NodeLimits { clients, before_hello, .. } = NodeLimits::default().within(files, peers);
+            let NodeLimits { clients, before_hello, .. } = NodeLimits::default().within(files, peers, false);
             (clients, before_hello)
         };
         assert_eq!(limits(usize::MAX, 24), (12_000, 1_024));
         assert_eq!(limits(4_096, 0), (2_640, 480));
         assert_eq!(limits(1_024, 24), (512, 93));
         assert_eq!(limits(100, 24), (0, 0));
+        let NodeLimits { clients, http_connections, .. } = NodeLimits::default().within(4_096, 0, true);
+        assert_eq!((clients, http_connections), (1_650, 960));
     }
 }

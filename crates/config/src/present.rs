@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use drachma_protocol::ids::{ClusterId, NodeId};
 use drachma_protocol::placement::cluster::{ClusterMap, GroupFact};
 
-use super::address::is_loopback;
+use super::address::{is_loopback, split};
+use super::http::Http;
 use super::{Group, Node, OwnAddresses, Settings, SettingsError, Source, check, shape, tls};
 
 impl Settings {
@@ -61,7 +62,7 @@ impl Settings {
         let (then, now) = (difference(self), difference(&self.as_it_is()));
         (!then.is_empty() && !now.is_empty()).then(|| {
             format!(
-                "only addresses, zones, [tls], [timers], [storage], [log], [metrics], [chaos] and some [limits] can change after \
+                "only addresses, zones, [tls], [timers], [storage], [log], [metrics], [http], [chaos] and some [limits] can change after \
                  the cluster was created. {place} has other settings, which stay in force (- in force, + ignored):\n{now}"
             )
         })
@@ -145,7 +146,10 @@ impl Settings {
         let listen = other.listen.clone().filter(|host| ip(host).is_some_and(|ip| ip.is_unspecified()));
         let is_anywhere = |host: &str| ip(host).is_some_and(|ip| ip.is_unspecified() || ip.is_loopback());
         let metrics = other.metrics.clone().filter(|(host, _)| is_anywhere(host));
-        let own = Settings { data_dir: "data".into(), listen, metrics, chaos: false, clocks: Vec::new(), ..other };
+        let is_portable = other.http.address.as_deref().is_some_and(|address| is_anywhere(split(address).0));
+        let http = if is_portable && !other.has_https() { other.http.clone() } else { Http::default() };
+        let own =
+            Settings { data_dir: "data".into(), listen, metrics, http, chaos: false, clocks: Vec::new(), ..other };
         Ok(own.with_tls_dir(None).without_addresses())
     }
 

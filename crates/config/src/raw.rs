@@ -36,6 +36,8 @@ pub(super) struct Raw {
     #[serde(default)]
     pub(super) metrics: Metrics,
     #[serde(default)]
+    pub(super) http: Http,
+    #[serde(default)]
     pub(super) chaos: Chaos,
     pub(super) tls: Option<Tls>,
 }
@@ -140,6 +142,14 @@ pub(super) struct Log {
 #[serde(deny_unknown_fields)]
 pub(super) struct Metrics {
     pub(super) address: Value<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Http {
+    pub(super) address: Value<String>,
+    pub(super) certificate: Value<String>,
+    pub(super) tls: Value<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -158,6 +158,18 @@ fn write_local(out: &mut String, settings: &Settings) -> std::fmt::Result {
     if let Some((host, port)) = &settings.metrics {
         writeln!(out, "\n[metrics]\naddress = {}", quote(&format!("{host}:{port}")))?;
     }
+    let http = &settings.http;
+    let certificate = http.certificate.as_ref().map(|file| file.display().to_string());
+    let keys = [
+        ("address", http.address.clone()),
+        ("certificate", certificate),
+        ("tls", http.is_tls_off.then(|| "off".into())),
+    ];
+    let keys: String =
+        keys.into_iter().filter_map(|(key, value)| Some(format!("{key} = {}\n", quote(&value?)))).collect();
+    if !keys.is_empty() {
+        write!(out, "\n[http]\n{keys}")?;
+    }
     if let Some(mode) = settings.tls.mode {
         writeln!(out, "\n[tls]\nmode = \"{}\"\ndomain = {}", mode.word(), quote(&settings.tls.domain))?;
         if let Some(dir) = &settings.tls.dir {

@@ -70,6 +70,7 @@ fn is_domain(text: &str) -> bool {
 
 /// Allows plain connections beyond loopback only if the configuration says so.
 pub(super) fn check_exposure(source: &Source<'_>, mut settings: Settings) -> Result<Settings, SettingsError> {
+    super::http::check_exposure(source, &settings)?;
     let listening = settings.nodes.iter().map(|node| settings.listen_address(node));
     let metrics = settings.nodes.iter().filter_map(|node| settings.metrics_address(node.id));
     let Some(address) = listening.chain(metrics).find(|address| !is_loopback(address)) else { return Ok(settings) };

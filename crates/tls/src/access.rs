@@ -13,6 +13,7 @@ use toml::{Spanned, Value};
 use crate::credentials::Proof;
 use crate::error::FileError;
 use crate::names::Domain;
+use crate::token::TokenHash;
 
 /// The owner of a certificate.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -29,7 +30,10 @@ pub struct Access {
     domain: Domain,
     // By the name in the certificate.
     grants: BTreeMap<String, Grant>,
-    users: BTreeSet<UserName>,
+    // With the place in the text where another token goes, and what goes before and after it.
+    users: BTreeMap<UserName, (usize, [&'static str; 2])>,
+    // With their places in the text.
+    tokens: BTreeMap<TokenHash, (Grant, Range<usize>)>,
     // One set for all entries, so that a serial number under the wrong name is still revoked.
     revoked: BTreeSet<String>,
     hash: u32,
@@ -55,12 +59,12 @@ struct User {
     roles: Vec<Text>,
     ledgers: Option<Vec<u32>>,
     keys: Option<Spanned<Value>>,
+    names: Option<Vec<String>>,
     certificate: Option<Text>,
     #[serde(default)]
     revoked: Vec<Text>,
-    /// Hashes of bearer tokens, reserved for an HTTP interface. Checked, but nothing accepts a token yet.
-    #[serde(default)]
-    tokens: Vec<Text>,
+    /// The hashes of bearer tokens.
+    tokens: Option<Spanned<Vec<Text>>>,
 }
 
 #[derive(Deserialize)]
@@ -93,34 +97,52 @@ impl Access {
         let mut access = Access {
             domain: domain.clone(),
             grants: BTreeMap::new(),
-            users: BTreeSet::new(),
+            users: BTreeMap::new(),
+            tokens: BTreeMap::new(),
             revoked: revoked.map(serial).collect::<Result<_, _>>()?,
             hash: xxhash_rust::xxh3::xxh3_64(text.as_bytes()) as u32,
         };
-        written.user.iter().try_for_each(|user| access.add(user))?;
+        written.user.iter().try_for_each(|user| access.add(user, text))?;
         Ok(access)
     }
 
-    fn add(&mut self, user: &User) -> Result<(), Mistake> {
+    fn add(&mut self, user: &User, text: &str) -> Result<(), Mistake> {
         let wrong = |message: String| (user.name.span(), message);
         let name = user_name(&user.name)?;
         let roles = user.roles.iter().map(|role| role.get_ref().parse().map_err(|form| expected(form, role)));
         let roles: Vec<UserRole> = roles.collect::<Result<_, _>>()?;
         let keys = user.keys.as_ref().map_or(Ok(Some(Vec::new())), keys)?;
-        user.tokens.iter().try_for_each(check_token)?;
         if roles == [UserRole::Operator]
-            && (user.ledgers.is_some() || keys.as_ref().is_some_and(|keys| !keys.is_empty()))
+            && (user.ledgers.is_some() || user.names.is_some() || keys.as_ref().is_some_and(|keys| !keys.is_empty()))
         {
-            return Err(wrong(format!("{name} is an operator, who reads everything: omit its ledgers and keys")));
+            return Err(wrong(format!(
+                "{name} is an operator, who reads everything: omit its ledgers, names and keys"
+            )));
         }
         let grant = Grant::new(name.clone(), &roles, user.ledgers.clone(), keys)
+            .and_then(|grant| grant.with_names(user.names.clone()))
             .map_err(|form| wrong(format!("the rights of {name}: expected {form}")))?;
         let certified = match &user.certificate {
             Some(other) => self.other_name(other)?,
             None => self.domain.user(&name),
         };
-        if !self.users.insert(name.clone()) {
+        let after_name = user.name.span().end;
+        let next_token = match &user.tokens {
+            Some(list) => (list.span().start + 1, ["", if list.get_ref().is_empty() { "" } else { ", " }]),
+            None => (
+                text[after_name..].find(['\r', '\n']).map_or(text.len(), |end| after_name + end),
+                ["\ntokens = [", "]"],
+            ),
+        };
+        if self.users.insert(name.clone(), next_token).is_some() {
             return Err(wrong(format!("{name} is defined twice")));
+        }
+        for written in user.tokens.iter().flat_map(Spanned::get_ref) {
+            // Not quoted, because it may be the token itself.
+            let hash = written.get_ref().parse().map_err(|form| (written.span(), format!("expected {form}")))?;
+            if self.tokens.insert(hash, (grant.clone(), written.span())).is_some() {
+                return Err((written.span(), format!("token {} is listed twice", hash.id())));
+            }
         }
         match self.grants.insert(certified.clone(), grant) {
             Some(_) => Err(wrong(format!("{name} has the same certificate name as another user: {certified}"))),
@@ -162,7 +184,47 @@ impl Access {
 
     /// Whether a user is listed.
     pub fn has(&self, user: &UserName) -> bool {
-        self.users.contains(user)
+        self.users.contains_key(user)
+    }
+
+    /// The rights of the user with a token.
+    pub fn bearer(&self, token: TokenHash) -> Option<Grant> {
+        self.tokens.get(&token).map(|(grant, _)| grant.clone())
+    }
+
+    /// All tokens, by user.
+    pub fn tokens(&self) -> impl Iterator<Item = (UserName, TokenHash)> {
+        let all = self.tokens.iter().filter_map(|(hash, (grant, _))| Some((grant.user()?.clone(), *hash)));
+        all.collect::<BTreeSet<_>>().into_iter()
+    }
+
+    /// The `text` that this was parsed from, with another token for a user; `None` if the user is not listed.
+    pub(crate) fn with_token(&self, text: &str, user: &UserName, token: TokenHash) -> Option<String> {
+        let (at, [before, after]) = *self.users.get(user)?;
+        Some(format!("{}{before}\"{token}\"{after}{}", &text[..at], &text[at..]))
+    }
+
+    /// The `text` that this was parsed from, without a token.
+    pub(crate) fn without_token(&self, text: &str, token: TokenHash) -> String {
+        let Some((_, place)) = self.tokens.get(&token) else { return text.to_owned() };
+        let rest = &text[place.end..];
+        text[..place.start].to_owned()
+            + rest.trim_start().strip_prefix(',').map_or(rest, |it| it.trim_start_matches(' '))
+    }
+
+    /// Two posters that have no ledger in common, but may use the same names. Each could use up or cancel the other's.
+    pub fn shared_names(&self) -> Option<[&UserName; 2]> {
+        fn overlap<T: PartialEq>(left: Option<&[T]>, right: Option<&[T]>) -> bool {
+            let is_empty = left.is_some_and(<[T]>::is_empty) || right.is_some_and(<[T]>::is_empty);
+            !is_empty && left.zip(right).is_none_or(|(left, right)| left.iter().any(|it| right.contains(it)))
+        }
+        let tenants = || {
+            self.grants.values().filter(|it| it.has(UserRole::Poster) && it.ledgers().is_some_and(|it| !it.is_empty()))
+        };
+        let mut pairs = tenants().flat_map(|left| tenants().map(move |right| (left, right)));
+        let (left, right) = pairs
+            .find(|(left, right)| !overlap(left.ledgers(), right.ledgers()) && overlap(left.names(), right.names()))?;
+        Some([left.user()?, right.user()?])
     }
 
     /// The name that a listed user's certificate must have.
@@ -210,14 +272,6 @@ fn serial(written: &Text) -> Result<String, Mistake> {
     Ok(format!("{:0>1}", digits.trim_start_matches('0')))
 }
 
-fn check_token(written: &Text) -> Result<(), Mistake> {
-    match written.get_ref().strip_prefix("sha256:") {
-        Some(digits) if digits.len() == 64 && is_hex(digits) => Ok(()),
-        // Not quoted, because it may be the token itself.
-        _ => Err((written.span(), "expected the hash of a token: `sha256:` and 64 hexadecimal digits".to_owned())),
-    }
-}
-
 /// The keys that a user may access.
 #[derive(Clone, Debug)]
 pub enum Keys {
@@ -238,13 +292,16 @@ pub struct NewUser {
     pub ledgers: Option<Vec<u32>>,
     /// The user's keys.
     pub keys: Keys,
+    /// The prefixes of the user's transaction names; `None` for all names.
+    pub names: Option<Vec<String>>,
 }
 
 impl NewUser {
     /// The first user of a cluster, who may do everything.
     pub(crate) fn owner() -> NewUser {
         let name = "owner".parse().expect("a valid name");
-        NewUser { name, roles: vec![UserRole::Manager, UserRole::Operator], ledgers: None, keys: Keys::All }
+        let roles = vec![UserRole::Manager, UserRole::Importer, UserRole::Operator];
+        NewUser { name, roles, ledgers: None, keys: Keys::All, names: None }
     }
 
     pub(crate) fn to_toml(&self) -> String {
@@ -254,6 +311,7 @@ impl NewUser {
             Keys::All => Value::from("all"),
             Keys::Parts(parts) => Value::from(parts.clone()),
         };
-        format!("\n[[user]]\nname = \"{}\"\nroles = {roles:?}\n{ledgers}keys = {keys}\n", self.name)
+        let names = self.names.clone().map(|names| format!("names = {}\n", Value::from(names))).unwrap_or_default();
+        format!("\n[[user]]\nname = \"{}\"\nroles = {roles:?}\n{ledgers}{names}keys = {keys}\n", self.name)
     }
 }

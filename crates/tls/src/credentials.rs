@@ -167,7 +167,7 @@ impl Credentials {
     }
 }
 
-fn check_dates(certificate: &Certificate) -> Result<(), &'static str> {
+pub(crate) fn check_dates(certificate: &Certificate) -> Result<(), &'static str> {
     match now() {
         now if now > certificate.expires => {
             Err("the certificate has expired: get a new one; see `drachma cert --help`")

@@ -13,6 +13,7 @@ use crate::authority::Authority;
 use crate::error::FileError;
 use crate::files::{self, Protection};
 use crate::names::Domain;
+use crate::token::{Token, TokenHash};
 
 /// Validity of a node's certificate in days: 10 years, so that a forgotten renewal does not stop a cluster.
 pub const NODE_DAYS: u16 = 3653;
@@ -56,6 +57,11 @@ impl Directory {
     /// The identity file of the first user.
     pub fn owner(&self) -> PathBuf {
         self.identity(NewUser::owner().name)
+    }
+
+    /// The file with the first user's token.
+    pub fn owner_token(&self) -> PathBuf {
+        self.owner().with_extension("token")
     }
 
     /// The path of `access.toml`.
@@ -105,17 +111,66 @@ impl Directory {
     /// If the user exists, the rights are invalid, or the CA's key is elsewhere.
     pub fn add_user(&self, user: &NewUser, days: u16) -> Result<PathBuf, FileError> {
         let _lock = self.lock()?;
-        let (path, name) = (self.access(), &user.name);
-        let (text, access) = self.read_access()?;
-        if access.has(name) {
-            let advice = "edit this file to change the rights, or omit --role to renew the certificate";
-            return Err(FileError::new(&path, format!("{name} already exists: {advice}")));
-        }
-        let text = text + &user.to_toml();
-        let access = Access::parse(&text, &path, &self.domain).map_err(|error| FileError::new(&path, error.message))?;
-        let file = self.issue_user(&access, name, days)?;
-        files::write(&path, &text)?;
+        let (text, access) = self.with_user(user, "renew the certificate")?;
+        let file = self.issue_user(&access, &user.name, days)?;
+        files::write(&self.access(), &text)?;
         Ok(file)
+    }
+
+    /// `access.toml` with a new user. `otherwise` says what the command does for an existing one.
+    fn with_user(&self, user: &NewUser, otherwise: &str) -> Result<(String, Access), FileError> {
+        let (text, access) = self.read_access()?;
+        if access.has(&user.name) {
+            let advice = format!("edit this file to change the rights, or omit --role to {otherwise}");
+            return Err(FileError::new(&self.access(), format!("{} already exists: {advice}", user.name)));
+        }
+        self.checked(text + &user.to_toml())
+    }
+
+    fn checked(&self, text: String) -> Result<(String, Access), FileError> {
+        let access = Access::parse(&text, &self.access(), &self.domain);
+        Ok((text, access.map_err(|error| FileError::new(&self.access(), error.message))?))
+    }
+
+    /// Creates a token for a listed user, or for a `new` one, and adds its hash to `access.toml`.
+    ///
+    /// # Errors
+    /// If the user is not listed or not new, or a file operation fails.
+    pub fn add_token(&self, name: &UserName, new: Option<&NewUser>) -> Result<Token, FileError> {
+        let (_lock, path) = (self.lock()?, self.access());
+        let (text, access) = new.map_or_else(|| self.read_access(), |new| self.with_user(new, "add a token"))?;
+        let token = Token::generate().ok_or_else(|| FileError::new(&path, "the system has no random numbers"))?;
+        let text = access.with_token(&text, name, token.digest()).ok_or_else(|| self.unknown(name))?;
+        let by_hand = |_| FileError::new(&path, format!("cannot add a token: write {name} as a [[user]] table"));
+        files::write(&path, &self.checked(text).map_err(by_hand)?.0)?;
+        Ok(token)
+    }
+
+    /// Creates the owner's token and its file, unless the file exists or the owner was removed.
+    ///
+    /// # Errors
+    /// If a file operation fails.
+    pub fn complete_token(&self) -> Result<(), FileError> {
+        let owner = NewUser::owner().name;
+        if self.owner_token().exists() || !self.read_access()?.1.has(&owner) {
+            return Ok(());
+        }
+        files::write(&self.owner_token(), &format!("{}\n", self.add_token(&owner, None)?.as_str()))
+    }
+
+    /// Removes a token from `access.toml`. `id` is its [id](TokenHash::id), its hash, or the token itself.
+    ///
+    /// # Errors
+    /// If there is no such token, or a file operation fails.
+    pub fn revoke_token(&self, id: &str) -> Result<(UserName, TokenHash), FileError> {
+        let (_lock, path) = (self.lock()?, self.access());
+        let (text, access) = self.read_access()?;
+        let whole = id.parse().map(|token: Token| token.digest()).or_else(|_| id.parse()).ok();
+        let found = access.tokens().find(|(_, hash)| Some(*hash) == whole || hash.id() == id);
+        let (user, hash) =
+            found.ok_or_else(|| FileError::new(&path, "no such token; `drachma token list` shows the ids"))?;
+        files::write(&path, &self.checked(access.without_token(&text, hash))?.0)?;
+        Ok((user, hash))
     }
 
     /// Replaces the identity file of a listed user. The old certificate stays valid until it expires or is revoked.
@@ -159,10 +214,13 @@ impl Directory {
     }
 
     fn issue_user(&self, access: &Access, name: &UserName, days: u16) -> Result<PathBuf, FileError> {
-        let unknown = || FileError::new(&self.access(), format!("there is no user {name}: add --role to create one"));
-        let (certified, file) = (access.certified_name(name).ok_or_else(unknown)?, self.identity(name));
+        let (certified, file) = (access.certified_name(name).ok_or_else(|| self.unknown(name))?, self.identity(name));
         let text = self.authority(&file)?.user(&self.domain, certified, days);
         save(file, text)
+    }
+
+    fn unknown(&self, name: &UserName) -> FileError {
+        FileError::new(&self.access(), format!("there is no user {name}: add --role to create one"))
     }
 
     fn authority(&self, wanted: &Path) -> Result<Authority, FileError> {
@@ -175,7 +233,11 @@ impl Directory {
             .map_err(|message| FileError::new(&certificates, message))
     }
 
-    fn read_access(&self) -> Result<(String, Access), FileError> {
+    /// The text of `access.toml`, and its contents.
+    ///
+    /// # Errors
+    /// If it is missing, unprotected or invalid.
+    pub fn read_access(&self) -> Result<(String, Access), FileError> {
         let text = files::read(&self.access(), Protection::Trusted)?;
         Access::parse(&text, &self.access(), &self.domain).map(|access| (text, access))
     }

@@ -3,7 +3,7 @@
 //! A node or user is identified by one exact DNS name in its certificate ([`Domain`]), and keeps its key, its
 //! certificate and the CAs that it trusts in one file ([`Credentials`]). A handshake yields a [`Proof`] of the other
 //! side's names. [`Access`], the contents of `access.toml`, turns that into a [`Principal`]: a node, or a user with
-//! rights. [`Directory`] creates all these files.
+//! rights. Over HTTP, a [`Token`] identifies a user. [`Directory`] creates all these files.
 //!
 //! TLS and X.509 themselves are left to `rustls`, `rcgen` and `x509-parser`. `docs/guides/security.md` has the threat model.
 
@@ -14,9 +14,11 @@ mod credentials;
 mod directory;
 mod error;
 pub mod files;
+mod https;
 mod names;
 mod records;
 mod stream;
+mod token;
 mod verifier;
 
 #[cfg(test)]
@@ -28,6 +30,8 @@ pub use certificate::{Certificate, DAY, expiry, now};
 pub use credentials::{Credentials, Proof};
 pub use directory::{Directory, JOIN_DAYS, NODE_DAYS, USER_DAYS};
 pub use error::{FileError, explain, is_plain};
+pub use https::Https;
 pub use names::Domain;
 pub use records::Records;
 pub use stream::{ClientStream, FIRST_BYTE, Incoming, PEER_PROTOCOL, Purpose, ServerStream, connect, linger};
+pub use token::{Token, TokenHash};

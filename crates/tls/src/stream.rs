@@ -12,6 +12,7 @@ pub use tokio_rustls::server::TlsStream as ServerStream;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsConnector};
 
 use crate::credentials::{Credentials, Proof};
+use crate::https::Https;
 use crate::records::SEAL;
 
 /// The first byte of a TLS connection. That of a plain Hello is 0.
@@ -82,6 +83,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Incoming<S> {
         let stream = self.0.into_stream(credentials.server()).await?;
         let proof = credentials.proof(stream.get_ref().1).ok_or_else(|| invalid(CertificateError::BadEncoding))?;
         Ok((stream, proof))
+    }
+
+    /// Completes the handshake without asking for a certificate.
+    ///
+    /// # Errors
+    /// If the caller refuses this certificate, or the connection ends.
+    pub async fn accept_https(self, https: &Https) -> io::Result<ServerStream<S>> {
+        self.0.into_stream(https.config.clone()).await
     }
 }
 

@@ -7,7 +7,9 @@ use drachma_protocol::model::{Key, UserRole};
 use tokio::io::AsyncReadExt;
 
 use crate::files::{Protection, check};
-use crate::{Access, Authority, ClientStream, Credentials, Domain, Incoming, Principal, Proof, Purpose, Records};
+use crate::{
+    Access, Authority, ClientStream, Credentials, Domain, Incoming, Principal, Proof, Purpose, Records, Token,
+};
 
 const USER: &str = "[[user]]\nname = 'pay'\nroles = ['poster']\n";
 
@@ -112,4 +114,44 @@ async fn data_arrives_whole_through_a_socket_that_accepts_little() {
         assert!(receiver.held() < 17 * 1024);
     }
     assert!(received == data && receiver.held() == 0);
+}
+
+#[test]
+fn tokens_are_added_and_removed_without_losing_anything_else_in_the_file() {
+    let (user, [first, second]) = ("pay".parse().unwrap(), [(); 2].map(|()| Token::generate().unwrap().digest()));
+    for written in
+        [USER.replace("'pay'", "'pay' # ours"), format!("{USER}tokens = [ # none yet\n]\n"), USER.replace('\n', "\r\n")]
+    {
+        let add = |text: &str, token| access(text).unwrap().with_token(text, &user, token).unwrap();
+        let both = add(&add(&written, first), second);
+        for (gone, kept) in [(first, second), (second, first)] {
+            let text = access(&both).unwrap().without_token(&both, gone);
+            let left = access(&text).unwrap();
+            assert!(left.bearer(gone).is_none() && left.bearer(kept).unwrap().has(UserRole::Poster), "{text}");
+            assert_eq!(text.matches('#').count(), written.matches('#').count());
+            assert_eq!(access(&left.without_token(&text, kept)).unwrap().tokens().count(), 0);
+        }
+    }
+    let twice = format!("{USER}tokens = ['{first}']\n{}tokens = ['{first}']", USER.replace("pay", "other"));
+    assert!(access(&twice).unwrap_err().contains("listed twice"));
+}
+
+#[test]
+fn a_token_has_one_form_and_never_shows_in_debug_output() {
+    let token = Token::generate().unwrap();
+    assert_eq!(token.as_str().parse(), Ok(token.clone()));
+    assert!(!format!("{token:?}").contains(&token.as_str()[4..12]));
+    for wrong in ["", "drm_", &token.as_str()[..67], &format!("drm_{}", "é".repeat(32)), &format!("drm_+{:063}", 0)] {
+        assert!(wrong.parse::<Token>().is_err(), "{wrong}");
+    }
+}
+
+#[test]
+fn tenants_that_can_use_up_each_others_names_are_found() {
+    let shares = |left: &str, right: &str| {
+        access(&format!("{USER}{left}\n{}{right}", USER.replace("pay", "other"))).unwrap().shared_names().is_some()
+    };
+    assert!(shares("ledgers = [1]", "ledgers = [2]") && shares("ledgers = [1]\nnames = ['a']", "ledgers = [2]"));
+    assert!(!shares("ledgers = [1]\nnames = ['a']", "ledgers = [2]\nnames = ['b']"));
+    assert!(!shares("ledgers = [1]", "ledgers = [1, 2]") && !shares("ledgers = [1]", ""));
 }

@@ -540,6 +540,7 @@ fn frames() -> Vec<Value> {
         node: None,
         directory: None,
         process: None,
+        token: None,
     };
     let client = Hello { cluster: Some(cluster), ..stranger.clone() };
     let goodbye = Goodbye { refusal: Refusal::Cluster, text: "another cluster".to_owned() };

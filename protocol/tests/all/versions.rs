@@ -124,6 +124,7 @@ fn a_newer_program_does_without_the_fields_that_an_older_one_lacks() {
         node: None,
         directory: None,
         process: None,
+        token: None,
     };
     assert_eq!(from_slice(&[0x94, 1, 1, 0xc0, 2]), Ok(hello));
 }

@@ -186,6 +186,7 @@ fn a_non_member_is_refused_as_a_peer_and_another_cluster_as_anything() {
         node: Some(NodeId(9)),
         directory: Some(DirectoryId(1)),
         process: None,
+        token: None,
     };
     let other = Some(ClusterId(cluster.0 ^ 1));
     let cases = [

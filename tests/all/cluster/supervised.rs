@@ -151,8 +151,13 @@ fn a_founder_moves_with_address_and_stays_there() {
     let (_n1, n2) = (site.node("n1"), site.node("n2"));
     site.pay(1, "");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let options =
-        Options { endpoints: vec![site.fill("@1")], cluster: None, deadline: Some(PATIENCE), identity: Identity::None };
+    let options = Options {
+        endpoints: vec![site.fill("@1")],
+        cluster: None,
+        deadline: Some(PATIENCE),
+        identity: Identity::None,
+        token: None,
+    };
     let operator = runtime.block_on(Client::connect(options)).unwrap();
     drop(n2);
     let n2 = site.node("n2 --address @5");

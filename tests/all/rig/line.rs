@@ -150,7 +150,16 @@ impl Line {
 
 /// The first message of a client.
 pub(crate) fn client_hello() -> Hello {
-    Hello { lowest: 1, highest: 1, cluster: None, caller: Caller::Client, node: None, directory: None, process: None }
+    Hello {
+        lowest: 1,
+        highest: 1,
+        cluster: None,
+        caller: Caller::Client,
+        node: None,
+        directory: None,
+        process: None,
+        token: None,
+    }
 }
 
 pub(crate) fn hello_frame(hello: &Hello) -> Vec<u8> {

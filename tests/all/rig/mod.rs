@@ -118,22 +118,35 @@ impl Rig {
 
     /// The same with nodes that run `executable`.
     pub(crate) fn start_as(executable: &Path, name: &str, text: &str) -> Rig {
-        let mut rig = Rig::new(executable, name, Settings::parse(text, "cluster.toml").expect("a valid configuration"));
+        let mut rig =
+            Rig::new(executable, name, Settings::parse(text, "cluster.toml").expect("a valid configuration"), false);
         rig.processes = rig.pids();
         rig
     }
 
     /// The cluster with these settings.
     pub(crate) fn start_with(name: &str, settings: Settings) -> Rig {
-        Rig::new(Path::new(BINARY), name, settings)
+        Rig::new(Path::new(BINARY), name, settings, false)
+    }
+
+    /// The cluster that this configuration describes, with TLS and HTTP; see [`Rig::http`] and [`Rig::tokens`].
+    pub(crate) fn with_http(name: &str, text: &str) -> Rig {
+        let settings =
+            Settings::parse(text, "cluster.toml").expect("a valid configuration").with_tls(TlsMode::Required);
+        let mut rig = Rig::new(Path::new(BINARY), name, settings, true);
+        rig.processes = rig.pids();
+        rig
     }
 
     /// Formats and starts the nodes, and waits until every group has a leader.
-    fn new(executable: &Path, name: &str, settings: Settings) -> Rig {
+    fn new(executable: &Path, name: &str, settings: Settings, http: bool) -> Rig {
         let rng = Rng::new(seed(std::thread::current().name().unwrap_or(name))).fork();
         let scratch = Scratch::new(name);
         let options = LocalOptions { executable: Some(executable.into()), ..LocalOptions::embedded() };
         let mut cluster = LocalCluster::create(settings, scratch.0.join("data"), options).expect("a cluster");
+        if http {
+            cluster.enable_http().expect("free ports");
+        }
         cluster.format_all().expect("formatted");
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(bring_up(&mut cluster));

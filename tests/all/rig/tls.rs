@@ -35,6 +35,28 @@ impl Rig {
         self.edit_access(|text| text);
     }
 
+    /// The URL of a node's HTTP API, such as `http://127.0.0.1:7100`.
+    pub(crate) fn http(&self, node: NodeId) -> String {
+        self.cluster.http_url(node).expect("a rig with HTTP")
+    }
+
+    /// The owner's token.
+    pub(crate) fn owner_token(&self) -> String {
+        self.cluster.owner_token().unwrap().as_str().to_owned()
+    }
+
+    /// Creates tokens, and waits until all nodes know them. Each is given by the arguments of `drachma token create`, such as
+    /// `shop --role poster --ledgers 978 --names shop`.
+    pub(crate) fn tokens<const N: usize>(&self, users: [&str; N]) -> [String; N] {
+        let tokens = users.map(|user| {
+            let output = self.cli(&["token", "create"].into_iter().chain(user.split(' ')).collect::<Vec<_>>());
+            assert!(output.status.success(), "{user}: {output:?}");
+            super::text(&output.stdout).trim().to_owned()
+        });
+        self.edit_access(|text| text);
+        tokens
+    }
+
     /// Changes `access.toml`, and waits until it is in force on all nodes.
     pub(crate) fn edit_access(&self, edit: impl FnOnce(String) -> String) {
         let tls = self.cluster.tls();

@@ -14,14 +14,14 @@ use crate::rig::tls::{TLS, client_side};
 use crate::rig::{Scratch, command, configuration, content, until};
 
 /// A user's directory with a `cluster.toml` on free ports. Dropping it stops the cluster.
-struct Home {
-    scratch: Scratch,
-    ports: Ports,
+pub(super) struct Home {
+    pub(super) scratch: Scratch,
+    pub(super) ports: Ports,
 }
 
 impl Home {
     /// `PORT` in the configuration is one more free port.
-    fn new(name: &str, text: &str) -> Home {
+    pub(super) fn new(name: &str, text: &str) -> Home {
         let (scratch, ports) = (Scratch::new(name), ports::take(4, drachma::id::random().unwrap() as u64).unwrap());
         let mut text =
             text.replace("PORT", &ports.ports[0].to_string()).replace("[timers]", "[timers]\ndeadline = '20s'");
@@ -34,18 +34,18 @@ impl Home {
     }
 
     #[track_caller]
-    fn run(&self, line: &str) -> String {
+    pub(super) fn run(&self, line: &str) -> String {
         let output = self.scratch.run(&line.split(' ').collect::<Vec<_>>());
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
     #[track_caller]
-    fn refused(&self, line: &str, why: &str) {
+    pub(super) fn refused(&self, line: &str, why: &str) {
         self.scratch.refused(&line.split(' ').collect::<Vec<_>>(), 2, &[why]);
     }
 
-    fn tls(&self, file: &str) -> std::path::PathBuf {
+    pub(super) fn tls(&self, file: &str) -> std::path::PathBuf {
         self.scratch.0.join("data/tls").join(file)
     }
 }
@@ -61,7 +61,7 @@ fn up_creates_private_files_that_commands_find_and_fresh_keeps() {
     let home = Home::new("tls-up", &one_node());
     home.run("up --detach");
     let created = content(&home.tls(""));
-    assert_eq!(created.len(), 5);
+    assert_eq!(created.len(), 6);
     assert!(created.keys().all(|file| file.metadata().unwrap().permissions().mode() & 0o777 == 0o600));
     assert_eq!(home.run("balance 1"), "10\n");
     let (elsewhere, endpoint) = (Scratch::new("tls-elsewhere"), format!("127.0.0.1:{}", home.ports.ports[1]));

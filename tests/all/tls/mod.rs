@@ -6,6 +6,7 @@ mod crowds;
 mod handshakes;
 mod hearsay;
 mod rights;
+mod tokens;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};

@@ -155,7 +155,7 @@ prop_compose! {
         lowest in any::<u8>(), highest in any::<u8>(), cluster in option::of(cluster()), caller in one_of(Caller::ALL),
         node in option::of(node()), directory in option::of(directory()), process in option::of(u128s()),
     ) -> Hello {
-        Hello { lowest, highest, cluster, caller, node, directory, process: process.map(ProcessId) }
+        Hello { lowest, highest, cluster, caller, node, directory, process: process.map(ProcessId), token: Some(format!("drm_{lowest}")) }
     }
 }
 

@@ -1,0 +1,314 @@
+//! Serves HTTP/1.1 for the API, the console and the metrics: accepts connections, bounds their number, and closes silent ones.
+//!
+//! `axum::serve` does none of that, so slow headers would hold connections for ever (hazard H18). At the limit, a new
+//! connection replaces the one that has come least far. So callers without a token or certificate only displace each other.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+pub use axum::Router;
+use axum::http::header::AUTHORIZATION;
+use axum::http::{Request, StatusCode};
+use drachma_tls::{FIRST_BYTE, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, sink};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::counters::Counters;
+use crate::security::Security;
+use crate::tasks::Tasks;
+use crate::transport::listener::accept_each;
+
+/// Timeout for the TLS handshake and the first request's headers.
+const FIRST_REQUEST: Duration = Duration::from_secs(10);
+/// Timeout for reading a response and sending the next request's headers. Longer than the 60 s for which most load balancers keep
+/// an idle connection, so that they close it first.
+const NEXT_REQUEST: Duration = Duration::from_secs(75);
+/// How long input is discarded after the last response.
+const LINGER: Duration = Duration::from_secs(2);
+/// Maximum number of connections of [`serve_locally`].
+const LOCAL_CONNECTIONS: usize = 256;
+
+const NOT_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\nThis port serves HTTPS: use https://\n";
+
+/// What a server is for.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Kind {
+    /// Many requests per connection, with tokens. Uses HTTPS if the node has a certificate for that.
+    Api,
+    /// One request per connection. Callers may use TLS with a certificate of the cluster.
+    Metrics,
+}
+
+/// An extension of each request: whether its connection has the certificate of a user or node.
+#[derive(Clone, Copy)]
+pub(crate) struct Certified(pub(crate) bool);
+
+/// An HTTP server.
+pub(crate) struct Server {
+    pub(crate) kind: Kind,
+    pub(crate) router: Router,
+    /// Maximum number of open connections.
+    pub(crate) limit: usize,
+    pub(crate) security: Option<Arc<Security>>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) tasks: Tasks,
+}
+
+/// Serves plain HTTP outside a node, until it is dropped.
+pub async fn serve_locally(listener: TcpListener, router: Router) {
+    let (counters, tasks) = Default::default();
+    Server { kind: Kind::Api, router, limit: LOCAL_CONNECTIONS, security: None, counters, tasks }.run(listener).await;
+}
+
+impl Server {
+    /// Accepts connections until it is dropped. Open ones continue until the node stops, and then finish their requests.
+    pub(crate) async fn run(self, listener: TcpListener) {
+        // Otherwise the router builds its services anew for each request.
+        let server = Arc::new(Server { router: self.router.with_state(()), ..self });
+        let callers = Arc::new(Mutex::new(Callers::default()));
+        // The node's own counters are about its main port.
+        accept_each(listener, &Counters::default(), |stream, from| {
+            let (displaced, caller) = Caller::enter(&callers, server.limit, from.ip());
+            server.counters.http_connections_closed.add(displaced.into());
+            if let Some(caller) = caller {
+                tokio::spawn(server.tasks.running.track_future(server.clone().attend(stream, caller)));
+            }
+        })
+        .await;
+    }
+
+    async fn attend(self: Arc<Self>, stream: TcpStream, caller: Caller) {
+        self.counters.http_connections_open.bump();
+        tokio::select! {
+            biased;
+            ended = self.open(stream, &caller) => {
+                if let Err(error) = ended {
+                    tracing::debug!(from = %caller.from, %error, "an HTTP connection failed");
+                }
+            }
+            () = caller.displaced.cancelled() => {}
+            () = caller.silence() => self.counters.http_connections_closed.bump(),
+        }
+        self.counters.http_connections_open.lower();
+    }
+
+    async fn open(&self, mut stream: TcpStream, caller: &Caller) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        let mut first = [0];
+        self.tasks.stopping.run_until_cancelled(stream.peek(&mut first)).await.transpose()?;
+        let security = self.security.as_ref();
+        let https = security.and_then(|security| security.https()).filter(|_| self.kind == Kind::Api);
+        match (first == [FIRST_BYTE], https, security.filter(|_| self.kind == Kind::Metrics)) {
+            (true, Some(https), _) => {
+                let incoming = Incoming::read(stream).await?;
+                caller.reach(Progress::Handshake);
+                self.converse(incoming.accept_https(&https).await?, caller, false).await
+            }
+            (false, Some(_), _) => {
+                stream.write_all(NOT_TLS).await?;
+                drachma_tls::linger(stream).await;
+                Ok(())
+            }
+            (true, None, Some(security)) => {
+                let incoming = Incoming::read(stream).await?;
+                caller.reach(Progress::Handshake);
+                let refused = |proof, why: &str| security.audit.refused(caller.from, proof, why);
+                let accepted = incoming.accept(&security.credentials()).await;
+                let (stream, proof) = accepted.inspect_err(|error| refused(None, &error.to_string()))?;
+                let is_known = security.identify(&proof).inspect_err(|why| refused(Some(&proof), why)).is_ok();
+                if is_known {
+                    caller.reach(Progress::Identified);
+                }
+                self.converse(stream, caller, is_known).await
+            }
+            _ => self.converse(stream, caller, false).await,
+        }
+    }
+
+    async fn converse(
+        &self,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin,
+        caller: &Caller,
+        is_certified: bool,
+    ) -> io::Result<()> {
+        let (router, is_api) = (TowerToHyperService::new(self.router.clone()), self.kind == Kind::Api);
+        let service = service_fn(|mut request: Request<hyper::body::Incoming>| {
+            caller.reach(Progress::Asked);
+            caller.expect_within(None);
+            let has_token = is_api && request.headers().contains_key(AUTHORIZATION);
+            // The pages that need no token accept any, so they prove nothing.
+            let is_known = has_token && !caller.is_identified() && self.knows(&request);
+            if is_known {
+                caller.reach(Progress::Identified);
+            }
+            if !is_api {
+                request.extensions_mut().insert(Certified(is_certified));
+            }
+            let response = router.call(request);
+            async move {
+                let Ok(response) = response.await;
+                caller.expect_within(Some(NEXT_REQUEST));
+                if is_api {
+                    self.count(response.status(), has_token, caller.from);
+                }
+                Ok::<_, Infallible>(response)
+            }
+        });
+        let mut builder = http1::Builder::new();
+        builder.keep_alive(is_api).half_close(!is_api).title_case_headers(true).header_read_timeout(None);
+        builder.max_buf_size(if is_api { 64 * 1024 } else { 8 * 1024 });
+        let mut connection = builder.serve_connection(TokioIo::new(&mut stream), service);
+        let Some(ended) = self.tasks.stopping.run_until_cancelled(&mut connection).await else {
+            Pin::new(&mut connection).graceful_shutdown();
+            return connection.await.map_err(io::Error::other);
+        };
+        drop(connection);
+        // Closing with unread input resets the connection, and a client that still sends a large body would lose its 413.
+        let _ = timeout(LINGER, async { stream.shutdown().await.and(copy(&mut stream, &mut sink()).await) }).await;
+        ended.map_err(io::Error::other)
+    }
+
+    /// Whether a request has the token of a user.
+    fn knows<B>(&self, request: &Request<B>) -> bool {
+        let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let token = header.and_then(|text| text.rsplit(' ').next()?.parse::<drachma_tls::Token>().ok());
+        self.security.as_ref().zip(token).is_some_and(|(security, token)| security.bearer(token.digest()).is_some())
+    }
+
+    fn count(&self, status: StatusCode, has_token: bool, from: IpAddr) {
+        self.counters.http_requests.bump();
+        if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+            self.counters.http_unavailable.bump();
+        } else if status == StatusCode::UNAUTHORIZED {
+            self.counters.http_unauthorized.bump();
+            if let Some(security) = self.security.as_ref().filter(|_| has_token) {
+                security.audit.refused(from, None, "the bearer token is not in access.toml");
+            }
+        }
+    }
+}
+
+/// How far a connection has come.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+enum Progress {
+    Silent,
+    Handshake,
+    Asked,
+    Identified,
+}
+
+/// The state of an open connection.
+struct Place {
+    progress: Progress,
+    /// When it is closed unless a request arrives; `None` while one is being answered.
+    deadline: Option<Instant>,
+    displaced: CancellationToken,
+}
+
+/// The open connections, in the order in which they were accepted.
+#[derive(Default)]
+struct Callers {
+    places: BTreeMap<u64, Place>,
+    last: u64,
+}
+
+/// An open connection. It has a place until it is dropped or displaced.
+struct Caller {
+    callers: Arc<Mutex<Callers>>,
+    number: u64,
+    from: IpAddr,
+    displaced: CancellationToken,
+}
+
+fn lock(callers: &Mutex<Callers>) -> MutexGuard<'_, Callers> {
+    callers.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Caller {
+    /// Adds a connection, unless all places have users' requests in progress. Also returns whether one was closed or refused.
+    fn enter(callers: &Arc<Mutex<Callers>>, limit: usize, from: IpAddr) -> (bool, Option<Caller>) {
+        let mut all = lock(callers);
+        let is_full = all.places.len() >= limit;
+        if is_full {
+            let may_go = |place: &Place| place.progress < Progress::Identified || place.deadline.is_some();
+            let candidates = all.places.iter().filter(|(_, place)| may_go(place));
+            let least = candidates.min_by_key(|(_, place)| (place.progress, place.deadline.is_none(), place.deadline));
+            let Some(place) = least.map(|(number, _)| *number).and_then(|number| all.places.remove(&number)) else {
+                return (true, None);
+            };
+            place.displaced.cancel();
+        }
+        all.last += 1;
+        let (number, displaced, deadline) = (all.last, CancellationToken::new(), Some(Instant::now() + FIRST_REQUEST));
+        all.places.insert(number, Place { progress: Progress::Silent, deadline, displaced: displaced.clone() });
+        (is_full, Some(Caller { callers: callers.clone(), number, from, displaced }))
+    }
+
+    fn with<T>(&self, action: impl FnOnce(&mut Place) -> T) -> Option<T> {
+        lock(&self.callers).places.get_mut(&self.number).map(action)
+    }
+
+    fn reach(&self, progress: Progress) {
+        self.with(|place| place.progress = place.progress.max(progress));
+    }
+
+    fn is_identified(&self) -> bool {
+        self.with(|place| place.progress) == Some(Progress::Identified)
+    }
+
+    fn expect_within(&self, timeout: Option<Duration>) {
+        self.with(|place| place.deadline = timeout.map(|timeout| Instant::now() + timeout));
+    }
+
+    /// Waits until the deadline has passed. Requests move it without touching the timer.
+    async fn silence(&self) {
+        loop {
+            let (deadline, now) = (self.with(|place| place.deadline).flatten(), Instant::now());
+            if deadline.is_some_and(|deadline| deadline <= now) {
+                return;
+            }
+            sleep_until(deadline.unwrap_or(now + NEXT_REQUEST)).await;
+        }
+    }
+}
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        lock(&self.callers).places.remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn strangers_displace_each_other_and_never_a_user_with_a_request_in_progress() {
+        let callers = Arc::default();
+        let enter = || Caller::enter(&callers, 3, [127, 0, 0, 1].into()).1;
+        let [user, asked, silent] = [(); 3].map(|()| enter().unwrap());
+        user.reach(Progress::Identified);
+        asked.reach(Progress::Asked);
+        let second = enter().unwrap();
+        assert!(silent.displaced.is_cancelled() && !asked.displaced.is_cancelled());
+        second.reach(Progress::Identified);
+        let third = enter().unwrap();
+        assert!(asked.displaced.is_cancelled() && !user.displaced.is_cancelled());
+        third.reach(Progress::Identified);
+        [&user, &second, &third].iter().for_each(|caller| caller.expect_within(None));
+        assert!(enter().is_none());
+        second.expect_within(Some(NEXT_REQUEST));
+        assert!(enter().is_some() && second.displaced.is_cancelled() && !user.displaced.is_cancelled());
+    }
+}

@@ -1,0 +1,156 @@
+//! `[http]`: where nodes serve the HTTP API and the console.
+
+use std::path::PathBuf;
+
+use drachma_protocol::ids::NodeId;
+
+use super::address::{bindable, is_loopback, split};
+use super::{Settings, SettingsError, Source, TlsMode, raw};
+
+/// The HTTP settings of a node.
+#[derive(Clone, Debug)]
+pub struct HttpConfig {
+    /// The address on which it listens, as `host:port`.
+    pub address: String,
+    /// The file with the key and certificate for HTTPS; `None` for plain HTTP.
+    pub certificate: Option<PathBuf>,
+    /// Whether only programs on this machine are meant to call it, so that other host names can be refused (hazard H14).
+    pub is_local: bool,
+}
+
+/// The checked table.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Http {
+    /// See `port_offset` for nodes that share a host.
+    pub(super) address: Option<String>,
+    pub(super) certificate: Option<PathBuf>,
+    /// Whether plain HTTP is allowed beyond loopback.
+    pub(super) is_tls_off: bool,
+}
+
+pub(super) fn check(source: &Source<'_>, raw: &raw::Http, settings: Settings) -> Result<Settings, SettingsError> {
+    if let Some(tls) = &raw.tls {
+        if tls.get_ref() != "off" {
+            return Err(source.error(tls.span(), "tls can only be `off`; for HTTPS, set `certificate` instead"));
+        } else if raw.certificate.is_some() {
+            return Err(source.error(tls.span(), "set either `certificate` or `tls = \"off\"`, not both"));
+        }
+    }
+    let certificate = raw.certificate.as_ref().map(|file| file.get_ref().into());
+    let mut http = Http { address: None, certificate, is_tls_off: raw.tls.is_some() };
+    let Some(written) = &raw.address else { return Ok(Settings { http, ..settings }) };
+    let wrong = |message: String| source.error(written.span(), message);
+    let address = bindable(written.get_ref()).map_err(wrong)?;
+    let (_, first) = split(&address);
+    http.address = Some(address);
+    let settings = Settings { http, ..settings };
+    for node in &settings.nodes {
+        let Some(own) = settings.http_address(node.id) else {
+            return Err(wrong(format!("{} would have no port: nodes on one host count down from {first}", node.id)));
+        };
+        if let Some(other) = settings.user_of(&own) {
+            return Err(wrong(format!("{} would serve HTTP at {own}, where {other} already listens", node.id)));
+        }
+    }
+    Ok(settings)
+}
+
+/// Requires users, and allows plain HTTP beyond loopback only if the configuration says so.
+pub(super) fn check_exposure(source: &Source<'_>, settings: &Settings) -> Result<(), SettingsError> {
+    let Http { certificate, is_tls_off, .. } = &settings.http;
+    for address in settings.nodes.iter().filter_map(|node| settings.http_address(node.id)) {
+        if settings.tls_mode() == TlsMode::Off {
+            return Err(source.whole(
+                "the HTTP API needs the users of access.toml: add [tls] with `mode = \"required\"`, and run `drachma cert \
+                 create`",
+            ));
+        }
+        if !is_loopback(&address) && certificate.is_none() && !is_tls_off {
+            return Err(source.whole(format!(
+                "a node would receive tokens on {address} without encryption. Set `certificate` in [http]; or write `tls = \
+                 \"off\"` there if a proxy or a trusted network protects this port"
+            )));
+        }
+    }
+    Ok(())
+}
+
+impl Settings {
+    /// The address on which a node serves HTTP, if it is configured. Nodes that share a host count down, away from their main
+    /// ports: if n1 has 7100, n2 has 7099.
+    pub fn http_address(&self, node: NodeId) -> Option<String> {
+        let configured = || {
+            let (host, port) = self.http.address.as_ref()?.rsplit_once(':')?;
+            let port = port.parse::<u16>().ok()?.checked_sub(self.port_offset(node)).filter(|port| *port > 0)?;
+            Some(format!("{host}:{port}"))
+        };
+        self.own.http.clone().or_else(configured)
+    }
+
+    /// Whether nodes serve HTTPS instead of plain HTTP.
+    pub fn has_https(&self) -> bool {
+        self.http.certificate.is_some()
+    }
+
+    /// The node that has its main port or its metrics at an address.
+    pub fn user_of(&self, address: &str) -> Option<NodeId> {
+        let is_same = |other: &str| {
+            let ((host, port), (their_host, their_port)) = (split(address), split(other));
+            port == their_port
+                && (host == their_host || ["0.0.0.0", "::"].iter().any(|any| [host, their_host].contains(any)))
+        };
+        let uses = |node: &&super::Node| {
+            is_same(&node.address) || self.metrics_address(node.id).is_some_and(|it| is_same(&it))
+        };
+        self.nodes.iter().find(uses).map(|node| node.id)
+    }
+
+    pub(super) fn http_config(&self, node: NodeId) -> Option<HttpConfig> {
+        let (address, certificate) = (self.http_address(node)?, self.http.certificate.clone());
+        let is_local = is_loopback(&address) && certificate.is_none() && !self.http.is_tls_off;
+        Some(HttpConfig { address, certificate, is_local })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with(table: &str) -> Result<Settings, String> {
+        let nodes = "[[node]]\nid = 'n1'\n[[node]]\nid = 'n2'\n[[group]]\nid = 'g1'\nnodes = ['n1']\n";
+        Settings::parse(&format!("{nodes}{table}"), "test").map_err(|error| error.message)
+    }
+
+    #[test]
+    fn nodes_on_one_host_count_down_and_the_table_survives_being_written() {
+        let written = with("[tls]\n[http]\naddress = '0.0.0.0:7100'\ncertificate = 'web.pem'").unwrap().to_toml();
+        let config = Settings::parse(&written, "test").unwrap().http_config(NodeId(2)).unwrap();
+        assert_eq!(
+            (&*config.address, config.certificate, config.is_local),
+            ("0.0.0.0:7099", Some("web.pem".into()), false)
+        );
+        let is_local = |more: &str| {
+            with(&format!("[tls]\n[http]\naddress = 'localhost:80'\n{more}"))
+                .unwrap()
+                .http_config(NodeId(1))
+                .unwrap()
+                .is_local
+        };
+        assert!(is_local("") && !is_local("tls = 'off'"));
+    }
+
+    #[test]
+    fn an_unsafe_or_impossible_address_is_refused() {
+        for (table, why) in [
+            ("[http]\naddress = '127.0.0.1:7100'", "needs the users of access.toml"),
+            ("[tls]\n[http]\naddress = '0.0.0.0:7100'", "without encryption"),
+            ("[tls]\n[http]\naddress = '127.0.0.1:7103'", "n2 would serve HTTP at 127.0.0.1:7102, where n2"),
+            ("[tls]\n[http]\naddress = '127.0.0.1:1'", "n2 would have no port"),
+            ("[tls]\n[http]\naddress = '7100'", "expected host:port"),
+            ("[tls]\n[http]\ntls = 'on'", "can only be `off`"),
+            ("[tls]\n[http]\ntls = 'off'\ncertificate = 'a'", "not both"),
+        ] {
+            assert!(with(table).is_err_and(|message| message.contains(why)), "{table}: {:?}", with(table).err());
+        }
+    }
+}

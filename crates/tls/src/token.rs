@@ -1,0 +1,106 @@
+//! Bearer tokens for the HTTP API. `access.toml` has only their hashes.
+
+use std::fmt;
+use std::path::Path;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
+
+use crate::error::FileError;
+use crate::files::{self, Protection};
+
+const PREFIX: &str = "drm_";
+const HASH_PREFIX: &str = "sha256:";
+/// The number of hexadecimal digits in a token, and in its hash.
+const DIGITS: usize = 64;
+
+/// A user's secret: `drm_` and 256 random bits as hexadecimal digits. `Debug` shows only its [id](TokenHash::id).
+#[derive(Clone, Eq, Hash, PartialEq)]
+pub struct Token(Arc<str>);
+
+impl Token {
+    /// A new token; `None` if the system has no random numbers.
+    pub fn generate() -> Option<Token> {
+        let mut bytes = [0; DIGITS / 2];
+        rustls::crypto::aws_lc_rs::default_provider().secure_random.fill(&mut bytes).ok()?;
+        Some(Token(format!("{PREFIX}{}", hex(&bytes)).into()))
+    }
+
+    /// Reads a file that contains a token.
+    ///
+    /// # Errors
+    /// If other users can access it, or it contains something else.
+    pub fn load(path: &Path) -> Result<Token, FileError> {
+        files::read(path, Protection::Secret)?
+            .trim()
+            .parse()
+            .map_err(|form| FileError::new(path, format!("expected {form}")))
+    }
+
+    /// The secret itself.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// The SHA-256 of its text. A token is random, so it needs neither salt nor a slow hash.
+    pub fn digest(&self) -> TokenHash {
+        TokenHash(Sha256::digest(self.0.as_bytes()).into())
+    }
+}
+
+impl FromStr for Token {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Token, &'static str> {
+        let is_token = text.strip_prefix(PREFIX).and_then(from_hex).is_some();
+        is_token
+            .then(|| Token(text.into()))
+            .ok_or("a token from `drachma token create`: drm_ and 64 hexadecimal digits")
+    }
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Token({})", self.digest().id())
+    }
+}
+
+/// The hash of a [`Token`]. As text: `sha256:` and 64 hexadecimal digits.
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct TokenHash([u8; DIGITS / 2]);
+
+impl TokenHash {
+    /// The first 12 digits, which name the token in lists and logs.
+    pub fn id(&self) -> String {
+        hex(&self.0[..6])
+    }
+}
+
+impl FromStr for TokenHash {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<TokenHash, &'static str> {
+        let bytes = text.strip_prefix(HASH_PREFIX).and_then(from_hex);
+        bytes.map(TokenHash).ok_or("the hash of a token: `sha256:` and 64 hexadecimal digits")
+    }
+}
+
+impl fmt::Display for TokenHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{HASH_PREFIX}{}", hex(&self.0))
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn from_hex(digits: &str) -> Option<[u8; DIGITS / 2]> {
+    let digits: &[u8; DIGITS] = digits.as_bytes().try_into().ok()?;
+    let mut bytes = [0; DIGITS / 2];
+    for (byte, [high, low]) in bytes.iter_mut().zip(digits.as_chunks().0) {
+        *byte = (char::from(*high).to_digit(16)? << 4 | char::from(*low).to_digit(16)?) as u8;
+    }
+    Some(bytes)
+}
