@@ -33,8 +33,8 @@ USER 10001:10001
 # A node writes nowhere else, so the root file system can be read-only.
 VOLUME /var/lib/drachma
 WORKDIR /var/lib/drachma
-# Nodes and clients; metrics and health checks.
-EXPOSE 7101 9100
+# The HTTP API; nodes and clients; metrics and health checks.
+EXPOSE 7100 7101 9100
 HEALTHCHECK --interval=5s --timeout=3s --start-period=1m CMD ["drachma-ready"]
 ENTRYPOINT ["drachma"]
 CMD ["--help"]

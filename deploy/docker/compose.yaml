@@ -63,21 +63,22 @@ services:
       - n3:/volumes/n3
 
   # One published port is enough to reach all nodes. With three, the host's clients survive the loss of a container.
+  # The second port of each node has the HTTP API and the console.
   n1:
     <<: *node
     command: node --id n1
     volumes: [*config, "n1:/var/lib/drachma"]
-    ports: ["127.0.0.1:${N1_PORT:-7201}:7101"]
+    ports: ["127.0.0.1:${N1_PORT:-7201}:7101", "127.0.0.1:${N1_HTTP_PORT:-7200}:7100"]
   n2:
     <<: *node
     command: node --id n2
     volumes: [*config, "n2:/var/lib/drachma"]
-    ports: ["127.0.0.1:${N2_PORT:-7202}:7101"]
+    ports: ["127.0.0.1:${N2_PORT:-7202}:7101", "127.0.0.1:${N2_HTTP_PORT:-7199}:7100"]
   n3:
     <<: *node
     command: node --id n3
     volumes: [*config, "n3:/var/lib/drachma"]
-    ports: ["127.0.0.1:${N3_PORT:-7203}:7101"]
+    ports: ["127.0.0.1:${N3_PORT:-7203}:7101", "127.0.0.1:${N3_HTTP_PORT:-7198}:7100"]
 
   # The command line, as the cluster's owner: docker compose run --rm cli status
   cli:
@@ -168,7 +169,7 @@ services:
       - ../grafana:/etc/grafana/dashboards:ro,z
 
 volumes:
-  # The CA's key, owner.pem, and the original of access.toml.
+  # The CA's key, owner.pem, owner.token, and the original of access.toml.
   admin:
   n1:
   n2:

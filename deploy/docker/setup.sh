@@ -12,10 +12,12 @@ tls=$admin/tls
 node_user=10001
 prometheus_user=65534
 
+as_node() { setpriv --reuid $node_user --regid $node_user --clear-groups drachma "$@"; }
+
 # Runs drachma, and shows its output only if it fails: its advice is meant for setting up by hand.
 quietly() {
   local output
-  output=$(setpriv --reuid $node_user --regid $node_user --clear-groups drachma "$@" 2>&1) || { echo "$output" >&2; return 1; }
+  output=$(as_node "$@" 2>&1) || { echo "$output" >&2; return 1; }
 }
 
 # put USER FROM TO. By renaming, because running programs reload these files.
@@ -35,6 +37,10 @@ is_new() {
 
 create_cluster() {
   quietly cert create
+  local token
+  token=$(as_node token create owner 2>/dev/null)
+  install -o $node_user -g $node_user -m 600 /dev/null "$tls/owner.token"
+  echo "$token" >"$tls/owner.token"
   # Every node must know this user before monitoring is switched on. It may read one ledger, which nothing uses.
   quietly cert user prometheus --role reader --ledgers 4294967295 --days 3650
   for volume in /volumes/*; do

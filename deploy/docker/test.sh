@@ -122,7 +122,10 @@ N1_PORT=$(free_port $((20000 + RANDOM % 10000)))
 N2_PORT=$(free_port $((N1_PORT + 1)))
 N3_PORT=$(free_port $((N2_PORT + 1)))
 PROMETHEUS_PORT=$(free_port $((N3_PORT + 1)))
-export N1_PORT N2_PORT N3_PORT PROMETHEUS_PORT
+N1_HTTP_PORT=$(free_port $((PROMETHEUS_PORT + 1)))
+N2_HTTP_PORT=$(free_port $((N1_HTTP_PORT + 1)))
+N3_HTTP_PORT=$(free_port $((N2_HTTP_PORT + 1)))
+export N{1,2,3}_PORT N{1,2,3}_HTTP_PORT PROMETHEUS_PORT
 
 if [ "$engine" = podman ]; then
   export DOCKER_HOST=unix://$work/podman.sock
@@ -163,6 +166,19 @@ prints '^500' compose run --rm -T cli balance 2
 if works env -u DRACHMA_IDENTITY "$binary" balance 2; then fail "a client without a certificate was served"; fi
 prints '^10001' compose exec -T n1 id -u
 prints 'Read-only file system' compose exec -T n1 touch /file
+
+step "Pay over HTTP"
+if works type -P curl; then
+  compose cp setup:/var/lib/drachma/tls/owner.token .
+  http() { curl -sS "http://127.0.0.1:$1/v1/$2" -H "Authorization: Bearer $(cat owner.token)" -H 'Content-Type: application/json' "${@:3}"; }
+  prints '"scale":2' http "$N1_HTTP_PORT" ledgers/EUR -X PUT -d '{"number":978,"scale":2}'
+  prints '"outcome":"committed"' http "$N2_HTTP_PORT" transactions -H 'Idempotency-Key: first' -d '{
+    "create":[{"ledger":"EUR","name":"bank","rule":"none"},{"ledger":"EUR","name":"alice"}],
+    "transfers":[{"ledger":"EUR","from":"bank","to":"alice","amount":"5.00"}]}'
+  prints '"balance":"5.00"' http "$N3_HTTP_PORT" ledgers/EUR/accounts/alice
+else
+  echo "skipped: needs curl"
+fi
 
 step "Kill the leader's container"
 node=$(leader)
