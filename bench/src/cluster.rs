@@ -8,6 +8,7 @@ use std::time::Duration;
 use drachma::exit::Failure;
 use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
 use drachma_admin::audit::Opening;
+use drachma_bench::http::Site;
 use drachma_client::{Client, ClientError, Identity, Options as Reach};
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::{AccountId, NodeId};
@@ -73,11 +74,35 @@ impl Cluster {
     /// # Errors
     /// If it does not start.
     pub(crate) async fn of(configuration: &str, data: Option<PathBuf>, tls: TlsMode) -> Result<Cluster, Failure> {
+        Cluster::launch(configuration, data, tls, false).await
+    }
+
+    /// Starts a cluster that serves HTTP, and so has TLS. It has as many named accounts as raw ones.
+    ///
+    /// # Errors
+    /// If it does not start.
+    pub(crate) async fn with_http(
+        groups: u64,
+        replicas: u64,
+        accounts: u64,
+        data: Option<PathBuf>,
+    ) -> Result<(Cluster, Site), Failure> {
+        let configuration = configuration(groups, replicas, accounts, "mode = \"hash\"");
+        let mut cluster = Cluster::launch(&configuration, data, TlsMode::Required, true).await?;
+        let site = Site::of(cluster.local()?)?;
+        site.open_accounts(accounts, BALANCE).await.map_err(Failure::failed)?;
+        Ok((cluster, site))
+    }
+
+    async fn launch(configuration: &str, data: Option<PathBuf>, tls: TlsMode, http: bool) -> Result<Cluster, Failure> {
         let settings = Settings::parse(configuration, "the benchmark cluster")?.with_tls(tls);
         let directory = if data.is_none() { Some(temporary_directory()?) } else { None };
         let path = directory.as_ref().map(|directory| directory.path().to_owned()).or(data);
         let path = path.unwrap_or_default();
         let mut local = LocalCluster::create(settings, path, LocalOptions::embedded())?;
+        if http {
+            local.enable_http()?;
+        }
         if lies_in_memory(local.data()) {
             let path = local.data().display();
             eprintln!(
@@ -106,6 +131,7 @@ impl Cluster {
             cluster: None,
             deadline: Some(self.deadline),
             identity: self.identity.clone(),
+            token: None,
         };
         Client::connect(reach).await.map_err(|error| match error {
             ClientError::Identity(_) => Failure::usage(error),
@@ -123,7 +149,7 @@ impl Cluster {
     /// If the cluster has no TLS.
     pub(crate) fn add_poster(&mut self, name: &str) -> Result<Reach, Failure> {
         let (name, local) = (name.parse().map_err(Failure::usage)?, self.local()?);
-        let user = NewUser { name, roles: vec![UserRole::Poster], ledgers: None, keys: Keys::All };
+        let user = NewUser { name, roles: vec![UserRole::Poster], ledgers: None, keys: Keys::All, names: None };
         let file = local.tls().add_user(&user, USER_DAYS).map_err(Failure::failed)?;
         Ok(local.client_options(Some(DEADLINE)).with_identity(file))
     }

@@ -107,6 +107,12 @@ impl Spent {
         self.nodes.values().filter_map(|node| node.process).chain([std::process::id()]).collect()
     }
 
+    /// The present resident memory of the nodes on this machine, in bytes.
+    pub(crate) fn resident(&self) -> u64 {
+        let status = |process| std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+        self.nodes.values().filter_map(|node| node.process).map(|process| line(&status(process), "VmRSS:") * 1024).sum()
+    }
+
     /// The resources used since `before`, per operation. `calls` are the system calls, if they were counted.
     pub(crate) fn since(&self, before: &Spent, calls: Option<u64>, operations: u64) -> Cost {
         let per = |count: u64| (count as f64 / operations.max(1) as f64 * 1e6).round() / 1e6;

@@ -1,3 +1,4 @@
-//! The part of the load generator that `drachma chaos` shares: running a workload on a real cluster.
+//! The part of the load generator that `drachma chaos` shares: running a workload on a real cluster, and calling its HTTP API.
 
+pub mod http;
 pub mod play;

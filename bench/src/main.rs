@@ -5,7 +5,7 @@
 //! [`result`], which [`page`] shows as diagrams. [`run`] makes one measurement, or one for each value of a sweep;
 //! [`figures`] makes all measurements that are published. [`moves`] measures shard moves under load, [`reclaim`] their disk space,
 //! [`growth`] changes of nodes and groups, [`reshard`] moves of accounts, [`balance`] automatic balancing, and [`costly`] the effect
-//! of one user on another; they use the clients of [`transfers`].
+//! of one user on another; they use the clients of [`transfers`]. [`payments`] measures the HTTP API.
 //!
 //! The nodes of a new cluster run this same binary, so they are of the same build: `drachma-bench node` is `drachma
 //! node`, and so are the commands that change them.
@@ -23,6 +23,7 @@ mod growth;
 mod moves;
 mod options;
 mod page;
+mod payments;
 mod reclaim;
 mod reshard;
 mod result;
@@ -55,6 +56,8 @@ fn main() -> ExitCode {
         Command::Run(options) => run::main(&options),
         Command::Move(options) => on_one_thread(moves::measure(&options)),
         Command::Reclaim(options) => on_one_thread(reclaim::measure(&options)),
+        Command::Http(options) => on_one_thread(payments::measure(&options)),
+        Command::Memory(options) => on_one_thread(payments::memory(&options)),
         Command::Costly(options) => on_one_thread(costly::measure(&options)),
         Command::Replace(options) => on_one_thread(growth::replace(&options)),
         Command::Grow(options) => on_one_thread(growth::grow(&options)),

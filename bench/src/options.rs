@@ -26,6 +26,10 @@ pub(crate) enum Command {
     Page(PageOptions),
     /// Repeat the measurements of docs/reference/performance.md, and print its tables
     Figures(crate::figures::FiguresOptions),
+    /// Measure named payments over HTTP beside raw transfers
+    Http(crate::payments::HttpOptions),
+    /// Measure a node's memory while named payments and ended holds accumulate
+    Memory(crate::payments::MemoryOptions),
     /// Move large shards under load, and measure the impact on clients
     Move(crate::moves::MoveOptions),
     /// Move half of a group's shards away and back, and measure the disk space

@@ -1,8 +1,10 @@
-//! Drachma: one group of three replicas.
+//! Drachma: one group of three replicas, through its binary protocol and through HTTP.
 
+use std::cell::Cell;
 use std::path::Path;
 
 use drachma::exit::Failure;
+use drachma_bench::http::{Connection, Site};
 use drachma_client::{Client, Status};
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{Key, Operation, Put, Transaction, Transfer, Value};
@@ -75,5 +77,49 @@ impl System for Drachma {
                 read.map(drop).map_err(|status| format!("{status:?}"))
             }
         }
+    }
+}
+
+/// Drachma's HTTP API, on a cluster of its own.
+pub(super) struct OverHttp {
+    _cluster: Cluster,
+    site: Site,
+    connections: Cell<u64>,
+}
+
+impl OverHttp {
+    pub(super) async fn start(accounts: u64, data: &Path) -> Result<OverHttp, Failure> {
+        let (_cluster, site) = Cluster::with_http(1, 3, accounts, Some(data.to_owned())).await?;
+        Ok(OverHttp { _cluster, site, connections: Cell::new(0) })
+    }
+}
+
+impl System for OverHttp {
+    type Session = Connection;
+
+    fn name(&self) -> String {
+        format!("drachma {} over HTTP", env!("CARGO_PKG_VERSION"))
+    }
+
+    fn settings(&self) -> String {
+        "the same with TLS between nodes; named payments between accounts with limits and history, through all nodes"
+            .to_owned()
+    }
+
+    fn does(&self, work: Work) -> bool {
+        work == Work::Transfer
+    }
+
+    async fn connect(&self) -> Result<Connection, String> {
+        self.site.connect(self.connections.replace(self.connections.get() + 1)).await.map_err(|error| error.to_string())
+    }
+
+    fn share(&self, _connection: &Connection) -> Option<Connection> {
+        None
+    }
+
+    async fn carry_out(&self, connection: &mut Connection, job: Job) -> Result<(), String> {
+        let Job::Transfer { id, debit, credit, amount } = job else { return Err("it does transfers".to_owned()) };
+        connection.pay(&format!("{id:032x}"), debit - 1, credit - 1, amount).await.map_err(|error| error.to_string())
     }
 }

@@ -161,9 +161,11 @@ pub(crate) fn main(options: &CompareOptions) -> Outcome {
 
 async fn all(options: &CompareOptions, data: &std::path::Path) -> Result<Table, Failure> {
     let own = Rc::new(drachma::Drachma::start(options.accounts, &data.join("drachma")).await?);
+    let http = Rc::new(drachma::OverHttp::start(options.accounts, &data.join("http")).await?);
     let etcd = there(etcd::Etcd::start(options.accounts, &data.join("etcd")).await)?;
     let postgres = there(postgres::Postgres::start(options.accounts, &data.join("postgres")).await)?;
     println!("{}: {}", own.name(), own.settings());
+    println!("{}: {}", http.name(), http.settings());
     etcd.iter().for_each(|it| println!("{}: {}", it.name(), it.settings()));
     postgres.iter().for_each(|it| println!("{}: {}", it.name(), it.settings()));
     let mut table = Table::new();
@@ -172,6 +174,7 @@ async fn all(options: &CompareOptions, data: &std::path::Path) -> Result<Table, 
             for clients in &options.clients {
                 let measurement = Measurement { options, work: *work, clients: *clients };
                 measurement.of(&own, &mut table).await?;
+                measurement.of(&http, &mut table).await?;
                 if let Some(etcd) = &etcd {
                     measurement.of(etcd, &mut table).await?;
                 }
