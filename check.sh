@@ -118,10 +118,11 @@ step_scripts() {
     said=$("$0" chaos run "$1" --sim --seed 7 2>&1) || { echo "$1:"; echo "$said"; exit 1; }' "$drachma"
 }
 
-# Faults of all kinds, on nine processes.
+# Faults of all kinds, on nine processes; then with TLS and clients over HTTP.
 step_faults() {
   build_debug
   "$drachma" chaos run verification/scenarios/everything.toml --seed 1
+  "$drachma" chaos run verification/scenarios/everything.toml --seed 2 --http --for 30s
 }
 
 step_examples() {
@@ -157,7 +158,7 @@ step_python() {
 step_release() {
   build_release
   "$target/release/drachma" run --embedded examples/runs/first.csv --expect examples/runs/first.expected.json
-  "$target/release/drachma" chaos run verification/scenarios/everything.toml --seed 1
+  "$target/release/drachma" chaos run verification/scenarios/everything.toml --seed 1 --http
 }
 
 # Exit status 77 means that there is no container engine.

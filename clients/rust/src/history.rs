@@ -66,6 +66,11 @@ impl Recorder {
         }
     }
 
+    /// A new logical client, for requests that do not go through a [`Client`], such as those over HTTP.
+    pub fn client(&self) -> Recording {
+        Recording { recorder: self.clone(), client: self.0.clients.fetch_add(1, Ordering::Relaxed) }
+    }
+
     fn now(&self) -> u64 {
         u64::try_from(self.0.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
@@ -81,7 +86,7 @@ impl Recorder {
 
 /// The recorder of one logical client.
 #[derive(Clone)]
-pub(crate) struct Recording {
+pub struct Recording {
     recorder: Recorder,
     client: u64,
 }
@@ -89,21 +94,30 @@ pub(crate) struct Recording {
 impl Client {
     /// A handle that shares this client's connections, and whose requests are recorded as one client of the history.
     pub fn recorded(&self, recorder: &Recorder) -> Client {
-        let client = recorder.0.clients.fetch_add(1, Ordering::Relaxed);
-        let recording = Recording { recorder: recorder.clone(), client };
-        Client { inner: Arc::clone(&self.inner), recording: Some(recording) }
+        Client { inner: Arc::clone(&self.inner), recording: Some(recorder.client()) }
     }
 
     /// Records the start of an operation, if this handle is recorded.
     pub(crate) fn begin(&self, asked: Asked<'_>, level: Level) -> Option<Begun> {
-        let Recording { recorder, client } = self.recording.clone()?;
+        Some(self.recording.as_ref()?.begin_at(asked.recorded(), level))
+    }
+}
+
+impl Recording {
+    /// Records the start of a linearizable operation.
+    pub fn begin(&self, request: RecordedRequest) -> Begun {
+        self.begin_at(request, Level::Linearizable)
+    }
+
+    fn begin_at(&self, request: RecordedRequest, level: Level) -> Begun {
+        let Recording { recorder, client } = self.clone();
         let number = recorder.0.numbers.fetch_add(1, Ordering::Relaxed);
-        let operation = Some(RecordedOperation { request: asked.recorded(), level });
+        let operation = Some(RecordedOperation { request, level });
         // Read the clock last, so that the recorded start is not after the actual one.
         let (kind, start) = (LineKind::Invoke, recorder.now());
         let line = HistoryLine { client, number, kind, operation, answer: None, start, end: None };
         recorder.line(&line);
-        Some(Begun { recorder, line })
+        Begun { recorder, line }
     }
 }
 
@@ -129,7 +143,7 @@ impl Asked<'_> {
 }
 
 /// A recorded operation in progress.
-pub(crate) struct Begun {
+pub struct Begun {
     recorder: Recorder,
     // Of its beginning.
     line: HistoryLine,
@@ -143,14 +157,14 @@ impl Begun {
     }
 
     /// Records the end of a write.
-    pub(crate) fn wrote(self, status: Status, replayed: bool, replies: Option<&Vec<Reply>>) {
+    pub fn wrote(self, status: Status, replayed: bool, replies: Option<&Vec<Reply>>) {
         let (kind, outcome, reason) = words(status);
         let reason = reason.map(|reason| reason.to_string());
         self.end(kind, RecordedAnswer { outcome, replayed: Some(replayed), reason, replies: replies.cloned() });
     }
 
     /// Records the end of a read.
-    pub(crate) fn read(self, read: Result<&Vec<Reply>, Status>) {
+    pub fn read(self, read: Result<&Vec<Reply>, Status>) {
         let (kind, outcome, replies) = match read {
             Ok(replies) => (LineKind::Ok, RecordedOutcome::Ok, Some(replies.clone())),
             Err(status) => (LineKind::Info, words(status).1, None),

@@ -2,7 +2,7 @@
 //!
 //! [`read`] parses the script. Its director in `drachma_sim` decides what to do when, for both kinds of cluster.
 //! [`real`] shows it the processes, and [`nodes`] and [`growth`] carry out its actions, while the clients of [`load`] run a
-//! workload. [`simulated`] runs all that in the simulator. Both produce a [`report`], which [`page`] converts to a file
+//! workload, and those of [`shop`] use HTTP. [`simulated`] runs all that in the simulator. Both produce a [`report`], which [`page`] converts to a file
 //! for a browser.
 
 mod growth;
@@ -14,6 +14,7 @@ mod page;
 mod read;
 mod real;
 mod report;
+mod shop;
 mod simulated;
 
 use std::path::PathBuf;
@@ -68,6 +69,9 @@ pub(crate) struct ChaosArgs {
     /// Record all requests and responses in this file, for `drachma verify`
     #[arg(long, value_name = "FILE", conflicts_with = "sim")]
     pub history: Option<PathBuf>,
+    /// Switch TLS on, and add clients that race payments, refunds and cancels over HTTP
+    #[arg(long, conflicts_with = "sim")]
+    pub http: bool,
 }
 
 /// A script with its options.
@@ -79,6 +83,7 @@ struct Plan {
     settings: Settings,
     seed: u64,
     history: Option<PathBuf>,
+    http: bool,
 }
 
 impl Plan {
@@ -120,8 +125,8 @@ pub(crate) fn run(args: &ChaosArgs, globals: &Globals) -> Outcome {
     let seed = args.seed.map_or_else(random, Ok).map_err(|error| Failure::failed(format!("no seed: {error}")))?;
     let length = args.length.map_or_else(String::new, |length| format!(" --for {}", units::show(length)));
     let config = globals.config.as_ref().map_or_else(String::new, |path| format!(" --config {}", path.display()));
-    let otherwise = length + &config;
-    let plan = Plan { file, otherwise, script, settings, seed, history: args.history.clone() };
+    let otherwise = length + &config + if args.http { " --http" } else { "" };
+    let plan = Plan { file, otherwise, script, settings, seed, history: args.history.clone(), http: args.http };
     let report = if args.sim { simulated::run(&plan) } else { real::run(&plan)? };
     if let Some(path) = &args.html {
         let written = std::fs::write(path, page::page(&report));

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use drachma_bench::http::Site;
 use drachma_client::{Client, Recorder};
+use drachma_config::TlsMode;
 use drachma_protocol::model::Outcome;
 use drachma_protocol::rng::Rng;
 use drachma_sim::script::{Director, Seen};
@@ -15,6 +17,7 @@ use super::leaders::Leaders;
 use super::load::Load;
 use super::nodes::Nodes;
 use super::report::{Event, Report, State, Verdict};
+use super::shop::Shop;
 use super::{Plan, judgement};
 use drachma::exit::{Exit, Failure};
 use drachma::local::{LocalCluster, LocalOptions, temporary_directory};
@@ -76,6 +79,7 @@ impl Stage<'_> {
         if plan.script.steps.iter().flat_map(|step| &step.verbs).any(|verb| verb.is_growth()) {
             growth.watch();
         }
+        let shop = if plan.http { Some(Shop::start(Site::of(&local)?, &recorder, &mut rng).await?) } else { None };
         let nodes = Nodes::new(local, client.clone(), leaders.clone(), growth, rng.fork());
         let play = Play::new(plan.script.workload, plan.settings.accounts());
         let load = Load::start(&plan.script, play, &client, &recorder, &mut rng).await.map_err(Failure::failed)?;
@@ -83,6 +87,9 @@ impl Stage<'_> {
         let mut stage = Stage { plan, nodes, leaders, client, load, progress, events: Vec::new() };
         stage.play(&mut director).await?;
         let mut verdicts = stage.heal().await?;
+        if let Some(shop) = shop {
+            verdicts.push(shop.close(ENDS).await);
+        }
         verdicts.extend(stage.judge().await);
         recorder.flush().map_err(cannot)?;
         stage.progress.tell(stage.now(), "checking the history");
@@ -217,7 +224,11 @@ impl Stage<'_> {
 /// Starts a new cluster, whose nodes accept requests for fault injection.
 async fn start(plan: &Plan, directory: &TempDir) -> Result<LocalCluster, Failure> {
     let settings = plan.settings.clone().with_chaos();
+    let settings = if plan.http { settings.with_tls(TlsMode::Required) } else { settings };
     let mut local = LocalCluster::create(settings, directory.path().to_owned(), LocalOptions::embedded())?;
+    if plan.http {
+        local.enable_http()?;
+    }
     local.start_anew(START).await?;
     Ok(local)
 }

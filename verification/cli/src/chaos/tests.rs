@@ -108,7 +108,8 @@ fn the_scenarios_have_every_fault_and_every_workload_most_of_them_on_real_proces
 fn two_simulated_runs_of_a_scenario_are_equal() {
     let (file, script) = scenarios().into_iter().find(|(file, _)| file.ends_with("storm.toml")).expect("it is there");
     let script = Script { length: 10_000_000, ..script };
-    let plan = Plan { file, script, settings: settings(), seed: 7, history: None, otherwise: String::new() };
+    let plan =
+        Plan { file, script, settings: settings(), seed: 7, history: None, http: false, otherwise: String::new() };
     let report = simulated::run(&plan);
     assert_eq!(report.state(), report::State::Good, "{report}");
     assert!(!report.events.is_empty() && report.samples.len() > 200, "{report}");

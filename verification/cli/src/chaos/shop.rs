@@ -1,0 +1,326 @@
+//! The HTTP clients of `chaos run --http`: a shop whose services race each other, through random nodes.
+//!
+//! They send several bodies under one key, refund one payment several times at once, and cancel payments that are under way. All
+//! requests go into the run's history, whose checker compares them with the balances that were read. [`Books`] checks what a history
+//! cannot show: one outcome per key, equal replays, and capped refunds.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use drachma::exit::Failure;
+use drachma_bench::http::{LEDGER, LEDGER_NUMBER, Response, Site, account, amount};
+use drachma_client::{Recorder, Recording, Status};
+use drachma_protocol::ids::{AccountId, TransferId};
+use drachma_protocol::message::history::RecordedRequest;
+use drachma_protocol::model::{Account, AccountName, Flags, Operation, Reason, Reply, Transaction, Transfer};
+use drachma_protocol::rng::Rng;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::report::{State, Verdict};
+
+const CLIENTS: u64 = 4;
+const ACCOUNTS: u64 = 8;
+/// The opening balance of each account, in cents. Small, so that some payments are rejected.
+const OPENING: u64 = 20_000;
+/// Timeout of one attempt. The next one goes to another node.
+const ATTEMPT: Duration = Duration::from_secs(2);
+/// The pause between attempts, and between orders.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// A transfer: from, to and cents.
+type Leg = (u64, u64, u64);
+
+/// The final answers.
+#[derive(Default)]
+struct Books {
+    /// By key: each request body with its response.
+    answers: BTreeMap<String, Vec<(String, Response)>>,
+    /// By key: whether a cancel has said that it never commits.
+    cancels: BTreeMap<String, bool>,
+    /// By the key of a payment: its cents, and the keys and cents of its refunds.
+    refunds: BTreeMap<String, (u64, Vec<(String, u64)>)>,
+    /// Responses that no request of the shop may get.
+    unexpected: Vec<String>,
+}
+
+impl Books {
+    fn has_committed(&self, key: &str) -> bool {
+        self.answers.get(key).into_iter().flatten().any(|(_, response)| response.status == 201)
+    }
+
+    /// The numbers of keys that several bodies raced for, and of payments whose refunds were capped.
+    fn judge(&self) -> Result<(usize, usize), String> {
+        if let Some(response) = self.unexpected.first() {
+            return Err(response.clone());
+        }
+        let mut races = 0;
+        for (key, answers) in &self.answers {
+            let (lost, won): (Vec<_>, Vec<_>) = answers.iter().partition(|(_, response)| response.status == 422);
+            if won.is_empty() || won.iter().any(|it| *it != won[0]) || lost.iter().any(|(body, _)| *body == won[0].0) {
+                return Err(format!("the answers under the key {key} disagree: {answers:?}"));
+            }
+            if self.cancels.get(key).is_some_and(|never| *never == self.has_committed(key)) {
+                return Err(format!("the cancel of {key} contradicts {answers:?}"));
+            }
+            races += usize::from(!lost.is_empty());
+        }
+        let mut capped = 0;
+        for (key, (paid, refunds)) in &self.refunds {
+            let refunded: u64 = refunds.iter().filter(|(key, _)| self.has_committed(key)).map(|(_, cents)| cents).sum();
+            if refunded > *paid {
+                return Err(format!("{refunded} cents of {key} were refunded, but it paid {paid}"));
+            }
+            capped += usize::from(refunded > 0 && refunds.iter().any(|(key, _)| !self.has_committed(key)));
+        }
+        Ok((races, capped))
+    }
+}
+
+/// What the clients share.
+struct Shared {
+    site: Site,
+    stop: AtomicBool,
+    books: Mutex<Books>,
+}
+
+/// Running clients.
+pub(super) struct Shop {
+    reader: Service,
+    clients: JoinSet<()>,
+}
+
+impl Shop {
+    /// Opens the accounts, and starts the clients.
+    ///
+    /// # Errors
+    /// If the accounts cannot be opened.
+    pub(super) async fn start(site: Site, recorder: &Recorder, rng: &mut Rng) -> Result<Shop, Failure> {
+        site.open_accounts(ACCOUNTS, OPENING).await.map_err(Failure::failed)?;
+        let shared = Arc::new(Shared { site, stop: AtomicBool::new(false), books: Mutex::default() });
+        let mut service = || Service { shared: shared.clone(), recording: recorder.client(), rng: rng.fork() };
+        let (reader, mut clients) = (service(), JoinSet::new());
+        // The first read fixes the totals from which the checker counts.
+        reader.clone().read().await;
+        (0..CLIENTS).for_each(|_| drop(clients.spawn(service().run())));
+        Ok(Shop { reader, clients })
+    }
+
+    /// Lets every request get its final answer, reads the last balances, and checks the answers.
+    pub(super) async fn close(mut self, patience: Duration) -> Verdict {
+        self.reader.shared.stop.store(true, Ordering::Relaxed);
+        let ended = timeout(patience, async {
+            while self.clients.join_next().await.is_some() {}
+            self.reader.clone().read().await;
+        });
+        if ended.await.is_err() {
+            return Verdict::of("http", Err(format!("{} clients still have no final answer", self.clients.len())));
+        }
+        let books = self.reader.books();
+        match books.judge() {
+            Ok((races, capped)) => Verdict {
+                checker: "http",
+                state: if races > 0 && capped > 0 { State::Good } else { State::Undecided },
+                text: format!(
+                    "{} keys have one outcome each, with {races} races of bodies and {} cancels; {capped} races of refunds were \
+                     capped",
+                    books.answers.len(),
+                    books.cancels.len()
+                ),
+            },
+            Err(flaw) => Verdict::of("http", Err(flaw)),
+        }
+    }
+}
+
+/// One client. A clone runs beside it.
+#[derive(Clone)]
+struct Service {
+    shared: Arc<Shared>,
+    recording: Recording,
+    rng: Rng,
+}
+
+impl Service {
+    fn books(&self) -> MutexGuard<'_, Books> {
+        self.shared.books.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn fork(&mut self) -> Service {
+        Service { rng: self.rng.fork(), ..self.clone() }
+    }
+
+    fn leg(&mut self) -> Leg {
+        let from = self.rng.below(ACCOUNTS);
+        (from, (from + 1 + self.rng.below(ACCOUNTS - 1)) % ACCOUNTS, 10 + self.rng.below(5_000))
+    }
+
+    async fn run(mut self) {
+        while !self.shared.stop.load(Ordering::Relaxed) {
+            let (key, first, second) = (format!("order-{:016x}", self.rng.next_u64()), self.leg(), self.leg());
+            match self.rng.below(4) {
+                // The same legs in another order, and another payer.
+                0 => drop(tokio::join!(
+                    self.fork().pay(&key, vec![first, second]),
+                    self.fork().pay(&key, vec![first, second]),
+                    self.fork().pay(&key, vec![second, first]),
+                    self.fork().pay(&key, vec![second]),
+                )),
+                1 => drop(tokio::join!(self.fork().pay(&key, vec![first]), self.fork().cancel(&key))),
+                2 if self.fork().pay(&key, vec![first]).await => {
+                    let cents = |percent| first.2 * percent / 100;
+                    tokio::join!(
+                        self.fork().refund(&key, first, "a", cents(60)),
+                        self.fork().refund(&key, first, "a", cents(60)),
+                        self.fork().refund(&key, first, "b", cents(50)),
+                        self.fork().refund(&key, first, "c", cents(40)),
+                    );
+                }
+                _ => self.fork().read().await,
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Repeats a request through random nodes until it has one of these statuses.
+    async fn insist(&mut self, path: &str, key: Option<&str>, body: &str, finals: &[u16]) -> Option<Response> {
+        loop {
+            let turn = self.rng.next_u64();
+            let attempt = async { self.shared.site.connect(turn).await?.send("POST", path, key, body).await };
+            match timeout(ATTEMPT, attempt).await {
+                Ok(Ok(response)) if finals.contains(&response.status) => return Some(response),
+                Ok(Ok(response)) if ![429, 503].contains(&response.status) => {
+                    self.books().unexpected.push(format!("{path} {body}: {response:?}"));
+                    return None;
+                }
+                _ => sleep(PAUSE).await,
+            }
+        }
+    }
+
+    /// Sends a request that posts `legs`. Returns whether it has committed.
+    async fn post(mut self, path: &str, key: &str, body: String, legs: &[Leg]) -> bool {
+        let transfer = |&(from, to, cents): &Leg| {
+            let (debit, credit, amount) = (number(from), number(to), cents.into());
+            Operation::Transfer(Transfer {
+                debit,
+                credit,
+                amount,
+                ledger: LEDGER_NUMBER,
+                code: 1,
+                ..Transfer::default()
+            })
+        };
+        let id = key.parse().map_or(TransferId(0), |name: drachma_protocol::model::TxnName| name.id());
+        let content = Transaction::new(id, Vec::new(), legs.iter().map(transfer).collect());
+        let begun = self.recording.begin(RecordedRequest::Transact { id, content });
+        let Some(response) = self.insist(path, Some(key), &body, &[201, 402, 422]).await else { return false };
+        let code = serde_json::from_str::<Value>(&response.body).unwrap_or_default()["code"].take();
+        let reason = Reason::ALL.iter().map(|(reason, _)| *reason).find(|reason| code == reason.to_string());
+        let status = if response.status == 201 {
+            Status::Committed
+        } else {
+            reason.map_or(Status::IdConflict(None), Status::Rejected)
+        };
+        begun.wrote(status, false, None);
+        self.books().answers.entry(key.to_owned()).or_default().push((body, response));
+        status == Status::Committed
+    }
+
+    async fn pay(self, key: &str, legs: Vec<Leg>) -> bool {
+        let transfer = |&(from, to, cents): &Leg| json!({ "ledger": LEDGER, "from": account(from), "to": account(to), "amount": amount(cents) });
+        let body = json!({ "transfers": legs.iter().map(transfer).collect::<Vec<_>>() });
+        self.post("/v1/transactions", key, body.to_string(), &legs).await
+    }
+
+    async fn refund(self, of: &str, (from, to, paid): Leg, suffix: &str, cents: u64) {
+        let refund = (format!("{of}.{suffix}"), cents);
+        {
+            let mut books = self.books();
+            let (_, refunds) = books.refunds.entry(of.to_owned()).or_insert((paid, Vec::new()));
+            if !refunds.contains(&refund) {
+                refunds.push(refund.clone());
+            }
+        }
+        let body = json!({ "amounts": [amount(cents)] }).to_string();
+        self.post(&format!("/v1/transactions/{of}/reverse"), &refund.0, body, &[(to, from, cents)]).await;
+    }
+
+    async fn cancel(mut self, key: &str) {
+        sleep(Duration::from_millis(self.rng.below(10))).await;
+        if let Some(response) = self.insist(&format!("/v1/transactions/{key}/cancel"), None, "", &[200, 409]).await {
+            self.books().cancels.insert(key.to_owned(), response.status == 200);
+        }
+    }
+
+    /// Reads all accounts as one snapshot.
+    async fn read(mut self) {
+        let accounts: Vec<Value> =
+            (0..ACCOUNTS).map(|index| json!({ "ledger": LEDGER, "name": account(index) })).collect();
+        let content = (0..ACCOUNTS).map(|index| Operation::Read(number(index))).collect();
+        let begun = self.recording.begin(RecordedRequest::Query { content });
+        let body = json!({ "accounts": accounts }).to_string();
+        let Some(response) = self.insist("/v1/reads", None, &body, &[200]).await else { return };
+        let found = serde_json::from_str::<Value>(&response.body).unwrap_or_default();
+        let reply = |index: u64| {
+            let cents =
+                |member: &str| found["accounts"][index as usize][member].as_str()?.replace('.', "").parse().ok();
+            let (id, flags) = (number(index), Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
+            let (debits_posted, credits_posted) = (cents("debits")?, cents("credits")?);
+            Some(Reply::Account(Account {
+                id,
+                ledger: LEDGER_NUMBER,
+                flags,
+                debits_posted,
+                credits_posted,
+                ..Account::default()
+            }))
+        };
+        match (0..ACCOUNTS).map(reply).collect::<Option<Vec<Reply>>>() {
+            Some(replies) => begun.read(Ok(&replies)),
+            None => self.books().unexpected.push(format!("a read without all totals: {response:?}")),
+        }
+    }
+}
+
+fn number(index: u64) -> AccountId {
+    account(index).parse::<AccountName>().expect("a valid name").account(LEDGER_NUMBER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn judged(answers: &[(&str, &str, u16, &str)], change: impl FnOnce(&mut Books)) -> Result<(usize, usize), String> {
+        let mut books = Books::default();
+        for (key, request, status, body) in answers {
+            let answer = ((*request).to_owned(), Response { status: *status, body: (*body).to_owned() });
+            books.answers.entry((*key).to_owned()).or_default().push(answer);
+        }
+        change(&mut books);
+        books.judge()
+    }
+
+    #[test]
+    fn a_key_that_pays_twice_or_changes_its_answer_is_found() {
+        let first = ("k", "a", 201, "paid");
+        assert_eq!(judged(&[first, first, ("k", "b", 422, "")], |_| {}), Ok((1, 0)));
+        for second in [("k", "b", 201, "paid"), ("k", "a", 201, "later"), ("k", "a", 402, ""), ("k", "a", 422, "")] {
+            assert!(judged(&[first, second], |_| {}).is_err(), "{second:?}");
+        }
+        assert!(judged(&[("k", "a", 422, "")], |_| {}).is_err(), "a conflict with no other request");
+        assert!(judged(&[first], |books| books.cancels.extend([("k".to_owned(), true)])).is_err());
+    }
+
+    #[test]
+    fn refunds_beyond_the_payment_are_found() {
+        let refunds = |books: &mut Books| {
+            books.refunds.insert("k".to_owned(), (100, vec![("a".to_owned(), 60), ("b".to_owned(), 50)]));
+        };
+        assert_eq!(judged(&[("a", "", 201, ""), ("b", "", 402, "")], refunds), Ok((0, 1)));
+        assert!(judged(&[("a", "", 201, ""), ("b", "", 201, "")], refunds).is_err());
+    }
+}
