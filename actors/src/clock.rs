@@ -8,6 +8,7 @@ use drachma_protocol::time::{Date, Span, Time};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     start: Instant,
+    started: Date,
     // An artificial error of the wall clock in microseconds, for tests.
     ahead: i64,
 }
@@ -15,7 +16,8 @@ pub(crate) struct Clock {
 impl Clock {
     /// A clock that starts now.
     pub(crate) fn start() -> Clock {
-        Clock { start: Instant::now(), ahead: 0 }
+        let clock = Clock { start: Instant::now(), started: Date(0), ahead: 0 };
+        Clock { started: clock.date(), ..clock }
     }
 
     /// The same clock, with a wall clock that is ahead of the system's by this many microseconds, for tests.
@@ -32,6 +34,11 @@ impl Clock {
     pub(crate) fn date(&self) -> Date {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Date(u64::try_from(since.as_micros()).unwrap_or(u64::MAX).saturating_add_signed(self.ahead))
+    }
+
+    /// The date of a time, if the wall clock has run evenly since the start. Unlike [`Clock::date`], it never goes back.
+    pub(crate) fn steady_date(&self, at: Time) -> Date {
+        Date(self.started.0.saturating_add(at.0))
     }
 
     /// Converts a time of this clock to the system's type.

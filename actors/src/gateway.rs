@@ -17,6 +17,7 @@ use drachma_protocol::placement::guests::{Directory, Hosts};
 
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, Origin};
 use drachma_protocol::message::Message;
+use drachma_protocol::message::activity::Activity;
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, MapDone, PingCall, PingDone, Request, Response, Why};
 use drachma_protocol::message::faults::FaultsDone;
@@ -261,6 +262,7 @@ pub(crate) struct GatewayActor {
     lost_lines: Recent,
     kept: Recent,
     outcomes: Outcomes,
+    activity: Activity,
     log: Arc<dyn Log>,
 }
 
@@ -289,6 +291,7 @@ impl Responder {
             Call::Operator(call) => match call {
                 OperatorCall::NodeStatus(_)
                 | OperatorCall::Performance(_)
+                | OperatorCall::Activity(_)
                 | OperatorCall::Problems(_)
                 | OperatorCall::Load(_)
                 | OperatorCall::Faults(_)
@@ -363,6 +366,7 @@ impl GatewayActor {
             lost_lines: Recent::default(),
             kept: Recent::default(),
             outcomes: Outcomes::default(),
+            activity: Activity::default(),
             log,
         }
     }
@@ -468,6 +472,10 @@ impl GatewayActor {
             Call::Operator(OperatorCall::Performance(_)) => {
                 let told = self.recorder.take(self.about.clock.now());
                 Response::Operator(OperatorAnswer::Performance(told))
+            }
+            Call::Operator(OperatorCall::Activity(call)) => {
+                let now = self.about.clock.steady_date(self.about.clock.now());
+                Response::Operator(OperatorAnswer::Activity(self.activity.page(now, *call)))
             }
             Call::Operator(OperatorCall::Faults(call)) => {
                 let faults = self.about.faults.as_ref();
@@ -719,8 +727,12 @@ impl GatewayActor {
                 security.audit.denied(client.place.address, client.place.audited().as_ref(), waiting.kind);
             }
         }
-        self.recorder.record(waiting.kind, now.since(waiting.since), response);
-        self.outcomes.record(waiting.count, response);
+        let latency = now.since(waiting.since);
+        self.recorder.record(waiting.kind, latency, response);
+        let (committed, rejected) = self.outcomes.record(waiting.count, response);
+        if committed + rejected > 0 {
+            self.activity.record(self.about.clock.steady_date(now), latency, committed, rejected);
+        }
         self.answered.push(client.connection());
     }
 }

@@ -10,14 +10,16 @@ use drachma_protocol::model::{Outcome, Reason, TransferResult};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outcomes {
     committed: u64,
+    rejections: u64,
     rejected: BTreeMap<Reason, u64>,
     others: BTreeMap<&'static str, u64>,
     refused: BTreeMap<Why, u64>,
 }
 
 impl Outcomes {
-    /// Counts a response to a request with `count` transfers or transactions.
-    pub(crate) fn record(&mut self, count: u32, response: &Response) {
+    /// Counts a response to a request with `count` transfers or transactions. Returns how many committed, and how many were rejected.
+    pub(crate) fn record(&mut self, count: u32, response: &Response) -> (u64, u64) {
+        let (committed, rejections) = (self.committed, self.rejections);
         match response {
             Response::Transfers(done) | Response::Written(WriteDone { result: WriteResult::Transfers(done), .. }) => {
                 self.batch(count, done.items.iter().map(|item| (item.result, item.replayed)));
@@ -33,6 +35,7 @@ impl Outcomes {
             Response::Refused(refused) => *self.refused.entry(refused.why).or_default() += 1,
             _ => {}
         }
+        (self.committed - committed, self.rejections - rejections)
     }
 
     // A response omits those that have simply committed.
@@ -45,7 +48,10 @@ impl Outcomes {
         let name = match result {
             _ if replayed => "replayed",
             TransferResult::Done(Outcome::Committed) => return self.committed += 1,
-            TransferResult::Done(Outcome::Rejected(reason)) => return *self.rejected.entry(reason).or_default() += 1,
+            TransferResult::Done(Outcome::Rejected(reason)) => {
+                self.rejections += 1;
+                return *self.rejected.entry(reason).or_default() += 1;
+            }
             TransferResult::Waiting => return, // A late response follows.
             TransferResult::Retry => "retry",
             TransferResult::Moved => "moved",
@@ -91,7 +97,7 @@ mod tests {
         ];
         let items = (0..).zip(results).map(|(index, (result, replayed))| ItemResult { index, result, replayed });
         let mut outcomes = Outcomes::default();
-        outcomes.record(10, &Response::Transfers(TransfersDone { items: items.collect() }));
+        assert_eq!(outcomes.record(10, &Response::Transfers(TransfersDone { items: items.collect() })), (7, 1));
         outcomes
             .record(10, &Response::Late(TransactionItem { index: 2, done: TransferResult::Done(committed).into() }));
         outcomes.record(10, &Response::refused(Why::NotLeader));

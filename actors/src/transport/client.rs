@@ -11,7 +11,7 @@ use drachma_protocol::message::client::{Call, QueryCall, Request, Response, Why}
 use drachma_protocol::message::faults::FailpointStep;
 use drachma_protocol::message::hello::{Goodbye, Refusal};
 use drachma_protocol::message::level::{ReplicaReadCall, WriteCall};
-use drachma_protocol::message::operator::{InDoubtRow, OperatorAnswer, OperatorCall};
+use drachma_protocol::message::operator::{IN_DOUBT_BYTES, InDoubtRow, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{
     Account, BATCH_LIMIT, Grant, LIST_LIMIT, Operation, Outcome, Posted, REPLIES_LIMIT, VALUE_LIMIT,
 };
@@ -76,7 +76,7 @@ fn room(call: &Call) -> usize {
         }
         Call::Operator(OperatorCall::Accounts(call)) => rows(call.limit) * size_of::<Account>(),
         Call::Operator(OperatorCall::Posted(call)) => rows(call.limit) * size_of::<Posted>(),
-        Call::Operator(OperatorCall::InDoubt(_)) => PENDING * size_of::<InDoubtRow>(),
+        Call::Operator(OperatorCall::InDoubt(_)) => PENDING * size_of::<InDoubtRow>() + IN_DOUBT_BYTES,
         Call::Operator(OperatorCall::Outcomes(call)) => call.ids.len() * size_of::<(TxnId, Option<Outcome>)>(),
         _ => 0,
     }

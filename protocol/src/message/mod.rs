@@ -5,6 +5,7 @@
 //! group, [`txn`] for transactions across groups, [`moves`] for shards that change their group, and [`local`] for the roles of one group on one node. [`command`] has
 //! the contents of the log.
 
+pub mod activity;
 pub mod address;
 pub mod client;
 pub mod command;

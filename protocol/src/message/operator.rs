@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AccountId, Attempt, Ballot, Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot, Term, TxnId};
+use crate::message::activity::{ActivityCall, ActivityPage};
 use crate::message::command::Capacity;
 use crate::message::faults::{FaultsCall, FaultsDone};
 use crate::message::health::ProblemsPage;
@@ -15,7 +16,7 @@ use crate::message::moves::{AccountOrder, CancelReason, DeparturePhase, MoveOrde
 use crate::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventsCall, EventsPage, PlacementCall, PlacementPage,
 };
-use crate::model::{Account, Key, Members, Outcome, Posted, UserName, Value};
+use crate::model::{Account, Action, Key, Members, Outcome, Posted, UserName, Value};
 use crate::placement::cluster::ClusterOrder;
 use crate::placement::guests::GuestList;
 use crate::placement::map::{Ownership, ShardMap};
@@ -91,6 +92,8 @@ pub enum OperatorCall {
     Load(NoArguments),
     /// A replica's part of it. Only for the leader.
     Measure(NoArguments),
+    /// The node's outcomes and latencies in the last minutes. To [`GroupId::NONE`].
+    Activity(ActivityCall),
     /// Start, pause or cancel a move of accounts. Only for the leader of their group.
     MoveAccounts(MoveAccountsCall),
     /// The state of an order for accounts, with those that were skipped, according to a replica of the source.
@@ -106,7 +109,7 @@ wire_enum!(OperatorCall {
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
-    40 => Load, 41 => Measure,
+    40 => Load, 41 => Measure, 42 => Activity,
     50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts,
 });
 
@@ -208,6 +211,8 @@ pub enum OperatorAnswer {
     Load(NodeReport),
     /// To [`OperatorCall::Measure`].
     Measure(Measurement),
+    /// To [`OperatorCall::Activity`].
+    Activity(ActivityPage),
     /// To [`OperatorCall::MoveAccounts`].
     MoveAccounts(MoveDone),
     /// To [`OperatorCall::AccountOrder`].
@@ -223,7 +228,7 @@ wire_enum!(OperatorAnswer {
     15 => Faults, 16 => Founding, 17 => Shards, 18 => Move, 19 => Moves, 20 => ChangeMembers, 21 => Cluster,
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
-    40 => Load, 41 => Measure,
+    40 => Load, 41 => Measure, 42 => Activity,
     50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts,
 });
 
@@ -529,10 +534,13 @@ pub struct LogPage {
     pub chosen: Slot,
 }
 
+/// Maximum size of all actions in an [`InDoubtPage`], in bytes.
+pub const IN_DOUBT_BYTES: usize = 256 << 10;
+
 /// The transactions in doubt.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct InDoubtPage {
-    /// At most 1,000 of them.
+    /// At most 1,000 of them, the oldest first.
     pub rows: Vec<InDoubtRow>,
     /// The number of all transactions in doubt.
     pub total: u64,
@@ -553,6 +561,12 @@ pub struct InDoubtRow {
     pub since: Date,
     /// Whether it is still waiting to be prepared. Otherwise it has voted yes.
     pub waiting: bool,
+    /// The groups that take part, the home first.
+    #[serde(default)]
+    pub groups: Vec<GroupId>,
+    /// What it does; only for the first 100 rows, as far as they fit [`IN_DOUBT_BYTES`].
+    #[serde(default, with = "strict")]
+    pub action: Option<Action>,
 }
 
 /// The totals of a replica at one position of the log. All replicas have the same at the same position.

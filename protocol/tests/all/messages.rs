@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{Attempt, Ballot, Session, TxnId};
+use drachma_protocol::message::activity::{ActivityCall, ActivityPage, Period};
 use drachma_protocol::message::client::{
     Call, CancelCall, CreatedDone, Found, GroupNodes, MapCall, MapDone, NodeAddress, OutcomeDone, PingCall, PingDone,
     QueryCall, QueryDone, ReadCall, ReadDone, Refused, Request, Response, TransactionDone, TransactionItem,
@@ -43,10 +44,10 @@ use drachma_protocol::message::token::{GroupSlot, TokenBody};
 use drachma_protocol::message::{PaxosMessage, TxnMessage};
 use drachma_protocol::model::MemberRole;
 use drachma_protocol::model::{
-    Account, Add, BATCH_LIMIT, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Filter, ItemResult, KEY_LIMIT,
-    KeyIs, List, ListOf, Listed, ListedRows, Member, MemberChange, Members, NewAccount, OPERATIONS_LIMIT, Operation,
-    Pend, PendingState, PendingTransfer, PostPending, Posted, Put, REPLIES_LIMIT, Reason, Recorded, Reply, Rows, Scan,
-    Sides, Swap, Swapped, Transaction, Transfer, VALUE_LIMIT, VoidPending,
+    Account, Action, Add, BATCH_LIMIT, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Expire, Filter,
+    ItemResult, KEY_LIMIT, KeyIs, List, ListOf, Listed, ListedRows, Member, MemberChange, Members, NewAccount,
+    OPERATIONS_LIMIT, Operation, Pend, PendingState, PendingTransfer, PostPending, Posted, Put, REPLIES_LIMIT, Reason,
+    Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer, VALUE_LIMIT, VoidPending,
 };
 use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult, Mark};
 use drachma_protocol::placement::cluster::{
@@ -220,6 +221,7 @@ fn every_definition_is_the_codes() {
     );
     tolerant_records!(definitions, checked:
         NodeReport, DiskUse, GroupReport, GroupLoad, ShardSize, Measurement, Outlook, GroupFigures, Advice, DeadNode, Crowding,
+        ActivityCall, ActivityPage, Period,
     );
     choices!(definitions, checked, owned, KINDS: CatalogOrder, CatalogResult, Goal, Author, Stage);
     choices!(definitions, checked, named, ALL: Setting, Mark, EventKind, EventState, MemberRole, Verb, SkipCause);
@@ -229,6 +231,10 @@ fn every_definition_is_the_codes() {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());
     }
+    choices!(definitions, checked, owned, KINDS: Action);
+    records!(definitions, checked: Expire);
+    assert_eq!(definitions["BucketCount"], "[bucket: u8, count: u64]");
+    checked.insert("BucketCount".to_owned());
     // These two are encoded by hand; the test vectors have all their values.
     let results = [
         ("Committed", 0),

@@ -4,6 +4,7 @@
 //! chosen, and rejected by every replica in the same way.
 
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, Session, SessionId, TransferId, TxnId};
+use drachma_protocol::message::activity::ActivityCall;
 use drachma_protocol::message::client::{Call, CancelCall, MapCall, ReadCall, Request, Response, Why};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::hello::Refusal;
@@ -40,6 +41,7 @@ fn every_call(deadline: Span) -> Vec<Call> {
         OperatorCall::Totals(nothing()),
         OperatorCall::Outcomes(OutcomesCall { ids: vec![txn; 3] }),
         OperatorCall::Performance(nothing()),
+        OperatorCall::Activity(ActivityCall { periods: u32::MAX }),
     ];
     let with = |kind, count, body| Call::Command(ClientCommand { deadline, ..raw_command(kind, count, body) });
     let no_account = to_vec(&vec![transfer(u128::MAX, 199_999, 199_998, 1)]);
@@ -72,7 +74,10 @@ fn every_call_to_every_group_with_every_deadline_is_answered() {
                     let here = matches!((group, &call), (1 | 2, _) | (0, Call::Operator(_)));
                     let own = matches!(
                         &call,
-                        Call::Map(_) | Call::Operator(OperatorCall::NodeStatus(_) | OperatorCall::Performance(_))
+                        Call::Map(_)
+                            | Call::Operator(
+                                OperatorCall::NodeStatus(_) | OperatorCall::Performance(_) | OperatorCall::Activity(_)
+                            )
                     );
                     if !here && !own {
                         assert_eq!(why(&response), Some(Why::WrongNode), "g{group} {call:?}: {response:?}");

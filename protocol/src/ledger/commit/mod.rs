@@ -142,9 +142,14 @@ impl CommitRecords {
         self.coordinated.sorted().map(|coordination| &coordination.record)
     }
 
-    /// All attempts that are prepared or wait to be prepared.
+    /// All attempts that are prepared or wait to be prepared, by id.
+    pub(crate) fn participations(&self) -> impl Iterator<Item = &Participation> {
+        self.participations.sorted().map(|held| &**held)
+    }
+
+    /// The same, as the roles see them.
     pub(crate) fn in_doubt(&self) -> impl Iterator<Item = InDoubt> {
-        self.participations.sorted().map(|held| InDoubt {
+        self.participations().map(|held| InDoubt {
             txn: held.txn,
             attempt: held.attempt,
             since: held.since,

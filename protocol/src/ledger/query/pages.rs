@@ -12,10 +12,10 @@ use crate::ledger::state::View;
 use crate::ledger::users::UserNumber;
 use crate::message::command::Capacity;
 use crate::message::operator::{
-    AccountsCall, AccountsPage, InDoubtPage, InDoubtRow, KeysCall, KeysPage, OutcomesPage, PageCall, PostedDigest,
-    PostedPage, ShardStatus, ShardsPage,
+    AccountsCall, AccountsPage, IN_DOUBT_BYTES, InDoubtPage, InDoubtRow, KeysCall, KeysPage, OutcomesPage, PageCall,
+    PostedDigest, PostedPage, ShardStatus, ShardsPage,
 };
-use crate::model::{BATCH_LIMIT, Posted, REPLIES_LIMIT, ROW_BYTES};
+use crate::model::{Action, BATCH_LIMIT, Posted, REPLIES_LIMIT, ROW_BYTES};
 use crate::wire::codec::Encode;
 
 /// Maximum number of rows in a response, so that it fits a frame and takes a limited time.
@@ -26,6 +26,9 @@ const SCAN_LIMIT: usize = 16_384;
 
 /// Maximum number of transactions in doubt in a response.
 const PENDING_LIMIT: usize = 1000;
+
+/// Maximum number of those that come with their actions.
+const ACTIONS_LIMIT: usize = 100;
 
 /// A position of an account has its shard in the upper bits, and the position within the shard below.
 const SHARD_SHIFT: u32 = 32;
@@ -125,23 +128,40 @@ impl View<'_> {
         page
     }
 
-    /// Transactions that are in doubt or wait to be prepared: at most 1,000.
+    /// Transactions that are in doubt or wait to be prepared: at most 1,000, the oldest first.
     pub fn pending_page(self) -> InDoubtPage {
-        let rows = self.state.commits.in_doubt().take(PENDING_LIMIT).map(|row| InDoubtRow {
-            txn: row.txn,
-            attempt: row.attempt,
-            since: row.since.date,
-            waiting: row.waiting,
+        let mut held: Vec<_> = self.state.commits.participations().collect();
+        held.sort_by_key(|it| it.since.date);
+        let held = held.into_iter().take(PENDING_LIMIT).map(|it| InDoubtRow {
+            txn: it.txn,
+            attempt: it.attempt,
+            since: it.since.date,
+            waiting: it.waiting.is_some(),
+            groups: it.participants.groups().collect(),
+            action: Some(it.action.clone()),
         });
         let bundles = &self.state.commits.bundles;
-        let bundled = bundles.transfers().map(|(id, since, it)| InDoubtRow {
+        let bundled = bundles.transfers().take(PENDING_LIMIT).map(|(id, since, it)| InDoubtRow {
             txn: TxnId::from(&it.transfer),
             attempt: id.as_attempt(),
             since,
             waiting: false,
+            groups: vec![id.as_attempt().home, self.state.shards.group()],
+            action: Some(Action::Transfer(it.transfer.into())),
         });
+        let mut rows: Vec<InDoubtRow> = held.chain(bundled).collect();
+        rows.sort_by_key(|row| row.since);
+        rows.truncate(PENDING_LIMIT);
+        let mut room = IN_DOUBT_BYTES;
+        for (at, row) in rows.iter_mut().enumerate() {
+            let wanted = row.action.as_ref().filter(|_| at < ACTIONS_LIMIT);
+            match wanted.and_then(|action| room.checked_sub(action.encoded_len())) {
+                Some(left) => room = left,
+                None => row.action = None,
+            }
+        }
         InDoubtPage {
-            rows: rows.chain(bundled).take(PENDING_LIMIT).collect(),
+            rows,
             total: (self.state.commits.held_len() + bundles.counts().0) as u64,
             waiting: self.state.admission.queue().len() as u64,
             date: self.state.clock.date,

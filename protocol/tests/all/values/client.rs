@@ -339,8 +339,9 @@ prop_compose! {
 prop_compose! {
     fn pending_row()(
         txn in txn(), attempt in attempt(), since in date(), waiting in any::<bool>(),
+        groups in vec(group_id(), 0..3), action in option::of(super::operations::action()),
     ) -> InDoubtRow {
-        InDoubtRow { txn, attempt, since, waiting }
+        InDoubtRow { txn, attempt, since, waiting, groups, action }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use drachma_protocol::message::TxnMessage;
+use drachma_protocol::message::activity::{ActivityCall, ActivityPage, Period};
 use drachma_protocol::message::client::{Response, Why};
 use drachma_protocol::message::command::Command;
 use drachma_protocol::message::load::{
@@ -121,6 +122,7 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         option::of(u64s()).prop_map(|number| OperatorCall::Placement(PlacementCall { number })),
         Just(OperatorCall::Load(NoArguments {})),
         Just(OperatorCall::Measure(NoArguments {})),
+        u32s().prop_map(|periods| OperatorCall::Activity(ActivityCall { periods })),
     ]
     .boxed()
 }
@@ -189,7 +191,11 @@ pub(super) fn answer() -> BoxedStrategy<OperatorAnswer> {
     });
     let wait = (u32s(), text()).prop_map(|(step, text)| StepWait { step, text, status: None });
     let marks = vec((node(), one_of(Mark::ALL)), 0..3);
+    let period = (u64s(), u64s(), u64s(), vec((any::<u8>(), u64s()), 0..3))
+        .prop_map(|(number, committed, rejected, latencies)| Period { number, committed, rejected, latencies });
     prop_oneof![
+        (date(), vec(period, 0..3))
+            .prop_map(|(date, periods)| OperatorAnswer::Activity(ActivityPage { date, periods })),
         result.prop_map(|result| OperatorAnswer::Catalog(CatalogDone { result })),
         (vec(summary, 0..2), date()).prop_map(|(events, date)| OperatorAnswer::Events(EventsPage { events, date })),
         (option::of(event()), vec(wait, 0..2))
