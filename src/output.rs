@@ -9,6 +9,7 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use comfy_table::{CellAlignment, TableStyle};
+pub use drachma_admin::bytes;
 use drachma_formats::date;
 pub use drachma_formats::json::{Cell, Object, wide};
 use drachma_formats::json::{Row, Table};
@@ -81,13 +82,6 @@ pub(crate) fn is_visible(character: char) -> bool {
 /// Items separated by commas.
 pub fn list(items: impl IntoIterator<Item = impl Display>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
-}
-
-/// A size with a binary unit, such as `1.5 MiB`.
-pub fn bytes(count: u64) -> String {
-    let (unit, shift) =
-        [("GiB", 30), ("MiB", 20)].into_iter().find(|(_, shift)| count >> shift > 0).unwrap_or(("KiB", 10));
-    format!("{:.1} {unit}", count as f64 / f64::from(1 << shift))
 }
 
 /// A value as JSON in one line. Invisible characters are escaped, which makes no difference to a parser.

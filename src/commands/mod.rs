@@ -23,7 +23,6 @@ pub mod lists;
 pub mod log;
 pub mod lookup;
 pub mod member;
-mod moves;
 pub mod node;
 pub mod nodes;
 mod outlook;

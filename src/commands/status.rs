@@ -7,6 +7,7 @@ use clap::Args;
 use drachma_admin::health::Health;
 use drachma_admin::placement::Overview;
 use drachma_admin::replicas::{self, Absence, Group, Replica};
+use drachma_admin::shard::describe;
 use drachma_admin::{Admin, Role, Standing, node};
 use drachma_config::TlsConfig;
 use drachma_protocol::ids::{GroupId, NodeId};
@@ -88,7 +89,7 @@ async fn show_replicas(context: &Context) -> Outcome {
 
 /// The moves in progress, as each replica reports them.
 async fn moves(admin: &Admin) -> BTreeMap<(NodeId, GroupId), Vec<String>> {
-    let remarks = |moves: Vec<MoveStatus>| moves.iter().filter_map(super::moves::remark).collect();
+    let remarks = |moves: Vec<MoveStatus>| moves.iter().filter_map(describe::remark).collect();
     drachma_admin::shard::moves(admin).await.into_iter().map(|(at, moves)| (at, remarks(moves))).collect()
 }
 

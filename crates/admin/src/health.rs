@@ -42,6 +42,18 @@ impl Health {
         of_data.chain(self.placement_finding()).chain(of_nodes(self)).collect()
     }
 
+    /// Why a group does not serve; `None` if it does.
+    pub fn outage(&self, group: &Group) -> Option<String> {
+        redundancy(group, &self.reports).filter(Finding::is_outage).map(|finding| finding.detail)
+    }
+
+    /// The number of further voters that a group survives losing, whichever they are.
+    pub fn tolerance(&self, group: &Group) -> usize {
+        let dependable = self.reports.dependable(group);
+        let full = group.nodes(Role::Voter).filter(|node| dependable.contains(node)).count();
+        dependable.len().saturating_sub(voters(group).count() / 2 + 1).min(full.saturating_sub(1))
+    }
+
     /// The finding that the placement service is down, which is no [outage](Finding::is_outage), or has lost a voter.
     fn placement_finding(&self) -> Option<Finding> {
         self.placement_outage().or_else(|| redundancy(self.placement.as_ref()?, &self.reports))
@@ -50,7 +62,7 @@ impl Health {
     /// The finding that the placement service is down; `None` if it works.
     pub fn placement_outage(&self) -> Option<Finding> {
         let detail = match &self.placement {
-            Some(group) => redundancy(group, &self.reports).filter(Finding::is_outage)?.detail,
+            Some(group) => self.outage(group)?,
             None => "the cluster has no placement group".to_owned(),
         };
         let advice = "requests are not affected. Start the nodes of the placement group; if they are lost for good, run `drachma \

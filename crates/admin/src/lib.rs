@@ -34,13 +34,14 @@
 //! | to | use |
 //! |---|---|
 //! | see replicas, leaders and problems | [`replicas`], [`health`] |
+//! | see what transactions across groups wait for | [`in_doubt`] |
 //! | list or move shards | [`shard`] |
 //! | move accounts that pay each other together | [`reshard`] |
 //! | add, remove or replace replicas; drain a node; replace a disk | [`member`] |
 //! | add or remove a group; end a quarantine | [`group`] |
 //! | submit, follow, pause or cancel such a change | [`event`] |
 //! | change settings; mark nodes; replace a lost placement group | [`placement`] |
-//! | list or remove nodes | [`node`] |
+//! | list or remove nodes; see their rates and latencies | [`node`] |
 //! | transfer a leadership | [`leader`] |
 //! | check that replicas agree and money is conserved | [`audit`] |
 //! | read a log as transaction records | [`replay`] |
@@ -76,6 +77,7 @@ pub mod event;
 pub mod group;
 mod guests;
 pub mod health;
+pub mod in_doubt;
 pub mod leader;
 pub mod member;
 pub mod node;
@@ -90,6 +92,7 @@ mod text;
 pub use admin::{Admin, FullReplicas};
 pub use drachma_protocol::model::{MemberRole as Role, Standing};
 pub use error::{Error, ErrorKind};
+pub use text::bytes;
 
 #[cfg(test)]
 mod tests;

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::message::activity::{ActivityCall, Period};
 use drachma_protocol::message::members::{ClusterCall, ClusterDone};
 use drachma_protocol::message::operator::{NoArguments, NodeStatus, OperatorAnswer, OperatorCall};
 use drachma_protocol::placement::cluster::{ClusterOrder, ClusterResult};
+use drachma_protocol::time::Date;
 use tokio::time::{Instant, sleep};
 
 use crate::event::{Following, Until};
@@ -71,6 +73,14 @@ pub async fn statuses(admin: &Admin) -> BTreeMap<NodeId, NodeStatus> {
     let answers = admin.ask_nodes(admin.nodes(), OperatorCall::NodeStatus(NoArguments {})).await;
     let status = |(node, answer)| if let OperatorAnswer::NodeStatus(it) = answer { Some((node, it)) } else { None };
     answers.into_iter().filter_map(status).collect()
+}
+
+/// The writes that all responding nodes have answered in the last complete `periods` before `now`, the oldest first.
+pub async fn activity(admin: &Admin, now: Date, periods: u32) -> Vec<Period> {
+    // One more, because a node may have begun the next period when it responds.
+    let call = OperatorCall::Activity(ActivityCall { periods: periods.saturating_add(1) });
+    let page = |(_, answer)| if let OperatorAnswer::Activity(page) = answer { Some(page) } else { None };
+    Period::sum(admin.ask_nodes(admin.nodes(), call).await.into_iter().filter_map(page), now, periods)
 }
 
 /// Removes nodes from the cluster; their ids are never used again. Skips those that are removed already. Their replicas of the

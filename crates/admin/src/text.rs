@@ -9,6 +9,13 @@ pub(crate) fn list(items: impl IntoIterator<Item = impl Display>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
+/// A size with a binary unit, such as `1.5 MiB`.
+pub fn bytes(count: u64) -> String {
+    let (unit, shift) =
+        [("GiB", 30), ("MiB", 20)].into_iter().find(|(_, shift)| count >> shift > 0).unwrap_or(("KiB", 10));
+    format!("{:.1} {unit}", count as f64 / f64::from(1 << shift))
+}
+
 /// Formats ascending shards as ranges: `s1,s5-s9`.
 pub fn ranges(shards: &[ShardId]) -> String {
     let runs = shards.chunk_by(|one, next| one.0.checked_add(1) == Some(next.0)).map(|run| match run {

@@ -4,11 +4,12 @@ use std::io;
 
 use clap::Args;
 use drachma_admin::event::{Event, EventRequest, EventState, Following, Goal, Stage, StepWait, Until};
+use drachma_admin::shard::describe;
 use drachma_protocol::placement::event::{MoveGoal, TEXT_LIMIT};
 use drachma_protocol::placer::detail;
 
+use crate::commands::Context;
 use crate::commands::watch::Watch;
-use crate::commands::{Context, moves};
 use crate::exit::{Exit, Outcome};
 use crate::output;
 
@@ -113,5 +114,5 @@ fn show(following: &Following, told: &mut [bool], watch: &mut Watch) {
 
 /// What a step waits for, with the progress of a move.
 pub(super) fn waiting(wait: &StepWait) -> String {
-    wait.status.as_ref().and_then(moves::remark).unwrap_or_else(|| wait.text.clone())
+    wait.status.as_ref().and_then(describe::remark).unwrap_or_else(|| wait.text.clone())
 }

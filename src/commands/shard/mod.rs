@@ -17,7 +17,7 @@ use drachma_protocol::placement::layout::Layout;
 
 pub use args::{MoveOptions, Pace, ShardCommand};
 
-use super::{Context, events, moves};
+use super::{Context, events};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell, Format};
 
@@ -77,8 +77,8 @@ async fn list(context: &Context, moving: bool) -> Outcome {
         let sizes = [size.map(|it| it.accounts), size.map(|it| it.keys), size.map(|it| it.key_bytes)];
         row.extend(sizes.map(|size| size.map_or(Cell::None, Cell::number)));
         row.push(Cell::maybe(status.map(|status| status.target)));
-        row.push(Cell::maybe(status.map(|status| moves::phase(status.phase))));
-        row.push(Cell::maybe(status.and_then(moves::detail)));
+        row.push(Cell::maybe(status.map(|status| shard::describe::phase(status.phase))));
+        row.push(Cell::maybe(status.and_then(shard::describe::detail)));
         row.extend(status.filter(|_| is_json).into_iter().flat_map(progress));
         rows.push(row);
     }

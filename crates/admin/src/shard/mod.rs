@@ -3,6 +3,7 @@
 //! A [`Survey`] shows where shards are. A [`Plan`] compares that with where they should be, and returns an event for the difference.
 //! [`stop`] pauses or cancels moves.
 
+pub mod describe;
 mod plan;
 mod survey;
 

@@ -1,13 +1,13 @@
 //! Describes moves.
 
-use drachma_admin::shard::{cancel_reason, is_in_progress};
 use drachma_protocol::ids::ShardId;
 use drachma_protocol::message::operator::{MovePhase, MoveStatus};
 
-use crate::output::bytes;
+use super::{cancel_reason, is_in_progress};
+use crate::text::bytes;
 
 /// A phase in one word.
-pub(super) fn phase(phase: MovePhase) -> &'static str {
+pub fn phase(phase: MovePhase) -> &'static str {
     match phase {
         MovePhase::Copying => "copying",
         MovePhase::Paused => "paused",
@@ -21,7 +21,7 @@ pub(super) fn phase(phase: MovePhase) -> &'static str {
 }
 
 /// How far a move is, what it waits for, or why it was cancelled.
-pub(super) fn detail(status: &MoveStatus) -> Option<String> {
+pub fn detail(status: &MoveStatus) -> Option<String> {
     let MoveStatus { shard, target, attempts, .. } = *status;
     let copied = format!("{} copied", bytes(status.bytes));
     Some(match (status.phase, status.waits_for) {
@@ -47,7 +47,7 @@ pub(super) fn detail(status: &MoveStatus) -> Option<String> {
 }
 
 /// A move in one line, if it is in progress.
-pub(super) fn remark(status: &MoveStatus) -> Option<String> {
+pub fn remark(status: &MoveStatus) -> Option<String> {
     let detail = detail(status).filter(|_| is_in_progress(status))?;
     let subject = if status.shard == ShardId::NONE { "accounts".to_owned() } else { status.shard.to_string() };
     Some(format!("{subject} to {}: {} ({detail})", status.target, phase(status.phase)))

@@ -1,0 +1,121 @@
+//! Lists the transactions across groups that are not decided everywhere, and finds the groups that they wait for.
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{GroupId, TxnId};
+use drachma_protocol::message::operator::{InDoubtPage, InDoubtRow, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::model::Action;
+use drachma_protocol::time::Date;
+
+use crate::Admin;
+use crate::health::Health;
+use crate::replicas::Group;
+
+/// The transactions in doubt in all groups.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    /// The oldest first; at most 1,000 from each group.
+    pub transactions: Vec<InDoubt>,
+    /// The number of further rows that the groups have. A transaction has one in each group that holds it.
+    pub omitted: u64,
+    /// The groups of which no replica responds.
+    pub silent: Vec<GroupId>,
+}
+
+/// A transaction in doubt.
+#[derive(Clone, Debug)]
+pub struct InDoubt {
+    /// Its identity.
+    pub txn: TxnId,
+    /// Since when a group has held it.
+    pub since: Date,
+    /// The group that decides it.
+    pub home: GroupId,
+    /// The groups that have voted for it, and hold its effects until they learn the decision.
+    pub held_by: Vec<GroupId>,
+    /// The groups whose vote is missing, or else the home.
+    pub waits_for: Vec<GroupId>,
+    /// What it does; known for the oldest ones.
+    pub action: Option<Action>,
+}
+
+impl Survey {
+    /// Asks the most advanced replica of each group, so it needs no quorum.
+    pub async fn take(admin: &Admin, health: &Health) -> Survey {
+        let source = |group: &Group| {
+            let statuses = group.replicas.iter().filter_map(|it| Some((it.node, it.status.as_ref()?)));
+            let (node, _) = statuses.filter(|(_, it)| !it.witness).max_by_key(|(_, it)| it.applied)?;
+            Some((node, group.id))
+        };
+        let asked: Vec<_> = health.groups.iter().filter_map(source).collect();
+        let answers = admin.ask_replicas(&asked, OperatorCall::InDoubt(NoArguments {})).await;
+        let page = |((_, group), answer)| match answer {
+            Ok(OperatorAnswer::InDoubt(page)) => Some((group, page)),
+            _ => None,
+        };
+        let pages: BTreeMap<_, _> = asked.into_iter().zip(answers).filter_map(page).collect();
+        let silent = health.groups.iter().map(|it| it.id).filter(|id| !pages.contains_key(id)).collect();
+        let serves = |id| health.groups.iter().any(|group| group.id == id && health.outage(group).is_none());
+        Survey { silent, ..Survey::of(pages, serves) }
+    }
+
+    fn of(pages: BTreeMap<GroupId, InDoubtPage>, serves: impl Fn(GroupId) -> bool) -> Survey {
+        let omitted = pages.values().map(|page| page.total.saturating_sub(page.rows.len() as u64)).sum();
+        let mut parts: BTreeMap<TxnId, Vec<(GroupId, InDoubtRow)>> = BTreeMap::new();
+        for (group, page) in pages {
+            page.rows.into_iter().for_each(|row| parts.entry(row.txn).or_default().push((group, row)));
+        }
+        let mut transactions: Vec<_> = parts.into_values().filter_map(|rows| merge(&rows, &serves)).collect();
+        transactions.sort_by_key(|it| it.since);
+        Survey { transactions, omitted, silent: Vec::new() }
+    }
+}
+
+fn merge(rows: &[(GroupId, InDoubtRow)], serves: impl Fn(GroupId) -> bool) -> Option<InDoubt> {
+    let (_, oldest) = rows.iter().min_by_key(|(_, row)| row.since)?;
+    let home = oldest.attempt.home;
+    let held_by: Vec<GroupId> = rows.iter().filter(|(_, row)| !row.waiting).map(|(group, _)| *group).collect();
+    // The home holds its own part until it decides. After that, a group that does not serve cannot learn the decision.
+    let is_undecided = rows.iter().any(|(group, _)| *group == home);
+    let is_awaited = |group: &&GroupId| match is_undecided {
+        true => !held_by.contains(group) || !serves(**group),
+        false => held_by.contains(group) && !serves(**group),
+    };
+    let mut waits_for: Vec<GroupId> = oldest.groups.iter().filter(is_awaited).copied().collect();
+    waits_for.dedup();
+    if waits_for.is_empty() || !serves(home) {
+        waits_for = vec![home];
+    }
+    let action = rows.iter().find_map(|(_, row)| row.action.clone());
+    Some(InDoubt { txn: oldest.txn, since: oldest.since, home, held_by, waits_for, action })
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::ids::{AccountId, Attempt, Ballot, Term, TransferId};
+
+    use super::*;
+
+    #[test]
+    fn a_transaction_waits_for_the_group_that_can_end_it() {
+        let row = InDoubtRow {
+            txn: TxnId { id: TransferId(1), first: AccountId(1) },
+            attempt: Attempt { term: Term(1), home: GroupId(1), ballot: Ballot::default(), number: 1 },
+            since: Date(5),
+            waiting: false,
+            groups: [1, 2, 3].map(GroupId).to_vec(),
+            action: None,
+        };
+        let waits_for = |holders: &[u16], down: u16| {
+            let page = InDoubtPage { rows: vec![row.clone()], total: 1, waiting: 0, date: Date(9) };
+            let pages = holders.iter().map(|group| (GroupId(*group), page.clone())).collect();
+            let survey = Survey::of(pages, |group| group.0 != down);
+            assert_eq!((survey.transactions.len(), survey.omitted), (1, 0));
+            Vec::from_iter(survey.transactions[0].waits_for.iter().map(|group| group.0))
+        };
+        assert_eq!(waits_for(&[2, 3], 1), [1], "the home is down");
+        assert_eq!(waits_for(&[1, 2], 3), [3], "a vote is missing");
+        assert_eq!(waits_for(&[1, 2, 3], 0), [1], "the home is about to decide");
+        assert_eq!(waits_for(&[2], 2), [2], "a participant cannot learn the decision");
+    }
+}
