@@ -339,7 +339,7 @@ prop_compose! {
 prop_compose! {
     fn pending_row()(
         txn in txn(), attempt in attempt(), since in date(), waiting in any::<bool>(),
-        groups in vec(group_id(), 0..3), action in option::of(super::operations::action()),
+        groups in vec(group_id(), 0..3), action in option::of(action()),
     ) -> InDoubtRow {
         InDoubtRow { txn, attempt, since, waiting, groups, action }
     }
