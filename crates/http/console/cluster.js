@@ -1,0 +1,123 @@
+// Follows `GET /cluster`, and judges the cluster's state.
+
+import { get, session } from './api.js';
+import { h, redraw } from './dom.js';
+import { ago, list, plural, unique } from './format.js';
+import { card, empty, failure, heading, loading } from './ui.js';
+
+/** The seconds of activity that nodes keep. */
+const HISTORY = 600;
+/** A report that is older than this many milliseconds says nothing about the present. */
+const STALE_AFTER = 10_000;
+/** Transactions across groups are normally in doubt for milliseconds. After this many, one is stuck. */
+const STUCK_AFTER = 3_000;
+
+/** The last report with the time of its arrival, the last problem, and the activity by the end of each period. */
+export const cluster = { report: undefined, at: 0, problem: undefined, isPaused: false, activity: new Map() };
+
+let isBusy = false;
+let askedAt = 0;
+
+export const isOperator = () => session.user?.roles.includes('operator') ?? false;
+
+export const isStale = () => Boolean(cluster.problem) || Date.now() - cluster.at > STALE_AFTER;
+
+export function forget() {
+  Object.assign(cluster, { report: undefined, at: 0, problem: undefined, isPaused: false, activity: new Map() });
+  askedAt = 0;
+}
+
+/** Asks for a report if one is due: every two seconds, and every second during a move. */
+export async function poll() {
+  const interval = cluster.report?.moves.length ? 900 : 1900;
+  if (isBusy || cluster.isPaused || !isOperator() || Date.now() - askedAt < interval) return;
+  const { user } = session;
+  const seconds = Math.min(HISTORY, Math.max(0, Math.ceil((Date.now() - cluster.at) / 1000)) + 10);
+  [isBusy, askedAt] = [true, Date.now()];
+  const result = await get(`/cluster?activity=${seconds}`).then(report => ({ report, at: Date.now() }), problem => ({ problem }));
+  isBusy = false;
+  if (user !== session.user) return;
+  Object.assign(cluster, { problem: undefined }, result);
+  if (result.report) remember(result.report.activity);
+  redraw();
+}
+
+function remember({ period_seconds, data }) {
+  for (const period of data) {
+    const [at, committed, rejected] = [Date.parse(period.at), period.committed / period_seconds, period.rejected / period_seconds];
+    const known = cluster.activity.get(at);
+    // A node that stops takes its share of the past with it.
+    if (!known || known.committed + known.rejected <= committed + rejected) cluster.activity.set(at, { ...period, at, committed, rejected });
+  }
+  const newest = Math.max(...cluster.activity.keys());
+  for (const at of cluster.activity.keys()) if (at < newest - HISTORY * 1000) cluster.activity.delete(at);
+}
+
+export const dataGroups = report => report.groups.filter(group => !group.placement);
+
+/** The milliseconds for which a transaction has been in doubt. */
+export const ageOf = (report, transaction) => Date.parse(report.at) - Date.parse(transaction.since);
+
+export const stuck = report => report.in_doubt.data.filter(it => ageOf(report, it) >= STUCK_AFTER);
+
+/** The number of stuck transactions. The report lists only the oldest ones, so it may be a lower bound. */
+export function stuckCount(report) {
+  const { length } = stuck(report);
+  return length > 0 && length === report.in_doubt.data.length && report.in_doubt.total > length ? `${length}+` : String(length);
+}
+
+export const stuckText = report => (stuckCount(report) === '1' ? '1 transaction is in doubt' : `${stuckCount(report)} transactions are in doubt`);
+
+const isDegraded = group => group.replicas.some(replica => !replica.responds);
+
+/** A group's state, as a tone and a few words. */
+export function stateOf(group) {
+  if (group.outage) return ['bad', 'Does not serve'];
+  if (isDegraded(group)) return ['warn', group.tolerates ? 'Degraded' : 'Survives no failure'];
+  return group.change ? ['info', 'Changing members'] : ['good', 'Serving'];
+}
+
+export function movesText({ moves }) {
+  const shards = moves.filter(move => move.shard).length;
+  const [from, to] = ['from', 'to'].map(side => list(unique(moves.map(move => move[side]))));
+  const verb = moves.some(move => move.phase === 'paused') ? 'Paused: moving' : 'Moving';
+  return `${verb} ${shards ? plural(shards, 'shard') : 'accounts'} from ${from} to ${to}`;
+}
+
+/** Everything that is worth a sentence, the worst first, as pairs of tone and sentence. */
+export function verdicts(report) {
+  const groups = dataGroups(report);
+  const say = (tone, items, one, many) => items.length > 0 && [tone, `${list(items.map(it => it.id))} ${items.length > 1 ? many : one}`];
+  const [out, serving] = [groups.filter(it => it.outage), groups.filter(it => !it.outage)];
+  const waitedFor = unique(stuck(report).flatMap(it => it.waits_for));
+  const found = [
+    say('bad', out, 'does not serve', 'do not serve'),
+    waitedFor.length > 0 && ['warn', `${stuckText(report)}, waiting for ${list(waitedFor)}`],
+    say('warn', report.nodes.filter(it => it.state === 'down'), 'is down', 'are down'),
+    say('warn', report.nodes.filter(it => it.state === 'unreachable'), 'is unreachable from here', 'are unreachable from here'),
+    say('warn', serving.filter(it => isDegraded(it) && !it.tolerates), 'survives no further failure', 'survive no further failure'),
+  ].filter(Boolean);
+  const isFine = found.length === 0 && report.problems.length === 0;
+  if (!isFine && found.length === 0) found.push(['warn', `${plural(report.problems.length, 'warning needs', 'warnings need')} attention`]);
+  if (report.moves.length > 0) found.push(['info', movesText(report)]);
+  found.push(...report.groups.filter(it => it.change).map(it => ['info', `${it.id} is ${it.change}`]));
+  const all = groups.length > 1 ? `All ${groups.length} groups serve` : `${groups[0]?.id} serves`;
+  found.push(['good', out.length ? `${serving.length} of ${plural(groups.length, 'group')} ${serving.length === 1 ? 'serves' : 'serve'}` : all]);
+  const least = Math.min(...groups.map(it => it.tolerates));
+  const survives = least ? `survives the loss of ${plural(least, 'node')}` : 'needs all its nodes';
+  if (isFine) found.push(['good', `${groups.length > 1 ? (least ? 'Each' : 'At least one') : 'It'} ${survives}, and nothing needs attention`]);
+  return found;
+}
+
+/** A page about the cluster, which `view` draws from the report. An old report loses its colours, so that green is never out of date. */
+export function clusterPage(title, view, tools) {
+  const body = () => {
+    const { report, problem, at, isPaused } = cluster;
+    if (!isOperator()) return card({ title: 'Cluster' }, empty('plain', 'This page needs the role operator', 'Your token can read ledgers.'));
+    if (!report) return problem ? failure(problem, ' Trying again.') : card({ title: 'Cluster' }, loading());
+    const why = problem ?? { status: 0, title: isPaused ? 'Updates are paused' : 'Waiting for the cluster' };
+    const age = h('span', { 'aria-live': 'off' }, ` This page shows the state of ${ago(at).replace('just now', 'a moment ago')}.`);
+    return [isStale() && failure(why, age), h('.stack', { class: isStale() && 'stale', 'data-key': 'report' }, view(report))];
+  };
+  return { title, isLive: true, draw: () => [heading({ title, tools: cluster.report && tools?.() }), body()] };
+}

@@ -1,0 +1,51 @@
+// Formats numbers, amounts and dates. Amounts stay strings, because they have more digits than a JavaScript number.
+
+export const count = number => number.toLocaleString('en-US');
+
+/** `3 groups`, `1 group`. */
+export const plural = (number, noun, nouns = `${noun}s`) => `${count(number)} ${number === 1 ? noun : nouns}`;
+
+/** A number with three significant digits: `0.5`, `842`, `12.4k`. */
+export const compact = number =>
+  number.toLocaleString('en-US', { notation: 'compact', maximumSignificantDigits: 3 }).replace('K', 'k');
+
+/** `-1234.50` becomes `−1,234.50`. */
+export const amount = text => text.replace(/\d+/, whole => whole.replace(/\B(?=(\d{3})+$)/g, ',')).replace('-', '−');
+
+export const isZero = text => !/[1-9]/.test(text);
+
+export function bytes(number) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(number, 1)) / 10));
+  return `${(number / 1024 ** power).toFixed(power && 1)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
+}
+
+/** A latency in microseconds, as its number and its unit. */
+export const latency = micros => (micros >= 1e6 ? [compact(micros / 1e6), 's'] : [compact(micros / 1e3), 'ms']);
+
+/** Milliseconds in at most two units: `42 s`, `3 min 5 s`, `2 d 4 h`. */
+export function duration(millis) {
+  const seconds = Math.max(0, Math.floor(millis / 1000));
+  const parts = [[seconds / 86400, 'd'], [(seconds / 3600) % 24, 'h'], [(seconds / 60) % 60, 'min'], [seconds % 60, 's']];
+  const first = parts.findIndex(([number]) => number >= 1);
+  if (first < 0) return 'under 1 s';
+  return parts.slice(first, first + 2).filter(([number]) => number >= 1).map(([number, unit]) => `${Math.floor(number)} ${unit}`).join(' ');
+}
+
+/** How long ago a time of this browser's clock was. */
+export const ago = time => (Date.now() - time < 2000 ? 'just now' : `${duration(Date.now() - time)} ago`);
+
+/** An RFC 3339 date in UTC, to the second. */
+export const date = text => `${text.slice(0, 10)} ${text.slice(11, 19)}`;
+
+/** `a`, `a and b`, `a, b and c`; beyond four, `a, b, c and 7 more`. */
+export function list(items) {
+  const shown = items.length > 4 ? [...items.slice(0, 3), `${items.length - 3} more`] : items;
+  return new Intl.ListFormat('en-GB').format(shown);
+}
+
+/** `no_quorum` becomes `No quorum`. */
+export const words = code => code.charAt(0).toUpperCase() + code.slice(1).replace(/[_-]/g, ' ');
+
+export const unique = items => [...new Set(items)];
+
+export const sum = (items, of) => items.reduce((total, item) => total + (of(item) ?? 0), 0);

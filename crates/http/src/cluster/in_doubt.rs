@@ -1,0 +1,73 @@
+//! Describes the transactions in doubt, with names and decimal amounts as far as these can be read while a group is down.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use drachma_admin::Admin;
+use drachma_admin::health::Health;
+use drachma_admin::in_doubt::{InDoubt, Survey};
+use drachma_client::books::{AccountRef, Books, Effect, Ledger, LedgerRef, Line};
+use drachma_formats::date;
+use drachma_protocol::ids::GroupId;
+use drachma_protocol::model::{Action, Operation, Transfer};
+use futures_util::future::join_all;
+
+use super::report::{InDoubtList, InDoubtTransaction};
+
+/// The number of transactions in a report.
+const LISTED: usize = 100;
+/// The number of ledgers whose definitions are read for one report.
+const LEDGERS: usize = 16;
+/// A definition may be in the very group that is down.
+const DEFINITION_TIMEOUT: Duration = Duration::from_millis(300);
+
+pub(super) async fn list(admin: &Admin, books: &Books, health: &Health) -> InDoubtList {
+    let Survey { mut transactions, omitted, silent } = Survey::take(admin, health).await;
+    let total = omitted.saturating_add(transactions.len() as u64);
+    transactions.truncate(LISTED);
+    let lines =
+        |it: &InDoubt, ledgers: &_| it.action.as_ref().map(|it| lines_of(it, books, ledgers)).unwrap_or_default();
+    let none = BTreeMap::new();
+    let numbers: BTreeSet<u32> =
+        transactions.iter().flat_map(|it| lines(it, &none)).map(|it| it.ledger.number).collect();
+    let read = |number| async move { books.ledger(&LedgerRef::Number(number), Some(DEFINITION_TIMEOUT)).await };
+    let found = join_all(numbers.into_iter().take(LEDGERS).map(read)).await;
+    let ledgers = found.into_iter().flatten().map(|ledger| (ledger.number, ledger)).collect();
+    let describe = |it: &InDoubt| {
+        let name = it.action.as_ref().and_then(|action| action.transaction()?.name());
+        InDoubtTransaction {
+            id: name.map_or_else(|| it.txn.id.to_string(), |name| name.to_string()),
+            named: name.is_some(),
+            since: date::show(it.since.0),
+            home: it.home.to_string(),
+            held_by: ids(&it.held_by),
+            waits_for: ids(&it.waits_for),
+            transfers: lines(it, &ledgers).into_iter().map(Into::into).collect(),
+        }
+    };
+    InDoubtList { total, silent: ids(&silent), data: transactions.iter().map(describe).collect() }
+}
+
+fn ids(groups: &[GroupId]) -> Vec<String> {
+    groups.iter().map(GroupId::to_string).collect()
+}
+
+/// A named transaction has the names of its accounts. Others are shown with numbers.
+fn lines_of(action: &Action, books: &Books, ledgers: &BTreeMap<u32, Ledger>) -> Vec<Line> {
+    let line = |it: &Transfer, effect| {
+        let ledger = ledgers.get(&it.ledger).cloned().unwrap_or(Ledger { name: None, number: it.ledger, scale: 0 });
+        let (from, to) = (AccountRef::Raw(it.debit), AccountRef::Raw(it.credit));
+        Line { amount: ledger.amount(it.amount), ledger, from, to, code: it.code, effect }
+    };
+    let of_operation = |operation: &Operation| match operation {
+        Operation::Transfer(transfer) => Some(line(transfer, Effect::Posted)),
+        Operation::Pend(pend) => Some(line(&pend.transfer, Effect::Held)),
+        _ => None,
+    };
+    match action {
+        Action::Transfer(transfer) => vec![line(transfer, Effect::Posted)],
+        Action::Transaction(transaction) if transaction.name().is_some() => books.preview(transaction),
+        Action::Transaction(transaction) => transaction.operations.iter().filter_map(of_operation).collect(),
+        Action::Expire(_) => Vec::new(),
+    }
+}

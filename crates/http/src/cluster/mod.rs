@@ -1,0 +1,217 @@
+//! Surveys the cluster for `GET /cluster`. No part needs a quorum: what a node or a group cannot tell is left out (hazard H17).
+
+mod in_doubt;
+mod report;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
+
+use drachma_admin::event::{self, EventState, EventSummary, Following, Goal};
+use drachma_admin::health::{Finding, Health};
+use drachma_admin::placement::{Outlook, Overview};
+use drachma_admin::replicas::{self, Absence, Group, Replica};
+use drachma_admin::shard::{self, describe};
+use drachma_admin::{Admin, node};
+use drachma_client::Client;
+use drachma_client::books::Books;
+use drachma_formats::date;
+use drachma_protocol::ids::{GroupId, NodeId, ShardId};
+use drachma_protocol::message::activity::{PERIOD, Period};
+use drachma_protocol::message::operator::{MoveStatus, NodeStatus};
+use drachma_protocol::placement::cluster::ClusterMap;
+use drachma_protocol::placement::event::Author;
+use drachma_protocol::time::Date;
+
+pub(crate) use report::ClusterReport;
+use report::{
+    Activity, ActivityPeriod, ClusterEvent, ClusterGroup, ClusterMove, ClusterNode, ClusterProblem, ClusterReplica,
+    ClusterShard,
+};
+
+/// The longest wait for one response. A node that takes longer is reported as absent.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of ended events in a report.
+const ENDED_EVENTS: u32 = 20;
+const PERIOD_SECONDS: u64 = PERIOD.as_millis() / 1_000;
+
+/// Asks all nodes, with the rights of the client's user, who must be an operator.
+pub(crate) async fn survey(client: &Client, books: &Books, activity_seconds: u32) -> ClusterReport {
+    let admin = &Admin::new(client.clone(), TIMEOUT);
+    let now = Date(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
+    let with_health = async {
+        let health = Health::take(admin).await;
+        let (in_doubt, placement) =
+            tokio::join!(in_doubt::list(admin, books, &health), Placement::take(admin, &health));
+        (health, in_doubt, placement)
+    };
+    let ((health, in_doubt, placement), map, statuses, shards, moves, periods) = tokio::join!(
+        with_health,
+        client.cluster_map(TIMEOUT),
+        node::statuses(admin),
+        shard::Survey::take(admin),
+        shard::moves(admin),
+        node::activity(admin, now, activity_seconds.div_ceil(PERIOD_SECONDS as u32)),
+    );
+    let groups: Vec<Group> = health.groups.iter().chain(&health.placement).cloned().collect();
+    let nodes = health.nodes.iter().map(|(id, address)| node_of(*id, address, map.as_ref().ok(), &statuses, &groups));
+    let shard = |it: shard::Shard<'_>| ClusterShard {
+        id: it.id.to_string(),
+        group: it.ownership.owner.to_string(),
+        accounts: it.size.map(|size| size.accounts),
+        keys: it.size.map(|size| size.keys),
+        disk_bytes: it.size.map(|size| size.disk_bytes),
+    };
+    ClusterReport {
+        name: client.map().name,
+        at: date::show(now.0),
+        nodes: nodes.collect(),
+        groups: groups.iter().map(|group| group_of(group, &health, &placement.outlook)).collect(),
+        shards: shards.shards().map(shard).collect(),
+        moves: moves_of(&moves, &placement.planned, &shards),
+        events: placement.events.map(|events| events.into_iter().map(event_of).collect()),
+        problems: health.findings().into_iter().map(problem_of).collect(),
+        in_doubt,
+        activity: Activity { period_seconds: PERIOD_SECONDS, data: periods.iter().map(period_of).collect() },
+    }
+}
+
+/// What only the leader of the placement group knows.
+#[derive(Default)]
+struct Placement {
+    outlook: Outlook,
+    events: Option<Vec<EventSummary>>,
+    /// The target of each shard that the running event has yet to move.
+    planned: BTreeMap<ShardId, GroupId>,
+}
+
+impl Placement {
+    async fn take(admin: &Admin, health: &Health) -> Placement {
+        if health.placement_outage().is_some() {
+            return Placement::default();
+        }
+        let (overview, events) = tokio::join!(Overview::take(admin), event::list(admin, ENDED_EVENTS));
+        let mut planned = BTreeMap::new();
+        if let Some(running) = events.iter().flatten().find(|it| it.state == EventState::Running)
+            && let Ok(following) = Following::get(admin, running.number).await
+        {
+            let open = following.event().goals().filter(|(_, step)| !step.stage.has_ended());
+            planned.extend(
+                open.filter_map(|(goal, _)| if let Goal::Move(it) = goal { Some((it.shard, it.to)) } else { None }),
+            );
+        }
+        Placement { outlook: overview.map(|it| it.page.outlook).unwrap_or_default(), events: events.ok(), planned }
+    }
+}
+
+fn node_of(
+    id: NodeId,
+    address: &str,
+    map: Option<&ClusterMap>,
+    statuses: &BTreeMap<NodeId, NodeStatus>,
+    groups: &[Group],
+) -> ClusterNode {
+    ClusterNode {
+        id: id.to_string(),
+        address: address.to_owned(),
+        zone: map.and_then(|map| map.node(id)?.zone.clone()),
+        state: match replicas::absence(groups, id) {
+            _ if statuses.contains_key(&id) => "up",
+            Absence::Down => "down",
+            Absence::Unreachable => "unreachable",
+        },
+        uptime_seconds: statuses.get(&id).map(|status| status.uptime / 1_000_000),
+    }
+}
+
+fn group_of(group: &Group, health: &Health, outlook: &Outlook) -> ClusterGroup {
+    let figures = outlook.groups.iter().find(|it| it.group == group.id);
+    let replica = |it: &Replica| ClusterReplica {
+        node: it.node.to_string(),
+        role: it.standing.role(),
+        responds: it.status.is_some(),
+        lag: group.lag(it.node),
+        change: it.standing.change(),
+    };
+    ClusterGroup {
+        id: group.id.to_string(),
+        placement: group.is_placement,
+        outage: health.outage(group),
+        leader: group.leader().map(|(node, _)| node.to_string()),
+        tolerates: health.tolerance(group) as u64,
+        change: group.members.as_ref().and_then(|members| members.in_progress()),
+        replicas: group.replicas.iter().map(replica).collect(),
+        load: figures.map(|it| it.load),
+        busy_percent: figures.map(|it| it.busy),
+        disk_bytes: group.disk_bytes(),
+    }
+}
+
+fn moves_of(
+    reported: &BTreeMap<(NodeId, GroupId), Vec<MoveStatus>>,
+    planned: &BTreeMap<ShardId, GroupId>,
+    shards: &shard::Survey,
+) -> Vec<ClusterMove> {
+    let all = reported.iter().flat_map(|((_, group), moves)| moves.iter().map(move |status| (*group, status)));
+    let begun: Vec<_> = all.filter(|(_, status)| shard::is_in_progress(status)).collect();
+    let running = begun.iter().map(|(from, status)| ClusterMove {
+        shard: (status.shard != ShardId::NONE).then(|| status.shard.to_string()),
+        from: from.to_string(),
+        to: status.target.to_string(),
+        phase: describe::phase(status.phase),
+        bytes: status.bytes,
+        detail: describe::detail(status),
+    });
+    let waiting = shards.shards().filter_map(|it| {
+        let (from, to) = (it.ownership.owner, *planned.get(&it.id)?);
+        (from != to && begun.iter().all(|(_, status)| status.shard != it.id)).then(|| ClusterMove {
+            shard: Some(it.id.to_string()),
+            from: from.to_string(),
+            to: to.to_string(),
+            phase: "planned",
+            bytes: 0,
+            detail: None,
+        })
+    });
+    running.chain(waiting).collect()
+}
+
+fn event_of(event: EventSummary) -> ClusterEvent {
+    ClusterEvent {
+        number: event.number,
+        kind: event.kind.to_string(),
+        state: event.state.to_string(),
+        by: match event.by {
+            Author::User(user) => user.map(|user| user.as_str().to_owned()),
+            Author::Placer(_) => Some("placer".to_owned()),
+        },
+        subject: event.subject,
+        reason: event.reason,
+        detail: event.detail,
+        steps: event.steps.into(),
+        done: event.done.into(),
+        submitted_at: date::show(event.submitted.0),
+        changed_at: date::show(event.changed.0),
+    }
+}
+
+fn problem_of(finding: Finding) -> ClusterProblem {
+    ClusterProblem {
+        outage: finding.is_outage(),
+        kind: finding.kind,
+        node: finding.node.map(|node| node.to_string()),
+        group: finding.group.map(|group| group.to_string()),
+        detail: finding.detail,
+        advice: finding.advice,
+    }
+}
+
+fn period_of(period: &Period) -> ActivityPeriod {
+    let [p50_us, p99_us] = [50, 99].map(|percent| period.percentile(percent).map(|latency| latency.0));
+    ActivityPeriod {
+        at: date::show(period.end().0),
+        committed: period.committed,
+        rejected: period.rejected,
+        p50_us,
+        p99_us,
+    }
+}
