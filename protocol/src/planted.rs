@@ -267,7 +267,13 @@ bugs! {
     HostTermTooLow = "host-term-too-low", Safety: "A host's term need not exceed that of its guest's former shard (rule M2).";
     AccountOutcomesStay = "account-outcomes-stay", Safety: "Rejections and cancelled ids do not move with their account (rule M3).";
     AccountRepliesStay = "account-replies-stay", Safety: "The replies of transactions do not move with their account (rule M3).";
-    HoldsStay = "holds-stay", Safety: "The pending transfers that have ended do not move with their account (rule M3).";
+    HoldsStay = "holds-stay", Safety:
+        "The creation of an account, and its pending transfers that have ended, do not move with it (rule M3).";
+    RecordStays = "record-stays", Safety: "The outcome of a name moves with its shard, and its record does not (hazard B23).";
+    ExpiryWithoutRow = "expiry-without-row", Safety: "A pending transfer that expires leaves no row in the history.";
+    ClosingWithoutRow = "closing-without-row", Safety: "Closing or opening an account leaves no row in the history.";
+    LateEntriesLeftOut = "late-entries-left-out", Safety:
+        "A statement opens with a stored balance, without the later postings with earlier dates (hazard B3).";
     HoldExpiresWhileFrozen = "hold-expires-while-frozen", Safety: "Pending transfers of a frozen account expire.";
     RelocatedUnchecked = "relocated-unchecked", Safety:
         "A group votes on an attempt that names an account's former shard (rule M4).";

@@ -2,7 +2,7 @@
 
 use std::ops::{Add, Sub};
 
-use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_newtype};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_newtype, wire_tags};
 use crate::wire::tolerant::strict_field;
 
 /// A time of the local monotonic clock, in microseconds since the process (or the simulation) began.
@@ -21,6 +21,17 @@ pub struct LogTime(pub u64);
 /// A date and time in UTC, as agreed by a group: microseconds since 1970.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Date(pub u64);
+
+/// Which date of a transfer counts.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum Dated {
+    /// The date of its posting.
+    #[default]
+    Posted,
+    /// Its effective date; for a transfer without one, the date of its posting.
+    Effective,
+}
+wire_tags!(Dated { 1 => Posted, 2 => Effective });
 
 /// The place of a change in the order of all changes of a cluster: a hybrid logical clock, in nanoseconds since 1970.
 ///

@@ -13,7 +13,8 @@ use drachma_protocol::message::hello::{Goodbye, Refusal};
 use drachma_protocol::message::level::{ReplicaReadCall, WriteCall};
 use drachma_protocol::message::operator::{IN_DOUBT_BYTES, InDoubtRow, OperatorAnswer, OperatorCall};
 use drachma_protocol::model::{
-    Account, BATCH_LIMIT, Grant, LIST_LIMIT, Operation, Outcome, Posted, REPLIES_LIMIT, VALUE_LIMIT,
+    Account, BATCH_LIMIT, Grant, LIST_LIMIT, Operation, Outcome, PendingTransfer, Posted, RECORD_LIMIT, REPLIES_LIMIT,
+    VALUE_LIMIT,
 };
 use drachma_protocol::time::{Span, Time};
 use drachma_protocol::wire::frame::{self, Kind, LIMIT_CLIENT, LIMIT_PEER};
@@ -88,6 +89,8 @@ fn most_of(operation: &Operation) -> usize {
         Operation::Get(_) => VALUE_LIMIT,
         Operation::Scan(_) => REPLIES_LIMIT / 2,
         Operation::List(list) => list.limit.min(LIST_LIMIT) as usize * list.of.row_size(),
+        Operation::Record(_) => RECORD_LIMIT,
+        Operation::Label(_) | Operation::Hold(_) | Operation::Outcome(_) => size_of::<PendingTransfer>(),
         _ => size_of::<Account>(),
     }
 }

@@ -201,7 +201,15 @@ mod tests {
         let row = |first, at, transfer: Option<u128>, state| {
             let transfer =
                 transfer.map(|id| Transfer { id: TransferId(id), debit: AccountId(7), ..Transfer::default() });
-            Recorded { txn: txn(first), outcome: Outcome::Committed, at: Date(at), transfer, state, blame: None }
+            Recorded {
+                txn: txn(first),
+                outcome: Outcome::Committed,
+                at: Date(at),
+                transfer,
+                state,
+                blame: None,
+                transaction: None,
+            }
         };
         let (open, voided) = (Some(PendingState::Open), Some(PendingState::Voided));
         let found = vec![

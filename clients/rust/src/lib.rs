@@ -112,6 +112,7 @@ mod replicas;
 mod request;
 mod route;
 mod router;
+mod rows;
 mod session;
 mod single;
 mod transaction;
@@ -152,12 +153,12 @@ pub use drachma_protocol::message::level::Level;
 pub use drachma_protocol::message::operator;
 pub use drachma_protocol::message::token::{NoToken, SessionToken};
 pub use drachma_protocol::model::{
-    Account, Add, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Cursor, Filter, Flags, Grant, Key, KeyIs,
-    List, ListOf, Listed, ListedRows, NewAccount, Operation, Outcome, Pend, PendingState, PendingTransfer, PostPending,
-    Posted, Put, Reason, Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer, UserName, UserRole,
-    Value, VoidPending,
+    Account, Add, Balance, BalanceIs, BalancesAt, Condition, CreateResult, Cursor, Entry, Filter, Flags, Grant, Key,
+    KeyIs, List, ListOf, Listed, ListedRows, NewAccount, Operation, Outcome, Pend, PendingState, PendingTransfer,
+    PostPending, Posted, Put, Reason, Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer,
+    UserName, UserRole, Value, VoidPending,
 };
-pub use drachma_protocol::time::{LogTime, Span};
+pub use drachma_protocol::time::{Dated, LogTime, Span};
 
 pub use crate::find::LookupError;
 pub use crate::history::{Begun, Recorder, Recording};

@@ -20,8 +20,7 @@ use drachma_protocol::message::client::{
 };
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::model::{
-    List, ListOf, Listed, ListedRows, OPERATIONS_LIMIT, Operation, Outcome, Reason, Reply, Subject, Transaction,
-    TransferResult,
+    List, Listed, OPERATIONS_LIMIT, Operation, Outcome, Reason, Reply, Subject, Transaction, TransferResult,
 };
 use drachma_protocol::wire::codec::{Encode, Nothing, to_vec};
 use drachma_protocol::wire::frame::LIMIT_CLIENT;
@@ -340,12 +339,10 @@ pub(crate) async fn list(
         let route = inner.router.route(list.of.account());
         let group = list.of.account().and_then(|account| route.owner_of(account)).unwrap_or(group);
         if maps::is_gone(&route.map, group) {
-            let rows = match list.of {
-                _ if list.of.account().is_some() => return Err(Status::Rejected(Reason::NoSuchAccount)),
-                ListOf::Id(_) => ListedRows::Recorded(Vec::new()),
-                _ => ListedRows::Posted(Vec::new()),
+            return match list.of.account() {
+                Some(_) => Err(Status::Rejected(Reason::NoSuchAccount)),
+                None => Ok(Listed { rows: list.of.no_rows(), next: None, by: Vec::new() }),
             };
-            return Ok(Listed { rows, next: None, by: Vec::new() });
         }
         match list_in(inner, (group, &route.routed), list.clone(), deadline).await {
             Ok(listed) => return Ok(listed),
@@ -354,30 +351,31 @@ pub(crate) async fn list(
     }
 }
 
-async fn list_in(
+async fn list_in(inner: &Inner, at: (GroupId, &Routed), list: List, deadline: Option<Instant>) -> Result<Listed, Miss> {
+    match settled(inner, at, &[Operation::List(list)], deadline).await?.pop().map(|found| found.reply) {
+        Some(Reply::Listed(listed)) => Ok(listed),
+        Some(Reply::Done(_)) => Err(Status::Rejected(Reason::NoSuchAccount).into()),
+        Some(Reply::Account(_)) => Err(Status::Rejected(Reason::NoHistory).into()),
+        _ => Err(Status::Unknown.into()),
+    }
+}
+
+/// Reads the history of one group, and repeats that while some of the data is in doubt. The first read is always answered.
+pub(crate) async fn settled(
     inner: &Inner,
     (group, routed): (GroupId, &Routed),
-    list: List,
+    reads: &[Operation],
     deadline: Option<Instant>,
-) -> Result<Listed, Miss> {
+) -> Result<Vec<Found>, Miss> {
     let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(routed);
     let epoch = routed.seen.epoch;
-    let operations = vec![Operation::List(list)];
-    let call = |deadline| Call::Query(QueryCall { operations: operations.clone(), confirmed: true, deadline, epoch });
+    let call = |deadline| Call::Query(QueryCall { operations: reads.to_vec(), confirmed: true, deadline, epoch });
+    let fits = |found: &[Found]| found.len() == reads.len() && !matches!(found[0].reply, Reply::Later(_));
     loop {
         match retries.answer(&call).await {
             AttemptResult::Answer(Response::Queried(QueryDone { found: None, .. })) => retries.again(false),
-            AttemptResult::Answer(Response::Queried(QueryDone { found: Some(found), .. })) => {
-                match <[Found; 1]>::try_from(found) {
-                    Ok([Found { reply: Reply::Listed(listed), .. }]) => return Ok(listed),
-                    Ok([Found { reply: Reply::Done(_), .. }]) => {
-                        return Err(Status::Rejected(Reason::NoSuchAccount).into());
-                    }
-                    Ok([Found { reply: Reply::Account(_), .. }]) => {
-                        return Err(Status::Rejected(Reason::NoHistory).into());
-                    }
-                    _ => wrong_answer(&mut retries, group),
-                }
+            AttemptResult::Answer(Response::Queried(QueryDone { found: Some(found), .. })) if fits(&found) => {
+                return Ok(found);
             }
             AttemptResult::Answer(_) => wrong_answer(&mut retries, group),
             AttemptResult::Refused(Why::Moved) => return Err(Miss::Moved(retries.last())),

@@ -1,4 +1,4 @@
-//! Append-only rows in chunks: growing never moves a row, and a frozen copy shares the chunks.
+//! Rows in chunks: growing never moves a row, and a frozen copy shares the chunks.
 //!
 //! Freezing costs a few instructions per chunk. Afterwards each chunk is copied once, before its first change.
 
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::chunk::Chunk;
 
-/// An append-only list whose rows can be changed in place. Allocates, shares and copies `CHUNK` rows at a time.
+/// A list that grows and shrinks at its end, and whose rows can be changed in place. Allocates, shares and copies `CHUNK` rows at a time.
 #[derive(Clone)]
 pub(crate) struct Arena<T, const CHUNK: usize> {
     chunks: Vec<Chunk<T>>,
@@ -35,6 +35,15 @@ impl<T: Clone, const CHUNK: usize> Arena<T, CHUNK> {
         chunk.push(row);
         self.len += 1;
         self.len - 1
+    }
+
+    /// Removes the last row, which must exist.
+    pub(crate) fn pop(&mut self) {
+        self.len -= 1;
+        match self.len.is_multiple_of(CHUNK) {
+            true => drop(self.chunks.pop()),
+            false => drop(self.chunks[self.len / CHUNK].own().pop()),
+        }
     }
 
     /// The row at `position`, which must exist.

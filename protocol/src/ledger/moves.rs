@@ -7,12 +7,15 @@ pub(crate) mod orders;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 use crate::ids::{AccountId, MoveId, ShardId, Slot, TxnId};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::outcomes::OutcomeRow;
 use crate::ledger::history::posted::PostedRow;
 use crate::ledger::history::residents::{Residents, Stay};
+use crate::ledger::history::transitions::TransitionRow;
 use crate::ledger::shards::{Shards, tenants};
 
 use crate::ledger::section::{Fault, Row};
@@ -35,16 +38,18 @@ pub(crate) enum ShardRow {
     User((UserNumber, UserName)),
     /// A posted transfer, with its sides in the shard.
     Posted(PostedRow),
-    /// The outcome of an id whose first account is in the shard (hazard G6).
-    Outcome((TxnId, OutcomeRow)),
+    /// The outcome of an id whose first account is in the shard (hazard G6), and for a name its encoded record (hazard B23).
+    Outcome((TxnId, OutcomeRow, Option<Bytes>)),
     /// The balances of an account after a change.
     Balances(BalanceRow),
     /// The stored replies of a transaction.
     Replies((TxnId, Vec<Reply>)),
     /// An account, a key or a pending transfer.
     Table(TableRow),
+    /// A transition of an account or a pending transfer, with its sides in the shard.
+    Transition(TransitionRow),
 }
-wire_enum!(ShardRow { 1 => User, 2 => Posted, 3 => Outcome, 4 => Balances, 5 => Replies, 6 => Table });
+wire_enum!(ShardRow { 1 => User, 2 => Posted, 3 => Outcome, 4 => Balances, 5 => Replies, 6 => Table, 7 => Transition });
 
 /// A shard, or some accounts, that are arriving.
 #[derive(Clone)]

@@ -8,7 +8,7 @@
 //! anything about them.
 //!
 //! Dates mostly grow with the position, but not always: the index has the earliest and latest date of each run, and
-//! skips the runs outside the requested period.
+//! skips the runs outside the requested period. It has the same for effective dates.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ use foldhash::quality::FixedState;
 use super::CHUNKS;
 use super::file::{PageWriter, Pages, RowDevice, RowFile, reads};
 use crate::ids::TxnId;
-use crate::time::Date;
+use crate::time::{Date, Dated};
 use crate::wire::codec::wire_struct;
 
 /// Maximum number of rows in a run.
@@ -49,6 +49,12 @@ pub(crate) trait Indexed {
     /// Bytes in an encoded row before the id whose outcome it records, so that a search by id need not decode rows.
     const BEFORE_ID: usize = 0;
 
+    /// A log keeps this many times fewer rows in memory, because they are large, or rarely read.
+    const WEIGHT: usize = 1;
+
+    /// Bits per id in the filters of runs; 12 give 0.3 % false positives, 6 give 10 %.
+    const FILTER_BITS: usize = 12;
+
     /// What rows can be found by.
     type Attribute: Eq + Hash;
 
@@ -57,6 +63,11 @@ pub(crate) trait Indexed {
 
     /// The row's date.
     fn date(&self) -> Date;
+
+    /// The row's effective date.
+    fn effective(&self) -> Date {
+        self.date()
+    }
 
     /// The row's ledger, if it is searched by [`Wanted::ledgers`].
     fn ledger(&self) -> u32 {
@@ -69,24 +80,26 @@ pub(crate) trait Indexed {
     }
 }
 
-/// The earliest and latest date of a run of rows.
+/// The earliest and latest dates of a run of rows.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct Dates {
-    first: Date,
-    last: Date,
+    posted: (Date, Date),
+    effective: (Date, Date),
 }
-wire_struct!(Dates { first, last });
+wire_struct!(Dates { posted, effective });
 
 impl Dates {
     /// No rows yet.
-    const NONE: Dates = Dates { first: Date(u64::MAX), last: Date(0) };
+    const NONE: Dates = Dates { posted: (Date(u64::MAX), Date(0)), effective: (Date(u64::MAX), Date(0)) };
 
-    fn add(&mut self, date: Date) {
-        (self.first, self.last) = (self.first.min(date), self.last.max(date));
+    fn add(&mut self, row: &impl Indexed) {
+        let with = |(first, last): (Date, Date), date| (first.min(date), last.max(date));
+        (self.posted, self.effective) = (with(self.posted, row.date()), with(self.effective, row.effective()));
     }
 
-    fn overlap(&self, wanted: &RangeInclusive<Date>) -> bool {
-        self.first <= *wanted.end() && *wanted.start() <= self.last
+    fn overlap(&self, wanted: &RangeInclusive<Date>, dated: Dated) -> bool {
+        let (first, last) = if dated == Dated::Posted { self.posted } else { self.effective };
+        first <= *wanted.end() && *wanted.start() <= last
     }
 }
 
@@ -102,7 +115,7 @@ pub(crate) struct AttributeIndex {
     runs: VecDeque<Arc<Vec<u64>>>,
     /// Entries of the newest rows, unsorted.
     open: Vec<u64>,
-    /// The dates of each run, flushed ones included: 16 bytes for thousands of rows.
+    /// The dates of each run, flushed ones included: 32 bytes for thousands of rows.
     dates: Vec<Dates>,
 }
 
@@ -115,6 +128,8 @@ pub(crate) struct Wanted<A> {
     pub(crate) ledgers: Option<Vec<u32>>,
     pub(crate) positions: Range<u64>,
     pub(crate) dates: RangeInclusive<Date>,
+    /// Which date of a row must be among them.
+    pub(crate) dated: Dated,
     /// Whether to return the newest rows first instead of the oldest.
     pub(crate) newest: bool,
     /// Maximum number of rows.
@@ -158,7 +173,7 @@ impl AttributeIndex {
         }
         self.dates.resize(run + 1, Dates::NONE);
         let Some(row) = row else { return };
-        self.dates[run].add(row.date());
+        self.dates[run].add(row);
         let rest = hash_of_ledger(row.ledger()) | row_of_run as u64;
         for of in row.attributes() {
             self.open.push(self.hash(&of) | rest);
@@ -243,14 +258,14 @@ impl AttributeIndex {
         row: impl Fn(u64) -> Option<T>,
         is_wanted: impl Fn(&T) -> bool,
     ) -> Found<T> {
-        let Wanted { of, ledgers, mut positions, dates, newest, limit } = wanted;
+        let Wanted { of, ledgers, mut positions, dates, dated, newest, limit } = wanted;
         let entries = entries(self.hash(&of), ledgers.as_deref());
         let is_in_ledgers = |row: &T| ledgers.as_ref().is_none_or(|ledgers| ledgers.contains(&row.ledger()));
         let mut rows = Vec::new();
         while !positions.is_empty() {
             let edge = if newest { positions.end - 1 } else { positions.start };
             let first = edge - edge % self.run as u64;
-            if !self.dates[edge as usize / self.run].overlap(&dates) {
+            if !self.dates[edge as usize / self.run].overlap(&dates, dated) {
                 // Free of charge: skipping a billion rows takes less time than reading a page.
                 if newest {
                     positions.end = first;
@@ -268,7 +283,8 @@ impl AttributeIndex {
             for position in here.into_iter().map(|row| first + row).filter(|position| positions.contains(position)) {
                 let Some(found) = look(looks, || row(position)) else { return Found { rows, next: Some(position) } };
                 let Some(found) = found else { continue };
-                if !dates.contains(&found.date()) || found.attributes().all(|attribute| attribute != of) {
+                let date = if dated == Dated::Posted { found.date() } else { found.effective() };
+                if !dates.contains(&date) || found.attributes().all(|attribute| attribute != of) {
                     continue;
                 }
                 if !is_in_ledgers(&found) || !is_wanted(&found) {
@@ -442,7 +458,11 @@ mod tests {
     }
 
     fn pages(index: &AttributeIndex, rows: Range<u64>, newest: bool, limit: usize, looks: usize) -> Vec<u64> {
-        pages_of(index, Wanted { of: 3, ledgers: None, positions: rows, dates: ALL, newest, limit }, looks)
+        pages_of(
+            index,
+            Wanted { of: 3, ledgers: None, dated: Dated::Posted, positions: rows, dates: ALL, newest, limit },
+            looks,
+        )
     }
 
     fn pages_of(index: &AttributeIndex, wanted: Wanted<u64>, looks: usize) -> Vec<u64> {
@@ -486,14 +506,21 @@ mod tests {
                 if newest {
                     expected.reverse();
                 }
-                let wanted =
-                    Wanted { of: 3, ledgers: None, positions: 0..ROWS, dates: dates.clone(), newest, limit: 3 };
+                let wanted = Wanted {
+                    of: 3,
+                    ledgers: None,
+                    dated: Dated::Posted,
+                    positions: 0..ROWS,
+                    dates: dates.clone(),
+                    newest,
+                    limit: 3,
+                };
                 assert_eq!(pages_of(&index, wanted, LOOKS), expected, "{dates:?}");
             }
         }
         let (mut looks, dates) = (LOOKS, Date(0)..=Date(93));
         index.find(
-            Wanted { of: 3, ledgers: None, positions: 0..ROWS, dates, newest: false, limit: 3 },
+            Wanted { of: 3, ledgers: None, dated: Dated::Posted, positions: 0..ROWS, dates, newest: false, limit: 3 },
             &mut looks,
             row,
         );
@@ -503,7 +530,15 @@ mod tests {
     #[test]
     fn a_search_stops_when_it_has_looked_at_enough() {
         let index = index();
-        let absent = |newest| Wanted { of: 7, ledgers: None, positions: 0..ROWS, dates: ALL, newest, limit: 10 };
+        let absent = |newest| Wanted {
+            of: 7,
+            ledgers: None,
+            dated: Dated::Posted,
+            positions: 0..ROWS,
+            dates: ALL,
+            newest,
+            limit: 10,
+        };
         let mut looks = 2;
         let page = index.find(absent(false), &mut looks, row);
         assert_eq!((page, looks), (Found { rows: vec![], next: Some(2 * RUN) }, 0));

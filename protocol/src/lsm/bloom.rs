@@ -5,8 +5,6 @@ use bytes::Bytes;
 
 use crate::collections::table::Line;
 
-/// Bits per id: 0.3 % false positives.
-const BITS: usize = 12;
 /// Bits per block: a cache line.
 const BLOCK: usize = 8 * size_of::<Line>();
 const WORDS: usize = BLOCK / u64::BITS as usize;
@@ -17,9 +15,9 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    /// An empty filter sized for `ids` ids.
-    pub(super) fn with_room(ids: usize) -> Filter {
-        Filter { blocks: vec![Line::default(); (ids * BITS).div_ceil(BLOCK).max(1)].into() }
+    /// An empty filter of at least this many bits.
+    pub(super) fn with_bits(bits: usize) -> Filter {
+        Filter { blocks: vec![Line::default(); bits.div_ceil(BLOCK).max(1)].into() }
     }
 
     /// Decodes a filter; returns `None` if the size is wrong.
@@ -81,7 +79,7 @@ mod tests {
     #[test]
     fn it_forgets_nothing_and_is_seldom_wrong() {
         let (hasher, ids) = (FixedState::with_seed(1), 100_000u64);
-        let mut filter = Filter::with_room(ids as usize);
+        let mut filter = Filter::with_bits(12 * ids as usize);
         (0..ids).for_each(|id| filter.add(hasher.hash_one(id)));
         assert!((0..ids).all(|id| filter.may_have(hasher.hash_one(id))));
         let wrong = (ids..11 * ids).filter(|id| filter.may_have(hasher.hash_one(id))).count();

@@ -66,6 +66,14 @@ pub(super) struct Run {
     filter: Filter,
 }
 
+/// The parameters of the filters of runs.
+#[derive(Clone)]
+struct Filters {
+    hasher: FixedState,
+    /// Bits per id.
+    bits: usize,
+}
+
 /// The index of a run's file.
 struct Leads {
     fences: Vec<TxnId>,
@@ -80,10 +88,10 @@ impl Run {
     fn write<D: RowDevice>(
         ids: impl Iterator<Item = IdEntry>,
         room: usize,
-        hasher: &FixedState,
+        Filters { hasher, bits }: &Filters,
         mut writer: PageWriter<'_, D>,
     ) -> Result<Run, D::Error> {
-        let (mut filter, mut fences, mut page) = (Filter::with_room(room), Vec::new(), Vec::new());
+        let (mut filter, mut fences, mut page) = (Filter::with_bits(room * bits), Vec::new(), Vec::new());
         let (mut len, mut last) = (0, TxnId::default());
         for place in ids {
             if page.len() >= PAGE * ROW && place.0 != last {
@@ -170,7 +178,7 @@ impl Run {
 
 /// Merges the ids of flushed batches, or several runs, into one run; or purges a run.
 pub(super) struct Compaction {
-    hasher: FixedState,
+    filters: Filters,
     batches: Vec<Arc<Vec<IdEntry>>>,
     runs: Vec<Arc<Run>>,
     /// For a purge: the rows whose entries are left out.
@@ -195,7 +203,7 @@ impl Runnable for Compaction {
             return match kept().count() {
                 0 => Ok(None),
                 ids if !is_worth_rewriting(run.len - ids, run.len) => Ok(Some(run.clone())),
-                ids => Ok(Some(Arc::new(Run::write(kept(), ids, &self.hasher, PageWriter::new(device, true)?)?))),
+                ids => Ok(Some(Arc::new(Run::write(kept(), ids, &self.filters, PageWriter::new(device, true)?)?))),
             };
         }
         let runs = planted!(Bug::RunLostInMerge => self.runs.get(1..).unwrap_or_default(), else self.runs.as_slice());
@@ -218,7 +226,7 @@ impl Runnable for Compaction {
         if ids == 0 {
             return Ok(None);
         }
-        Ok(Some(Arc::new(Run::write(merged, ids, &self.hasher, PageWriter::new(device, self.is_packed)?)?)))
+        Ok(Some(Arc::new(Run::write(merged, ids, &self.filters, PageWriter::new(device, self.is_packed)?)?)))
     }
 }
 
@@ -234,7 +242,7 @@ fn table(seed: u64, rows: usize) -> Table {
 #[derive(Clone)]
 pub(super) struct IdIndex {
     seed: u64,
-    hasher: FixedState,
+    filters: Filters,
     /// Number of rows per table, and per run when it is first written.
     together: usize,
     /// Number of flushed batches with that many rows.
@@ -263,11 +271,12 @@ pub(super) struct IdIndex {
 }
 
 impl IdIndex {
-    /// An empty index. `seed` is for the hashes; a new run covers `batches` batches of `rows` rows.
-    pub(super) fn new(seed: u64, rows: usize, batches: usize) -> IdIndex {
+    /// An empty index. `seed` is for the hashes; a new run covers `batches` batches of `rows` rows, and its filter has
+    /// `bits` bits per id.
+    pub(super) fn new(seed: u64, rows: usize, batches: usize, bits: usize) -> IdIndex {
         IdIndex {
             seed,
-            hasher: FixedState::with_seed(seed),
+            filters: Filters { hasher: FixedState::with_seed(seed), bits },
             together: rows * batches,
             batches,
             written: 0,
@@ -318,7 +327,7 @@ impl IdIndex {
         if self.runs.is_empty() || txn > self.last {
             return found;
         }
-        let hash = self.hasher.hash_one(txn);
+        let hash = self.filters.hasher.hash_one(txn);
         if self.absent[hash as usize % ABSENT] != Some(txn) {
             for run in &self.runs {
                 run.page_of(txn, hash).into_iter().for_each(|page| run.find(txn, page, &mut found));
@@ -363,7 +372,7 @@ impl IdIndex {
             return;
         }
         let flushed = txns.iter().filter(|txn| **txn <= self.last);
-        let hashes: SmallVec<[u64; 32]> = flushed.map(|txn| self.hasher.hash_one(txn)).collect();
+        let hashes: SmallVec<[u64; 32]> = flushed.map(|txn| self.filters.hasher.hash_one(txn)).collect();
         for run in &self.runs {
             black_box(hashes.iter().fold(0, |all, hash| all | run.filter.peek(*hash)));
         }
@@ -375,7 +384,7 @@ impl IdIndex {
         if self.runs.is_empty() || txn > self.last {
             return Ok(found);
         }
-        let (hash, in_tables) = (self.hasher.hash_one(txn), found.len());
+        let (hash, in_tables) = (self.filters.hasher.hash_one(txn), found.len());
         for run in &self.runs {
             let Some(page) = run.page_of(txn, hash) else { continue };
             if !run.pages.comes_at_once(page) {
@@ -431,7 +440,7 @@ impl IdIndex {
             true => std::mem::take(&mut self.packs_next),
             false => runs.iter().any(|run| run.pages.is_packed()),
         };
-        let job = Job::new(Compaction { hasher: self.hasher.clone(), batches, runs, stale: None, is_packed });
+        let job = Job::new(Compaction { filters: self.filters.clone(), batches, runs, stale: None, is_packed });
         self.jobs[usize::from(job.what.is_long())] = Some(job.clone());
         Some(StorageTask(Work::Compaction(job)))
     }
@@ -444,8 +453,8 @@ impl IdIndex {
     /// Starts writing a run again, without the entries of some rows.
     pub(super) fn purge(&mut self, run: Arc<Run>, stale: Arc<Positions>) -> Arc<Job<Compaction>> {
         assert!(!self.is_merging(), "a run is replaced once");
-        let (hasher, stale) = (self.hasher.clone(), Some(stale));
-        let job = Job::new(Compaction { hasher, batches: Vec::new(), runs: vec![run], stale, is_packed: true });
+        let (filters, stale) = (self.filters.clone(), Some(stale));
+        let job = Job::new(Compaction { filters, batches: Vec::new(), runs: vec![run], stale, is_packed: true });
         self.jobs[1].insert(job).clone()
     }
 
@@ -503,7 +512,7 @@ mod tests {
 
     impl World {
         fn new(seed: u64) -> World {
-            World { index: IdIndex::new(seed, STRETCH, 2), ids: Vec::new(), flushed: 0, merged: 0 }
+            World { index: IdIndex::new(seed, STRETCH, 2, 12), ids: Vec::new(), flushed: 0, merged: 0 }
         }
 
         fn find(&mut self, txn: TxnId) -> Option<u64> {

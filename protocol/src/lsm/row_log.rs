@@ -21,7 +21,7 @@ use super::{
 use crate::ids::{TransferId, TxnId};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, from_slice, to_vec, wire_struct};
 
-/// Rows per page of a file: a few thousand bytes.
+/// Rows per page of a file: a few thousand bytes. A row has less than 1 KiB, so limits in rows are limits in bytes.
 pub(super) const PAGE: usize = 64;
 /// Rows in memory that can be searched in the time of one examined row of a list.
 const ROWS_PER_LOOK: usize = 32;
@@ -110,7 +110,7 @@ fn encode_page<'a>(rows: impl Iterator<Item = &'a [u8]> + Clone, page: &mut Vec<
     let mut end = 0;
     for row in rows.clone() {
         end += row.len();
-        page.extend_from_slice(&u16::try_from(end).expect("a row has a few hundred bytes at most").to_be_bytes());
+        page.extend_from_slice(&u16::try_from(end).expect("a row has less than 1 KiB").to_be_bytes());
     }
     rows.for_each(|row| page.extend_from_slice(row));
 }
@@ -181,7 +181,7 @@ pub(crate) struct Scan<'a, T> {
     pub(crate) bytes: u64,
 }
 
-impl<'a, T: Copy + Decode> Scan<'a, T> {
+impl<'a, T: Clone + Decode> Scan<'a, T> {
     pub(crate) fn new(rows: &'a StoredRows) -> Scan<'a, T> {
         Scan { rows, page: None, last: None, bytes: 0 }
     }
@@ -192,8 +192,8 @@ impl<'a, T: Copy + Decode> Scan<'a, T> {
 
     /// The row at a position, which must exist; `None` for a gap. Asking for the last position again costs nothing.
     pub(crate) fn at(&mut self, position: u64) -> Option<T> {
-        if let Some((_, row)) = self.last.filter(|(last, _)| *last == position) {
-            return row;
+        if let Some((_, row)) = self.last.as_ref().filter(|(last, _)| *last == position) {
+            return row.clone();
         }
         let (at, batch) = (position as usize, self.rows.chunk * CHUNKS);
         let stored = match self.rows.flushed.get(at / batch) {
@@ -208,7 +208,7 @@ impl<'a, T: Copy + Decode> Scan<'a, T> {
                 Stored::of(row_of_page(page, PAGE, at % PAGE))
             }
         };
-        self.last.insert((position, stored.row())).1
+        self.last.insert((position, stored.row())).1.clone()
     }
 }
 
@@ -341,6 +341,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
     pub(crate) fn new(seed: u64, parts: usize) -> RowLog<T> {
         let chunk = parts * ROWS_PER_PART;
         let kept = StoredRows { chunk, flushed: Vec::new(), full: VecDeque::new(), last: RowBlock::default() };
+        let batches = (parts / PARTS_PER_STRETCH_OF_A_RUN / T::WEIGHT).max(1);
         RowLog {
             seed,
             kept,
@@ -349,11 +350,11 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
             sums_at_ends: VecDeque::new(),
             sums_of_runs: Sums::default(),
             index: AttributeIndex::new(seed, chunk),
-            places: IdIndex::new(seed, chunk * CHUNKS, (parts / PARTS_PER_STRETCH_OF_A_RUN).max(1)),
+            places: IdIndex::new(seed, chunk * CHUNKS, batches, T::FILTER_BITS),
             flush: None,
             sweep: None,
             packed_until: 0,
-            recent: parts / PARTS_PER_RECENT_STRETCH * CHUNKS,
+            recent: parts / PARTS_PER_RECENT_STRETCH / T::WEIGHT * CHUNKS,
             rows: PhantomData,
         }
     }
@@ -406,15 +407,23 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
         self.kept.flushed.iter().map(|rows| &**rows).chain(attributes).chain(runs).map(Pages::bytes).sum()
     }
 
-    /// The newest row that records an id and satisfies `is_valid`, which also gets its position.
-    pub(crate) fn find(&self, txn: TxnId, is_valid: impl Fn(u64, &T) -> bool) -> Option<T> {
+    /// The first result of `of_row` for the rows that record an id, newest first. It also gets their positions.
+    pub(crate) fn find_map<R>(&self, txn: TxnId, of_row: impl Fn(u64, &T) -> Option<R>) -> Option<R> {
         let mut found = self.places.find(txn);
         if found.is_empty() {
             return None;
         }
         found.sort_unstable();
-        let row = |position| self.at(position).filter(|row| row.id() == Some(txn) && is_valid(position, row));
+        let row = |position| of_row(position, &self.at(position).filter(|row| row.id() == Some(txn))?);
         found.into_iter().rev().find_map(row)
+    }
+
+    /// The newest row that records an id and satisfies `is_valid`, which also gets its position.
+    pub(crate) fn find(&self, txn: TxnId, is_valid: impl Fn(u64, &T) -> bool) -> Option<T>
+    where
+        T: Clone,
+    {
+        self.find_map(txn, |position, row| is_valid(position, row).then(|| row.clone()))
     }
 
     /// Positions from `from` on of rows that may have an id, under any account, and where to continue if there may be
@@ -593,7 +602,7 @@ impl<T: Encode + Decode + Indexed> RowLog<T> {
 
     /// Whether more rows wait to be flushed than memory should hold.
     pub(crate) fn flush_lags(&self) -> bool {
-        self.kept.full.len() > self.recent + CHUNKS * BEHIND
+        self.kept.full.len() > self.recent + CHUNKS * (BEHIND / T::WEIGHT).max(2)
     }
 }
 
@@ -623,7 +632,7 @@ mod tests {
     use super::super::attribute_index::{LOOKS, Wanted};
     use super::super::file::MemoryDevice;
     use super::*;
-    use crate::time::Date;
+    use crate::time::{Date, Dated};
     use crate::wire::codec::to_vec;
 
     #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -655,7 +664,15 @@ mod tests {
         assert!(log.rows(0..u64::MAX).map(|(_, row)| row).eq((0..rows).map(row)), "{rows} rows");
         for newest in [false, true] {
             let (of, dates) = (3, Date(0)..=Date(rows));
-            let wanted = Wanted { of, ledgers: None, positions: 1..rows, dates, newest, limit: usize::MAX };
+            let wanted = Wanted {
+                of,
+                ledgers: None,
+                dated: Dated::Posted,
+                positions: 1..rows,
+                dates,
+                newest,
+                limit: usize::MAX,
+            };
             let found = log.index().find(wanted, &mut LOOKS.clone(), |at| log.at(at));
             let mut wanted: Vec<Row> = (1..rows).filter(|row| row % 7 == 3).map(row).collect();
             if newest {

@@ -317,7 +317,7 @@ mod tests {
     use super::*;
     use crate::ids::{AccountId, TransferId, TxnId};
     use crate::rng::Rng;
-    use crate::time::Date;
+    use crate::time::{Date, Dated};
     use crate::wire::codec::{Reader, wire_struct};
 
     #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -409,7 +409,15 @@ mod tests {
                 // The last batch may have too few rows to be worth it.
                 assert!(log.rows(0..end / 64 * 64).all(|(position, _)| !is_removed(position)), "seed {seed}");
                 let (positions, dates) = (0..log.len(), Date(0)..=Date(u64::MAX));
-                let wanted = Wanted { of: 2, ledgers: None, positions, dates, newest: false, limit: usize::MAX };
+                let wanted = Wanted {
+                    of: 2,
+                    ledgers: None,
+                    dated: Dated::Posted,
+                    positions,
+                    dates,
+                    newest: false,
+                    limit: usize::MAX,
+                };
                 let found = log.index().find(wanted, &mut usize::MAX.clone(), |at| log.at(at));
                 assert!(log.rows(0..u64::MAX).map(|(_, row)| row).filter(|row| row.position % 5 == 2).eq(found.rows));
                 for known in [0, 1, 66, 131, end - 1] {

@@ -16,8 +16,8 @@ pub use crate::placement::guests::{AccountMove, MOVED_ACCOUNTS_LIMIT};
 /// Maximum number of shards that a group copies to others at a time.
 pub const MOVES_LIMIT: usize = 64;
 
-/// Maximum number of pending transfers that the accounts of a move have together, including those that have ended. They are
-/// copied while the accounts are frozen. One between two of these accounts counts twice.
+/// Maximum number of open pending transfers that the accounts of a move have together. They are copied while the accounts are
+/// frozen. One between two of these accounts counts twice.
 pub const MOVED_HOLDS_LIMIT: usize = 2048;
 /// Number of finished account orders that a group remembers.
 pub const REMEMBERED_ORDERS: usize = 256;
@@ -69,7 +69,7 @@ pub enum Skip {
     Reserved,
     /// It or its shard is in another move.
     Moving,
-    /// It has more than [`MOVED_HOLDS_LIMIT`] pending transfers, so it never moves.
+    /// It has more than [`MOVED_HOLDS_LIMIT`] open pending transfers.
     TooManyHolds,
     /// The other accounts have left no room for its pending transfers. It fits another order.
     OrderFull,
@@ -290,13 +290,16 @@ pub struct HistoryCursor {
     pub outcomes: u64,
     /// In the recorded balances.
     pub balances: u64,
+    /// In the transitions of accounts and pending transfers.
+    pub transitions: u64,
 }
-wire_struct!(HistoryCursor { posted, outcomes, balances });
+wire_struct!(HistoryCursor { posted, outcomes, balances, transitions });
 
 impl HistoryCursor {
     fn zip(self, other: HistoryCursor, of: fn(u64, u64) -> u64) -> HistoryCursor {
         let (posted, outcomes) = (of(self.posted, other.posted), of(self.outcomes, other.outcomes));
-        HistoryCursor { posted, outcomes, balances: of(self.balances, other.balances) }
+        let (balances, transitions) = (of(self.balances, other.balances), of(self.transitions, other.transitions));
+        HistoryCursor { posted, outcomes, balances, transitions }
     }
 
     /// The earlier position in each log.
@@ -311,7 +314,7 @@ impl HistoryCursor {
 
     /// The number of rows before it.
     pub(crate) fn rows(self) -> u64 {
-        self.posted.saturating_add(self.outcomes).saturating_add(self.balances)
+        self.posted.saturating_add(self.outcomes).saturating_add(self.balances).saturating_add(self.transitions)
     }
 
     /// The number of rows from here up to `end`.
@@ -365,7 +368,7 @@ pub struct ShardSummary {
     pub accounts: u64,
     /// The number of keys.
     pub keys: u64,
-    /// The number of pending transfers, including those that have ended.
+    /// The number of open pending transfers.
     pub pending: u64,
     /// The order-independent digest of all of them.
     pub digest: u128,

@@ -1,4 +1,4 @@
-//! Lists: postings by account, code or user data, and an account's pending transfers and balances.
+//! Lists: postings, pending transfers, statements, accounts and ledgers.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,12 +6,15 @@ use std::str::FromStr;
 use bytes::Bytes;
 
 use crate::ids::{AccountId, TransferId, TxnId};
-use crate::time::Date;
-use crate::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, encode_bin, wire_enum, wire_struct};
+use crate::time::{Date, Dated};
+use crate::wire::codec::{
+    Decode, DecodeError, Encode, Nothing, Reader, encode_array_len, encode_bin, wire_enum, wire_struct,
+};
 use crate::wire::hex::from_hex;
 
-use super::account::BalancesAt;
+use super::account::{Account, Balance, BalancesAt};
 use super::grant::UserName;
+use super::name::{LONGEST_NAME, Label, LedgerDefinition};
 use super::outcome::Outcome;
 use super::pending::{PendingState, PendingTransfer};
 use super::record::Blame;
@@ -44,10 +47,30 @@ pub enum ListOf {
     Id(TransferId),
     /// Posted transfers that satisfy several conditions.
     Matching(Filter),
+    /// The statement of an account: its postings, each with the balance at the period's start plus the entries so far. The
+    /// second field says which date `since` and `until` select; the order is that of posting.
+    ///
+    /// Within a transaction, an account that stores its balances gets its money before it spends it. For other accounts the order
+    /// is that of the operations, and the first row takes longer the more was posted since the period.
+    Entries((AccountId, Dated)),
+    /// The totals of everything that an account has before `until`, or at all: one row, in the last page. The pending amounts are
+    /// 0 if the account does not store its balances.
+    BalanceAt((AccountId, Dated)),
+    /// The open pending transfers from or to an account, by date.
+    Open(AccountId),
+    /// Pending transfers with this `user_data_128`, including those that have ended.
+    PendingWith(u128),
+    /// The accounts of a ledger, or those with a code; without reserved accounts and definitions. Order and dates cannot be chosen.
+    Accounts((u32, Option<u16>)),
+    /// The defined ledgers. Each is in the list of one group.
+    Ledgers(Nothing),
+    /// As `Matching`, but `since` and `until` select by effective date.
+    Effective(Filter),
 }
 wire_enum!(ListOf {
     1 => Account, 2 => Code, 3 => UserData128, 4 => UserData64, 5 => UserData32, 6 => Pending, 7 => Balances,
-    8 => Id, 9 => Matching,
+    8 => Id, 9 => Matching, 10 => Entries, 11 => BalanceAt, 12 => Open, 13 => PendingWith, 14 => Accounts,
+    15 => Ledgers, 16 => Effective,
 });
 
 /// Conditions on a transfer, all of which must hold. A list needs at least one other than the ledger, which has no index.
@@ -199,8 +222,60 @@ pub enum ListedRows {
     Balances(Vec<BalancesAt>),
     /// Records of an id.
     Recorded(Vec<Recorded>),
+    /// The entries of a statement.
+    Entries(Vec<Entry>),
+    /// Accounts, each with its label if it has one.
+    Accounts(Vec<(Account, Option<Label>)>),
+    /// Definitions of ledgers.
+    Ledgers(Vec<LedgerDefinition>),
 }
-wire_enum!(ListedRows { 1 => Posted, 2 => Pending, 3 => Balances, 4 => Recorded });
+wire_enum!(ListedRows {
+    1 => Posted, 2 => Pending, 3 => Balances, 4 => Recorded, 5 => Entries, 6 => Accounts, 7 => Ledgers,
+});
+
+/// A posting in the statement of an account.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Entry {
+    /// The date of the posting.
+    pub at: Date,
+    /// The transfer's effective date; 0 for none.
+    pub effective_at: Date,
+    /// The transfer's id, which is unique under its debit account.
+    pub transfer: TransferId,
+    /// The transaction that posted it; `None` for a separate transfer.
+    pub transaction: Option<TxnId>,
+    /// The transfer's other account.
+    pub other: AccountId,
+    /// Whether the statement's account was debited.
+    pub is_debit: bool,
+    /// The posted amount.
+    pub amount: u128,
+    /// The transfer's code.
+    pub code: u16,
+    /// The debits before the period, and in it up to this entry.
+    pub debits_posted: u128,
+    /// The same for the credits.
+    pub credits_posted: u128,
+}
+wire_struct!(Entry {
+    at,
+    effective_at,
+    transfer,
+    transaction,
+    other,
+    is_debit,
+    amount,
+    code,
+    debits_posted,
+    credits_posted,
+});
+
+impl Entry {
+    /// The balance after it.
+    pub fn balance(&self) -> Balance {
+        Balance::of(self.credits_posted, self.debits_posted)
+    }
+}
 
 /// A record of an id. A transaction has one for each transfer that it posted in the group.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -218,8 +293,10 @@ pub struct Recorded {
     pub state: Option<PendingState>,
     /// For a rejection: its cause, unless it has no single one.
     pub blame: Option<Blame>,
+    /// For an operation with its own id inside a transaction: that transaction.
+    pub transaction: Option<TxnId>,
 }
-wire_struct!(Recorded { txn, outcome, at, transfer, state; blame });
+wire_struct!(Recorded { txn, outcome, at, transfer, state; blame, transaction });
 
 impl ListedRows {
     /// The number of rows.
@@ -230,27 +307,59 @@ impl ListedRows {
             ListedRows::Pending(rows) => rows.len(),
             ListedRows::Balances(rows) => rows.len(),
             ListedRows::Recorded(rows) => rows.len(),
+            ListedRows::Entries(rows) => rows.len(),
+            ListedRows::Accounts(rows) => rows.len(),
+            ListedRows::Ledgers(rows) => rows.len(),
         }
     }
 }
 
 impl ListOf {
+    /// A page without rows.
+    pub fn no_rows(&self) -> ListedRows {
+        match self {
+            ListOf::Pending(_) | ListOf::Open(_) | ListOf::PendingWith(_) => ListedRows::Pending(Vec::new()),
+            ListOf::Balances(_) | ListOf::BalanceAt(_) => ListedRows::Balances(Vec::new()),
+            ListOf::Id(_) => ListedRows::Recorded(Vec::new()),
+            ListOf::Entries(_) => ListedRows::Entries(Vec::new()),
+            ListOf::Accounts(_) => ListedRows::Accounts(Vec::new()),
+            ListOf::Ledgers(_) => ListedRows::Ledgers(Vec::new()),
+            _ => ListedRows::Posted(Vec::new()),
+        }
+    }
+
     /// The size of a row in memory, in bytes.
     pub fn row_size(&self) -> usize {
-        match self {
-            ListOf::Pending(_) => size_of::<PendingTransfer>(),
-            ListOf::Balances(_) => size_of::<BalancesAt>(),
-            ListOf::Id(_) => size_of::<Recorded>(),
-            _ => size_of::<Posted>(),
+        match self.no_rows() {
+            ListedRows::Posted(_) => size_of::<Posted>(),
+            ListedRows::Pending(_) => size_of::<PendingTransfer>(),
+            ListedRows::Balances(_) => size_of::<BalancesAt>(),
+            ListedRows::Recorded(_) => size_of::<Recorded>(),
+            ListedRows::Entries(_) => size_of::<Entry>(),
+            ListedRows::Accounts(_) | ListedRows::Ledgers(_) => size_of::<(Account, Label)>() + LONGEST_NAME,
         }
     }
 
     /// The account of the list, if it has one.
     pub fn account(&self) -> Option<AccountId> {
         match self {
-            ListOf::Account(account) | ListOf::Pending(account) | ListOf::Balances(account) => Some(*account),
-            ListOf::Matching(filter) => filter.account,
+            ListOf::Account(account)
+            | ListOf::Pending(account)
+            | ListOf::Open(account)
+            | ListOf::Balances(account)
+            | ListOf::Entries((account, _))
+            | ListOf::BalanceAt((account, _)) => Some(*account),
+            ListOf::Matching(filter) | ListOf::Effective(filter) => filter.account,
             _ => None,
+        }
+    }
+
+    /// Which date of a row `since` and `until` select.
+    pub fn dated(&self) -> Dated {
+        match self {
+            ListOf::Entries((_, dated)) | ListOf::BalanceAt((_, dated)) => *dated,
+            ListOf::Effective(_) => Dated::Effective,
+            _ => Dated::Posted,
         }
     }
 }

@@ -18,6 +18,7 @@ mod reply;
 mod standing;
 mod transaction;
 mod transfer;
+mod transition;
 
 #[cfg(test)]
 mod tests;
@@ -29,7 +30,7 @@ pub(crate) use grant::is_within_share;
 pub use grant::{BOUNDS_LIMIT, Grant, NAME_LIMIT, UserName, UserRole};
 pub(crate) use key::NUMBER_LIMIT;
 pub use key::{KEY_LIMIT, Key, VALUE_LIMIT, Value};
-pub use list::{Cursor, Filter, LIST_LIMIT, List, ListOf, Listed, ListedRows, Recorded};
+pub use list::{Cursor, Entry, Filter, LIST_LIMIT, List, ListOf, Listed, ListedRows, Recorded};
 pub(crate) use members::are_distinct;
 pub use members::{Member, MemberChange, Members, REPLICAS_LIMIT, RETIRED_LIMIT};
 pub use name::{AccountName, LONGEST_NAME, Label, LedgerDefinition, LedgerName, NameError, SCALE_LIMIT, TxnName};
@@ -43,3 +44,4 @@ pub(crate) use reply::{REQUESTERS_LIMIT, ROW_BYTES};
 pub use standing::{MemberRole, Standing};
 pub use transaction::{OPERATIONS_LIMIT, Transaction};
 pub use transfer::{BATCH_LIMIT, ItemResult, Posted, Sides, Transfer, TransferResult};
+pub use transition::{Switch, Transition};

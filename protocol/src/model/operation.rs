@@ -7,7 +7,7 @@ use super::account::{Account, Balance, NewAccount};
 use super::digest::ContentDigest;
 use super::grant::{Grant, UserRole};
 use super::key::{Key, Value};
-use super::list::List;
+use super::list::{List, ListOf};
 use super::name::TxnName;
 use super::outcome::Reason;
 use super::pending::{Pend, PostPending, VoidPending};
@@ -123,11 +123,13 @@ pub enum Operation {
     Label(AccountId),
     /// Reads a pending transfer, by its id and debit account. Only for queries. Returns `Hold`.
     Hold(TxnId),
+    /// Reads the outcome of an id, with its transfer, and the transaction that contains it. Only for queries. Returns `Recorded`.
+    Outcome(TxnId),
 }
 wire_enum!(Operation {
     1 => Transfer, 2 => Put, 3 => Delete, 4 => Append, 5 => Add, 6 => Swap, 7 => Get, 8 => Scan, 9 => Read,
     10 => Pend, 11 => Post, 12 => Void, 13 => Close, 14 => Open, 15 => List,
-    16 => Create, 17 => Record, 18 => Label, 19 => Hold,
+    16 => Create, 17 => Record, 18 => Label, 19 => Hold, 20 => Outcome,
 });
 
 /// Sets or extends the value of a key.
@@ -231,13 +233,20 @@ impl Operation {
             Operation::Close(_) | Operation::Open(_) | Operation::Create(_) => false,
             Operation::Append(_) | Operation::Add(_) | Operation::Swap(_) => true,
             Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) => true,
-            Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) => true,
+            Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) | Operation::Outcome(_) => true,
         }
     }
 
     /// Whether it reads the history, which only a query can do, not a transaction.
     pub fn is_query_only(&self) -> bool {
-        matches!(self, Operation::List(_) | Operation::Record(_) | Operation::Label(_) | Operation::Hold(_))
+        matches!(
+            self,
+            Operation::List(_)
+                | Operation::Record(_)
+                | Operation::Label(_)
+                | Operation::Hold(_)
+                | Operation::Outcome(_)
+        )
     }
 
     /// Whether it changes accounts, and so is part of the record of a name.
@@ -266,6 +275,7 @@ impl Operation {
             | Operation::Open(account)
             | Operation::Label(account)
             | Operation::Record(TxnId { first: account, .. })
+            | Operation::Outcome(TxnId { first: account, .. })
             | Operation::Hold(TxnId { first: account, .. }) => [Some(Subject::Account(*account)), None],
             Operation::List(list) => [list.of.account().map(Subject::Account), None],
             Operation::Create(new) => [Some(Subject::Account(new.id)), None],
@@ -322,6 +332,7 @@ impl Operation {
         match self {
             Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) => Some(transfer.ledger),
             Operation::Create(new) => Some(new.ledger),
+            Operation::List(List { of: ListOf::Accounts((ledger, _)), .. }) => Some(*ledger),
             _ => None,
         }
     }

@@ -69,8 +69,31 @@ pub struct PendingTransfer {
     pub ended_at: Option<Date>,
     /// The posted amount.
     pub posted: u128,
+    /// The transaction that began it.
+    pub begun_by: TxnId,
+    /// The transaction that posted or voided it; `None` while it is open, and if it has expired.
+    pub ended_by: Option<TxnId>,
 }
-wire_struct!(PendingTransfer { transfer, sides, made_at, timeout, expires_at, state, ended_at, posted });
+wire_struct!(PendingTransfer {
+    transfer,
+    sides,
+    made_at,
+    timeout,
+    expires_at,
+    state,
+    ended_at,
+    posted,
+    begun_by,
+    ended_by,
+});
+
+impl PendingTransfer {
+    /// The same with only these sides. The debit side alone expires.
+    #[must_use]
+    pub fn with_sides(self, sides: Sides) -> PendingTransfer {
+        PendingTransfer { sides, expires_at: self.expires_at.filter(|_| sides != Sides::Credit), ..self }
+    }
+}
 
 /// Reserves an amount of the debit account for the credit account.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

@@ -5,7 +5,7 @@ use crate::wire::codec::{Encode, Nothing, wire_enum, wire_struct};
 
 use super::account::Account;
 use super::key::{Key, Value};
-use super::list::Listed;
+use super::list::{Listed, Recorded};
 use super::name::Label;
 use super::pending::PendingTransfer;
 use super::record::RecordReply;
@@ -44,10 +44,15 @@ pub enum Reply {
     Label(Option<Label>),
     /// A pending transfer, open or ended; `None` if there is none.
     Hold(Option<Box<PendingTransfer>>),
+    /// The outcome of an id, with the first transfer under it; `None` if it has none, or the user may not see it.
+    Recorded(Option<Box<Recorded>>),
+    /// A read of a record, label, pending transfer or outcome was left out, because the reads before it in the query took too many
+    /// pages or bytes. Ask for it again; the first read of a query is never left out.
+    Later(Nothing),
 }
 wire_enum!(Reply {
     1 => Done, 2 => Value, 3 => Account, 4 => Rows, 5 => Number, 6 => Length, 7 => Swapped, 8 => Listed,
-    9 => Record, 10 => Label, 11 => Hold,
+    9 => Record, 10 => Label, 11 => Hold, 12 => Recorded, 13 => Later,
 });
 
 impl Reply {

@@ -84,6 +84,24 @@ pub enum Sides {
 }
 wire_tags!(Sides { 1 => Debit, 2 => Credit, 3 => Both });
 
+impl Sides {
+    /// The given sides; `None` if there is none.
+    #[inline]
+    pub(crate) fn of(debit: bool, credit: bool) -> Option<Sides> {
+        match (debit, credit) {
+            (true, true) => Some(Sides::Both),
+            (true, false) => Some(Sides::Debit),
+            (false, true) => Some(Sides::Credit),
+            (false, false) => None,
+        }
+    }
+
+    /// Those of these sides of a transfer whose accounts satisfy `counts`.
+    pub(crate) fn among(self, transfer: &Transfer, counts: impl Fn(AccountId) -> bool) -> Option<Sides> {
+        Sides::of(self != Sides::Credit && counts(transfer.debit), self != Sides::Debit && counts(transfer.credit))
+    }
+}
+
 /// The result of one transfer of a batch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum TransferResult {

@@ -295,6 +295,8 @@ fn pending() -> PendingTransfer {
         state: PendingState::Posted,
         ended_at: Some(Date(1_800_000_009_000_000)),
         posted: 100,
+        begun_by: TxnId::from(&transfer()),
+        ended_by: Some(TxnId { id: TransferId(42), first: transfer().debit }),
     }
 }
 
@@ -308,7 +310,7 @@ fn posted() -> Posted {
 fn recorded() -> Recorded {
     let (at, state) = (Date(1_800_000_005_000_000), Some(PendingState::Voided));
     let (txn, transfer) = (TxnId::from(&transfer()), Some(transfer()));
-    Recorded { txn, outcome: Outcome::Committed, at, transfer, state, blame: None }
+    Recorded { txn, outcome: Outcome::Committed, at, transfer, state, blame: None, transaction: None }
 }
 
 /// A request for the second page of an account's postings, newest first.

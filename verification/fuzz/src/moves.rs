@@ -55,7 +55,12 @@ impl Draw<'_> {
     }
 
     fn history(&mut self) -> HistoryCursor {
-        HistoryCursor { posted: self.number(), outcomes: self.number(), balances: self.number() }
+        HistoryCursor {
+            posted: self.number(),
+            outcomes: self.number(),
+            balances: self.number(),
+            transitions: self.number(),
+        }
     }
 
     fn offer(&mut self) -> Offer {

@@ -348,7 +348,7 @@ async fn no_cancel_denies_what_has_committed_under_another_account() {
         let paid = transfer(2, 101, 1);
         let (txn, outcome, at, transfer) = (TxnId::from(&paid), Outcome::Committed, Date(5), Some(paid));
         if id == TransferId(2) {
-            vec![Recorded { txn, outcome, at, transfer, state: None, blame: None }]
+            vec![Recorded { txn, outcome, at, transfer, state: None, blame: None, transaction: None }]
         } else {
             Vec::new()
         }

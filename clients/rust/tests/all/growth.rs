@@ -119,6 +119,7 @@ async fn an_id_is_found_in_a_group_that_the_client_did_not_know() {
         transfer: Some(transfer(1, 1, 2)),
         state: None,
         blame: None,
+        transaction: None,
     };
     let fake = Fake::start(&[&[1, 2], &[3]], &[], move |asked| {
         match asked.request.call {

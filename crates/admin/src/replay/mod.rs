@@ -502,7 +502,7 @@ impl Replay {
                 Operation::Transfer(_) | Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) => Vec::new(),
                 Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) => Vec::new(),
                 Operation::Close(_) | Operation::Open(_) | Operation::Create(_) | Operation::List(_) => Vec::new(),
-                Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) => Vec::new(),
+                Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) | Operation::Outcome(_) => Vec::new(),
             };
             for (key, value) in values {
                 if !self.owns(key, begun) {

@@ -7,12 +7,13 @@ use crate::ids::{MoveId, ShardId, Term};
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::posted::{PostedRow, with_sides};
 use crate::ledger::history::residents::Stay;
+use crate::ledger::history::transitions::TransitionRow;
 use crate::ledger::moves::{Arrival, Moves, ShardRow, lane, may_arrive};
 use crate::ledger::section::Fault;
 use crate::ledger::shards::copy::{ShardCopy, TableRow};
 use crate::ledger::shards::{moves, tenants};
 use crate::ledger::state::LedgerState;
-use crate::ledger::users::UserNumber;
+use crate::ledger::users::{Stamp, UserNumber};
 use crate::message::command::Capacity;
 use crate::message::moves::{
     CopyProgress, CopyState, HistoryCursor, HostRefusal, MOVES_LIMIT, MoveEnd, MoveOutput, Offer, Piece, Seal, Skip,
@@ -155,12 +156,18 @@ impl Importing {
                 let Some(posted) = with_sides(row.posted, is_in) else { return foreign };
                 state.history.import_posted(PostedRow { posted, by: user(row.by), stay, ..row });
             }
-            ShardRow::Outcome((txn, mut row))
+            ShardRow::Outcome((txn, mut row, record))
                 if is_in(txn.first) && row.outcome != Outcome::Rejected(Reason::IdConflict) =>
             {
                 planted!(Bug::AccountOutcomesStay => if id.is_of_accounts() { return Ok(()) }, else {});
                 (row.by, row.stay) = (user(row.by), stay);
                 state.history.import_outcome(txn, row);
+                record.into_iter().for_each(|record| state.history.import_record(txn, record));
+            }
+            ShardRow::Transition(row) => {
+                let Some(transition) = row.transition.among(is_in) else { return foreign };
+                let stamp = Stamp { by: user(row.stamp.by), ..row.stamp };
+                state.history.import_transition(&TransitionRow { transition, stamp, stay });
             }
             ShardRow::Balances(row) if is_in(row.after.account) => {
                 state.history.import_balances(BalanceRow { stay, ..row })
@@ -168,7 +175,7 @@ impl Importing {
             ShardRow::Replies((txn, replies)) if is_in(txn.first) => state.replies.import(txn, &replies),
             ShardRow::Outcome(_) | ShardRow::Balances(_) | ShardRow::Replies(_) => return foreign,
             ShardRow::Table(mut row) => {
-                if let TableRow::Pending((_, row)) = &mut row {
+                if let TableRow::Pending((_, Some(row))) = &mut row {
                     row.by = user(row.by);
                 }
                 copy.import(&mut state.shards, row, state.clock.applied)?;

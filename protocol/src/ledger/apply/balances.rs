@@ -3,8 +3,8 @@
 //! The transfers of a transaction take effect together, by their net effect, but each has its own row. The rows of an
 //! account are ordered so that each of them obeys its rule: money arrives before it leaves.
 
-use crate::ids::TransferId;
-use crate::ledger::history::balances::{AccountTotals, BalanceChange, BalanceRow};
+use crate::ids::{TransferId, TxnId};
+use crate::ledger::history::balances::{AccountTotals, BalanceChange, BalanceRow, Cause};
 use crate::ledger::shards::post::Posting;
 use crate::ledger::shards::scope::Scope;
 use crate::ledger::shards::{AccountRef, Shards};
@@ -14,40 +14,51 @@ use crate::model::{Account, BalancesAt, Flags, PendingRef, Transfer};
 
 /// The changes of one operation or transaction to accounts that store their balances.
 #[derive(Default)]
-pub(super) struct Legs(Vec<Leg>);
+pub(super) struct Legs {
+    legs: Vec<Leg>,
+    /// `None` for a separate transfer.
+    transaction: Option<TxnId>,
+}
 
 struct Leg {
     place: AccountRef,
     transfer: TransferId,
     change: BalanceChange,
+    cause: Cause,
     /// Whether the account's rule limits this side. Without a rule, debits count as limited.
     is_limited: bool,
 }
 
 impl Legs {
+    /// No changes yet of a transaction.
+    pub(super) fn within(transaction: TxnId) -> Legs {
+        Legs { legs: Vec::new(), transaction: Some(transaction) }
+    }
+
     /// Adds a change of both sides of a transfer, as far as they are in the scope.
     fn add(&mut self, scope: Scope<'_>, transfer: &Transfer, amounts: [u128; 3]) {
-        self.add_at(scope.shards, scope.places(transfer.debit, transfer.credit), transfer.id, amounts);
+        self.add_at(scope.shards, scope.places(transfer.debit, transfer.credit), transfer, amounts);
     }
 
     fn add_at(
         &mut self,
         shards: &Shards,
         (debit, credit): (Option<AccountRef>, Option<AccountRef>),
-        transfer: TransferId,
+        transfer: &Transfer,
         [reserved, released, posted]: [u128; 3],
     ) {
         for (place, is_debit) in [(debit, true), (credit, false)] {
             let Some(place) = place.filter(|place| shards.row(*place).flags.has(Flags::HISTORY)) else { continue };
             let is_limited = is_debit != shards.row(place).flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
             let change = BalanceChange { is_debit, reserved, released, posted };
-            self.0.push(Leg { place, transfer, change, is_limited });
+            let cause = Cause::of(transfer, is_debit, self.transaction);
+            self.legs.push(Leg { place, transfer: transfer.id, change, cause, is_limited });
         }
     }
 
     /// Adds a transfer that is posted at once.
     pub(super) fn posting(&mut self, shards: &Shards, Posting { transfer, debit, credit, .. }: &Posting) {
-        self.add_at(shards, (*debit, *credit), transfer.id, [0, 0, transfer.amount]);
+        self.add_at(shards, (*debit, *credit), transfer, [0, 0, transfer.amount]);
     }
 
     /// Adds a reservation.
@@ -66,18 +77,18 @@ impl Legs {
     pub(super) fn write(mut self, state: &mut LedgerState, stamp: Stamp) {
         let (at, lead) = (stamp.date, stamp.moment().lead());
         // The limited side first falls, then rises to its final amount, while the other side has its own already.
-        self.0.sort_by_key(|leg| (leg.place, leg.is_limited, leg.change.released == 0));
-        for legs in self.0.chunk_by(|one, other| one.place == other.place) {
+        self.legs.sort_by_key(|leg| (leg.place, leg.is_limited, leg.change.released == 0));
+        for legs in self.legs.chunk_by(|one, other| one.place == other.place) {
             let Account { id: account, debits_pending, debits_posted, credits_pending, credits_posted, .. } =
                 state.shards.row(legs[0].place).account();
             let transfer = TransferId(0);
             let last =
                 BalancesAt { account, transfer, at, debits_pending, debits_posted, credits_pending, credits_posted };
             let mut totals = legs.iter().rfold(AccountTotals::of(&last), |totals, leg| totals.without(&leg.change));
-            for Leg { transfer, change, .. } in legs {
+            for Leg { transfer, change, cause, .. } in legs {
                 totals = totals.with(change);
                 let after = totals.in_row(BalancesAt { transfer: *transfer, ..last });
-                state.history.push_balances(BalanceRow { after, change: *change, stay: 0, lead });
+                state.history.push_balances(BalanceRow { after, change: *change, cause: *cause, stay: 0, lead });
             }
             assert_eq!(totals, AccountTotals::of(&last), "an account's rows add up to its totals");
         }

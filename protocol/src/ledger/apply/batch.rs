@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::prefetch;
 use super::transfer::{AHEAD, Submitted};
-use crate::ids::{CommandRef, Session};
+use super::{execute, prefetch};
+use crate::ids::{CommandRef, Session, TransferId, TxnId};
 use crate::ledger::access::Access;
 use crate::ledger::admission::budget::STEPS_PER_USER;
 use crate::ledger::admission::queue::Requester;
@@ -19,8 +19,8 @@ use crate::message::client::{TransactionDone, TransactionItem, Why};
 use crate::message::command::{ClientCommand, CommandKind};
 use crate::message::output::{CommandResult, Output};
 use crate::model::{
-    BATCH_LIMIT, ContentDigest, CreateResult, Grant, ItemResult, NewAccount, Operation, Outcome, Reply, Transaction,
-    Transfer, TransferResult,
+    BATCH_LIMIT, ContentDigest, CreateResult, ItemResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer,
+    TransferResult,
 };
 use crate::time::LogTime;
 use crate::wire::codec::{Decode, DecodeError, Reader};
@@ -367,7 +367,7 @@ impl LedgerState {
             return None;
         }
         if let Some(new) = batch.body.items.get(batch.next).copied() {
-            batch.results.push(self.create(new, &batch.by.grant));
+            batch.results.push(self.create(new, &batch.by));
             batch.next += 1;
         }
         if batch.next < batch.body.items.len() {
@@ -379,8 +379,8 @@ impl LedgerState {
         None
     }
 
-    fn create(&mut self, new: NewAccount, by: &Grant) -> CreateResult {
-        if Access::part(self, by).operations(&[Operation::Create(new)]).is_err() {
+    fn create(&mut self, new: NewAccount, by: &Author) -> CreateResult {
+        if Access::part(self, &by.grant).operations(&[Operation::Create(new)]).is_err() {
             return CreateResult::Denied;
         }
         if self.shards.is_reserved(new.id) || new.id.needs_label() {
@@ -392,7 +392,8 @@ impl LedgerState {
                 CreateResult::Limit
             }
             Lookup::NotFound => {
-                self.shards.create(new.into(), self.clock.applied);
+                let stamp = self.clock.stamp(by.number, TxnId { id: TransferId(0), first: new.id });
+                execute::create(self, new, None, stamp);
                 CreateResult::Created
             }
             Lookup::Local(place) => {

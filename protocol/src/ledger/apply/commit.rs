@@ -246,7 +246,7 @@ impl LedgerState {
         let mut examined = Evaluation::default();
         let checked = transaction.map_or(Ok(()), |it| evaluate_new(scope, it, self.capacity.key_bytes, &mut examined));
         self.admission.budget.charge_bytes(held.by, examined.bytes);
-        if let Err(reason) = check_action(scope, &held.action, self.clock.date).and(checked) {
+        if let Err(reason) = check_action(scope, &self.history, &held.action, self.clock.date).and(checked) {
             return VoteKind::No(reason);
         }
         if self.commits.is_full_for(held.attempt.home, self.limits.in_doubt_per_group) {

@@ -1,5 +1,7 @@
 //! Executes transactions: computes their replies, and applies their writes.
 
+use std::cell::LazyCell;
+
 use super::balances::Legs;
 use crate::collections::small_map::SmallMap;
 use crate::ids::{TransferId, TxnId};
@@ -11,7 +13,8 @@ use crate::ledger::shards::scope::Scope;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Stamp;
 use crate::model::{
-    Key, Operation, OperationReply, Outcome, PendingState, Subject, Swap, Transaction, Transfer, Value,
+    Key, Label, NewAccount, Operation, OperationReply, Outcome, PendingRef, PendingState, Subject, Swap, Transaction,
+    Transfer, Transition, Value,
 };
 use crate::placement::Share;
 use crate::planted::{Bug, planted};
@@ -28,11 +31,10 @@ impl LedgerState {
         values: &[OperationReply],
         stamp: Stamp,
     ) {
-        for operation in &transaction.operations {
-            if let Operation::Create(new) = operation
-                && self.shards.scope(listed).lookup(new.id) == Lookup::NotFound
-            {
-                self.shards.create((*new).into(), self.clock.applied);
+        let labels = LazyCell::new(|| transaction.labels_by_account());
+        for new in transaction.creations() {
+            if self.shards.scope(listed).lookup(new.id) == Lookup::NotFound {
+                create(self, *new, (*labels).get(&new.id).copied(), stamp);
             }
         }
         for (index, operation) in transaction.operations.iter().enumerate() {
@@ -72,20 +74,21 @@ impl LedgerState {
 
     /// Executes an operation on a pending transfer, or one that closes or opens an account.
     fn carry_out_on_pending(&mut self, operation: &Operation, listed: Option<Share<'_>>, stamp: Stamp) {
+        let scope = self.shards.scope(listed);
+        let is_here = |named: PendingRef| scope.places(named.txn.first, named.credit) != (None, None);
         match operation {
             Operation::Pend(pend) => self.begin_pending(pend, listed, stamp),
-            Operation::Post(post) => {
-                if let Some(row) = self.shards.scope(listed).pending(post.named()) {
-                    let posted = post.amount.unwrap_or(row.pending.transfer.amount);
-                    self.end_pending(post.named(), listed, (PendingState::Posted, posted), stamp);
-                }
+            Operation::Post(post) if is_here(post.named()) => {
+                let row = scope.pending(post.named()).expect("a pending transfer ends only once");
+                let posted = post.amount.unwrap_or(row.pending.transfer.amount);
+                self.end_pending(post.named(), listed, (PendingState::Posted, posted), stamp);
             }
-            Operation::Void(void) if self.shards.scope(listed).pending(void.named()).is_some() => {
+            Operation::Void(void) if is_here(void.named()) => {
                 self.end_pending(void.named(), listed, (PendingState::Voided, 0), stamp);
             }
             Operation::Close(account) | Operation::Open(account) => {
                 if let Lookup::Local(place) = self.shards.scope(listed).lookup(*account) {
-                    self.switch_account(place, matches!(operation, Operation::Close(_)));
+                    self.switch_account(place, matches!(operation, Operation::Close(_)), stamp);
                 }
             }
             _ => {}
@@ -93,9 +96,15 @@ impl LedgerState {
     }
 }
 
+/// Creates an account whose id is [`NotFound`](Lookup::NotFound).
+pub(super) fn create(state: &mut LedgerState, new: NewAccount, label: Option<&Label>, stamp: Stamp) {
+    state.shards.create(new.into(), state.clock.applied);
+    state.history.add_transition(Transition::Created((new, label.cloned())), stamp);
+}
+
 /// What a transaction posts in a scope, and all its changes to the accounts there that store their balances.
 fn postings(scope: Scope<'_>, txn: TxnId, transaction: &Transaction) -> (Vec<Posting>, Legs) {
-    let (mut posts, mut legs) = (Vec::new(), Legs::default());
+    let (mut posts, mut legs) = (Vec::new(), Legs::within(txn));
     for (index, operation) in transaction.operations.iter().enumerate() {
         let transfer = match operation {
             Operation::Transfer(transfer) => Some(*transfer),

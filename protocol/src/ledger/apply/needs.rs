@@ -164,9 +164,11 @@ impl<'a> LockSetBuilder<'a> {
             Operation::Scan(scan) => planted!(Bug::ScanUnlocked => {}, else self.range(scan)),
             Operation::Read(account) => self.read(*account)?,
             // Never part of a transaction.
-            Operation::List(_) | Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) => {
-                self.elsewhere = true
-            }
+            Operation::List(_)
+            | Operation::Record(_)
+            | Operation::Label(_)
+            | Operation::Hold(_)
+            | Operation::Outcome(_) => self.elsewhere = true,
             Operation::Create(_) => {} // Looked at before the others, which may use the account.
         }
         Ok(())
@@ -256,7 +258,7 @@ impl<'a> LockSetBuilder<'a> {
         }
         let lock = Lock::Pending(named.txn);
         let free = !self.state.admission.is_locked(&lock);
-        let same = |row: &&PendingRow| row.is_open() && row.pending.transfer.credit == named.credit;
+        let same = |row: &&PendingRow| row.pending.transfer.credit == named.credit;
         let pending = self.scope.pending(named).filter(|_| free).filter(same);
         let ending = pending.map(|pending| pending.ending(amount)).unwrap_or_default();
         let none = SideChange::default();

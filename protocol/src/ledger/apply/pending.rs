@@ -13,7 +13,7 @@ use crate::ledger::shards::{AccountRef, reserve};
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::message::output::{Output, TxnOutput};
-use crate::model::{Action, Expire, Pend, PendingRef, PendingState, PendingTransfer, Transfer};
+use crate::model::{Action, Expire, Pend, PendingRef, PendingState, PendingTransfer, Transfer, Transition};
 use crate::placement::Share;
 use crate::planted::{Bug, planted};
 use crate::time::Span;
@@ -29,7 +29,9 @@ impl LedgerState {
     /// Reserves the amount of a pending transfer that has passed all checks, on the `listed` shards.
     pub(crate) fn begin_pending(&mut self, pend: &Pend, listed: Option<Share<'_>>, stamp: Stamp) {
         let places = self.shards.scope(listed).places(pend.transfer.debit, pend.transfer.credit);
-        let places = self.shards.begin_pending(pend, places, stamp, self.clock.date);
+        if let Some(begun) = self.shards.begin_pending(pend, places, stamp, self.clock.date) {
+            self.history.add_transition(Transition::Hold(begun), stamp);
+        }
         self.changed(places);
     }
 
@@ -42,27 +44,33 @@ impl LedgerState {
         end: (PendingState, u128),
         stamp: Stamp,
     ) {
-        let places = self.shards.end_pending(named, listed, end, stamp.date);
+        let places = self.shards.scope(listed).places(named.txn.first, named.credit);
+        let ended = self.shards.end_pending(named.txn, places, end, stamp);
+        if planted!(Bug::ExpiryWithoutRow => ended.state != PendingState::Expired, else true) {
+            self.history.add_transition(Transition::Hold(ended), stamp);
+        }
         self.changed(places);
     }
 
     /// Releases the amount of an expired pending transfer on the `listed` shards.
     pub(crate) fn end_expired(&mut self, named: PendingRef, listed: Option<Share<'_>>, stamp: Stamp) {
-        let mut legs = Legs::default();
+        let mut legs = Legs::within(stamp.txn);
         legs.end(self.shards.scope(listed), named, None);
         self.end_pending(named, listed, (PendingState::Expired, 0), stamp);
         legs.write(self, stamp);
     }
 
     /// Closes or reopens an account of this group.
-    pub(crate) fn switch_account(&mut self, place: AccountRef, close: bool) {
-        self.shards.switch_account(place, close);
-        self.changed([Some(place), None]);
+    pub(crate) fn switch_account(&mut self, place: AccountRef, close: bool, stamp: Stamp) {
+        if let Some(switch) = self.shards.switch_account(place, close) {
+            planted!(Bug::ClosingWithoutRow => {}, else self.history.add_transition(Transition::Switched(switch), stamp));
+        }
+        self.changed((Some(place), None));
     }
 
     /// Updates the versions of accounts that changed without a posting.
-    fn changed(&mut self, places: [Option<AccountRef>; 2]) {
-        for place in places.into_iter().flatten() {
+    fn changed(&mut self, (debit, credit): (Option<AccountRef>, Option<AccountRef>)) {
+        for place in debit.into_iter().chain(credit) {
             self.shards.touch(place, self.clock.applied);
             self.admission.wake(&self.shards, WaitPoint::Account(place), None);
         }

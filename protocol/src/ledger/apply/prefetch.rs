@@ -5,7 +5,7 @@ use crate::ledger::commit::bundles::transfers_of;
 use crate::ledger::history::History;
 use crate::ledger::shards::Shards;
 use crate::message::command::{Bundle, BundleEnd, Command};
-use crate::model::{Action, Operation, Transaction};
+use crate::model::{Action, Operation, PendingRef, Transaction};
 
 /// For a command with an id, which may prepare `action`. Those of clients are handled when they are opened.
 pub(super) fn command(history: &mut History, shards: &Shards, command: &Command, action: Option<&Action>) {
@@ -28,8 +28,10 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
         | Command::Catalog(_) => return,
     };
     history.prefetch(txn);
-    if let Some(Action::Transaction(transaction)) = action {
-        referenced(history, shards, transaction);
+    match action {
+        Some(Action::Transaction(transaction)) => referenced(history, shards, transaction),
+        Some(Action::Expire(expire)) => ended(history, shards, expire.named()),
+        _ => {}
     }
 }
 
@@ -45,5 +47,20 @@ fn referenced(history: &mut History, shards: &Shards, transaction: &Transaction)
         if shards.lookup(txn.first).is_own() {
             history.prefetch(txn);
         }
+    }
+    for operation in &transaction.operations {
+        match operation {
+            Operation::Post(post) => ended(history, shards, post.named()),
+            Operation::Void(void) => ended(history, shards, void.named()),
+            _ => {}
+        }
+    }
+}
+
+/// For an attempt to end a pending transfer, which only needs the history if it comes too late.
+fn ended(history: &mut History, shards: &Shards, named: PendingRef) {
+    let is_here = [named.txn.first, named.credit].into_iter().any(|account| shards.lookup(account).is_own());
+    if is_here && shards.scope(None).pending(named).is_none() {
+        history.prefetch_end(named.txn);
     }
 }

@@ -129,7 +129,7 @@ impl LedgerState {
         let QueuedTransaction { txn, ref transaction, digest, by } = *it;
         let here = self.shards.scope(None);
         let mut examined = Evaluation::default();
-        let checked = check_pending_transfers(here, transaction, self.clock.date)
+        let checked = check_pending_transfers(here, &self.history, transaction, self.clock.date)
             .and_then(|()| evaluate_new(here, transaction, self.capacity.key_bytes, &mut examined));
         self.admission.budget.charge_bytes(by, examined.bytes);
         if let Err(reason) = checked {

@@ -10,14 +10,18 @@ use crate::time::Date;
 pub(crate) enum Attribute {
     /// Selects the postings, pending transfers or balances of an account.
     Account(AccountId),
-    /// Selects postings by code.
+    /// Selects postings, or the creations of accounts, by code.
     Code(u16),
-    /// Selects postings by user data; 0 means none and has no list.
+    /// Selects postings or pending transfers by user data; 0 means none and has no list.
     Data128(u128),
     /// As `Data128`.
     Data64(u64),
     /// As `Data128`.
     Data32(u32),
+    /// Selects the creations of accounts.
+    Creation,
+    /// Selects the definitions of ledgers.
+    Definition,
 }
 
 impl Indexed for Posted {
@@ -36,18 +40,28 @@ impl Indexed for Posted {
     fn date(&self) -> Date {
         self.posted_at
     }
+
+    fn effective(&self) -> Date {
+        effective(self.transfer.effective_at, self.posted_at)
+    }
 }
 
 impl Indexed for PendingTransfer {
     type Attribute = Attribute;
 
     fn attributes(&self) -> impl Iterator<Item = Attribute> {
-        accounts_here(&self.transfer, self.sides)
+        let data = self.transfer.user_data_128;
+        accounts_here(&self.transfer, self.sides).chain((data > 0).then_some(Attribute::Data128(data)))
     }
 
     fn date(&self) -> Date {
         self.made_at
     }
+}
+
+/// The date on which a change counts by effective dates.
+pub(super) fn effective(effective_at: Date, at: Date) -> Date {
+    if effective_at == Date(0) { at } else { effective_at }
 }
 
 /// The accounts of a transfer that this group owns.

@@ -1,11 +1,12 @@
 //! Account balance histories: one row per change, in posting order.
 
 use super::History;
-use super::attribute::Attribute;
+use super::attribute::{Attribute, effective};
 use super::linked::Log;
 use super::residents::Origin;
+use crate::ids::{AccountId, TxnId};
 use crate::lsm::attribute_index::Indexed;
-use crate::model::BalancesAt;
+use crate::model::{BalancesAt, Transfer};
 use crate::time::Date;
 use crate::wire::codec::{to_vec, wire_struct};
 
@@ -32,17 +33,38 @@ pub(crate) struct BalanceChange {
 }
 wire_struct!(BalanceChange { is_debit, reserved, released, posted });
 
+/// The transfer behind a change, as far as a statement shows it.
+#[derive(Clone, Copy)]
+pub(crate) struct Cause {
+    /// The transfer's other account.
+    pub(crate) other: AccountId,
+    pub(crate) code: u16,
+    /// The transaction that made the change; `None` for a separate transfer.
+    pub(crate) transaction: Option<TxnId>,
+    pub(crate) effective_at: Date,
+}
+wire_struct!(Cause { other, code; transaction, effective_at });
+
+impl Cause {
+    /// For the debit or the credit account of a transfer.
+    pub(crate) fn of(transfer: &Transfer, is_debit: bool, transaction: Option<TxnId>) -> Cause {
+        let other = if is_debit { transfer.credit } else { transfer.debit };
+        Cause { other, code: transfer.code, transaction, effective_at: transfer.effective_at }
+    }
+}
+
 /// The totals of an account after a change, and the change itself: a statement adds up the changes of its period.
 #[derive(Clone, Copy)]
 pub(crate) struct BalanceRow {
     pub(crate) after: BalancesAt,
     pub(crate) change: BalanceChange,
+    pub(crate) cause: Cause,
     /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
     pub(crate) stay: u64,
     /// Its timestamp, as the [distance](crate::time::Moment::lead) from its date.
     pub(crate) lead: u64,
 }
-wire_struct!(BalanceRow { after, change, stay, lead });
+wire_struct!(BalanceRow { after, change, cause, stay, lead });
 
 impl BalanceRow {
     pub(crate) fn origin(&self, position: u64) -> Origin {
@@ -75,6 +97,11 @@ impl AccountTotals {
     pub(crate) fn of(row: &BalancesAt) -> AccountTotals {
         let BalancesAt { debits_pending, debits_posted, credits_pending, credits_posted, .. } = *row;
         AccountTotals { debits_pending, debits_posted, credits_pending, credits_posted }
+    }
+
+    /// Only posted amounts.
+    pub(crate) fn posted(debits_posted: u128, credits_posted: u128) -> AccountTotals {
+        AccountTotals { debits_posted, credits_posted, ..AccountTotals::default() }
     }
 
     /// A row with these totals instead of its own.
@@ -116,5 +143,9 @@ impl Indexed for BalanceRow {
 
     fn date(&self) -> Date {
         self.after.at
+    }
+
+    fn effective(&self) -> Date {
+        effective(self.cause.effective_at, self.after.at)
     }
 }

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use super::balances::BalanceRow;
 use super::outcomes::{Named, hash};
 use super::posted::PostedRow;
+use super::records::{FRAGMENT, Fragment};
+use super::transitions::TransitionRow;
 use super::{History, sweep};
 use crate::ledger::section::{Fault, Rows};
 use crate::lsm::RowFile;
 use crate::lsm::attribute_index::Indexed;
 use crate::lsm::row_log::{LinkedFiles, Lost, Opener, RowLog, RowsSnapshot, Stored};
 use crate::model::{Outcome, Reason};
-use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
 
 /// One of the logs of the history.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -22,18 +24,21 @@ pub enum Log {
     Ids,
     /// Balances of accounts that store them.
     Balances,
+    /// Transitions of accounts and pending transfers.
+    Transitions,
+    /// Records of names.
+    Records,
 }
 
-impl Log {
-    /// All logs, in the order in which their rows are fetched.
-    const ALL: [Log; 3] = [Log::Posted, Log::Ids, Log::Balances];
+const LOGS: usize = 5;
 
-    fn len_in(self, history: &History) -> u64 {
-        match self {
-            Log::Posted => history.posted.len(),
-            Log::Ids => history.outcomes.len(),
-            Log::Balances => history.balances.len(),
-        }
+impl Log {
+    /// All logs, in the order of their declaration, in which their rows are fetched.
+    pub(crate) const ALL: [Log; LOGS] = [Log::Posted, Log::Ids, Log::Balances, Log::Transitions, Log::Records];
+
+    /// The number of its rows.
+    pub(crate) fn len_in(self, history: &History) -> u64 {
+        in_log!(history, self, rows => rows.len())
     }
 
     /// Skips a row of a snapshot that this replica already has.
@@ -41,12 +46,61 @@ impl Log {
     /// # Errors
     /// If there is no row.
     pub(crate) fn pass(self, history: &History, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
-        match self {
-            Log::Posted => history.posted.pass(reader),
-            Log::Ids => history.outcomes.pass(reader),
-            Log::Balances => history.balances.pass(reader),
-        }
+        in_log!(history, self, rows => rows.pass(reader))
     }
+
+    /// Loads the next row of a snapshot.
+    ///
+    /// # Errors
+    /// The outer one if there is no row, the inner one if the row is impossible.
+    pub(crate) fn load(self, history: &mut History, reader: &mut Reader<'_>) -> Result<Result<(), Fault>, DecodeError> {
+        Ok(in_log!(history, self, rows => load(rows, Decode::decode(reader)?)))
+    }
+}
+
+/// A row that a snapshot can have.
+trait Loaded: Encode + Decode + Indexed {
+    /// Its digest at a position, unless no log can have it.
+    fn checked(&self, position: u64) -> Result<u128, Fault>;
+}
+
+impl Loaded for PostedRow {
+    fn checked(&self, position: u64) -> Result<u128, Fault> {
+        Ok(self.digest(position, self.posted.transfer.checksum()))
+    }
+}
+
+impl Loaded for Named {
+    fn checked(&self, _position: u64) -> Result<u128, Fault> {
+        let is_conflict = self.1.outcome == Outcome::Rejected(Reason::IdConflict);
+        if is_conflict { Err("an id with a conflict as its outcome") } else { Ok(hash(self.0, &self.1)) }
+    }
+}
+
+impl Loaded for BalanceRow {
+    fn checked(&self, position: u64) -> Result<u128, Fault> {
+        Ok(self.digest(position))
+    }
+}
+
+impl Loaded for TransitionRow {
+    fn checked(&self, position: u64) -> Result<u128, Fault> {
+        Ok(self.digest(position))
+    }
+}
+
+impl Loaded for Fragment {
+    fn checked(&self, position: u64) -> Result<u128, Fault> {
+        if self.bytes.len() > FRAGMENT { Err("too much of a record in one row") } else { Ok(self.digest(position)) }
+    }
+}
+
+fn load<T: Loaded>(log: &mut RowLog<T>, row: Stored<T>) -> Result<(), Fault> {
+    match row {
+        Stored::Row(row) => log.push(&row, row.checked(log.len())?),
+        Stored::Gap(sums) => log.push_gap(sums),
+    }
+    Ok(())
 }
 
 /// The position of a row.
@@ -61,21 +115,29 @@ pub struct RowAt {
 /// The files of the history that a snapshot refers to, and what else only its replica knows.
 #[derive(Clone, Debug)]
 pub(crate) struct Linked {
-    ids: LinkedFiles,
-    posted: LinkedFiles,
-    balances: LinkedFiles,
+    files: [LinkedFiles; LOGS],
     rows_by_shard: Vec<u64>,
     needs_sweep: bool,
 }
-wire_struct!(Linked { ids, posted, balances, rows_by_shard, needs_sweep });
+
+impl Encode for Linked {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let Linked { files, rows_by_shard, needs_sweep } = self;
+        (&files[..], rows_by_shard, needs_sweep).encode(out);
+    }
+}
+
+impl Decode for Linked {
+    fn decode(reader: &mut Reader<'_>) -> Result<Linked, DecodeError> {
+        let (files, rows_by_shard, needs_sweep): (Vec<LinkedFiles>, _, _) = Decode::decode(reader)?;
+        let files = files.try_into().map_err(|_| DecodeError::Expected("the files of each log"))?;
+        Ok(Linked { files, rows_by_shard, needs_sweep })
+    }
+}
 
 impl Linked {
     pub(crate) fn of(&self, log: Log) -> &LinkedFiles {
-        match log {
-            Log::Posted => &self.posted,
-            Log::Ids => &self.ids,
-            Log::Balances => &self.balances,
-        }
+        &self.files[log as usize]
     }
 
     /// The first row in linked files that this replica does not have.
@@ -91,7 +153,7 @@ impl Linked {
 
     /// Whether linked files fit the parameters of these tables.
     pub(crate) fn fits(&self, history: &History) -> bool {
-        history.posted.fits(&self.posted) && history.outcomes.fits(&self.ids) && history.balances.fits(&self.balances)
+        Log::ALL.into_iter().all(|log| in_log!(history, log, rows => rows.fits(self.of(log))))
     }
 
     /// Opens linked files instead of loading their rows.
@@ -99,9 +161,10 @@ impl Linked {
     /// # Errors
     /// If one is missing or damaged.
     pub(crate) fn open(&self, history: &mut History, parts: usize, open: Opener<'_>) -> Result<(), Lost> {
-        open_log(&mut history.posted, &self.posted, parts, open)?;
-        open_log(&mut history.outcomes, &self.ids, parts, open)?;
-        open_log(&mut history.balances, &self.balances, parts, open)
+        for log in Log::ALL.into_iter().filter(|log| self.of(*log).rows() > 0) {
+            in_log!(&mut *history, log, rows => *rows = RowLog::open(self.of(log), parts, open)?);
+        }
+        Ok(())
     }
 
     /// Passes the estimates and the unfinished clean-up on to a loaded history.
@@ -124,15 +187,18 @@ impl Rows for Linked {
 /// The history in a snapshot.
 pub(crate) struct HistorySnapshot {
     pub(crate) linked: Linked,
-    pub(crate) posted: RowsSnapshot,
-    pub(crate) ids: RowsSnapshot,
-    pub(crate) balances: RowsSnapshot,
+    logs: [RowsSnapshot; LOGS],
 }
 
 impl HistorySnapshot {
+    /// The rows of a log after those in linked files.
+    pub(crate) fn rows(&self, log: Log) -> &RowsSnapshot {
+        &self.logs[log as usize]
+    }
+
     /// The linked files. They exist as long as the snapshot does.
     pub(crate) fn files(&self) -> impl Iterator<Item = &Arc<dyn RowFile>> {
-        [&self.ids, &self.posted, &self.balances].into_iter().flat_map(|rows| &rows.files)
+        self.logs.iter().flat_map(|rows| &rows.files)
     }
 }
 
@@ -140,56 +206,22 @@ impl History {
     /// Captures the current rows.
     pub(crate) fn snapshot(&self) -> HistorySnapshot {
         // Prefetched pages only matter within an entry, and the residents are derived.
-        let History { posted, outcomes, balances, prefetch: _, residents: _, rows_by_shard, is_stale: _, meter: _ } =
-            self;
-        let (posted, ids, balances) = (posted.snapshot(), outcomes.snapshot(), balances.snapshot());
-        let linked = Linked {
-            ids: ids.links.clone(),
-            posted: posted.links.clone(),
-            balances: balances.links.clone(),
-            rows_by_shard: rows_by_shard.clone(),
-            needs_sweep: sweep::is_needed(self),
-        };
-        HistorySnapshot { linked, posted, ids, balances }
+        let History {
+            posted,
+            outcomes,
+            balances,
+            transitions,
+            records,
+            prefetch: _,
+            residents: _,
+            rows_by_shard,
+            is_stale: _,
+            meter: _,
+        } = self;
+        let logs =
+            [posted.snapshot(), outcomes.snapshot(), balances.snapshot(), transitions.snapshot(), records.snapshot()];
+        let files = logs.each_ref().map(|rows| rows.links.clone());
+        let linked = Linked { files, rows_by_shard: rows_by_shard.clone(), needs_sweep: sweep::is_needed(self) };
+        HistorySnapshot { linked, logs }
     }
-}
-
-/// Loads the next posted transfer of a snapshot.
-pub(crate) fn load_posted(history: &mut History, row: Stored<PostedRow>) {
-    match row {
-        Stored::Row(row) => history.push_posted(&row, row.posted.transfer.checksum()),
-        Stored::Gap(sums) => history.posted.push_gap(sums),
-    }
-}
-
-/// Loads the next outcome of a snapshot.
-pub(crate) fn load_outcome(history: &mut History, row: Stored<Named>) -> Result<(), Fault> {
-    match row {
-        Stored::Row((_, row)) if row.outcome == Outcome::Rejected(Reason::IdConflict) => {
-            return Err("an id with a conflict as its outcome");
-        }
-        Stored::Row((txn, row)) => history.outcomes.push(&(txn, row), hash(txn, &row)),
-        Stored::Gap(sums) => history.outcomes.push_gap(sums),
-    }
-    Ok(())
-}
-
-/// Loads the next balances of a snapshot.
-pub(crate) fn load_balances(history: &mut History, row: Stored<BalanceRow>) {
-    match row {
-        Stored::Row(row) => history.balances.push(&row, row.digest(history.balances.len())),
-        Stored::Gap(sums) => history.balances.push_gap(sums),
-    }
-}
-
-fn open_log<T: Encode + Decode + Indexed>(
-    log: &mut RowLog<T>,
-    links: &LinkedFiles,
-    parts: usize,
-    open: Opener<'_>,
-) -> Result<(), Lost> {
-    if links.rows() > 0 {
-        *log = RowLog::open(links, parts, open)?;
-    }
-    Ok(())
 }

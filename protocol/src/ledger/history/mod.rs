@@ -1,8 +1,23 @@
 //! A group's history: immutable rows. Most of a group's data is here.
 //!
-//! It consists of three logs ([`RowLog`]): the [posted transfers](posted), the [other outcomes](outcomes), and the
-//! [balances] of accounts that store them, in the order of the changes. [`residents`] decides which rows count after shards
-//! or accounts have moved, and the [clean-up](sweep) removes the others.
+//! It consists of five logs ([`RowLog`]), each in the order of the changes: the [posted transfers](posted), the [other
+//! outcomes](outcomes), the [records] of names, the [transitions] of accounts and pending transfers, and the [balances] of accounts
+//! that store them. [`residents`] decides which rows count after shards or accounts have moved, and the [clean-up](sweep) removes
+//! the others.
+
+/// `in_log!(history, log, rows => expression)`: evaluates the expression with one of the logs, whose rows differ in type. `history`
+/// is a reference.
+macro_rules! in_log {
+    ($history:expr, $log:expr, $rows:ident => $body:expr) => {
+        match ($history, $log) {
+            (History { posted: $rows, .. }, Log::Posted) => $body,
+            (History { outcomes: $rows, .. }, Log::Ids) => $body,
+            (History { balances: $rows, .. }, Log::Balances) => $body,
+            (History { transitions: $rows, .. }, Log::Transitions) => $body,
+            (History { records: $rows, .. }, Log::Records) => $body,
+        }
+    };
+}
 
 pub(crate) mod attribute;
 pub(crate) mod balances;
@@ -10,8 +25,10 @@ pub(crate) mod linked;
 pub(crate) mod outcomes;
 pub(crate) mod posted;
 mod prefetch;
+pub(crate) mod records;
 pub(crate) mod residents;
 pub(crate) mod sweep;
+pub(crate) mod transitions;
 
 use std::sync::Arc;
 
@@ -19,13 +36,16 @@ use crate::ids::{AccountId, ShardId, TxnId};
 use crate::ledger::meter::Meter;
 use crate::ledger::section::Rows;
 use crate::lsm::StorageTask;
-use crate::lsm::row_log::{RowLog, RowsSnapshot};
+use crate::lsm::row_log::{RowLog, RowsSnapshot, StoredRows};
 use crate::message::moves::HistoryCursor;
 use balances::BalanceRow;
+use linked::Log;
 use outcomes::OutcomeRow;
 use posted::PostedRow;
 use prefetch::Prefetch;
+use records::Fragment;
 use residents::{Origin, Residents};
+use transitions::TransitionRow;
 
 /// The bytes that a row takes in files, with its index entries.
 pub(crate) const ROW_DISK_BYTES: u64 = 120;
@@ -36,6 +56,8 @@ pub(crate) struct History {
     posted: RowLog<PostedRow>,
     outcomes: RowLog<(TxnId, OutcomeRow)>,
     balances: RowLog<BalanceRow>,
+    transitions: RowLog<TransitionRow>,
+    records: RowLog<Fragment>,
     prefetch: Prefetch,
     residents: Arc<Residents>,
     /// The rows that each shard has got here, for estimates. Not part of the digest.
@@ -53,6 +75,8 @@ impl History {
             posted: RowLog::new(seed, parts),
             outcomes: RowLog::new(seed, parts),
             balances: RowLog::new(seed, parts),
+            transitions: RowLog::new(seed, parts),
+            records: RowLog::new(seed, parts),
             prefetch: Prefetch::default(),
             rows_by_shard: vec![0; residents.shards.len()],
             residents: Arc::new(residents),
@@ -64,9 +88,7 @@ impl History {
     /// The rows with which loading a later snapshot can begin.
     pub(crate) fn into_known(mut self) -> History {
         (self.is_stale, self.prefetch) = (sweep::is_needed(&self), Prefetch::default());
-        self.posted.keep_full_chunks();
-        self.outcomes.keep_full_chunks();
-        self.balances.keep_full_chunks();
+        Log::ALL.into_iter().for_each(|log| in_log!(&mut self, log, rows => rows.keep_full_chunks()));
         self
     }
 
@@ -100,15 +122,24 @@ impl History {
     }
 
     fn count_row_of(&mut self, account: AccountId, origin: Origin) {
+        self.shard_for(account, origin).into_iter().for_each(|shard| self.count_row(shard));
+    }
+
+    /// The shard in which a row counts for an account, or will when the shard has arrived.
+    fn shard_for(&self, account: AccountId, origin: Origin) -> Option<ShardId> {
         let copied = || self.residents.copies.get(&origin.stay).copied().flatten();
-        self.residents.shard_of(account, origin).or_else(copied).into_iter().for_each(|shard| self.count_row(shard));
+        self.residents.shard_of(account, origin).or_else(copied)
     }
 
     /// The size of its files, and the number of rows that are not in files.
     pub(crate) fn size(&self) -> (u64, u64) {
-        let flushed = [self.posted.stored(), self.outcomes.stored(), self.balances.stored()].map(|it| it.in_memory());
-        let files = self.posted.file_bytes() + self.outcomes.file_bytes() + self.balances.file_bytes();
-        (files, self.len() - flushed.iter().sum::<u64>())
+        let files = Log::ALL.map(|log| in_log!(self, log, rows => rows.file_bytes()));
+        (files.iter().sum(), self.len() - self.stored().map(StoredRows::in_memory).iter().sum::<u64>())
+    }
+
+    /// The encoded rows of all logs, in the order of [`Log::ALL`].
+    pub(crate) fn stored(&self) -> [&StoredRows; Log::ALL.len()] {
+        Log::ALL.map(|log| in_log!(self, log, rows => rows.stored()))
     }
 
     /// The posted transfers.
@@ -126,14 +157,20 @@ impl History {
         &self.balances
     }
 
-    /// The number of rows in all logs.
-    pub(crate) fn len(&self) -> u64 {
-        self.posted.len() + self.outcomes.len() + self.balances.len()
+    /// The transitions of accounts and pending transfers.
+    pub(crate) fn transitions(&self) -> &RowLog<TransitionRow> {
+        &self.transitions
     }
 
-    /// The positions after the last rows.
+    /// The number of rows in all logs.
+    pub(crate) fn len(&self) -> u64 {
+        Log::ALL.iter().map(|log| log.len_in(self)).sum()
+    }
+
+    /// The positions after the last rows. Records follow their outcomes, and need none.
     pub(crate) fn end(&self) -> HistoryCursor {
-        HistoryCursor { posted: self.posted.len(), outcomes: self.outcomes.len(), balances: self.balances.len() }
+        let [posted, outcomes, balances, transitions, _] = Log::ALL.map(|log| log.len_in(self));
+        HistoryCursor { posted, outcomes, balances, transitions }
     }
 
     /// How often an id was recorded or imported.
@@ -143,27 +180,24 @@ impl History {
 
     /// The order-independent digest of all rows.
     pub(crate) fn sum(&self) -> u128 {
-        let sums = [self.outcomes.sums(), self.posted.sums(), self.balances.sums()];
+        let sums = Log::ALL.map(|log| in_log!(self, log, rows => rows.sums()));
         sums.into_iter().fold(0, |all, sums| all.wrapping_add(sums.digest))
     }
 
     /// The next background task. Call it until it returns `None`.
     pub(crate) fn next_task(&mut self) -> Option<StorageTask> {
         let pages = self.prefetch.next_task();
-        let rows = pages.or_else(|| self.posted.next_task()).or_else(|| self.balances.next_task());
-        rows.or_else(|| self.outcomes.next_task())
+        pages.or_else(|| Log::ALL.into_iter().find_map(|log| in_log!(&mut *self, log, rows => rows.next_task())))
     }
 
     /// Frees the memory of rows that have been flushed.
     pub(crate) fn collect_finished(&mut self) {
-        self.posted.collect_finished();
-        self.balances.collect_finished();
-        self.outcomes.collect_finished();
+        Log::ALL.into_iter().for_each(|log| in_log!(&mut *self, log, rows => rows.collect_finished()));
     }
 
     /// Whether more rows wait to be flushed than memory should hold.
     pub(crate) fn flush_lags(&self) -> bool {
-        self.posted.flush_lags() || self.balances.flush_lags() || self.outcomes.flush_lags()
+        Log::ALL.into_iter().any(|log| in_log!(self, log, rows => rows.flush_lags()))
     }
 
     /// Asserts the invariants that hold between two entries.

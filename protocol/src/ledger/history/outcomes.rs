@@ -60,6 +60,8 @@ pub(crate) struct OutcomeRow {
     pub(crate) within: Option<TxnId>,
     /// The number of transfers that the group had posted by then. The transaction's own are the last of these.
     pub(crate) posted: u64,
+    /// The number of rows in the log of [records](super::records) by then. Its own record, if it has one, begins there.
+    pub(crate) records: u64,
     /// The user who asked for the operation, or cancelled it.
     pub(crate) by: UserNumber,
     /// Whether the group has recorded it as a participant for another home.
@@ -67,7 +69,7 @@ pub(crate) struct OutcomeRow {
     /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
     pub(crate) stay: u64,
 }
-wire_struct!(OutcomeRow { digest, any, outcome, at, within, posted, by, is_pinned, stay });
+wire_struct!(OutcomeRow { digest, any, outcome, at, within, posted, records, by, is_pinned, stay });
 
 impl OutcomeRow {
     pub(crate) fn origin(&self, position: u64) -> Origin {
@@ -103,13 +105,14 @@ impl Indexed for Named {
 }
 
 /// The record of an id.
-enum Record {
+pub(crate) enum Record {
     Row(OutcomeRow),
     Posted(PostedRow),
 }
 
 impl History {
-    fn find(&self, txn: TxnId) -> Option<Record> {
+    /// The row by which the group knows an id.
+    pub(crate) fn find(&self, txn: TxnId) -> Option<Record> {
         let posted = self.posted.find(txn, |position, row| row.is_record(position, &self.residents));
         let other = || self.outcomes.find(txn, |position, (_, row)| row.is_record(txn, position, &self.residents));
         posted.map(Record::Posted).or_else(|| other().map(|(_, row)| Record::Row(row)))
@@ -168,7 +171,7 @@ impl History {
 
     /// Adds the outcome of an id that arrives with its first account.
     pub(crate) fn import_outcome(&mut self, txn: TxnId, row: OutcomeRow) {
-        let row = OutcomeRow { posted: self.posted.len(), is_pinned: false, ..row };
+        let row = OutcomeRow { posted: self.posted.len(), records: self.records.len(), is_pinned: false, ..row };
         push(self, txn, row);
         self.outcomes.pack();
     }
@@ -181,7 +184,18 @@ fn new_row(history: &History, txn: TxnId, digest: Option<ContentDigest>, outcome
     let any = digest.is_none() || outcome == Outcome::Rejected(Reason::Cancelled);
     let (digest, posted) = (digest.unwrap_or_default(), history.posted.len());
     let within = planted!(Bug::NestedOutcomeAlone => None, else Some(stamp.txn).filter(|whole| *whole != txn));
-    OutcomeRow { digest, any, outcome, at: stamp.moment(), within, posted, by: stamp.by, is_pinned: false, stay: 0 }
+    OutcomeRow {
+        digest,
+        any,
+        outcome,
+        at: stamp.moment(),
+        within,
+        posted,
+        records: history.records.len(),
+        by: stamp.by,
+        is_pinned: false,
+        stay: 0,
+    }
 }
 
 fn push(history: &mut History, txn: TxnId, row: OutcomeRow) {
@@ -198,7 +212,7 @@ pub(super) fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {
     RowHasher::new(b'i')
         .put(&txn.id.0.to_be_bytes())
         .put(&txn.first.0.to_be_bytes())
-        .put(&(row.digest.checksum() ^ within ^ u128::from(row.stay)).to_be_bytes())
+        .put(&(row.digest.checksum() ^ within ^ (u128::from(row.records) << 64 | u128::from(row.stay))).to_be_bytes())
         .put(&[tag, u8::from(row.any) | u8::from(row.is_pinned) << 1])
         .put(&row.at.date.0.to_be_bytes())
         .put(&row.at.timestamp.0.to_be_bytes())

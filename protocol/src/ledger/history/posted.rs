@@ -45,6 +45,10 @@ impl Indexed for PostedRow {
         self.posted.posted_at
     }
 
+    fn effective(&self) -> Date {
+        self.posted.effective()
+    }
+
     fn ledger(&self) -> u32 {
         self.posted.transfer.ledger
     }
@@ -119,13 +123,5 @@ impl History {
 
 /// A posted transfer with only those of its sides whose accounts satisfy `counts`; `None` if there are none.
 pub(crate) fn with_sides(posted: Posted, counts: impl Fn(AccountId) -> bool) -> Option<Posted> {
-    let debit = posted.sides != Sides::Credit && counts(posted.transfer.debit);
-    let credit = posted.sides != Sides::Debit && counts(posted.transfer.credit);
-    let sides = match (debit, credit) {
-        (true, true) => Sides::Both,
-        (true, false) => Sides::Debit,
-        (false, true) => Sides::Credit,
-        (false, false) => return None,
-    };
-    Some(Posted { sides, ..posted })
+    Some(Posted { sides: posted.sides.among(&posted.transfer, counts)?, ..posted })
 }

@@ -14,13 +14,21 @@ use crate::lsm::{Job, PageRef, Reading, StorageTask};
 /// Maximum number of pages read together.
 const AT_ONCE: usize = 64;
 
+/// What an entry is about to look up.
+#[derive(Clone, Copy, PartialEq)]
+enum Lookup {
+    Outcome(TxnId),
+    /// The end of a pending transfer.
+    End(TxnId),
+}
+
 /// The pages that an entry waits for.
 #[derive(Clone, Default)]
 pub(super) struct Prefetch {
-    /// Ids, each with a page that is required for looking it up.
-    wanted: Vec<(TxnId, PageRef)>,
-    /// The pages being read, and the ids that require them.
-    reading: Option<(Arc<Job<Reading>>, Vec<TxnId>)>,
+    /// Lookups, each with a page that it requires.
+    wanted: Vec<(Lookup, PageRef)>,
+    /// The pages being read, and the lookups that require them.
+    reading: Option<(Arc<Job<Reading>>, Vec<Lookup>)>,
     /// Whether the task of reading them has not been handed out yet.
     is_new: bool,
     /// The pages read so far.
@@ -77,7 +85,12 @@ impl History {
     /// Collects the pages that must be read before looking up an id.
     pub(crate) fn prefetch(&mut self, txn: TxnId) {
         let wants = [self.posted.prefetch(txn), self.outcomes.prefetch(txn)];
-        self.prefetch.wanted.extend(wants.into_iter().flatten().map(|want| (txn, want)));
+        self.prefetch.wanted.extend(wants.into_iter().flatten().map(|want| (Lookup::Outcome(txn), want)));
+    }
+
+    /// Collects the pages that must be read before looking up how a pending transfer has ended.
+    pub(crate) fn prefetch_end(&mut self, txn: TxnId) {
+        self.prefetch.wanted.extend(self.transitions.prefetch(txn).map(|want| (Lookup::End(txn), want)));
     }
 
     /// Whether the entry has to wait for collected pages. If so, [`next_task`](History::next_task) reads them.
@@ -87,14 +100,17 @@ impl History {
         }
         if let Some((job, ids)) = self.prefetch.reading.take() {
             self.prefetch.at_hand.push(job);
-            ids.into_iter().for_each(|txn| self.prefetch(txn));
+            ids.into_iter().for_each(|lookup| match lookup {
+                Lookup::Outcome(txn) => self.prefetch(txn),
+                Lookup::End(txn) => self.prefetch_end(txn),
+            });
         }
         if self.prefetch.wanted.is_empty() {
             return false;
         }
         // Read the others later, so that a waiting replica sees progress.
         let first = self.prefetch.wanted.len().min(AT_ONCE);
-        let (mut ids, pages): (Vec<TxnId>, _) = self.prefetch.wanted.drain(..first).unzip();
+        let (mut ids, pages): (Vec<Lookup>, _) = self.prefetch.wanted.drain(..first).unzip();
         ids.dedup(); // Both logs may require a page for the same id.
         self.prefetch.reading = Some((Job::new(Reading::new(pages)), ids));
         self.prefetch.is_new = true;

@@ -40,6 +40,8 @@ impl Stay {
             Log::Posted => self.since.posted,
             Log::Ids => self.since.outcomes,
             Log::Balances => self.since.balances,
+            Log::Transitions => self.since.transitions,
+            Log::Records => unreachable!("a record has the origin of its outcome"),
         };
         since <= at.position && planted!(Bug::StayIgnored => true, else at.stay == 0 || at.stay == self.number)
     }

@@ -6,9 +6,12 @@
 
 use super::History;
 use super::balances::BalanceRow;
+use super::linked::Log;
 use super::outcomes::{Named, hash};
 use super::posted::PostedRow;
+use super::records::Fragment;
 use super::residents::Residents;
+use super::transitions::TransitionRow;
 use crate::lsm::sweep::{Fate, SweepStep};
 use crate::message::moves::HistoryCursor;
 use crate::model::Sides;
@@ -37,8 +40,17 @@ fn of_balances(residents: &Residents, position: u64, row: &BalanceRow) -> Fate {
     if counts { Fate::Keep } else { Fate::Remove(row.digest(position)) }
 }
 
+fn of_transition(residents: &Residents, position: u64, row: &TransitionRow) -> Fate {
+    let counts = row.transition.among(|account| residents.needs(account, row.origin(position))).is_some();
+    if counts { Fate::Keep } else { Fate::Remove(row.digest(position)) }
+}
+
+fn of_fragment(residents: &Residents, position: u64, row: &Fragment) -> Fate {
+    if residents.needs(row.home, row.origin()) { Fate::Keep } else { Fate::Remove(row.digest(position)) }
+}
+
 fn is_sweeping(history: &History) -> bool {
-    history.posted.is_sweeping() || history.outcomes.is_sweeping() || history.balances.is_sweeping()
+    Log::ALL.into_iter().any(|log| in_log!(history, log, rows => rows.is_sweeping()))
 }
 
 /// Whether a sweep is due, or in progress.
@@ -53,14 +65,18 @@ pub(crate) fn begin(history: &mut History, end: HistoryCursor) {
         history.posted.begin_sweep(end.posted);
         history.outcomes.begin_sweep(end.outcomes);
         history.balances.begin_sweep(end.balances);
+        history.transitions.begin_sweep(end.transitions);
+        history.records.begin_sweep(history.records.len()); // No reader finds them by position.
     }
 }
 
 /// Continues the sweep, one log after the other; returns `None` if none is in progress. No file of more than `room` bytes is
 /// written.
 pub(crate) fn step(history: &mut History, room: u64) -> Option<SweepStep> {
-    let [one, two, three] = [(); 3].map(|()| history.residents.clone());
+    let [one, two, three, four, five] = [(); 5].map(|()| history.residents.clone());
     (history.posted.sweep(room, move |position, row| of_posted(&one, position, row)))
         .or_else(|| history.outcomes.sweep(room, move |position, row| of_outcome(&two, position, row)))
         .or_else(|| history.balances.sweep(room, move |position, row| of_balances(&three, position, row)))
+        .or_else(|| history.transitions.sweep(room, move |position, row| of_transition(&four, position, row)))
+        .or_else(|| history.records.sweep(room, move |position, row| of_fragment(&five, position, row)))
 }

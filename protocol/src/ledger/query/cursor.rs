@@ -8,11 +8,12 @@ use std::ops::Range;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::ids::Term;
+use crate::ids::{AccountId, Term};
 use crate::ledger::history::attribute::Attribute;
+use crate::ledger::history::residents::Stay;
+use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::{AttributeIndex, Indexed, Wanted};
-
-use crate::model::{Cursor, LIST_LIMIT, List};
+use crate::model::{Cursor, Grant, LIST_LIMIT, List, ListedRows, UserRole};
 use crate::time::Date;
 use crate::wire::codec::{Decode, Encode, from_slice, to_vec, wire_struct};
 
@@ -33,9 +34,31 @@ impl<T: Indexed> Indexed for At<T> {
         self.row.date()
     }
 
+    fn effective(&self) -> Date {
+        self.row.effective()
+    }
+
     fn ledger(&self) -> u32 {
         self.row.ledger()
     }
+}
+
+/// The rows of a page, the cursor of the next one, and the user of each row if the list has users.
+pub(super) type Page = (ListedRows, Option<Cursor>, Vec<UserNumber>);
+
+/// An account of this group whose rows are listed.
+#[derive(Clone, Copy)]
+pub(super) struct Owner {
+    pub(super) account: AccountId,
+    /// The term of its shard.
+    pub(super) term: Term,
+    pub(super) stay: Stay,
+}
+
+/// The ledgers whose rows a user may list; `None` for all.
+pub(super) fn readable(by: &Grant) -> Option<Vec<u32>> {
+    let own = || by.ledgers().filter(|_| by.has(UserRole::Reader)).unwrap_or_default().to_vec();
+    (!by.has_in_all_ledgers(UserRole::Reader)).then(own)
 }
 
 /// The content of a list's cursor; `None` for the first page, and `Err` if it is not one of this kind of list.
@@ -48,7 +71,7 @@ pub(super) struct ForeignCursor;
 
 /// The cursor with this content.
 pub(super) fn cursor(content: &impl Encode) -> Cursor {
-    Cursor::new(&to_vec(content)).expect("the largest cursor, a statement's, has 104 bytes")
+    Cursor::new(&to_vec(content)).expect("the largest cursor, a statement's, has 113 bytes")
 }
 
 /// A place in the rows of an account.
@@ -79,10 +102,11 @@ pub(super) fn wanted(list: &List, of: Attribute, all: Range<u64>, from: Option<u
     let until = list.until.map_or(Some(Date(u64::MAX)), |until| until.0.checked_sub(1).map(Date));
     let positions = if until.is_some() { positions } else { 0..0 };
     let dates = list.since.unwrap_or_default()..=until.unwrap_or_default();
-    Wanted { of, ledgers: None, positions, dates, newest: list.newest, limit: list.limit.min(LIST_LIMIT) as usize }
+    let (dated, limit) = (list.of.dated(), list.limit.min(LIST_LIMIT) as usize);
+    Wanted { of, ledgers: None, positions, dates, dated, newest: list.newest, limit }
 }
 
-/// The rows of an account in a log, or among the pending transfers of its shard.
+/// The rows of an account in a log.
 pub(super) struct AccountRows<'a, T> {
     pub(super) index: &'a AttributeIndex,
     /// The positions at which it may have rows.

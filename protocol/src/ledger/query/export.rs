@@ -185,7 +185,7 @@ impl Export {
         } else if self.changes.rows_left() == 0 {
             return false;
         } else if let Some(row) = self.changes.step() {
-            if let TableRow::Pending((_, row)) = &row {
+            if let TableRow::Pending((_, Some(row))) = &row {
                 self.name(state, row.by);
             }
             ShardRow::Table(row).encode(&mut self.rows);

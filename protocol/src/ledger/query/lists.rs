@@ -1,127 +1,71 @@
-//! Lists: pages of postings, pending transfers and balances, found by [`crate::lsm::attribute_index`].
+//! Lists: pages of rows, found by [`crate::lsm::attribute_index`]. This file has those of postings, and decides when a list waits.
 
-use super::cursor::{AccountRows, At, ForeignCursor, content, cursor, fingerprint, wanted};
-use super::statement;
-use crate::ids::{AccountId, TransferId, TxnId};
+use super::cursor::{AccountRows, At, ForeignCursor, Owner, Page, content, cursor, fingerprint, readable, wanted};
+use super::{directory, holds, statement};
+use crate::ids::TransferId;
 use crate::ledger::commit::Participation;
 use crate::ledger::commit::bundles::BundledTransfer;
 use crate::ledger::history::attribute::Attribute;
-use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::posted::PostedRow;
 use crate::ledger::shards::accounts::Lookup;
-use crate::ledger::shards::pending::{PendingRow, Side};
-use crate::ledger::shards::{moves, reserve, tenants};
+use crate::ledger::shards::{moves, tenants};
 use crate::ledger::state::{LedgerState, View};
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::{Indexed, Wanted};
 use crate::model::{
-    Action, Cursor, Filter, Grant, List, ListOf, Listed, ListedRows, Operation, PendingTransfer, Posted, Sides,
-    Transfer, UserRole,
+    Action, Filter, Grant, List, ListOf, Listed, ListedRows, NewAccount, Operation, Posted, Sides, Transfer, UserRole,
 };
 use crate::planted::{Bug, planted};
-use crate::time::Date;
+use crate::time::{Date, Dated};
 
-/// Determines how the rows of a list are found: by an attribute, or by an id.
-fn of(of: ListOf) -> Result<Attribute, TransferId> {
-    Ok(match of {
-        ListOf::Account(account) | ListOf::Pending(account) | ListOf::Balances(account) => Attribute::Account(account),
-        ListOf::Code(code) => Attribute::Code(code),
-        ListOf::UserData128(data) => Attribute::Data128(data),
+/// The attribute by which the rows of a list without an account are found.
+fn attribute(of: ListOf) -> Attribute {
+    match of {
+        ListOf::UserData128(data) | ListOf::PendingWith(data) => Attribute::Data128(data),
         ListOf::UserData64(data) => Attribute::Data64(data),
         ListOf::UserData32(data) => Attribute::Data32(data),
-        ListOf::Id(id) => return Err(id),
-        // By the condition that usually has the fewest rows; but only an account's cursor survives a move.
-        ListOf::Matching(filter) => match filter {
-            Filter { account: Some(account), .. } => Attribute::Account(account),
+        ListOf::Code(code) => Attribute::Code(code),
+        // By the condition that usually has the fewest rows.
+        ListOf::Matching(filter) | ListOf::Effective(filter) => match filter {
             Filter { user_data_128: data @ 1.., .. } => Attribute::Data128(data),
             Filter { user_data_64: data @ 1.., .. } => Attribute::Data64(data),
             Filter { user_data_32: data @ 1.., .. } => Attribute::Data32(data),
             Filter { code, .. } => Attribute::Code(code.unwrap_or_default()),
         },
-    })
+        _ => unreachable!("the other lists have an account, or their own search"),
+    }
 }
 
 /// Whether a transfer that was found by the attribute of a list belongs to it.
 fn belongs(list: &List, transfer: &Transfer) -> bool {
-    if let ListOf::Matching(filter) = &list.of { filter.matches(transfer) } else { true }
+    if let ListOf::Matching(filter) | ListOf::Effective(filter) = &list.of { filter.matches(transfer) } else { true }
 }
 
-/// The rows of a page, the cursor of the next one, and the user of each row.
-type Page = (ListedRows, Option<Cursor>, Vec<UserNumber>);
-
-/// A page of the list of an account; `None` if it belongs to another group.
-fn of_account(
-    state: &LedgerState,
-    list: &List,
-    account: AccountId,
-    looks: &mut usize,
-) -> Result<Option<Page>, ForeignCursor> {
-    let (shards, of) = (&state.shards, Attribute::Account(account));
-    let here = |(shard, stay)| Some((moves::term(shards, shard)?, stay));
-    let Some((term, stay)) = tenants::stay_of(shards, account).and_then(here) else { return Ok(None) };
-    Ok(Some(match list.of {
-        ListOf::Pending(_) => {
-            let Some(rows) = shards.scope(None).pending_at(account) else { return Ok(None) };
-            let fingerprint = |row: &&PendingRow| fingerprint(&TxnId::from(&row.pending.transfer));
-            let all = AccountRows {
-                index: rows.index(),
-                all: 0..rows.len(),
-                row: &|at| Some(rows.at(at)),
-                of,
-                term,
-                fingerprint,
-            };
-            let (rows, next) = all.page(list, content(list)?, |_| true, looks);
-            let (rows, users) = rows.iter().map(|row| (reserve::shown(shards, row), row.by)).unzip();
-            (ListedRows::Pending(rows), next.as_ref().map(cursor), users)
-        }
-        ListOf::Balances(_) => {
-            let fingerprint = |row: &BalanceRow| fingerprint(&(row.after, row.change));
-            let log = state.history.balances();
-            let row = &|at| log.at(at).filter(|row| stay.has(row.origin(at)));
-            let all =
-                AccountRows { index: log.index(), all: stay.since.balances..log.len(), row, of, term, fingerprint };
-            let (rows, next) = if list.since.is_some() || list.until.is_some() {
-                let (rows, next) = statement::page(&all, list, content(list)?, looks);
-                (rows, next.as_ref().map(cursor))
-            } else {
-                let (rows, next) = all.page(list, content(list)?, |_| true, looks);
-                (rows.iter().map(|row| row.after).collect(), next.as_ref().map(cursor))
-            };
-            (ListedRows::Balances(rows), next, Vec::new())
-        }
-        _ => {
-            // Not the sides, which a move changes.
-            let fingerprint =
-                |row: &PostedRow| fingerprint(&(row.posted.transfer, row.posted.posted_at, row.posted.transaction));
-            let (log, stay) = (state.history.posted(), planted!(Bug::DepartedRowsCount => None, else Some(stay)));
-            let row = &|at| log.at(at).filter(|row| stay.is_none_or(|stay| stay.has(row.origin(at))));
-            let all = stay.map_or(0, |stay| stay.since.posted)..log.len();
-            let all = AccountRows { index: log.index(), all, row, of, term, fingerprint };
-            let (rows, next) = all.page(list, content(list)?, |row| belongs(list, &row.posted.transfer), looks);
-            let (rows, users) = rows.iter().map(|row| (row.posted, row.by)).unzip();
-            (ListedRows::Posted(rows), next.as_ref().map(cursor), users)
-        }
-    }))
+/// A page of the postings of an account.
+fn of_account(state: &LedgerState, list: &List, owner: Owner, looks: &mut usize) -> Result<Page, ForeignCursor> {
+    // Not the sides, which a move changes.
+    let fingerprint =
+        |row: &PostedRow| fingerprint(&(row.posted.transfer, row.posted.posted_at, row.posted.transaction));
+    let (log, stay) = (state.history.posted(), planted!(Bug::DepartedRowsCount => None, else Some(owner.stay)));
+    let row = &|at| log.at(at).filter(|row| stay.is_none_or(|stay| stay.has(row.origin(at))));
+    let (all, of) = (stay.map_or(0, |stay| stay.since.posted)..log.len(), Attribute::Account(owner.account));
+    let all = AccountRows { index: log.index(), all, row, of, term: owner.term, fingerprint };
+    let (rows, next) = all.page(list, content(list)?, |row| belongs(list, &row.posted.transfer), looks);
+    let (rows, users) = rows.iter().map(|row| (row.posted, row.by)).unzip();
+    Ok((ListedRows::Posted(rows), next.as_ref().map(cursor), users))
 }
 
 /// A page of the transfers with an attribute that are posted in the shards of this group, and that the user may see.
-fn of_group(
-    state: &LedgerState,
-    list: &List,
-    of: Attribute,
-    by: &Grant,
-    looks: &mut usize,
-) -> Result<Page, ForeignCursor> {
+fn of_group(state: &LedgerState, list: &List, by: &Grant, looks: &mut usize) -> Result<Page, ForeignCursor> {
     let log = state.history.posted();
     let ledgers = match list.of {
-        ListOf::Matching(Filter { ledger: Some(ledger), .. }) => {
+        ListOf::Matching(Filter { ledger: Some(ledger), .. })
+        | ListOf::Effective(Filter { ledger: Some(ledger), .. }) => {
             Some(Vec::from_iter(by.has_in_ledger(UserRole::Reader, ledger).then_some(ledger)))
         }
-        _ if by.has_in_all_ledgers(UserRole::Reader) => None,
-        _ => Some(by.ledgers().filter(|_| by.has(UserRole::Reader)).unwrap_or_default().to_vec()),
+        _ => readable(by),
     };
-    let search = Wanted { ledgers, ..wanted(list, of, 0..log.len(), content(list)?) };
+    let search = Wanted { ledgers, ..wanted(list, attribute(list.of), 0..log.len(), content(list)?) };
     let row = |position| Some(At { position, row: log.at(position)? });
     let found = log.index().find_where(search, looks, row, |at| belongs(list, &at.row.posted.transfer));
     let counted = |at: &At<PostedRow>| Some((at.row.counted(at.position, state.history.residents())?, at.row.by));
@@ -129,44 +73,75 @@ fn of_group(
     Ok((ListedRows::Posted(rows), found.next.as_ref().map(cursor), users))
 }
 
-impl View<'_> {
-    /// A pending transfer by its identity.
-    pub fn pending(self, txn: TxnId) -> Option<PendingTransfer> {
-        let shards = &self.state.shards;
-        let row = match shards.scope(None).pending_at(txn.first) {
-            Some(rows) => rows.get(txn, Side::Debit),
-            None => shards.own().pending().find_map(|rows| rows.any(txn)),
+/// A page of any list but that of an id.
+fn page(state: &LedgerState, list: &List, by: &Grant, looks: &mut usize) -> Result<Page, ForeignCursor> {
+    let Some(account) = list.of.account() else {
+        return match list.of {
+            ListOf::PendingWith(data) => holds::with_data(state, (list, data), by, looks),
+            ListOf::Accounts(of) => directory::accounts(state, list, of, looks),
+            ListOf::Ledgers(_) => directory::ledgers(state, list, by, looks),
+            _ => of_group(state, list, by, looks),
         };
-        row.map(|row| reserve::shown(shards, row))
+    };
+    let here = |(shard, stay)| Some(Owner { account, term: moves::term(&state.shards, shard)?, stay });
+    let Some(owner) = tenants::stay_of(&state.shards, account).and_then(here) else {
+        return Ok((list.of.no_rows(), None, Vec::new()));
+    };
+    match list.of {
+        ListOf::Pending(_) => holds::all(state, list, owner, looks),
+        ListOf::Open(_) => holds::open(state, list, account),
+        ListOf::Balances(_) | ListOf::Entries(_) | ListOf::BalanceAt(_) => statement::page(state, list, owner, looks),
+        _ => of_account(state, list, owner, looks),
     }
+}
 
-    /// All pending transfers, shard by shard, in the order of their creation. For tests and checkers.
-    pub fn pending_transfers(self) -> Vec<PendingTransfer> {
-        let shards = &self.state.shards;
-        let rows = shards
-            .own()
-            .pending()
-            .flat_map(|rows| rows.from(0))
-            .filter(|row| !row.is_gone)
-            .map(|row| (row, reserve::shown(shards, row)));
-        rows.filter(|(row, shown)| row.pending.sides != Sides::Credit || shown.sides == Sides::Credit)
-            .map(|(_, it)| it)
-            .collect()
-    }
+/// Whether a transaction in doubt that had voted by `asked` may still add a record of an id that the user may see.
+fn awaits_id(state: &LedgerState, id: TransferId, sees: impl Fn(u32) -> bool, asked: Date) -> bool {
+    // Clients know the result of a bundle before it ends, at its home, too.
+    let (commits, here) = (&state.commits, state.shards.group());
+    let is_seen = |held: &Participation| {
+        let effects = held.needs.effects.as_slice();
+        effects.is_empty() || effects.iter().any(|effect| sees(state.shards.row(effect.place).ledger))
+    };
+    commits.is_any_held(None, asked, |held| held.withholds(id, here) && is_seen(held))
+        || commits.bundles.is_any_held(None, asked, |it| it.transfer.id == id && sees(it.transfer.ledger))
+}
 
+/// The same for a change of an account in a ledger, or its creation.
+fn awaits_ledger(state: &LedgerState, ledger: u32, asked: Date) -> bool {
+    let changes = |held: &Participation| {
+        let mut created = held.action.transaction().into_iter().flat_map(|transaction| transaction.creations());
+        held.needs.effects.as_slice().iter().any(|effect| state.shards.row(effect.place).ledger == ledger)
+            || created.any(|new| new.ledger == ledger)
+    };
+    state.commits.is_any_held(None, asked, changes)
+        || state.commits.bundles.is_any_held(None, asked, |it| it.transfer.ledger == ledger)
+}
+
+/// Whether an operation of a transaction in doubt may change the rows of a list without an account.
+fn changes(state: &LedgerState, list: &List, operation: &Operation, has: impl Fn(&Transfer) -> bool) -> bool {
+    let reserved = |named| state.shards.scope(None).pending(named).map(|row| row.pending.transfer);
+    let transfer = match (list.of, operation) {
+        (ListOf::PendingWith(_), Operation::Pend(pend)) => Some(pend.transfer),
+        (ListOf::PendingWith(_), Operation::Post(post)) => reserved(post.named()),
+        (ListOf::PendingWith(_), Operation::Void(void)) => reserved(void.named()),
+        (ListOf::PendingWith(_), _) => None,
+        (_, Operation::Transfer(transfer)) => Some(*transfer),
+        (_, Operation::Post(post)) => reserved(post.named()).map(|reserved| post.posted(&reserved)),
+        _ => None,
+    };
+    transfer.is_some_and(|transfer| has(&transfer))
+}
+
+impl View<'_> {
     /// A page of a list. Transactions in doubt are not included. `looks` is the budget for examining rows, shared with
     /// subsequent lists. The transfers of ledgers that the user may not read affect neither the rows nor the cursor.
     /// Returns `None` if the cursor is not one of this kind of list.
     pub(crate) fn list(self, list: &List, by: &Grant, looks: &mut usize) -> Option<Listed> {
-        let (rows, next, users) = match of(list.of) {
-            Ok(Attribute::Account(account)) => of_account(self.state, list, account, looks).ok()?.unwrap_or((
-                ListedRows::Posted(Vec::new()),
-                None,
-                Vec::new(),
-            )),
-            Ok(of) => of_group(self.state, list, of, by, looks).ok()?,
-            Err(id) => return Some(self.recorded(id, list.limit, content(list).ok()?, by, looks)),
-        };
+        if let ListOf::Id(id) = list.of {
+            return Some(self.recorded(id, list.limit, content(list).ok()?, by, looks));
+        }
+        let (rows, next, users) = page(self.state, list, by, looks).ok()?;
         let is_shown = by.has(UserRole::Operator) && users.iter().any(|user| *user != UserNumber::NONE);
         let names = users.into_iter().map(|user| self.state.users.name(user).cloned());
         Some(Listed { rows, next, by: if is_shown { names.collect() } else { Vec::new() } })
@@ -181,55 +156,42 @@ impl View<'_> {
     /// so waiting terminates under any load. No transaction is dated before its vote, so a list up to a past date is
     /// complete. Waiting for another ledger's transfer would reveal it.
     pub(crate) fn awaits(self, list: &List, by: &Grant, asked: Date) -> bool {
+        // An effective date may be long before the vote.
+        let (commits, until) = (&self.state.commits, list.until.filter(|_| list.of.dated() == Dated::Posted));
         if let Some(account) = list.of.account() {
             return match self.state.shards.lookup(account) {
                 Lookup::Local(place) => {
                     let touches = |held: &Participation| held.needs.effects.as_slice().iter().any(|e| e.place == place);
                     let bundled = |it: &BundledTransfer| it.place == Some(place);
-                    let commits = &self.state.commits;
                     self.state.is_in_doubt(place)
-                        && (commits.is_any_held(list.until, asked, touches)
-                            || commits.bundles.is_any_held(list.until, asked, bundled))
+                        && (commits.is_any_held(until, asked, touches)
+                            || commits.bundles.is_any_held(until, asked, bundled))
                 }
                 Lookup::NotFound => self.state.is_being_created(account),
                 _ => false,
             };
         }
         let sees = |ledger| by.has_in_ledger(UserRole::Reader, ledger);
-        let of = match of(list.of) {
-            Ok(of) => of,
-            Err(id) => {
-                // Clients know the result of a bundle before it ends, at its home, too.
-                let (commits, here) = (&self.state.commits, self.state.shards.group());
-                let is_seen = |held: &Participation| {
-                    let effects = held.needs.effects.as_slice();
-                    effects.is_empty() || effects.iter().any(|effect| sees(self.state.shards.row(effect.place).ledger))
-                };
-                return commits.is_any_held(None, asked, |held| held.withholds(id, here) && is_seen(held))
-                    || commits.bundles.is_any_held(None, asked, |it| it.transfer.id == id && sees(it.transfer.ledger));
+        let of = match list.of {
+            ListOf::Id(id) => return awaits_id(self.state, id, sees, asked),
+            ListOf::Accounts((ledger, _)) => return awaits_ledger(self.state, ledger, asked),
+            ListOf::Ledgers(_) => {
+                let defines = |new: &NewAccount| new.id.is_definition() && sees(new.ledger);
+                let is = |held: &Participation| held.action.transaction().is_some_and(|it| it.creations().any(defines));
+                return commits.is_any_held(None, asked, is);
             }
+            of => attribute(of),
         };
-        let posts = |transfer: &Transfer| {
+        let has = |transfer: &Transfer| {
             let posted = Posted { transfer: *transfer, sides: Sides::Both, posted_at: asked, transaction: None };
             sees(transfer.ledger) && belongs(list, transfer) && posted.attributes().any(|mark| mark == of)
         };
-        let bundled = |it: &BundledTransfer| posts(&it.transfer);
-        if self.state.commits.bundles.is_any_held(list.until, asked, bundled) {
-            return true;
-        }
-        self.state.commits.is_any_held(list.until, asked, |held| match &held.action {
-            Action::Transfer(transfer) => posts(transfer),
-            Action::Expire(_) => false,
-            Action::Transaction(transaction) => transaction.operations.iter().any(|operation| match operation {
-                Operation::Transfer(transfer) => posts(transfer),
-                Operation::Post(post) => self
-                    .state
-                    .shards
-                    .scope(None)
-                    .pending(post.named())
-                    .is_some_and(|row| posts(&post.posted(&row.pending.transfer))),
-                _ => false,
-            }),
-        })
+        let changes = |operation: &Operation| changes(self.state, list, operation, has);
+        commits.bundles.is_any_held(until, asked, |it| changes(&Operation::Transfer(it.transfer)))
+            || commits.is_any_held(until, asked, |held| match &held.action {
+                Action::Transfer(transfer) => changes(&Operation::Transfer(**transfer)),
+                Action::Expire(_) => false,
+                Action::Transaction(transaction) => transaction.operations.iter().any(changes),
+            })
     }
 }

@@ -1,8 +1,10 @@
 //! Read-only queries, which bypass the log.
 
 mod cursor;
+mod directory;
 pub(super) mod export;
 pub(super) mod guests;
+mod holds;
 mod lists;
 mod load;
 mod pages;
@@ -11,6 +13,7 @@ pub(super) mod pass;
 mod planted;
 pub(super) mod read;
 mod recorded;
+mod rows;
 mod statement;
 pub(super) mod totals;
 

@@ -13,17 +13,21 @@ use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
+
 use crate::collections::table::PARTS;
 use crate::ids::{AccountId, ShardId};
 use crate::ledger::history::History;
 use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::outcomes::{Named, OutcomeRow};
 use crate::ledger::history::posted::{PostedRow, with_sides};
+use crate::ledger::history::records::{self, Fragment};
 use crate::ledger::history::residents::{Origin, Residents};
+use crate::ledger::history::transitions::TransitionRow;
 use crate::ledger::moves::ShardRow;
 
 use crate::ledger::state::LedgerState;
-use crate::ledger::users::UserNumber;
+use crate::ledger::users::{Stamp, UserNumber};
 use crate::lsm::StorageTask;
 use crate::lsm::row_log::{Scan, StoredRows};
 use crate::message::moves::{HistoryCursor, StreamId};
@@ -143,8 +147,8 @@ impl Backlog {
 
     /// Whether the thread that applies entries reads its rows.
     pub(crate) fn is_near(&self, LedgerState { history, .. }: &LedgerState) -> bool {
-        let [posted, outcomes, balances] = logs(history).map(StoredRows::in_memory);
-        self.read.rows_until(HistoryCursor { posted, outcomes, balances }) == 0
+        let [posted, outcomes, balances, transitions, _] = history.stored().map(StoredRows::in_memory);
+        self.read.rows_until(HistoryCursor { posted, outcomes, balances, transitions }) == 0
             && self.read.rows_until(history.end()) <= NEAR
     }
 
@@ -173,7 +177,7 @@ impl Backlog {
     /// Reads about `rows` rows for this backlog alone, on this thread, if it lacks any.
     pub(super) fn read_alone(&mut self, history: &History, rows: u64) {
         if self.lacks_rows() {
-            let dealt = deal(logs(history), history.residents(), vec![self.share()], rows);
+            let dealt = deal(history.stored(), history.residents(), vec![self.share()], rows);
             self.take(&dealt.shares);
         }
     }
@@ -201,7 +205,10 @@ struct Share {
 impl Share {
     fn add(&mut self, row: &ShardRow) {
         row.encode(&mut self.open.rows);
-        if let ShardRow::Posted(PostedRow { by, .. }) | ShardRow::Outcome((_, OutcomeRow { by, .. })) = row {
+        if let ShardRow::Posted(PostedRow { by, .. })
+        | ShardRow::Outcome((_, OutcomeRow { by, .. }, _))
+        | ShardRow::Transition(TransitionRow { stamp: Stamp { by, .. }, .. }) = row
+        {
             self.open.users.insert(*by);
         }
     }
@@ -219,30 +226,38 @@ struct Dealt {
     bytes: u64,
 }
 
-fn logs(history: &History) -> [&StoredRows; 3] {
-    [history.posted().stored(), history.outcomes().stored(), history.balances().stored()]
-}
-
-/// Reads about `rows` postings and outcomes, and as many balances, from the lowest cursor of the shares on.
-fn deal([posted, outcomes, balances]: [&StoredRows; 3], residents: &Residents, shares: Vec<Share>, rows: u64) -> Dealt {
+/// Reads about `rows` postings, outcomes and fragments of records, and as many balances and transitions, from the lowest cursor of
+/// the shares on.
+fn deal(logs: [&StoredRows; 5], residents: &Residents, shares: Vec<Share>, rows: u64) -> Dealt {
     let start = shares.iter().map(|share| share.from).reduce(HistoryCursor::earliest).unwrap_or_default();
+    let [posted, outcomes, balances, transitions, records] = logs;
     let (posted, outcomes, balances) = (Scan::new(posted), Scan::new(outcomes), Scan::new(balances));
-    let mut dealer = Dealer { posted, outcomes, balances, residents, shares, at: start };
-    while start.rows_until(dealer.at) < rows && (dealer.next_outcome() || dealer.next_postings()) {
+    let (transitions, records) = (Scan::new(transitions), Scan::new(records));
+    let mut dealer =
+        Dealer { posted, outcomes, balances, transitions, records, fragments: 0, residents, shares, at: start };
+    while start.rows_until(dealer.at) + dealer.fragments < rows && (dealer.next_outcome() || dealer.next_postings()) {
         dealer.end_full_segments();
     }
     while dealer.at.balances - start.balances < rows && dealer.next_balances() {
         dealer.end_full_segments();
     }
-    let Dealer { posted, outcomes, balances, mut shares, at, .. } = dealer;
+    while dealer.at.transitions - start.transitions < rows && dealer.next_transition() {
+        dealer.end_full_segments();
+    }
+    let Dealer { posted, outcomes, balances, transitions, records, fragments, mut shares, at, .. } = dealer;
     shares.iter_mut().for_each(|share| share.end_segment(at));
-    Dealt { shares, rows: start.rows_until(at), bytes: posted.bytes + outcomes.bytes + balances.bytes }
+    let bytes = posted.bytes + outcomes.bytes + balances.bytes + transitions.bytes + records.bytes;
+    Dealt { shares, rows: start.rows_until(at) + fragments, bytes }
 }
 
 struct Dealer<'a> {
     posted: Scan<'a, PostedRow>,
     outcomes: Scan<'a, Named>,
     balances: Scan<'a, BalanceRow>,
+    transitions: Scan<'a, TransitionRow>,
+    records: Scan<'a, Fragment>,
+    /// The number of rows read from `records`.
+    fragments: u64,
     residents: &'a Residents,
     shares: Vec<Share>,
     at: HistoryCursor,
@@ -274,9 +289,22 @@ impl Dealer<'_> {
         self.at.outcomes += 1;
         // A pinned row stays here. The owner of the id has a row of its own.
         if let Some((txn, row)) = found.filter(|(_, row)| planted!(Bug::OutcomesStay => false, else !row.is_pinned)) {
-            self.give(txn.first, row.origin(position), |from| from.outcomes, &ShardRow::Outcome((txn, row)));
+            let record = planted!(Bug::RecordStays => None, else self.record(txn.first, position, &row));
+            self.give(txn.first, row.origin(position), |from| from.outcomes, &ShardRow::Outcome((txn, row, record)));
         }
         true
+    }
+
+    /// The record of an outcome under an account, if that is a home of names that moves.
+    fn record(&mut self, account: AccountId, position: u64, row: &OutcomeRow) -> Option<Bytes> {
+        let shard = account.is_name_home().then(|| self.residents.shard_of(account, row.origin(position)))??;
+        self.shares.iter().find(|share| share.selection.has(account, shard))?;
+        let len = self.records.len();
+        let fragment = |at| {
+            self.fragments += 1;
+            self.records.at(at)
+        };
+        records::gather((position, row), len, fragment).map(Bytes::from)
     }
 
     /// Deals the next posted transfer, the others of its transaction, and their outcomes. Returns whether there was one.
@@ -293,7 +321,9 @@ impl Dealer<'_> {
             }
             self.next_posting();
         }
-        (0..=OPERATIONS_LIMIT).find(|_| !self.next_outcome());
+        // A record comes with the last outcome of its transaction. More of them might not fit a piece.
+        let fragments = self.fragments;
+        (0..=OPERATIONS_LIMIT).find(|_| !self.next_outcome() || self.fragments > fragments);
         true
     }
 
@@ -321,6 +351,27 @@ impl Dealer<'_> {
         self.at.balances += 1;
         if let Some(row) = self.balances.at(position) {
             self.give(row.after.account, row.origin(position), |from| from.balances, &ShardRow::Balances(row));
+        }
+        true
+    }
+
+    fn next_transition(&mut self) -> bool {
+        let position = self.at.transitions;
+        if position >= self.transitions.len() {
+            return false;
+        }
+        self.at.transitions += 1;
+        let Some(row) = self.transitions.at(position) else { return true };
+        let accounts = row.transition.accounts();
+        let shards = accounts.map(|account| self.residents.shard_of(account, row.origin(position)));
+        for share in self.shares.iter_mut().filter(|share| share.from.transitions <= position) {
+            let has = |account| {
+                shards[usize::from(account != accounts[0])].is_some_and(|it| share.selection.has(account, it))
+            };
+            planted!(Bug::HoldsStay => if share.stream.id.is_of_accounts() { continue }, else {});
+            if let Some(transition) = row.transition.among(has) {
+                share.add(&ShardRow::Transition(TransitionRow { transition, stamp: row.stamp, stay: row.stay }));
+            }
         }
         true
     }
@@ -377,7 +428,7 @@ impl Pass {
         }
         backlogs.retain(|backlog| backlog.is_near(state));
         let Some((shares, _)) = next_shares(&backlogs) else { return };
-        let dealt = deal(logs(history), history.residents(), shares, TURN_ROWS + 2 * grown);
+        let dealt = deal(history.stored(), history.residents(), shares, TURN_ROWS + 2 * grown);
         backlogs.iter_mut().for_each(|backlog| backlog.take(&dealt.shares));
         self.rows_read += dealt.rows;
     }
@@ -410,7 +461,7 @@ impl Pass {
         if now < at {
             return Err(at);
         }
-        let (logs, residents) = (logs(history).map(StoredRows::clone), history.residents().clone());
+        let (logs, residents) = (history.stored().map(StoredRows::clone), history.residents().clone());
         let (task, result) = StorageTask::scan(move || deal(logs.each_ref(), &residents, shares.clone(), rows));
         self.running = Some((result, now));
         Ok(Some(task))

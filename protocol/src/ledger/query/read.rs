@@ -1,5 +1,6 @@
 //! Reads outside the log, and the status of transactions in progress.
 
+use super::rows;
 use crate::ids::{AccountId, Attempt, Epoch, Slot, TxnId};
 use crate::ledger::admission::locks::Lock;
 use crate::ledger::commit::bundles::Bundles;
@@ -92,6 +93,12 @@ impl View<'_> {
                 },
                 Operation::List(list) => match page(self, list, (by, asked), &mut looks) {
                     Ok(found) => found,
+                    Err(state) => return state,
+                },
+                // Rows never change, and a pending transfer never returns to a state, so the reply is its own version.
+                _ if operation.is_query_only() => match rows::read(self, operation, (by, settled), (&mut looks, bytes))
+                {
+                    Ok(reply) => Found { reply, version: Slot(0) },
                     Err(state) => return state,
                 },
                 Operation::Get(key) | Operation::Scan(Scan { from: key, .. }) if self.state.shards.owns(key) => {

@@ -6,8 +6,7 @@
 use super::cursor::cursor;
 use crate::ids::{TransferId, TxnId};
 use crate::ledger::access::Access;
-use crate::ledger::history::outcomes::OutcomeRow;
-
+use crate::ledger::history::outcomes::{OutcomeRow, Record};
 use crate::ledger::state::View;
 use crate::lsm::attribute_index::{Indexed, LOOKS, look};
 use crate::lsm::row_log::RowLog;
@@ -59,6 +58,14 @@ impl Page<'_> {
 }
 
 impl View<'_> {
+    /// The first record of an id whose account is here.
+    pub(super) fn recorded_one(self, txn: TxnId, looks: &mut usize) -> Option<Recorded> {
+        match self.state.history.find(txn)? {
+            Record::Posted(row) => Some(recorded(txn, &row.posted)),
+            Record::Row(row) => told_by(self, txn, &row, looks).first().copied(),
+        }
+    }
+
     /// A page of the records of an id. Positions are even for posted transfers, and odd for other outcomes, which come
     /// second. Both logs only grow, so an outcome from before the first page is always found in one of them.
     pub(crate) fn recorded(
@@ -102,7 +109,7 @@ impl View<'_> {
 /// The record for an outcome, with the transfer that was reserved or posted under it.
 fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> Vec<Recorded> {
     let (outcome, at) = (row.outcome, row.at.date);
-    let alone = Recorded { txn, outcome, at, transfer: None, state: None, blame: None };
+    let alone = Recorded { txn, outcome, at, transfer: None, state: None, blame: None, transaction: row.within };
     if outcome != Outcome::Committed {
         return vec![alone];
     }
@@ -136,6 +143,15 @@ fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> V
 }
 
 fn recorded(txn: TxnId, posted: &Posted) -> Recorded {
-    let Posted { transfer, posted_at, .. } = *posted;
-    Recorded { txn, outcome: Outcome::Committed, at: posted_at, transfer: Some(transfer), state: None, blame: None }
+    let Posted { transfer, posted_at, transaction, .. } = *posted;
+    let transaction = transaction.filter(|whole| *whole != txn);
+    Recorded {
+        txn,
+        outcome: Outcome::Committed,
+        at: posted_at,
+        transfer: Some(transfer),
+        state: None,
+        blame: None,
+        transaction,
+    }
 }

@@ -6,12 +6,21 @@
 //!
 //! **The balance at a date** is the stored one before the account's first row of that date or later, plus the later rows
 //! with earlier dates. The index skips the runs without such dates, so only rows near the date are read. If that takes
-//! more than one request, the cursor carries the sum.
+//! more than one request, the cursor carries the sum. The same works with effective dates.
+//!
+//! **An account that does not store its balances** has its postings instead. Its balance at a date is the present one, less the
+//! postings of that date or later.
 
-use super::cursor::{AccountRows, Place, wanted};
-use crate::ledger::history::balances::{AccountTotals, BalanceRow};
+use super::cursor::{AccountRows, ForeignCursor, Owner, Page, Place, content, cursor, fingerprint, wanted};
+use crate::ids::{AccountId, TransferId};
+use crate::ledger::history::attribute::Attribute;
+use crate::ledger::history::balances::{AccountTotals, BalanceChange, BalanceRow, Cause};
+use crate::ledger::history::posted::{PostedRow, with_sides};
+use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::state::LedgerState;
 use crate::lsm::attribute_index::Wanted;
-use crate::model::{BalancesAt, List};
+use crate::model::{BalancesAt, Entry, Flags, List, ListOf, ListedRows, Posted};
+use crate::planted::{Bug, planted};
 use crate::time::Date;
 use crate::wire::codec::{wire_struct, wire_tags};
 
@@ -26,68 +35,155 @@ enum Step {
     FindLast,
     /// Lists the rows of the period.
     List,
+    /// Without stored balances: subtracts the rows of the date or later, the newest first.
+    TakeLater,
 }
-wire_tags!(Step { 1 => FindFirst, 2 => AddLate, 3 => FindLast, 4 => List });
+wire_tags!(Step { 1 => FindFirst, 2 => AddLate, 3 => FindLast, 4 => List, 5 => TakeLater });
 
 /// The cursor of a statement.
 #[derive(Clone, Copy)]
-pub(super) struct Progress {
+struct Progress {
     step: Step,
     place: Place,
     /// The sum so far. While listing, the totals between the last row and the next.
     totals: AccountTotals,
+    /// The position of the newest row of the log when the statement began.
+    newest: u64,
 }
-wire_struct!(Progress { step, place, totals });
+wire_struct!(Progress { step, place, totals, newest });
 
-/// A page of a statement, and where the next one begins.
-pub(super) fn page(
+/// A row of `account` without totals.
+fn blank(account: AccountId, transfer: TransferId, at: Date) -> BalancesAt {
+    BalancesAt { account, transfer, at, debits_pending: 0, debits_posted: 0, credits_pending: 0, credits_posted: 0 }
+}
+
+/// What a posting does to one of its accounts, as a row without totals.
+fn change_by(row: &PostedRow, account: AccountId) -> Option<BalanceRow> {
+    let Posted { transfer, posted_at, transaction, .. } = with_sides(row.posted, |other| other == account)?;
+    let is_debit = transfer.debit == account;
+    let change = BalanceChange { is_debit, reserved: 0, released: 0, posted: transfer.amount };
+    let (after, cause) = (blank(account, transfer.id, posted_at), Cause::of(&transfer, is_debit, transaction));
+    Some(BalanceRow { after, change, cause, stay: row.stay, lead: row.lead })
+}
+
+fn entry(BalanceRow { after, change, cause, .. }: &BalanceRow) -> Entry {
+    let BalancesAt { at, transfer, debits_posted, credits_posted, .. } = *after;
+    let Cause { other, code, transaction, effective_at } = *cause;
+    let BalanceChange { is_debit, posted: amount, .. } = *change;
+    Entry { at, effective_at, transfer, transaction, other, is_debit, amount, code, debits_posted, credits_posted }
+}
+
+/// A page of an account's balances or entries, or its balance at a date.
+pub(super) fn page(state: &LedgerState, list: &List, owner: Owner, looks: &mut usize) -> Result<Page, ForeignCursor> {
+    let Owner { account, term, stay } = owner;
+    let Lookup::Local(place) = state.shards.lookup(account) else { return Ok((list.of.no_rows(), None, Vec::new())) };
+    let (live, balances, posted) = (state.shards.row(place), state.history.balances(), state.history.posted());
+    let stored = |at| balances.at(at).filter(|row| stay.has(row.origin(at)));
+    let derived = |at| change_by(&posted.at(at).filter(|row| stay.has(row.origin(at)))?, account);
+    let (of, fingerprint) =
+        (Attribute::Account(account), |row: &BalanceRow| fingerprint(&(row.after, row.change, row.cause)));
+    let is_stored = live.flags.has(Flags::HISTORY) || matches!(list.of, ListOf::Balances(_));
+    let (index, all, row): (_, _, &dyn Fn(u64) -> Option<BalanceRow>) = match is_stored {
+        true => (balances.index(), stay.since.balances..balances.len(), &stored),
+        false => (posted.index(), stay.since.posted..posted.len(), &derived),
+    };
+    let rows = AccountRows { index, all, row, of, term, fingerprint };
+    if matches!(list.of, ListOf::Balances(_)) && list.since.is_none() && list.until.is_none() {
+        let (rows, next) = rows.page(list, content(list)?, |_| true, looks);
+        let rows = rows.iter().map(|row| row.after).collect();
+        return Ok((ListedRows::Balances(rows), next.as_ref().map(cursor), Vec::new()));
+    }
+    let newest = rows.all.end.saturating_sub(1);
+    let (step, position, totals) = match is_stored {
+        true => (Step::FindFirst, rows.all.start, AccountTotals::default()),
+        false => {
+            (Step::TakeLater, newest, AccountTotals::posted(live.balances.debits_posted, live.balances.credits_posted))
+        }
+    };
+    let start = Progress { step, place: Place { term, position, is_seeking: false, last: 0 }, totals, newest };
+    // Before the first row was returned, a move makes the statement begin again.
+    let from = content::<Progress>(list)?.filter(|from| from.place.term == term || from.place.last != 0);
+    let (rows, next) = match list.of {
+        ListOf::BalanceAt(_) => {
+            let at = blank(account, TransferId(0), list.until.unwrap_or(state.clock.date));
+            match open(&rows, &List { newest: true, from: None, ..*list }, from.unwrap_or(start), looks) {
+                Ok(found) => (ListedRows::Balances(vec![found.map_or(at, |it| it.totals.in_row(at))]), None),
+                Err(next) => (list.of.no_rows(), Some(next)),
+            }
+        }
+        _ => listed(&rows, list, from.unwrap_or(start), looks),
+    };
+    Ok((rows, next.as_ref().map(cursor), Vec::new()))
+}
+
+/// The next rows of the period, each with the totals after it, and where to continue.
+fn listed(
     rows: &AccountRows<'_, BalanceRow>,
     list: &List,
-    from: Option<Progress>,
+    from: Progress,
     looks: &mut usize,
-) -> (Vec<BalancesAt>, Option<Progress>) {
-    let start = Place { term: rows.term, position: rows.all.start, is_seeking: false, last: 0 };
-    let start = Progress { step: Step::FindFirst, place: start, totals: AccountTotals::default() };
-    // Before the first row was returned, a move makes the statement begin again.
-    let mut progress = from.filter(|from| from.place.term == rows.term || from.place.last != 0).unwrap_or(start);
+) -> (ListedRows, Option<Progress>) {
+    let mut progress = match open(rows, list, from, looks) {
+        Ok(Some(progress)) => progress,
+        ended => return (list.of.no_rows(), ended.err()),
+    };
+    let are_entries = matches!(list.of, ListOf::Entries(_));
+    let (mut found, next) = rows.page(list, Some(progress.place), |row| !are_entries || row.change.posted > 0, looks);
+    let totals = &mut progress.totals;
+    for row in &mut found {
+        let after = if list.newest { *totals } else { totals.with(&row.change) };
+        *totals = if list.newest { after.without(&row.change) } else { after };
+        row.after = after.in_row(row.after);
+    }
+    let shown = match are_entries {
+        true => ListedRows::Entries(found.iter().map(entry).collect()),
+        false => ListedRows::Balances(found.iter().map(|row| row.after).collect()),
+    };
+    (shown, next.map(|place| Progress { place, ..progress }))
+}
+
+/// Computes the balance at the date where the list begins; `None` if there is no row on the listed side of that date. The error
+/// is where to continue after the budget has ended.
+fn open(
+    rows: &AccountRows<'_, BalanceRow>,
+    list: &List,
+    mut progress: Progress,
+    looks: &mut usize,
+) -> Result<Option<Progress>, Progress> {
     while progress.step != Step::List {
-        let before = progress.step;
-        let Some(next) = search(rows, list, progress, looks) else { return (Vec::new(), None) };
-        if next.step == before {
-            return (Vec::new(), Some(next));
+        let Some(next) = search(rows, list, progress, looks) else { return Ok(None) };
+        if next.step == progress.step {
+            return Err(next);
         }
         progress = next;
     }
-    let (found, next) = rows.page(list, Some(progress.place), |_| true, looks);
-    let totals = &mut progress.totals;
-    let shown = found.iter().map(|row| {
-        let after = if list.newest { *totals } else { totals.with(&row.change) };
-        *totals = if list.newest { after.without(&row.change) } else { after };
-        after.in_row(row.after)
-    });
-    (shown.collect(), next.map(|place| Progress { place, ..progress }))
+    Ok(Some(progress))
 }
 
-/// Continues to compute the balance at the date where the list begins. Stays at its step if the budget ends; returns
-/// `None` if the period has no rows.
+/// Continues a step of [`open`]. Stays at it if the budget ends.
 fn search(rows: &AccountRows<'_, BalanceRow>, list: &List, from: Progress, looks: &mut usize) -> Option<Progress> {
     let (all, position) = (rows.all.clone(), from.place.position);
     let date = if list.newest { list.until.unwrap_or(Date(u64::MAX)) } else { list.since.unwrap_or_default() };
     let (since, until, newest) = match from.step {
         Step::FindFirst => (Some(date), None, false),
         Step::AddLate => (None, Some(date), false),
+        Step::TakeLater => (Some(date), None, true),
         Step::FindLast | Step::List => (None, None, true),
     };
     let among = List { since, until, newest, from: None, ..*list };
     let search = Wanted { limit: usize::MAX, ..wanted(&among, rows.of, all.clone(), Some(position)) };
-    let at = |step, position, totals| Some(Progress { step, place: Place { position, ..from.place }, totals });
-    if from.step == Step::AddLate {
+    let at = |step, position, totals| Some(Progress { step, place: Place { position, ..from.place }, totals, ..from });
+    if let Step::AddLate | Step::TakeLater = from.step {
         let found = rows.index.find(search, looks, |position| rows.at(position));
-        let totals = found.rows.iter().fold(from.totals, |totals, late| totals.with(&late.row.change));
+        let totals = found.rows.iter().fold(from.totals, |totals, it| match from.step {
+            Step::AddLate => planted!(Bug::LateEntriesLeftOut => totals, else totals.with(&it.row.change)),
+            _ => totals.without(&it.row.change),
+        });
+        // Newer rows are not in the sum, so a list of the newest rows must not see them.
+        let newest = if from.step == Step::AddLate { all.end.saturating_sub(1) } else { from.newest };
         return match found.next {
-            Some(next) => at(Step::AddLate, next, totals),
-            // Rows that are added from now on are not in the sum, so a list of the newest rows must not see them.
-            None => at(Step::List, if list.newest { all.end.checked_sub(1)? } else { all.start }, totals),
+            Some(next) => at(from.step, next, totals),
+            None => at(Step::List, if list.newest { newest } else { all.start }, totals),
         };
     }
     match (rows.index.first(search, looks, |position| rows.at(position)), from.step) {

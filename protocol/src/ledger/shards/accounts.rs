@@ -434,11 +434,25 @@ impl Shards {
     }
 }
 
+/// The ledger and the code of the opening accounts.
+pub(crate) const OPENING: (u32, u16) = (1, 1);
+
+/// The greatest id of an opening account. They have no creation in the history.
+pub(crate) fn opening(shards: &Shards) -> u64 {
+    shards.accounts.opening
+}
+
+/// Takes the number of opening accounts from the founding, because no snapshot has it.
+pub(crate) fn set_opening(shards: &mut Shards, genesis: &Genesis) {
+    shards.accounts.opening = genesis.accounts;
+}
+
 /// Creates the opening accounts.
 pub(super) fn open(shards: &mut Shards, genesis: &Genesis) {
+    set_opening(shards, genesis);
     let flags = Flags::DEBITS_MUST_NOT_EXCEED_CREDITS;
     let credits_posted = genesis.initial_balance;
-    let model = Account { ledger: 1, code: 1, flags, credits_posted, ..Account::default() };
+    let model = Account { ledger: OPENING.0, code: OPENING.1, flags, credits_posted, ..Account::default() };
     match &genesis.map.layout {
         Layout::Hash(_) if !genesis.map.owners.contains(&genesis.group) => {}
         Layout::Hash(_) => {

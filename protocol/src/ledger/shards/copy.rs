@@ -15,7 +15,7 @@ use std::sync::Arc;
 use super::accounts::{self, AccountRow, Residence, Standing};
 use super::keys::KeySums;
 use super::moves::Cargo;
-use super::pending::{self, PendingRow};
+use super::pending::{FrozenRows, PendingRow};
 use super::sorted::{self, Cursor, Piece};
 use super::tenants;
 use super::{AccountRef, Shard, Shards};
@@ -42,8 +42,8 @@ pub(crate) enum TableRow {
     Account((u32, Account, Standing)),
     /// A key, and its value unless it is deleted.
     Key((Key, Option<Value>)),
-    /// The position of a pending transfer, and its row.
-    Pending((u64, PendingRow)),
+    /// A position among the open pending transfers, and its row unless it is vacant.
+    Pending((u64, Option<PendingRow>)),
     /// Comes before all other rows, including those of the history. In a move of accounts it may come again, and empties the tables.
     Manifest(Manifest),
 }
@@ -116,9 +116,10 @@ impl Sums {
     }
 
     /// Leaves out the user, whose number differs between groups.
-    fn replace_pending(&mut self, position: u64, old: Option<&PendingRow>, new: &PendingRow) {
-        old.into_iter().for_each(|old| self.removed.row(b'u', &[&position, &old.pending, &old.look_at, &old.is_gone]));
-        self.added.row(b'u', &[&position, &new.pending, &new.look_at, &new.is_gone]);
+    fn replace_pending(&mut self, position: u64, old: Option<&PendingRow>, new: Option<&PendingRow>) {
+        for (sum, row) in [(&mut self.removed, old), (&mut self.added, new)] {
+            row.into_iter().for_each(|row| sum.row(b'u', &[&position, &row.pending, &row.look_at]));
+        }
     }
 
     fn summary(&self, manifest: &Manifest, accounts: usize, keys: KeySums, pending: u64) -> ShardSummary {
@@ -134,7 +135,9 @@ impl Sums {
 #[derive(Clone, Default)]
 struct Image {
     accounts: Frozen<AccountRow, { accounts::CHUNK }>,
-    pending: Frozen<PendingRow, { pending::CHUNK }>,
+    pending: FrozenRows,
+    /// The number of its rows.
+    open: u64,
     keys: Vec<Arc<Piece>>,
     key_sums: KeySums,
 }
@@ -145,6 +148,7 @@ impl Image {
         Image {
             accounts: accounts.freeze(),
             pending: pending.freeze(),
+            open: pending.len(),
             keys: keys.freeze().collect(),
             key_sums: *key_sums,
         }
@@ -192,8 +196,12 @@ impl Changes {
     /// An estimate of the rows that this round has yet to examine; 0 exactly at its end.
     pub(crate) fn rows_left(&self) -> u64 {
         let pieces = (self.old.keys.len() - self.keys[0].piece).max(self.new.keys.len() - self.keys[1].piece);
-        (self.new.accounts.len() - self.accounts + self.new.pending.len() - self.pending + pieces * sorted::PIECE)
-            as u64
+        (self.new.accounts.len() - self.accounts + self.pending_end() - self.pending + pieces * sorted::PIECE) as u64
+    }
+
+    /// The position after the last pending transfer of either image.
+    fn pending_end(&self) -> usize {
+        self.old.pending.len().max(self.new.pending.len())
     }
 
     /// Examines the next row, or skips some that are shared. Returns the row if it has changed.
@@ -201,7 +209,7 @@ impl Changes {
         if self.accounts < self.new.accounts.len() {
             return self.next_account();
         }
-        if self.pending < self.new.pending.len() {
+        if self.pending < self.pending_end() {
             return self.next_pending();
         }
         let [at_old, at_new] = &mut self.keys;
@@ -227,12 +235,13 @@ impl Changes {
     fn next_pending(&mut self) -> Option<TableRow> {
         let (old, new) = (&self.old.pending, &self.new.pending);
         let position = advance(old, new, &mut self.pending)?;
-        let (old, new) = ((position < old.len()).then(|| old.at(position)), new.at(position));
-        if old == Some(new) {
+        let is_new = position >= old.len(); // Sent even if it is vacant, so that the target's positions have no gaps.
+        let [old, new] = [old, new].map(|rows| (position < rows.len()).then(|| rows.at(position).as_ref()).flatten());
+        if old == new && !is_new {
             return None;
         }
         self.sums.replace_pending(position as u64, old, new);
-        Some(TableRow::Pending((position as u64, new.clone())))
+        Some(TableRow::Pending((position as u64, new.cloned())))
     }
 
     /// The summary of the last image.
@@ -241,7 +250,7 @@ impl Changes {
     /// If the round is unfinished.
     pub(crate) fn summary(&self) -> ShardSummary {
         assert_eq!(self.rows_left(), 0, "the sums are those of the image at the end of its round");
-        self.sums.summary(&self.manifest, self.new.accounts.len(), self.new.key_sums, self.new.pending.len() as u64)
+        self.sums.summary(&self.manifest, self.new.accounts.len(), self.new.key_sums, self.new.open)
     }
 }
 
@@ -256,7 +265,9 @@ impl fmt::Debug for Changes {
 /// Advances `at` past shared chunks and returns `None`, or past one row that may have changed and returns its position.
 fn advance<T, const CHUNK: usize>(old: &Frozen<T, CHUNK>, new: &Frozen<T, CHUNK>, at: &mut usize) -> Option<usize> {
     let position = *at;
-    *at = new.skip_shared(old, position, SKIP);
+    if position < new.len() {
+        *at = new.skip_shared(old, position, SKIP);
+    }
     if *at > position {
         return None;
     }
@@ -297,8 +308,7 @@ impl ShardCopy {
             copy.sums.replace_account(ShardId::NONE, position, None, row);
             copy.shard.accounts.push(row.clone());
             for row in tenants::holds(shards, *account, usize::MAX).into_iter().map(|row| row.taken_by(*account)) {
-                planted!(Bug::HoldsStay => if !row.is_open() { continue }, else {});
-                copy.sums.replace_pending(copy.shard.pending.len(), None, &row);
+                copy.sums.replace_pending(copy.shard.pending.len(), None, Some(&row));
                 copy.shard.pending.insert(row);
             }
         }
@@ -327,8 +337,9 @@ impl ShardCopy {
     pub(crate) fn import(&mut self, shards: &mut Shards, row: TableRow, slot: Slot) -> Result<(), Fault> {
         match row {
             TableRow::Manifest(manifest) => {
-                let is_empty =
-                    self.shard.accounts.len() == 0 && self.shard.key_sums.len == 0 && self.shard.pending.len() == 0;
+                let is_empty = self.shard.accounts.len() == 0
+                    && self.shard.key_sums.len == 0
+                    && self.shard.pending.positions() == 0;
                 if !manifest.is_possible(&shards.map, self.id) || !(is_empty || self.id == ShardId::NONE) {
                     return Err("a manifest that is impossible, or late");
                 }
@@ -339,7 +350,9 @@ impl ShardCopy {
                 let row = AccountRow::stored(&shards.map, self.id, (account, standing), slot.next());
                 self.import_account(shards, position, row)
             }
-            TableRow::Pending((position, row)) if self.id == ShardId::NONE && !self.takes_hold(position, &row) => {
+            TableRow::Pending((position, row))
+                if self.id == ShardId::NONE && !self.takes_hold(position, row.as_ref()) =>
+            {
                 Err("a pending transfer of another account, or too many")
             }
             TableRow::Key((key, _)) if shards.map.shard_of_key(&key) != self.id => Err("a key of another shard"),
@@ -349,17 +362,16 @@ impl ShardCopy {
                 Ok(())
             }
             TableRow::Pending((position, row)) => {
-                let rows = &mut self.shard.pending;
-                let old = (position < rows.len()).then(|| rows.at(position).clone());
-                rows.load(position, row)?;
-                self.sums.replace_pending(position, old.as_ref(), rows.at(position));
+                let old = self.shard.pending.load(position, row.clone())?;
+                self.sums.replace_pending(position, old.as_ref(), row.as_ref());
                 Ok(())
             }
         }
     }
 
     /// Whether a row can be one that an account of this copy takes along.
-    fn takes_hold(&self, position: u64, row: &PendingRow) -> bool {
+    fn takes_hold(&self, position: u64, row: Option<&PendingRow>) -> bool {
+        let Some(row) = row else { return false };
         let is_own = row.sides().any(|(_, account)| self.hosts().host(account).is_some());
         is_own && row.pending.sides != Sides::Both && position < MOVED_HOLDS_LIMIT as u64
     }
@@ -434,14 +446,14 @@ pub(crate) struct CopiesSnapshot(Vec<(u64, Part)>);
 enum Part {
     Manifest(Manifest),
     Accounts(Frozen<AccountRow, { accounts::CHUNK }>),
-    Pending(Frozen<PendingRow, { pending::CHUNK }>),
+    Pending(FrozenRows),
     Keys(Arc<Piece>),
 }
 
 impl CopiesSnapshot {
     /// Adds the current rows of a copy.
     pub(crate) fn add(&mut self, copy: &mut ShardCopy) {
-        let Image { accounts, pending, keys, key_sums: _ } = Image::of(&mut copy.shard);
+        let Image { accounts, pending, open: _, keys, key_sums: _ } = Image::of(&mut copy.shard);
         let parts = [Part::Manifest(copy.manifest.clone()), Part::Accounts(accounts), Part::Pending(pending)]
             .into_iter()
             .chain(keys.into_iter().map(Part::Keys));

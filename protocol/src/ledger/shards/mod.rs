@@ -128,6 +128,8 @@ struct AccountCounts {
     all: usize,
     /// Those that clients can use.
     opened: usize,
+    /// The accounts with the ids from 1 to this number exist since the founding, in any group.
+    opening: u64,
 }
 
 /// The data of a group in a snapshot.

@@ -1,10 +1,13 @@
-//! Two-phase transfers: reserved amounts, and how they end.
+//! The open two-phase transfers of a shard.
 //!
-//! A pending transfer has a permanent row in the shard of each of its accounts (hazard G25), so that a second attempt to end
-//! it learns how it ended. Beginning or ending one locks it, so both rows change by one decision.
+//! An open pending transfer has a row in the shard of each of its accounts (hazard G25). Beginning or ending one locks it, so both
+//! rows change by one decision. When it ends, its rows leave memory: a second attempt to end it learns from the
+//! [history](crate::ledger::history::transitions) how it ended.
 //!
-//! Two accounts of one shard share a row. An account that moves takes its side along, and its host appends a row for it. So a
+//! Two accounts of one shard share a row. An account that moves takes its side along, and its host adds a row for it. So a
 //! row is found by its id and side, and a shard may have two rows of a pending transfer.
+//!
+//! A row keeps its position while it exists, so that a move can copy the changes. A new row takes the first vacant position.
 //!
 //! **Expiry** is decided only by the date of the debit account's group. If this group owns both accounts, the row ends
 //! at the beginning of an entry, like everything else that expires. Otherwise the group's coordinator begins a separate
@@ -13,17 +16,15 @@
 //! it is refused. A posting or voiding that is already prepared holds the lock, and is decided first.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use super::Shard;
 use super::accounts::SideChange;
 use crate::collections::arena::{Arena, Frozen};
 use crate::collections::table::Table;
-use crate::ids::{AccountId, ShardId, TxnId};
-use crate::ledger::digest::RowHasher;
-use crate::ledger::history::attribute::Attribute;
+use crate::ids::{AccountId, ShardId, TransferId, TxnId};
 use crate::ledger::section::{Fault, Rows};
 use crate::ledger::users::UserNumber;
-use crate::lsm::attribute_index::{AttributeIndex, Indexed, RUN, Wanted};
 use crate::model::{PendingState, PendingTransfer, Sides, Transfer};
 use crate::time::Date;
 use crate::wire::codec::{Encode, to_vec, wire_struct};
@@ -38,7 +39,7 @@ pub(crate) enum Side {
     Credit,
 }
 
-/// A pending transfer with the group's additional data.
+/// An open pending transfer with the group's additional data.
 #[derive(Clone, Eq, PartialEq)]
 pub(crate) struct PendingRow {
     /// The pending transfer, with its sides in this shard.
@@ -47,48 +48,50 @@ pub(crate) struct PendingRow {
     pub(crate) look_at: Option<Date>,
     /// The user who reserved the amount.
     pub(crate) by: UserNumber,
-    /// Whether its accounts have left the shard. Then it only keeps its position.
-    pub(crate) is_gone: bool,
 }
-wire_struct!(PendingRow { pending, look_at, by, is_gone });
+wire_struct!(PendingRow { pending, look_at, by });
 
-impl Indexed for &PendingRow {
-    type Attribute = Attribute;
+/// The place of a pending transfer among those of an account: the oldest first, in any group.
+pub(crate) type Rank = (Date, TxnId);
 
-    fn attributes(&self) -> impl Iterator<Item = Attribute> {
-        self.pending.attributes().filter(|_| !self.is_gone)
-    }
+/// Every rank.
+pub(crate) const ALL_RANKS: RangeInclusive<Rank> = (Date(0), TxnId { id: TransferId(0), first: AccountId(0) })
+    ..=(Date(u64::MAX), TxnId { id: TransferId(u128::MAX), first: AccountId(u128::MAX) });
 
-    fn date(&self) -> Date {
-        self.pending.date()
+impl Side {
+    /// The side that an account has in the pending transfer with this identity.
+    pub(crate) fn of(txn: TxnId, account: AccountId) -> Side {
+        if account == txn.first { Side::Debit } else { Side::Credit }
     }
 }
 
 impl PendingRow {
-    /// Whether the amount is still reserved.
-    pub(crate) fn is_open(&self) -> bool {
-        self.pending.state == PendingState::Open && !self.is_gone
+    pub(crate) fn txn(&self) -> TxnId {
+        TxnId::from(&self.pending.transfer)
+    }
+
+    pub(crate) fn rank(&self) -> Rank {
+        (self.pending.made_at, self.txn())
     }
 
     /// Its sides in this shard, each with its account.
     pub(crate) fn sides(&self) -> impl Iterator<Item = (Side, AccountId)> + use<> {
         let PendingTransfer { transfer, sides, .. } = self.pending;
-        let debit = (!self.is_gone && sides != Sides::Credit).then_some((Side::Debit, transfer.debit));
-        debit.into_iter().chain((!self.is_gone && sides != Sides::Debit).then_some((Side::Credit, transfer.credit)))
+        let debit = (sides != Sides::Credit).then_some((Side::Debit, transfer.debit));
+        debit.into_iter().chain((sides != Sides::Debit).then_some((Side::Credit, transfer.credit)))
     }
 
     /// The row with only one of its sides. The debit side alone expires.
     fn only(&self, side: Side) -> PendingRow {
-        let (sides, expires_at, look_at) = match side {
-            Side::Debit => (Sides::Debit, self.pending.expires_at, self.look_at),
-            Side::Credit => (Sides::Credit, None, None),
-        };
-        PendingRow { pending: PendingTransfer { sides, expires_at, ..self.pending }, look_at, ..*self }
+        match side {
+            Side::Debit => PendingRow { pending: self.pending.with_sides(Sides::Debit), ..*self },
+            Side::Credit => PendingRow { pending: self.pending.with_sides(Sides::Credit), look_at: None, ..*self },
+        }
     }
 
     /// The row that an account takes along. It does not change while the account is frozen, although its expiry is postponed.
     pub(super) fn taken_by(&self, account: AccountId) -> PendingRow {
-        let row = self.only(if self.pending.transfer.debit == account { Side::Debit } else { Side::Credit });
+        let row = self.only(Side::of(self.txn(), account));
         PendingRow { look_at: row.look_at.and(row.pending.expires_at), ..row }
     }
 
@@ -100,37 +103,28 @@ impl PendingRow {
         SideChange { grows: 0, posts, frees: reserved - posts }
     }
 
-    /// Whether it has expired. Only the debit account's group can tell.
-    pub(super) fn is_over(&self, now: Date) -> bool {
-        self.pending.expires_at.is_some_and(|end| end <= now)
-    }
-
-    fn hash(&self, position: u64) -> u128 {
-        let PendingTransfer { transfer, sides, made_at, timeout, expires_at, state, ended_at, posted } = &self.pending;
-        let content = xxhash_rust::xxh3::xxh3_128(&to_vec(&(*transfer, *timeout, *posted)));
-        let times = xxhash_rust::xxh3::xxh3_128(&to_vec(&(*made_at, (*expires_at, *ended_at, self.look_at))));
-        RowHasher::new(b'u')
-            .put(&position.to_be_bytes())
-            .put(&content.to_be_bytes())
-            .put(&[*sides as u8, *state as u8, u8::from(self.is_gone)])
-            .put(&times.to_be_bytes())
-            .put(&self.by.0.to_be_bytes())
-            .hash()
+    fn hash(&self, position: u32) -> u128 {
+        xxhash_rust::xxh3::xxh3_128(&to_vec(&(b'u', position, self)))
     }
 }
 
 const ABSENT: u32 = u32::MAX;
 
-/// The pending transfers of a shard, in the order of their creation or arrival.
+/// The rows of a shard by position, as of one moment; `None` at a vacant one.
+pub(super) type FrozenRows = Frozen<Option<PendingRow>, CHUNK>;
+
+/// The open pending transfers of a shard.
 #[derive(Clone)]
 pub(crate) struct PendingTransfers {
-    rows: Arena<PendingRow, CHUNK>,
+    /// Vacant positions at the end make no difference, so replicas and copies may differ in them.
+    rows: Arena<Option<PendingRow>, CHUNK>,
     // The remaining fields are derived from the rows.
+    vacant: BTreeSet<u32>,
     /// The positions of the debit side and the credit side; [`ABSENT`] for one in another shard.
     by_id: Table<TxnId, [u32; 2]>,
-    index: AttributeIndex,
-    due: BTreeSet<(Date, u64)>,
-    /// The amounts reserved by open pending transfers, by ledger: debits and credits, modulo 2^128.
+    by_account: BTreeMap<(AccountId, Rank), u32>,
+    due: BTreeSet<(Date, u32)>,
+    /// The reserved amounts by ledger: debits and credits, modulo 2^128.
     held: BTreeMap<u32, (u128, u128)>,
     sum: u128,
 }
@@ -138,14 +132,8 @@ pub(crate) struct PendingTransfers {
 impl PendingTransfers {
     /// No pending transfers. `seed` and `parts` are for the hash table.
     pub(crate) fn new(seed: u64, parts: usize) -> PendingTransfers {
-        PendingTransfers {
-            rows: Arena::new(),
-            by_id: Table::new(seed, parts),
-            index: AttributeIndex::new(seed, RUN),
-            due: BTreeSet::new(),
-            held: BTreeMap::new(),
-            sum: 0,
-        }
+        let (vacant, by_account, due, held) = Default::default();
+        PendingTransfers { rows: Arena::new(), vacant, by_id: Table::new(seed, parts), by_account, due, held, sum: 0 }
     }
 
     /// The row with one side of the pending transfer with this identity.
@@ -158,9 +146,9 @@ impl PendingTransfers {
         self.get(txn, Side::Debit).or_else(|| self.get(txn, Side::Credit))
     }
 
-    fn position(&self, txn: TxnId, side: Side) -> Option<u64> {
+    fn position(&self, txn: TxnId, side: Side) -> Option<u32> {
         let positions = if self.by_id.is_empty() { None } else { self.by_id.get(&txn) };
-        Some(positions?[side as usize]).filter(|position| *position != ABSENT).map(u64::from)
+        Some(positions?[side as usize]).filter(|position| *position != ABSENT)
     }
 
     fn set_position(&mut self, txn: TxnId, side: Side, position: u32) -> u32 {
@@ -174,49 +162,48 @@ impl PendingTransfers {
         before
     }
 
-    /// The first `limit` rows of an account, in order.
-    pub(crate) fn of_account(&self, account: AccountId, limit: usize) -> Vec<&PendingRow> {
-        let (of, positions, dates) = (Attribute::Account(account), 0..self.len(), Date(0)..=Date(u64::MAX));
-        let wanted = Wanted { of, ledgers: None, positions, dates, newest: false, limit };
-        let mut looks = usize::MAX;
-        self.index.find(wanted, &mut looks, |position| Some(self.at(position))).rows
+    /// The rows of an account with these ranks, in order.
+    pub(crate) fn of_account(
+        &self,
+        account: AccountId,
+        ranks: RangeInclusive<Rank>,
+    ) -> impl DoubleEndedIterator<Item = &PendingRow> {
+        let rows =
+            (!ranks.is_empty()).then(|| self.by_account.range((account, *ranks.start())..=(account, *ranks.end())));
+        rows.into_iter().flatten().map(|(_, position)| self.at(*position))
     }
 
     /// Takes the side of an account that leaves out of all its rows.
     pub(super) fn remove_account(&mut self, account: AccountId) {
-        let side = |row: &PendingRow| if row.pending.transfer.debit == account { Side::Debit } else { Side::Credit };
-        let rows = self.of_account(account, usize::MAX).into_iter();
-        for (txn, side) in rows.map(|row| (TxnId::from(&row.pending.transfer), side(row))).collect::<Vec<_>>() {
-            let position = self.set_position(txn, side, ABSENT);
-            self.change(position.into(), |row| {
-                *row = match row.sides().find(|(other, _)| *other != side) {
-                    Some((other, _)) => row.only(other),
-                    None => PendingRow { look_at: None, is_gone: true, ..*row },
-                };
-            });
+        for txn in self.of_account(account, ALL_RANKS).map(PendingRow::txn).collect::<Vec<_>>() {
+            let side = Side::of(txn, account);
+            let position = self.position(txn, side).expect("the row was just listed");
+            let row = self.at(position);
+            let rest = row.sides().find(|(other, _)| *other != side).map(|(other, _)| row.only(other));
+            self.set(position, rest);
         }
     }
 
-    /// The rows from a position on.
-    pub(crate) fn from(&self, position: u64) -> impl Iterator<Item = &PendingRow> {
-        self.rows.from(usize::try_from(position).unwrap_or(usize::MAX).min(self.rows.len()))
+    /// All rows, by position.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &PendingRow> {
+        self.rows.from(0).flatten()
     }
 
-    pub(crate) fn at(&self, position: u64) -> &PendingRow {
-        self.rows.at(position as usize)
+    fn at(&self, position: u32) -> &PendingRow {
+        self.rows.at(position as usize).as_ref().expect("the indexes only have the positions of rows")
     }
 
-    /// Finds pending transfers by account.
-    pub(crate) fn index(&self) -> &AttributeIndex {
-        &self.index
-    }
-
-    /// The number of all rows, including those that have ended or are gone.
+    /// The number of rows.
     pub(crate) fn len(&self) -> u64 {
-        self.rows.len() as u64
+        (self.rows.len() - self.vacant.len()) as u64
     }
 
-    /// The amounts reserved by open pending transfers, by ledger: debits and credits, modulo 2^128.
+    /// The number of positions, including vacant ones.
+    pub(super) fn positions(&self) -> u32 {
+        u32::try_from(self.rows.len()).expect("a shard has fewer than 2^32 open pending transfers")
+    }
+
+    /// The reserved amounts by ledger: debits and credits, modulo 2^128.
     pub(crate) fn held(&self) -> &BTreeMap<u32, (u128, u128)> {
         &self.held
     }
@@ -227,7 +214,7 @@ impl PendingTransfers {
     }
 
     /// One whose expiry has to be handled by now, with that date and its position.
-    pub(crate) fn due(&self, now: Date) -> Option<(Date, u64, PendingTransfer)> {
+    pub(crate) fn due(&self, now: Date) -> Option<(Date, u32, PendingTransfer)> {
         let (time, position) = self.due.first().copied().filter(|(time, _)| *time <= now)?;
         Some((time, position, self.at(position).pending))
     }
@@ -238,114 +225,99 @@ impl PendingTransfers {
     }
 
     pub(super) fn insert(&mut self, row: PendingRow) {
-        let (txn, position) = (TxnId::from(&row.pending.transfer), self.len());
-        self.sum = self.sum.wrapping_add(row.hash(position));
-        self.due.extend(row.look_at.map(|time| (time, position)));
-        if row.is_open() {
-            self.hold(&row.pending, true); // Rows of a snapshot may have ended already.
-        }
-        let short = u32::try_from(position).expect("a shard has fewer than 2^32 pending transfers");
-        for (side, _) in row.sides() {
-            assert_eq!(self.set_position(txn, side, short), ABSENT, "a pending transfer is created only once");
-        }
-        assert!(row.pending.posted <= row.pending.transfer.amount, "at most the reserved amount is posted");
-        self.index.enter(position, Some(&&row));
-        self.rows.push(row);
+        self.set(self.vacant.first().copied().unwrap_or(self.positions()), Some(row));
     }
 
-    fn hold(&mut self, pending: &PendingTransfer, up: bool) {
-        let Transfer { ledger, amount, .. } = pending.transfer;
-        let (debits, credits) = self.held.entry(ledger).or_default();
-        let add = |total: &mut u128| *total = if up { total.wrapping_add(amount) } else { total.wrapping_sub(amount) };
-        if pending.sides != Sides::Credit {
-            add(debits);
+    /// Removes and returns the row with this side.
+    pub(super) fn remove(&mut self, txn: TxnId, side: Side) -> PendingRow {
+        let position = self.position(txn, side).expect("a pending transfer ends only once");
+        let row = self.set(position, None).expect("the indexes only have the positions of rows");
+        // A chunk at a time, so that the last of a million rows does not free them all in one step.
+        for _ in 0..CHUNK {
+            if self.positions().checked_sub(1).is_none_or(|last| !self.vacant.remove(&last)) {
+                break;
+            }
+            self.rows.pop();
         }
-        if pending.sides != Sides::Debit {
-            add(credits);
-        }
+        row
     }
 
-    /// Changes a row, and updates the sums and the index of expiry dates.
-    fn change(&mut self, position: u64, change: impl FnOnce(&mut PendingRow)) {
-        let row = self.rows.at_mut(position as usize);
-        let before = row.clone();
-        change(row);
-        let after = row.clone();
-        self.sum = self.sum.wrapping_sub(before.hash(position)).wrapping_add(after.hash(position));
-        if let Some(time) = before.look_at {
-            self.due.remove(&(time, position));
-        }
-        self.due.extend(after.look_at.map(|time| (time, position)));
-        if before.is_open() {
-            self.hold(&before.pending, false);
-        }
-        if after.is_open() {
-            self.hold(&after.pending, true);
-        }
+    pub(super) fn look_at(&mut self, position: u32, date: Date) {
+        self.set(position, Some(PendingRow { look_at: Some(date), ..*self.at(position) }));
     }
 
-    /// Ends the row with this side. Returns whether it has both.
-    pub(super) fn end(&mut self, (txn, side): (TxnId, Side), state: PendingState, posted: u128, date: Date) -> bool {
-        assert!(state != PendingState::Open, "a pending transfer ends in another state");
-        assert!(posted == 0 || state == PendingState::Posted, "only posting it posts an amount");
-        let position = self.position(txn, side).expect("only an open pending transfer can end");
-        self.change(position, |row| {
-            assert!(row.is_open(), "a pending transfer ends only once");
-            assert!(posted <= row.pending.transfer.amount, "at most the reserved amount is posted");
-            row.pending = PendingTransfer { state, posted, ended_at: Some(date), ..row.pending };
-            row.look_at = None;
-        });
-        self.at(position).pending.sides == Sides::Both
-    }
-
-    pub(super) fn look_at(&mut self, position: u64, date: Date) {
-        self.change(position, |row| {
-            assert!(row.is_open(), "only an open pending transfer expires");
-            row.look_at = Some(date);
-        });
-    }
-
-    /// Puts a row of a snapshot or of another group at its position: after the others, or in the place of its earlier
-    /// state.
-    pub(super) fn load(&mut self, position: u64, row: PendingRow) -> Result<(), Fault> {
-        let PendingRow { pending, look_at, .. } = row;
-        if look_at.is_some() != (row.is_open() && pending.expires_at.is_some()) {
-            return Err("a pending transfer that is to be looked at and does not end by itself, or the reverse");
+    /// Replaces what is at a position, which may be the one after the last, and returns it.
+    fn set(&mut self, position: u32, new: Option<PendingRow>) -> Option<PendingRow> {
+        if position == self.positions() {
+            self.rows.push(None);
         }
-        if (pending.state == PendingState::Open) != pending.ended_at.is_none() {
-            return Err("a pending transfer that has ended and is open, or the reverse");
-        }
-        if pending.posted > pending.transfer.amount || pending.transfer.debit == pending.transfer.credit {
-            return Err("a pending transfer of which more was posted than reserved, or with one account");
-        }
-        let is_same = |old: &PendingRow| {
-            let PendingTransfer { state, posted, ended_at, .. } = pending;
-            old.is_open() && !row.is_gone && PendingTransfer { state, posted, ended_at, ..old.pending } == pending
+        let old = self.rows.at_mut(position as usize).take();
+        old.iter().for_each(|row| self.count(position, row, false));
+        new.iter().for_each(|row| self.count(position, row, true));
+        match new {
+            Some(_) => self.vacant.remove(&position),
+            None => self.vacant.insert(position),
         };
-        let is_new = row.sides().all(|(side, _)| self.position(TxnId::from(&pending.transfer), side).is_none());
-        if is_new && position == self.len() {
-            self.insert(row);
-        } else if position < self.len() && is_same(self.at(position)) {
-            self.change(position, |old| *old = row);
-        } else {
-            return Err("a pending transfer twice, or out of order");
+        *self.rows.at_mut(position as usize) = new;
+        old
+    }
+
+    /// Adds a row to the sums and indexes, or removes it.
+    fn count(&mut self, position: u32, row: &PendingRow, is_added: bool) {
+        let change = |sum: &mut u128, by: u128| *sum = sum.wrapping_add(if is_added { by } else { by.wrapping_neg() });
+        let Transfer { ledger, amount, .. } = row.pending.transfer;
+        change(&mut self.sum, row.hash(position));
+        for (side, account) in row.sides() {
+            let (debits, credits) = self.held.entry(ledger).or_default();
+            change(if side == Side::Debit { debits } else { credits }, amount);
+            let before = self.set_position(row.txn(), side, if is_added { position } else { ABSENT });
+            assert_eq!(before == ABSENT, is_added, "a pending transfer begins once, and ends once");
+            match is_added {
+                true => self.by_account.insert((account, row.rank()), position),
+                false => self.by_account.remove(&(account, row.rank())),
+            };
         }
-        Ok(())
+        if let Some(date) = row.look_at {
+            match is_added {
+                true => self.due.insert((date, position)),
+                false => self.due.remove(&(date, position)),
+            };
+        }
+    }
+
+    /// Puts a row or a vacancy of a snapshot or of another group at its position: after the others, or in the place of an earlier
+    /// one, which it returns.
+    pub(super) fn load(&mut self, position: u64, row: Option<PendingRow>) -> Result<Option<PendingRow>, Fault> {
+        let position = u32::try_from(position).ok().filter(|position| *position <= self.positions());
+        let position = position.ok_or("a pending transfer out of order")?;
+        if let Some(row @ PendingRow { pending, look_at, .. }) = &row {
+            if look_at.is_some() != pending.expires_at.is_some() {
+                return Err("a pending transfer that is to be looked at and does not end by itself, or the reverse");
+            }
+            let end = (pending.state, pending.ended_at, pending.ended_by, pending.posted);
+            if end != (PendingState::Open, None, None, 0) || pending.transfer.debit == pending.transfer.credit {
+                return Err("a pending transfer that has ended, or with one account");
+            }
+            if row.sides().any(|(side, _)| self.position(row.txn(), side).is_some_and(|other| other != position)) {
+                return Err("a pending transfer twice");
+            }
+        }
+        Ok(self.set(position, row))
     }
 
     /// A copy of the current rows, which shares their chunks.
-    pub(super) fn freeze(&mut self) -> Frozen<PendingRow, CHUNK> {
+    pub(super) fn freeze(&mut self) -> FrozenRows {
         // The remaining fields are derived from the rows.
-        let PendingTransfers { rows, by_id: _, index: _, due: _, held: _, sum: _ } = self;
+        let PendingTransfers { rows, vacant: _, by_id: _, by_account: _, due: _, held: _, sum: _ } = self;
         rows.freeze()
     }
 }
 
 /// The pending transfers in a snapshot.
-pub(crate) struct PendingSnapshot(Vec<(ShardId, Frozen<PendingRow, CHUNK>)>);
+pub(crate) struct PendingSnapshot(Vec<(ShardId, FrozenRows)>);
 
-/// A row of a snapshot. Within a shard, rows are in the order of creation.
-pub(crate) type SnapshotRow = (ShardId, PendingRow);
+/// A row of a snapshot, or a vacant position. Within a shard, they are in the order of their positions.
+pub(crate) type SnapshotRow = (ShardId, Option<PendingRow>);
 
 impl PendingSnapshot {
     /// Captures the current pending transfers.

@@ -9,16 +9,6 @@ use crate::ledger::users::Stamp;
 use crate::model::{Flags, Posted, Sides, Transfer};
 use crate::planted::{Bug, planted};
 
-/// Which sides of a transfer are posted here.
-pub(crate) fn sides(debit: Option<AccountRef>, credit: Option<AccountRef>) -> Option<Sides> {
-    match (debit, credit) {
-        (Some(_), Some(_)) => Some(Sides::Both),
-        (Some(_), None) => Some(Sides::Debit),
-        (None, Some(_)) => Some(Sides::Credit),
-        (None, None) => None,
-    }
-}
-
 /// A transfer to be posted, with references to this group's accounts.
 pub(crate) struct Posting {
     pub(crate) transfer: Transfer,
@@ -39,7 +29,7 @@ impl Posting {
         places: (Option<AccountRef>, Option<AccountRef>),
     ) -> Option<Posting> {
         let (debit, credit) = places;
-        let sides = sides(debit, credit)?;
+        let sides = Sides::of(debit.is_some(), credit.is_some())?;
         Some(Posting { transfer, checksum, debit, credit, sides, named: false })
     }
 

@@ -7,18 +7,19 @@ use super::pending::{PendingRow, PendingTransfers, Side, SnapshotRow};
 use super::scope::Scope;
 use super::{AccountRef, Shards};
 use crate::ids::{AccountId, ShardId, TxnId};
+use crate::ledger::history::History;
 use crate::ledger::section::Fault;
 use crate::ledger::users::Stamp;
 use crate::model::{
-    Action, Flags, Operation, Pend, PendingRef, PendingState, PendingTransfer, Reason, Sides, Transaction, Transfer,
+    Action, Flags, Operation, Pend, PendingRef, PendingState, PendingTransfer, Reason, Sides, Switch, Transaction,
+    Transfer,
 };
-use crate::placement::Share;
 use crate::planted::{Bug, planted};
 use crate::time::Date;
 
 impl Shards {
-    /// Reserves an amount that was granted at these accounts, debit and credit, at the date `made_at`. Returns the changed
-    /// accounts.
+    /// Reserves an amount that was granted at these accounts, debit and credit. Returns the pending transfer, with its sides in this
+    /// group, unless it has none.
     ///
     /// # Panics
     /// If a total does not fit 128 bits, or the pending transfer already exists.
@@ -26,9 +27,9 @@ impl Shards {
         &mut self,
         pend: &Pend,
         (debit, credit): (Option<AccountRef>, Option<AccountRef>),
-        Stamp { date: made_at, by, .. }: Stamp,
+        Stamp { date: made_at, by, txn: begun_by, .. }: Stamp,
         today: Date,
-    ) -> [Option<AccountRef>; 2] {
+    ) -> Option<PendingTransfer> {
         const FITS: &str = "what was granted can be applied";
         let Pend { transfer, timeout } = *pend;
         if let Some(place) = debit {
@@ -40,35 +41,49 @@ impl Shards {
             account.balances.credits_pending =
                 account.balances.credits_pending.checked_add(transfer.amount).expect(FITS);
         }
-        let state = PendingState::Open;
-        // `made_at` may come from another group's clock, which may be far ahead of this one's.
-        let begun = made_at.min(today);
+        let whole = PendingTransfer {
+            transfer,
+            sides: Sides::Both,
+            made_at,
+            timeout,
+            // `made_at` may come from another group's clock, which may be far ahead of this one's.
+            expires_at: timeout.map(|timeout| made_at.min(today) + timeout),
+            state: PendingState::Open,
+            ended_at: None,
+            posted: 0,
+            begun_by,
+            ended_by: None,
+        };
         for (shard, sides) in rows(debit, credit) {
-            let (expires_at, ended_at) =
-                (timeout.filter(|_| sides != Sides::Credit).map(|timeout| begun + timeout), None);
-            let pending = PendingTransfer { transfer, sides, made_at, timeout, expires_at, state, ended_at, posted: 0 };
-            change(self, shard, |rows| rows.insert(PendingRow { pending, look_at: expires_at, by, is_gone: false }));
+            let pending = whole.with_sides(sides);
+            change(self, shard, |rows| rows.insert(PendingRow { pending, look_at: pending.expires_at, by }));
         }
-        [debit, credit]
+        Some(whole.with_sides(Sides::of(debit.is_some(), credit.is_some())?))
     }
 
-    /// Releases the amount of a pending transfer on the `listed` shards, and records how and when it ended. Returns the
-    /// changed accounts. The caller must post the posted part.
+    /// Releases the amount of a pending transfer at these accounts, debit and credit, and removes its rows. Returns how it has
+    /// ended, with its sides in this group. The caller must post the posted part.
     ///
     /// # Panics
-    /// If it is not open.
+    /// If it is not open there.
     pub(crate) fn end_pending(
         &mut self,
-        named: PendingRef,
-        listed: Option<Share<'_>>,
+        txn: TxnId,
+        (debit, credit): (Option<AccountRef>, Option<AccountRef>),
         (state, posted): (PendingState, u128),
-        date: Date,
-    ) -> [Option<AccountRef>; 2] {
+        stamp: Stamp,
+    ) -> PendingTransfer {
         const HELD: &str = "what is released was reserved";
-        let scope = self.scope(listed);
-        let Transfer { debit, credit, amount, .. } =
-            scope.pending(named).expect("only an existing pending transfer can end").pending.transfer;
-        let (debit, credit) = scope.places(debit, credit);
+        assert!(state != PendingState::Open, "a pending transfer ends in another state");
+        assert!(posted == 0 || state == PendingState::Posted, "only posting it posts an amount");
+        let mut remove =
+            |place: Option<AccountRef>, side| Some(change(self, place?.shard, |rows| rows.remove(txn, side)));
+        let at_debit = remove(debit, Side::Debit);
+        let is_shared = at_debit.as_ref().is_some_and(|row| row.pending.sides == Sides::Both);
+        let at_credit = remove(credit.filter(|_| !is_shared), Side::Credit);
+        let open = at_debit.or(at_credit).expect("a pending transfer ends at an account of this group").pending;
+        assert!(posted <= open.transfer.amount, "at most the reserved amount is posted");
+        let amount = open.transfer.amount;
         let amount = planted!(Bug::RestHeld => if posted > 0 { posted } else { amount }, else amount);
         if let Some(place) = debit {
             let account = self.row_mut(place);
@@ -78,19 +93,17 @@ impl Shards {
             let account = self.row_mut(place);
             account.balances.credits_pending = account.balances.credits_pending.checked_sub(amount).expect(HELD);
         }
-        for (place, side) in [(debit, Side::Debit), (credit, Side::Credit)] {
-            let end = |rows: &mut PendingTransfers| rows.end((named.txn, side), state, posted, date);
-            if place.is_some_and(|place| change(self, place.shard, end)) {
-                break; // The accounts share a row.
-            }
-        }
-        [debit, credit]
+        let sides = Sides::of(debit.is_some(), credit.is_some()).unwrap_or(open.sides);
+        let (ended_at, ended_by) = (Some(stamp.date), Some(stamp.txn).filter(|_| state != PendingState::Expired));
+        PendingTransfer { sides, state, posted, ended_at, ended_by, ..open }
     }
 
-    /// Closes or reopens an account.
-    pub(crate) fn switch_account(&mut self, place: AccountRef, close: bool) {
-        let flags = &mut self.row_mut(place).flags;
-        *flags = if close { flags.with(Flags::CLOSED) } else { flags.without(Flags::CLOSED) };
+    /// Closes or reopens an account. Returns the change, unless the account was so already.
+    pub(crate) fn switch_account(&mut self, place: AccountRef, is_closed: bool) -> Option<Switch> {
+        let row = self.row_mut(place);
+        let was_closed = row.flags.has(Flags::CLOSED);
+        row.flags = if is_closed { row.flags.with(Flags::CLOSED) } else { row.flags.without(Flags::CLOSED) };
+        (was_closed != is_closed).then_some(Switch { account: row.id, ledger: row.ledger, is_closed })
     }
 }
 
@@ -122,7 +135,7 @@ pub(crate) struct Due {
     /// Its row in the shard of the debit account.
     pub(crate) pending: PendingTransfer,
     shard: ShardId,
-    position: u64,
+    position: u32,
 }
 
 /// The date of the next expiry.
@@ -142,25 +155,30 @@ pub(crate) fn look_again(shards: &mut Shards, due: &Due, date: Date) {
     change(shards, due.shard, |rows| rows.look_at(due.position, date));
 }
 
-/// A pending transfer as clients see it: with all its sides in this group, and its expiry if the debit account is here.
-pub(crate) fn shown(shards: &Shards, row: &PendingRow) -> PendingTransfer {
-    let (transfer, scope) = (row.pending.transfer, shards.scope(None));
-    let of = |account, side| scope.pending_at(account)?.get(TxnId::from(&transfer), side).map(|row| row.pending);
-    match (of(transfer.debit, Side::Debit), of(transfer.credit, Side::Credit)) {
-        // They differ after one has arrived, while the other still awaits a decision.
-        (Some(debit), Some(credit)) if debit.state == credit.state => PendingTransfer { sides: Sides::Both, ..debit },
-        _ => row.pending,
-    }
+/// A pending transfer at one of its accounts in a scope, open or ended.
+pub(crate) fn at_account(
+    scope: Scope<'_>,
+    history: &History,
+    txn: TxnId,
+    account: AccountId,
+) -> Option<PendingTransfer> {
+    let open = scope.pending_at(account)?.get(txn, Side::of(txn, account)).map(|row| row.pending);
+    open.or_else(|| history.ended(txn, |other| other == account))
 }
 
 /// Whether a transaction's pending transfers can be begun or ended here. Checked when the transaction votes, or
 /// runs at once, with its locks free. Not repeated after a yes vote, because time passes.
-pub(crate) fn check_pending_transfers(scope: Scope<'_>, transaction: &Transaction, today: Date) -> Result<(), Reason> {
+pub(crate) fn check_pending_transfers(
+    scope: Scope<'_>,
+    history: &History,
+    transaction: &Transaction,
+    today: Date,
+) -> Result<(), Reason> {
     transaction.operations.iter().try_for_each(|operation| match operation {
-        Operation::Post(post) => check_ending(scope, post.named(), post.amount, Some(today)),
-        Operation::Void(void) => check_ending(scope, void.named(), None, Some(today)),
-        // The debit account's group decides about the id; in any case a shard has no second one under it. A row of another
-        // ledger at the credit account must not show: the debit account has that ledger, too, so its group votes no.
+        Operation::Post(post) => check_ending(scope, history, post.named(), post.amount, Some(today)),
+        Operation::Void(void) => check_ending(scope, history, void.named(), None, Some(today)),
+        // The debit account's group decides about the id, by its outcome; in any case a shard has no second row under it. A row of
+        // another ledger at the credit account must not show: the debit account has that ledger, too, so its group votes no.
         Operation::Pend(Pend { transfer, .. }) => {
             let row = |account| scope.pending_at(account)?.any(TxnId::from(transfer));
             let at_credit = row(transfer.credit).filter(|row| row.pending.transfer.ledger == transfer.ledger);
@@ -171,28 +189,35 @@ pub(crate) fn check_pending_transfers(scope: Scope<'_>, transaction: &Transactio
 }
 
 /// Like [`check_pending_transfers`], for any action.
-pub(crate) fn check_action(scope: Scope<'_>, action: &Action, today: Date) -> Result<(), Reason> {
+pub(crate) fn check_action(scope: Scope<'_>, history: &History, action: &Action, today: Date) -> Result<(), Reason> {
     match action {
         Action::Transfer(_) => Ok(()),
-        Action::Transaction(transaction) => check_pending_transfers(scope, transaction, today),
+        Action::Transaction(transaction) => check_pending_transfers(scope, history, transaction, today),
         // No date, because it has expired.
-        Action::Expire(expire) => check_ending(scope, expire.named(), None, None),
+        Action::Expire(expire) => check_ending(scope, history, expire.named(), None, None),
     }
 }
 
 /// `now` is the date at which it must not have expired.
-fn check_ending(scope: Scope<'_>, named: PendingRef, amount: Option<u128>, now: Option<Date>) -> Result<(), Reason> {
+fn check_ending(
+    scope: Scope<'_>,
+    history: &History,
+    named: PendingRef,
+    amount: Option<u128>,
+    now: Option<Date>,
+) -> Result<(), Reason> {
     if ![named.txn.first, named.credit].into_iter().any(|account| scope.lookup(account).is_own()) {
         return Ok(()); // It belongs to other groups.
     }
-    let row = scope.pending(named).ok_or(Reason::PendingNotFound)?;
-    let Transfer { credit, amount: reserved, .. } = row.pending.transfer;
+    let account = if scope.pending_at(named.txn.first).is_some() { named.txn.first } else { named.credit };
+    let pending = at_account(scope, history, named.txn, account).ok_or(Reason::PendingNotFound)?;
+    let Transfer { credit, amount: reserved, .. } = pending.transfer;
     if credit != named.credit {
         // Without the debit account, this group has checked the user's rights for neither account of the row.
         let is_checked = scope.lookup(named.txn.first).is_own();
         return Err(if is_checked { Reason::PendingDifferentAccounts } else { Reason::PendingNotFound });
     }
-    let state = row.pending.state;
+    let state = pending.state;
     let refusal = planted!(
         Bug::VoidedTwice => state.refusal().filter(|_| state != PendingState::Voided),
         else state.refusal()
@@ -200,7 +225,9 @@ fn check_ending(scope: Scope<'_>, named: PendingRef, amount: Option<u128>, now: 
     if let Some(reason) = refusal {
         return Err(reason);
     }
-    if planted!(Bug::PostedAfterExpiry => false, else now.is_some_and(|now| row.is_over(now))) {
+    // Only the debit account's group can tell.
+    let is_over = now.zip(pending.expires_at).is_some_and(|(now, end)| end <= now);
+    if planted!(Bug::PostedAfterExpiry => false, else is_over) {
         return Err(Reason::PendingExpired);
     }
     match amount {
@@ -212,18 +239,21 @@ fn check_ending(scope: Scope<'_>, named: PendingRef, amount: Option<u128>, now: 
 
 /// Loads the next row of a snapshot.
 pub(crate) fn load(shards: &mut Shards, (shard, row): SnapshotRow) -> Result<(), Fault> {
-    let fits = |place: AccountRef| place.shard == shard && shards.row(place).ledger == row.pending.transfer.ledger;
-    let is_here = |(_, account)| matches!(shards.lookup(account), Lookup::Local(place) if fits(place));
-    if !shards.own.has(shard) || !row.sides().all(is_here) {
+    let fits = |row: &PendingRow| {
+        let is_its =
+            |place: AccountRef| place.shard == shard && shards.row(place).ledger == row.pending.transfer.ledger;
+        row.sides().all(|(_, account)| matches!(shards.lookup(account), Lookup::Local(place) if is_its(place)))
+    };
+    if !shards.own.has(shard) || !row.iter().all(fits) {
         return Err("a pending transfer of accounts that are not here, or of another ledger");
     }
-    change(shards, shard, |rows| rows.load(rows.len(), row))
+    change(shards, shard, |rows| rows.load(rows.positions().into(), row)).map(drop)
 }
 
 /// Whether each account's pending balances equal the amounts of its open pending transfers.
 pub(crate) fn is_pending_what_is_held(shards: &Shards) -> bool {
     let mut held: BTreeMap<AccountId, (u128, u128)> = BTreeMap::new();
-    for row in shards.own.pending().flat_map(|rows| rows.from(0)).filter(|row| row.is_open()) {
+    for row in shards.own.pending().flat_map(PendingTransfers::iter) {
         let PendingTransfer { transfer, sides, .. } = row.pending;
         let none = (0, 0);
         let debit = (transfer.debit, if sides == Sides::Credit { none } else { (transfer.amount, 0) });

@@ -81,12 +81,12 @@ impl<'a> Scope<'a> {
         self.shards.row(place)
     }
 
-    /// The pending transfers in the shard of an account, if that is here.
+    /// The open pending transfers in the shard of an account, if that is here.
     pub(crate) fn pending_at(self, account: AccountId) -> Option<&'a PendingTransfers> {
         self.shards.own.get(self.shard_of(account)?).map(|shard| &shard.pending)
     }
 
-    /// The row of a pending transfer in the shard of its debit account; if that is not here, in that of its credit account.
+    /// The row of an open pending transfer in the shard of its debit account; if that is not here, in that of its credit account.
     pub(crate) fn pending(self, named: PendingRef) -> Option<&'a PendingRow> {
         match self.pending_at(named.txn.first) {
             Some(rows) => rows.get(named.txn, Side::Debit),

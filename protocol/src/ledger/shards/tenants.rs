@@ -8,9 +8,9 @@ use std::sync::Arc;
 use super::accounts::{self, AccountRow, Residence};
 use super::copy::ShardCopy;
 use super::moves::{self, Cargo};
-use super::pending::PendingRow;
+use super::pending::{ALL_RANKS, PendingRow};
 use super::{Shard, Shards, reserve};
-use crate::ids::{AccountId, MoveId, ShardId, Slot, Term, TxnId};
+use crate::ids::{AccountId, MoveId, ShardId, Slot, Term};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::history::residents::{Arrived, Residents, Stay};
 use crate::ledger::section::{Fault, Row};
@@ -144,9 +144,10 @@ pub(crate) fn guests(shards: &Shards, shard: ShardId) -> Option<GuestList> {
     Some(GuestList { of: shards.map.ownership(shard)?, accounts: shards.own.get(shard)?.tenants.guests.clone() })
 }
 
-/// The first `limit` pending transfers of an account of this group.
+/// The first `limit` open pending transfers of an account of this group.
 pub(crate) fn holds(shards: &Shards, account: AccountId, limit: usize) -> Vec<&PendingRow> {
-    shards.scope(None).pending_at(account).map_or_else(Vec::new, |rows| rows.of_account(account, limit))
+    let rows = shards.scope(None).pending_at(account);
+    rows.into_iter().flat_map(|rows| rows.of_account(account, ALL_RANKS)).take(limit).collect()
 }
 
 /// What an account that moves adds to the crossings of its former shard, and takes from those of its host (rule M8).
@@ -212,12 +213,12 @@ pub(crate) fn may_admit(shards: &Shards, copy: &ShardCopy) -> bool {
     let is_new = |row: &PendingRow| {
         row.sides().all(|(side, account)| {
             let host = hosts.host(account).and_then(|host| shards.own.get(host));
-            host.is_some_and(|host| host.pending.get(TxnId::from(&row.pending.transfer), side).is_none())
+            host.is_some_and(|host| host.pending.get(row.txn(), side).is_none())
         })
     };
     copy.shard.accounts.len() == hosts.len()
         && hosts.iter().all(|(account, host)| shards.own.has(*host) && shards.locate(*account).is_none())
-        && copy.shard.pending.from(0).all(is_new)
+        && copy.shard.pending.iter().all(is_new)
 }
 
 /// Gives the accounts of a complete copy to their hosts, in the entry at `slot`. `left` is the greatest term of their former
@@ -242,7 +243,7 @@ pub(crate) fn admit(shards: &mut Shards, id: MoveId, copy: &ShardCopy, left: Ter
         let sum = crossings.entry(host).or_default();
         *sum = sum.wrapping_sub(crossing(id, account));
     }
-    for row in copy.shard.pending.from(0) {
+    for row in copy.shard.pending.iter() {
         let host = row.sides().find_map(|(_, account)| hosts.host(account)).expect("its account has a host");
         reserve::change(shards, host, |rows| rows.insert(row.clone()));
     }

@@ -11,15 +11,14 @@ use crate::ledger::commit::Participation;
 use crate::ledger::commit::bundles::{OpenBundle, effect, is_recorded, transfers_of};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::history::History;
-use crate::ledger::history::balances::BalanceRow;
-use crate::ledger::history::linked::{self, Linked, Log, RowAt};
+use crate::ledger::history::linked::{Linked, Log, RowAt};
 use crate::ledger::section::Fault;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::reserve::is_pending_what_is_held;
 use crate::ledger::shards::{Shards, accounts, flows, keys, reserve, tenants};
 use crate::ledger::state::{LedgerState, View};
 use crate::ledger::{Genesis, Ledger};
-use crate::lsm::row_log::{Lost, Stored};
+use crate::lsm::row_log::Lost;
 use crate::lsm::{RowFile, StorageTask};
 use crate::message::command::Bundle;
 use crate::message::txn::BundleVote;
@@ -285,12 +284,7 @@ impl SnapshotDecoder {
                 return Err(SnapshotDecodeError::Fault("more rows than linked"));
             };
             let Some((ledger, _)) = &mut self.loading else { return Err(SnapshotDecodeError::Incomplete) };
-            match log {
-                Log::Posted => linked::load_posted(&mut ledger.history, decode(&mut reader)?),
-                Log::Ids => linked::load_outcome(&mut ledger.history, decode(&mut reader)?)
-                    .map_err(SnapshotDecodeError::Fault)?,
-                Log::Balances => linked::load_balances(&mut ledger.history, decode(&mut reader)?),
-            }
+            load_row(log, &mut ledger.history, &mut reader)?;
         }
         Ok(())
     }
@@ -403,8 +397,8 @@ impl SnapshotDecoder {
             Section::Head => Ok(()),
             Section::Linked => {
                 let linked: Linked = decode(reader)?;
-                let rows = [Log::Posted, Log::Ids, Log::Balances].map(|log| linked.of(log).rows());
-                if rows[0] > counts.posted || rows[1] > counts.ids || rows[2] > counts.balances {
+                let most = [counts.posted, counts.ids, counts.balances, counts.transitions, counts.records];
+                if Log::ALL.into_iter().zip(most).any(|(log, most)| linked.of(log).rows() > most) {
                     Err("more rows in files than there are")
                 } else if self.linked.replace(linked).is_some() {
                     Err("the files of the history twice")
@@ -418,14 +412,12 @@ impl SnapshotDecoder {
             }
             Section::Stays => tenants::load(&mut ledger.shards, decode(reader)?),
             Section::Keys => keys::load(&mut ledger.shards, decode(reader)?),
-
-            Section::Ids => linked::load_outcome(&mut ledger.history, decode(reader)?),
-            Section::Posted => {
-                linked::load_posted(&mut ledger.history, decode(reader)?);
-                Ok(())
+            Section::Ids | Section::Posted | Section::Balances | Section::Transitions | Section::NameRecords => {
+                let log = log_of(self.section).expect("these sections have logs");
+                load_row(log, &mut ledger.history, reader)?;
+                if log == Log::Balances { check_last_balances(ledger) } else { Ok(()) }
             }
             Section::Pendings => reserve::load(&mut ledger.shards, decode(reader)?),
-            Section::Balances => load_balances(ledger, decode(reader)?),
             Section::Flows => flows::load(&mut ledger.shards, decode(reader)?),
             Section::Sessions => ledger.sessions.load(decode(reader)?),
             Section::Records => ledger.commits.load_record(decode(reader)?, ledger.shards.group()),
@@ -472,6 +464,7 @@ impl SnapshotDecoder {
             return Err(SnapshotDecodeError::Fault("two heads"));
         }
         let mut ledger = state_of(self.tables, &head);
+        accounts::set_opening(&mut ledger.shards, genesis);
         match self.known.take() {
             Some(KnownRows(history)) => ledger.history = history,
             None => ledger.history.clear_residents(),
@@ -493,6 +486,8 @@ fn log_of(section: Section) -> Option<Log> {
         Section::Posted => Some(Log::Posted),
         Section::Ids => Some(Log::Ids),
         Section::Balances => Some(Log::Balances),
+        Section::Transitions => Some(Log::Transitions),
+        Section::NameRecords => Some(Log::Records),
         _ => None,
     }
 }
@@ -511,18 +506,20 @@ fn state_of(Tables { seed, parts }: Tables, head: &Head) -> LedgerState {
     state
 }
 
-/// Adds the next row of the balance history.
-fn load_balances(state: &mut LedgerState, row: Stored<BalanceRow>) -> Result<(), Fault> {
-    let keeps_history = |row: &BalanceRow| match state.shards.lookup(row.after.account) {
-        Lookup::Local(place) => state.shards.row(place).flags.has(Flags::HISTORY),
-        Lookup::Remote => true, // Its shard has left, or is arriving.
-        Lookup::NotFound | Lookup::Unowned => false,
-    };
-    if matches!(&row, Stored::Row(row) if !keeps_history(row)) {
-        return Err("balances of an account that keeps no history");
+/// Adds the next row of a log.
+fn load_row(log: Log, history: &mut History, reader: &mut Reader<'_>) -> Result<(), SnapshotDecodeError> {
+    log.load(history, reader).map_err(SnapshotDecodeError::Row)?.map_err(SnapshotDecodeError::Fault)
+}
+
+/// Checks the row of the balance history that was just loaded.
+fn check_last_balances(state: &LedgerState) -> Result<(), Fault> {
+    let log = state.history.balances();
+    let Some(row) = log.at(log.len() - 1) else { return Ok(()) };
+    match state.shards.lookup(row.after.account) {
+        Lookup::Local(place) if state.shards.row(place).flags.has(Flags::HISTORY) => Ok(()),
+        Lookup::Remote => Ok(()), // Its shard has left, or is arriving.
+        _ => Err("balances of an account that keeps no history"),
     }
-    linked::load_balances(&mut state.history, row);
-    Ok(())
 }
 
 /// Adds the next bundle, and holds again what it needs.

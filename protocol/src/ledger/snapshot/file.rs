@@ -102,23 +102,14 @@ const ROWS: u64 = 1 << 63;
 /// An upper limit for the size of a snapshot, because offsets come from other nodes.
 const MOST: u64 = 1 << 60;
 /// The position of the bits that select the log.
-const LOG: u32 = 61;
+const LOG: u32 = 60;
 
 fn offset_of(RowAt { log, position }: RowAt) -> u64 {
-    let log: u64 = match log {
-        Log::Posted => 0,
-        Log::Ids => 1,
-        Log::Balances => 2,
-    };
-    ROWS | log << LOG | position
+    ROWS | (log as u64) << LOG | position
 }
 
 fn row_at(offset: u64) -> Option<RowAt> {
-    let log = match (offset & !ROWS) >> LOG {
-        0 => Log::Posted,
-        1 => Log::Ids,
-        _ => Log::Balances,
-    };
+    let log = Log::ALL.get(((offset & !ROWS) >> LOG) as usize).copied().unwrap_or(Log::Records);
     (offset >= ROWS).then_some(RowAt { log, position: offset & ((1 << LOG) - 1) })
 }
 

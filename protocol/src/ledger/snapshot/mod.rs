@@ -84,6 +84,8 @@ enum Section {
     Posted,
     Pendings,
     Balances,
+    Transitions,
+    NameRecords,
     Flows,
     Sessions,
     Records,
@@ -99,7 +101,8 @@ enum Section {
 }
 wire_tags!(Section {
     1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Stays, 3 => Keys,  4 => Ids, 5 => Posted, 13 => Pendings,
-    14 => Balances, 6 => Flows, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 10 => Queue,
+    14 => Balances, 41 => Transitions, 42 => NameRecords,
+    6 => Flows, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 10 => Queue,
     11 => Replies, 16 => Moves, 20 => Copies, 30 => Catalog, 12 => End,
 });
 
@@ -168,8 +171,10 @@ struct Counts {
     posted: u64,
     pendings: u64,
     balances: u64,
+    transitions: u64,
+    records: u64,
 }
-wire_struct!(Counts { accounts, keys, ids, posted, pendings, balances });
+wire_struct!(Counts { accounts, keys, ids, posted, pendings, balances, transitions, records });
 
 /// The last row of a snapshot.
 struct End {
@@ -187,6 +192,8 @@ impl Counts {
             posted: state.history.posted().len(),
             pendings: state.shards.own().pending().map(|pending| pending.len()).sum(),
             balances: state.history.balances().len(),
+            transitions: state.history.transitions().len(),
+            records: Log::Records.len_in(&state.history),
         }
     }
 }
@@ -260,10 +267,12 @@ impl Parts {
             Section::Stays => &self.shards.stays,
             Section::Keys => &self.shards.keys,
 
-            Section::Ids => &self.history.ids,
-            Section::Posted => &self.history.posted,
+            Section::Ids => self.history.rows(Log::Ids),
+            Section::Posted => self.history.rows(Log::Posted),
             Section::Pendings => &self.shards.pendings,
-            Section::Balances => &self.history.balances,
+            Section::Balances => self.history.rows(Log::Balances),
+            Section::Transitions => self.history.rows(Log::Transitions),
+            Section::NameRecords => self.history.rows(Log::Records),
             Section::Flows => &self.shards.flows,
             Section::Sessions => &self.sessions,
             Section::Records => &self.commits.0,

@@ -326,6 +326,7 @@ pub(super) fn cost(operations: &[Operation]) -> usize {
     let cost = |operation: &Operation| match operation {
         Operation::List(_) => SLICE,
         Operation::Scan(_) => SLICE / 8,
+        _ if operation.is_query_only() => SLICE / 64, // It may read pages.
         _ => 1,
     };
     operations.iter().map(cost).sum::<usize>().max(1)

@@ -81,7 +81,12 @@ fn stream() -> BoxedStrategy<StreamId> {
 }
 
 fn history() -> impl Strategy<Value = HistoryCursor> {
-    (u64s(), u64s(), u64s()).prop_map(|(posted, outcomes, balances)| HistoryCursor { posted, outcomes, balances })
+    (u64s(), u64s(), u64s(), u64s()).prop_map(|(posted, outcomes, balances, transitions)| HistoryCursor {
+        posted,
+        outcomes,
+        balances,
+        transitions,
+    })
 }
 
 fn summary() -> BoxedStrategy<ShardSummary> {

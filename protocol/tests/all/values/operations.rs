@@ -121,6 +121,8 @@ fn listed() -> impl Strategy<Value = Listed> {
         state: PendingState::Posted,
         ended_at: Some(Date(timeout)),
         posted,
+        begun_by: TxnId::from(&transfer),
+        ended_by: (posted > 0).then_some(TxnId::default()),
     });
     let posted = (transfer(), u64s()).prop_map(|(transfer, at)| Posted {
         transfer,
@@ -139,9 +141,16 @@ fn listed() -> impl Strategy<Value = Listed> {
             credits_posted: total,
         });
     let (kept, states) = (option::of(transfer()), option::of(one_of(PendingState::ALL)));
-    let recorded = (transfer_id(), account_id(), u64s(), kept, states).prop_map(|(id, first, at, transfer, state)| {
-        Recorded { txn: TxnId { id, first }, outcome: Outcome::Committed, at: Date(at), transfer, state, blame: None }
-    });
+    let recorded =
+        (transfer_id(), account_id(), u64s(), kept, states).prop_map(|(id, first, at, transfer, state)| Recorded {
+            txn: TxnId { id, first },
+            outcome: Outcome::Committed,
+            at: Date(at),
+            transfer,
+            state,
+            blame: None,
+            transaction: None,
+        });
     let rows = prop_oneof![
         vec(posted, 0..4).prop_map(ListedRows::Posted),
         vec(pending, 0..4).prop_map(ListedRows::Pending),

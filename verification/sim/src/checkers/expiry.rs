@@ -134,7 +134,18 @@ mod tests {
         let (sides, made_at, ended_at) = (Sides::Both, Date(100), Some(Date(200)));
         let (expires_at, timeout) = (Some(made_at + Span(timeout)), Some(Span(timeout)));
         let state = PendingState::Posted;
-        PendingTransfer { transfer, sides, made_at, timeout, expires_at, state, ended_at, posted: 1 }
+        PendingTransfer {
+            transfer,
+            sides,
+            made_at,
+            timeout,
+            expires_at,
+            state,
+            ended_at,
+            posted: 1,
+            begun_by: TxnId::from(&transfer),
+            ended_by: None,
+        }
     }
 
     #[test]

@@ -545,7 +545,11 @@ fn reply_to(operation: &Operation) -> Reply {
         Operation::Transfer(_) | Operation::Put(_) | Operation::Delete(_) => Reply::Done(Nothing {}),
         Operation::Pend(_) | Operation::Post(_) | Operation::Void(_) => Reply::Done(Nothing {}),
         Operation::Close(_) | Operation::Open(_) | Operation::Create(_) => Reply::Done(Nothing {}),
-        Operation::List(_) | Operation::Record(_) | Operation::Label(_) | Operation::Hold(_) => {
+        Operation::List(_)
+        | Operation::Record(_)
+        | Operation::Label(_)
+        | Operation::Hold(_)
+        | Operation::Outcome(_) => {
             unreachable!("transactions never contain one")
         }
         Operation::Append(_) => Reply::Length(7),

@@ -1,0 +1,121 @@
+//! Reads single rows of the history, in any number: records, labels, pending transfers and outcomes.
+//!
+//! Each read is linearizable, but they are no snapshot. No transaction can read them, so what is in doubt is asked for again.
+
+use std::time::Duration;
+
+use drachma_protocol::ids::{AccountId, GroupId, TxnId};
+use drachma_protocol::model::{
+    BalancesAt, Label, List, ListOf, ListedRows, OPERATIONS_LIMIT, Operation, PendingTransfer, RecordReply, Recorded,
+    Reply,
+};
+use drachma_protocol::time::{Date, Dated};
+use tokio::time::Instant;
+
+use crate::batch::join_all;
+use crate::moves::Follower;
+use crate::transaction::{self, route, settled, shares, subjects_of};
+use crate::{Client, Inner, Status};
+
+impl Client {
+    /// The records of names, by the identities of their transactions. `Absent` is not final.
+    ///
+    /// # Errors
+    /// `Denied`, `Unavailable` or `Unknown`.
+    pub async fn records(&self, txns: &[TxnId], deadline: Option<Duration>) -> Result<Vec<RecordReply>, Status> {
+        let replies = read(&self.inner, txns.iter().copied().map(Operation::Record).collect(), self.until(deadline));
+        let record = |reply| if let Reply::Record(record) = reply { record } else { RecordReply::Absent };
+        Ok(replies.await?.into_iter().map(record).collect())
+    }
+
+    /// The labels with which accounts were created; `None` for one that has no label, or does not exist.
+    ///
+    /// # Errors
+    /// `Denied` if the user may not read one of the accounts; `Unavailable` or `Unknown`.
+    pub async fn labels(
+        &self,
+        accounts: &[AccountId],
+        deadline: Option<Duration>,
+    ) -> Result<Vec<Option<Label>>, Status> {
+        let replies = read(&self.inner, accounts.iter().copied().map(Operation::Label).collect(), self.until(deadline));
+        let label = |reply| if let Reply::Label(label) = reply { label } else { None };
+        Ok(replies.await?.into_iter().map(label).collect())
+    }
+
+    /// Pending transfers, open or ended, by id and debit account.
+    ///
+    /// # Errors
+    /// As [`Client::labels`].
+    pub async fn holds(
+        &self,
+        txns: &[TxnId],
+        deadline: Option<Duration>,
+    ) -> Result<Vec<Option<PendingTransfer>>, Status> {
+        let replies = read(&self.inner, txns.iter().copied().map(Operation::Hold).collect(), self.until(deadline));
+        let hold = |reply| if let Reply::Hold(Some(hold)) = reply { Some(*hold) } else { None };
+        Ok(replies.await?.into_iter().map(hold).collect())
+    }
+
+    /// The outcomes of ids, each with its first transfer, and the transaction that contains it. `None` is not final. Unlike
+    /// [`Client::lookup`], it does not search under other accounts.
+    ///
+    /// # Errors
+    /// As [`Client::labels`].
+    pub async fn outcomes(&self, txns: &[TxnId], deadline: Option<Duration>) -> Result<Vec<Option<Recorded>>, Status> {
+        let replies = read(&self.inner, txns.iter().copied().map(Operation::Outcome).collect(), self.until(deadline));
+        let recorded = |reply| if let Reply::Recorded(Some(recorded)) = reply { Some(*recorded) } else { None };
+        Ok(replies.await?.into_iter().map(recorded).collect())
+    }
+
+    /// The totals of everything that an account has before a date, or at all. The pending amounts are 0 if it does not store its
+    /// balances.
+    ///
+    /// # Errors
+    /// As [`Client::list`].
+    pub async fn balance_at(
+        &self,
+        account: AccountId,
+        date: Option<Date>,
+        dated: Dated,
+        deadline: Option<Duration>,
+    ) -> Result<BalancesAt, Status> {
+        let (of, until) = (ListOf::BalanceAt((account, dated)), self.until(deadline));
+        let mut list = List { of, newest: true, since: None, until: date, from: None, limit: 1 };
+        loop {
+            // The list goes to the account's owner; no group has the number 0.
+            let page = transaction::list(&self.inner, GroupId(0), list.clone(), until).await?;
+            match (page.rows, page.next) {
+                (_, Some(next)) => list.from = Some(next),
+                (ListedRows::Balances(rows), None) if rows.len() == 1 => return Ok(rows[0]),
+                _ => return Err(Status::Unknown),
+            }
+        }
+    }
+}
+
+/// One reply for each read; `Done` if no group can have its account.
+async fn read(inner: &Inner, reads: Vec<Operation>, until: Option<Instant>) -> Result<Vec<Reply>, Status> {
+    let (mut replies, mut follower) = (vec![None; reads.len()], Follower::new());
+    loop {
+        let places: Vec<usize> = (0..reads.len()).filter(|at| replies[*at].is_none()).take(OPERATIONS_LIMIT).collect();
+        if places.is_empty() {
+            return Ok(replies.into_iter().flatten().collect());
+        }
+        let asked: Vec<Operation> = places.iter().map(|at| reads[*at].clone()).collect();
+        let (route, mut found, mut missed) = (route(inner, subjects_of(&asked)), vec![None; asked.len()], None);
+        let shares = shares(&route, &asked, &mut found);
+        let answers = shares.iter().map(|(group, (_, share))| settled(inner, (*group, &route.routed), share, until));
+        for ((indexes, _), answer) in shares.values().zip(join_all(answers).await) {
+            match answer {
+                Ok(answer) => indexes.iter().zip(answer).for_each(|(index, it)| found[*index] = Some(it.reply)),
+                Err(miss) => missed = Some(miss),
+            }
+        }
+        for (at, reply) in places.into_iter().zip(found) {
+            replies[at] = reply.filter(|reply| !matches!(reply, Reply::Later(_)));
+        }
+        if let Some(miss) = missed {
+            follower.after(inner, &route.routed, miss, until).await?;
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The transitions of accounts and pending transfers: immutable rows in the order of the changes.
+//!
+//! A pending transfer has a row for its beginning and one for its end. Like a posting, a row has all sides that the group has, and a
+//! move parts them. The row of the end is all that remains to answer a second attempt to end it.
+//!
+//! Rows are found by id: a creation by its account under the id 0, which no pending transfer has, and an end by the identity of its
+//! pending transfer.
+
+use super::History;
+use super::attribute::Attribute;
+use super::linked::Log;
+use super::residents::{Origin, Residents};
+use crate::ids::{AccountId, TransferId, TxnId};
+use crate::ledger::users::Stamp;
+use crate::lsm::attribute_index::Indexed;
+use crate::model::{Label, PendingState, PendingTransfer, Transition};
+use crate::time::Date;
+use crate::wire::codec::{to_vec, wire_struct};
+
+/// A transition, and its place among all changes.
+#[derive(Clone)]
+pub(crate) struct TransitionRow {
+    pub(crate) transition: Transition,
+    pub(crate) stamp: Stamp,
+    /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
+    pub(crate) stay: u64,
+}
+wire_struct!(TransitionRow { transition, stamp, stay });
+
+fn creation_of(account: AccountId) -> TxnId {
+    TxnId { id: TransferId(0), first: account }
+}
+
+impl Indexed for TransitionRow {
+    type Attribute = Attribute;
+
+    // No payment looks for a row here, unless it comes too late for its hold.
+    const WEIGHT: usize = 4;
+    const FILTER_BITS: usize = 6;
+
+    fn attributes(&self) -> impl Iterator<Item = Attribute> {
+        let (own, begun) = match &self.transition {
+            Transition::Created((new, _)) if new.id == AccountId::of_ledger(new.ledger) => {
+                ([Some(Attribute::Definition), None], None)
+            }
+            Transition::Created((new, _)) if !new.id.is_definition() => {
+                ([Some(Attribute::Creation), Some(Attribute::Code(new.code))], None)
+            }
+            Transition::Hold(hold) if hold.state == PendingState::Open => ([None; 2], Some(hold)),
+            _ => ([None; 2], None),
+        };
+        own.into_iter().flatten().chain(begun.into_iter().flat_map(Indexed::attributes))
+    }
+
+    fn date(&self) -> Date {
+        self.stamp.date
+    }
+
+    fn ledger(&self) -> u32 {
+        self.transition.ledger()
+    }
+
+    fn id(&self) -> Option<TxnId> {
+        match &self.transition {
+            Transition::Created((new, _)) => Some(creation_of(new.id)),
+            Transition::Hold(hold) if hold.state != PendingState::Open => Some(TxnId::from(&hold.transfer)),
+            _ => None,
+        }
+    }
+}
+
+impl TransitionRow {
+    pub(crate) fn origin(&self, position: u64) -> Origin {
+        Origin { log: Log::Transitions, position, stay: self.stay }
+    }
+
+    /// The part of the transition that counts (hazard G24).
+    pub(crate) fn counted(&self, position: u64, residents: &Residents) -> Option<Transition> {
+        self.transition.among(|account| residents.shard_of(account, self.origin(position)).is_some())
+    }
+
+    pub(super) fn digest(&self, position: u64) -> u128 {
+        xxhash_rust::xxh3::xxh3_128(&to_vec(&(b't', position, self)))
+    }
+}
+
+impl History {
+    /// Appends a transition that takes effect here.
+    pub(crate) fn add_transition(&mut self, transition: Transition, stamp: Stamp) {
+        push(self, &TransitionRow { transition, stamp, stay: 0 });
+    }
+
+    /// Adds a row that arrives with its accounts.
+    pub(crate) fn import_transition(&mut self, row: &TransitionRow) {
+        push(self, row);
+        self.transitions.pack();
+    }
+
+    /// The label with which an account of this group was created.
+    pub(crate) fn label(&self, account: AccountId) -> Option<Label> {
+        let counts = |position, row: &TransitionRow| row.counted(position, &self.residents);
+        match self.transitions.find_map(creation_of(account), counts)? {
+            Transition::Created((_, label)) => label,
+            _ => None,
+        }
+    }
+
+    /// How a pending transfer has ended at an account of this group that satisfies `is_wanted`. It has the row's sides that count.
+    pub(crate) fn ended(&self, txn: TxnId, is_wanted: impl Fn(AccountId) -> bool) -> Option<PendingTransfer> {
+        self.transitions.find_map(txn, |position, row| match row.counted(position, &self.residents)? {
+            Transition::Hold(hold) => hold.sides.among(&hold.transfer, &is_wanted).map(|_| hold),
+            _ => None,
+        })
+    }
+}
+
+fn push(history: &mut History, row: &TransitionRow) {
+    let (position, [one, other]) = (history.transitions.len(), row.transition.accounts());
+    let mut shards = [one, other].map(|account| {
+        let has = row.transition.among(|side| side == account).is_some();
+        history.shard_for(account, row.origin(position)).filter(|_| has)
+    });
+    shards[1] = shards[1].filter(|shard| shards[0] != Some(*shard));
+    shards.into_iter().flatten().for_each(|shard| history.count_row(shard));
+    history.transitions.push(row, row.digest(position));
+}

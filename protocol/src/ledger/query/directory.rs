@@ -1,0 +1,80 @@
+//! Lists the accounts of a ledger, and the defined ledgers, by the rows of their creations.
+//!
+//! The index leads to the rows of one ledger, so a page costs nothing for the accounts of others, and tells nothing about them.
+
+use super::cursor::{ForeignCursor, Page, content, cursor, readable, wanted};
+use crate::ids::AccountId;
+use crate::ledger::history::attribute::Attribute;
+use crate::ledger::history::transitions::TransitionRow;
+use crate::ledger::shards::accounts::{self, Lookup, OPENING};
+use crate::ledger::state::LedgerState;
+use crate::lsm::attribute_index::{Found, Wanted, look};
+use crate::model::{Account, Grant, LIST_LIMIT, Label, List, ListedRows, NewAccount, Transition};
+use crate::wire::codec::wire_enum;
+
+/// Where a list of accounts continues.
+enum Next {
+    /// At the opening account with this id. They come first, and have no rows.
+    Opening(u64),
+    /// At this position of the log.
+    Row(u64),
+}
+wire_enum!(Next { 1 => Opening, 2 => Row });
+
+fn live(state: &LedgerState, account: AccountId) -> Option<Account> {
+    let Lookup::Local(place) = state.shards.lookup(account) else { return None };
+    Some(state.shards.row(place).account())
+}
+
+/// The next creations with an attribute in some ledgers, of accounts that are here.
+fn creations(
+    state: &LedgerState,
+    (of, ledgers): (Attribute, Option<Vec<u32>>),
+    (list, from): (&List, Option<u64>),
+    looks: &mut usize,
+) -> Found<(NewAccount, Option<Label>)> {
+    let (log, residents) = (state.history.transitions(), state.history.residents());
+    let list = List { newest: false, since: None, until: None, from: None, ..*list };
+    let search = Wanted { ledgers, ..wanted(&list, of, 0..log.len(), from) };
+    let row = |position| log.at(position).filter(|row: &TransitionRow| row.counted(position, residents).is_some());
+    let Found { rows, next } = log.index().find(search, looks, row);
+    let created = |row: TransitionRow| if let Transition::Created(it) = row.transition { Some(it) } else { None };
+    Found { rows: rows.into_iter().filter_map(created).collect(), next }
+}
+
+/// A page of the group's accounts in a ledger. The user's rights must be checked before.
+pub(super) fn accounts(
+    state: &LedgerState,
+    list: &List,
+    (ledger, code): (u32, Option<u16>),
+    looks: &mut usize,
+) -> Result<Page, ForeignCursor> {
+    let (limit, mut rows) = (list.limit.min(LIST_LIMIT), Vec::new());
+    let from = match content(list)?.unwrap_or(Next::Opening(1)) {
+        Next::Opening(first) if (ledger, code.unwrap_or(OPENING.1)) == OPENING => {
+            for id in first..=accounts::opening(&state.shards) {
+                let found = look(looks, || live(state, AccountId(id.into())));
+                match found.filter(|found| found.is_none() || rows.len() < limit as usize) {
+                    Some(found) => rows.extend(found.map(|account| (account, None))),
+                    None => return Ok((ListedRows::Accounts(rows), Some(cursor(&Next::Opening(id))), Vec::new())),
+                }
+            }
+            None
+        }
+        Next::Opening(_) => None,
+        Next::Row(position) => Some(position),
+    };
+    let rest = List { limit: limit - rows.len() as u32, from: None, ..*list };
+    let of = code.map_or(Attribute::Creation, Attribute::Code);
+    let found = creations(state, (of, Some(vec![ledger])), (&rest, from), looks);
+    rows.extend(found.rows.into_iter().filter_map(|(new, label)| Some((live(state, new.id)?, label))));
+    Ok((ListedRows::Accounts(rows), found.next.map(|position| cursor(&Next::Row(position))), Vec::new()))
+}
+
+/// A page of the ledgers that the user may read, and whose definitions by number are in this group.
+pub(super) fn ledgers(state: &LedgerState, list: &List, by: &Grant, looks: &mut usize) -> Result<Page, ForeignCursor> {
+    let found = creations(state, (Attribute::Definition, readable(by)), (list, content(list)?), looks);
+    let defined = |(_, label)| if let Some(Label::Ledger(definition)) = label { Some(definition) } else { None };
+    let rows = found.rows.into_iter().filter_map(defined).collect();
+    Ok((ListedRows::Ledgers(rows), found.next.as_ref().map(cursor), Vec::new()))
+}

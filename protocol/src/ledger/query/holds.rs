@@ -1,0 +1,154 @@
+//! Reads and lists pending transfers. The open ones are in memory; the history has the beginning and the end of each.
+
+use super::cursor::{AccountRows, At, ForeignCursor, Owner, Page, content, cursor, fingerprint, readable, wanted};
+use crate::ids::{AccountId, TxnId};
+use crate::ledger::history::attribute::Attribute;
+use crate::ledger::history::transitions::TransitionRow;
+use crate::ledger::shards::pending::{ALL_RANKS, Rank};
+use crate::ledger::shards::reserve::at_account;
+use crate::ledger::state::{LedgerState, View};
+use crate::ledger::users::UserNumber;
+use crate::lsm::attribute_index::{Indexed, Wanted};
+use crate::model::{Cursor, Grant, LIST_LIMIT, List, ListedRows, PendingState, PendingTransfer, Sides, Transition};
+use crate::time::Date;
+
+/// A pending transfer as clients see it: with all its sides in this group, and its expiry if the debit account is here.
+fn shown(state: &LedgerState, own: PendingTransfer) -> PendingTransfer {
+    let other = match own.sides {
+        Sides::Debit => own.transfer.credit,
+        Sides::Credit => own.transfer.debit,
+        Sides::Both => return own,
+    };
+    match at_account(state.shards.scope(None), &state.history, TxnId::from(&own.transfer), other) {
+        // They differ after one has arrived, while the other still awaits a decision.
+        Some(other) if other.state == own.state => {
+            PendingTransfer { sides: Sides::Both, ..if own.sides == Sides::Debit { own } else { other } }
+        }
+        _ => own,
+    }
+}
+
+/// The present state of a pending transfer at one of its accounts.
+pub(super) fn current(state: &LedgerState, txn: TxnId, account: AccountId) -> Option<PendingTransfer> {
+    at_account(state.shards.scope(None), &state.history, txn, account).map(|own| shown(state, own))
+}
+
+/// The present state of a pending transfer, and the user who began it.
+struct Shown(PendingTransfer, UserNumber);
+
+impl Indexed for Shown {
+    type Attribute = Attribute;
+
+    fn attributes(&self) -> impl Iterator<Item = Attribute> {
+        self.0.attributes()
+    }
+
+    fn date(&self) -> Date {
+        self.0.made_at
+    }
+
+    fn ledger(&self) -> u32 {
+        self.0.transfer.ledger
+    }
+}
+
+/// What the row at a position begins at an account of this group that satisfies `is_wanted`.
+fn begun(state: &LedgerState, position: u64, is_wanted: impl Fn(AccountId) -> bool) -> Option<Shown> {
+    let row: TransitionRow = state.history.transitions().at(position)?;
+    let Transition::Hold(hold) = row.counted(position, state.history.residents())?.among(is_wanted)? else {
+        return None;
+    };
+    let account = if hold.sides == Sides::Credit { hold.transfer.credit } else { hold.transfer.debit };
+    let now = (hold.state == PendingState::Open).then(|| current(state, TxnId::from(&hold.transfer), account))??;
+    Some(Shown(now, row.stamp.by))
+}
+
+fn page(rows: impl Iterator<Item = Shown>, next: Option<Cursor>) -> Page {
+    let (rows, users) = rows.map(|Shown(hold, by)| (hold, by)).unzip();
+    (ListedRows::Pending(rows), next, users)
+}
+
+/// A page of all pending transfers of an account, in the order of their beginnings.
+pub(super) fn all(state: &LedgerState, list: &List, owner: Owner, looks: &mut usize) -> Result<Page, ForeignCursor> {
+    let log = state.history.transitions();
+    let all = AccountRows {
+        index: log.index(),
+        all: owner.stay.since.transitions..log.len(),
+        row: &|position| begun(state, position, |account| account == owner.account),
+        of: Attribute::Account(owner.account),
+        term: owner.term,
+        fingerprint: |row: &Shown| fingerprint(&TxnId::from(&row.0.transfer)),
+    };
+    let (rows, next) = all.page(list, content(list)?, |_| true, looks);
+    Ok(page(rows.into_iter(), next.as_ref().map(cursor)))
+}
+
+/// A page of the open pending transfers of an account. Its cursor is the rank of the next one, which a move does not change.
+pub(super) fn open(state: &LedgerState, list: &List, account: AccountId) -> Result<Page, ForeignCursor> {
+    let (mut first, mut last) = ALL_RANKS.into_inner();
+    first.0 = list.since.unwrap_or_default();
+    match list.until {
+        Some(Date(0)) => return Ok(page(std::iter::empty(), None)),
+        Some(Date(until)) => last.0 = Date(until - 1),
+        None => {}
+    }
+    match content::<Rank>(list)? {
+        Some(from) if list.newest => last = last.min(from),
+        Some(from) => first = first.max(from),
+        None => {}
+    }
+    let all = state.shards.scope(None).pending_at(account);
+    let mut all = all.into_iter().flat_map(|rows| rows.of_account(account, first..=last));
+    let mut rows = std::iter::from_fn(|| if list.newest { all.next_back() } else { all.next() });
+    let listed = rows.by_ref().take(list.limit.min(LIST_LIMIT) as usize);
+    let listed: Vec<Shown> = listed.map(|row| Shown(shown(state, row.pending), row.by)).collect();
+    Ok(page(listed.into_iter(), rows.next().map(|row| cursor(&row.rank()))))
+}
+
+/// A page of the group's pending transfers with some user data that the user may see.
+pub(super) fn with_data(
+    state: &LedgerState,
+    (list, data): (&List, u128),
+    by: &Grant,
+    looks: &mut usize,
+) -> Result<Page, ForeignCursor> {
+    let log = state.history.transitions();
+    let search =
+        Wanted { ledgers: readable(by), ..wanted(list, Attribute::Data128(data), 0..log.len(), content(list)?) };
+    let found =
+        log.index().find(search, looks, |position| Some(At { position, row: begun(state, position, |_| true)? }));
+    Ok(page(found.rows.into_iter().map(|at| at.row), found.next.as_ref().map(cursor)))
+}
+
+impl View<'_> {
+    /// A pending transfer by its identity, open or ended.
+    pub fn pending(self, txn: TxnId) -> Option<PendingTransfer> {
+        let LedgerState { shards, history, .. } = self.state;
+        if shards.locate(txn.first).is_some() {
+            return current(self.state, txn, txn.first);
+        }
+        let open = shards.own().pending().find_map(|rows| rows.any(txn));
+        open.map(|row| row.pending).or_else(|| history.ended(txn, |_| true))
+    }
+
+    /// All pending transfers, open or ended, by date and id. For tests and checkers.
+    pub fn pending_transfers(self) -> Vec<PendingTransfer> {
+        let open = self.state.shards.own().pending().flat_map(|rows| rows.iter().map(|row| row.pending));
+        let ended = self.transitions().filter_map(|transition| match transition {
+            Transition::Hold(hold) if hold.state != PendingState::Open => Some(hold),
+            _ => None,
+        });
+        let once = |own: PendingTransfer| {
+            Some(shown(self.state, own)).filter(|shown| own.sides != Sides::Credit || shown.sides == Sides::Credit)
+        };
+        let mut all: Vec<PendingTransfer> = open.chain(ended).filter_map(once).collect();
+        all.sort_by_key(|hold| (hold.made_at, TxnId::from(&hold.transfer)));
+        all
+    }
+
+    /// All transitions that count, with their sides that do, in the order of writing or copying. For tests and checkers.
+    pub fn transitions(self) -> impl Iterator<Item = Transition> {
+        let history = &self.state.history;
+        history.transitions().rows(0..u64::MAX).filter_map(|(position, row)| row.counted(position, history.residents()))
+    }
+}

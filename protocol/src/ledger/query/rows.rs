@@ -1,0 +1,63 @@
+//! Reads single rows of the history: records, labels, pending transfers and outcomes.
+//!
+//! Each may need pages from the disk, and a record may be large. So a query has a budget, and the reads beyond it are answered with
+//! `Later`.
+
+use super::holds;
+use super::read::QueryState;
+use crate::ids::{AccountId, TxnId};
+use crate::ledger::access::Access;
+use crate::ledger::admission::locks::Lock;
+use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::state::{LedgerState, View};
+use crate::lsm::attribute_index::look;
+use crate::model::{Grant, Operation, RECORD_LIMIT, REPLIES_LIMIT, RecordReply, Reply, Subject};
+use crate::wire::codec::Nothing;
+
+/// The bytes of a query's replies after which no further row is read. Any row fits the rest.
+const FULL: usize = REPLIES_LIMIT / 2;
+const _: () = assert!(2 * RECORD_LIMIT < FULL);
+
+/// Whether a decision that is on its way may change the answer. That on a name is taken here, so no client knows it yet.
+fn is_in_doubt(state: &LedgerState, operation: &Operation) -> bool {
+    let is_locked = |txn: &TxnId| state.admission.is_locked(&Lock::Pending(*txn));
+    match operation {
+        Operation::Label(account) => state.is_being_created(*account),
+        Operation::Hold(txn) => is_locked(txn),
+        Operation::Outcome(txn) => is_locked(txn) || state.commits.is_under_way(*txn),
+        _ => false,
+    }
+}
+
+/// Reads a row for a query whose replies have `bytes` so far. If it is `settled`, refuses what is in doubt.
+pub(super) fn read(
+    view: View<'_>,
+    operation: &Operation,
+    (by, settled): (&Grant, bool),
+    (looks, bytes): (&mut usize, usize),
+) -> Result<Reply, QueryState> {
+    let state = view.state;
+    let account = operation.subjects()[0].and_then(Subject::account).unwrap_or(AccountId(0));
+    if state.shards.lookup(account) == Lookup::Remote {
+        return Err(QueryState::Moved);
+    }
+    if settled && is_in_doubt(state, operation) {
+        return Err(QueryState::InDoubt);
+    }
+    // A read that has begun is completed, whatever it costs.
+    let mut left = usize::MAX;
+    let read = || match *operation {
+        Operation::Record(txn) => Reply::Record(match state.history.record_of(txn) {
+            Some((record, author)) => record.shown_to(by, state.users.name(author).cloned()),
+            None => RecordReply::Absent,
+        }),
+        Operation::Hold(txn) => Reply::Hold(holds::current(state, txn, txn.first).map(Box::new)),
+        Operation::Outcome(txn) => Reply::Recorded(
+            view.recorded_one(txn, &mut left).filter(|it| Access::whole(state, by).sees(it)).map(Box::new),
+        ),
+        _ => Reply::Label(account.needs_label().then(|| state.history.label(account)).flatten()),
+    };
+    let reply = if bytes < FULL { look(looks, read) } else { None };
+    *looks = looks.saturating_sub(usize::MAX - left);
+    Ok(reply.unwrap_or(Reply::Later(Nothing {})))
+}
