@@ -237,6 +237,20 @@ bugs! {
     ReadUnchecked = "read-unchecked", Safety: "A query is not checked against the user's ledgers and keys.";
     BundleHasOneUser = "bundle-has-one-user", Safety: "All transfers of a bundle get the grant of its first one.";
     DenialIsFinal = "denial-is-final", Safety: "A denied transfer is recorded as rejected.";
+    // Names.
+    NameAtFirstAccount = "name-at-first-account", Safety:
+        "A named transaction has its identity from its first account, like any other.";
+    NameHomeOpen = "name-home-open", Safety: "A call without the name may use the identity of a name (hazard H19).";
+    NamesUnbounded = "names-unbounded", Safety: "Every user may use every name.";
+    LabelUnchecked = "label-unchecked", Safety:
+        "An account whose number is derived from a name may be created in any ledger (hazard H20).";
+    AnyOutcomeCommits = "any-outcome-commits", Safety: "A name that was rejected counts as committed in a condition.";
+    RepeatRedated = "repeat-redated", Safety: "The repeat of a named transaction is told today's date.";
+    BlameNotStored = "blame-not-stored", Safety: "The row of a rejection lacks its cause.";
+    CancelWithoutRecord = "cancel-without-record", Safety: "A cancelled name gets no record.";
+    AvailableIgnoresHolds = "available-ignores-holds", Safety: "A condition on the available amount compares the balance.";
+    PosterImports = "poster-imports", Safety: "Every poster may set an effective date.";
+    // Moves of shards and accounts.
     ServesUndecided = "serves-undecided", Safety:
         "The target serves a shard as soon as its copy is complete, without the source's decision (hazard G9).";
     FrozenForGood = "frozen-for-good", Liveness:

@@ -39,14 +39,15 @@ pub(crate) async fn explain(inner: &Inner, transfers: &[Transfer], answers: &mut
     }
 }
 
-/// Completes the status of a transaction if its id, or that of one of its transfers, belongs to another one.
+/// Completes the status of a transaction if its id, or that of one of its transfers, belongs to another one. For a name,
+/// its record tells more.
 pub(crate) async fn explain_transaction(
     inner: &Inner,
     transaction: &Transaction,
     status: &mut Status,
     until: Option<Instant>,
 ) {
-    if *status == Status::IdConflict(None) {
+    if *status == Status::IdConflict(None) && transaction.naming.is_none() {
         let own = transaction.txn(&inner.router.map().0.map);
         let mut ids = vec![own];
         ids.extend(transaction.operations.iter().filter_map(|operation| operation.named()));

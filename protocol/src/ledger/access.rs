@@ -68,6 +68,12 @@ fn require(is_allowed: bool) -> Result<(), Barred> {
     if is_allowed { Ok(()) } else { Err(Barred::Denied) }
 }
 
+/// Whether the ids under an account may only be used with their names.
+#[inline]
+fn is_barred(account: AccountId) -> bool {
+    planted!(Bug::NameHomeOpen => false, else account.is_name_home())
+}
+
 /// A user's rights in the current state.
 #[derive(Clone, Copy)]
 pub(super) struct Access<'a> {
@@ -91,7 +97,7 @@ impl<'a> Access<'a> {
     /// Checks a transfer whose debit and credit accounts are looked up already.
     #[inline]
     pub(super) fn transfer(self, transfer: &Transfer, [debit, credit]: [Lookup; 2]) -> Result<(), Barred> {
-        require(!transfer.debit.is_name_home())?;
+        require(!is_barred(transfer.debit))?;
         if self.grant.has_everywhere(transfer.role()) {
             return Ok(());
         }
@@ -112,7 +118,7 @@ impl<'a> Access<'a> {
 
     /// Checks a transaction under its id.
     pub(super) fn transaction(self, txn: TxnId, transaction: &Transaction) -> Result<(), Barred> {
-        require(!transaction.subjects().filter_map(Subject::account).any(AccountId::is_name_home))?;
+        require(!transaction.subjects().filter_map(Subject::account).any(is_barred))?;
         require(transaction.has_names_within(self.grant))?;
         let mut conditions = transaction.conditions.iter().filter_map(Condition::subject);
         conditions.try_for_each(|subject| self.subject(Reader, subject))?;
@@ -167,8 +173,8 @@ impl<'a> Access<'a> {
 
     /// Checks the use of the ids under an account.
     fn ids(self, role: UserRole, account: AccountId) -> Result<(), Barred> {
-        if account.is_name_home() {
-            return require(role == Reader && self.grant.sees_all_names());
+        if is_barred(account) {
+            return require(role == Reader && self.grant.sees_all_names() && self.grant.has_in_all_ledgers(Reader));
         }
         self.owner(role, account, self.state.shards.lookup(account))
     }

@@ -4,7 +4,9 @@ use bytes::Bytes;
 
 use crate::ids::{AccountId, Age, Attempt, Ballot, BundleId, Epoch, Session, TxnId};
 use crate::message::moves::MoveCommand;
-use crate::model::{EncodedAction, Grant, Member, Members, OperationReply, Reason, Reply, TxnName, UserName};
+use crate::model::{
+    EncodedAction, Grant, Member, Members, OperationReply, Outcome, Rejection, Reply, TransferResult, TxnName, UserName,
+};
 use crate::placement::Participants;
 use crate::placement::catalog::CatalogCommand;
 use crate::time::{Date, LogTime, Moment, Span};
@@ -321,7 +323,28 @@ pub enum Verdict {
     /// Every participant releases what it holds; the id has no outcome and can be retried.
     Abort,
     /// Every participant releases what it holds, and records the rejection as the id's outcome.
-    Reject(Reason),
+    Reject(Rejection),
+}
+
+impl Verdict {
+    /// The rejection, if it is one.
+    pub fn rejection(self) -> Option<Rejection> {
+        if let Verdict::Reject(rejection) = self { Some(rejection) } else { None }
+    }
+
+    /// What the client is told; `None` for an abort.
+    pub fn outcome(self) -> Option<Outcome> {
+        match self {
+            Verdict::Commit => Some(Outcome::Committed),
+            Verdict::Abort => None,
+            Verdict::Reject(rejection) => Some(Outcome::Rejected(rejection.reason)),
+        }
+    }
+
+    /// Whether it gives the id an outcome. A conflict concerns one content only, so the id stays free, as after an abort.
+    pub fn is_final(self) -> bool {
+        self.outcome().is_some_and(|outcome| TransferResult::Done(outcome).is_outcome())
+    }
 }
 
 /// The decision on an attempt. Only the first one applied counts.
@@ -472,29 +495,27 @@ wire_struct!(Cancel { txn, by; name });
 
 mod verdict {
     use super::Verdict;
-    use crate::model::Reason;
+    use crate::model::Rejection;
     use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
 
-    // 0 is a commit, 64 an abort, anything else the tag of a reason.
+    // 0 is a commit, 64 an abort, anything else a rejection.
     impl Encode for Verdict {
         fn encode(&self, out: &mut Vec<u8>) {
             match self {
                 Verdict::Commit => 0u8.encode(out),
                 Verdict::Abort => 64u8.encode(out),
-                Verdict::Reject(reason) => reason.encode(out),
+                Verdict::Reject(rejection) => rejection.encode(out),
             }
         }
     }
 
     impl Decode for Verdict {
         fn decode(reader: &mut Reader<'_>) -> Result<Verdict, DecodeError> {
-            match reader.uint()? {
-                0 => Ok(Verdict::Commit),
-                64 => Ok(Verdict::Abort),
-                tag => {
-                    let reason = Reason::ALL.iter().find(|(_, n)| *n == tag).ok_or(DecodeError::Tag(tag))?;
-                    Ok(Verdict::Reject(reason.0))
-                }
+            match Rejection::decode_or_tag(reader)? {
+                Ok(rejection) => Ok(Verdict::Reject(rejection)),
+                Err(0) => Ok(Verdict::Commit),
+                Err(64) => Ok(Verdict::Abort),
+                Err(tag) => Err(DecodeError::Tag(tag)),
             }
         }
     }

@@ -5,7 +5,9 @@ use crate::message::client::{TransactionDone, TransactionItem, Why};
 use crate::message::command::{Bundle, BundleEnd, Verdict};
 use crate::message::moves::MoveOutput;
 use crate::message::txn::{BundleVote, VoteKind};
-use crate::model::{Account, Action, CreateResult, Expire, Grant, ItemResult, OperationReply, Outcome, Reply};
+use crate::model::{
+    Account, Action, CreateResult, Decision, Expire, Grant, ItemResult, OperationReply, Outcome, Reply,
+};
 use crate::placement::Participants;
 use crate::placement::catalog::CatalogResult;
 use crate::time::{LogTime, Moment};
@@ -101,6 +103,8 @@ pub enum TxnOutput {
         replayed: bool,
         /// For a commit: the reply to each operation, if they are still stored.
         replies: Option<Vec<Reply>>,
+        /// For a named transaction: the decision.
+        decision: Option<Decision>,
     },
     /// The vote of this group, as coordinator or participant. Repeated when the `Prepare` is repeated.
     Voted {

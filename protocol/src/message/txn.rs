@@ -10,7 +10,7 @@ use crate::ids::{Attempt, BundleId, GroupId, NodeId, ShardId, Slot, Term, TxnId}
 use crate::message::address::Address;
 use crate::message::moves::MoveMessage;
 use crate::message::placer::{PlacerAnswer, PlacerCall};
-use crate::model::{OperationReply, Outcome, Reason};
+use crate::model::{OperationReply, Outcome, Reason, Rejection};
 use crate::placement::guests::GuestList;
 use crate::time::{Date, Moment};
 use crate::wal::lineage::Lineage;
@@ -165,7 +165,7 @@ pub enum VoteKind {
     /// takes.
     Yes,
     /// The current state does not allow the transaction; the rejection is final.
-    No(Reason),
+    No(Rejection),
     /// A younger transaction may not wait for older ones here: abort, and retry with the same age.
     Die,
     /// The prepare waited until its deadline, or the queue was full: abort. The id has no outcome.
@@ -352,15 +352,15 @@ mod refusal {
 
 mod vote_kind {
     use super::VoteKind;
-    use crate::model::Reason;
+    use crate::model::Rejection;
     use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
 
-    // 0 is a yes vote, 64 and above are the special ones, anything else is the tag of a reason.
+    // 0 is a yes vote, 64 and above are the special ones, anything else is a rejection.
     impl Encode for VoteKind {
         fn encode(&self, out: &mut Vec<u8>) {
             match self {
                 VoteKind::Yes => 0u8.encode(out),
-                VoteKind::No(reason) => reason.encode(out),
+                VoteKind::No(rejection) => rejection.encode(out),
                 VoteKind::Die => 64u8.encode(out),
                 VoteKind::Expired => 65u8.encode(out),
                 VoteKind::AlreadyCommitted => 66u8.encode(out),
@@ -372,17 +372,15 @@ mod vote_kind {
 
     impl Decode for VoteKind {
         fn decode(reader: &mut Reader<'_>) -> Result<VoteKind, DecodeError> {
-            match reader.uint()? {
-                0 => Ok(VoteKind::Yes),
-                64 => Ok(VoteKind::Die),
-                65 => Ok(VoteKind::Expired),
-                66 => Ok(VoteKind::AlreadyCommitted),
-                67 => Ok(VoteKind::Moved),
-                68 => Ok(VoteKind::Denied),
-                tag => {
-                    let reason = Reason::ALL.iter().find(|(_, n)| *n == tag).ok_or(DecodeError::Tag(tag))?;
-                    Ok(VoteKind::No(reason.0))
-                }
+            match Rejection::decode_or_tag(reader)? {
+                Ok(rejection) => Ok(VoteKind::No(rejection)),
+                Err(0) => Ok(VoteKind::Yes),
+                Err(64) => Ok(VoteKind::Die),
+                Err(65) => Ok(VoteKind::Expired),
+                Err(66) => Ok(VoteKind::AlreadyCommitted),
+                Err(67) => Ok(VoteKind::Moved),
+                Err(68) => Ok(VoteKind::Denied),
+                Err(tag) => Err(DecodeError::Tag(tag)),
             }
         }
     }

@@ -7,6 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use crate::planted::{Bug, planted};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
 use super::key::Key;
@@ -215,7 +216,7 @@ impl Grant {
     /// Whether a name is within the user's prefixes. Sending or cancelling its transaction needs a poster, too.
     pub fn may_use(&self, name: &TxnName) -> bool {
         let fits = |prefix: &String| name.as_str().strip_prefix(prefix).is_some_and(|rest| rest.starts_with(':'));
-        self.names().is_none_or(|prefixes| prefixes.iter().any(fits))
+        planted!(Bug::NamesUnbounded => true, else self.names().is_none_or(|prefixes| prefixes.iter().any(fits)))
     }
 
     /// Whether the user may know the outcome of a name. Operators read everything.

@@ -38,7 +38,7 @@ pub use operation::{Add, BalanceIs, Condition, HeldIs, KeyIs, Operation, Put, SC
 pub use outcome::{Outcome, Reason};
 pub(crate) use pending::PendingRef;
 pub use pending::{Expire, Pend, PendingState, PendingTransfer, PostPending, VoidPending};
-pub use record::{Blame, Decision, Naming, RECORD_LIMIT, Record, RecordReply};
+pub use record::{Blame, Decision, Naming, RECORD_LIMIT, Record, RecordReply, Rejection};
 pub use reply::{OperationReply, REPLIES_LIMIT, Reply, Rows, Swapped};
 pub(crate) use reply::{REQUESTERS_LIMIT, ROW_BYTES};
 pub use standing::{MemberRole, Standing};

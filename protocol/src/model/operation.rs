@@ -1,6 +1,7 @@
 //! The conditions and operations of a transaction.
 
 use crate::ids::{AccountId, TransferId, TxnId};
+use crate::planted::{Bug, planted};
 use crate::wire::codec::{wire_enum, wire_struct};
 
 use super::account::{Account, Balance, NewAccount};
@@ -214,7 +215,10 @@ impl Condition {
         match self {
             Condition::AtLeast(is) => account.balance().is_at_least(is.balance),
             Condition::AtMost(is) => is.balance.is_at_least(account.balance()),
-            Condition::AvailableAtLeast(is) => account.available().is_at_least(is.balance),
+            Condition::AvailableAtLeast(is) => {
+                planted!(Bug::AvailableIgnoresHolds => account.balance(), else account.available())
+                    .is_at_least(is.balance)
+            }
             Condition::AvailableAtMost(is) => is.balance.is_at_least(account.available()),
             Condition::HeldAtLeast(is) => account.held() >= is.amount,
             Condition::HeldAtMost(is) => account.held() <= is.amount,

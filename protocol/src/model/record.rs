@@ -1,5 +1,7 @@
 //! The record of a name: what was asked under it, and what was decided.
 
+use std::fmt;
+
 use bytes::Bytes;
 
 use crate::ids::AccountId;
@@ -28,6 +30,61 @@ pub enum Blame {
 }
 wire_enum!(Blame { 1 => Account, 2 => Condition, 3 => Operation });
 
+/// The reason for a rejection, with its cause.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub struct Rejection {
+    /// The reason.
+    pub reason: Reason,
+    /// The cause; `None` if it has no single one, as with a limit of the group.
+    pub blame: Option<Blame>,
+}
+
+impl Rejection {
+    /// A rejection without a single cause.
+    pub const fn new(reason: Reason) -> Rejection {
+        Rejection { reason, blame: None }
+    }
+
+    /// The same rejection with this cause, unless it has one.
+    #[must_use]
+    pub fn or(self, blame: Blame) -> Rejection {
+        Rejection { blame: self.blame.or(Some(blame)), ..self }
+    }
+
+    /// Decodes a rejection; or else a number, which it returns if it is not the tag of a reason.
+    pub(crate) fn decode_or_tag(reader: &mut Reader<'_>) -> Result<Result<Rejection, u64>, DecodeError> {
+        if reader.is_at_array() {
+            return Decode::decode(reader).map(|(reason, blame)| Ok(Rejection { reason, blame: Some(blame) }));
+        }
+        let tag = reader.uint()?;
+        Ok(Reason::ALL.iter().find(|(_, number)| *number == tag).map(|(reason, _)| Rejection::new(*reason)).ok_or(tag))
+    }
+}
+
+/// Short, for traces.
+impl fmt::Debug for Rejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.reason)?;
+        self.blame.map_or(Ok(()), |blame| write!(f, " by {blame:?}"))
+    }
+}
+
+impl From<Reason> for Rejection {
+    fn from(reason: Reason) -> Rejection {
+        Rejection::new(reason)
+    }
+}
+
+/// The reason alone, or an array of the reason and the cause.
+impl Encode for Rejection {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self.blame {
+            None => self.reason.encode(out),
+            Some(blame) => (self.reason, blame).encode(out),
+        }
+    }
+}
+
 /// The outcome of a name. Every repeat gets the same.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Decision {
@@ -39,6 +96,14 @@ pub struct Decision {
     pub at: Date,
 }
 wire_struct!(Decision { outcome, blame, at });
+
+impl Decision {
+    /// A rejection, or with `None` a commit, at a date.
+    pub fn of(rejection: Option<Rejection>, at: Date) -> Decision {
+        let outcome = rejection.map_or(Outcome::Committed, |it| Outcome::Rejected(it.reason));
+        Decision { outcome, blame: rejection.and_then(|it| it.blame), at }
+    }
+}
 
 /// What a named transaction has besides its conditions and operations.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -94,7 +159,7 @@ impl Record {
 
     /// The record of a name that was cancelled. It answers every content, so it has none.
     pub fn cancelled(name: TxnName, at: Date) -> Record {
-        let decision = Decision { outcome: Outcome::Rejected(Reason::Cancelled), blame: None, at };
+        let decision = Decision::of(Some(Reason::Cancelled.into()), at);
         Record { name, decision, ledgers: Vec::new(), operations: Vec::new(), labels: Vec::new(), note: Bytes::new() }
     }
 

@@ -108,3 +108,17 @@ fn signed_numbers_have_their_shortest_form_only() {
         assert!(from_slice::<i64>(longer).is_err(), "{longer:x?}");
     }
 }
+
+#[test]
+fn a_name_says_what_is_wrong_with_it() {
+    use super::{AccountName, LedgerName, TxnName};
+    let problem = |text: &str| text.parse::<TxnName>().unwrap_err().to_string();
+    assert!(problem("").ends_with("1 to 255 characters, not 0") && problem(&"a".repeat(256)).ends_with("not 256"));
+    assert!(
+        problem("a?b").ends_with("not '?'") && problem("é").ends_with("not 'é'") && problem("a@b").ends_with("'@'")
+    );
+    assert!(problem("-a").ends_with("begin with a letter or digit, not with `-`"));
+    assert!("A-b_c.d:e=1".parse::<TxnName>().is_ok() && "a".repeat(255).parse::<TxnName>().is_ok());
+    assert!("a@b".parse::<AccountName>().is_ok() && "~42".parse::<AccountName>().is_err());
+    assert!("978".parse::<LedgerName>().is_err() && "978a".parse::<LedgerName>().is_ok());
+}

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use crate::ids::{AccountId, TransferId, TxnId};
+use crate::planted::{Bug, planted};
 use crate::wire::codec::{DEFAULT_AT_END, Decode, DecodeError, Encode, Reader, encode_array_len, to_vec, trailing};
 
 use super::account::NewAccount;
@@ -174,7 +175,8 @@ impl Transaction {
     /// Its name, and all accounts, keys and names that it uses, in the order in which they are written.
     pub fn subjects(&self) -> impl Iterator<Item = Subject<'_>> {
         let conditions = self.conditions.iter().filter_map(Condition::subject);
-        let conditions = self.name().map(Subject::Name).into_iter().chain(conditions);
+        let name = self.name().filter(|_| planted!(Bug::NameAtFirstAccount => self.operations.is_empty(), else true));
+        let conditions = name.map(Subject::Name).into_iter().chain(conditions);
         conditions.chain(self.operations.iter().flat_map(|operation| operation.subjects().into_iter().flatten()))
     }
 
@@ -294,13 +296,13 @@ impl Transaction {
     /// An account whose number is derived from a name is only created with that name, in the ledger that is part of the
     /// derivation (hazard H20). The accounts of a definition are only created together, and never opened (hazard H21).
     fn fault_of_labels(&self) -> Option<&'static str> {
-        let mut labelled = self.creations().filter(|new| new.id.needs_label()).peekable();
-        let labels = if labelled.peek().is_some() { self.labels_by_account() } else { BTreeMap::new() };
-        let is_labelled = |new: &NewAccount| labels.get(&new.id).is_some_and(|label| label.ledger() == new.ledger);
-        if !labelled.all(is_labelled) {
+        let created = BTreeMap::from_iter(self.creations().filter(|new| new.id.needs_label()).map(|new| (new.id, new)));
+        let labels = if created.is_empty() { BTreeMap::new() } else { self.labels_by_account() };
+        let fits = |new: &&NewAccount| labels.get(&new.id).is_some_and(|label| label.ledger() == new.ledger);
+        if planted!(Bug::LabelUnchecked => false, else !created.values().all(fits)) {
             return Some("the label of each new account whose number is derived from a name");
         }
-        let is_created = |wanted: &NewAccount| self.creations().any(|new| new == wanted);
+        let is_created = |wanted: &NewAccount| created.get(&wanted.id) == Some(&wanted);
         let is_whole = |label: &Label| match label {
             Label::Ledger(it) => it.scale <= SCALE_LIMIT && it.accounts().iter().all(is_created),
             Label::Account { .. } => true,

@@ -1,6 +1,7 @@
 //! Transfers and their results.
 
 use crate::ids::{AccountId, TransferId, TxnId};
+use crate::planted::{Bug, planted};
 use crate::time::Date;
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader, to_vec, wire_struct, wire_tags};
 
@@ -47,7 +48,11 @@ impl Transfer {
     /// The role that a user needs for it.
     #[inline]
     pub fn role(&self) -> UserRole {
-        if self.effective_at == Date(0) { UserRole::Poster } else { UserRole::Importer }
+        if planted!(Bug::PosterImports => true, else self.effective_at == Date(0)) {
+            UserRole::Poster
+        } else {
+            UserRole::Importer
+        }
     }
 
     /// A fast hash of the whole content, for the digest of the state. Clients can make it collide, so it must never

@@ -115,7 +115,7 @@ mod tests {
     use crate::ids::ReplicaId;
     use crate::model::Reason;
 
-    const REJECT: Verdict = Verdict::Reject(Reason::Closed);
+    const REJECT: Verdict = Verdict::Reject(crate::model::Rejection::new(Reason::Closed));
     const ABORT: Answer = Answer::Resolve(Verdict::Abort);
 
     fn ballot(round: u64) -> Ballot {

@@ -373,5 +373,9 @@ fn decision_on(reads: [usize; 2]) -> Verdict {
 #[test]
 fn s5_what_no_answer_has_room_for_is_rejected_before_the_decision() {
     assert_eq!(decision_on([4, 3]), Verdict::Commit);
-    assert_eq!(decision_on([5, 4]), Verdict::Reject(Reason::TooLarge), "the replies of each group alone would fit");
+    assert_eq!(
+        decision_on([5, 4]),
+        Verdict::Reject(Reason::TooLarge.into()),
+        "the replies of each group alone would fit"
+    );
 }

@@ -196,6 +196,11 @@ impl<'a> Reader<'a> {
         if found == expected { Ok(()) } else { Err(DecodeError::Length { expected, found }) }
     }
 
+    /// Whether an array of fewer than 16 elements follows.
+    pub(crate) fn is_at_array(&self) -> bool {
+        self.bytes.first().is_some_and(|byte| matches!(Marker::from_u8(*byte), Marker::FixArray(_)))
+    }
+
     /// Reads the head of an array with `least` to `most` elements. Returns how many it has beyond `least`.
     pub(crate) fn array_within(&mut self, least: usize, most: usize) -> Result<usize, DecodeError> {
         let found = self.array_len()?;

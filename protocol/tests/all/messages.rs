@@ -49,6 +49,7 @@ use drachma_protocol::model::{
     OPERATIONS_LIMIT, Operation, Pend, PendingState, PendingTransfer, PostPending, Posted, Put, REPLIES_LIMIT, Reason,
     Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer, VALUE_LIMIT, VoidPending,
 };
+use drachma_protocol::model::{Blame, Decision, HeldIs, Label, LedgerDefinition, Naming, Record, RecordReply};
 use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult, Mark};
 use drachma_protocol::placement::cluster::{
     ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupKind, GroupStage, NodeFact,
@@ -95,7 +96,7 @@ fn definitions(page: &str) -> BTreeMap<String, String> {
 /// The fields of a record, as `name: type`.
 fn fields(definition: &str) -> Vec<(&str, &str)> {
     let inner = definition.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap();
-    let fields = inner.split(", ").filter(|field| !["", "..."].contains(field));
+    let fields = inner.split(", ").flat_map(|fields| fields.split("; ")).filter(|field| !["", "..."].contains(field));
     fields.map(|field| field.split_once(": ").unwrap()).collect()
 }
 
@@ -215,6 +216,12 @@ fn every_definition_is_the_codes() {
     );
     choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult);
     choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, Skip, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact);
+    records!(definitions, checked: HeldIs, Naming, LedgerDefinition, Decision, Record);
+    choices!(definitions, checked, owned, KINDS: Label, Blame, RecordReply);
+    for pair in ["AccountLabel", "RecordedOperation", "FoundRecord"] {
+        assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
+        checked.insert(pair.to_owned());
+    }
     records!(definitions, checked: EventRequest, Pace, MoveGoal, MembersGoal, Event, Step, Order, Figures, StepSkip, AccountsGoal, Policy, Configuration);
     tolerant_records!(definitions, checked:
         CatalogCall, CatalogDone, EventsCall, EventsPage, EventSummary, EventCall, EventPage, StepWait, PlacementCall, PlacementPage,
@@ -258,7 +265,7 @@ fn every_definition_is_the_codes() {
     assert_eq!(definitions["Skipped"], "[account: AccountId, why: Skip]");
     checked.extend(["Skipped", "Row", "KeyPlace", "SeenShard", "NewNode"].map(str::to_owned));
 
-    let numbers = ["u8", "u16", "u32", "u64", "u128", "bytes"];
+    let numbers = ["u8", "u16", "u32", "u64", "u128", "bytes", "text"];
     let plain = |definition: &String| numbers.contains(&definition.as_str());
     let unchecked: Vec<&String> =
         definitions.iter().filter(|(name, it)| !plain(it) && !checked.contains(*name)).map(|(name, _)| name).collect();

@@ -1,5 +1,7 @@
 //! Compares `docs/reference/test-vectors.json` with the code: values and their encodings. `UPDATE_GOLDEN=1` rewrites the file.
 
+mod names;
+
 use bytes::Bytes;
 use drachma_protocol::ids::{
     AccountId, Ballot, ClusterId, Epoch, GroupId, NodeId, ReplicaId, Session, SessionId, Slot, TransferId, TxnId,
@@ -35,7 +37,7 @@ use serde_json::{Map, Value, json};
 const ABOUT: &str = "Bytes of the wire protocol, see wire-protocol.md. In `value`: an array is an array, a text is a text; \
                      {\"uint\": \"…\"} is a number from 2^53 up, {\"int\": \"…\"} one from -2^31 - 1 down, {\"bin\": \"…\"} a byte string (or a number from 2^64 \
                      up) in hexadecimal digits. `values`: the value and its one form. `frames`: whole frames; `value` \
-                     is the body. `routes`: the shard of an account or key. `refused`: bytes that are no value of that type.";
+                     is the body. `routes`: the shard of an account or key. `names`: the numbers and shards of names. `refused`: bytes that are no value of that type.";
 
 // The keys of every object are in alphabetical order, so it does not matter whether serde_json sorts them.
 
@@ -258,6 +260,7 @@ fn values() -> Vec<Value> {
     vectors.push(value("ListOf", "an account's transfers with a code and user data", &ListOf::Matching(filter)));
     vectors.push(value("Transaction", "the posting of a pending transfer", &posting()));
     vectors.extend(results());
+    vectors.extend(names::values());
     vectors
 }
 
@@ -615,6 +618,7 @@ fn refused() -> Vec<Value> {
         refuse::<i64>("i64", "7 as a signed number", "d007"),
         refuse::<Transaction>("Transaction", "without conditions and operations", "93019090"),
         refuse::<Transaction>("Transaction", "a key swapped with itself", "93019091920692c40161c40161"),
+        refuse::<Transfer>("Transfer", "a default in the last, optional field", "9a07010203010100000000"),
         refuse::<Outcome>("Outcome", "Retry is no outcome", "40"),
         refuse::<TransferResult>("TransferResult", "an unknown result", "46"),
     ];
@@ -644,7 +648,13 @@ fn refused() -> Vec<Value> {
 
 /// Formats one vector per line, so that differences are easy to locate.
 fn document() -> String {
-    let sections = [("values", values()), ("frames", frames()), ("routes", routes()), ("refused", refused())];
+    let sections = [
+        ("values", values()),
+        ("frames", frames()),
+        ("routes", routes()),
+        ("names", names::numbers()),
+        ("refused", refused()),
+    ];
     let mut text = format!("{{\n\"about\": {},\n\"version\": 1", json!(ABOUT));
     for (name, vectors) in sections {
         let lines: Vec<String> = vectors.iter().map(Value::to_string).collect();

@@ -2,13 +2,19 @@
 
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{
-    Action, Add, Balance, BalanceIs, Condition, Key, KeyIs, NewAccount, Operation, OperationReply, Pend, PostPending,
-    Put, Reply, Rows, Scan, Swap, Swapped, Transaction, Value, VoidPending,
+    AccountName, Action, Add, Balance, BalanceIs, Blame, Condition, HeldIs, Key, KeyIs, Label, LedgerDefinition,
+    NewAccount, Operation, OperationReply, Pend, PostPending, Put, Rejection, Reply, Rows, Scan, Swap, Swapped,
+    Transaction, TxnName, Value, VoidPending,
 };
 use drachma_protocol::wire::codec::Nothing;
 
 use crate::draw::Draw;
 use crate::values::shard_map;
+
+/// One of a few names.
+fn name(number: u128) -> TxnName {
+    ["a:1", "a:2", "b:1", "b:2", "c"][number as usize % 5].parse().expect("a name")
+}
 
 impl Draw<'_> {
     fn key(&mut self) -> Key {
@@ -35,7 +41,12 @@ impl Draw<'_> {
     fn condition(&mut self) -> Condition {
         let account = AccountId(u128::from(self.below(14)));
         let balance = Balance { negative: self.once_in(4), magnitude: u128::from(self.below(30)) };
-        match self.below(4) {
+        match self.below(12) {
+            4 => Condition::AvailableAtLeast(BalanceIs { account, balance }),
+            5 => Condition::HeldAtMost(HeldIs { account, amount: balance.magnitude }),
+            6 => Condition::NoHolds(account),
+            7 => Condition::Committed(name(account.0)),
+            8 => Condition::Never(self.reason()),
             0 => Condition::Is(KeyIs { key: self.key(), value: self.some_value() }),
             1 => Condition::IsNot(KeyIs { key: self.key(), value: self.some_value() }),
             2 => Condition::AtLeast(BalanceIs { account, balance }),
@@ -103,7 +114,40 @@ impl Draw<'_> {
     pub(crate) fn raw_transaction(&mut self) -> Transaction {
         let conditions = (0..self.below(3)).map(|_| self.condition()).collect();
         let operations = (0..self.below(5)).map(|_| self.operation()).collect();
-        Transaction::new(TransferId(u128::from(self.below(8))), conditions, operations)
+        let id = u128::from(self.below(32));
+        let mut transaction = Transaction::new(TransferId(id % 8), conditions, operations);
+        let (number, text) = (id as u32 % 2 + 1, format!("n{}", id % 3));
+        match id {
+            ..20 => return transaction,
+            20..22 => {
+                let definition = LedgerDefinition { name: text.parse().expect("a name"), number, scale: 2 };
+                return Transaction::define(transaction.id, definition);
+            }
+            22..26 => {
+                let name: AccountName = text.parse().expect("a name");
+                transaction.operations.push(Operation::Create(NewAccount::new(name.account(1), number)));
+                transaction.labels.push(Label::Account { ledger: 1, name });
+            }
+            _ => {}
+        }
+        transaction.named(name(id))
+    }
+
+    /// An id; or the identity of a name, with its name, another one, or none.
+    pub(crate) fn id_or_name(&mut self) -> (TxnId, Option<TxnName>) {
+        let txn = self.txn();
+        let named = name(txn.first.0);
+        match txn.id.0 {
+            5 => (named.txn(&shard_map()), txn.first.0.is_multiple_of(2).then(|| name(0))),
+            6 | 7 => (named.txn(&shard_map()), Some(named)),
+            _ => (txn, None),
+        }
+    }
+
+    pub(crate) fn rejection(&mut self) -> Rejection {
+        let reason = self.reason();
+        let blames = [None, Some(Blame::Account(AccountId(1))), Some(Blame::Condition(u32::MAX))];
+        Rejection { reason, blame: blames[reason as usize % blames.len()] }
     }
 
     /// A transfer, or a transaction as received from the network, with its id.

@@ -104,6 +104,7 @@ impl Draw<'_> {
         if self.once_in(8) {
             transfer.debit = AccountId(self.wide());
             transfer.amount = self.wide();
+            transfer.effective_at.0 = u64::from(seed % 2);
             transfer.ledger = u32::from(self.below(3));
             transfer.user_data_64 = self.number();
         }
@@ -114,6 +115,11 @@ impl Draw<'_> {
         TxnId::from(&self.transfer())
     }
 
+    fn cancel_call(&mut self) -> CancelCall {
+        let (txn, name) = self.id_or_name();
+        CancelCall { txn, deadline: self.span(), name }
+    }
+
     fn age(&mut self) -> Age {
         Age { counter: self.number(), id: TransferId(u128::from(self.below(8))) }
     }
@@ -122,11 +128,11 @@ impl Draw<'_> {
         match self.below(4) {
             0 | 1 => Verdict::Commit,
             2 => Verdict::Abort,
-            _ => Verdict::Reject(self.reason()),
+            _ => Verdict::Reject(self.rejection()),
         }
     }
 
-    fn reason(&mut self) -> Reason {
+    pub(crate) fn reason(&mut self) -> Reason {
         self.pick(Reason::ALL).0
     }
 
@@ -224,8 +230,8 @@ impl Draw<'_> {
                 let (account, deadline) = (AccountId(u128::from(self.below(14))), self.span());
                 Call::Read(ReadCall { account, deadline, epoch: Epoch(self.number()) })
             }
-            10 => Call::Cancel(CancelCall { txn: self.txn(), deadline: self.span(), name: None }),
-            11 => Call::Lookup(CancelCall { txn: self.txn(), deadline: self.span(), name: None }),
+            10 => Call::Cancel(self.cancel_call()),
+            11 => Call::Lookup(self.cancel_call()),
             12 if self.once_in(2) => Call::Ping(PingCall { request: self.number() }),
             12 => Call::Map(MapCall { epoch: Epoch(self.number()), accounts: self.few_accounts() }),
             13 => Call::Operator(OperatorCall::Accounts(AccountsCall {
@@ -292,11 +298,11 @@ impl Draw<'_> {
                 TxnMessage::Prepare(Prepare { attempt, ..prepare })
             }
             2 | 3 => {
-                let reason = self.reason();
+                let rejection = self.rejection();
                 let vote = self.pick(&[
                     VoteKind::Yes,
                     VoteKind::Yes,
-                    VoteKind::No(reason),
+                    VoteKind::No(rejection),
                     VoteKind::Die,
                     VoteKind::Expired,
                     VoteKind::AlreadyCommitted,
@@ -353,6 +359,7 @@ impl Draw<'_> {
         let (user, role) = (self.pick(&["a", "b"]).parse().expect("a name"), self.pick(&UserRole::ALL));
         let (ledgers, keys) = (self.pick(&[None, Some(1), Some(2)]), self.pick(&[None, Some("a"), Some("")]));
         Grant::new(user, &[role], ledgers.map(|one| vec![one]), keys.map(|one| vec![one.to_owned()]))
+            .and_then(|grant| grant.with_names(keys.map(|_| vec!["a".to_owned()])))
             .expect("few bounds")
     }
 
@@ -424,7 +431,10 @@ impl Draw<'_> {
                     let attempt = self.own_attempt(leader);
                     Command::Forget(Forget { ended: vec![(self.txn(), attempt)], bundles: vec![self.bundle_id()] })
                 }
-                1 => Command::Cancel(Cancel { txn: self.txn(), by: self.grant(), name: None }),
+                1 => {
+                    let (txn, name) = self.id_or_name();
+                    Command::Cancel(Cancel { txn, by: self.grant(), name })
+                }
                 _ => {
                     let account = AccountId(u128::from(self.below(14)));
                     Command::Read(ReadCommand { account, deadline: self.span() })

@@ -317,7 +317,7 @@ impl Replay {
                 let refused: BTreeMap<u32, Verdict> = end.refused.into_iter().collect();
                 for (index, transfer) in (0..).zip(transfers) {
                     let (txn, verdict) = (TxnId::from(&transfer), refused.get(&index).copied());
-                    if matches!(verdict, Some(Verdict::Reject(reason)) if reason != Reason::IdConflict) {
+                    if verdict.is_some_and(|it| it != Verdict::Commit && it.is_final()) {
                         self.begin(txn, transfer.into(), records);
                     }
                     let verdict = if end.at.is_none() { Verdict::Abort } else { verdict.unwrap_or(Verdict::Commit) };
@@ -413,7 +413,7 @@ impl Replay {
                 }
                 records.push(txn, Event::Commit);
             }
-            Some(Verdict::Reject(reason)) => records.push(txn, Event::Abort(Some(reason))),
+            Some(Verdict::Reject(rejection)) => records.push(txn, Event::Abort(Some(rejection.reason))),
             Some(Verdict::Abort) | None => records.push(txn, Event::Abort(None)),
         }
     }
@@ -592,7 +592,7 @@ fn is_nothing_new(result: TransferResult, replayed: bool) -> bool {
 fn ending(result: TransferResult) -> Option<Verdict> {
     match result {
         TransferResult::Done(Outcome::Committed) => Some(Verdict::Commit),
-        TransferResult::Done(Outcome::Rejected(reason)) => Some(Verdict::Reject(reason)),
+        TransferResult::Done(Outcome::Rejected(reason)) => Some(Verdict::Reject(reason.into())),
         _ => None,
     }
 }

@@ -117,7 +117,7 @@ impl Rest {
         self.started.remove(&txn);
         let event = match verdict {
             Some(Verdict::Commit) => Event::Commit,
-            Some(Verdict::Reject(reason)) => Event::Abort(Some(reason)),
+            Some(Verdict::Reject(rejection)) => Event::Abort(Some(rejection.reason)),
             Some(Verdict::Abort) | None => Event::Abort(None),
         };
         if matches!(verdict, Some(Verdict::Commit | Verdict::Reject(_))) {

@@ -3,6 +3,7 @@
 use smallvec::SmallVec;
 
 use super::locks::{Lock, PartId};
+use crate::ids::AccountId;
 use crate::ledger::shards::accounts::SideChange;
 use crate::ledger::shards::{AccountRef, Shards};
 use crate::planted::{Bug, planted};
@@ -128,9 +129,9 @@ impl AccountEffects {
         AccountEffects(self.0.iter().filter(|effect| !others.0.contains(effect)).copied().collect())
     }
 
-    /// Whether all accounts belong to a ledger.
-    pub(crate) fn are_of(&self, shards: &Shards, ledger: u32) -> bool {
-        self.0.iter().all(|effect| shards.row(effect.place).ledger == ledger)
+    /// The first account that does not belong to a ledger.
+    pub(crate) fn outside(&self, shards: &Shards, ledger: u32) -> Option<AccountId> {
+        self.0.iter().map(|effect| shards.row(effect.place)).find(|row| row.ledger != ledger).map(|row| row.id)
     }
 
     /// Splits the effects into those that satisfy `first`, and the others.

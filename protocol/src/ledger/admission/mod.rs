@@ -18,7 +18,7 @@ use crate::ledger::section::Fault;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::{AccountRef, Shards};
 use crate::ledger::users::UserNumber;
-use crate::model::Reason;
+use crate::model::{Blame, Reason, Rejection};
 use crate::time::LogTime;
 use budget::{Budget, STEPS_PER_USER};
 use in_doubt::{AccountInDoubt, InDoubtEffects};
@@ -76,6 +76,18 @@ impl Admission {
     /// As [`Admission::judge`], for an operation without locks.
     pub(crate) fn judge_effects(&self, shards: &Shards, effects: &AccountEffects, ahead: Ahead) -> Fit {
         self.in_doubt.judge(shards, effects, ahead)
+    }
+
+    /// The rejection of an operation that was judged [`Fit::Never`], with the first account that refuses it for this reason.
+    #[cold]
+    pub(crate) fn rejection(&self, shards: &Shards, effects: &AccountEffects, reason: Reason) -> Rejection {
+        let refuses = |effect: &&AccountEffect| {
+            let mut alone = AccountEffects::default();
+            alone.push(**effect);
+            self.judge_effects(shards, &alone, Ahead::All) == Fit::Never(reason)
+        };
+        let blame = effects.as_slice().iter().find(refuses).map(|effect| Blame::Account(shards.row(effect.place).id));
+        Rejection { reason, blame }
     }
 
     /// Whether a user can afford to have these locks compared with those that are held or awaited. Charges that if so.

@@ -19,7 +19,7 @@ use crate::ledger::users::UserNumber;
 use crate::message::command::{Bundle, BundleEnd, Verdict};
 use crate::message::output::{Output, TxnOutput};
 use crate::message::txn::{BundleVote, Refusal, Refusals};
-use crate::model::{Grant, Outcome, Reason, Transfer};
+use crate::model::{Grant, Reason, Transfer};
 use crate::planted::{Bug, planted};
 
 /// Transfers that are decoded, prepared or ended in one step.
@@ -208,12 +208,12 @@ impl Preparing {
         if transfer.id == TransferId(0) {
             return Err(TransferRow::No(Reason::ZeroId));
         }
-        if let Err(OperationError::Never(reason)) = check_content(transfer) {
-            return Err(TransferRow::No(reason));
+        if let Err(OperationError::Never(rejection)) = check_content(transfer) {
+            return Err(TransferRow::No(rejection.reason));
         }
         let Lookup::Local(place) = account else {
             return Err(match state.missing(own) {
-                OperationError::Never(reason) => TransferRow::No(reason),
+                OperationError::Never(rejection) => TransferRow::No(rejection.reason),
                 OperationError::Moved | OperationError::Busy => TransferRow::Later,
             });
         };
@@ -315,8 +315,7 @@ impl Ending {
             state.commits.bundles.end(txn);
         }
         // A conflict is no outcome: the id may have committed with other content, whose decision is still to come.
-        if verdict == Verdict::Abort || matches!(verdict, Verdict::Reject(reason) if !is_recorded(Refusal::No(reason)))
-        {
+        if !verdict.is_final() {
             return;
         }
         // An outcome ends what is held under its id: an attempt whose home has ended it, which is not known here yet.
@@ -333,12 +332,12 @@ impl Ending {
                 // Even if the outcome has come first, with the debit account, which may leave again (hazards G3, G7).
                 state.post_all(&[posting.named()], stamp, None);
             }
-            Verdict::Reject(reason) if !is_home => {
-                state.history.pin(txn, Some(transfer.digest()), Outcome::Rejected(reason), stamp);
+            Verdict::Reject(rejection) if !is_home => {
+                state.history.pin(txn, Some(transfer.digest()), Some(rejection), stamp);
             }
-            Verdict::Reject(reason) => {
+            Verdict::Reject(rejection) => {
                 if state.view().outcome(txn).is_none() {
-                    state.record(txn, Some(transfer.digest()), Outcome::Rejected(reason), stamp);
+                    state.record(txn, Some(transfer.digest()), Some(rejection), stamp);
                 }
             }
             Verdict::Abort => {}

@@ -8,6 +8,7 @@ use crate::ledger::admission::Fit;
 use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
 use crate::ledger::admission::queue::QueuedKind;
+use crate::ledger::apply::names;
 use crate::ledger::apply::needs::LockSetBuilder;
 use crate::ledger::apply::transfer::{OperationError, alone, stop_waiting};
 use crate::ledger::commit::table::{self, BeginRow, CancelRow, DecideRow, HeldAttempt, PrepareRow, Record, ResolveRow};
@@ -23,7 +24,7 @@ use crate::ledger::shards::reserve::check_action;
 use crate::ledger::shards::scope::has_share;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Stamp, UserNumber};
-use crate::message::client::Why;
+use crate::message::client::{TransactionDone, Why};
 use crate::message::command::{Begin, Cancel, Decide, Prepare, Resolve, Verdict};
 use crate::message::output::{CommandResult, Coordinated, Output, TxnOutput};
 use crate::message::txn::VoteKind;
@@ -38,7 +39,7 @@ use crate::time::{LogTime, Moment};
 /// The vote on a transaction whose needs here could not be determined.
 fn refusal(error: &OperationError) -> VoteKind {
     match error {
-        OperationError::Never(reason) => VoteKind::No(*reason),
+        OperationError::Never(rejection) => VoteKind::No(*rejection),
         OperationError::Moved => VoteKind::Moved,
         OperationError::Busy => VoteKind::Expired,
     }
@@ -104,7 +105,8 @@ impl LedgerState {
             _ if allowed.is_err() => TxnOutput::Void { txn, attempt },
             BeginRow::Known => {
                 let (outcome, replayed) = known.answer().expect("this row has an outcome");
-                TxnOutput::Known { txn, attempt, outcome, replayed, replies }
+                let decision = names::repeated(self, txn, outcome);
+                TxnOutput::Known { txn, attempt, outcome, replayed, replies, decision }
             }
             BeginRow::Fresh | BeginRow::Again
                 if self.commits.are_unacknowledged(&begin.participants, self.limits.in_doubt_per_group) =>
@@ -166,7 +168,7 @@ impl LedgerState {
         }
         let digest = encoded.digest();
         let vote = if action.txn(self.shards.map()) != txn {
-            Some(VoteKind::No(Reason::IdConflict))
+            Some(VoteKind::No(Reason::IdConflict.into()))
         } else {
             let own = decides_now(self, txn);
             let held = if own { HeldAttempt::Own } else { self.commits.compare_held(txn, attempt) };
@@ -187,8 +189,8 @@ impl LedgerState {
     fn vote_on(&mut self, row: PrepareRow, new: Participation, by: &Grant, deadline: LogTime) -> Option<VoteKind> {
         match row {
             PrepareRow::Committed => Some(VoteKind::AlreadyCommitted),
-            PrepareRow::Rejected(reason) => Some(VoteKind::No(reason)),
-            PrepareRow::Conflict => Some(VoteKind::No(Reason::IdConflict)),
+            PrepareRow::Rejected(reason) => Some(VoteKind::No(reason.into())),
+            PrepareRow::Conflict => Some(VoteKind::No(Reason::IdConflict.into())),
             PrepareRow::Busy | PrepareRow::Unresolved => Some(VoteKind::Die),
             PrepareRow::Repeat => Some(VoteKind::Yes),
             PrepareRow::Quiet | PrepareRow::Stale => None,
@@ -222,7 +224,7 @@ impl LedgerState {
         held.needs = needs;
         let (txn_age, needs) = (held.txn_age, &held.needs);
         match self.admission.judge(&self.shards, needs, Ahead::Older(txn_age)) {
-            Fit::Never(reason) => Some(VoteKind::No(reason)),
+            Fit::Never(reason) => Some(VoteKind::No(self.admission.rejection(&self.shards, &needs.effects, reason))),
             _ if self.admission.read_is_ahead(&self.shards, needs, txn_age) => Some(VoteKind::Die),
             Fit::Now => Some(self.vote_now(held)),
             Fit::Later if !self.admission.may_wait(&self.shards, needs, txn_age) => Some(VoteKind::Die),
@@ -246,8 +248,8 @@ impl LedgerState {
         let mut examined = Evaluation::default();
         let checked = transaction.map_or(Ok(()), |it| evaluate_new(scope, it, self.capacity.key_bytes, &mut examined));
         self.admission.budget.charge_bytes(held.by, examined.bytes);
-        if let Err(reason) = check_action(scope, &self.history, &held.action, self.clock.date).and(checked) {
-            return VoteKind::No(reason);
+        if let Err(rejection) = check_action(scope, &self.history, &held.action, self.clock.date).and(checked) {
+            return VoteKind::No(rejection);
         }
         if self.commits.is_full_for(held.attempt.home, self.limits.in_doubt_per_group) {
             return VoteKind::Expired;
@@ -304,7 +306,7 @@ impl LedgerState {
                 return self.admission.keep_waiting(&mut self.shards, turn, &needs);
             }
             Fit::Later => Some(VoteKind::Die),
-            Fit::Never(reason) => Some(VoteKind::No(reason)),
+            Fit::Never(reason) => Some(VoteKind::No(self.admission.rejection(&self.shards, &needs.effects, reason))),
             Fit::Now => None,
         };
         self.admission.dequeue(&mut self.shards, turn);
@@ -338,7 +340,7 @@ impl LedgerState {
     }
 
     /// Carries out the decision on a live record in this group. `voted` is the latest moment in the votes, and `replies`
-    /// those of a commit. A rejection is recorded with the user `by`.
+    /// those of a commit. `by` is the user who has sent or cancelled it.
     fn conclude(
         &mut self,
         txn: TxnId,
@@ -349,36 +351,28 @@ impl LedgerState {
     ) {
         let at = self.clock.fresh().latest(voted); // Rule C3.
         let swapped = swapped_of(&replies);
-        let is_repeatable =
-            |record: &Coordinated| record.action.transaction().is_some_and(|it| it.keeps_id(&record.by));
-        let keeps_replies = self.commits.record(txn).is_some_and(is_repeatable);
+        let record = self.commits.record(txn).expect("only a live record can be decided");
+        let action = record.action.clone();
+        let keeps_replies = action.transaction().is_some_and(|it| it.keeps_id(&record.by));
         let (attempt, digest, requesters) = self.commits.decide(txn, verdict, at, swapped.clone());
         let held = self.let_go(txn);
-        let result = match verdict {
-            Verdict::Commit => {
-                let held = held.expect("a commit requires this group's own yes vote");
-                let stamp = self.clock.stamp_decided(at, held.by, txn);
-                self.take_effect(&held, &swapped, stamp);
+        let mut done = TransactionDone::from(verdict.outcome().map_or(TransferResult::Retry, TransferResult::Done));
+        if verdict.is_final() {
+            let stamp = self.clock.stamp_decided(at, by, txn);
+            if verdict == Verdict::Commit {
+                self.take_effect(&held.expect("a commit requires this group's own yes vote"), &swapped, stamp);
                 if keeps_replies {
                     self.replies.keep(txn, &replies);
                 }
-                TransferResult::Done(Outcome::Committed)
+                done.replies = (!requesters.is_empty()).then(|| replies.clone());
             }
-            Verdict::Abort => TransferResult::Retry,
-            Verdict::Reject(reason) => {
-                // A conflict concerns one content only, so it is not the outcome of the id.
-                if reason != Reason::IdConflict {
-                    let stamp = self.clock.stamp_decided(at, by, txn);
-                    self.record(txn, Some(digest), Outcome::Rejected(reason), stamp);
-                }
-                TransferResult::Done(Outcome::Rejected(reason))
-            }
-        };
+            done.decision = names::settle(self, (digest, action.transaction()), verdict.rejection(), stamp);
+        }
         planted!(Bug::ForgottenOnDecision => self.commits.forget(txn, attempt, self.shards.group()), else {});
         let leader = self.clock.leader;
-        outputs.push(Output::Txn(TxnOutput::Decided { txn, attempt, verdict, leader, at, replies: replies.clone() }));
+        outputs.push(Output::Txn(TxnOutput::Decided { txn, attempt, verdict, leader, at, replies }));
         // The coordinator has already responded to the clients that began it.
-        self.tell(&requesters, true, result, (verdict == Verdict::Commit).then_some(&replies), outputs);
+        self.tell(&requesters, true, &done, outputs);
     }
 
     /// Applies a prepared transaction. `swapped` contains the previous values of its swaps' keys.
@@ -406,11 +400,6 @@ impl LedgerState {
                 self.execute(held.txn, transaction, Some(held.listed(&self.shards)), writes, swapped, stamp);
             }
         }
-        if held.attempt.home == self.shards.group() {
-            return self.record(held.txn, Some(held.digest), Outcome::Committed, stamp);
-        }
-        planted!(Bug::OutcomeForgotten => return, else {});
-        self.history.pin(held.txn, Some(held.digest), Outcome::Committed, stamp);
     }
 
     /// Participant: applies the coordinator's decision.
@@ -445,24 +434,25 @@ impl LedgerState {
                     else self.clock.stamp_decided(at, held.by, txn)
                 );
                 self.take_effect(&held, &values, stamp);
+                planted!(Bug::OutcomeForgotten => {}, else self.history.pin(txn, Some(held.digest), None, stamp));
             }
             ResolveRow::Release | ResolveRow::TakeOut | ResolveRow::ReleaseOlder | ResolveRow::Record => {
                 let (digest, by) = self.let_go(txn).map(|held| (held.digest, held.by)).unzip();
                 // The shard of the id may come here, and the row then answers clients. So it must have the content that was
                 // rejected, which only this attempt shows; a cancellation holds for any.
                 let has_content = matches!(held, HeldAttempt::This { .. });
-                if let Verdict::Reject(reason) = verdict
-                    && (reason == Reason::Cancelled || (has_content && reason != Reason::IdConflict))
+                if let Verdict::Reject(rejection) = verdict
+                    && (rejection.reason == Reason::Cancelled || (has_content && verdict.is_final()))
                 {
                     let stamp = self.clock.stamp_decided(at, by.unwrap_or(UserNumber::NONE), txn);
-                    self.history.pin(txn, digest, Outcome::Rejected(reason), stamp);
+                    self.history.pin(txn, digest, Some(rejection), stamp);
                 }
             }
         }
         outputs.push(Output::Txn(TxnOutput::Resolved { txn, attempt }));
     }
 
-    /// Gives an id its final outcome. This must be the id's own group.
+    /// Gives an id or a name its final outcome. This must be the id's own group.
     pub(crate) fn cancel(&mut self, Cancel { txn, by, name }: Cancel, outputs: &mut Vec<Output>) -> CommandResult {
         if self.shards.lookup(txn.first) == Lookup::Remote {
             return CommandResult::Refused(Why::Moved);
@@ -487,18 +477,22 @@ impl LedgerState {
         self.commits.count(row.row());
         match row {
             CancelRow::Settled => return CommandResult::Outcome(settled.expect("this row has an outcome")),
-            CancelRow::Decide => {
-                self.conclude(txn, Verdict::Reject(Reason::Cancelled), (Moment::default(), Vec::new()), by, outputs)
-            }
+            CancelRow::Decide => self.conclude(
+                txn,
+                Verdict::Reject(Reason::Cancelled.into()),
+                (Moment::default(), Vec::new()),
+                by,
+                outputs,
+            ),
             CancelRow::TakeOut => {
                 let waiter = self.admission.dequeue(&mut self.shards, waiting.expect("this row has a waiter"));
                 let stamp = self.clock.stamp(by, txn);
-                self.record(txn, None, cancelled, stamp);
-                self.tell(&waiter.requesters, false, TransferResult::Done(cancelled), None, outputs);
+                let done = names::cancel(self, name, stamp);
+                self.tell(&waiter.requesters, false, &done, outputs);
             }
             CancelRow::Record => {
                 let stamp = self.clock.stamp(by, txn);
-                planted!(Bug::CancelNotRecorded => {}, else self.record(txn, None, cancelled, stamp));
+                planted!(Bug::CancelNotRecorded => {}, else drop(names::cancel(self, name, stamp)));
             }
         }
         CommandResult::Outcome(cancelled)

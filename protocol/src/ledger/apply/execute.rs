@@ -13,8 +13,8 @@ use crate::ledger::shards::scope::Scope;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Stamp;
 use crate::model::{
-    Key, Label, NewAccount, Operation, OperationReply, Outcome, PendingRef, PendingState, Subject, Swap, Transaction,
-    Transfer, Transition, Value,
+    Key, Label, NewAccount, Operation, OperationReply, PendingRef, PendingState, Subject, Swap, Transaction, Transfer,
+    Transition, Value,
 };
 use crate::placement::Share;
 use crate::planted::{Bug, planted};
@@ -68,7 +68,7 @@ impl LedgerState {
             }
         }
         for (named, digest) in nested(self.shards.scope(listed), txn, transaction) {
-            self.record(named, Some(digest), Outcome::Committed, stamp);
+            self.record(named, Some(digest), None, stamp);
         }
     }
 

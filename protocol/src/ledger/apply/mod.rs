@@ -9,6 +9,7 @@ mod commit;
 mod departure;
 pub(super) mod entry;
 mod execute;
+mod names;
 mod needs;
 mod pending;
 #[cfg(any(feature = "planted", debug_assertions))]

@@ -16,7 +16,8 @@ use crate::ledger::shards::pending::PendingRow;
 use crate::ledger::shards::scope::Scope;
 use crate::ledger::state::LedgerState;
 use crate::model::{
-    Action, Condition, Key, NewAccount, Operation, PendingRef, Reason, Scan, Subject, Transaction, Transfer,
+    Action, Blame, Condition, Key, NewAccount, Operation, Outcome, PendingRef, Reason, Rejection, Scan, Subject,
+    Transaction, Transfer, TxnName,
 };
 use crate::placement::Share;
 use crate::planted::{Bug, planted};
@@ -35,7 +36,12 @@ pub(super) struct LockSetBuilder<'a> {
     elsewhere: bool,
 }
 
-const OVERFLOW: OperationError = OperationError::Never(Reason::Overflow);
+const OVERFLOW: OperationError = OperationError::Never(Rejection::new(Reason::Overflow));
+
+/// A rejection that this account causes.
+fn because(reason: Reason, account: AccountId) -> OperationError {
+    OperationError::Never(Rejection::new(reason).or(Blame::Account(account)))
+}
 
 fn change(effect: &mut AccountEffect, debit: SideChange, credit: SideChange) -> Result<(), OperationError> {
     effect.debit = effect.debit.and(debit).ok_or(OVERFLOW)?;
@@ -57,7 +63,7 @@ impl<'a> LockSetBuilder<'a> {
     fn check_created(&self) -> Result<(), OperationError> {
         self.created.values().try_for_each(|(new, effect)| {
             match refusal(&AccountRow::new((*new).into(), Slot(0)), effect) {
-                Some(reason) => Err(OperationError::Never(reason)),
+                Some(reason) => Err(because(reason, new.id)),
                 None => Ok(()),
             }
         })
@@ -85,9 +91,9 @@ impl<'a> LockSetBuilder<'a> {
         match action {
             Action::Transfer(transfer) => {
                 let effects = effects_in(state, scope, transfer)?;
-                match effects.are_of(&state.shards, transfer.ledger) {
-                    false => Err(OperationError::Never(Reason::LedgerMismatch)),
-                    true => Ok(effects.into()),
+                match effects.outside(&state.shards, transfer.ledger) {
+                    Some(account) => Err(because(Reason::LedgerMismatch, account)),
+                    None => Ok(effects.into()),
                 }
             }
             Action::Transaction(transaction) => LockSetBuilder::of_transaction(state, transaction, listed),
@@ -107,24 +113,27 @@ impl<'a> LockSetBuilder<'a> {
         listed: Option<Share<'a>>,
     ) -> Result<LockSet, OperationError> {
         let mut needs = LockSetBuilder::new(state, state.shards.scope(listed));
+        let has_name = needs.names(transaction)?;
         transaction.creations().try_for_each(|new| needs.creation(new))?;
-        for subject in transaction.conditions.iter().filter_map(Condition::subject) {
-            match subject {
-                Subject::Account(account) => needs.read(account)?,
-                Subject::Key(key) => planted!(Bug::ConditionUnlocked => {}, else needs.key(key, false)),
-                Subject::Name(_) => {}
+        for (index, condition) in (0..).zip(&transaction.conditions) {
+            match condition.subject() {
+                Some(Subject::Account(account)) => needs.read(account).map_err(|error| {
+                    error.map(|rejection| Rejection { blame: Some(Blame::Condition(index)), ..rejection })
+                })?,
+                Some(Subject::Key(key)) => planted!(Bug::ConditionUnlocked => {}, else needs.key(key, false)),
+                Some(Subject::Name(_)) | None => {}
             }
         }
-        for operation in &transaction.operations {
-            needs.operation(operation)?;
-            needs.check_id(operation, transaction)?;
+        for (index, operation) in (0..).zip(&transaction.operations) {
+            let added = needs.operation(operation).and_then(|()| needs.check_id(operation, transaction));
+            added.map_err(|error| error.map(|rejection| rejection.or(Blame::Operation(index))))?;
         }
         needs.check_created()?;
         let ledgers = needs.created.values().map(|(new, _)| new.ledger);
         let fits =
             ledgers.len() == 0 || (state.has_room_for_accounts(ledgers.len()) && state.shards.has_room_for(ledgers));
         if !fits {
-            return Err(OperationError::Never(Reason::AccountsLimit));
+            return Err(OperationError::Never(Reason::AccountsLimit.into()));
         }
         if listed.is_none() && needs.elsewhere {
             return Err(OperationError::Moved);
@@ -132,10 +141,41 @@ impl<'a> LockSetBuilder<'a> {
         let lock_set = needs.into_lock_set();
         let is_elsewhere =
             planted!(Bug::ConditionUnlocked => false, Bug::ScanUnlocked => false, else lock_set.is_empty());
-        if is_elsewhere {
+        if is_elsewhere && !has_name {
             return Err(OperationError::Moved);
         }
         Ok(lock_set)
+    }
+
+    /// Checks the conditions that nothing in doubt can change, and returns whether any name of the transaction is here.
+    ///
+    /// Names need no lock. A commit is final, and a name that is still undecided has not committed: its home, this group, is the
+    /// first to know. Only one operation is in progress under the transaction's own name, as under any id.
+    fn names(&mut self, transaction: &Transaction) -> Result<bool, OperationError> {
+        let map = self.state.shards.map();
+        let here = |name: &TxnName| Some(name.txn(map)).filter(|txn| self.scope.lookup(txn.first).is_own());
+        let (mut has_name, mut elsewhere) = (transaction.name().and_then(here).is_some(), false);
+        for (index, condition) in (0..).zip(&transaction.conditions) {
+            let reason = match condition {
+                Condition::Never(reason) => *reason,
+                Condition::Committed(name) => {
+                    let Some(txn) = here(name) else {
+                        elsewhere = true;
+                        continue;
+                    };
+                    has_name = true;
+                    let outcome = self.state.view().outcome(txn);
+                    if planted!(Bug::AnyOutcomeCommits => outcome.is_some(), else outcome == Some(Outcome::Committed)) {
+                        continue;
+                    }
+                    Reason::Condition
+                }
+                _ => continue,
+            };
+            return Err(OperationError::Never(Rejection::new(reason).or(Blame::Condition(index))));
+        }
+        self.elsewhere |= elsewhere;
+        Ok(has_name)
     }
 
     fn operation(&mut self, operation: &Operation) -> Result<(), OperationError> {
@@ -202,13 +242,13 @@ impl<'a> LockSetBuilder<'a> {
     fn creation(&mut self, new: &NewAccount) -> Result<(), OperationError> {
         match self.scope.lookup(new.id) {
             Lookup::Local(place) if !new.is(&self.state.shards.row(place).account()) => {
-                return Err(OperationError::Never(Reason::ExistsDifferent));
+                return Err(because(Reason::ExistsDifferent, new.id));
             }
             Lookup::Local(_) => {}
             Lookup::NotFound if !self.state.shards.is_reserved(new.id) => {
                 self.created.insert(new.id, (*new, AccountEffect::default()));
             }
-            Lookup::NotFound | Lookup::Unowned => return Err(OperationError::Never(Reason::NoSuchAccount)),
+            Lookup::NotFound | Lookup::Unowned => return Err(because(Reason::NoSuchAccount, new.id)),
             Lookup::Remote => {
                 self.elsewhere = true;
                 return Ok(());
@@ -242,7 +282,7 @@ impl<'a> LockSetBuilder<'a> {
                 (self.state.shards.row(place).ledger, self.effect(place))
             };
             if ledger != transfer.ledger {
-                return Err(OperationError::Never(Reason::LedgerMismatch));
+                return Err(because(Reason::LedgerMismatch, account));
             }
             change(effect, debit, credit)?;
         }
@@ -254,7 +294,7 @@ impl<'a> LockSetBuilder<'a> {
     /// so are their needs.
     fn end(&mut self, named: PendingRef, amount: Option<Option<u128>>) -> Result<(), OperationError> {
         if self.scope.lookup(named.txn.first) == Lookup::Unowned {
-            return Err(OperationError::Never(Reason::NoSuchAccount)); // No group would look for the pending transfer.
+            return Err(because(Reason::NoSuchAccount, named.txn.first)); // No group would look for the pending transfer.
         }
         let lock = Lock::Pending(named.txn);
         let free = !self.state.admission.is_locked(&lock);
@@ -286,7 +326,9 @@ impl<'a> LockSetBuilder<'a> {
         let map = self.state.shards.map();
         let here = |txn: &TxnId| self.scope.lookup(txn.first).is_own();
         match operation.named().filter(here).filter(|txn| *txn != transaction.txn(map)) {
-            Some(txn) if self.state.view().outcome(txn).is_some() => Err(OperationError::Never(Reason::IdConflict)),
+            Some(txn) if self.state.view().outcome(txn).is_some() => {
+                Err(OperationError::Never(Reason::IdConflict.into()))
+            }
             Some(txn) if self.state.is_under_way(txn) => Err(OperationError::Busy),
             _ => Ok(()),
         }
@@ -307,7 +349,7 @@ impl LedgerState {
 
     /// The error for an account that does not exist here.
     pub(crate) fn missing(&self, account: AccountId) -> OperationError {
-        if self.is_being_created(account) { OperationError::Busy } else { OperationError::Never(Reason::NoSuchAccount) }
+        if self.is_being_created(account) { OperationError::Busy } else { because(Reason::NoSuchAccount, account) }
     }
 }
 
@@ -323,9 +365,9 @@ pub(super) fn effects_within(
             let mut effects = AccountEffects::default();
             effects.push(AccountEffect::debit(from, transfer.amount));
             effects.push(AccountEffect::credit(to, transfer.amount));
-            match effects.are_of(&state.shards, transfer.ledger) {
-                false => Err(OperationError::Never(Reason::LedgerMismatch)),
-                true => Ok(effects),
+            match effects.outside(&state.shards, transfer.ledger) {
+                Some(account) => Err(because(Reason::LedgerMismatch, account)),
+                None => Ok(effects),
             }
         }
         [Lookup::Local(_), Lookup::Remote] => Err(OperationError::Moved),

@@ -50,7 +50,7 @@ pub(super) fn write_prepared(state: &mut LedgerState, held: &Participation) {
 pub(super) fn cancel_unseen(state: &mut LedgerState, txn: TxnId) -> CommandResult {
     let cancelled = Outcome::Rejected(Reason::Cancelled);
     let stamp = state.clock.stamp(UserNumber::NONE, txn);
-    state.record(txn, None, cancelled, stamp);
+    state.record(txn, None, Some(Reason::Cancelled.into()), stamp);
     CommandResult::Outcome(cancelled)
 }
 
@@ -65,7 +65,7 @@ pub(super) fn expire_here(state: &mut LedgerState, expire: Expire) -> bool {
 pub(super) fn record_denial(state: &mut LedgerState, txn: TxnId, by: UserNumber) {
     if state.view().outcome(txn).is_none() && !state.is_under_way(txn) {
         let stamp = state.clock.stamp(by, txn);
-        state.record(txn, None, Outcome::Rejected(Reason::Cancelled), stamp);
+        state.record(txn, None, Some(Reason::Cancelled.into()), stamp);
     }
 }
 

@@ -5,7 +5,7 @@ use crate::ledger::commit::bundles::transfers_of;
 use crate::ledger::history::History;
 use crate::ledger::shards::Shards;
 use crate::message::command::{Bundle, BundleEnd, Command};
-use crate::model::{Action, Operation, PendingRef, Transaction};
+use crate::model::{Action, Condition, Operation, PendingRef, Transaction};
 
 /// For a command with an id, which may prepare `action`. Those of clients are handled when they are opened.
 pub(super) fn command(history: &mut History, shards: &Shards, command: &Command, action: Option<&Action>) {
@@ -41,9 +41,13 @@ pub(super) fn transaction(history: &mut History, shards: &Shards, transaction: &
     referenced(history, shards, transaction);
 }
 
-/// For the ids that the operations of a transaction refer to.
+/// For the ids that the conditions and operations of a transaction refer to.
 fn referenced(history: &mut History, shards: &Shards, transaction: &Transaction) {
-    for txn in transaction.operations.iter().filter_map(Operation::named) {
+    let committed = transaction.conditions.iter().filter_map(|condition| match condition {
+        Condition::Committed(name) => Some(name.txn(shards.map())),
+        _ => None,
+    });
+    for txn in transaction.operations.iter().filter_map(Operation::named).chain(committed) {
         if shards.lookup(txn.first).is_own() {
             history.prefetch(txn);
         }

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use super::names;
 use super::transfer::{OperationError, Submitted};
 use crate::ids::{Age, TransferId, TxnId};
 use crate::ledger::access::Access;
 use crate::ledger::admission::Fit;
+use crate::ledger::admission::lock_set::LockSet;
 use crate::ledger::admission::order::{Ahead, PriorityClass, QueuePosition, TxnAge};
 use crate::ledger::admission::queue::{QueuedKind, QueuedTransaction, Requester};
 use crate::ledger::apply::needs::LockSetBuilder;
@@ -19,6 +21,11 @@ use crate::message::client::TransactionDone;
 use crate::message::output::Output;
 use crate::model::{ContentDigest, Outcome, Reason, Reply, Transaction, TransferResult};
 use crate::time::LogTime;
+
+/// The error for needs that an account refuses.
+fn refused(state: &LedgerState, needs: &LockSet, reason: Reason) -> OperationError {
+    OperationError::Never(state.admission.rejection(&state.shards, &needs.effects, reason))
+}
 
 impl LedgerState {
     /// Submits a transaction within this group; returns `None` if it waits. `digest` is that of its content.
@@ -63,7 +70,7 @@ impl LedgerState {
             Err(error) => return Some(self.in_trouble(&it, &error)),
         };
         match self.admission.judge(&self.shards, &needs, Ahead::All) {
-            Fit::Never(reason) => Some(self.in_trouble(&it, &OperationError::Never(reason))),
+            Fit::Never(reason) => Some(self.in_trouble(&it, &refused(self, &needs, reason))),
             Fit::Now => Some(self.carry_out_now(&it)),
             Fit::Later => {
                 if !self.admission.may_queue(&needs) || !self.admission.queue().has_room_for(&it) || closing.is_some() {
@@ -82,7 +89,8 @@ impl LedgerState {
     pub(crate) fn known_result(&self, txn: TxnId, digest: ContentDigest) -> Option<TransactionDone> {
         let (outcome, replayed) = self.view().known(txn, digest).answer()?;
         let replies = if outcome == Outcome::Committed { self.replies.of(txn) } else { None };
-        Some(TransactionDone { result: TransferResult::Done(outcome), replayed, replies, decision: None })
+        let decision = names::repeated(self, txn, outcome);
+        Some(TransactionDone { result: TransferResult::Done(outcome), replayed, replies, decision })
     }
 
     /// Reconsiders a waiting transaction after a change.
@@ -98,30 +106,29 @@ impl LedgerState {
             Ok(needs) if !self.admission.affords(it.by, &needs) => TransferResult::Retry.into(),
             Ok(needs) => match self.admission.judge(&self.shards, &needs, Ahead::Before(turn)) {
                 Fit::Later => return self.admission.keep_waiting(&mut self.shards, turn, &needs),
-                Fit::Never(reason) => self.in_trouble(&it, &OperationError::Never(reason)),
+                Fit::Never(reason) => self.in_trouble(&it, &refused(self, &needs, reason)),
                 Fit::Now if self.admission.budget.admits(it.by, &it.transaction) => self.carry_out_now(&it),
                 Fit::Now => TransferResult::Retry.into(),
             },
         };
         let waiter = self.admission.dequeue(&mut self.shards, turn);
-        self.tell(&waiter.requesters, false, result.result, result.replies.as_deref(), outputs);
+        self.tell(&waiter.requesters, false, &result, outputs);
     }
 
     /// Handles a transaction whose needs cannot be met.
     fn in_trouble(&mut self, it: &QueuedTransaction, error: &OperationError) -> TransactionDone {
-        let result = match error {
-            OperationError::Moved => TransferResult::Moved,
-            OperationError::Busy => TransferResult::Retry,
-            OperationError::Never(reason) => {
-                // Do not record rejections of read-only transactions: a retry runs them again.
-                if it.transaction.writes() && *reason != Reason::IdConflict {
-                    let stamp = self.clock.stamp(it.by, it.txn);
-                    self.record(it.txn, Some(it.digest), Outcome::Rejected(*reason), stamp);
-                }
-                TransferResult::Done(Outcome::Rejected(*reason))
-            }
+        let rejection = match error {
+            OperationError::Moved => return TransferResult::Moved.into(),
+            OperationError::Busy => return TransferResult::Retry.into(),
+            OperationError::Never(rejection) => *rejection,
         };
-        result.into()
+        let mut done = TransactionDone::from(TransferResult::Done(Outcome::Rejected(rejection.reason)));
+        // Do not record rejections of read-only transactions: a retry runs them again.
+        if it.transaction.writes() && done.result.is_outcome() {
+            let stamp = self.clock.stamp(it.by, it.txn);
+            done.decision = names::settle(self, (it.digest, Some(&it.transaction)), Some(rejection), stamp);
+        }
+        done
     }
 
     /// Runs a transaction that has room and whose locks are free.
@@ -132,17 +139,18 @@ impl LedgerState {
         let checked = check_pending_transfers(here, &self.history, transaction, self.clock.date)
             .and_then(|()| evaluate_new(here, transaction, self.capacity.key_bytes, &mut examined));
         self.admission.budget.charge_bytes(by, examined.bytes);
-        if let Err(reason) = checked {
-            return self.in_trouble(it, &OperationError::Never(reason));
+        if let Err(rejection) = checked {
+            return self.in_trouble(it, &OperationError::Never(rejection));
         }
         let stamp = self.clock.stamp(by, txn);
         self.execute(txn, transaction, None, examined.writes, &examined.answers, stamp);
         let replies = replies_of(transaction, examined.answers);
+        let mut decision = None;
         if transaction.writes() {
-            self.record(txn, Some(digest), Outcome::Committed, stamp);
+            decision = names::settle(self, (digest, Some(transaction)), None, stamp);
             self.replies.keep(txn, &replies);
         }
         let result = TransferResult::Done(Outcome::Committed);
-        TransactionDone { result, replayed: false, replies: Some(replies), decision: None }
+        TransactionDone { result, replayed: false, replies: Some(replies), decision }
     }
 }

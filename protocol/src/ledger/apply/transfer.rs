@@ -21,7 +21,7 @@ use crate::message::client::{TransactionDone, TransactionItem};
 use crate::message::command::ReadCommand;
 use crate::message::output::{ClientOutput, CommandResult, Output};
 use crate::message::txn::VoteKind;
-use crate::model::{ContentDigest, Flags, Outcome, Reason, Reply, Transfer, TransferResult};
+use crate::model::{ContentDigest, Decision, Flags, Outcome, Reason, Rejection, Transfer, TransferResult};
 use crate::planted::{Bug, planted};
 use crate::time::LogTime;
 
@@ -51,11 +51,18 @@ pub(crate) const AHEAD: usize = 32;
 /// The reason why the needs of an operation cannot be determined or met.
 pub(crate) enum OperationError {
     /// The operation can never succeed.
-    Never(Reason),
+    Never(Rejection),
     /// Another group owns some of its data.
     Moved,
     /// Another operation is in progress under one of its ids.
     Busy,
+}
+
+impl OperationError {
+    /// Changes the rejection, if it is one.
+    pub(super) fn map(self, change: impl FnOnce(Rejection) -> Rejection) -> OperationError {
+        if let OperationError::Never(rejection) = self { OperationError::Never(change(rejection)) } else { self }
+    }
 }
 
 impl LedgerState {
@@ -106,10 +113,12 @@ impl LedgerState {
             Ok(effects) => effects,
             Err(OperationError::Moved) => return Submitted::now(TransferResult::Moved),
             Err(OperationError::Busy) => return Submitted::now(TransferResult::Retry),
-            Err(OperationError::Never(reason)) => return self.reject_now(transfer, reason, by),
+            Err(OperationError::Never(rejection)) => return self.reject_now(transfer, rejection, by),
         };
         match self.admission.judge_effects(&self.shards, &effects, Ahead::All) {
-            Fit::Never(reason) => self.reject_now(transfer, reason, by),
+            Fit::Never(reason) => {
+                self.reject_now(transfer, self.admission.rejection(&self.shards, &effects, reason), by)
+            }
             Fit::Now => {
                 let stamp = self.clock.stamp(by, txn);
                 self.post_all(&[alone(transfer, checksum, &effects).named()], stamp, None);
@@ -160,22 +169,28 @@ impl LedgerState {
         Some(Submitted::Waits)
     }
 
-    fn reject_now(&mut self, transfer: &Transfer, reason: Reason, by: UserNumber) -> Submitted {
+    fn reject_now(&mut self, transfer: &Transfer, rejection: Rejection, by: UserNumber) -> Submitted {
         let stamp = self.clock.stamp(by, TxnId::from(transfer));
         planted!(
             Bug::RejectionNotRecorded => {},
-            else self.record(stamp.txn, Some(transfer.digest()), Outcome::Rejected(reason), stamp)
+            else self.record(stamp.txn, Some(transfer.digest()), Some(rejection), stamp)
         );
-        Submitted::now(TransferResult::Done(Outcome::Rejected(reason)))
+        Submitted::now(TransferResult::Done(Outcome::Rejected(rejection.reason)))
     }
 
-    /// Records the first outcome of an id.
-    pub(crate) fn record(&mut self, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, stamp: Stamp) {
-        if outcome != Outcome::Committed {
+    /// Records the first outcome of an id: a rejection, or with `None` a commit.
+    pub(crate) fn record(
+        &mut self,
+        txn: TxnId,
+        digest: Option<ContentDigest>,
+        rejection: Option<Rejection>,
+        stamp: Stamp,
+    ) {
+        if rejection.is_some() {
             self.history.meter.count(|| Sample::Accounts(txn.first, txn.first));
         }
         let stamp = planted!(Bug::OutcomeStampedLocally => self.clock.stamp(stamp.by, stamp.txn), else stamp);
-        self.history.record(txn, digest, outcome, stamp);
+        self.history.record(txn, digest, rejection, stamp);
     }
 
     /// Posts transfers that have passed all checks. They are posted together: each account obeys its rules before and
@@ -230,20 +245,21 @@ impl LedgerState {
             QueuedKind::Prepare(txn) => self.reconsider_prepare(*txn, turn, outputs),
             QueuedKind::Transfer(waiting) => {
                 let QueuedTransfer { transfer, effects, by } = (**waiting).clone();
-                let outcome = match self.admission.judge_effects(&self.shards, &effects, Ahead::Before(turn)) {
+                let rejection = match self.admission.judge_effects(&self.shards, &effects, Ahead::Before(turn)) {
                     Fit::Later => return self.admission.keep_waiting(&mut self.shards, turn, &effects.into()),
-                    Fit::Never(reason) => Outcome::Rejected(reason),
-                    Fit::Now => Outcome::Committed,
+                    Fit::Never(reason) => Some(self.admission.rejection(&self.shards, &effects, reason)),
+                    Fit::Now => None,
                 };
                 let waiter = self.admission.dequeue(&mut self.shards, turn);
                 let stamp = self.clock.stamp(by, TxnId::from(&transfer));
                 assert!(self.view().outcome(stamp.txn).is_none(), "an outcome is final");
-                if outcome == Outcome::Committed {
+                if rejection.is_none() {
                     self.post_all(&[alone(&transfer, transfer.checksum(), &effects).named()], stamp, None);
                 } else {
-                    self.record(stamp.txn, Some(transfer.digest()), outcome, stamp);
+                    self.record(stamp.txn, Some(transfer.digest()), rejection, stamp);
                 }
-                self.tell(&waiter.requesters, false, TransferResult::Done(outcome), None, outputs);
+                let outcome = Decision::of(rejection, stamp.date).outcome;
+                self.tell(&waiter.requesters, false, &TransferResult::Done(outcome).into(), outputs);
             }
             QueuedKind::Transaction(waiting) => {
                 let waiting = (**waiting).clone();
@@ -253,21 +269,20 @@ impl LedgerState {
     }
 
     /// Sends the result of a waiting operation to all its requesters. Only the first one gets it as not replayed, and
-    /// none does if the coordinator has already reported it (`was_told`). `replies` are those of a transaction.
+    /// none does if the coordinator has already reported it (`was_told`).
     pub(crate) fn tell(
         &mut self,
         requesters: &[Requester],
         was_told: bool,
-        result: TransferResult,
-        replies: Option<&[Reply]>,
+        done: &TransactionDone,
         outputs: &mut Vec<Output>,
     ) {
         for (place, requester) in requesters.iter().enumerate() {
             if let Some(session) = requester.session {
                 self.sessions.end_waiting(session, self.clock.time);
             }
-            let replayed = result.is_outcome() && (was_told || place > 0);
-            let done = TransactionDone { result, replayed, replies: replies.map(<[_]>::to_vec), decision: None };
+            let replayed = done.result.is_outcome() && (was_told || place > 0);
+            let done = TransactionDone { replayed, ..done.clone() };
             let result = if requester.alone {
                 CommandResult::Transaction(done)
             } else {
@@ -326,7 +341,7 @@ pub(super) fn stop_waiting(state: &mut LedgerState, turn: QueuePosition, outputs
         QueuedKind::Read(account, _) => outputs.push(Output::ReadExpired(account)),
         QueuedKind::Prepare(txn) => state.end_prepare(txn, VoteKind::Expired, outputs),
         QueuedKind::Transfer(_) | QueuedKind::Transaction(_) => {
-            state.tell(&waiter.requesters, false, TransferResult::Retry, None, outputs);
+            state.tell(&waiter.requesters, false, &TransferResult::Retry.into(), outputs);
         }
     }
 }
@@ -344,8 +359,8 @@ pub(crate) fn alone(transfer: &Transfer, checksum: u128, effects: &AccountEffect
 /// Checks the parts of a transfer that do not depend on its accounts.
 pub(crate) fn check_content(transfer: &Transfer) -> Result<(), OperationError> {
     if transfer.amount == 0 {
-        return Err(OperationError::Never(Reason::ZeroAmount));
+        return Err(OperationError::Never(Reason::ZeroAmount.into()));
     }
     let AccountId(debit) = transfer.debit;
-    if debit == transfer.credit.0 { Err(OperationError::Never(Reason::SameAccount)) } else { Ok(()) }
+    if debit == transfer.credit.0 { Err(OperationError::Never(Reason::SameAccount.into())) } else { Ok(()) }
 }

@@ -346,7 +346,7 @@ pub fn decide(record: Record, prepared: bool, verdict: Verdict) -> DecideRow {
         (Record::Live, Verdict::Commit) if !prepared => DecideRow::Unprepared,
         (Record::Live, Verdict::Commit) => DecideRow::Commit,
         (Record::Live, Verdict::Abort) => DecideRow::Abort,
-        (Record::Live, Verdict::Reject(reason)) => DecideRow::Reject(reason),
+        (Record::Live, Verdict::Reject(rejection)) => DecideRow::Reject(rejection.reason),
     }
 }
 
@@ -365,14 +365,12 @@ pub fn resolve(known: Known, held: HeldAttempt, verdict: Verdict) -> ResolveRow 
         (HeldAttempt::This { waiting: true }, ..) => ResolveRow::TakeOut,
         (HeldAttempt::Older { .. } | HeldAttempt::Newer, ..) if commit => ResolveRow::OtherCommit,
         // A conflict only concerns the content of one attempt.
-        (HeldAttempt::Older { .. }, _, Verdict::Reject(reason)) if reason != Reason::IdConflict => {
-            ResolveRow::ReleaseOlder
-        }
+        (HeldAttempt::Older { .. }, _, Verdict::Reject(_)) if verdict.is_final() => ResolveRow::ReleaseOlder,
         (HeldAttempt::Older { .. }, ..) => ResolveRow::Other,
         (HeldAttempt::Newer, ..) => planted!(Bug::OlderAbortReleases => ResolveRow::Release, else ResolveRow::Other),
         (HeldAttempt::Nothing, Known::Committed, Verdict::Commit) => ResolveRow::Applied,
         // Other content has committed since, and its outcome has come with the shard of the id.
-        (HeldAttempt::Nothing, Known::Committed, Verdict::Reject(Reason::IdConflict)) => ResolveRow::Acknowledge,
+        (HeldAttempt::Nothing, Known::Committed, Verdict::Reject(_)) if !verdict.is_final() => ResolveRow::Acknowledge,
         (HeldAttempt::Nothing, Known::Committed, Verdict::Reject(_)) => ResolveRow::Contradiction,
         (HeldAttempt::Nothing, Known::Rejected(_), Verdict::Commit) => ResolveRow::Contradiction,
         (HeldAttempt::Nothing, _, Verdict::Commit) => ResolveRow::Unknown,
@@ -492,26 +490,26 @@ mod tests {
         d5_commit: decide(Record::Live, true, Verdict::Commit) => DecideRow::Commit, "D5";
         d6_abort: decide(Record::Live, true, Verdict::Abort) => DecideRow::Abort, "D6";
         d6_abort_unprepared: decide(Record::Live, false, Verdict::Abort) => DecideRow::Abort, "D6";
-        d7_reject: decide(Record::Live, false, Verdict::Reject(REASON)) => DecideRow::Reject(REASON), "D7";
+        d7_reject: decide(Record::Live, false, Verdict::Reject(REASON.into())) => DecideRow::Reject(REASON), "D7";
         r1_commit: resolve(Known::Open, YES, Verdict::Commit) => ResolveRow::Apply, "R1";
         r2_abort: resolve(Known::Open, YES, Verdict::Abort) => ResolveRow::Release, "R2";
-        r2_reject: resolve(Known::Open, YES, Verdict::Reject(REASON)) => ResolveRow::Release, "R2";
+        r2_reject: resolve(Known::Open, YES, Verdict::Reject(REASON.into())) => ResolveRow::Release, "R2";
         r3_abort_of_a_waiter: resolve(Known::Open, WAITS, Verdict::Abort) => ResolveRow::TakeOut, "R3";
         r4_commit_of_a_waiter: resolve(Known::Open, WAITS, Verdict::Commit) => ResolveRow::Premature, "R4";
         r5_unknown_abort: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Abort) => ResolveRow::Acknowledge, "R5";
         r5_late_abort: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Abort) => ResolveRow::Acknowledge, "R5";
-        r5_repeated_reject: resolve(Known::Rejected(REASON), HeldAttempt::Nothing, Verdict::Reject(REASON))
+        r5_repeated_reject: resolve(Known::Rejected(REASON), HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
             => ResolveRow::Acknowledge, "R5";
-        r6_unknown_reject: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Reject(REASON)) => ResolveRow::Record, "R6";
+        r6_unknown_reject: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Reject(REASON.into())) => ResolveRow::Record, "R6";
         r7_repeated_commit: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Commit) => ResolveRow::Applied, "R7";
         r8_unknown_commit: resolve(Known::Open, HeldAttempt::Nothing, Verdict::Commit) => ResolveRow::Unknown, "R8";
         r9_end_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Abort) => ResolveRow::Other, "R9";
-        r9_rejection_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Reject(REASON))
+        r9_rejection_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Reject(REASON.into()))
             => ResolveRow::Other, "R9";
         r9_abort_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Abort) => ResolveRow::Other, "R9";
-        r9_conflict_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Reject(Reason::IdConflict))
+        r9_conflict_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Reject(Reason::IdConflict.into()))
             => ResolveRow::Other, "R9";
-        r10_rejection_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Reject(REASON))
+        r10_rejection_of_a_newer_attempt: resolve(Known::Open, OLDER, Verdict::Reject(REASON.into()))
             => ResolveRow::ReleaseOlder, "R10";
         r11_commit_of_an_older_attempt: resolve(Known::Open, HeldAttempt::Newer, Verdict::Commit)
             => ResolveRow::OtherCommit, "R11";
@@ -519,7 +517,7 @@ mod tests {
             => ResolveRow::OtherCommit, "R11";
         r12_commit_of_a_rejection: resolve(Known::Rejected(REASON), HeldAttempt::Nothing, Verdict::Commit)
             => ResolveRow::Contradiction, "R12";
-        r12_rejection_of_a_commit: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Reject(REASON))
+        r12_rejection_of_a_commit: resolve(Known::Committed, HeldAttempt::Nothing, Verdict::Reject(REASON.into()))
             => ResolveRow::Contradiction, "R12";
         r12_own: resolve(Known::Open, HeldAttempt::Own, Verdict::Abort) => ResolveRow::Contradiction, "R12";
         f1_settled: cancel(true, false, false) => CancelRow::Settled, "F1";

@@ -16,7 +16,7 @@ use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::lsm::attribute_index::Indexed;
-use crate::model::{ContentDigest, Outcome, Reason, Transfer};
+use crate::model::{Blame, ContentDigest, Decision, Outcome, Reason, Rejection, Transfer};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment};
 use crate::wire::codec::{to_vec, wire_struct};
@@ -68,8 +68,10 @@ pub(crate) struct OutcomeRow {
     pub(crate) is_pinned: bool,
     /// The number of the [stay](super::residents::Stay) whose copy has brought it; 0 if it was written here.
     pub(crate) stay: u64,
+    /// For a rejection: its cause.
+    pub(crate) blame: Option<Blame>,
 }
-wire_struct!(OutcomeRow { digest, any, outcome, at, within, posted, records, by, is_pinned, stay });
+wire_struct!(OutcomeRow { digest, any, outcome, at, within, posted, records, by, is_pinned, stay; blame });
 
 impl OutcomeRow {
     pub(crate) fn origin(&self, position: u64) -> Origin {
@@ -131,6 +133,14 @@ impl History {
         })
     }
 
+    /// The outcome of an id with its cause and date. A pinned row has the same as that of the home.
+    pub(crate) fn decision(&self, txn: TxnId) -> Option<Decision> {
+        Some(match self.find(txn)? {
+            Record::Row(row) => Decision { outcome: row.outcome, blame: row.blame, at: row.at.date },
+            Record::Posted(row) => Decision::of(None, row.posted.posted_at),
+        })
+    }
+
     /// The outcome of an id, compared with this content.
     pub(crate) fn known(&self, txn: TxnId, digest: ContentDigest) -> Known {
         self.compare(txn, |posted| posted.digest() == digest, || digest)
@@ -153,18 +163,30 @@ impl History {
         }
     }
 
-    /// Records an outcome at the id's home. It must be the first one of the id.
-    pub(crate) fn record(&mut self, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, stamp: Stamp) {
+    /// Records a rejection, or with `None` a commit, at the id's home. It must be the first outcome of the id.
+    pub(crate) fn record(
+        &mut self,
+        txn: TxnId,
+        digest: Option<ContentDigest>,
+        rejection: Option<Rejection>,
+        stamp: Stamp,
+    ) {
         assert!(self.find(txn).is_none(), "an outcome is final");
-        let row = new_row(self, txn, digest, outcome, stamp);
+        let row = new_row(self, txn, digest, rejection, stamp);
         push(self, txn, row);
     }
 
     /// Records an outcome that another group has decided. A commit always gets a row: the group may know the id already, but only
     /// for as long as its first account is here (hazards G3, G7).
-    pub(crate) fn pin(&mut self, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, stamp: Stamp) {
-        if outcome == Outcome::Committed || self.find(txn).is_none() {
-            let row = OutcomeRow { is_pinned: true, ..new_row(self, txn, digest, outcome, stamp) };
+    pub(crate) fn pin(
+        &mut self,
+        txn: TxnId,
+        digest: Option<ContentDigest>,
+        rejection: Option<Rejection>,
+        stamp: Stamp,
+    ) {
+        if rejection.is_none() || self.find(txn).is_none() {
+            let row = OutcomeRow { is_pinned: true, ..new_row(self, txn, digest, rejection, stamp) };
             self.outcomes.push(&(txn, row), hash(txn, &row));
         }
     }
@@ -177,7 +199,15 @@ impl History {
     }
 }
 
-fn new_row(history: &History, txn: TxnId, digest: Option<ContentDigest>, outcome: Outcome, stamp: Stamp) -> OutcomeRow {
+fn new_row(
+    history: &History,
+    txn: TxnId,
+    digest: Option<ContentDigest>,
+    rejection: Option<Rejection>,
+    stamp: Stamp,
+) -> OutcomeRow {
+    let Decision { outcome, blame, .. } = Decision::of(rejection, stamp.date);
+    let blame = planted!(Bug::BlameNotStored => None, else blame);
     assert!(outcome != Outcome::Rejected(Reason::IdConflict), "a conflict is not recorded");
     // Outcomes of cancels apply to any content: either the id was unknown, or the cancel ended whatever was in
     // progress.
@@ -195,6 +225,7 @@ fn new_row(history: &History, txn: TxnId, digest: Option<ContentDigest>, outcome
         by: stamp.by,
         is_pinned: false,
         stay: 0,
+        blame,
     }
 }
 
@@ -209,10 +240,14 @@ pub(super) fn hash(txn: TxnId, row: &OutcomeRow) -> u128 {
         Outcome::Rejected(reason) => reason as u8 + 1,
     };
     let within = row.within.map_or(0, |whole| xxhash_rust::xxh3::xxh3_128(&to_vec(&whole)));
+    let blame = row.blame.map_or(0, |blame| xxhash_rust::xxh3::xxh3_128(&to_vec(&blame)));
     RowHasher::new(b'i')
         .put(&txn.id.0.to_be_bytes())
         .put(&txn.first.0.to_be_bytes())
-        .put(&(row.digest.checksum() ^ within ^ (u128::from(row.records) << 64 | u128::from(row.stay))).to_be_bytes())
+        .put(
+            &(row.digest.checksum() ^ within ^ blame ^ (u128::from(row.records) << 64 | u128::from(row.stay)))
+                .to_be_bytes(),
+        )
         .put(&[tag, u8::from(row.any) | u8::from(row.is_pinned) << 1])
         .put(&row.at.date.0.to_be_bytes())
         .put(&row.at.timestamp.0.to_be_bytes())

@@ -109,7 +109,7 @@ impl View<'_> {
 /// The record for an outcome, with the transfer that was reserved or posted under it.
 fn told_by(view: View<'_>, txn: TxnId, row: &OutcomeRow, looks: &mut usize) -> Vec<Recorded> {
     let (outcome, at) = (row.outcome, row.at.date);
-    let alone = Recorded { txn, outcome, at, transfer: None, state: None, blame: None, transaction: row.within };
+    let alone = Recorded { txn, outcome, at, transfer: None, state: None, blame: row.blame, transaction: row.within };
     if outcome != Outcome::Committed {
         return vec![alone];
     }

@@ -6,8 +6,8 @@ use super::scope::Scope;
 use crate::collections::small_map::SmallMap;
 use crate::ids::TxnId;
 use crate::model::{
-    Action, Condition, ContentDigest, Key, NUMBER_LIMIT, Operation, OperationReply, REPLIES_LIMIT, Reason, Reply,
-    Subject, Swap, Swapped, Transaction, VALUE_LIMIT, Value,
+    Action, Blame, Condition, ContentDigest, Key, NUMBER_LIMIT, Operation, OperationReply, REPLIES_LIMIT, Reason,
+    Rejection, Reply, Subject, Swap, Swapped, Transaction, VALUE_LIMIT, Value,
 };
 use crate::wire::codec::{Encode, Nothing};
 
@@ -24,23 +24,28 @@ pub(crate) struct Evaluation {
 
 /// Computes the replies and writes of a prepared transaction, whose conditions hold while its locks are held.
 pub(crate) fn evaluate_prepared(scope: Scope<'_>, transaction: &Transaction) -> Evaluation {
-    debug_assert!(conditions_hold(scope, transaction), "what a prepared transaction depends on is locked");
+    debug_assert_eq!(failing_condition(scope, transaction), None, "what a prepared transaction depends on is locked");
     let mut examined = Evaluation::default();
     evaluate_operations(scope, transaction, &mut examined)
         .expect("a prepared transaction can be applied, because its locks are held");
     examined
 }
 
-fn conditions_hold(scope: Scope<'_>, transaction: &Transaction) -> bool {
-    transaction.conditions.iter().all(|condition| holds(scope, condition))
+fn failing_condition(scope: Scope<'_>, transaction: &Transaction) -> Option<usize> {
+    transaction.conditions.iter().position(|condition| !holds(scope, condition))
 }
 
-fn evaluate_operations(scope: Scope<'_>, transaction: &Transaction, examined: &mut Evaluation) -> Result<(), Reason> {
+fn evaluate_operations(
+    scope: Scope<'_>,
+    transaction: &Transaction,
+    examined: &mut Evaluation,
+) -> Result<(), Rejection> {
     for (index, operation) in transaction.operations.iter().enumerate() {
-        let Some(reply) = evaluate_operation(scope, operation, examined)? else { continue };
+        let blamed = |reason| Rejection::new(reason).or(Blame::Operation(index as u32));
+        let Some(reply) = evaluate_operation(scope, operation, examined).map_err(blamed)? else { continue };
         examined.bytes += reply.bytes();
         if examined.bytes > REPLIES_LIMIT {
-            return Err(Reason::TooLarge);
+            return Err(Reason::TooLarge.into());
         }
         examined.answers.push(OperationReply { operation: index as u32, reply });
     }
@@ -55,9 +60,9 @@ pub(crate) fn evaluate_new(
     transaction: &Transaction,
     key_bytes: u64,
     examined: &mut Evaluation,
-) -> Result<(), Reason> {
-    if !conditions_hold(scope, transaction) {
-        return Err(Reason::Condition);
+) -> Result<(), Rejection> {
+    if let Some(index) = failing_condition(scope, transaction) {
+        return Err(Rejection::new(Reason::Condition).or(Blame::Condition(index as u32)));
     }
     evaluate_operations(scope, transaction, examined)?;
     if scope.shards.keys.bytes + most_bytes(transaction) <= key_bytes {
@@ -81,12 +86,12 @@ pub(crate) fn evaluate_new(
     }
     let grows = after.saturating_sub(before) as u64;
     if grows > 0 && scope.shards.keys.bytes + grows > key_bytes {
-        return Err(Reason::KeyBytesLimit);
+        return Err(Reason::KeyBytesLimit.into());
     }
     Ok(())
 }
 
-/// Whether a condition holds, as far as this group can tell.
+/// Whether a condition holds, as far as this group's accounts and keys tell.
 fn holds(scope: Scope<'_>, condition: &Condition) -> bool {
     match condition {
         Condition::Is(is) => !scope.owns(&is.key) || scope.value(&is.key) == is.value.as_ref(),

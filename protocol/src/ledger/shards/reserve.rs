@@ -11,8 +11,8 @@ use crate::ledger::history::History;
 use crate::ledger::section::Fault;
 use crate::ledger::users::Stamp;
 use crate::model::{
-    Action, Flags, Operation, Pend, PendingRef, PendingState, PendingTransfer, Reason, Sides, Switch, Transaction,
-    Transfer,
+    Action, Blame, Flags, Operation, Pend, PendingRef, PendingState, PendingTransfer, Reason, Rejection, Sides, Switch,
+    Transaction, Transfer,
 };
 use crate::planted::{Bug, planted};
 use crate::time::Date;
@@ -173,8 +173,8 @@ pub(crate) fn check_pending_transfers(
     history: &History,
     transaction: &Transaction,
     today: Date,
-) -> Result<(), Reason> {
-    transaction.operations.iter().try_for_each(|operation| match operation {
+) -> Result<(), Rejection> {
+    let check = |operation: &Operation| match operation {
         Operation::Post(post) => check_ending(scope, history, post.named(), post.amount, Some(today)),
         Operation::Void(void) => check_ending(scope, history, void.named(), None, Some(today)),
         // The debit account's group decides about the id, by its outcome; in any case a shard has no second row under it. A row of
@@ -185,16 +185,19 @@ pub(crate) fn check_pending_transfers(
             if row(transfer.debit).or(at_credit).is_some() { Err(Reason::IdConflict) } else { Ok(()) }
         }
         _ => Ok(()),
+    };
+    (0..).zip(&transaction.operations).try_for_each(|(index, operation)| {
+        check(operation).map_err(|reason| Rejection::new(reason).or(Blame::Operation(index)))
     })
 }
 
 /// Like [`check_pending_transfers`], for any action.
-pub(crate) fn check_action(scope: Scope<'_>, history: &History, action: &Action, today: Date) -> Result<(), Reason> {
+pub(crate) fn check_action(scope: Scope<'_>, history: &History, action: &Action, today: Date) -> Result<(), Rejection> {
     match action {
         Action::Transfer(_) => Ok(()),
         Action::Transaction(transaction) => check_pending_transfers(scope, history, transaction, today),
         // No date, because it has expired.
-        Action::Expire(expire) => check_ending(scope, history, expire.named(), None, None),
+        Action::Expire(expire) => check_ending(scope, history, expire.named(), None, None).map_err(Rejection::new),
     }
 }
 

@@ -59,9 +59,14 @@ fn both_groups_vote_on_each_transfer_and_end_what_remains_together() {
     assert_eq!(refusals(&g2.one(bundle(id(1, 1), &all))).unwrap(), [(2, never), (5, zero)]);
     assert_eq!((g1.balance(1), g2.balance(11)), (10, 10), "nothing is posted yet");
 
-    let no = Verdict::Reject(Reason::NoSuchAccount);
-    let refused =
-        [(1, Verdict::Abort), (2, no), (3, no), (4, Verdict::Reject(Reason::ExceedsCredits)), (5, Verdict::Abort)];
+    let no = Verdict::Reject(Reason::NoSuchAccount.into());
+    let refused = [
+        (1, Verdict::Abort),
+        (2, no),
+        (3, no),
+        (4, Verdict::Reject(Reason::ExceedsCredits.into())),
+        (5, Verdict::Abort),
+    ];
     for world in [&mut g1, &mut g2] {
         assert!(is_ended(&world.one(Command::BundleEnd(end(id(1, 1), &all, &refused)))));
         let outcomes = all.map(|transfer| outcome(world, &transfer));
@@ -123,7 +128,7 @@ fn an_id_is_in_progress_until_the_end_even_if_it_will_be_rejected() {
         let outputs = g1.one(begin(transfer, 1, 1));
         assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Void { .. })]), "{outputs:?}");
     }
-    let refused = [(1, Verdict::Reject(Reason::ExceedsCredits))];
+    let refused = [(1, Verdict::Reject(Reason::ExceedsCredits.into()))];
     g1.one(Command::BundleEnd(end(id(1, 1), &[good, poor], &refused)));
     let known = [Outcome::Committed, Outcome::Rejected(Reason::ExceedsCredits)].map(Refusal::Known);
     assert_eq!(refusals(&g1.one(bundle(id(1, 3), &[good, poor]))), Some((0..).zip(known).collect()));
@@ -164,7 +169,7 @@ fn a_conflict_in_a_bundle_leaves_the_attempt_with_the_other_content_held() {
     g1.decide(first, 1, Verdict::Commit);
     assert_eq!(refusals(&g1.one(bundle(id(1, 1), &other))).unwrap(), [(0, Refusal::No(Reason::IdConflict))]);
     g2.one(bundle(id(1, 1), &other));
-    g2.one(Command::BundleEnd(end(id(1, 1), &other, &[(0, Verdict::Reject(Reason::IdConflict))])));
+    g2.one(Command::BundleEnd(end(id(1, 1), &other, &[(0, Verdict::Reject(Reason::IdConflict.into()))])));
     assert!(is_resolved(&g2.resolve(first, 1, Verdict::Commit)), "the decision comes late");
     assert_eq!((g1.balance(1), g2.balance(11)), (6, 14));
 }

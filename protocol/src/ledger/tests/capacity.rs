@@ -64,9 +64,9 @@ fn across_groups_each_group_checks_its_own_capacity() {
     let [here, there] = [G1, G2].map(|group| key_of(group, 0));
     let swap = Operation::Swap(Swap { left: here.clone(), right: there.clone() });
     for (counter, operations, vote) in [
-        (1, vec![put(&here, "a"), long(&there, 200)], VoteKind::No(Reason::KeyBytesLimit)),
+        (1, vec![put(&here, "a"), long(&there, 200)], VoteKind::No(Reason::KeyBytesLimit.into())),
         // The value from the other group may have the maximum size.
-        (2, vec![put(&key_of(G1, 1), "a"), swap], VoteKind::No(Reason::KeyBytesLimit)),
+        (2, vec![put(&key_of(G1, 1), "a"), swap], VoteKind::No(Reason::KeyBytesLimit.into())),
         (3, vec![put(&here, "a"), long(&there, 50)], VoteKind::Yes),
     ] {
         let over = Over::new(of(counter.into(), &operations), counter);

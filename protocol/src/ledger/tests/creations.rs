@@ -131,7 +131,7 @@ fn an_abort_leaves_no_account_and_the_id_free() {
     assert_eq!(result(&mut g1, &of(2, &[Operation::Create(new(101, Flags::HISTORY))])), COMMITTED);
     // A later attempt finds the account with different content.
     let again = Over { number: 2, ..Over::new(of(1, &[pay(11, 101, 4), creation(101)]), 2) };
-    assert_eq!(voted(&g1.one(again.prepare())).0, VoteKind::No(Reason::ExistsDifferent));
+    assert_eq!(voted(&g1.one(again.prepare())).0, VoteKind::No(Reason::ExistsDifferent.into()));
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn s4_a_prepared_effect_is_always_applicable() {
     assert_eq!(world.transfer(move_money(4, 1, 101, 4)), Some(COMMITTED));
     let outputs = world.resolve(a, 1, Verdict::Commit);
     assert!(is_resolved(&outputs));
-    assert_eq!(votes(&outputs), [VoteKind::No(Reason::Overflow)]);
+    assert_eq!(votes(&outputs), [VoteKind::No(Reason::Overflow.into())]);
     assert_eq!(late(&outputs)[0].2, rejected(Reason::Overflow));
 }
 
@@ -92,7 +92,7 @@ fn s7_a_newer_attempt_does_not_end_one_that_may_be_committed() {
     world.prepare(transfer, 1, 1);
     assert_eq!(world.prepare(transfer, 2, 1), [VoteKind::Die]);
     assert!(is_resolved(&world.resolve(transfer, 2, Verdict::Abort)));
-    assert!(is_resolved(&world.resolve(transfer, 2, Verdict::Reject(Reason::IdConflict))));
+    assert!(is_resolved(&world.resolve(transfer, 2, Verdict::Reject(Reason::IdConflict.into()))));
     assert!(is_resolved(&world.resolve(transfer, 1, Verdict::Commit)));
     assert_eq!(world.balance(11), 15);
 }
@@ -122,8 +122,8 @@ fn s8_a_prepare_repeated_after_the_end_is_answered_from_the_record() {
     assert_eq!(world.balance(11), 15);
     let rejected = move_money(2, 1, 11, 5);
     world.prepare(rejected, 1, 1);
-    world.resolve(rejected, 1, Verdict::Reject(Reason::ExceedsCredits));
-    assert_eq!(world.prepare(rejected, 1, 1), [VoteKind::No(Reason::ExceedsCredits)]);
+    world.resolve(rejected, 1, Verdict::Reject(Reason::ExceedsCredits.into()));
+    assert_eq!(world.prepare(rejected, 1, 1), [VoteKind::No(Reason::ExceedsCredits.into())]);
     assert_eq!(world.balance(11), 15);
 }
 
@@ -158,9 +158,9 @@ fn s11_an_unknown_commit_is_never_acknowledged() {
     let transfer = move_money(1, 1, 11, 5);
     assert_eq!(world.resolve(transfer, 1, Verdict::Commit), []);
     assert!(is_resolved(&world.resolve(transfer, 1, Verdict::Abort)));
-    assert!(is_resolved(&world.resolve(transfer, 1, Verdict::Reject(Reason::Cancelled))));
+    assert!(is_resolved(&world.resolve(transfer, 1, Verdict::Reject(Reason::Cancelled.into()))));
     assert_eq!(world.resolve(transfer, 1, Verdict::Commit), [], "nor one that contradicts the record");
-    assert_eq!(world.prepare(transfer, 2, 1), [VoteKind::No(Reason::Cancelled)]);
+    assert_eq!(world.prepare(transfer, 2, 1), [VoteKind::No(Reason::Cancelled.into())]);
 }
 
 #[test]

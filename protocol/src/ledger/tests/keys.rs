@@ -209,7 +209,7 @@ impl Over {
 
 pub(super) fn voted(outputs: &[Output]) -> (VoteKind, Vec<OperationReply>) {
     let found = outputs.iter().find_map(|output| match output {
-        Output::Txn(TxnOutput::Voted { vote, values, .. }) => Some((*vote, values.clone())),
+        Output::Txn(TxnOutput::Voted { vote, values, .. }) => Some((unblamed(*vote), values.clone())),
         _ => None,
     });
     found.unwrap_or_else(|| panic!("no vote in {outputs:?}"))

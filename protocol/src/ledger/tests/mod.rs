@@ -15,6 +15,7 @@ pub(super) mod keys;
 mod lists;
 mod moves;
 mod moving;
+mod names;
 mod operators;
 mod pass;
 mod phases;
@@ -335,9 +336,14 @@ pub(super) fn cancel(transfer: Transfer) -> Command {
     Command::Cancel(Cancel { txn: TxnId::from(&transfer), by: Grant::UNRESTRICTED, name: None })
 }
 
+/// A vote without its blame, which has tests of its own.
+pub(super) fn unblamed(vote: VoteKind) -> VoteKind {
+    if let VoteKind::No(rejection) = vote { VoteKind::No(rejection.reason.into()) } else { vote }
+}
+
 pub(super) fn votes(outputs: &[Output]) -> Vec<VoteKind> {
     let vote = |output: &Output| match output {
-        Output::Txn(TxnOutput::Voted { vote, .. }) => Some(*vote),
+        Output::Txn(TxnOutput::Voted { vote, .. }) => Some(unblamed(*vote)),
         _ => None,
     };
     outputs.iter().filter_map(vote).collect()

@@ -50,7 +50,7 @@ fn a_rejection_has_its_content_in_a_group_that_missed_its_prepare() {
         if holds_other {
             g2.prepare(other, 1, 1);
         }
-        let verdict = Verdict::Reject(Reason::ExceedsCredits);
+        let verdict = Verdict::Reject(Reason::ExceedsCredits.into());
         g1.begin(rejected, 2, 1);
         g1.decide(rejected, 2, verdict);
         assert!(is_resolved(&g2.resolve(rejected, 2, verdict)));
@@ -74,7 +74,7 @@ fn g5_an_attempt_after_a_move_is_newer_whatever_its_ballot() {
         other => panic!("{other:?}"),
     };
     assert_eq!(votes(&g2.one(with(prepare(transfer, 1, 1)))), [VoteKind::Die], "it is told to come again");
-    assert!(is_resolved(&g2.one(with(resolve(transfer, 1, Verdict::Reject(Reason::Cancelled))))));
+    assert!(is_resolved(&g2.one(with(resolve(transfer, 1, Verdict::Reject(Reason::Cancelled.into()))))));
     assert_eq!(g2.ledger.view().totals().in_doubt, 0, "no older attempt can commit any more");
 }
 

@@ -308,15 +308,15 @@ fn over_groups_both_rows_end_by_one_decision() {
     posting.commit(&mut g1, &mut g2, replies);
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([4, 3, 0, 10], [0, 0, 4, 13]));
     let late = Over::new(void(4, (1, 1, 11)), 4);
-    assert_eq!(voted(&g1.one(late.begin())).0, VoteKind::No(Reason::PendingAlreadyPosted));
-    assert_eq!(voted(&g2.one(late.prepare())).0, VoteKind::No(Reason::PendingAlreadyPosted));
-    let reason = Verdict::Reject(Reason::PendingAlreadyPosted);
+    assert_eq!(voted(&g1.one(late.begin())).0, VoteKind::No(Reason::PendingAlreadyPosted.into()));
+    assert_eq!(voted(&g2.one(late.prepare())).0, VoteKind::No(Reason::PendingAlreadyPosted.into()));
+    let reason = Verdict::Reject(Reason::PendingAlreadyPosted.into());
     g1.one(late.decide(reason, Vec::new()));
     let wrong = Over::new(void(5, (2, 1, 12)), 5);
-    assert_eq!(voted(&g1.one(wrong.begin())).0, VoteKind::No(Reason::PendingDifferentAccounts));
-    assert_eq!(voted(&g2.one(wrong.prepare())).0, VoteKind::No(Reason::PendingNotFound));
+    assert_eq!(voted(&g1.one(wrong.begin())).0, VoteKind::No(Reason::PendingDifferentAccounts.into()));
+    assert_eq!(voted(&g2.one(wrong.prepare())).0, VoteKind::No(Reason::PendingNotFound.into()));
     let unknown = Over::new(void(6, (7, 1, 11)), 6);
-    assert_eq!(voted(&g2.one(unknown.prepare())).0, VoteKind::No(Reason::PendingNotFound));
+    assert_eq!(voted(&g2.one(unknown.prepare())).0, VoteKind::No(Reason::PendingNotFound.into()));
     for (id, world) in [(1, &g1), (1, &g2)] {
         assert_eq!(world.state(id, 1), Some(PendingState::Posted));
     }
@@ -364,10 +364,14 @@ fn over_groups_the_debit_side_says_when_and_both_end_together() {
     assert_eq!(due(&g2.wait_until(100_000_000)), [], "the other group's time says nothing");
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([4, 0, 0, 10], [0, 0, 4, 10]), "it is held until the decision");
     let late = Over::new(post(2, (1, 1, 11), None), 2);
-    assert_eq!(voted(&g1.one(late.begin())).0, VoteKind::No(Reason::PendingExpired), "but nobody can post it any more");
+    assert_eq!(
+        voted(&g1.one(late.begin())).0,
+        VoteKind::No(Reason::PendingExpired.into()),
+        "but nobody can post it any more"
+    );
     assert_eq!(voted(&g2.one(late.prepare())).0, VoteKind::Yes, "the debit account's group judges");
-    g1.one(late.decide(Verdict::Reject(Reason::PendingExpired), Vec::new()));
-    g2.one(late.resolve(Verdict::Reject(Reason::PendingExpired), Vec::new()));
+    g1.one(late.decide(Verdict::Reject(Reason::PendingExpired.into()), Vec::new()));
+    g2.one(late.resolve(Verdict::Reject(Reason::PendingExpired.into()), Vec::new()));
     let end = Over::of(Action::from(expire[0]), 3);
     assert_eq!(end.prepare_both(&mut g1, &mut g2), []);
     end.commit(&mut g1, &mut g2, Vec::new());
@@ -390,7 +394,11 @@ fn a_posting_in_doubt_is_decided_before_the_time_that_passes_meanwhile() {
     assert_eq!((g1.totals_of(1), g2.totals_of(11)), ([0, 4, 0, 10], [0, 0, 0, 14]));
     assert_eq!(due(&g1.wait_until(100_000_000)), []);
     let again = Over { number: 9, ..end };
-    assert_eq!(voted(&g1.one(again.begin())).0, VoteKind::No(Reason::PendingAlreadyPosted), "a late try ends nothing");
+    assert_eq!(
+        voted(&g1.one(again.begin())).0,
+        VoteKind::No(Reason::PendingAlreadyPosted.into()),
+        "a late try ends nothing"
+    );
 }
 
 #[test]
@@ -623,6 +631,10 @@ fn an_account_outside_all_ranges_rejects_every_operation_and_the_rest_of_its_tra
             assert_eq!((result, world.balance(2)), (rejected, 10), "{both:?}");
         }
         let across = Over::new(of(7, &[pay(1, 11, 1), operation.clone()]), 1);
-        assert_eq!(votes(&World::new(G1).one(across.begin())), [VoteKind::No(Reason::NoSuchAccount)], "{operation:?}");
+        assert_eq!(
+            votes(&World::new(G1).one(across.begin())),
+            [VoteKind::No(Reason::NoSuchAccount.into())],
+            "{operation:?}"
+        );
     }
 }

@@ -37,8 +37,8 @@ fn no_transfer_moves_money_to_or_from_a_reserved_account() {
         assert_eq!(g1.transfer(move_money(id, debit, credit, 1_000_000)), Some(NO_SUCH_ACCOUNT));
     }
     // Across groups, each side refuses separately.
-    assert_eq!(g1.begin(move_money(4, OWN, 11, 5), 1, 1), [VoteKind::No(Reason::NoSuchAccount)]);
-    assert_eq!(g2.prepare(move_money(5, 1, OTHER, 5), 1, 1), [VoteKind::No(Reason::NoSuchAccount)]);
+    assert_eq!(g1.begin(move_money(4, OWN, 11, 5), 1, 1), [VoteKind::No(Reason::NoSuchAccount.into())]);
+    assert_eq!(g2.prepare(move_money(5, 1, OTHER, 5), 1, 1), [VoteKind::No(Reason::NoSuchAccount.into())]);
     for world in [&g1, &g2] {
         let totals = world.ledger.view().totals();
         assert_eq!((totals.posted, totals.reserved_moved), (0, 0));
@@ -80,9 +80,9 @@ fn over_groups_no_transaction_touches_a_reserved_account() {
         // As coordinator, and as participant, with a first account of the other group.
         let (mut g1, _) = pair();
         let over = Over::new(of(9, &[operation.clone(), elsewhere.clone()]), 1);
-        assert_eq!(voted(&g1.one(over.begin())).0, VoteKind::No(Reason::NoSuchAccount), "{operation:?}");
+        assert_eq!(voted(&g1.one(over.begin())).0, VoteKind::No(Reason::NoSuchAccount.into()), "{operation:?}");
         let over = Over::new(of(9, &[elsewhere.clone(), operation.clone()]), 1);
-        assert_eq!(voted(&g1.one(over.prepare())).0, VoteKind::No(Reason::NoSuchAccount), "{operation:?}");
+        assert_eq!(voted(&g1.one(over.prepare())).0, VoteKind::No(Reason::NoSuchAccount.into()), "{operation:?}");
     }
 }
 

@@ -373,5 +373,5 @@ fn no_vote_depends_on_the_pending_transfers_of_other_ledgers() {
         })
     };
     assert_eq!(probes(50), probes(51));
-    assert_eq!(probes(50)[0], [VoteKind::No(Reason::PendingNotFound)]);
+    assert_eq!(probes(50)[0], [VoteKind::No(Reason::PendingNotFound.into())]);
 }

@@ -60,10 +60,13 @@ fn a_begin_of_a_known_id_begins_nothing() {
 fn a_local_rejection_is_a_vote_and_a_rejecting_decision_records_it() {
     let mut world = World::new(G1);
     let transfer = move_money(1, 1, 11, 40);
-    assert_eq!(world.begin(transfer, 1, 1), [VoteKind::No(Reason::ExceedsCredits)]);
-    assert_eq!(world.ledger.view().coordinated()[0].vote, Some(VoteKind::No(Reason::ExceedsCredits)));
+    assert_eq!(world.begin(transfer, 1, 1), [VoteKind::No(Reason::ExceedsCredits.into())]);
+    assert_eq!(
+        world.ledger.view().coordinated()[0].vote.map(unblamed),
+        Some(VoteKind::No(Reason::ExceedsCredits.into()))
+    );
     assert_eq!(world.decide(transfer, 1, Verdict::Commit), [], "no commit without the own yes");
-    world.decide(transfer, 1, Verdict::Reject(Reason::ExceedsCredits));
+    world.decide(transfer, 1, Verdict::Reject(Reason::ExceedsCredits.into()));
     assert_eq!(outcome(&world, transfer), Some(Outcome::Rejected(Reason::ExceedsCredits)));
 }
 
@@ -73,8 +76,8 @@ fn a_conflict_is_not_recorded_by_a_decision() {
     let transfer = move_money(1, 1, 11, 4);
     g1.begin(transfer, 1, 1);
     g2.prepare(transfer, 1, 1);
-    g1.decide(transfer, 1, Verdict::Reject(Reason::IdConflict));
-    assert!(is_resolved(&g2.resolve(transfer, 1, Verdict::Reject(Reason::IdConflict))));
+    g1.decide(transfer, 1, Verdict::Reject(Reason::IdConflict.into()));
+    assert!(is_resolved(&g2.resolve(transfer, 1, Verdict::Reject(Reason::IdConflict.into()))));
     assert_eq!((outcome(&g1, transfer), outcome(&g2, transfer)), (None, None));
     assert_eq!((g1.ledger.view().totals().in_doubt, g2.ledger.view().totals().in_doubt), (0, 0));
 }
@@ -121,7 +124,7 @@ fn names_that_do_not_fit_are_voted_down() {
     let cases: [Case<'_>; 4] = [
         (&|p| p.participants = Vec::new().into(), &[VoteKind::Moved]),
         (&|p| p.participants = participants(move_money(1, 1, 2, 4)), &[VoteKind::Moved]),
-        (&|p| p.txn.id = TransferId(5), &[VoteKind::No(Reason::IdConflict)]),
+        (&|p| p.txn.id = TransferId(5), &[VoteKind::No(Reason::IdConflict.into())]),
         (&|p| p.action = move_money(1, 1, 2, 4).into(), &[VoteKind::Moved]),
     ];
     for (change, wanted) in cases {
@@ -129,8 +132,8 @@ fn names_that_do_not_fit_are_voted_down() {
     }
     assert_eq!(votes(&world.one(prepare(move_money(1, 12, 11, 4), 1, 1))), [], "this group decides that itself");
     assert_eq!(world.ledger.view().totals().in_doubt, 0);
-    assert_eq!(world.resolve(move_money(1, 12, 11, 4), 1, Verdict::Reject(Reason::Closed)), []);
-    let outputs = world.resolve(move_money(1, 77, 11, 4), 1, Verdict::Reject(Reason::Cancelled));
+    assert_eq!(world.resolve(move_money(1, 12, 11, 4), 1, Verdict::Reject(Reason::Closed.into())), []);
+    let outputs = world.resolve(move_money(1, 77, 11, 4), 1, Verdict::Reject(Reason::Cancelled.into()));
     assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Resolved { .. })]), "its home is another group: {outputs:?}");
     assert_eq!(world.ledger.view().totals().ids, 1, "a late copy finds the rejection");
 }
@@ -187,7 +190,7 @@ fn a_cancel_decides_what_is_undecided_and_takes_out_what_waits() {
     let outputs = world.one(cancel(waits));
     assert_eq!(late(&outputs), [(2, 0, rejected(Reason::Cancelled))]);
     let outputs = world.one(cancel(live));
-    assert_eq!(decided(&outputs), Some(Verdict::Reject(Reason::Cancelled)));
+    assert_eq!(decided(&outputs), Some(Verdict::Reject(Reason::Cancelled.into())));
     assert_eq!(world.ledger.view().totals().in_doubt, 0);
     for transfer in [live, waits] {
         assert_eq!(outcome(&world, transfer), Some(Outcome::Rejected(Reason::Cancelled)));
@@ -213,7 +216,7 @@ fn the_end_of_a_newer_attempt_ends_an_orphan_too() {
     let mut world = World::new(G2);
     let transfer = move_money(1, 1, 11, 4);
     world.prepare(transfer, 1, 1);
-    assert!(is_resolved(&world.resolve(transfer, 2, Verdict::Reject(Reason::Cancelled))));
+    assert!(is_resolved(&world.resolve(transfer, 2, Verdict::Reject(Reason::Cancelled.into()))));
     assert_eq!(
         (world.ledger.view().totals().in_doubt, outcome(&world, transfer)),
         (0, Some(Outcome::Rejected(Reason::Cancelled)))

@@ -40,7 +40,7 @@ fn another_group_cannot_end_an_operation_that_waits_here() {
     let waits = move_money(2, 1, 2, 12);
     assert_eq!(world.transfer(waits), None);
     let attempt = attempt_at(G2, 1);
-    let (txn, verdict) = (TxnId::from(&waits), Verdict::Reject(Reason::Closed));
+    let (txn, verdict) = (TxnId::from(&waits), Verdict::Reject(Reason::Closed.into()));
     let end = Command::Resolve(Resolve { txn, attempt, verdict, at: Date(0).into(), values: Vec::new() });
     assert_eq!(world.one(end), []);
     let outputs = world.resolve(credit, 1, Verdict::Commit);
@@ -71,7 +71,7 @@ fn of_all_who_wait_for_a_transfer_only_the_first_is_told_first() {
 
 #[test]
 fn who_asks_for_a_transfer_that_another_request_has_begun_over_groups_is_not_told_first() {
-    for verdict in [Verdict::Commit, Verdict::Reject(Reason::Closed)] {
+    for verdict in [Verdict::Commit, Verdict::Reject(Reason::Closed.into())] {
         let mut world = World::new(G1);
         let debit = outgoing(1, 1, 8);
         assert_eq!(world.begin(debit, 1, 1), [VoteKind::Yes]);
@@ -213,7 +213,7 @@ fn a_waiting_prepare_is_rejected_when_the_decision_leaves_no_room() {
     world.begin(young, 1, 50);
     world.begin(outgoing(3, 1, 5), 1, 40);
     let outputs = world.decide(young, 1, Verdict::Commit);
-    assert_eq!(votes(&outputs), [VoteKind::No(Reason::ExceedsCredits)]);
+    assert_eq!(votes(&outputs), [VoteKind::No(Reason::ExceedsCredits.into())]);
 }
 
 #[test]

@@ -96,7 +96,7 @@ impl AttemptState {
         let decisive = self.votes.iter().find(|vote| **vote != Some(VoteKind::Yes));
         match decisive {
             None => return Some(Verdict::Commit),
-            Some(Some(VoteKind::No(reason))) => return Some(Verdict::Reject(*reason)),
+            Some(Some(VoteKind::No(rejection))) => return Some(Verdict::Reject(*rejection)),
             Some(_) => {}
         }
         let aborted = self.votes.iter().flatten().any(|vote| !matches!(vote, VoteKind::Yes | VoteKind::No(_)));
@@ -108,11 +108,11 @@ impl AttemptState {
 
     // Preparing has ended: a known rejection still counts.
     fn last_word(&self) -> Verdict {
-        let reason = self.votes.iter().flatten().find_map(|vote| match vote {
-            VoteKind::No(reason) => Some(*reason),
+        let rejection = self.votes.iter().flatten().find_map(|vote| match vote {
+            VoteKind::No(rejection) => Some(*rejection),
             _ => None,
         });
-        reason.map_or(Verdict::Abort, Verdict::Reject)
+        rejection.map_or(Verdict::Abort, Verdict::Reject)
     }
 
     /// The reason for the abort.
@@ -133,11 +133,11 @@ impl AttemptState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Reason;
+    use crate::model::{Reason, Rejection};
 
     const YES: Option<VoteKind> = Some(VoteKind::Yes);
-    const CLOSED: Option<VoteKind> = Some(VoteKind::No(Reason::Closed));
-    const POOR: Option<VoteKind> = Some(VoteKind::No(Reason::ExceedsCredits));
+    const CLOSED: Option<VoteKind> = Some(VoteKind::No(Rejection::new(Reason::Closed)));
+    const POOR: Option<VoteKind> = Some(VoteKind::No(Rejection::new(Reason::ExceedsCredits)));
     const DIE: Option<VoteKind> = Some(VoteKind::Die);
 
     fn a_try(votes: &[Option<VoteKind>]) -> AttemptState {
@@ -170,10 +170,10 @@ mod tests {
 
     #[test]
     fn the_rejection_is_the_first_in_the_transactions_order() {
-        assert_eq!(judge(&[POOR, CLOSED]), Some(Verdict::Reject(Reason::ExceedsCredits)));
-        assert_eq!(judge(&[POOR, None]), Some(Verdict::Reject(Reason::ExceedsCredits)));
+        assert_eq!(judge(&[POOR, CLOSED]), Some(Verdict::Reject(Reason::ExceedsCredits.into())));
+        assert_eq!(judge(&[POOR, None]), Some(Verdict::Reject(Reason::ExceedsCredits.into())));
         assert_eq!(judge(&[None, CLOSED]), None);
-        assert_eq!(judge(&[YES, CLOSED]), Some(Verdict::Reject(Reason::Closed)));
+        assert_eq!(judge(&[YES, CLOSED]), Some(Verdict::Reject(Reason::Closed.into())));
     }
 
     #[test]
@@ -184,14 +184,14 @@ mod tests {
             assert_eq!(judge(&[Some(vote), YES]), Some(Verdict::Abort));
         }
         assert_eq!(judge(&[DIE, CLOSED]), Some(Verdict::Abort));
-        assert_eq!(judge(&[CLOSED, DIE]), Some(Verdict::Reject(Reason::Closed)));
+        assert_eq!(judge(&[CLOSED, DIE]), Some(Verdict::Reject(Reason::Closed.into())));
     }
 
     #[test]
     fn the_end_of_preparing_aborts_unless_a_rejection_is_known() {
         let end = |votes: &[Option<VoteKind>]| AttemptState { given_up: true, ..a_try(votes) }.judge();
         assert_eq!(end(&[YES, None]), Some(Verdict::Abort));
-        assert_eq!(end(&[None, CLOSED]), Some(Verdict::Reject(Reason::Closed)));
+        assert_eq!(end(&[None, CLOSED]), Some(Verdict::Reject(Reason::Closed.into())));
     }
 
     #[test]

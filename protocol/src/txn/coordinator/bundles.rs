@@ -20,18 +20,18 @@ use bytes::Bytes;
 
 use super::peers::Peers;
 use super::requests::{RequestItem, Requests};
-use crate::ids::{Ballot, BundleId, GroupId};
+use crate::ids::{AccountId, Ballot, BundleId, GroupId};
 use crate::message::client::TransactionDone;
 use crate::message::command::{BUNDLE_LIMIT, BUNDLES_PER_TARGET, Bundle, BundleEnd, BundleGrants, Command, Verdict};
 use crate::message::local::Serve;
 use crate::message::txn::{BundleVote, Probe, Refusal, Refusals, TxnMessage};
-use crate::model::{Action, Outcome, Transfer, TransferResult};
+use crate::model::{Action, Blame, Outcome, Reason, Rejection, Transfer, TransferResult};
 use crate::planted::{Bug, planted};
 use crate::role::{Event, Timer};
 use crate::time::{Moment, Time};
 use crate::txn::ends::Ends;
 use crate::txn::role::Context;
-use crate::wire::codec::{Encode, encode_array_len};
+use crate::wire::codec::{Encode, encode_array_len, from_slice};
 
 /// A client's transfer.
 type Item = (RequestItem, Transfer);
@@ -113,10 +113,25 @@ fn late_result(target: GroupId, cx: &Context<'_>) -> TransactionDone {
     if unavailable { TransferResult::Unavailable.into() } else { TransferResult::Unknown.into() }
 }
 
-/// The verdict on a refused transfer.
-fn verdict(refusal: Refusal) -> Verdict {
+/// The verdicts on the refused transfers of a bundle. `own` are the refusals of the home, which has the debit accounts.
+fn verdicts(bundle: &Bundle, refusals: &Refusals, own: &Refusals) -> Vec<(u32, Verdict)> {
+    let has_rejection = refusals.iter().any(|(_, refusal)| matches!(refusal, Refusal::No(_)));
+    let transfers: Vec<Transfer> =
+        if has_rejection { from_slice(&bundle.body).unwrap_or_default() } else { Vec::new() };
+    let account = |index: u32| {
+        let is_own = own.binary_search_by_key(&index, |(index, _)| *index).is_ok();
+        transfers.get(index as usize).map(|transfer| if is_own { transfer.debit } else { transfer.credit })
+    };
+    refusals.iter().map(|(index, refusal)| (*index, verdict(*refusal, account(*index)))).collect()
+}
+
+/// The verdict on a refused transfer. `account` is that of the group that has refused it.
+fn verdict(refusal: Refusal, account: Option<AccountId>) -> Verdict {
     match refusal {
-        Refusal::No(reason) => Verdict::Reject(reason),
+        Refusal::No(reason @ (Reason::ZeroAmount | Reason::SameAccount | Reason::IdConflict | Reason::ZeroId)) => {
+            Verdict::Reject(reason.into())
+        }
+        Refusal::No(reason) => Verdict::Reject(Rejection { reason, blame: account.map(Blame::Account) }),
         Refusal::Known(_) | Refusal::Busy | Refusal::Later | Refusal::Moved | Refusal::Denied => Verdict::Abort,
     }
 }
@@ -237,7 +252,8 @@ impl Bundles {
         }
         let Some(Progress::Voting(voting)) = self.progress.insert(id, Progress::Ending) else { return Vec::new() };
         let Voting { bundle, items, own: Some(own), other: Some(other), .. } = *voting else { return Vec::new() };
-        let (at, refusals) = (own.0.latest(other.0), merge(own.1, other.1));
+        let (at, refusals) = (own.0.latest(other.0), merge(own.1.clone(), other.1));
+        let verdicts = verdicts(&bundle, &refusals, &own.1);
         let mut alone = Vec::new();
         let mut refused = refusals.iter().peekable();
         let committed = TransactionDone::from(TransferResult::Done(Outcome::Committed));
@@ -266,8 +282,7 @@ impl Bundles {
             };
             requests.finish(item, &done, cx.effects);
         }
-        let refused = refusals.into_iter().map(|(index, refusal)| (index, verdict(refusal))).collect();
-        let end = BundleEnd { id, count: bundle.count, at: Some(at), refused, body: Bytes::new() };
+        let end = BundleEnd { id, count: bundle.count, at: Some(at), refused: verdicts, body: Bytes::new() };
         planted!(Bug::BundleEndTooEarly => cx.send(id.target, None, TxnMessage::BundleEnd(end.clone())), else {});
         self.ends.push(end, cx.now);
         alone

@@ -6,7 +6,7 @@ use super::peers::Peers;
 use crate::ids::{Attempt, BundleId, GroupId, TxnId};
 use crate::message::TxnMessage;
 use crate::message::command::{Command, Forget, Resolve, Verdict};
-use crate::model::{Action, Grant, OperationReply, Outcome};
+use crate::model::{Action, Decision, Grant, OperationReply, Outcome};
 use crate::planted::{Bug, planted};
 use crate::role::{Effects, Timer};
 use crate::time::{Moment, Span, Time};
@@ -40,6 +40,14 @@ pub(super) struct Decided {
     pub(super) by: Grant,
     /// For a commit: the previous values of its swaps' keys.
     pub(super) swapped: Vec<OperationReply>,
+}
+
+impl Decided {
+    /// The decision that clients of a named transaction get.
+    pub(super) fn decision(&self) -> Option<Decision> {
+        let is_named = self.action.transaction().is_some_and(|transaction| transaction.naming.is_some());
+        (is_named && self.verdict.is_final()).then(|| Decision::of(self.verdict.rejection(), self.at.date))
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -188,11 +196,8 @@ impl Decisions {
 
     /// The outcome of the transaction, if it has one, and its decision.
     pub(super) fn outcome(&self, txn: TxnId) -> Option<(Outcome, &Decided)> {
-        self.of(txn).find_map(|ending| match ending.decided.verdict {
-            Verdict::Commit => Some((Outcome::Committed, &ending.decided)),
-            Verdict::Reject(reason) => Some((Outcome::Rejected(reason), &ending.decided)),
-            Verdict::Abort => None,
-        })
+        let decided = self.of(txn).map(|ending| &ending.decided).find(|decided| decided.verdict.is_final())?;
+        Some((decided.verdict.outcome()?, decided))
     }
 
     fn of(&self, txn: TxnId) -> impl Iterator<Item = &Ending> {

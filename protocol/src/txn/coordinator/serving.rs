@@ -270,6 +270,10 @@ impl Serving {
             let refused = TransferResult::Done(Outcome::Rejected(Reason::ZeroId));
             return self.requests.finish(waiter, &refused.into(), cx.effects);
         }
+        // The ledger would deny it, but until then it would keep the name's own requests from beginning (hazard H19).
+        if id.first.is_name_home() && action.transaction().is_none_or(|transaction| transaction.naming.is_none()) {
+            return self.requests.finish(waiter, &TransferResult::Denied.into(), cx.effects);
+        }
         if self.requests.give_up(waiter) <= cx.now {
             return self.requests.finish(waiter, &TransferResult::Unknown.into(), cx.effects);
         }
@@ -330,16 +334,18 @@ impl Serving {
             return Attached::Decided(TransferResult::Retry.into());
         }
         let Some((outcome, decided)) = self.decisions.outcome(id) else { return Attached::No };
-        let same = decided.action == *action;
+        // A cancel holds for any content.
+        let same = decided.action == *action || outcome == Outcome::Rejected(Reason::Cancelled);
         if decided.by != *by || (same && outcome == Outcome::Committed && action.transaction().is_some()) {
             return Attached::Decided(TransferResult::Retry.into()); // The ledger has the rights and the replies.
         }
         let outcome = if same { outcome } else { Outcome::Rejected(Reason::IdConflict) };
+        let decision = decided.decision().filter(|_| same);
         Attached::Decided(TransactionDone {
             result: TransferResult::Done(outcome),
             replayed: same,
             replies: None,
-            decision: None,
+            decision,
         })
     }
 
@@ -431,7 +437,7 @@ impl Serving {
             if !transaction.takes(&replies) {
                 verdict = Verdict::Abort; // A participant's replies are incomplete.
             } else if replies.iter().map(Reply::bytes).sum::<usize>() > REPLIES_LIMIT {
-                verdict = Verdict::Reject(Reason::TooLarge);
+                verdict = Verdict::Reject(Reason::TooLarge.into());
             }
             if verdict != Verdict::Commit {
                 replies.clear();
@@ -468,15 +474,16 @@ impl Serving {
         }
         let decided =
             Decided { verdict, at, action: txn.action.clone(), by: txn.by.clone(), swapped: swapped_of(&replies) };
+        let decision = decided.decision();
         self.decisions.tell(key, decided, txn.others().collect(), &mut self.peers, cx);
         let told = planted!(
-            Bug::AbortIsFinal => if verdict == Verdict::Abort { Verdict::Reject(Reason::Cancelled) } else { verdict },
+            Bug::AbortIsFinal => if verdict == Verdict::Abort { Verdict::Reject(Reason::Cancelled.into()) } else { verdict },
             else verdict
         );
         assert!(verdict != Verdict::Commit || over.begun, "only a transaction that has begun commits");
         let result = match (told, over.cause()) {
             (Verdict::Commit, _) => TransferResult::Done(Outcome::Committed),
-            (Verdict::Reject(reason), _) => TransferResult::Done(Outcome::Rejected(reason)),
+            (Verdict::Reject(rejection), _) => TransferResult::Done(Outcome::Rejected(rejection.reason)),
             (Verdict::Abort, Cause::Denied) => TransferResult::Denied,
             (Verdict::Abort, Cause::Moved) => TransferResult::Moved,
             (Verdict::Abort, Cause::Busy) if !is_own => TransferResult::Retry,
@@ -485,7 +492,7 @@ impl Serving {
         let replies = Some(replies).filter(|_| verdict == Verdict::Commit);
         // The leader that proposed the decision reports the outcome as new.
         let replayed = result.is_outcome() && (had_committed || leader != self.ballot);
-        self.finish(id, &TransactionDone { result, replayed, replies, decision: None }, cx);
+        self.finish(id, &TransactionDone { result, replayed, replies, decision }, cx);
     }
 
     // Ends a transaction: all waiting requests get the same result, but only the first one gets it as new.
@@ -658,10 +665,10 @@ impl Service for Serving {
             TxnOutput::Decided { txn, attempt, verdict, leader, at, replies } => {
                 self.on_decided((txn, attempt), (verdict, leader, at), replies, cx);
             }
-            TxnOutput::Known { txn, attempt, outcome, replayed, replies } => {
+            TxnOutput::Known { txn, attempt, outcome, replayed, replies, decision } => {
                 if self.void(txn, attempt, cx).is_some() {
                     let result = TransferResult::Done(outcome);
-                    self.finish(txn, &TransactionDone { result, replayed, replies, decision: None }, cx);
+                    self.finish(txn, &TransactionDone { result, replayed, replies, decision }, cx);
                 }
             }
             TxnOutput::Denied { txn, attempt } => {

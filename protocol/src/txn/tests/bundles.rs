@@ -38,7 +38,7 @@ impl Words<'_> {
     fn bundle_end(&mut self) -> BundleEnd {
         let id = self.bundle_id();
         let verdict = |refusal| match refusal {
-            Refusal::No(reason) => Verdict::Reject(reason),
+            Refusal::No(reason) => Verdict::Reject(reason.into()),
             _ => Verdict::Abort,
         };
         let refused = self.refusals().into_iter().map(|(index, refusal)| (index, verdict(refusal))).collect();

@@ -17,7 +17,7 @@ use crate::message::local::{Follow, LocalMessage, Serve};
 use crate::message::output::{Coordinated, InDoubt, TxnOutput};
 use crate::message::txn::VoteKind;
 use crate::message::{Message, TxnMessage};
-use crate::model::{Grant, Outcome, Reason, Transfer, TransferResult};
+use crate::model::{Grant, Outcome, Reason, Rejection, Transfer, TransferResult};
 use crate::rng::{Rng, rounds};
 use crate::role::{Effect, Effects, Input, Role};
 use crate::time::{Date, LogTime, Moment, Span, Time};
@@ -67,7 +67,14 @@ impl Ledger {
     fn begin(&mut self, begin: Begin, time: LogTime, rng: &mut Rng) -> Vec<TxnOutput> {
         let Begin { txn, attempt, age, participants, action, deadline, .. } = begin;
         if let Some(outcome) = self.outcomes.get(&txn) {
-            return vec![TxnOutput::Known { txn, attempt, outcome: *outcome, replayed: true, replies: None }];
+            return vec![TxnOutput::Known {
+                txn,
+                attempt,
+                outcome: *outcome,
+                replayed: true,
+                replies: None,
+                decision: None,
+            }];
         }
         let busy = self.records.iter().any(|(key, (record, _))| key.0 == txn && record.verdict.is_none());
         if attempt.ballot < self.ballot || busy {
@@ -108,7 +115,7 @@ impl Ledger {
                 assert_eq!(*vote, Some(VoteKind::Yes), "{txn} is committed without the group's own vote");
                 self.effect(txn);
             }
-            Verdict::Reject(reason) => drop(self.outcomes.insert(txn, Outcome::Rejected(reason))),
+            Verdict::Reject(rejection) => drop(self.outcomes.insert(txn, Outcome::Rejected(rejection.reason))),
             Verdict::Abort => {}
         }
         vec![TxnOutput::Decided { txn, attempt, verdict, leader: self.ballot, at: Moment::default(), replies }]
@@ -118,7 +125,7 @@ impl Ledger {
         let (txn, attempt) = (prepare.txn, prepare.attempt);
         let vote = match (self.outcomes.get(&txn), self.held.get(&txn)) {
             (Some(Outcome::Committed), _) => Some(VoteKind::AlreadyCommitted),
-            (Some(Outcome::Rejected(reason)), _) => Some(VoteKind::No(*reason)),
+            (Some(Outcome::Rejected(reason)), _) => Some(VoteKind::No((*reason).into())),
             (None, Some((held, yes))) if *held == attempt => yes.then_some(VoteKind::Yes),
             (None, Some((held, _))) if *held > attempt => Some(VoteKind::Die),
             _ => {
@@ -143,7 +150,7 @@ impl Ledger {
                 assert_eq!(held, Some((attempt, true)), "{txn} is committed but not prepared");
                 self.effect(txn);
             }
-            Verdict::Reject(reason) => {
+            Verdict::Reject(Rejection { reason, .. }) => {
                 assert!(!done, "{txn} is rejected after it was applied");
                 self.outcomes.insert(txn, Outcome::Rejected(reason));
             }
@@ -193,7 +200,7 @@ impl Ledger {
 
 fn draw(rng: &mut Rng) -> Option<VoteKind> {
     match rng.below(20) {
-        0 => Some(VoteKind::No(Reason::Closed)),
+        0 => Some(VoteKind::No(Reason::Closed.into())),
         1 | 2 => Some(VoteKind::Die),
         3 => Some(VoteKind::Expired),
         4 | 5 => None,

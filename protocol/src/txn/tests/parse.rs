@@ -195,7 +195,7 @@ fn vote(word: &str) -> VoteKind {
         "moved" => VoteKind::Moved,
         "denied" => VoteKind::Denied,
         "already" => VoteKind::AlreadyCommitted,
-        reason => VoteKind::No(self::reason(reason)),
+        reason => VoteKind::No(self::reason(reason).into()),
     }
 }
 
@@ -203,7 +203,7 @@ fn verdict(word: &str) -> Verdict {
     match word {
         "commit" => Verdict::Commit,
         "abort" => Verdict::Abort,
-        other => Verdict::Reject(reason(other)),
+        other => Verdict::Reject(reason(other).into()),
     }
 }
 
@@ -322,7 +322,7 @@ fn event(verb: &str, words: &mut Words<'_>) -> TxnOutput {
                 other => Outcome::Rejected(reason(other)),
             };
             let replayed = TransferResult::Done(outcome).is_outcome();
-            TxnOutput::Known { txn, attempt, outcome, replayed, replies: None }
+            TxnOutput::Known { txn, attempt, outcome, replayed, replies: None, decision: None }
         }
     }
 }

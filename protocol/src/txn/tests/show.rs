@@ -70,7 +70,7 @@ fn verdict(verdict: Verdict) -> String {
     match verdict {
         Verdict::Commit => "commit".to_owned(),
         Verdict::Abort => "abort".to_owned(),
-        Verdict::Reject(reason) => format!("reject {reason}"),
+        Verdict::Reject(rejection) => format!("reject {}", rejection.reason),
     }
 }
 
@@ -100,7 +100,7 @@ fn txn_message(message: &TxnMessage) -> String {
         TxnMessage::Resolve(r) => command(&Command::Resolve(r.clone())),
         TxnMessage::Vote(v) => {
             let kind = match v.vote {
-                VoteKind::No(reason) => format!("no {reason}"),
+                VoteKind::No(rejection) => format!("no {}", rejection.reason),
                 other => format!("{other:?}").to_lowercase(),
             };
             format!("Vote {} {kind} counter {}{}", txn(&v.txn, &v.attempt), v.counter, date(v.at))

@@ -24,7 +24,7 @@ use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
 use proptest::option;
 
-use super::operations::{key, operation, reply, row};
+use super::operations::{action, decision, key, operation, reply, row, txn_name};
 use super::{grant, members, moves};
 use proptest::prelude::*;
 
@@ -67,7 +67,7 @@ fn call() -> impl Strategy<Value = Call> {
 }
 
 fn cancel_call() -> impl Strategy<Value = CancelCall> {
-    (txn(), span()).prop_map(|(txn, deadline)| CancelCall { txn, deadline, name: None })
+    (txn(), span(), option::of(txn_name())).prop_map(|(txn, deadline, name)| CancelCall { txn, deadline, name })
 }
 
 fn page_call() -> impl Strategy<Value = PageCall> {
@@ -164,8 +164,8 @@ fn found() -> impl Strategy<Value = Option<Vec<Found>>> {
 }
 
 fn transaction_done() -> impl Strategy<Value = TransactionDone> {
-    (transfer_result(), any::<bool>(), option::of(vec(reply(), 0..5)))
-        .prop_map(|(result, replayed, replies)| TransactionDone { result, replayed, replies, decision: None })
+    (transfer_result(), any::<bool>(), option::of(vec(reply(), 0..5)), option::of(decision()))
+        .prop_map(|(result, replayed, replies, decision)| TransactionDone { result, replayed, replies, decision })
 }
 
 fn write_result() -> impl Strategy<Value = WriteResult> {

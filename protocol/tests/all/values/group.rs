@@ -23,7 +23,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 use super::grant;
-use super::operations::{action, answered, reply};
+use super::operations::{action, answered, rejection, reply, txn_name};
 use super::*;
 
 prop_compose! {
@@ -75,7 +75,7 @@ fn command() -> BoxedStrategy<Command> {
         moves::command().prop_map(Command::Move),
         placer::command(),
         (account_id(), span()).prop_map(|(account, deadline)| Command::Read(ReadCommand { account, deadline })),
-        (txn(), grant()).prop_map(|(txn, by)| Command::Cancel(Cancel { txn, by, name: None })),
+        (txn(), grant(), option::of(txn_name())).prop_map(|(txn, by, name)| Command::Cancel(Cancel { txn, by, name })),
     ]
     .boxed()
 }
@@ -96,7 +96,7 @@ prop_compose! {
 }
 
 fn verdict() -> impl Strategy<Value = Verdict> {
-    prop_oneof![Just(Verdict::Commit), Just(Verdict::Abort), reason().prop_map(Verdict::Reject)]
+    prop_oneof![Just(Verdict::Commit), Just(Verdict::Abort), rejection().prop_map(Verdict::Reject)]
 }
 
 fn resolve() -> impl Strategy<Value = Resolve> {
@@ -209,7 +209,7 @@ fn attempts() -> impl Strategy<Value = Vec<(TxnId, Attempt)>> {
 fn vote_kind() -> impl Strategy<Value = VoteKind> {
     prop_oneof![
         Just(VoteKind::Yes),
-        reason().prop_map(VoteKind::No),
+        rejection().prop_map(VoteKind::No),
         Just(VoteKind::Die),
         Just(VoteKind::Expired),
         Just(VoteKind::AlreadyCommitted),

@@ -145,8 +145,9 @@ prop_compose! {
     pub(crate) fn transfer()(
         id in transfer_id(), debit in account_id(), credit in account_id(), amount in u128s(), ledger in u32s(),
         code in u16s(), user_data_128 in u128s(), user_data_64 in u64s(), user_data_32 in u32s(),
+        effective_at in prop_oneof![Just(Date(0)), date()],
     ) -> Transfer {
-        Transfer { id, debit, credit, amount, ledger, code, user_data_128, user_data_64, user_data_32, effective_at: Date(0) }
+        Transfer { id, debit, credit, amount, ledger, code, user_data_128, user_data_64, user_data_32, effective_at }
     }
 }
 
@@ -180,7 +181,10 @@ fn grant() -> impl Strategy<Value = Grant> {
     let rights = (any::<u16>(), 0..=UserRole::ALL.len(), any::<Option<[u32; 2]>>(), any::<Option<u8>>());
     let of_user = rights.prop_map(|(user, roles, ledgers, part)| {
         let (user, keys) = (format!("u{user}").parse().unwrap(), part.map(|part| vec![part.to_string()]));
-        Grant::new(user, &UserRole::ALL[..roles], ledgers.map(Vec::from), keys).unwrap()
+        Grant::new(user, &UserRole::ALL[..roles], ledgers.map(Vec::from), keys.clone())
+            .unwrap()
+            .with_names(keys.filter(|_| roles > 2))
+            .unwrap()
     });
     prop_oneof![Just(Grant::UNRESTRICTED), of_user]
 }

@@ -2,9 +2,10 @@
 
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{
-    Account, Action, Add, Balance, BalanceIs, BalancesAt, Condition, Cursor, Expire, Filter, Key, KeyIs, List, ListOf,
-    Listed, ListedRows, Operation, OperationReply, Outcome, Pend, PendingState, PendingTransfer, PostPending, Posted,
-    Put, Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Value, VoidPending,
+    Account, Action, Add, Balance, BalanceIs, BalancesAt, Blame, Condition, Cursor, Decision, Expire, Filter, HeldIs,
+    Key, KeyIs, Label, LedgerDefinition, List, ListOf, Listed, ListedRows, Naming, Operation, OperationReply, Outcome,
+    Pend, PendingState, PendingTransfer, PostPending, Posted, Put, Reason, Record, RecordReply, Recorded, Rejection,
+    Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, TxnName, Value, VoidPending,
 };
 use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wire::codec::Nothing;
@@ -40,13 +41,45 @@ fn balance() -> impl Strategy<Value = Balance> {
 fn condition() -> BoxedStrategy<Condition> {
     let of_key = || (key(), option::of(value())).prop_map(|(key, value)| KeyIs { key, value });
     let of_balance = || (account_id(), balance()).prop_map(|(account, balance)| BalanceIs { account, balance });
+    let of_held = || (account_id(), u128s()).prop_map(|(account, amount)| HeldIs { account, amount });
     prop_oneof![
         of_key().prop_map(Condition::Is),
         of_key().prop_map(Condition::IsNot),
         of_balance().prop_map(Condition::AtLeast),
         of_balance().prop_map(Condition::AtMost),
+        of_balance().prop_map(Condition::AvailableAtLeast),
+        of_balance().prop_map(Condition::AvailableAtMost),
+        of_held().prop_map(Condition::HeldAtLeast),
+        of_held().prop_map(Condition::HeldAtMost),
+        account_id().prop_map(Condition::NoHolds),
+        txn_name().prop_map(Condition::Committed),
+        one_of(Reason::ALL).prop_map(Condition::Never),
     ]
     .boxed()
+}
+
+pub(crate) fn txn_name() -> impl Strategy<Value = TxnName> {
+    "[a-z][a-zA-Z0-9_.:=-]{0,40}".prop_map(|text| text.parse().unwrap())
+}
+
+fn label() -> impl Strategy<Value = Label> {
+    (txn_name(), u32s(), option::of(0u8..39)).prop_map(|(name, number, scale)| match scale {
+        None => Label::Account { ledger: number, name: name.as_str().parse().unwrap() },
+        Some(scale) => Label::Ledger(LedgerDefinition { name: name.as_str().parse().unwrap(), number, scale }),
+    })
+}
+
+pub(crate) fn rejection() -> impl Strategy<Value = Rejection> {
+    let blame = prop_oneof![
+        account_id().prop_map(Blame::Account),
+        u32s().prop_map(Blame::Condition),
+        u32s().prop_map(Blame::Operation),
+    ];
+    (one_of(Reason::ALL), option::of(blame)).prop_map(|(reason, blame)| Rejection { reason, blame })
+}
+
+pub(crate) fn decision() -> impl Strategy<Value = Decision> {
+    (option::of(rejection()), date()).prop_map(|(rejection, at)| Decision::of(rejection, at))
 }
 
 pub(crate) fn operation() -> BoxedStrategy<Operation> {
@@ -68,6 +101,11 @@ pub(crate) fn operation() -> BoxedStrategy<Operation> {
         account_id().prop_map(Operation::Open),
         list().prop_map(Operation::List),
         new_account().prop_map(Operation::Create),
+        (transfer_id(), account_id(), 0..3).prop_map(|(id, first, kind)| match kind {
+            0 => Operation::Record(TxnId { id, first }),
+            1 => Operation::Hold(TxnId { id, first }),
+            _ => Operation::Label(first),
+        }),
     ]
     .boxed()
 }
@@ -166,10 +204,17 @@ fn ending() -> impl Strategy<Value = (TransferId, TransferId, AccountId, Account
 
 /// A valid transaction.
 pub(crate) fn transaction() -> BoxedStrategy<Transaction> {
-    let drawn = (transfer_id(), vec(condition(), 0..4), vec(operation(), 0..6));
+    let naming = (txn_name(), vec(u32s(), 0..3), vec(any::<u8>(), 0..9)).prop_map(|(name, ledgers, note)| Naming {
+        name,
+        ledgers,
+        note: note.into(),
+    });
+    let labels = vec(label(), 0..2);
+    let drawn = (transfer_id(), vec(condition(), 0..4), vec(operation(), 0..6), labels, option::of(naming));
     drawn
-        .prop_filter_map("a transaction with a fault", |(id, conditions, operations)| {
-            let transaction = Transaction::new(id, conditions, operations);
+        .prop_filter_map("a transaction with a fault", |(id, conditions, operations, labels, naming)| {
+            let raw = Transaction { labels, ..Transaction::new(id, conditions, operations) };
+            let transaction = naming.into_iter().fold(raw, Transaction::named);
             transaction.fault().is_none().then_some(transaction)
         })
         .boxed()
@@ -197,6 +242,14 @@ pub(crate) fn reply() -> BoxedStrategy<Reply> {
         u64s().prop_map(Reply::Length),
         (option::of(value()), option::of(value())).prop_map(|(left, right)| Reply::Swapped(Swapped { left, right })),
         listed().prop_map(Reply::Listed),
+        option::of(label()).prop_map(Reply::Label),
+        (transaction(), decision(), users()).prop_map(|(transaction, decision, by)| {
+            Reply::Record(match Record::of(&transaction, decision) {
+                Some(record) => RecordReply::Found(Box::new(record), by.into_iter().flatten().next()),
+                None if by.is_empty() => RecordReply::Absent,
+                None => RecordReply::Hidden,
+            })
+        }),
     ]
     .boxed()
 }

@@ -269,7 +269,7 @@ impl Story {
             return Command::BundleEnd(BundleEnd::default());
         };
         let verdict = |(index, refusal): &(u32, Refusal)| match refusal {
-            Refusal::No(reason) => (*index, Verdict::Reject(*reason)),
+            Refusal::No(reason) => (*index, Verdict::Reject((*reason).into())),
             _ => (*index, Verdict::Abort),
         };
         let refused = vote.refused.iter().map(verdict).collect();
@@ -505,7 +505,7 @@ impl Story {
         let verdict = match self.rng.below(10) {
             0..6 => Verdict::Commit,
             6..9 => Verdict::Abort,
-            _ => Verdict::Reject(Reason::Condition),
+            _ => Verdict::Reject(Reason::Condition.into()),
         };
         let replies: Vec<Reply> = match action.transaction() {
             Some(transaction) if verdict == Verdict::Commit => transaction.operations.iter().map(reply_to).collect(),

@@ -1,0 +1,426 @@
+//! Tests named transactions and accounts, definitions of ledgers, the causes of rejections, and conditions on holds.
+
+use super::keys::{Over, all_done, at_least, at_once, command, done, key_of, of, pair, pay, put, when};
+use super::*;
+use crate::ids::ShardId;
+use crate::ledger::QueryState;
+use crate::message::client::{TransactionDone, Why};
+use crate::model::UserRole::{self, Importer, Manager, Operator, Poster, Reader};
+use crate::model::{
+    AccountName, Balance, BalanceIs, Blame, Condition, CreateResult, Decision, HeldIs, Label, LedgerDefinition, Naming,
+    Operation, Pend, RECORD_LIMIT, Record, RecordReply, Rejection, Reply, Transaction, TxnName, VoidPending,
+};
+use crate::wire::codec::{Nothing, from_slice};
+
+fn map() -> ShardMap {
+    genesis(G1, Limits::default()).map
+}
+
+/// The `number`th name with this prefix whose home is a group.
+fn name_in(group: GroupId, prefix: &str, number: usize) -> TxnName {
+    let (map, names) = (map(), (0..).map(|n| format!("{prefix}:{n}").parse::<TxnName>().unwrap()));
+    names.filter(|name| map.owner_of(name.txn(&map).first) == Some(group)).nth(number).unwrap()
+}
+
+/// A name of g1.
+fn name(number: usize) -> TxnName {
+    name_in(G1, "shop", number)
+}
+
+fn named(name: &TxnName, conditions: &[Condition], operations: &[Operation]) -> Transaction {
+    let transaction = Transaction::new(TransferId(0), conditions.to_vec(), operations.to_vec()).named(name.clone());
+    assert_eq!(transaction.fault(), None);
+    transaction
+}
+
+fn user(roles: &[UserRole], ledger: Option<u32>, prefix: Option<&str>) -> Grant {
+    let grant = Grant::new("u".parse().unwrap(), roles, ledger.map(|it| vec![it]), None).unwrap();
+    grant.with_names(prefix.map(|it| vec![it.to_owned()])).unwrap()
+}
+
+fn send(world: &mut World, by: &Grant, transaction: &Transaction) -> TransactionDone {
+    done(&world.one(sent_by(by, command(transaction)))).expect("it does not wait").clone()
+}
+
+fn run(world: &mut World, transaction: &Transaction) -> TransactionDone {
+    send(world, &Grant::UNRESTRICTED, transaction)
+}
+
+fn cancel_of(name: &TxnName) -> Command {
+    Command::Cancel(Cancel { txn: name.txn(&map()), by: Grant::UNRESTRICTED, name: Some(name.clone()) })
+}
+
+/// The result of the last command of a client.
+fn result(world: &mut World, by: &Grant, command: Command) -> CommandResult {
+    match world.one(sent_by(by, command)).pop() {
+        Some(Output::Client(output)) => output.result,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The record of a name, as a user gets it.
+fn record(world: &World, name: &TxnName, by: &Grant) -> RecordReply {
+    match world.ledger.query(&[Operation::Record(name.txn(&map()))], by) {
+        QueryState::Ready(ref found) if let Reply::Record(record) = &found[0].reply => record.clone(),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// What a caller without a user finds for a transaction with this decision.
+fn found(transaction: &Transaction, decision: Option<Decision>) -> RecordReply {
+    RecordReply::Found(Box::new(Record::of(transaction, decision.unwrap()).unwrap()), None)
+}
+
+fn blame(world: &World, txn: TxnId) -> Option<Blame> {
+    world.ledger.history.decision(txn).expect("it has an outcome").blame
+}
+
+fn vote(outputs: &[Output]) -> VoteKind {
+    let vote =
+        |output: &Output| if let Output::Txn(TxnOutput::Voted { vote, .. }) = output { Some(*vote) } else { None };
+    outputs.iter().find_map(vote).expect("a vote")
+}
+
+/// Prepares in both groups, and applies the verdict in both with the home's moment.
+fn decide_both(over: &Over, home: &mut World, other: &mut World) -> Verdict {
+    let votes = [vote(&home.one(over.begin())), vote(&other.one(over.prepare()))];
+    let no = votes.into_iter().find_map(|vote| if let VoteKind::No(it) = vote { Some(it) } else { None });
+    assert!(no.is_some() || votes == [VoteKind::Yes; 2], "{votes:?}");
+    let verdict = no.map_or(Verdict::Commit, Verdict::Reject);
+    let operations = over.action.transaction().filter(|_| no.is_none()).map_or(0, |it| it.operations.len());
+    let outputs = home.one(over.decide(verdict, vec![Reply::Done(Nothing {}); operations]));
+    let [Output::Txn(TxnOutput::Decided { at, .. })] = outputs[..] else { panic!("{outputs:?}") };
+    let Command::Resolve(resolve) = over.resolve(verdict, Vec::new()) else { unreachable!("it is one") };
+    assert!(is_resolved(&other.one(Command::Resolve(Resolve { at, ..resolve }))));
+    verdict
+}
+
+const CANCELLED: Outcome = Outcome::Rejected(Reason::Cancelled);
+
+#[test]
+fn a_name_pays_once_whatever_its_legs_and_payers() {
+    let (mut g1, mut g2) = pair();
+    g1.time = 50;
+    let order = named(&name(0), &[], &[pay(1, 2, 3), pay(3, 2, 1)]);
+    let first = run(&mut g1, &order);
+    assert_eq!((first.result, first.replayed, first.decision), (COMMITTED, false, Some(Decision::of(None, Date(50)))));
+    g1.time = 90;
+    let again = run(&mut g1, &order);
+    assert_eq!((again.result, again.replayed, again.decision), (COMMITTED, true, first.decision));
+    for legs in [&[pay(3, 2, 1), pay(1, 2, 3)][..], &[pay(4, 2, 3)], &[]] {
+        assert_eq!(run(&mut g1, &named(&name(0), &[], legs)), rejected(Reason::IdConflict).into());
+    }
+    // The payer's group does not take it, and the home begins nothing.
+    let elsewhere = named(&name(0), &[], &[pay(11, 12, 3)]);
+    assert_eq!(run(&mut g2, &elsewhere).result, TransferResult::Moved);
+    let outputs = g1.one(Over::new(elsewhere, 1).begin());
+    let conflict = Outcome::Rejected(Reason::IdConflict);
+    assert!(
+        matches!(outputs[..], [Output::Txn(TxnOutput::Known { outcome, decision: None, .. })] if outcome == conflict)
+    );
+    assert_eq!(record(&g1, &name(0), &Grant::UNRESTRICTED), found(&order, first.decision));
+    assert_eq!([g1.balance(1), g1.balance(2), g1.balance(4), g2.balance(11)], [7, 14, 10, 10]);
+}
+
+#[test]
+fn a_home_without_any_account_of_the_transaction_decides_it_and_repeats_the_decision() {
+    for (amount, reason) in [(3, None), (30, Some(Reason::ExceedsCredits))] {
+        let (mut g1, mut g2) = pair();
+        (g1.time, g2.time) = (50, 20);
+        let over = Over::new(named(&name(0), &[], &[pay(11, 12, 1), pay(13, 12, amount)]), 1);
+        let rejection = reason.map(|it| Rejection::new(it).or(Blame::Account(AccountId(13))));
+        assert_eq!(decide_both(&over, &mut g1, &mut g2).rejection(), rejection);
+        let decision = Some(Decision::of(rejection, Date(50)));
+        assert_eq!(g2.balance(12), if reason.is_none() { 14 } else { 10 });
+        g1.time = 90;
+        let outputs = g1.one(Over { number: 2, ..Over::of(over.action.clone(), 1) }.begin());
+        assert!(matches!(outputs[..], [Output::Txn(TxnOutput::Known { decision: it, .. })] if it == decision));
+        assert_eq!(record(&g1, &name(0), &Grant::UNRESTRICTED), found(over.action.transaction().unwrap(), decision));
+        // If the name's shard comes to g2, its pinned row answers.
+        assert!(g2.ledger.history.decision(over.txn).is_none_or(|pinned| Some(pinned) == decision));
+    }
+}
+
+#[test]
+fn a_name_without_operations_gets_an_outcome_and_a_batch_lists_every_decision() {
+    let mut world = World::new(G1);
+    let never = [at_least(77, 1), Condition::Never(Reason::NotAHold)];
+    let batch = [named(&name(0), &[], &[]), of(9, &[pay(1, 2, 1)]), named(&name(1), &never, &[pay(1, 1, 0)])];
+    let outputs = world.one(at_once(&batch));
+    let told = Vec::from_iter(all_done(&outputs).iter().map(|item| (item.index, item.done.decision)));
+    let not_a_hold = Rejection::new(Reason::NotAHold).or(Blame::Condition(1));
+    assert_eq!(told, [(0, Some(Decision::of(None, Date(0)))), (2, Some(Decision::of(Some(not_a_hold), Date(0))))]);
+    assert!(batch.iter().all(|it| run(&mut world, it).replayed));
+}
+
+#[test]
+fn a_cancelled_name_answers_every_content_whether_it_was_new_waiting_or_in_doubt() {
+    let mut world = World::new(G1);
+    let in_doubt = Over::new(named(&name(1), &[], &[pay(1, 11, 10)]), 1);
+    assert_eq!(vote(&world.one(in_doubt.begin())), VoteKind::Yes);
+    assert_eq!(world.transact(&named(&name(2), &[], &[pay(1, 2, 5)])), None);
+    world.time = 7;
+    let decision = Some(Decision::of(Some(Reason::Cancelled.into()), Date(7)));
+    assert_eq!(done(&world.one(cancel_of(&name(2)))).map(|it| it.decision), Some(decision));
+    for number in 0..3 {
+        assert_eq!(
+            result(&mut world, &Grant::UNRESTRICTED, cancel_of(&name(number))),
+            CommandResult::Outcome(CANCELLED)
+        );
+        assert_eq!(run(&mut world, &named(&name(number), &[], &[pay(3, 4, 1)])).decision, decision);
+        let only_the_name = Box::new(Record::cancelled(name(number), Date(7)));
+        assert_eq!(record(&world, &name(number), &Grant::UNRESTRICTED), RecordReply::Found(only_the_name, None));
+    }
+    assert_eq!([1, 2, 3].map(|account| world.balance(account)), [10; 3]);
+}
+
+#[test]
+fn h19_no_call_without_the_name_can_use_up_its_identity() {
+    let (mut g1, mut g2) = pair();
+    let (txn, all) = (name(0).txn(&map()), Grant::UNRESTRICTED);
+    let within = Transfer { id: txn.id, debit: txn.first, ..move_money(0, 0, 2, 1) };
+    let across = Transfer { credit: AccountId(11), ..within };
+    assert_eq!(g1.transfer(within), Some(TransferResult::Denied));
+    assert!(matches!(g1.one(begin(across, 1, 1))[..], [Output::Txn(TxnOutput::Denied { .. })]));
+    assert_eq!(g2.prepare(across, 1, 1), [VoteKind::Denied]);
+    let void = VoidPending { id: txn.id, pending: TransferId(1), debit: txn.first, credit: AccountId(2) };
+    for raw in [
+        when(txn.id.0, &[at_least(txn.first.0, 0)], &[pay(1, 2, 1)]),
+        of(5, &[pay(1, 2, 1), Operation::Transfer(within)]),
+        of(txn.id.0, &[Operation::Void(void)]),
+        named(&name(1), &[], &[Operation::Transfer(within)]),
+    ] {
+        assert_eq!(run(&mut g1, &raw).result, TransferResult::Denied, "{raw:?}");
+    }
+    for name in [None, Some(name(1))] {
+        let cancel = Command::Cancel(Cancel { txn, by: all.clone(), name });
+        assert_eq!(result(&mut g1, &all, cancel), CommandResult::Refused(Why::Denied));
+    }
+    // A raw transaction that begins with a condition on the name has another identity.
+    let after = when(txn.id.0, &[Condition::Committed(name(0))], &[pay(1, 2, 1)]);
+    assert_eq!(run(&mut g1, &after).result, rejected(Reason::Condition));
+    assert_eq!(g1.ledger.view().outcome(txn), None);
+    assert_eq!(run(&mut g1, &named(&name(0), &[], &[pay(1, 2, 1)])).result, COMMITTED);
+}
+
+#[test]
+fn h19_a_name_is_only_used_cancelled_and_looked_up_within_the_users_prefixes() {
+    let mut world = World::new(G1);
+    let (order, txn) = (named(&name(0), &[], &[pay(1, 2, 1)]), name(0).txn(&map()));
+    let after = named(&name_in(G1, "sho", 0), &[Condition::Committed(name(0))], &[]);
+    let stranger = user(&[Manager], None, Some("sho"));
+    for by in [&stranger, &user(&[Reader], None, None), &user(&[Operator], None, None)] {
+        for transaction in [&order, &named(&name(0), &[], &[]), &after] {
+            assert_eq!(send(&mut world, by, transaction).result, TransferResult::Denied, "{by:?}");
+        }
+        let over = Over::new(named(&name(0), &[], &[pay(1, 11, 1)]), 1);
+        assert!(matches!(world.one(sent_by(by, over.begin()))[..], [Output::Txn(TxnOutput::Denied { .. })]));
+        assert_eq!(result(&mut world, by, cancel_of(&name(0))), CommandResult::Refused(Why::Denied));
+    }
+    let declared = order.clone().named(Naming { ledgers: vec![2], ..name(0).into() });
+    let shop = user(&[Poster], Some(1), Some("shop"));
+    assert_eq!(send(&mut world, &shop, &declared).result, TransferResult::Denied);
+    assert_eq!(send(&mut world, &shop, &order).result, COMMITTED);
+    assert_eq!(send(&mut world, &stranger, &order).result, TransferResult::Denied, "nor is it repeated");
+    let look = |name: Option<&TxnName>, by: &Grant| world.ledger.outcome_for(txn, name, by);
+    assert_eq!([look(Some(&name(0)), &stranger), look(None, &stranger), look(None, &shop)], [Err(Why::Denied); 3]);
+    let operator = user(&[Operator], Some(2), Some("other"));
+    let shown = [&stranger, &user(&[Reader], Some(2), None), &shop, &operator].map(|by| record(&world, &name(0), by));
+    use RecordReply::{Absent, Found, Hidden};
+    assert!(matches!(shown, [Absent, Hidden, Found(_, None), Found(_, Some(_))]), "{shown:?}");
+    assert_eq!([look(Some(&name(0)), &shop), look(None, &operator)], [Ok(Some(Outcome::Committed)); 2]);
+}
+
+#[test]
+fn b20_a_transaction_that_requires_a_commit_comes_after_it_although_its_group_is_behind() {
+    let (mut g1, mut g2) = pair();
+    g1.time = 5000;
+    let refund = |number: usize| {
+        let transaction = named(&name_in(G2, "refund", number), &[Condition::Committed(name(0))], &[pay(12, 11, 1)]);
+        Over::new(transaction, 9 + number as u64)
+    };
+    let payment = Over::new(named(&name(0), &[], &[pay(11, 12, 3)]), 1);
+    let replies = payment.prepare_both(&mut g1, &mut g2);
+    let early = Rejection::new(Reason::Condition).or(Blame::Condition(0));
+    assert_eq!(decide_both(&refund(0), &mut g2, &mut g1), Verdict::Reject(early));
+    let outputs = g1.one(payment.decide(Verdict::Commit, replies));
+    let [Output::Txn(TxnOutput::Decided { at: paid, .. })] = outputs[..] else { panic!("{outputs:?}") };
+    // The payment's decision has not reached g2, so only the vote of its home orders the two.
+    let outputs = g1.one(refund(1).prepare());
+    let [Output::Txn(TxnOutput::Voted { vote, at, .. })] = outputs[..] else { panic!("{outputs:?}") };
+    assert!(vote == VoteKind::Yes && at.timestamp > paid.timestamp);
+    run(&mut g1, &named(&name(1), &[], &[pay(1, 2, 99)]));
+    let after_rejection = named(&name(2), &[Condition::Committed(name(1))], &[]);
+    assert_eq!(run(&mut g1, &after_rejection).decision, Some(Decision::of(Some(early), Date(5000))));
+    let elsewhere = named(&name(3), &[Condition::Committed(name_in(G2, "refund", 0))], &[]);
+    assert_eq!(run(&mut g1, &elsewhere).result, TransferResult::Moved);
+}
+
+#[test]
+fn a_conflict_of_a_transfers_own_id_leaves_the_name_free() {
+    let mut world = World::new(G1);
+    let slot = |id| [Operation::Transfer(move_money(id, 2, 1, 1))];
+    assert_eq!(run(&mut world, &named(&name(0), &[], &slot(7))).result, COMMITTED);
+    assert_eq!(run(&mut world, &named(&name(1), &[], &slot(7))), rejected(Reason::IdConflict).into());
+    assert_eq!(run(&mut world, &named(&name(1), &[], &slot(8))).result, COMMITTED);
+}
+
+#[test]
+fn a_rejection_names_its_account_condition_or_operation() {
+    let mut world = World::new(G1);
+    world.create(&[NewAccount::new(AccountId(101), 2)]);
+    world.committed(&of(1, &[Operation::Close(AccountId(9))]));
+    let account = |id| Some(Blame::Account(AccountId(id)));
+    let void = VoidPending { id: TransferId(0), pending: TransferId(5), debit: AccountId(1), credit: AccountId(2) };
+    let add = Operation::Add(crate::model::Add { key: key_of(G1, 0), delta: 1 });
+    let cases = [
+        (vec![], vec![pay(3, 2, 11)], Reason::ExceedsCredits, account(3)),
+        (vec![], vec![pay(3, 2, 11), pay(4, 9, 1)], Reason::Closed, account(9)),
+        (vec![], vec![pay(3, 102, 1)], Reason::NoSuchAccount, account(102)),
+        (vec![], vec![pay(3, 101, 1)], Reason::LedgerMismatch, account(101)),
+        (vec![], vec![Operation::Create(NewAccount::new(AccountId(101), 1))], Reason::ExistsDifferent, account(101)),
+        (vec![], vec![pay(3, 3, 1)], Reason::SameAccount, Some(Blame::Operation(1))),
+        (vec![], vec![Operation::Void(void)], Reason::PendingNotFound, Some(Blame::Operation(1))),
+        (vec![], vec![put(&key_of(G1, 0), "x"), add], Reason::NotANumber, Some(Blame::Operation(2))),
+        (vec![at_least(1, 1), at_least(2, 11)], vec![], Reason::Condition, Some(Blame::Condition(1))),
+        (vec![at_least(102, 0)], vec![], Reason::NoSuchAccount, Some(Blame::Condition(0))),
+    ];
+    for (number, (conditions, operations, reason, blame)) in cases.into_iter().enumerate() {
+        let transaction = named(&name(number), &conditions, &[vec![pay(1, 2, 1)], operations].concat());
+        let decision = Some(Decision::of(Some(Rejection { reason, blame }), Date(0)));
+        assert_eq!([(); 2].map(|()| run(&mut world, &transaction).decision), [decision; 2], "{transaction:?}");
+    }
+    for (raw, cause) in [(move_money(1, 1, 9, 1), 9), (move_money(2, 1, 102, 1), 102), (move_money(3, 1, 2, 11), 1)] {
+        world.transfer(raw);
+        assert_eq!(blame(&world, TxnId::from(&raw)), account(cause));
+    }
+}
+
+/// A named account of g1 in a ledger, with its label.
+fn labelled(ledger: u32) -> (NewAccount, Label) {
+    let names = (0..).map(|number| format!("seller:{number}").parse::<AccountName>().unwrap());
+    let name = { names }.find(|name| map().owner_of(name.account(ledger)) == Some(G1)).unwrap();
+    (NewAccount::new(name.account(ledger), ledger), Label::Account { ledger, name })
+}
+
+#[test]
+fn h20_a_number_that_is_derived_from_a_name_is_only_created_with_that_name_in_its_ledger() {
+    let mut world = World::new(G1);
+    let ((bob, label), mallory) = (labelled(1), user(&[Manager], Some(2), None));
+    let creation = |id, new, labels: &[&Label]| Transaction {
+        labels: labels.iter().copied().cloned().collect(),
+        ..Transaction::new(TransferId(id), Vec::new(), vec![Operation::Create(new)])
+    };
+    let taken = NewAccount { ledger: 2, ..bob };
+    for wrong in [creation(1, taken, &[]), creation(1, taken, &[&label]), creation(1, taken, &[&labelled(2).1])] {
+        assert_eq!(result(&mut world, &mallory, command(&wrong)), CommandResult::Refused(Why::Malformed));
+    }
+    assert_eq!(send(&mut world, &mallory, &creation(1, bob, &[&label])).result, TransferResult::Denied);
+    let (session, home) = (world.register(1), NewAccount::new(AccountId::name_home(ShardId(0)), 1));
+    let created = result(&mut world, &Grant::UNRESTRICTED, create(session, 1, &[taken, bob, home]));
+    assert_eq!(created, CommandResult::Created(vec![CreateResult::Moved; 3]));
+    assert_eq!(send(&mut world, &user(&[Manager], Some(1), None), &creation(1, bob, &[&label])).result, COMMITTED);
+    assert_eq!(world.transfer(Transfer { credit: bob.id, ..move_money(1, 1, 0, 4) }), Some(COMMITTED));
+}
+
+#[test]
+fn h21_a_name_and_a_number_get_one_definition_which_nobody_changes() {
+    let mut world = World::new(G1);
+    let is_here = |account| map().owner_of(account) == Some(G1);
+    let names = (0..).map(|n| format!("L{n}").parse::<crate::model::LedgerName>().unwrap());
+    let names = Vec::from_iter(names.filter(|name| is_here(name.account())).take(2));
+    let numbers = Vec::from_iter((5..).filter(|number| is_here(AccountId::of_ledger(*number))).take(2));
+    let definition = |name: usize, number: usize, scale| LedgerDefinition {
+        name: names[name].clone(),
+        number: numbers[number],
+        scale,
+    };
+    let define = |id, definition| Transaction::define(TransferId(id), definition);
+    let euro = definition(0, 0, 2);
+    let bounded = user(&[Manager], Some(euro.number), None);
+    assert_eq!(send(&mut world, &bounded, &define(1, euro.clone())).result, TransferResult::Denied);
+    assert_eq!([1, 2].map(|id| run(&mut world, &define(id, euro.clone())).result), [COMMITTED; 2]);
+    for (id, other) in (3..).zip([definition(0, 0, 3), definition(0, 1, 2), definition(1, 0, 2)]) {
+        assert_eq!(run(&mut world, &define(id, other)).result, rejected(Reason::ExistsDifferent));
+    }
+    assert_eq!(run(&mut world, &define(9, definition(1, 1, 0))).result, COMMITTED, "a rejection took neither");
+    let [by_name, by_number] = euro.accounts();
+    let replies =
+        send(&mut world, &user(&[Reader], Some(euro.number), None), &of(9, &[Operation::Read(by_name.id)])).replies;
+    let Some([Reply::Account(account)]) = replies.as_deref() else { panic!("{replies:?}") };
+    assert_eq!([0, 1].map(|name| LedgerDefinition::in_account(&names[name], account)), [Some(euro.clone()), None]);
+    let between = Transfer { debit: by_name.id, credit: by_number.id, ledger: euro.number, ..move_money(20, 0, 0, 1) };
+    assert_eq!(world.transfer(between), Some(rejected(Reason::Closed)));
+    let open = NewAccount { flags: crate::model::Flags::NONE, ..by_name };
+    for operations in [
+        vec![Operation::Create(by_name)],
+        vec![Operation::Create(open), Operation::Create(by_number)],
+        vec![Operation::Open(by_number.id)],
+    ] {
+        assert!(Transaction { operations: operations.clone(), ..define(1, euro.clone()) }.fault().is_some());
+        assert!(Transaction::new(TransferId(1), Vec::new(), operations).fault().is_some());
+    }
+    assert!(define(1, definition(0, 0, 39)).fault().is_some());
+}
+
+#[test]
+fn conditions_on_available_and_held_amounts_count_holds() {
+    let mut world = World::new(G1);
+    world.committed(&of(7, &[Operation::Pend(Pend { transfer: move_money(7, 1, 2, 4), timeout: None })]));
+    let account = AccountId(1);
+    let is = |magnitude| BalanceIs { account, balance: Balance { negative: false, magnitude } };
+    let held = |amount| HeldIs { account, amount };
+    let cases = [
+        (Condition::AvailableAtLeast(is(6)), Condition::AvailableAtLeast(is(7))),
+        (Condition::AvailableAtMost(is(6)), Condition::AvailableAtMost(is(5))),
+        (Condition::HeldAtLeast(held(4)), Condition::HeldAtLeast(held(5))),
+        (Condition::HeldAtMost(held(4)), Condition::HeldAtMost(held(3))),
+        (Condition::NoHolds(AccountId(3)), Condition::NoHolds(account)),
+        (Condition::AtLeast(is(10)), Condition::NoHolds(AccountId(2))),
+    ];
+    for (holds, fails) in cases {
+        let results = [&holds, &fails].map(|it| run(&mut world, &when(9, std::slice::from_ref(it), &[])).result);
+        assert_eq!(results, [COMMITTED, rejected(Reason::Condition)], "{holds:?}");
+    }
+    // A hold in doubt may still come.
+    let hold = Over::new(of(8, &[Operation::Pend(Pend { transfer: move_money(8, 3, 11, 4), timeout: None })]), 1);
+    assert_eq!(vote(&world.one(hold.begin())), VoteKind::Yes);
+    assert_eq!(world.transact(&when(9, &[Condition::NoHolds(AccountId(3))], &[])), None);
+}
+
+#[test]
+fn only_an_importer_sets_an_effective_date() {
+    let mut world = World::new(G1);
+    let dated = |id| Transfer { effective_at: Date(5), ..move_money(id, 1, 2, 1) };
+    let users = [(&[Manager, Operator][..], None), (&[Importer], Some(2)), (&[Importer], Some(1))];
+    for ((roles, ledger), expected) in
+        users.into_iter().zip([TransferResult::Denied, TransferResult::Denied, COMMITTED])
+    {
+        let by = user(roles, ledger, None);
+        let outputs = world.one(sent_by(&by, transfers(&[dated(1)])));
+        let (items, _) = transfers_done(&outputs[0]).unwrap();
+        assert_eq!(items.first().map_or(COMMITTED, |item| item.result), expected);
+        let hold = Operation::Pend(Pend { transfer: dated(3), timeout: None });
+        for transaction in [of(2, &[Operation::Transfer(dated(0))]), of(3, &[hold])] {
+            assert_eq!(send(&mut world, &by, &transaction).result, expected);
+        }
+    }
+    assert_eq!(world.transfer(move_money(1, 1, 2, 1)), Some(rejected(Reason::IdConflict)));
+}
+
+#[test]
+fn a_named_transaction_is_only_decoded_with_its_own_id_and_a_bounded_record() {
+    let noted = |bytes| named(&name(0), &[], &[]).named(Naming { note: vec![0; bytes].into(), ..name(0).into() });
+    let never = |reason| Transaction { conditions: vec![Condition::Never(reason)], ..noted(0) };
+    for wrong in [
+        Transaction { id: name(1).id(), ..noted(0) },
+        noted(RECORD_LIMIT),
+        never(Reason::Cancelled),
+        never(Reason::IdConflict),
+        Transaction { naming: None, ..never(Reason::NotAHold) },
+    ] {
+        assert!(from_slice::<Transaction>(&to_vec(&wrong)).is_err());
+    }
+    let largest = noted(RECORD_LIMIT - 100);
+    assert_eq!(from_slice(&to_vec(&largest)), Ok(largest));
+}
