@@ -1,9 +1,6 @@
 //! Caches the replies of recent transactions for clients that retry.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
-
-use crate::collections::chunk::Chunk;
+use crate::collections::fifo::Fifo;
 use crate::collections::table::Table;
 use crate::ids::TxnId;
 use crate::ledger::section::{Fault, Rows};
@@ -14,43 +11,22 @@ use crate::wire::codec::{Encode, to_vec};
 /// Maximum number of stored bytes; the oldest replies are removed first.
 const LIMIT: usize = 16 * 1024 * 1024;
 
-/// A segment is full when it has this many rows, or this many bytes.
-const SEGMENT_ROWS: usize = 64;
-const SEGMENT_BYTES: usize = 64 * 1024;
-
 /// A transaction and its replies.
 pub(super) type SnapshotRow = (TxnId, Vec<Reply>);
-
-/// The position of a row: its segment, numbered from the first one ever, and its index there.
-#[derive(Clone, Copy, Default, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) struct Position {
-    segment: u64,
-    row: usize,
-}
 
 /// The replies of recent transactions. Once they are removed, a retry gets the outcome without replies.
 #[derive(Clone)]
 pub(super) struct Replies {
-    index: Table<TxnId, Position>,
-    segments: VecDeque<Chunk<SnapshotRow>>,
-    /// The oldest stored row, in the first segment. Earlier rows are freed with their segment.
-    oldest: Position,
-    /// The size of the rows in the last segment.
-    last_bytes: usize,
+    /// The number of each row.
+    index: Table<TxnId, u64>,
+    rows: Fifo<SnapshotRow>,
     bytes: usize,
     sum: u128,
 }
 
 impl Replies {
     pub(super) fn new(seed: u64) -> Replies {
-        Replies {
-            index: Table::new(seed, 64),
-            segments: VecDeque::new(),
-            oldest: Position::default(),
-            last_bytes: 0,
-            bytes: 0,
-            sum: 0,
-        }
+        Replies { index: Table::new(seed, 64), rows: Fifo::default(), bytes: 0, sum: 0 }
     }
 
     /// Stores the replies of a transaction, unless they contain no data.
@@ -61,7 +37,8 @@ impl Replies {
         }
         self.bytes += bytes(replies);
         self.sum = self.sum.wrapping_add(hash(txn, replies));
-        self.push(txn, replies);
+        let number = self.rows.push((txn, replies.to_vec()), bytes(replies));
+        assert!(self.index.insert(txn, number).is_none(), "a transaction commits only once");
         while self.bytes > LIMIT {
             self.drop_oldest();
         }
@@ -74,31 +51,12 @@ impl Replies {
         }
     }
 
-    fn push(&mut self, txn: TxnId, replies: &[Reply]) {
-        let full = |last: &Chunk<SnapshotRow>| last.rows().len() >= SEGMENT_ROWS;
-        if self.segments.back().is_none_or(full) || self.last_bytes >= SEGMENT_BYTES {
-            self.segments.push_back(Chunk::with_capacity(1));
-            self.last_bytes = 0;
-        }
-        self.last_bytes += bytes(replies);
-        let segment = self.oldest.segment + self.segments.len() as u64 - 1;
-        let last = self.segments.back_mut().expect("there is a segment").own();
-        let before = self.index.insert(txn, Position { segment, row: last.len() });
-        assert!(before.is_none(), "a transaction commits only once");
-        last.push((txn, replies.to_vec()));
-    }
-
     fn drop_oldest(&mut self) {
-        let first = self.segments.front().expect("only rows count towards the size").rows();
-        let (txn, gone) = &first[self.oldest.row];
+        let (txn, gone) = self.rows.front().expect("only rows count towards the size");
         self.bytes -= bytes(gone);
         self.sum = self.sum.wrapping_sub(hash(*txn, gone));
         self.index.remove(txn).expect("every stored row is in the index");
-        self.oldest.row += 1;
-        if self.oldest.row == first.len() {
-            self.segments.pop_front();
-            self.oldest = Position { segment: self.oldest.segment + 1, row: 0 };
-        }
+        self.rows.drop_front();
     }
 
     /// The replies of a transaction, if they are still stored.
@@ -106,24 +64,18 @@ impl Replies {
         if self.index.is_empty() {
             return None;
         }
-        let position = self.index.get(&txn)?;
-        let segment = &self.segments[(position.segment - self.oldest.segment) as usize];
-        Some(segment.rows()[position.row].1.clone())
+        self.rows.get(*self.index.get(&txn)?).map(|(_, replies)| replies.clone())
     }
 
     /// The first stored row at or after a position, and the position after it. Positions differ between replicas.
-    pub(super) fn next(&self, from: Position) -> Option<(&SnapshotRow, Position)> {
-        let Position { segment, row } = from.max(self.oldest);
-        match self.segments.get((segment - self.oldest.segment) as usize)?.rows().get(row) {
-            Some(found) => Some((found, Position { segment, row: row + 1 })),
-            None => self.next(Position { segment: segment + 1, row: 0 }),
-        }
+    pub(super) fn next(&self, from: u64) -> Option<(&SnapshotRow, u64)> {
+        let number = from.max(self.rows.numbers().start);
+        Some((self.rows.get(number)?, number + 1))
     }
 
     /// The position after the last row.
-    pub(super) fn end(&self) -> Position {
-        let segment = self.oldest.segment + self.segments.len().saturating_sub(1) as u64;
-        Position { segment, row: self.segments.back().map_or(0, |last| last.rows().len()) }
+    pub(super) fn end(&self) -> u64 {
+        self.rows.numbers().end
     }
 
     /// Asserts the invariants that hold between two entries.
@@ -139,8 +91,8 @@ impl Replies {
 
     /// Captures the current replies, oldest first.
     pub(super) fn snapshot(&mut self) -> RepliesSnapshot {
-        let Replies { index: _, segments, oldest, last_bytes: _, bytes: _, sum: _ } = self;
-        RepliesSnapshot { segments: segments.iter_mut().map(Chunk::share).collect(), first: oldest.row }
+        let Replies { index: _, rows, bytes: _, sum: _ } = self;
+        RepliesSnapshot(rows.freeze())
     }
 
     /// Loads the next row of a snapshot.
@@ -154,29 +106,15 @@ impl Replies {
 }
 
 /// The replies in a snapshot.
-pub(super) struct RepliesSnapshot {
-    segments: Vec<Arc<Vec<SnapshotRow>>>,
-    /// The number of removed rows in the first segment.
-    first: usize,
-}
-
-impl RepliesSnapshot {
-    fn skipped(&self, part: usize) -> usize {
-        if part == 0 { self.first } else { 0 }
-    }
-}
+pub(super) struct RepliesSnapshot(Fifo<SnapshotRow>);
 
 impl Rows for RepliesSnapshot {
-    fn parts(&self) -> usize {
-        self.segments.len()
+    fn len(&self, _part: usize) -> usize {
+        self.0.len()
     }
 
-    fn len(&self, part: usize) -> usize {
-        self.segments[part].len() - self.skipped(part)
-    }
-
-    fn encode(&self, part: usize, row: usize, out: &mut Vec<u8>) {
-        self.segments[part][self.skipped(part) + row].encode(out);
+    fn encode(&self, _part: usize, row: usize, out: &mut Vec<u8>) {
+        self.0.get(self.0.numbers().start + row as u64).expect("a snapshot has its rows").encode(out);
     }
 }
 
@@ -212,9 +150,8 @@ mod tests {
             if number % 1000 == 999 {
                 let snapshot = replies.snapshot();
                 let mut loaded = Replies::new(2);
-                for (part, segment) in snapshot.segments.iter().enumerate() {
-                    segment[snapshot.skipped(part)..].iter().for_each(|row| loaded.load(row.clone()).expect("a row"));
-                }
+                let rows = snapshot.0.numbers().filter_map(|number| snapshot.0.get(number));
+                rows.for_each(|row| loaded.load(row.clone()).expect("a row"));
                 assert_eq!((loaded.sum(), loaded.bytes), (replies.sum(), replies.bytes));
                 replies = loaded;
             }

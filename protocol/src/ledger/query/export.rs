@@ -10,7 +10,6 @@ use super::pass::{Backlog, Selection};
 use crate::collections::table::PARTS;
 use crate::ids::{AccountId, GroupId};
 use crate::ledger::moves::ShardRow;
-use crate::ledger::replies::Position;
 use crate::ledger::shards::copy::{Changes, TableRow};
 use crate::ledger::shards::moves::Cargo;
 use crate::ledger::shards::tenants;
@@ -43,7 +42,7 @@ pub struct Export {
     /// How far the history is in pieces.
     history: HistoryCursor,
     backlog: Backlog,
-    replies: Position,
+    replies: u64,
     changes: Changes,
     round: Option<Round>,
     /// The rows of the next piece, the users that they have named, and the rows examined for it.
@@ -65,7 +64,7 @@ pub(crate) enum Unfinished {
 #[derive(Clone, Copy)]
 struct Round {
     history: HistoryCursor,
-    replies: Position,
+    replies: u64,
     /// The attempt in which the shard was frozen, if it was.
     frozen: Option<u64>,
     date: Date,
@@ -82,7 +81,7 @@ impl Export {
             piece_bytes,
             history,
             backlog: Backlog::new(stream, Selection::Shard(stream.id.shard), piece_bytes, parts),
-            replies: Position::default(),
+            replies: 0,
             changes: Changes::default(),
             round: None,
             rows: Vec::new(),
