@@ -475,7 +475,7 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         followers: Vec::new(),
         members: None,
     };
-    let nothing = Capacity { accounts: 0, key_bytes: 0 };
+    let nothing = Capacity { accounts: 0, key_bytes: 0, key_change_bytes: 0 };
     let replica = ReplicaStatus {
         promise: ballot,
         accepted: ballot,
@@ -484,7 +484,7 @@ pub(crate) fn follower() -> (LeaderStatus, ReplicaStatus) {
         applied: Slot(5_000),
         maybe_truncated: false,
         foreign: false,
-        capacity: nothing,
+        capacity: nothing.into(),
         used: nothing,
         announced: Some(Slot(5_010)),
         read_only: false,

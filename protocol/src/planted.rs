@@ -312,6 +312,8 @@ bugs! {
     ArrivalNotRaised = "arrival-not-raised", Safety: "An arriving shard or account does not raise the timestamp (rule C5).";
     RaisedToFreeze = "raised-to-freeze", Safety:
         "An arrival raises the timestamp to that of the copied rows, not to that of the commit (hazard B6).";
+    KeyChangesStay = "key-changes-stay", Safety: "The recent changes of keys do not move with their shard.";
+    DropNotReported = "drop-not-reported", Safety: "A shard drops changes of keys without remembering it (hazard B9).";
     // The placer.
     OrderedBeforeLogged = "ordered-before-logged", Safety: "The placer orders a step before it is logged.";
 }

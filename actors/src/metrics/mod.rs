@@ -335,7 +335,7 @@ impl Snapshot {
 
     fn replicas(&self, writer: &mut Writer<'_>) -> fmt::Result {
         type Row = (&'static str, &'static str, fn(&ReplicaStatus) -> f64);
-        const ROWS: [Row; 12] = [
+        const ROWS: [Row; 13] = [
             ("accounts", "Accounts of the group", |it| it.used.accounts as f64),
             ("accounts_limit", "Maximum number of accounts of the group: [limits] accounts", |it| {
                 it.capacity.accounts as f64
@@ -343,6 +343,9 @@ impl Snapshot {
             ("key_bytes", "Bytes of the group's keys and values", |it| it.used.key_bytes as f64),
             ("key_bytes_limit", "Maximum size of the group's keys and values: [limits] key_bytes", |it| {
                 it.capacity.key_bytes as f64
+            }),
+            ("key_change_bytes", "Bytes of the recent changes of keys that the group keeps", |it| {
+                it.used.key_change_bytes as f64
             }),
             ("group_disk_bytes", "Bytes of the group's history, snapshot and log on this node", |it| {
                 it.history.disk_bytes as f64

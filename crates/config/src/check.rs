@@ -396,6 +396,7 @@ fn capacity(source: &Source<'_>, raw: &raw::Limits) -> Result<Capacity, Settings
     Ok(Capacity {
         accounts: count("accounts", &raw.accounts, default.accounts)? as u64,
         key_bytes: count("key_bytes", &raw.key_bytes, default.key_bytes)? as u64,
+        key_change_bytes: count("key_change_bytes", &raw.key_change_bytes, default.key_change_bytes)? as u64,
     })
 }
 

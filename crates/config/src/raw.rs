@@ -122,6 +122,7 @@ pub(super) struct Limits {
     pub(super) in_doubt_per_group: Value<Number>,
     pub(super) accounts: Value<Number>,
     pub(super) key_bytes: Value<Number>,
+    pub(super) key_change_bytes: Value<Number>,
 }
 
 #[derive(Debug, Default, Deserialize)]

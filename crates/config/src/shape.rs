@@ -116,6 +116,7 @@ fn write_founding(
     if whole {
         let capacity = &settings.capacity;
         writeln!(out, "accounts = {}\nkey_bytes = {}", capacity.accounts, capacity.key_bytes)?;
+        writeln!(out, "key_change_bytes = {}", capacity.key_change_bytes)?;
     }
     Ok(())
 }

@@ -95,7 +95,7 @@ pub struct LeaderStart {
 }
 wire_struct!(LeaderStart { ballot, members, capacity });
 
-/// Limits for data that a group keeps in memory permanently. Each leader's first entry contains them, from the
+/// Limits for data that a group keeps in memory. Each leader's first entry contains them, from the
 /// configuration of its node, so that all replicas apply the same limits and an operator can raise them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Capacity {
@@ -103,20 +103,22 @@ pub struct Capacity {
     pub accounts: u64,
     /// Bytes of all keys and values.
     pub key_bytes: u64,
+    /// Bytes of the recent changes of keys. Beyond it the oldest are dropped; nothing is refused.
+    pub key_change_bytes: u64,
 }
-wire_struct!(Capacity { accounts, key_bytes });
+wire_struct!(Capacity { accounts, key_bytes, key_change_bytes });
 
 impl Capacity {
     /// An estimate of the bytes that this many accounts and keys take in a snapshot or in the log.
     pub fn disk_bytes(self) -> u64 {
-        self.accounts.saturating_mul(64).saturating_add(self.key_bytes)
+        self.accounts.saturating_mul(64).saturating_add(self.key_bytes).saturating_add(self.key_change_bytes)
     }
 }
 strict_field!(Capacity);
 impl Default for Capacity {
-    /// About 1.5 GB for accounts, and 1 GiB for keys.
+    /// About 1.5 GB for accounts, 1 GiB for keys, and 64 MiB for their changes.
     fn default() -> Capacity {
-        Capacity { accounts: 10_000_000, key_bytes: 1 << 30 }
+        Capacity { accounts: 10_000_000, key_bytes: 1 << 30, key_change_bytes: 64 << 20 }
     }
 }
 

@@ -374,7 +374,7 @@ pub struct ReplicaStatus {
     /// Whether it is not a voter of the group, as far as it knows. Never set for a witness, which does not know the members.
     pub foreign: bool,
     /// The memory limits of the group.
-    pub capacity: Capacity,
+    pub capacity: Box<Capacity>,
     /// The memory used here.
     pub used: Capacity,
     /// The chosen length according to the leader's last heartbeat; `None` if there was none since the node started.

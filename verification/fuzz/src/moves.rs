@@ -64,7 +64,10 @@ impl Draw<'_> {
     }
 
     fn offer(&mut self) -> Offer {
-        Offer { stream: self.stream(), size: Capacity { accounts: self.number(), key_bytes: self.number() } }
+        Offer {
+            stream: self.stream(),
+            size: Capacity { accounts: self.number(), key_bytes: self.number(), key_change_bytes: self.number() },
+        }
     }
 
     /// A piece with manifests, accounts, posted transfers and any bytes; perhaps with the seal of an empty shard.
@@ -76,6 +79,15 @@ impl Draw<'_> {
                     let hosts: Vec<_> =
                         self.few_accounts().into_iter().map(|account| (account, self.shard())).collect();
                     (6u8, (4u8, (hosts, self.number()))).encode(&mut rows);
+                }
+                0 if self.once_in(2) => {
+                    rows.extend([0x92, 6, 0x92, 8]); // The tags of a table's row, and of a change of a key.
+                    let (number, stamp) = (self.below(3), (self.moment(), self.below(3), self.txn()));
+                    match self.once_in(2) {
+                        true => (1u8, (self.number(), self.number())).encode(&mut rows),
+                        false => (2u8, (number, (stamp, self.key(), self.once_in(2).then(|| self.value()))))
+                            .encode(&mut rows),
+                    }
                 }
                 0 | 1 => {
                     let account = Account { id: AccountId(self.below(14).into()), ledger: 1, ..Account::default() };

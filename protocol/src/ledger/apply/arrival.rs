@@ -10,7 +10,7 @@ use crate::ledger::history::residents::Stay;
 use crate::ledger::history::transitions::TransitionRow;
 use crate::ledger::moves::{Arrival, Moves, ShardRow, lane, may_arrive};
 use crate::ledger::section::Fault;
-use crate::ledger::shards::copy::{ShardCopy, TableRow};
+use crate::ledger::shards::copy::ShardCopy;
 use crate::ledger::shards::{moves, tenants};
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Stamp, UserNumber};
@@ -175,9 +175,7 @@ impl Importing {
             ShardRow::Replies((txn, replies)) if is_in(txn.first) => state.replies.import(txn, &replies),
             ShardRow::Outcome(_) | ShardRow::Balances(_) | ShardRow::Replies(_) => return foreign,
             ShardRow::Table(mut row) => {
-                if let TableRow::Pending((_, Some(row))) = &mut row {
-                    row.by = user(row.by);
-                }
+                row.user_mut().into_iter().for_each(|by| *by = user(*by));
                 copy.import(&mut state.shards, row, state.clock.applied)?;
             }
         }

@@ -15,6 +15,7 @@ use crate::ledger::admission::budget::Budget;
 use crate::ledger::admission::order::QueuePosition;
 use crate::ledger::admission::queue::{QueuedKind, Requester};
 use crate::ledger::sessions::Sequence;
+use crate::ledger::shards::key_changes;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::{Author, UserNumber};
 use crate::message::client::Why;
@@ -190,6 +191,7 @@ impl LedgerState {
         } else {
             self.history.forget_pages();
             match work.next_command() {
+                None if key_changes::trim(&mut self.shards, self.capacity.key_change_bytes) => {}
                 None => {
                     departure::freeze_drained(self, outputs);
                     return true;

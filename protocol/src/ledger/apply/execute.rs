@@ -47,7 +47,7 @@ impl LedgerState {
         for (key, value) in writes.into_entries() {
             if self.shards.scope(listed).owns(&key) {
                 self.history.meter.count(|| Sample::Key(self.shards.map().shard_of_key(&key)));
-                self.shards.set_key(&key, value, self.clock.applied);
+                self.shards.set_key(&key, value, self.clock.applied, stamp);
             }
         }
         // The values that are replaced are hashed once more.

@@ -10,7 +10,7 @@ use super::pass::{Backlog, Selection};
 use crate::collections::table::PARTS;
 use crate::ids::{AccountId, GroupId};
 use crate::ledger::moves::ShardRow;
-use crate::ledger::shards::copy::{Changes, TableRow};
+use crate::ledger::shards::copy::Changes;
 use crate::ledger::shards::moves::Cargo;
 use crate::ledger::shards::tenants;
 use crate::ledger::state::LedgerState;
@@ -183,10 +183,8 @@ impl Export {
             }
         } else if self.changes.rows_left() == 0 {
             return false;
-        } else if let Some(row) = self.changes.step() {
-            if let TableRow::Pending((_, Some(row))) = &row {
-                self.name(state, row.by);
-            }
+        } else if let Some(mut row) = self.changes.step() {
+            row.user_mut().into_iter().for_each(|by| self.name(state, *by));
             ShardRow::Table(row).encode(&mut self.rows);
         }
         true

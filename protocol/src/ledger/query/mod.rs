@@ -19,7 +19,7 @@ pub(super) mod totals;
 
 use crate::ids::Ballot;
 use crate::ledger::commit::table::RowCounts;
-use crate::ledger::shards::reserve;
+use crate::ledger::shards::{key_changes, reserve};
 use crate::ledger::state::View;
 use crate::message::command::Capacity;
 use crate::message::moves::{CopyProgress, Departure};
@@ -45,7 +45,12 @@ impl<'a> View<'a> {
 
     /// The used part of the group's capacity.
     pub fn used(self) -> Capacity {
-        Capacity { accounts: self.state.shards.opened(), key_bytes: self.state.shards.key_sums().bytes }
+        let shards = &self.state.shards;
+        Capacity {
+            accounts: shards.opened(),
+            key_bytes: shards.key_sums().bytes,
+            key_change_bytes: key_changes::bytes(shards),
+        }
     }
 
     /// The shard map according to the log: exact for the shards of this group. Its epoch changes whenever the group gets

@@ -76,11 +76,10 @@ impl View<'_> {
     pub fn shards_page(self) -> ShardsPage {
         let (shards, map) = (&self.state.shards, self.map().clone());
         let status = |shard: ShardId| {
-            let (term, (accounts, keys)) = (moves::term(shards, shard)?, shards.own().size(shard)?);
-            let (rows, key_bytes) = (self.state.history.rows_of(shard), keys.bytes);
-            let disk_bytes =
-                Capacity { accounts, key_bytes }.disk_bytes().saturating_add(rows.saturating_mul(ROW_DISK_BYTES));
-            Some(ShardStatus { shard, term, accounts, keys: keys.len, key_bytes, rows, disk_bytes })
+            let (term, (size, keys)) = (moves::term(shards, shard)?, shards.own().size(shard)?);
+            let (rows, Capacity { accounts, key_bytes, .. }) = (self.state.history.rows_of(shard), size);
+            let disk_bytes = size.disk_bytes().saturating_add(rows.saturating_mul(ROW_DISK_BYTES));
+            Some(ShardStatus { shard, term, accounts, keys, key_bytes, rows, disk_bytes })
         };
         let shards = map.shards_of(shards.group()).into_iter().filter_map(status).collect();
         ShardsPage { map, shards, applied: self.state.clock.applied }

@@ -10,9 +10,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::accounts::{self, AccountRow, Residence, Standing};
+use super::key_changes::{KeyChangeRow, KeyChanges};
 use super::keys::KeySums;
 use super::moves::Cargo;
 use super::pending::{FrozenRows, PendingRow};
@@ -24,6 +26,7 @@ use crate::ids::{AccountId, ShardId, Slot};
 use crate::ledger::digest::DigestSum;
 use crate::ledger::history::residents::Stay;
 use crate::ledger::section::{Fault, Rows};
+use crate::ledger::users::UserNumber;
 use crate::message::command::Capacity;
 use crate::message::moves::{AccountMove, MOVED_ACCOUNTS_LIMIT, MOVED_HOLDS_LIMIT, ShardSummary};
 use crate::model::{Account, Key, Sides, Value};
@@ -46,8 +49,10 @@ pub(crate) enum TableRow {
     Pending((u64, Option<PendingRow>)),
     /// Comes before all other rows, including those of the history. In a move of accounts it may come again, and empties the tables.
     Manifest(Manifest),
+    /// A recent change of a key, or how many were dropped.
+    KeyChange(KeyChangeRow),
 }
-wire_enum!(TableRow { 1 => Account, 2 => Key, 3 => Pending, 4 => Manifest });
+wire_enum!(TableRow { 1 => Account, 2 => Key, 3 => Pending, 4 => Manifest, 8 => KeyChange });
 
 /// What the layout does not tell about the contents of a move. It is not sent for a shard without moved accounts.
 #[derive(Clone, Default, Eq, PartialEq)]
@@ -89,6 +94,15 @@ impl Manifest {
 }
 
 impl TableRow {
+    /// The user that it names, by the number in its group.
+    pub(crate) fn user_mut(&mut self) -> Option<&mut UserNumber> {
+        match self {
+            TableRow::Pending((_, Some(row))) => Some(&mut row.by),
+            TableRow::KeyChange(KeyChangeRow::Change((_, change))) => Some(&mut change.stamp.by),
+            _ => None,
+        }
+    }
+
     fn account(position: usize, row: &AccountRow) -> TableRow {
         TableRow::Account((position as u32, row.account(), row.standing()))
     }
@@ -122,8 +136,15 @@ impl Sums {
         }
     }
 
-    fn summary(&self, manifest: &Manifest, accounts: usize, keys: KeySums, pending: u64) -> ShardSummary {
+    fn summary(
+        &self,
+        manifest: &Manifest,
+        accounts: usize,
+        (keys, changes): (KeySums, &KeyChanges),
+        pending: u64,
+    ) -> ShardSummary {
         let mut added = self.added.clone();
+        changes.summarise(&mut added);
         added.row(b'M', &[manifest]);
         let digest = added.total().wrapping_sub(self.removed.total()).wrapping_add(keys.digest);
         let differences = self.differences.iter().filter(|(_, sum)| **sum != 0).map(|(ledger, sum)| (*ledger, *sum));
@@ -140,17 +161,19 @@ struct Image {
     open: u64,
     keys: Vec<Arc<Piece>>,
     key_sums: KeySums,
+    key_changes: KeyChanges,
 }
 
 impl Image {
     fn of(shard: &mut Shard) -> Image {
-        let Shard { accounts, is_opened: _, keys, key_sums, pending, tenants: _, stay: _ } = shard;
+        let Shard { accounts, is_opened: _, keys, key_sums, key_changes, pending, tenants: _, stay: _ } = shard;
         Image {
             accounts: accounts.freeze(),
             pending: pending.freeze(),
             open: pending.len(),
             keys: keys.freeze().collect(),
             key_sums: *key_sums,
+            key_changes: key_changes.freeze(),
         }
     }
 }
@@ -166,6 +189,7 @@ pub(crate) struct Changes {
     accounts: usize,
     pending: usize,
     keys: [Cursor; 2],
+    key_changes: Range<usize>,
     sums: Sums,
 }
 
@@ -190,13 +214,16 @@ impl Changes {
             }
         };
         (self.manifest, self.accounts, self.pending, self.keys) = (manifest, 0, 0, Default::default());
+        self.key_changes =
+            0..planted!(Bug::KeyChangesStay => 0, else self.new.key_changes.rows_after(&self.old.key_changes));
         is_needed.then(|| TableRow::Manifest(self.manifest.clone()))
     }
 
     /// An estimate of the rows that this round has yet to examine; 0 exactly at its end.
     pub(crate) fn rows_left(&self) -> u64 {
         let pieces = (self.old.keys.len() - self.keys[0].piece).max(self.new.keys.len() - self.keys[1].piece);
-        (self.new.accounts.len() - self.accounts + self.pending_end() - self.pending + pieces * sorted::PIECE) as u64
+        let rows = self.new.accounts.len() - self.accounts + self.pending_end() - self.pending;
+        (rows + self.key_changes.len() + pieces * sorted::PIECE) as u64
     }
 
     /// The position after the last pending transfer of either image.
@@ -211,6 +238,9 @@ impl Changes {
         }
         if self.pending < self.pending_end() {
             return self.next_pending();
+        }
+        if let Some(index) = self.key_changes.next() {
+            return Some(TableRow::KeyChange(self.new.key_changes.row_after(&self.old.key_changes, index)));
         }
         let [at_old, at_new] = &mut self.keys;
         match sorted::next_pair((&self.old.keys, at_old), (&self.new.keys, at_new))? {
@@ -250,14 +280,15 @@ impl Changes {
     /// If the round is unfinished.
     pub(crate) fn summary(&self) -> ShardSummary {
         assert_eq!(self.rows_left(), 0, "the sums are those of the image at the end of its round");
-        self.sums.summary(&self.manifest, self.new.accounts.len(), self.new.key_sums, self.new.open)
+        let keys = (self.new.key_sums, &self.new.key_changes);
+        self.sums.summary(&self.manifest, self.new.accounts.len(), keys, self.new.open)
     }
 }
 
 /// Shows what has been sent.
 impl fmt::Debug for Changes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let digest = self.sums.summary(&self.manifest, 0, self.new.key_sums, 0).digest;
+        let digest = self.sums.summary(&self.manifest, 0, (self.new.key_sums, &self.new.key_changes), 0).digest;
         f.debug_struct("Changes").field("rows_left", &self.rows_left()).field("digest", &digest).finish()
     }
 }
@@ -358,9 +389,10 @@ impl ShardCopy {
             TableRow::Key((key, _)) if shards.map.shard_of_key(&key) != self.id => Err("a key of another shard"),
             TableRow::Key((key, value)) => {
                 planted!(Bug::UnequalCopyAccepted => if self.shard.key_sums.len == 1 { return Ok(()) }, else {});
-                self.shard.put_key(&key, value);
+                self.shard.put_key(&key, value.as_ref().map(Value::detached));
                 Ok(())
             }
+            TableRow::KeyChange(row) => self.shard.key_changes.load(&shards.map, self.id, row),
             TableRow::Pending((position, row)) => {
                 let old = self.shard.pending.load(position, row.clone())?;
                 self.sums.replace_pending(position, old.as_ref(), row.as_ref());
@@ -420,7 +452,7 @@ impl ShardCopy {
 
     /// The part of the group's capacity that it needs.
     pub(crate) fn size(&self) -> Capacity {
-        Capacity { accounts: self.shard.opened(), key_bytes: self.shard.key_sums.bytes }
+        self.shard.size()
     }
 
     /// The ledgers of its accounts.
@@ -430,12 +462,14 @@ impl ShardCopy {
 
     /// What it contains.
     pub(crate) fn summary(&self) -> ShardSummary {
-        self.sums.summary(&self.manifest, self.shard.accounts.len(), self.shard.key_sums, self.shard.pending.len())
+        let keys = (self.shard.key_sums, &self.shard.key_changes);
+        self.sums.summary(&self.manifest, self.shard.accounts.len(), keys, self.shard.pending.len())
     }
 
     /// Adds all its rows to a digest.
     pub(crate) fn digest(&self, sum: &mut DigestSum) {
         sum.row(b'C', &[&self.id, &self.summary(), &self.shard.pending.sum()]);
+        self.shard.key_changes.digest(sum);
     }
 }
 
@@ -448,15 +482,21 @@ enum Part {
     Accounts(Frozen<AccountRow, { accounts::CHUNK }>),
     Pending(FrozenRows),
     Keys(Arc<Piece>),
+    KeyChanges(KeyChanges),
 }
 
 impl CopiesSnapshot {
     /// Adds the current rows of a copy.
     pub(crate) fn add(&mut self, copy: &mut ShardCopy) {
-        let Image { accounts, pending, open: _, keys, key_sums: _ } = Image::of(&mut copy.shard);
-        let parts = [Part::Manifest(copy.manifest.clone()), Part::Accounts(accounts), Part::Pending(pending)]
-            .into_iter()
-            .chain(keys.into_iter().map(Part::Keys));
+        let Image { accounts, pending, open: _, keys, key_sums: _, key_changes } = Image::of(&mut copy.shard);
+        let parts = [
+            Part::Manifest(copy.manifest.clone()),
+            Part::Accounts(accounts),
+            Part::Pending(pending),
+            Part::KeyChanges(key_changes),
+        ]
+        .into_iter()
+        .chain(keys.into_iter().map(Part::Keys));
         self.0.extend(parts.map(|part| (copy.stay().number, part)));
     }
 }
@@ -472,6 +512,7 @@ impl Rows for CopiesSnapshot {
             Part::Accounts(rows) => rows.len(),
             Part::Pending(rows) => rows.len(),
             Part::Keys(rows) => rows.len(),
+            Part::KeyChanges(rows) => rows.rows_after(&KeyChanges::default()),
         }
     }
 
@@ -482,6 +523,7 @@ impl Rows for CopiesSnapshot {
             Part::Accounts(rows) => TableRow::account(row, rows.at(row)),
             Part::Pending(rows) => TableRow::Pending((row as u64, rows.at(row).clone())),
             Part::Keys(rows) => TableRow::Key((rows[row].key.clone(), Some(rows[row].value.clone()))),
+            Part::KeyChanges(rows) => TableRow::KeyChange(rows.row_after(&KeyChanges::default(), row)),
         };
         (stay, row).encode(out);
     }

@@ -65,7 +65,7 @@ pub(crate) fn evaluate_new(
         return Err(Rejection::new(Reason::Condition).or(Blame::Condition(index as u32)));
     }
     evaluate_operations(scope, transaction, examined)?;
-    if scope.shards.keys.bytes + most_bytes(transaction) <= key_bytes {
+    if scope.shards.keys.sums.bytes + most_bytes(transaction) <= key_bytes {
         return Ok(()); // The common case, without reading the keys again.
     }
     let bytes =
@@ -85,7 +85,7 @@ pub(crate) fn evaluate_new(
         }
     }
     let grows = after.saturating_sub(before) as u64;
-    if grows > 0 && scope.shards.keys.bytes + grows > key_bytes {
+    if grows > 0 && scope.shards.keys.sums.bytes + grows > key_bytes {
         return Err(Reason::KeyBytesLimit.into());
     }
     Ok(())

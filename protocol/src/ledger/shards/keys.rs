@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::Xxh3;
 
+use super::key_changes::{self, KeyChange, Retention};
 use super::sorted::{Piece, Row, Sorted};
 use super::{Shard, Shards};
 use crate::ids::{ShardId, Slot};
 use crate::ledger::section::{Fault, Rows as ImageRows};
+use crate::ledger::users::Stamp;
 use crate::model::{Key, REPLIES_LIMIT, ROW_BYTES, Rows, SCAN_LIMIT, Scan, Value};
 use crate::wire::codec::Encode;
 
@@ -27,27 +29,48 @@ impl KeySums {
         KeySums { len: 1, bytes: size(key, value), digest: hash(key, value) }
     }
 
-    pub(super) fn add(&mut self, other: KeySums) {
+    fn add(&mut self, other: KeySums) {
         self.len += other.len;
         self.bytes += other.bytes;
         self.digest = self.digest.wrapping_add(other.digest);
     }
 
-    pub(super) fn sub(&mut self, other: KeySums) {
+    fn sub(&mut self, other: KeySums) {
         self.len -= other.len;
         self.bytes -= other.bytes;
         self.digest = self.digest.wrapping_sub(other.digest);
     }
 }
 
+/// What a group knows about the keys of all its shards.
+#[derive(Clone, Default)]
+pub(super) struct GroupKeys {
+    pub(super) sums: KeySums,
+    pub(super) retention: Retention,
+}
+
+impl GroupKeys {
+    /// Counts a shard that arrives.
+    pub(super) fn add(&mut self, id: ShardId, shard: &Shard) {
+        self.sums.add(shard.key_sums);
+        self.retention.add(id, &shard.key_changes);
+    }
+
+    /// Forgets a shard that leaves.
+    pub(super) fn remove(&mut self, id: ShardId, shard: &Shard) {
+        self.sums.sub(shard.key_sums);
+        self.retention.remove(id, &shard.key_changes);
+    }
+}
+
 impl Shard {
-    /// Sets or removes a key.
+    /// Sets or removes a key. The value must not be a slice of a larger buffer.
     pub(super) fn put_key(&mut self, key: &Key, value: Option<Value>) {
         if let Some(value) = &value {
             self.key_sums.add(KeySums::of(key, value));
         }
         let before = match value {
-            Some(value) => self.keys.insert(key, value.detached()),
+            Some(value) => self.keys.insert(key, value),
             None => self.keys.remove(key),
         };
         if let Some(before) = before {
@@ -66,20 +89,22 @@ impl Shards {
         keys_beside(self, key)?.get(key)
     }
 
-    /// Sets or removes a key, in the entry at `slot`.
+    /// Sets or removes a key, in the entry at `slot`, and records the change.
     ///
     /// # Panics
     /// If another group owns it.
-    pub(crate) fn set_key(&mut self, key: &Key, value: Option<Value>, slot: Slot) {
+    pub(crate) fn set_key(&mut self, key: &Key, value: Option<Value>, slot: Slot, stamp: Stamp) {
+        let (id, value) = (self.map.shard_of_key(key), value.as_ref().map(Value::detached));
         self.versions.touch_key(key, slot);
-        self.put_key(key, value);
+        self.put_key(id, key, value.clone());
+        key_changes::record(self, id, KeyChange { stamp, key: key.detached(), value });
     }
 
-    fn put_key(&mut self, key: &Key, value: Option<Value>) {
-        let shard = self.own.get_mut(self.map.shard_of_key(key)).expect("this group owns every key that it writes");
-        self.keys.sub(shard.key_sums);
+    fn put_key(&mut self, id: ShardId, key: &Key, value: Option<Value>) {
+        let shard = self.own.get_mut(id).expect("this group owns every key that it writes");
+        self.keys.sums.sub(shard.key_sums);
         shard.put_key(key, value);
-        self.keys.add(shard.key_sums);
+        self.keys.sums.add(shard.key_sums);
     }
 
     /// Records that a key has become in doubt, or is no longer, in the entry at `slot`.
@@ -88,7 +113,7 @@ impl Shards {
     }
 
     pub(crate) fn key_sums(&self) -> KeySums {
-        self.keys
+        self.keys.sums
     }
 }
 
@@ -186,6 +211,6 @@ pub(crate) fn load(shards: &mut Shards, (shard, key, value): SnapshotRow) -> Res
     if shards.map.shard_of_key(&key) != shard || !keys_beside(shards, &key).is_some_and(|rows| rows.ends_before(&key)) {
         return Err("a key in another shard than its own, or out of order");
     }
-    shards.put_key(&key, Some(value));
+    shards.put_key(shard, &key, Some(value.detached()));
     Ok(())
 }

@@ -10,6 +10,7 @@ pub(crate) mod accounts;
 pub(crate) mod copy;
 pub(crate) mod evaluate;
 pub(crate) mod flows;
+pub(crate) mod key_changes;
 pub(crate) mod keys;
 pub(crate) mod moves;
 mod own;
@@ -30,13 +31,15 @@ use crate::ledger::digest::DigestSum;
 use crate::ledger::genesis::Genesis;
 use crate::ledger::history::residents::Stay;
 use crate::ledger::section::Row;
+use crate::message::command::Capacity;
 use crate::placement::layout::SHARDS_LIMIT;
 use crate::placement::map::ShardMap;
 use crate::time::Date;
 use crate::wire::codec::wire_struct;
 use accounts::{AccountRow, AccountsSnapshot, CHUNK};
 use flows::Flow;
-use keys::{KeySums, KeysSnapshot};
+use key_changes::{KeyChanges, KeyChangesSnapshot};
+use keys::{GroupKeys, KeySums, KeysSnapshot};
 use moves::{Closing, Leaving};
 use own::OwnShards;
 use pending::{PendingSnapshot, PendingTransfers};
@@ -75,6 +78,7 @@ struct Shard {
     is_opened: bool,
     keys: Sorted,
     key_sums: KeySums,
+    key_changes: KeyChanges,
     pending: PendingTransfers,
     /// Derived from the accounts.
     tenants: Tenants,
@@ -88,7 +92,13 @@ impl Shard {
         // The fewer shards, the larger each may get.
         let parts = (PENDING_PARTS / map.owners.len()).next_power_of_two();
         let (keys, key_sums, pending) = (Sorted::default(), KeySums::default(), PendingTransfers::new(seed, parts));
-        Shard { accounts: Arena::new(), is_opened: false, keys, key_sums, pending, tenants: Tenants::default(), stay }
+        let (key_changes, tenants) = (KeyChanges::default(), Tenants::default());
+        Shard { accounts: Arena::new(), is_opened: false, keys, key_sums, key_changes, pending, tenants, stay }
+    }
+
+    /// The part of a group's capacity that it takes.
+    fn size(&self) -> Capacity {
+        Capacity { accounts: self.opened(), key_bytes: self.key_sums.bytes, key_change_bytes: self.key_changes.bytes() }
     }
 }
 
@@ -111,7 +121,7 @@ pub(crate) struct Shards {
     stays: Stays,
     /// Maps account ids to [`AccountRef`]s.
     index: Index<{ AccountRef::BITS }>,
-    keys: KeySums,
+    keys: GroupKeys,
     /// The date at which each shard has to look at a pending transfer next, unless it is frozen.
     due: BTreeSet<(Date, ShardId)>,
     /// Money sent and received, by ledger.
@@ -137,7 +147,7 @@ pub(crate) struct ShardsSnapshot {
     pub(crate) accounts: AccountsSnapshot,
     pub(crate) stays: Vec<StayRow>,
     pub(crate) keys: KeysSnapshot,
-
+    pub(crate) key_changes: KeyChangesSnapshot,
     pub(crate) pendings: PendingSnapshot,
     pub(crate) flows: Vec<(u32, Flow)>,
 }
@@ -177,7 +187,7 @@ impl Shards {
             stays: Stays::default(),
             map,
             index: Index::new(seed, parts),
-            keys: KeySums::default(),
+            keys: GroupKeys::default(),
             due: BTreeSet::new(),
             flows: BTreeMap::new(),
             versions: Versions::since(since, parts),
@@ -203,11 +213,12 @@ impl Shards {
         &self.own
     }
 
-    /// The order-independent digest of the keys, the pending transfers, and the moves of shards.
+    /// The order-independent digest of the keys and their changes, the pending transfers, and the moves of shards.
     pub(crate) fn sum(&self) -> u128 {
         let mut sum = DigestSum::default();
         sum.row(b't', &[&self.map.moved(), &self.own.arrived()]);
-        sum.add(self.keys.digest);
+        sum.add(self.keys.sums.digest);
+        self.own.iter().for_each(|(_, shard)| shard.key_changes.digest(&mut sum));
         sum.add(self.stays.sum);
         self.own.pending().for_each(|pending| sum.add(pending.sum()));
         sum.total()
@@ -241,6 +252,7 @@ impl Shards {
             accounts: AccountsSnapshot::new(own),
             stays: stays.snapshot(),
             keys: KeysSnapshot::new(own),
+            key_changes: KeyChangesSnapshot::new(own),
             pendings: PendingSnapshot::new(own),
             flows: flows.iter().map(|(ledger, flow)| (*ledger, *flow)).collect(),
         }

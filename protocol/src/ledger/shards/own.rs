@@ -1,10 +1,10 @@
 //! The shards that this group owns.
 
 use super::Shard;
-use super::keys::KeySums;
 use super::pending::PendingTransfers;
 use crate::ids::ShardId;
 use crate::ledger::history::residents::Stay;
+use crate::message::command::Capacity;
 
 /// The shards by id; `None` for those of other groups.
 #[derive(Clone)]
@@ -32,9 +32,9 @@ impl OwnShards {
         all.filter(|(_, stay)| *stay != Stay::default()).collect()
     }
 
-    /// The accounts that clients can use in a shard of this group, and the sums over its keys.
-    pub(crate) fn size(&self, shard: ShardId) -> Option<(u64, KeySums)> {
-        self.get(shard).map(|shard| (shard.opened(), shard.key_sums))
+    /// The part of the group's capacity that one of its shards takes, and the number of its keys.
+    pub(crate) fn size(&self, shard: ShardId) -> Option<(Capacity, u64)> {
+        self.get(shard).map(|shard| (shard.size(), shard.key_sums.len))
     }
 
     /// The pending transfers of each shard.

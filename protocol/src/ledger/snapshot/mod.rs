@@ -80,6 +80,7 @@ enum Section {
     Accounts,
     Stays,
     Keys,
+    KeyChanges,
     Ids,
     Posted,
     Pendings,
@@ -100,8 +101,8 @@ enum Section {
     End,
 }
 wire_tags!(Section {
-    1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Stays, 3 => Keys,  4 => Ids, 5 => Posted, 13 => Pendings,
-    14 => Balances, 41 => Transitions, 42 => NameRecords,
+    1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Stays, 3 => Keys, 40 => KeyChanges, 4 => Ids, 5 => Posted,
+    13 => Pendings, 14 => Balances, 41 => Transitions, 42 => NameRecords,
     6 => Flows, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 10 => Queue,
     11 => Replies, 16 => Moves, 20 => Copies, 30 => Catalog, 12 => End,
 });
@@ -266,7 +267,7 @@ impl Parts {
             Section::Accounts => &self.shards.accounts,
             Section::Stays => &self.shards.stays,
             Section::Keys => &self.shards.keys,
-
+            Section::KeyChanges => &self.shards.key_changes,
             Section::Ids => self.history.rows(Log::Ids),
             Section::Posted => self.history.rows(Log::Posted),
             Section::Pendings => &self.shards.pendings,

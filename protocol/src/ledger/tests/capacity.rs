@@ -60,7 +60,7 @@ fn keys_grow_up_to_the_limit_and_can_still_be_changed_and_removed() {
 #[test]
 fn across_groups_each_group_checks_its_own_capacity() {
     let (mut g1, mut g2) = pair();
-    g2.lead_with(2, Capacity { accounts: 10, key_bytes: 100 });
+    g2.lead_with(2, Capacity { accounts: 10, key_bytes: 100, ..Capacity::default() });
     let [here, there] = [G1, G2].map(|group| key_of(group, 0));
     let swap = Operation::Swap(Swap { left: here.clone(), right: there.clone() });
     for (counter, operations, vote) in [

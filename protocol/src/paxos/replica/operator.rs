@@ -75,7 +75,7 @@ impl Replica {
                 .view()
                 .members()
                 .is_some_and(|members| members.read_only.contains(&self.common.config.node)),
-            capacity: ledger.view().capacity(),
+            capacity: ledger.view().capacity().into(),
             used: ledger.view().used(),
             announced: self.common.announced,
             went_back: self.memory.neighbours.went_back(),

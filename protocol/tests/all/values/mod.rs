@@ -87,7 +87,11 @@ ids! {
 }
 
 pub(crate) fn capacity() -> impl Strategy<Value = Capacity> {
-    (u64s(), u64s()).prop_map(|(accounts, key_bytes)| Capacity { accounts, key_bytes })
+    (u64s(), u64s(), u64s()).prop_map(|(accounts, key_bytes, key_change_bytes)| Capacity {
+        accounts,
+        key_bytes,
+        key_change_bytes,
+    })
 }
 
 prop_compose! {
