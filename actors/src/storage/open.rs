@@ -107,6 +107,7 @@ pub(super) fn refusal(layout: &Layout, error: StoreError<StorageError>) -> Stora
             }
         }
         StoreError::PromisesLost(group) => StorageError::PromisesLost { path: layout.promise(group), group },
+        StoreError::PromiseVersion(group, found) => StorageError::OtherFormat { path: layout.promise(group), found },
     }
 }
 

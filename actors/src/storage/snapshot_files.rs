@@ -172,6 +172,10 @@ pub(super) fn load_with(
     let loaded = file::load(&mut SnapshotFiles::new(layout), &mut history, name, tables);
     loaded.map_err(|error| match error {
         LoadError::Device(error) => error,
+        LoadError::Snapshot(SnapshotError::Version(found)) => StorageError::OtherFormat { path, found },
+        LoadError::Snapshot(SnapshotError::Snapshot(SnapshotDecodeError::HistoryVersion { file, found })) => {
+            StorageError::OtherFormat { path: linked.join(files::rows_file(file)), found }
+        }
         LoadError::Snapshot(SnapshotError::Header) => StorageError::SnapshotDamaged { path, group, offset: 0 },
         LoadError::Snapshot(SnapshotError::Chunk(offset)) => StorageError::SnapshotDamaged { path, group, offset },
         LoadError::Snapshot(SnapshotError::Snapshot(SnapshotDecodeError::History(number))) => {

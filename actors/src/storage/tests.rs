@@ -241,7 +241,7 @@ fn a_directory_of_another_version_is_refused_with_what_to_do() {
     let directory = Directory::formatted();
     let path = directory.0.join("identity");
     let text = fs::read_to_string(&path).unwrap();
-    fs::write(&path, text.replacen("format 4.", "format 7.", 1)).unwrap();
+    fs::write(&path, text.replacen("format 5.", "format 7.", 1)).unwrap();
     let error = directory.refusal();
     assert!(matches!(error, StorageError::OtherFormat { found: 7, .. }), "{error}");
     assert!(error.to_string().contains("drachma up --fresh"), "{error}");

@@ -3,7 +3,7 @@
 //! Each page has a checksum, seeded with the page's and the file's number. A damaged or misplaced page ends the
 //! process, like any other disk error. The last page, the *index*, contains the end of each other page and the data for
 //! finding their contents; the eight bytes after it say where it begins. So a file can be reopened given only its
-//! number.
+//! number. In every version of the format, the index begins with its checksum and that version, in two bytes.
 //!
 //! A *packed* file has its pages compressed with LZ4. Files with rows that a move has brought or left are packed, because that
 //! work is paced. Those of new rows are not: every transfer would pay for it.
@@ -122,6 +122,8 @@ impl RowFile for MemoryFile {
     }
 }
 
+/// The version of this format, including that of the rows.
+const VERSION: u16 = 1;
 /// Bytes collected before a write.
 const WRITE: usize = 256 * 1024;
 /// The size of a checksum in bytes.
@@ -176,20 +178,11 @@ impl PageCache {
 }
 
 impl Pages {
-    /// Opens a file written earlier, and returns the data from its index; `None` if either is damaged.
+    /// Opens a file written earlier, and returns the data from its index; `None` if either is damaged, or of another
+    /// version.
     pub(super) fn open<T: Decode>(file: Arc<dyn RowFile>) -> Option<(Pages, T)> {
-        let size = file.size();
-        let end = size.checked_sub(size_of::<u64>() as u64)?;
-        let mut start = [0; size_of::<u64>()];
-        file.read(end, &mut start);
-        let start = u64::from_be_bytes(start);
-        let mut bytes = vec![0; usize::try_from(end.checked_sub(start)?).ok()?];
-        file.read(start, &mut bytes);
-        let (head, content) = bytes.split_at_checked(HEAD)?;
-        if head != checksum(&*file, INDEX, content) {
-            return None;
-        }
-        let (ends, is_packed, leads): (Vec<u64>, bool, T) = from_slice(content).ok()?;
+        let (size, (_, content)) = (file.size(), read_index(&*file).filter(|(version, _)| *version == VERSION)?);
+        let (ends, is_packed, leads): (Vec<u64>, bool, T) = from_slice(&content).ok()?;
         Some((Pages { ends: ends.into(), file, bytes: size, is_packed, at_hand: Mutex::default() }, leads))
     }
 
@@ -277,6 +270,24 @@ impl Pages {
     }
 }
 
+/// The version of a file, and the rest of its index; `None` if that is damaged.
+fn read_index(file: &dyn RowFile) -> Option<(u16, Vec<u8>)> {
+    let end = file.size().checked_sub(size_of::<u64>() as u64)?;
+    let mut start = [0; size_of::<u64>()];
+    file.read(end, &mut start);
+    let start = u64::from_be_bytes(start);
+    let mut bytes = vec![0; usize::try_from(end.checked_sub(start)?).ok()?];
+    file.read(start, &mut bytes);
+    let (head, content) = bytes.split_at_checked(HEAD)?;
+    let version = u16::from_be_bytes(*content.first_chunk()?);
+    (head == checksum(file, INDEX, content)).then(|| (version, content[size_of::<u16>()..].to_vec()))
+}
+
+/// The version of a file that is intact, but that this build cannot read. Such a file must not be taken for damaged, and replaced.
+pub(crate) fn other_version(file: &dyn RowFile) -> Option<u16> {
+    read_index(file).map(|(version, _)| version).filter(|version| *version != VERSION)
+}
+
 fn checksum(file: &dyn RowFile, page: usize, content: &[u8]) -> [u8; HEAD] {
     xxh3_64_with_seed(content, file.number().wrapping_add(page as u64)).to_be_bytes()
 }
@@ -318,7 +329,7 @@ impl<'a, D: RowDevice> PageWriter<'a, D> {
     /// Completes the file. The index also stores `leads`, the data for finding the pages' contents.
     pub(super) fn finish(mut self, leads: &impl Encode) -> Result<Pages, D::Error> {
         let start = self.written + self.buffer.len() as u64;
-        let mut index = Vec::new();
+        let mut index = VERSION.to_be_bytes().to_vec();
         encode_array_len(&mut index, 3);
         self.ends.encode(&mut index);
         self.is_packed.encode(&mut index);

@@ -12,7 +12,8 @@
 //! | 28..30 | the group |
 //! | 30..38 | counts the writes; the higher one is the newer |
 //! | 38..46, 46..50 | the ballot: round, replica |
-//! | 50..512 | zeros |
+//! | 50..52 | version of the format. All versions have it here, and the same first 12 bytes |
+//! | 52..512 | zeros |
 
 use crate::ids::{Ballot, GroupId, Incarnation, ReplicaId};
 
@@ -24,6 +25,17 @@ pub const SECOND: usize = 4096;
 pub const FILE: usize = SECOND + SLOT;
 
 const MAGIC: [u8; 8] = *b"DRACHPRO";
+const VERSION: u16 = 1;
+
+/// The version of an intact slot that this build cannot read. It must not be taken for torn, and overwritten.
+pub fn other_version(file: &[u8]) -> Option<u16> {
+    [0, SECOND].into_iter().find_map(|at| {
+        let (checksum, rest) = file.get(at..at + SLOT)?.split_first_chunk()?;
+        let version = u16::from_be_bytes(*file[at + 50..].first_chunk()?);
+        let is_intact = rest.starts_with(&MAGIC) && u32::from_be_bytes(*checksum) == crc32c::crc32c(rest);
+        (is_intact && version != VERSION).then_some(version)
+    })
+}
 
 /// Both slots of a group's promise file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -87,6 +99,7 @@ impl PromiseSlots {
         out.extend_from_slice(&count.to_be_bytes());
         out.extend_from_slice(&promise.round.to_be_bytes());
         out.extend_from_slice(&promise.replica.0.to_be_bytes());
+        out.extend_from_slice(&VERSION.to_be_bytes());
         out.resize(SLOT, 0);
         let checksum = crc32c::crc32c(&out[4..]);
         out[..4].copy_from_slice(&checksum.to_be_bytes());

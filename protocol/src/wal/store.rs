@@ -45,6 +45,9 @@ pub enum StoreError<E> {
     /// Both copies of a promise of this group may be lost (hazard S27).
     #[error("the promises of {0} are damaged, and so is the end of the log")]
     PromisesLost(GroupId),
+    /// The promise file of this group has another version of the format.
+    #[error("the promises of {0} have the format {1}, which this build cannot read")]
+    PromiseVersion(GroupId, u16),
 }
 
 impl<E> From<Damage> for StoreError<E> {
@@ -497,6 +500,9 @@ fn recover_promises<D: Device>(device: &mut D, recovery: &mut Recovery) -> Resul
     let groups: Vec<GroupId> = recovery.appender.groups().keys().copied().collect();
     for group in groups {
         let content = device.read_promise(group).map_err(StoreError::Device)?;
+        if let Some(version) = super::promise::other_version(&content) {
+            return Err(StoreError::PromiseVersion(group, version));
+        }
         let incarnation = recovery.appender.groups()[&group].incarnation();
         let mut slots = PromiseSlots::decode(incarnation, group, &content);
         let (whole, before) = (slots.is_whole(), slots.promise());

@@ -19,6 +19,7 @@ use crate::ledger::shards::{Shards, accounts, flows, key_changes, keys, reserve,
 use crate::ledger::state::{LedgerState, View};
 use crate::ledger::{Genesis, Ledger};
 use crate::lsm::row_log::Lost;
+use crate::lsm::file::other_version;
 use crate::lsm::{RowFile, StorageTask};
 use crate::message::command::Bundle;
 use crate::message::txn::BundleVote;
@@ -76,6 +77,14 @@ pub enum SnapshotDecodeError {
     /// A file of the history is missing or damaged.
     #[error("file {0:016x} of the history is missing or damaged")]
     History(u64),
+    /// A file of the history is intact, but of another version of the format.
+    #[error("file {file:016x} of the history has the format {found}, which this build cannot read")]
+    HistoryVersion {
+        /// The file's number.
+        file: u64,
+        /// Its version.
+        found: u16,
+    },
     /// An earlier chunk was refused after some of its rows were loaded.
     #[error("an earlier chunk of the snapshot was refused")]
     Refused,
@@ -304,9 +313,10 @@ impl SnapshotDecoder {
         if !linked.fits(&ledger.history) {
             return Err(SnapshotDecodeError::Shape("tables"));
         }
-        linked
-            .open(&mut ledger.history, self.tables.parts, open)
-            .map_err(|Lost(number)| SnapshotDecodeError::History(number))
+        let Err(Lost(file)) = linked.open(&mut ledger.history, self.tables.parts, open) else { return Ok(()) };
+        let version = open(file).and_then(|file| other_version(&*file));
+        Err(version
+            .map_or(SnapshotDecodeError::History(file), |found| SnapshotDecodeError::HistoryVersion { file, found }))
     }
 
     /// Returns the ledger, after the last chunk. Does not scan the large tables again.

@@ -129,7 +129,10 @@ pub struct SnapshotName {
 /// The reason why bytes are not a valid snapshot.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum SnapshotError {
-    /// The header is damaged, of another version, or of another snapshot.
+    /// The header is intact, but of another version of the format.
+    #[error("the snapshot has the format {0}, which this build cannot read")]
+    Version(u16),
+    /// The header is damaged, or of another snapshot.
     #[error("the snapshot's header is damaged, or another's")]
     Header,
     /// A chunk is damaged, missing or misplaced.
@@ -141,7 +144,7 @@ pub enum SnapshotError {
 }
 
 impl SnapshotName {
-    /// Encodes the header.
+    /// Encodes the header. All versions have the same first 14 bytes, and the same checksum.
     fn header(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER as usize);
         out.extend_from_slice(&MAGIC);
@@ -156,6 +159,13 @@ impl SnapshotName {
         out[8..12].copy_from_slice(&checksum.to_be_bytes());
         out
     }
+}
+
+/// The version of an intact header, unless it is this build's.
+fn other_version(header: &[u8]) -> Option<u16> {
+    let (checksum, rest) = header.strip_prefix(&MAGIC)?.split_first_chunk()?;
+    let version = u16::from_be_bytes(*rest.first_chunk()?);
+    (u32::from_be_bytes(*checksum) == wire::checksum(rest) && version != VERSION).then_some(version)
 }
 
 /// Encodes a snapshot file, piece by piece, and lists the files that it links.
@@ -382,7 +392,7 @@ pub fn load<D: SnapshotDevice<Error: From<H::Error>>, H: RowDevice>(
     let mut header = vec![0; HEADER as usize];
     let read = device.read_snapshot(name.group, name.slot, 0, &mut header).map_err(LoadError::Device)?;
     if read < header.len() || header != name.header() {
-        return Err(SnapshotError::Header.into());
+        return Err(other_version(&header).map_or(SnapshotError::Header, SnapshotError::Version).into());
     }
     let mut loader = SnapshotReader::new(name.slot, seed, genesis, parts);
     loop {
