@@ -285,6 +285,7 @@ impl Responder {
             | Call::Cancel(_)
             | Call::Query(_)
             | Call::Write(_)
+            | Call::Cut(_)
             | Call::Position(_) => Responder::Role(RoleKind::Leader),
             Call::Lookup(_) | Call::ReplicaRead(_) => Responder::Role(RoleKind::Replica),
             Call::Map(_) | Call::Ping(_) | Call::Grant(_) => Responder::Gateway,

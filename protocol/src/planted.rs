@@ -314,6 +314,13 @@ bugs! {
         "An arrival raises the timestamp to that of the copied rows, not to that of the commit (hazard B6).";
     KeyChangesStay = "key-changes-stay", Safety: "The recent changes of keys do not move with their shard.";
     DropNotReported = "drop-not-reported", Safety: "A shard drops changes of keys without remembering it (hazard B9).";
+    MarkPassesVote = "mark-passes-vote", Safety: "The mark ignores prepared transactions (hazard B4).";
+    MarkPassesBundle = "mark-passes-bundle", Safety: "The mark ignores open bundles.";
+    MarkFromLeadersClock = "mark-from-leaders-clock", Safety:
+        "A leader takes its clock for the mark, without an entry (hazard B5).";
+    NowFromMarks = "now-from-marks", Safety: "The present cut is derived from the marks, not from the greatest timestamps.";
+    CutByGroups = "cut-by-groups", Safety: "A reader asks each group once, not each shard (hazard B6).";
+    CompleteInDoubt = "complete-in-doubt", Safety: "A period counts as complete while a transaction of it is in doubt.";
     // The placer.
     OrderedBeforeLogged = "ordered-before-logged", Safety: "The placer orders a step before it is logged.";
 }

@@ -90,7 +90,7 @@ async fn await_arrivals(inner: &Inner, map: &ShardMap, until: Option<Instant>) -
 }
 
 /// Learns the moves of every shard from the leader of its owner, and of each later owner. Returns the epoch of the resulting map.
-async fn learn_all(inner: &Inner, until: Option<Instant>) -> Result<Epoch, Status> {
+pub(crate) async fn learn_all(inner: &Inner, until: Option<Instant>) -> Result<Epoch, Status> {
     let mut asked = BTreeSet::new();
     loop {
         let (map, seen) = inner.router.map();

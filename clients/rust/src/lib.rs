@@ -94,6 +94,7 @@ mod batcher;
 mod chain;
 mod conflict;
 mod connection;
+mod cut;
 mod dial;
 mod entries;
 mod find;
@@ -149,6 +150,7 @@ use crate::window::Windows;
 // All types that the functions here take and return.
 pub use drachma_protocol::ids::{AccountId, ClusterId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId, TxnId};
 pub use drachma_protocol::message::client::MapDone;
+pub use drachma_protocol::message::cut::{CodeTotals, TrialBalance};
 pub use drachma_protocol::message::level::Level;
 pub use drachma_protocol::message::operator;
 pub use drachma_protocol::message::token::{NoToken, SessionToken};
@@ -158,7 +160,7 @@ pub use drachma_protocol::model::{
     PostPending, Posted, Put, Reason, Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer,
     UserName, UserRole, Value, VoidPending,
 };
-pub use drachma_protocol::time::{Dated, LogTime, Span};
+pub use drachma_protocol::time::{Date, Dated, LogTime, Span, Timestamp};
 
 pub use crate::find::LookupError;
 pub use crate::history::{Begun, Recorder, Recording};

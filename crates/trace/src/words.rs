@@ -203,6 +203,7 @@ impl Words {
             Command::Forget(forget) => {
                 forget.ended.iter().for_each(|(txn, _)| self.add(txn.id, format!("forget {txn}")));
             }
+            Command::Advance(to) => self.part(format!("advance to {}", to.0)),
             Command::Read(read) => self.part(format!("read account {}", read.account)),
             Command::Cancel(cancel) => self.add(cancel.txn.id, format!("cancel {}", cancel.txn)),
             Command::Bundle(bundle) => {

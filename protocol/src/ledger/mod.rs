@@ -76,6 +76,8 @@ pub(crate) use query::export::Unfinished;
 pub use query::guests::Tenancy;
 pub(crate) use query::pass::Pass;
 pub use query::read::{QueryState, ReadState};
+pub(crate) use query::sums::Summing;
+pub use query::timeline::{Change, Changed, Timeline};
 pub use query::totals::TotalsScan;
 pub(crate) use shards::evaluate::{replies_of, swapped_of};
 pub use state::{LedgerState, View};

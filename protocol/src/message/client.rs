@@ -15,6 +15,7 @@ use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
 use crate::wire::tolerant::{strict, tolerant};
 
 use super::command::{ClientCommand, CommandKind};
+use super::cut::{CutAnswer, CutCall};
 use super::level::{
     Level, PositionCall, PositionDone, ReplicaReadCall, ReplicaReadDone, WriteCall, WriteDone, WriteResult,
 };
@@ -66,10 +67,12 @@ pub enum Call {
     ReplicaRead(ReplicaReadCall),
     /// Get the user of this connection, and its rights.
     Grant(Nothing),
+    /// Read at a cut through all groups, or ask whether a period is complete.
+    Cut(CutCall),
 }
 wire_enum!(Call {
     1 => Command, 2 => Read, 3 => Cancel, 4 => Lookup, 5 => Map, 6 => Operator, 7 => Query, 8 => Ping, 9 => Grant,
-    16 => Write, 17 => Position, 18 => ReplicaRead,
+    16 => Write, 17 => Position, 18 => ReplicaRead, 19 => Cut,
 });
 
 impl Call {
@@ -78,9 +81,12 @@ impl Call {
     pub fn role(&self) -> Option<UserRole> {
         Some(match self {
             Call::Map(_) | Call::Ping(_) | Call::Grant(_) => return None,
-            Call::Read(_) | Call::Lookup(_) | Call::Query(_) | Call::Position(_) | Call::ReplicaRead(_) => {
-                UserRole::Reader
-            }
+            Call::Read(_)
+            | Call::Lookup(_)
+            | Call::Query(_)
+            | Call::Position(_)
+            | Call::ReplicaRead(_)
+            | Call::Cut(_) => UserRole::Reader,
             Call::Cancel(_) => UserRole::Poster,
             // It is acknowledged before it is checked.
             Call::Write(WriteCall { level: Level::Any, .. }) => UserRole::Poster,
@@ -225,11 +231,13 @@ pub enum Response {
     ReplicaRead(ReplicaReadDone),
     /// The user of the connection, and its rights.
     Grant(Grant),
+    /// The answer to a question about a cut.
+    Cut(CutAnswer),
 }
 wire_enum!(Response {
     1 => Registered, 2 => Transfers, 3 => Created, 4 => Read, 5 => Outcome, 6 => Map, 7 => Refused, 8 => Operator,
     9 => Transaction, 10 => Queried, 11 => Transactions, 12 => Ping, 13 => Late, 14 => Grant, 16 => Written, 17 => Position,
-    18 => ReplicaRead,
+    18 => ReplicaRead, 19 => Cut,
 });
 
 /// The results of a batch.

@@ -9,7 +9,7 @@ use crate::model::{
 };
 use crate::placement::Participants;
 use crate::placement::catalog::CatalogCommand;
-use crate::time::{Date, LogTime, Moment, Span};
+use crate::time::{Date, LogTime, Moment, Span, Timestamp};
 use crate::wal::entry;
 use crate::wire::codec::{Decode, DecodeError, Reader, wire_enum, wire_struct, wire_tags};
 use crate::wire::frame::LIMIT_PEER;
@@ -149,10 +149,12 @@ pub enum Command {
     Move(MoveCommand),
     /// Placer: changes the catalog. The number identifies the command at the leader.
     Catalog(Box<(u64, CatalogCommand)>),
+    /// Makes all later timestamps greater than this one, so that the mark of an idle group reaches a reader's cut (hazard B8).
+    Advance(Timestamp),
 }
 wire_enum!(Command {
     1 => Client, 2 => Begin, 3 => Prepare, 4 => Decide, 5 => Resolve, 6 => Forget, 7 => Read, 8 => Cancel, 9 => Bundle,
-    10 => BundleEnd, 11 => Move, 20 => Catalog,
+    10 => BundleEnd, 11 => Move, 12 => Advance, 20 => Catalog,
 });
 
 /// Maximum encoded size of a command in bytes. The rest of a peer's frame is for the entry and the message around it.
@@ -178,7 +180,8 @@ impl Command {
             | Command::Read(_)
             | Command::BundleEnd(_)
             | Command::Move(_)
-            | Command::Catalog(_) => &[],
+            | Command::Catalog(_)
+            | Command::Advance(_) => &[],
         }
     }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::command::{BundleEnd, Command};
+use super::cut::CutCall;
 use crate::ids::{AccountId, Ballot, GroupId, MoveId, NodeId, Origin, ReplicaId, ShardId, Slot};
 use crate::message::moves::{Departure, Pull, Pulled};
 use crate::message::output::{ClientOutput, Coordinated, InDoubt, PreparedBundle, TxnOutput};
@@ -194,6 +195,19 @@ pub struct QueryTicket {
     pub by: Grant,
 }
 
+/// A question about a cut that waits for its answer.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CutTicket {
+    /// The destination of the response.
+    pub origin: Origin,
+    /// The question, and how long it may wait.
+    pub call: CutCall,
+    /// The date of the leader's next entry when the question arrived. An idle group's own date is older.
+    pub today: Date,
+    /// The user, and its rights.
+    pub by: Grant,
+}
+
 /// A read that waits until a position of the log is applied.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Read {
@@ -201,6 +215,8 @@ pub enum Read {
     Account(ReadTicket),
     /// Several keys and accounts: answered at once, possibly with "in doubt".
     Query(QueryTicket),
+    /// A question about a cut: then also waits for the group's mark.
+    Cut(Box<CutTicket>),
 }
 
 impl Read {
@@ -209,6 +225,7 @@ impl Read {
         match self {
             Read::Account(ticket) => &ticket.by,
             Read::Query(ticket) => &ticket.by,
+            Read::Cut(ticket) => &ticket.by,
         }
     }
 
@@ -217,6 +234,7 @@ impl Read {
         match self {
             Read::Account(ticket) => Some(Subject::Account(ticket.account)),
             Read::Query(ticket) => ticket.operations.first()?.subjects()[0],
+            Read::Cut(_) => None,
         }
     }
 
@@ -225,6 +243,7 @@ impl Read {
         match self {
             Read::Account(ticket) => ticket.origin,
             Read::Query(ticket) => ticket.origin,
+            Read::Cut(ticket) => ticket.origin,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! All messages: one file per protocol, one struct per message.
 //!
-//! [`client`], [`level`] and [`token`] are the public protocol, described in `docs/reference/wire-protocol.md`. [`operator`] serves
+//! [`client`], [`cut`], [`level`] and [`token`] are the public protocol, described in `docs/reference/wire-protocol.md`. [`operator`] serves
 //! the command line, [`health`] reports problems, [`members`] and [`placer`] change the shape of a cluster, and [`faults`] injects faults for tests of whole clusters. [`paxos`] is for the replicas of a
 //! group, [`txn`] for transactions across groups, [`moves`] for shards that change their group, and [`local`] for the roles of one group on one node. [`command`] has
 //! the contents of the log.
@@ -9,6 +9,7 @@ pub mod activity;
 pub mod address;
 pub mod client;
 pub mod command;
+pub mod cut;
 pub mod faults;
 pub mod health;
 pub mod hello;

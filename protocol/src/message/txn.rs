@@ -12,7 +12,7 @@ use crate::message::moves::MoveMessage;
 use crate::message::placer::{PlacerAnswer, PlacerCall};
 use crate::model::{OperationReply, Outcome, Reason, Rejection};
 use crate::placement::guests::GuestList;
-use crate::time::{Date, Moment};
+use crate::time::{Date, Moment, Timestamp};
 use crate::wal::lineage::Lineage;
 use crate::wire::codec::{from_slice, to_vec, wire_enum, wire_struct};
 
@@ -142,8 +142,10 @@ pub struct LogPosition {
     pub applied: Slot,
     /// The group's date after them.
     pub date: Date,
+    /// Its greatest timestamp. Readers may advance other groups this far, although its clocks are ahead of theirs.
+    pub last: Timestamp,
 }
-wire_struct!(LogPosition { group, lineage, applied, date });
+wire_struct!(LogPosition { group, lineage, applied, date, last });
 
 /// Maximum number of shards in an [`AskGuests`].
 pub const ASKED_LISTS_LIMIT: usize = 16;

@@ -10,6 +10,9 @@ use drachma_protocol::message::client::{
     TransactionsDone, TransfersDone, Why,
 };
 use drachma_protocol::message::command::{Capacity, ClientCommand, CommandKind};
+use drachma_protocol::message::cut::{
+    CodeTotals, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, SumsQuestion, TrialBalance,
+};
 use drachma_protocol::message::faults::{Failpoint, FailpointStep, FaultsCall, FaultsDone, LinkFaults};
 use drachma_protocol::message::health::{Impact, Problem, ProblemsPage};
 use drachma_protocol::message::hello::{Caller, Goodbye, Hello, Refusal, Welcome};
@@ -230,6 +233,8 @@ fn every_definition_is_the_codes() {
         NodeReport, DiskUse, GroupReport, GroupLoad, ShardSize, Measurement, Outlook, GroupFigures, Advice, DeadNode, Crowding,
         ActivityCall, ActivityPage, Period,
     );
+    records!(definitions, checked: CutCall, SumsQuestion, CompleteQuestion, GroupNow, TrialBalance, CodeTotals);
+    choices!(definitions, checked, owned, KINDS: CutQuestion, CutAnswer);
     choices!(definitions, checked, owned, KINDS: CatalogOrder, CatalogResult, Goal, Author, Stage);
     choices!(definitions, checked, named, ALL: Setting, Mark, EventKind, EventState, MemberRole, Verb, SkipCause);
     for pair in

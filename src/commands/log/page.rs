@@ -124,9 +124,12 @@ fn steps_of(txn: TransferId, reader: &Reader, entry: &[u8], mut records: Vec<Log
                 let phase = if is_home { Phase::Decided } else { Phase::Resolved };
                 (Some((end.id.as_attempt(), phase)), Some(verdict))
             }
-            Command::Client(_) | Command::Read(_) | Command::Cancel(_) | Command::Move(_) | Command::Catalog(_) => {
-                (None, None)
-            }
+            Command::Client(_)
+            | Command::Read(_)
+            | Command::Cancel(_)
+            | Command::Move(_)
+            | Command::Catalog(_)
+            | Command::Advance(_) => (None, None),
         };
         let (group, node) = (reader.group(), reader.node().to_string());
         Step { group, node, slot, at: entry.date.0, name: command.kind(), words, phase, verdict, records: Vec::new() }
@@ -143,7 +146,7 @@ fn steps_of(txn: TransferId, reader: &Reader, entry: &[u8], mut records: Vec<Log
         // It does not name its transfers, but their records are in the same entry.
         Command::BundleEnd(_) => !records.is_empty(),
         Command::Client(_) => !records.is_empty() && Words::of_command(command).txns.contains(&txn),
-        Command::Read(_) | Command::Move(_) | Command::Catalog(_) => false,
+        Command::Read(_) | Command::Move(_) | Command::Catalog(_) | Command::Advance(_) => false,
     };
     let mut steps: Vec<Step> = commands.iter().filter(is_meant).map(step).collect();
     match steps.last_mut() {

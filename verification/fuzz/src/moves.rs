@@ -54,7 +54,7 @@ impl Draw<'_> {
         StreamId { id: self.move_id(), ballot, number: self.below(3).into() }
     }
 
-    fn history(&mut self) -> HistoryCursor {
+    pub(crate) fn history(&mut self) -> HistoryCursor {
         HistoryCursor {
             posted: self.number(),
             outcomes: self.number(),

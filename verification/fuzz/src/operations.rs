@@ -17,12 +17,12 @@ fn name(number: u128) -> TxnName {
 }
 
 impl Draw<'_> {
-    fn key(&mut self) -> Key {
+    pub(crate) fn key(&mut self) -> Key {
         let names = ["a", "b", "c", "d", "p/1", "p/2", "p/3", "p"];
         Key::new(self.pick(&names)).expect("none is empty or long")
     }
 
-    fn value(&mut self) -> Value {
+    pub(crate) fn value(&mut self) -> Value {
         match self.below(3) {
             0 => Value::from(i64::from(self.below(9)) - 4),
             1 => Value::from(i64::MAX),

@@ -13,6 +13,7 @@ use drachma_protocol::message::command::{
     Begin, Bundle, BundleEnd, BundleGrants, Cancel, ClientCommand, Command, CommandKind, Content, Decide, Entry,
     FORMAT, Forget, LeaderStart, Prepare, ReadCommand, Resolve, Verdict,
 };
+use drachma_protocol::message::cut::{CompleteQuestion, CutCall, CutQuestion, SumsQuestion};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
 use drachma_protocol::message::operator::{
     AccountsCall, LeaderTransferCall, NoArguments, OperatorCall, OutcomesCall, PageCall, ReplaceDiskCall,
@@ -20,12 +21,12 @@ use drachma_protocol::message::operator::{
 use drachma_protocol::message::txn::{
     BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Redirect, Refusal, Resolved, TxnMessage, Vote, VoteKind,
 };
-use drachma_protocol::model::{Action, Flags, Grant, NewAccount, Reason, Transfer, UserRole};
+use drachma_protocol::model::{Action, Cursor, Flags, Grant, NewAccount, Reason, Transfer, UserRole};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::{Participant, Participants};
 use drachma_protocol::time::{Date, LogTime, Moment, Span};
-use drachma_protocol::wire::codec::{Encode, encode_array_len, from_slice, to_vec};
+use drachma_protocol::wire::codec::{Encode, Nothing, encode_array_len, from_slice, to_vec};
 
 use crate::draw::Draw;
 
@@ -205,7 +206,25 @@ impl Draw<'_> {
     /// Any request of a client.
     pub(crate) fn call(&mut self) -> Call {
         let nothing = NoArguments {};
-        match self.below(26) {
+        match self.below(27) {
+            26 => {
+                let question = match self.below(3) {
+                    0 => CutQuestion::Now(Nothing {}),
+                    1 => {
+                        let bookmark =
+                            Cursor::new(&to_vec(&(Epoch(self.below(3).into()), self.history()))).expect("it is short");
+                        CutQuestion::Sums(SumsQuestion {
+                            ledger: self.below(3).into(),
+                            cut: self.moment().timestamp,
+                            bookmark,
+                        })
+                    }
+                    _ => {
+                        CutQuestion::Complete(CompleteQuestion { account: self.txn().first, until: self.moment().date })
+                    }
+                };
+                Call::Cut(CutCall { question, deadline: self.span() })
+            }
             23 => {
                 let level = self.pick(&[Level::Linearizable, Level::All, Level::Session, Level::Any]);
                 Call::Write(WriteCall { level, command: self.client_command() })
@@ -442,6 +461,7 @@ impl Draw<'_> {
             },
             11 => Command::Bundle(self.bundle()),
             12 => Command::BundleEnd(self.bundle_end()),
+            13 if self.once_in(8) => Command::Advance(self.moment().timestamp),
             13 if self.once_in(2) => Command::Catalog(Box::new((self.number(), crate::placement::command(self)))),
             _ => Command::Move(self.move_command()),
         }

@@ -270,6 +270,7 @@ impl LedgerState {
                 let (number, command) = *numbered;
                 outputs.push(Output::Catalog(number, Arc::make_mut(&mut self.catalog).apply(command, self.clock.date)));
             }
+            Command::Advance(timestamp) => self.clock.raise(timestamp),
             Command::Read(read) => self.read_in_turn(read, outputs),
             Command::Cancel(cancel) => {
                 let result = self.cancel(cancel, outputs);

@@ -25,7 +25,8 @@ pub(super) fn command(history: &mut History, shards: &Shards, command: &Command,
         | Command::Forget(_)
         | Command::Bundle(_)
         | Command::Move(_)
-        | Command::Catalog(_) => return,
+        | Command::Catalog(_)
+        | Command::Advance(_) => return,
     };
     history.prefetch(txn);
     match action {

@@ -31,6 +31,7 @@ use crate::message::output::{Coordinated, InDoubt};
 use crate::message::txn::VoteKind;
 use crate::model::{Action, ContentDigest, Operation, OperationReply, REQUESTERS_LIMIT};
 use crate::placement::{Participants, Share};
+use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment};
 use crate::wire::codec::{Encode, wire_struct};
 use bundles::{BundledTransfer, Bundles};
@@ -164,6 +165,15 @@ impl CommitRecords {
         let in_time =
             |held: &Participation| held.since.date <= asked && until.is_none_or(|until| held.since.date < until);
         self.participations.unsorted().any(|held| held.waiting.is_none() && in_time(held) && is(held))
+    }
+
+    /// The earliest date and the lowest timestamp of the votes whose decisions are not applied here. Only the group's own log ends a
+    /// vote (hazard B4). A bundle counts even if it holds nothing: its end records rejections.
+    pub(crate) fn earliest_vote(&self) -> Option<Moment> {
+        let prepared = self.participations.unsorted().filter(|held| held.waiting.is_none());
+        let prepared = prepared.filter(|_| planted!(Bug::MarkPassesVote => false, else true)).map(|held| held.since);
+        let bundles = self.bundles.all_open().filter(|_| planted!(Bug::MarkPassesBundle => false, else true));
+        prepared.chain(bundles.map(|open| open.vote.at)).reduce(Moment::earliest)
     }
 
     /// Everything that keeps a shard or some accounts from leaving: what is held or waits there, and undecided operations under its ids.

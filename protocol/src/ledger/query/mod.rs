@@ -15,6 +15,8 @@ pub(super) mod read;
 mod recorded;
 mod rows;
 mod statement;
+pub(super) mod sums;
+pub(super) mod timeline;
 pub(super) mod totals;
 
 use crate::ids::Ballot;

@@ -112,7 +112,7 @@ pub(crate) struct AccountRow {
     user_data_64: u64,
     user_data_32: u32,
     pub(crate) ledger: u32,
-    code: u16,
+    pub(crate) code: u16,
     pub(crate) flags: Flags,
     /// Whether the account has in-doubt or waiting operations, which `admission` knows.
     pub(crate) busy: bool,

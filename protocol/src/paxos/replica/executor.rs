@@ -276,6 +276,8 @@ impl Replica {
         run_tasks(|| self.executor.ledger.next_task(), effects);
         // Reads and snapshots use the newest state between two entries.
         self.reads.serve(&self.executor.ledger, &mut self.common.with(effects));
+        let announced = self.memory.neighbours.announced();
+        self.reads.cuts.serve(&mut self.executor.ledger, announced, &mut self.common.with(effects));
         let is_restoring = self.is_restoring();
         if !is_restoring {
             self.snapshots.clean_up(&mut self.executor.ledger, &mut self.common.with(effects));

@@ -2,7 +2,7 @@
 //!
 //! [`acceptor`] responds to candidates and leaders, once [`log_disk`] has persisted the log. [`learner`] exchanges
 //! chosen entries with other replicas. [`executor`] runs the ledger in slices. [`snapshots`] bounds the log, and
-//! [`snapshot_transfer`] writes and fetches snapshots. [`reads`] serves reads that the leader has confirmed,
+//! [`snapshot_transfer`] writes and fetches snapshots. [`reads`] serves reads that the leader has confirmed, [`cuts`] those that wait for its mark,
 //! [`local_reads`] those at other consistency levels, and [`operator`] the command line. [`scans`] computes totals.
 //! [`restore`] rebuilds a lost state, [`exports`] reads shards that move away, [`cleaner`] frees their space, and [`report`] tells others of the
 //! members. [`space`] keeps copies from filling the disk, and [`neighbours`] watches
@@ -11,6 +11,7 @@
 mod acceptor;
 mod cleaner;
 mod common;
+mod cuts;
 mod executor;
 mod exports;
 mod learner;

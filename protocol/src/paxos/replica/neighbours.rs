@@ -21,7 +21,7 @@ use crate::message::txn::LogPosition;
 use crate::message::{LocalMessage, TxnMessage};
 use crate::placement::cluster::{GroupFact, GroupStage};
 use crate::role::Effects;
-use crate::time::{Span, Time};
+use crate::time::{Span, Time, Timestamp};
 use crate::wal::lineage::Lineage;
 use crate::wal::record::{Neighbour, Record};
 
@@ -53,6 +53,7 @@ pub(super) struct Neighbours {
     report_at: Time,
     // The last position, and how often it was reported.
     reported: (Slot, usize),
+    announced: Timestamp,
 }
 
 impl Neighbours {
@@ -64,6 +65,11 @@ impl Neighbours {
     /// The groups that have gone back in time.
     pub(super) fn went_back(&self) -> Vec<GroupId> {
         self.known.values().filter(|row| row.went_back).map(|row| row.group).collect()
+    }
+
+    /// The greatest timestamp that another group has reported.
+    pub(super) fn announced(&self) -> Timestamp {
+        self.announced
     }
 
     /// Handles the groups in the node's cluster map.
@@ -97,7 +103,13 @@ impl Neighbours {
         }
         self.report_at = cx.common.now + REPORT_EVERY;
         let (group, lineage) = (cx.common.config.group, ledger.lineage().clone());
-        let position = LogPosition { group, lineage, applied: ledger.applied(), date: ledger.date() };
+        let position = LogPosition {
+            group,
+            lineage,
+            applied: ledger.applied(),
+            date: ledger.date(),
+            last: ledger.timeline().last(),
+        };
         for (group, node) in self.next_receivers(group, ledger.applied()) {
             let to = Address { node, group, role: RoleKind::Replica };
             cx.effects.send_txn(to, TxnMessage::LogPosition(position.clone()));
@@ -126,7 +138,7 @@ impl Neighbours {
         acceptor: &mut Acceptor,
         cx: &mut Context<'_>,
     ) {
-        let LogPosition { group, ref lineage, applied, date } = *position;
+        let LogPosition { group, ref lineage, applied, date, last } = *position;
         let is_alarm = from.group == cx.common.config.group;
         let is_trusted = match is_alarm {
             // A witness trades with no group, and gets no report that would end the alarm.
@@ -138,6 +150,7 @@ impl Neighbours {
             false => from.group == group && self.replicas.contains(&(group, from.node)),
         };
         let Some(mark) = lineage.mark(applied).filter(|_| is_trusted) else { return };
+        self.announced = self.announced.max(last);
         let (known, now) = (self.known.get(&group).copied(), Neighbour { group, mark, date, went_back: is_alarm });
         // The dates of a log never go back. They reveal a shorter log whose ballots have not caught up with the lost ones.
         let is_lost = |known: &Neighbour| {
@@ -188,7 +201,7 @@ impl Neighbours {
 fn raise_alarm(Neighbour { group, mark, date, .. }: Neighbour, cx: &mut Context<'_>) {
     let mut lineage = Lineage::default();
     lineage.push(mark.leadership);
-    let position = LogPosition { group, lineage, applied: mark.length, date };
+    let position = LogPosition { group, lineage, applied: mark.length, date, last: Timestamp(0) };
     for node in cx.common.membership.nodes().into_iter().filter(|node| *node != cx.common.config.node) {
         let to = Address { node, group: cx.common.config.group, role: RoleKind::Replica };
         cx.effects.send_txn(to, TxnMessage::LogPosition(position.clone()));
@@ -240,7 +253,7 @@ mod tests {
                 date: Date(0),
             });
         }
-        let position = LogPosition { group: G2, lineage, applied: Slot(applied), date: Date(date) };
+        let position = LogPosition { group: G2, lineage, applied: Slot(applied), date: Date(date), last: Timestamp(0) };
         let from = Address { node: NodeId(node), group: G2, role: RoleKind::Replica };
         Input::Message { from, message: Message::Txn(TxnMessage::LogPosition(position)) }
     }

@@ -22,6 +22,7 @@ use crate::time::{Date, Span, Time};
 use crate::wire::codec::Encode;
 
 use super::common::Context;
+use super::cuts::Cuts;
 #[cfg(any(feature = "planted", debug_assertions))]
 use super::planted::CapturedReads;
 
@@ -56,6 +57,7 @@ pub(super) struct Reads {
     parked: BTreeMap<AccountId, Parked>,
     // The time of the last command for each account; removed after `DRAIN_EVERY`.
     drained: BTreeMap<AccountId, Time>,
+    pub(super) cuts: Cuts,
     #[cfg(any(feature = "planted", debug_assertions))]
     captured: CapturedReads,
 }
@@ -73,7 +75,7 @@ impl Reads {
     pub(super) fn deadline(&self) -> Option<Time> {
         let asks = self.parked.values().filter_map(|parked| parked.ask_at);
         let ends = self.parked.values().map(|parked| parked.first_end);
-        asks.chain(ends).chain(self.lists.iter().map(|(.., end)| *end)).min()
+        asks.chain(ends).chain(self.lists.iter().map(|(.., end)| *end)).chain(self.cuts.deadline()).min()
     }
 
     /// The next read that can be served with this applied length.
@@ -123,6 +125,10 @@ impl Reads {
                 Read::Account(ticket) => {
                     budget -= 1;
                     self.serve_read(ticket, ledger, cx);
+                }
+                Read::Cut(ticket) => {
+                    budget = budget.saturating_sub(SLICE / 16);
+                    self.cuts.push(ticket, cx);
                 }
                 Read::Query(ticket) => {
                     budget = budget.saturating_sub(cost(&ticket.operations));
@@ -250,6 +256,7 @@ impl Reads {
     }
 
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
+        self.cuts.on_timer(cx);
         let (now, effects) = (cx.common.now, &mut *cx.effects);
         for (ticket, ..) in self.lists.extract_if(.., |(.., end)| now >= *end) {
             expire(ticket.origin, effects);
@@ -285,7 +292,7 @@ impl Reads {
         let parked = reads.parked.into_values().flat_map(|parked| parked.tickets).map(|(ticket, _)| ticket.origin);
         let refusal = cx.common.not_leader();
         let lists = reads.lists.into_iter().map(|(ticket, ..)| ticket.origin);
-        let origins = queued.chain(parked).chain(lists);
+        let origins = queued.chain(parked).chain(lists).chain(reads.cuts.origins());
         cx.common.answers.tell(origins.map(|origin| (origin, refusal.clone())), cx.effects);
     }
 }

@@ -50,6 +50,7 @@ fn call() -> impl Strategy<Value = Call> {
         u64s().prop_map(|request| Call::Ping(PingCall { request })),
         Just(Call::Grant(Nothing {})),
         operator_call().prop_map(Call::Operator),
+        cut::call().prop_map(Call::Cut),
         (vec(operation(), 0..6), any::<bool>(), span(), epoch()).prop_map(
             |(operations, confirmed, deadline, epoch)| {
                 Call::Query(QueryCall { operations, confirmed, deadline, epoch })
@@ -143,6 +144,7 @@ pub(crate) fn response() -> impl Strategy<Value = Response> {
         transaction_item().prop_map(Response::Late),
         (u64s(), any::<bool>()).prop_map(|(request, waiting)| Response::Ping(PingDone { request, waiting })),
         grant().prop_map(Response::Grant),
+        cut::answer().prop_map(Response::Cut),
         (slot(), found()).prop_map(|(slot, found)| Response::Queried(QueryDone { slot, found })),
         (write_result(), slot(), any::<bool>())
             .prop_map(|(result, slot, level_met)| { Response::Written(WriteDone { result, slot, level_met }) }),
@@ -317,7 +319,7 @@ prop_compose! {
         quarantined in option::of(slot()),
         (announced, read_only, start, witness) in (option::of(slot()), any::<bool>(), slot(), any::<bool>()),
     ) -> ReplicaStatus {
-        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity, used, announced, read_only, start, witness, quarantined, lacks_space: start.0, went_back: vec![GroupId(2)], history: drachma_protocol::message::operator::HistoryStatus { disk_bytes: length.0, rows_read: chosen.0, is_cleaning: foreign }.into() }
+        ReplicaStatus { promise, accepted, length, chosen, applied, maybe_truncated, foreign, capacity: capacity.into(), used, announced, read_only, start, witness, quarantined, lacks_space: start.0, went_back: vec![GroupId(2)], history: drachma_protocol::message::operator::HistoryStatus { disk_bytes: length.0, rows_read: chosen.0, is_cleaning: foreign }.into() }
     }
 }
 

@@ -74,6 +74,7 @@ fn command() -> BoxedStrategy<Command> {
         bundle_end().prop_map(Command::BundleEnd),
         moves::command().prop_map(Command::Move),
         placer::command(),
+        cut::timestamp().prop_map(Command::Advance),
         (account_id(), span()).prop_map(|(account, deadline)| Command::Read(ReadCommand { account, deadline })),
         (txn(), grant(), option::of(txn_name())).prop_map(|(txn, by, name)| Command::Cancel(Cancel { txn, by, name })),
     ]

@@ -1,6 +1,7 @@
 //! Strategies for arbitrary values of all messages.
 
 mod client;
+mod cut;
 mod group;
 mod members;
 mod moves;

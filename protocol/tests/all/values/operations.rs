@@ -118,7 +118,7 @@ fn post() -> impl Strategy<Value = PostPending> {
     })
 }
 
-fn cursor() -> impl Strategy<Value = Cursor> {
+pub(crate) fn cursor() -> impl Strategy<Value = Cursor> {
     vec(any::<u8>(), 1..=Cursor::LIMIT).prop_map(|bytes| Cursor::new(&bytes).unwrap())
 }
 

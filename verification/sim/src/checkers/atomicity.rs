@@ -119,7 +119,8 @@ impl Atomicity {
             | Command::Bundle(_)
             | Command::BundleEnd(_)
             | Command::Move(_)
-            | Command::Catalog(_) => {}
+            | Command::Catalog(_)
+            | Command::Advance(_) => {}
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use crate::ids::Origin;
 use crate::message::client::{Call, CancelCall, DEADLINE_LIMIT, ReadCall, Why};
 use crate::message::command::CommandKind;
+use crate::message::cut::CutCall;
 use crate::message::level::{PositionCall, WriteCall};
 use crate::message::local::{QueryTicket, Read, ReadTicket};
 use crate::message::members::MembersCall;
@@ -22,6 +23,7 @@ pub(in crate::paxos::leader) enum ClientCall {
     Command(Pending),
     Position(PositionCall),
     Read(Read),
+    Cut(CutCall, Grant),
 }
 
 impl ClientCall {
@@ -50,6 +52,7 @@ impl ClientCall {
                 kind if kind.is_coordinated() => return Err(Why::Level),
                 _ => return Err(Why::Malformed),
             },
+            Call::Cut(call) => ClientCall::Cut(CutCall { deadline: call.deadline.min(DEADLINE_LIMIT), ..call }, by),
             Call::Position(call) => ClientCall::Position(call),
             Call::Read(ReadCall { account, deadline, .. }) => ClientCall::Read(Read::Account(ReadTicket {
                 origin,

@@ -31,7 +31,7 @@ use crate::ids::{Ballot, NodeId, Origin, ReplicaId, Slot};
 use crate::message::address::RoleKind;
 use crate::message::client::{Response, Why};
 use crate::message::command::{Content, LeaderStart};
-use crate::message::local::Serve;
+use crate::message::local::{CutTicket, Read, Serve};
 use crate::message::operator::{LeaderPhase, LeaderStatus};
 use crate::message::paxos::{Accepted, HeartbeatAck, Promise, Refused};
 use crate::message::{LocalMessage, PaxosMessage};
@@ -198,7 +198,9 @@ impl Leading {
                 self.members.on_order(origin, &call, &self.replication, cx);
                 self.go_on_changing_members(cx);
             }
-            ClientCall::Command(_) | ClientCall::Position(_) | ClientCall::Read(_) if self.is_forked => {
+            ClientCall::Command(_) | ClientCall::Position(_) | ClientCall::Read(_) | ClientCall::Cut(..)
+                if self.is_forked =>
+            {
                 cx.effects.reply(origin, Response::refused(Why::NoQuorum));
             }
             ClientCall::Command(_) if !self.differ().is_empty() => {
@@ -207,6 +209,10 @@ impl Leading {
             ClientCall::Command(pending) => self.commands.push(pending, cx.effects),
             ClientCall::Position(call) => self.rounds.on_position(origin, &call, self.acks.len(), cx),
             ClientCall::Read(read) => self.rounds.on_read(read, cx.effects),
+            ClientCall::Cut(call, by) => {
+                let ticket = CutTicket { origin, call, today: self.date(cx.common.now), by };
+                self.rounds.on_read(Read::Cut(Box::new(ticket)), cx.effects);
+            }
         }
     }
 

@@ -95,7 +95,7 @@ fn show_command(command: &Command) -> String {
         Command::Bundle(b) => format!("Bundle {}", b.id),
         Command::BundleEnd(e) => format!("BundleEnd {} {:?}", e.id, e.refused),
         Command::Move(m) => m.kind().to_owned(),
-        Command::Client(_) | Command::Read(_) | Command::Cancel(_) | Command::Catalog(_) => {
+        Command::Client(_) | Command::Read(_) | Command::Cancel(_) | Command::Catalog(_) | Command::Advance(_) => {
             "a client's command".to_owned()
         }
     }

@@ -1,0 +1,155 @@
+//! Computes a group's part of a trial balance: the sums of a ledger's accounts at a cut, by code.
+//!
+//! Once the group's mark has reached the cut, its accounts have every change below the cut, and some beyond it. These are all behind
+//! the reader's bookmark, because the cut is above everything that the group had applied then. So the sums are those of a frozen copy
+//! of the accounts, less the rows since the bookmark that are not below the cut. Both are read in slices, while the ledger continues.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use crate::ids::{AccountId, Epoch};
+use crate::ledger::Ledger;
+use crate::ledger::shards::accounts::{AccountsSnapshot, Lookup, Residence};
+use crate::ledger::state::LedgerState;
+use crate::message::client::Why;
+use crate::message::cut::{CodeTotals, SumsQuestion, TrialBalance};
+use crate::message::moves::HistoryCursor;
+use crate::model::{Grant, Sides, UserRole};
+use crate::time::Timestamp;
+use crate::wire::codec::from_slice;
+
+/// Accounts that take as long to add as one row of the history takes to read.
+const ACCOUNTS_PER_ROW: usize = 16;
+
+/// A sum of amounts that may pass 2^128 on the way.
+#[derive(Clone, Copy, Default)]
+struct Wide {
+    low: u128,
+    carries: i64,
+}
+
+impl Wide {
+    fn add(&mut self, amount: u128) {
+        let (low, carries) = self.low.overflowing_add(amount);
+        *self = Wide { low, carries: self.carries + i64::from(carries) };
+    }
+
+    fn subtract(&mut self, amount: u128) {
+        let (low, borrows) = self.low.overflowing_sub(amount);
+        *self = Wide { low, carries: self.carries - i64::from(borrows) };
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Sum {
+    accounts: i64,
+    debits: Wide,
+    credits: Wide,
+}
+
+/// Sums that are being computed.
+#[derive(Clone)]
+pub(crate) struct Summing {
+    ledger: u32,
+    cut: Timestamp,
+    epoch: Epoch,
+    /// The part of the history that is not read yet.
+    next: HistoryCursor,
+    end: HistoryCursor,
+    /// The accounts that are not added yet.
+    accounts: AccountsSnapshot,
+    codes: BTreeMap<u16, Sum>,
+}
+
+impl Summing {
+    /// Checks a question; returns where the history ended at its bookmark.
+    ///
+    /// # Errors
+    /// If the user may not read the ledger, the bookmark is not one, or the group has got or lost data since.
+    pub(crate) fn check(ledger: &Ledger, question: &SumsQuestion, by: &Grant) -> Result<HistoryCursor, Why> {
+        if !by.has_in_ledger(UserRole::Reader, question.ledger) {
+            return Err(Why::Denied);
+        }
+        let (epoch, from): (Epoch, _) = from_slice(question.bookmark.as_bytes()).map_err(|_| Why::Malformed)?;
+        if epoch == ledger.view().map().epoch { Ok(from) } else { Err(Why::Moved) }
+    }
+
+    /// Freezes the accounts. The group's mark must have reached the cut.
+    ///
+    /// # Panics
+    /// If an entry is partly applied.
+    pub(crate) fn begin(ledger: &mut Ledger, question: &SumsQuestion, from: HistoryCursor) -> Summing {
+        let state = ledger.whole();
+        let (epoch, end, accounts) = (state.shards.map().epoch, state.history.end(), state.shards.accounts_snapshot());
+        let (ledger, cut, codes) = (question.ledger, question.cut, BTreeMap::new());
+        Summing { ledger, cut, epoch, next: from.earliest(end), end, accounts, codes }
+    }
+
+    /// Does about as much as reading `rows` rows of the history. Returns the result once it is complete. May be called within an entry.
+    ///
+    /// # Errors
+    /// If something moves before the history is read, because other rows count then.
+    pub(crate) fn go_on(&mut self, state: &LedgerState, rows: usize) -> Result<Option<TrialBalance>, Why> {
+        if self.next.posted < self.end.posted {
+            if state.shards.map().epoch != self.epoch {
+                return Err(Why::Moved);
+            }
+            self.take_back_postings(state, rows as u64);
+            return Ok(None);
+        }
+        let mut left = rows * ACCOUNTS_PER_ROW;
+        while left > 0 {
+            let Some((_, _, accounts)) = self.accounts.pop() else { return Ok(Some(self.result())) };
+            left = left.saturating_sub(accounts.len());
+            for row in accounts.iter().filter(|row| row.ledger == self.ledger) {
+                if row.residence != Residence::Departed && !row.id.is_definition() {
+                    let sum = self.codes.entry(row.code).or_default();
+                    sum.accounts += i64::from(!state.shards.is_reserved(row.id));
+                    sum.debits.add(row.balances.debits_posted);
+                    sum.credits.add(row.balances.credits_posted);
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The sum that an account of this group belongs to, if any.
+    fn sum_of(&mut self, state: &LedgerState, account: AccountId) -> Option<&mut Sum> {
+        let Lookup::Local(place) = state.shards.lookup(account) else { return None };
+        let row = state.shards.row(place);
+        (row.ledger == self.ledger && !account.is_definition()).then(|| self.codes.entry(row.code).or_default())
+    }
+
+    fn take_back_postings(&mut self, state: &LedgerState, rows: u64) {
+        let positions = self.next.posted..self.end.posted.min(self.next.posted + rows);
+        self.next.posted = positions.end;
+        for (position, row) in state.history.posted().rows(positions) {
+            let is_beyond = row.posted.transfer.ledger == self.ledger && row.moment().timestamp >= self.cut;
+            let Some(posted) = is_beyond.then(|| row.counted(position, state.history.residents())).flatten() else {
+                continue;
+            };
+            if let Some(sum) = self.sum_of(state, posted.transfer.debit).filter(|_| posted.sides != Sides::Credit) {
+                sum.debits.subtract(posted.transfer.amount);
+            }
+            if let Some(sum) = self.sum_of(state, posted.transfer.credit).filter(|_| posted.sides != Sides::Debit) {
+                sum.credits.subtract(posted.transfer.amount);
+            }
+        }
+    }
+
+    fn result(&self) -> TrialBalance {
+        let overflowed = self.codes.values().any(|sum| sum.debits.carries != 0 || sum.credits.carries != 0);
+        let row = |(code, sum): (&u16, &Sum)| {
+            let accounts = u64::try_from(sum.accounts).unwrap_or_default();
+            CodeTotals { code: *code, accounts, debits: sum.debits.low, credits: sum.credits.low }
+        };
+        let codes = self.codes.iter().map(row).filter(|it| it.accounts > 0 || it.debits > 0 || it.credits > 0);
+        TrialBalance { cut: self.cut, codes: codes.collect(), overflowed }
+    }
+}
+
+impl fmt::Debug for Summing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Summing").field("ledger", &self.ledger).field("cut", &self.cut).finish_non_exhaustive()
+    }
+}

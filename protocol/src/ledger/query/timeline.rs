@@ -1,0 +1,148 @@
+//! A group's changes in the order of all changes of the cluster, and its mark. `docs/internals/cut.md` has the rules, C1 to C5.
+
+use std::ops::Range;
+
+use super::cursor::cursor;
+use crate::ids::{AccountId, ShardId, TxnId};
+use crate::ledger::Ledger;
+use crate::ledger::access::Access;
+use crate::ledger::commit::Participation;
+use crate::ledger::shards::accounts::Lookup;
+use crate::ledger::shards::key_changes;
+use crate::ledger::state::LedgerState;
+use crate::message::client::Why;
+use crate::message::cut::{CompleteQuestion, GroupNow};
+use crate::message::moves::HistoryCursor;
+use crate::model::{Grant, Key, Outcome, Posted, Sides, Subject, UserRole, Value};
+use crate::planted::{Bug, planted};
+use crate::time::{Date, Moment, Timestamp};
+
+/// A row of a transaction.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Change {
+    /// The same in all rows of the transaction, in every group (rule C4).
+    pub at: Moment,
+    /// The transaction.
+    pub txn: TxnId,
+    /// What the row says.
+    pub what: Changed,
+}
+
+/// The content of a [`Change`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Changed {
+    /// A transfer was posted, with its sides in this group.
+    Posted(Posted),
+    /// The transaction has its outcome, or an operation in it that has an id of its own.
+    Outcome(TxnId, Outcome),
+    /// A key has a new value, or none.
+    Key(Key, Option<Value>),
+}
+
+/// Tells which changes a group has, and which it may still get.
+#[derive(Clone, Copy)]
+pub struct Timeline<'a> {
+    state: &'a LedgerState,
+}
+
+impl Ledger {
+    /// The group's changes, by their timestamps.
+    pub fn timeline(&self) -> Timeline<'_> {
+        Timeline { state: &self.state }
+    }
+}
+
+impl Timeline<'_> {
+    /// The greatest timestamp that the group has given or applied.
+    pub fn last(self) -> Timestamp {
+        self.state.clock.last
+    }
+
+    /// The date and timestamp that the next change within the group would get.
+    pub fn next(self) -> Moment {
+        self.state.clock.next()
+    }
+
+    /// The mark: the shards and accounts that are here will never get another row with a lower timestamp, or with an earlier date,
+    /// in this group or a later one. It is a function of the applied entries, so it is true on any replica, however stale. Only
+    /// valid between two entries.
+    pub fn mark(self) -> Moment {
+        self.state.commits.earliest_vote().into_iter().fold(self.next(), Moment::earliest)
+    }
+
+    /// The positions after the last rows of the history.
+    pub fn end(self) -> HistoryCursor {
+        self.state.history.end()
+    }
+
+    /// How far the group is.
+    pub(crate) fn now(self) -> GroupNow {
+        let (map, group) = (self.state.shards.map(), self.state.shards.group());
+        let shards = map.shards_of(group).into_iter().filter_map(|shard| map.ownership(shard)).collect();
+        let last = planted!(Bug::NowFromMarks => Timestamp(self.mark().timestamp.0 - 1), else self.last());
+        GroupNow { last, shards, bookmark: cursor(&(map.epoch, self.end())) }
+    }
+
+    /// Whether an account will never get another row that is dated before `until`. This is the mark of one account: what is in doubt
+    /// at others does not matter.
+    ///
+    /// # Errors
+    /// If the account belongs to another group, or the user may not read it.
+    pub(crate) fn is_complete(
+        self,
+        CompleteQuestion { account, until }: CompleteQuestion,
+        by: &Grant,
+    ) -> Result<bool, Why> {
+        let (state, found) = (self.state, self.state.shards.lookup(account));
+        if found == Lookup::Remote {
+            return Err(Why::Moved);
+        }
+        Access::whole(state, by).subject(UserRole::Reader, Subject::Account(account))?;
+        let is_in_doubt = match found {
+            Lookup::Local(place) => {
+                let touches = |held: &Participation| held.needs.effects.as_slice().iter().any(|it| it.place == place);
+                state.commits.is_any_held(Some(until), Date(u64::MAX), touches)
+                    || state.commits.bundles.is_any_held(Some(until), Date(u64::MAX), |it| it.place == Some(place))
+            }
+            _ => state.is_being_created(account),
+        };
+        Ok(until <= state.clock.date && planted!(Bug::CompleteInDoubt => true, else !is_in_doubt))
+    }
+
+    /// The rows of the history from a position on that count for this group, log by log. For checkers.
+    pub fn changes(self, from: HistoryCursor) -> Vec<Change> {
+        let (history, mut changes) = (&self.state.history, Vec::new());
+        let counts = |account: AccountId, origin| history.residents().shard_of(account, origin).is_some();
+        for (position, row) in history.posted().rows(from.posted..u64::MAX) {
+            let Some(posted) = row.counted(position, history.residents()) else { continue };
+            let (at, txn) = (row.moment(), posted.transaction.unwrap_or(TxnId::from(&posted.transfer)));
+            changes.push(Change { at, txn, what: Changed::Posted(posted) });
+            if row.named && posted.sides != Sides::Credit {
+                changes.push(Change { at, txn, what: Changed::Outcome(txn, Outcome::Committed) });
+            }
+        }
+        // A pinned row is a participant's note. The id's own group has the outcome.
+        for (position, (txn, row)) in history.outcomes().rows(from.outcomes..u64::MAX) {
+            if !row.is_pinned && counts(txn.first, row.origin(position)) {
+                changes.push(Change {
+                    at: row.at,
+                    txn: row.within.unwrap_or(txn),
+                    what: Changed::Outcome(txn, row.outcome),
+                });
+            }
+        }
+        changes
+    }
+
+    /// The numbers of the changes of keys that a shard of this group keeps, and the greatest timestamp among those that it has
+    /// dropped.
+    pub fn key_changes(self, shard: ShardId) -> Option<(Range<u64>, Timestamp)> {
+        key_changes::of(&self.state.shards, shard).map(|changes| (changes.numbers(), changes.dropped()))
+    }
+
+    /// One of these changes.
+    pub fn key_change(self, shard: ShardId, number: u64) -> Option<Change> {
+        let change = key_changes::of(&self.state.shards, shard)?.get(number)?.clone();
+        Some(Change { at: change.stamp.moment(), txn: change.stamp.txn, what: Changed::Key(change.key, change.value) })
+    }
+}

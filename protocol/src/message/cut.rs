@@ -1,0 +1,198 @@
+//! Reads at a *cut*: the state after exactly those changes of all groups whose timestamps are below one number.
+//!
+//! A trial balance takes two rounds. The client first asks each group for its [`GroupNow`], and [derives](cut_after) a cut above
+//! everything that they have applied. Each group then waits until its mark has reached the cut, and returns its sums without the
+//! changes from the cut on. No writer waits for any of this.
+
+use std::collections::BTreeMap;
+
+use crate::ids::AccountId;
+use crate::model::Cursor;
+use crate::placement::map::Ownership;
+use crate::planted::{Bug, planted};
+use crate::time::{Date, Span, Timestamp};
+use crate::wire::codec::{Nothing, wire_enum, wire_struct};
+
+/// A question to a group's leader, which answers it after a quorum has confirmed it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct CutCall {
+    /// The question.
+    pub question: CutQuestion,
+    /// The client's remaining time.
+    pub deadline: Span,
+}
+wire_struct!(CutCall { question, deadline });
+
+/// What a client wants to know about the order of changes.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum CutQuestion {
+    /// How far the group is.
+    Now(Nothing),
+    /// The group's part of a trial balance. `Moved` if it has got or lost a shard or an account since the bookmark.
+    Sums(SumsQuestion),
+    /// Whether an account has all its rows of a period.
+    Complete(CompleteQuestion),
+}
+wire_enum!(CutQuestion { 1 => Now, 2 => Sums, 3 => Complete });
+
+/// Asks for the sums of a ledger's accounts at a cut.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct SumsQuestion {
+    /// The ledger.
+    pub ledger: u32,
+    /// The cut. It must be above the `last` that came with the bookmark.
+    pub cut: Timestamp,
+    /// From this group's [`GroupNow`].
+    pub bookmark: Cursor,
+}
+wire_struct!(SumsQuestion { ledger, cut, bookmark });
+
+/// Asks whether an account can still get a row that is dated before `until`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct CompleteQuestion {
+    /// The account.
+    pub account: AccountId,
+    /// The end of the period.
+    pub until: Date,
+}
+wire_struct!(CompleteQuestion { account, until });
+
+/// The answer to the [`CutQuestion`] of the same name.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum CutAnswer {
+    /// How far the group is.
+    Now(GroupNow),
+    /// The sums over the group's accounts.
+    Sums(TrialBalance),
+    /// True if no such row will ever come. False if the period has not ended, or a transaction of it stays in doubt.
+    Complete(bool),
+}
+wire_enum!(CutAnswer { 1 => Now, 2 => Sums, 3 => Complete });
+
+/// How far a group is.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct GroupNow {
+    /// The greatest timestamp that it has given or applied.
+    pub last: Timestamp,
+    /// Its shards.
+    pub shards: Vec<Ownership>,
+    /// The end of its history. Valid on all its replicas.
+    pub bookmark: Cursor,
+}
+wire_struct!(GroupNow { last, shards, bookmark });
+
+/// The lowest cut that includes every change that was acknowledged before these groups were asked. `None` unless together they have
+/// each of the cluster's `shards`, and each account, exactly once: then something was on its way (hazard B6, rule M8).
+pub fn cut_after<'a>(groups: impl Iterator<Item = &'a GroupNow> + Clone, shards: usize) -> Option<Timestamp> {
+    let owned = groups.clone().flat_map(|group| &group.shards);
+    let mut ids: Vec<usize> = owned.clone().map(|it| it.shard.0.into()).collect();
+    ids.sort_unstable();
+    let crossings = owned.fold(0, |sum: u64, it| sum.wrapping_add(it.guests.crossings));
+    let is_whole = planted!(Bug::CutByGroups => true, else ids.into_iter().eq(0..shards) && crossings == 0);
+    groups.map(|group| group.last.next()).max().filter(|_| is_whole)
+}
+
+/// The posted amounts of a ledger at one cut, by account code. Over all groups, debits equal credits.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct TrialBalance {
+    /// It has all changes with a lower timestamp, and no others.
+    pub cut: Timestamp,
+    /// The codes that have accounts, in ascending order.
+    pub codes: Vec<CodeTotals>,
+    /// Whether a sum, or the [total](TrialBalance::total), exceeds 128 bits. The amounts are then meaningless.
+    pub overflowed: bool,
+}
+wire_struct!(TrialBalance { cut, codes, overflowed });
+
+/// The sums over the accounts with one code.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct CodeTotals {
+    /// The code.
+    pub code: u16,
+    /// The number of accounts, including closed ones. Reserved accounts do not count, although their amounts do.
+    pub accounts: u64,
+    /// Their posted debits, in the ledger's smallest unit.
+    pub debits: u128,
+    /// Their posted credits.
+    pub credits: u128,
+}
+wire_struct!(CodeTotals { code, accounts, debits, credits });
+
+impl CodeTotals {
+    /// Adds other sums; returns whether an amount has overflowed.
+    fn add(&mut self, other: &CodeTotals) -> bool {
+        let (debits, credits) =
+            (self.debits.overflowing_add(other.debits), self.credits.overflowing_add(other.credits));
+        (self.accounts, self.debits, self.credits) =
+            (self.accounts.saturating_add(other.accounts), debits.0, credits.0);
+        debits.1 || credits.1
+    }
+}
+
+impl TrialBalance {
+    /// Adds up the parts of all groups.
+    pub fn of_groups(cut: Timestamp, parts: impl IntoIterator<Item = TrialBalance>) -> TrialBalance {
+        let (mut codes, mut total, mut overflowed) = (BTreeMap::new(), CodeTotals::default(), false);
+        for part in parts {
+            overflowed |= part.overflowed;
+            for row in &part.codes {
+                codes.entry(row.code).or_insert(CodeTotals { code: row.code, ..CodeTotals::default() }).add(row);
+                overflowed |= total.add(row);
+            }
+        }
+        TrialBalance { cut, codes: codes.into_values().collect(), overflowed }
+    }
+
+    /// The sums over all codes, under the code 0.
+    pub fn total(&self) -> CodeTotals {
+        let mut total = CodeTotals::default();
+        self.codes.iter().for_each(|row| _ = total.add(row));
+        total
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{GroupId, ShardId, Term};
+    use crate::placement::map::GuestTally;
+
+    /// A group with these shards and crossings.
+    fn group(last: u64, shards: &[(u16, u64)]) -> GroupNow {
+        let owned = |&(shard, crossings): &(u16, u64)| Ownership {
+            shard: ShardId(shard),
+            term: Term(1),
+            owner: GroupId(1),
+            guests: GuestTally { count: 0, crossings },
+        };
+        GroupNow {
+            last: Timestamp(last),
+            shards: shards.iter().map(owned).collect(),
+            bookmark: Cursor::new(&[0]).unwrap(),
+        }
+    }
+
+    #[test]
+    fn a_cut_needs_each_shard_and_each_account_once() {
+        let cut = |other: &[(u16, u64)]| cut_after([group(9, &[(0, 5), (2, 0)]), group(4, other)].iter(), 3);
+        assert_eq!(cut(&[(1, 5u64.wrapping_neg())]), Some(Timestamp(10)));
+        assert_eq!(cut(&[(1, 0)]), None, "an account is on its way");
+        assert_eq!(cut(&[(2, 5u64.wrapping_neg())]), None, "one shard twice, and one not at all");
+        assert_eq!(cut_after([group(9, &[(0, 0)])].iter(), 2), None);
+    }
+
+    #[test]
+    fn parts_are_added_by_code_and_an_overflow_is_reported() {
+        let row = |code, debits| CodeTotals { code, accounts: 1, debits, credits: 1 };
+        let sum = |parts: [Vec<CodeTotals>; 2]| {
+            TrialBalance::of_groups(Timestamp(1), parts.map(|codes| TrialBalance { codes, ..TrialBalance::default() }))
+        };
+        let small = sum([vec![row(7, 2)], vec![row(1, 0), row(7, 3)]]);
+        assert_eq!(small.codes, [row(1, 0), CodeTotals { code: 7, accounts: 2, debits: 5, credits: 2 }]);
+        assert_eq!(
+            (small.total(), small.overflowed),
+            (CodeTotals { code: 0, accounts: 3, debits: 5, credits: 3 }, false)
+        );
+        assert!(sum([vec![row(1, u128::MAX)], vec![row(2, 1)]]).overflowed);
+    }
+}

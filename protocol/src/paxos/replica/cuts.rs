@@ -1,0 +1,180 @@
+//! Answers [questions about cuts](crate::message::cut), after a quorum has confirmed the leader.
+//!
+//! A question may have to wait until the group's mark has reached a timestamp or a date. Marks only move with entries, so the replica
+//! has `Advance` logged if the group is behind (hazard B8). An idle cluster that nobody asks writes nothing.
+
+use std::collections::VecDeque;
+
+use super::common::Context;
+use crate::ids::Origin;
+use crate::ledger::{Ledger, Summing};
+use crate::message::LocalMessage;
+use crate::message::address::RoleKind;
+use crate::message::client::{Refused, Response, Why};
+use crate::message::command::Command;
+use crate::message::cut::{CutAnswer, CutQuestion};
+use crate::message::local::CutTicket;
+use crate::model::is_within_share;
+use crate::planted::{Bug, planted};
+use crate::role::{Effect, Timer};
+use crate::time::{Date, Moment, Span, Time, Timestamp};
+
+/// Maximum number of waiting questions, because each may be compared with all transactions in doubt after each entry.
+const WAITING_LIMIT: usize = 64;
+/// Maximum number of sums that are being computed. Each keeps a frozen copy of the accounts.
+const SUMS_LIMIT: usize = 4;
+/// How long a question about a period waits for transactions in doubt. Then the period is not complete.
+const COMPLETE_TIMEOUT: Span = Span::from_millis(250);
+/// Minimum interval between two `Advance` commands.
+const ADVANCE_EVERY: Span = Span::from_millis(10);
+/// The interval while the last one is not applied.
+const ADVANCE_TIMEOUT: Span = Span::from_millis(1_000);
+/// How far a reader may advance timestamps beyond the date. Beyond that, only as far as another group has come: a reader must not be
+/// able to use up all timestamps.
+const ADVANCE_LIMIT: Span = Span::from_millis(1_000);
+
+/// The questions that are not answered yet.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Cuts {
+    waiting: Vec<Waiting>,
+    // The first one is computed first.
+    running: VecDeque<(Waiting, Summing)>,
+    // The next moment of the group once the last `Advance` is applied, and when that was proposed.
+    advanced: Option<(Moment, Time)>,
+    // When to examine the waiting questions again, even without an entry.
+    look_at: Option<Time>,
+}
+
+#[derive(Clone, Debug)]
+struct Waiting {
+    ticket: Box<CutTicket>,
+    since: Time,
+}
+
+/// What examining a question has led to.
+enum Step {
+    Answer(Result<CutAnswer, Why>),
+    Sum(Box<Summing>),
+    /// It waits, and may need the group's next moment to be at least this.
+    Wait(Moment),
+}
+
+impl Waiting {
+    fn end(&self) -> Time {
+        self.since + self.ticket.call.deadline
+    }
+
+    /// The leader's date, which an idle group's own date lags behind.
+    fn today(&self, now: Time) -> Date {
+        self.ticket.today + now.since(self.since)
+    }
+
+    /// `announced` is the greatest timestamp that another group has reported.
+    fn examine(&self, ledger: &mut Ledger, announced: Timestamp, has_room: bool, now: Time) -> Step {
+        let (timeline, by) = (ledger.timeline(), &self.ticket.by);
+        match &self.ticket.call.question {
+            CutQuestion::Now(_) => Step::Answer(Ok(CutAnswer::Now(timeline.now()))),
+            CutQuestion::Complete(question) => {
+                let has_ended = question.until <= self.ticket.today.max(ledger.date());
+                let may_wait = now.since(self.since) < COMPLETE_TIMEOUT.min(Span(self.ticket.call.deadline.0 / 2));
+                match timeline.is_complete(*question, by) {
+                    Ok(false) if has_ended && may_wait => {
+                        Step::Wait(Moment { date: question.until, ..Moment::default() })
+                    }
+                    found => Step::Answer(found.map(CutAnswer::Complete)),
+                }
+            }
+            CutQuestion::Sums(question) => {
+                let mark = timeline.mark().timestamp;
+                let mark = planted!(Bug::MarkFromLeadersClock => mark.max(self.today(now).into()), else mark);
+                let limit = Timestamp::from(self.today(now) + ADVANCE_LIMIT).max(announced.next());
+                match Summing::check(ledger, question, by) {
+                    Err(why) => Step::Answer(Err(why)),
+                    Ok(from) if mark >= question.cut && has_room => {
+                        Step::Sum(Box::new(Summing::begin(ledger, question, from)))
+                    }
+                    Ok(_) if question.cut > limit => Step::Wait(Moment::default()),
+                    Ok(_) => Step::Wait(Moment { timestamp: question.cut, ..Moment::default() }),
+                }
+            }
+        }
+    }
+}
+
+impl Cuts {
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.all().map(Waiting::end).chain(self.look_at).min()
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Waiting> {
+        self.waiting.iter().chain(self.running.iter().map(|(waiting, _)| waiting))
+    }
+
+    /// Takes a question whose position is applied. It is examined with the next call of [`Cuts::serve`].
+    pub(super) fn push(&mut self, ticket: Box<CutTicket>, cx: &mut Context<'_>) {
+        let (user, free) = (ticket.by.user(), WAITING_LIMIT - self.waiting.len());
+        let own = self.all().filter(|other| other.ticket.by.user() == user).count();
+        if free > 0 && is_within_share(user.is_some(), own, free) {
+            return self.waiting.push(Waiting { ticket, since: cx.common.now });
+        }
+        let refused = Refused { why: Why::Overloaded, leader: None, after: ADVANCE_EVERY };
+        cx.effects.reply(ticket.origin, Response::Refused(refused));
+    }
+
+    /// Answers what can be answered at this position, and continues the first sums.
+    pub(super) fn serve(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut Context<'_>) {
+        if !self.waiting.is_empty() && !ledger.is_busy() {
+            self.examine(ledger, announced, cx);
+        }
+        let Some((waiting, summing)) = self.running.front_mut() else { return };
+        if let Some(result) = summing.go_on(ledger, cx.common.config.parts).transpose() {
+            reply(waiting.ticket.origin, result.map(CutAnswer::Sums), cx);
+            self.running.pop_front();
+        }
+        cx.effects.push(Effect::Continue);
+    }
+
+    fn examine(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut Context<'_>) {
+        let (now, next) = (cx.common.now, ledger.timeline().next());
+        let mut wanted = next;
+        for waiting in std::mem::take(&mut self.waiting) {
+            match waiting.examine(ledger, announced, self.running.len() < SUMS_LIMIT, now) {
+                Step::Answer(result) => reply(waiting.ticket.origin, result, cx),
+                Step::Sum(summing) => self.running.push_back((waiting, *summing)),
+                Step::Wait(least) => {
+                    wanted = wanted.latest(least);
+                    self.waiting.push(waiting);
+                }
+            }
+        }
+        let pause = |target: Moment| if next.latest(target) == next { ADVANCE_EVERY } else { ADVANCE_TIMEOUT };
+        if wanted != next && self.advanced.is_none_or(|(target, at)| now >= at + pause(target)) {
+            self.advanced = Some((wanted, now));
+            // The entry itself brings the date.
+            let advance = Command::Advance(Timestamp(wanted.timestamp.0.saturating_sub(1)));
+            cx.effects.send_local(RoleKind::Leader, LocalMessage::Propose(vec![advance]));
+        }
+        self.look_at = (!self.waiting.is_empty()).then(|| now + ADVANCE_EVERY);
+    }
+
+    /// Refuses the questions whose time is over. A turn follows, which examines the others.
+    pub(super) fn on_timer(&mut self, cx: &mut Context<'_>) {
+        let now = cx.common.now;
+        self.look_at = self.look_at.filter(|at| now < *at);
+        for origin in self.all().filter(|waiting| now >= waiting.end()).map(|waiting| waiting.ticket.origin) {
+            cx.effects.timer(Timer::ReplicaReadDeadline);
+            reply(origin, Err(Why::Expired), cx);
+        }
+        self.waiting.retain(|waiting| now < waiting.end());
+        self.running.retain(|(waiting, _)| now < waiting.end());
+    }
+
+    /// The clients that wait.
+    pub(super) fn origins(&self) -> impl Iterator<Item = Origin> {
+        self.all().map(|waiting| waiting.ticket.origin)
+    }
+}
+
+fn reply(origin: Origin, result: Result<CutAnswer, Why>, cx: &mut Context<'_>) {
+    cx.effects.reply(origin, result.map_or_else(Response::refused, Response::Cut));
+}

@@ -1,0 +1,45 @@
+//! Questions about cuts, and their answers.
+
+use drachma_protocol::message::cut::{
+    CodeTotals, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, SumsQuestion, TrialBalance,
+};
+use drachma_protocol::time::Timestamp;
+use drachma_protocol::wire::codec::Nothing;
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::moves::ownership;
+use super::operations::cursor;
+use super::{account_id, date, span, u32s, u64s, u128s};
+
+pub(crate) fn timestamp() -> impl Strategy<Value = Timestamp> {
+    u64s().prop_map(Timestamp)
+}
+
+pub(crate) fn call() -> impl Strategy<Value = CutCall> {
+    let question = prop_oneof![
+        Just(CutQuestion::Now(Nothing {})),
+        (u32s(), timestamp(), cursor()).prop_map(|(ledger, cut, bookmark)| CutQuestion::Sums(SumsQuestion {
+            ledger,
+            cut,
+            bookmark
+        })),
+        (account_id(), date()).prop_map(|(account, until)| CutQuestion::Complete(CompleteQuestion { account, until })),
+    ];
+    (question, span()).prop_map(|(question, deadline)| CutCall { question, deadline })
+}
+
+pub(crate) fn answer() -> impl Strategy<Value = CutAnswer> {
+    let row = (any::<u16>(), u64s(), u128s(), u128s());
+    let row = row.prop_map(|(code, accounts, debits, credits)| CodeTotals { code, accounts, debits, credits });
+    prop_oneof![
+        (timestamp(), vec(ownership(), 0..4), cursor()).prop_map(|(last, shards, bookmark)| CutAnswer::Now(GroupNow {
+            last,
+            shards,
+            bookmark
+        })),
+        (timestamp(), vec(row, 0..4), any::<bool>())
+            .prop_map(|(cut, codes, overflowed)| CutAnswer::Sums(TrialBalance { cut, codes, overflowed })),
+        any::<bool>().prop_map(CutAnswer::Complete),
+    ]
+}
