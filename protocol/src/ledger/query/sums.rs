@@ -14,7 +14,7 @@ use crate::ledger::state::LedgerState;
 use crate::message::client::Why;
 use crate::message::cut::{CodeTotals, SumsQuestion, TrialBalance};
 use crate::message::moves::HistoryCursor;
-use crate::model::{Grant, Sides, UserRole};
+use crate::model::{Grant, Sides, Transition, UserRole};
 use crate::time::Timestamp;
 use crate::wire::codec::from_slice;
 
@@ -90,11 +90,12 @@ impl Summing {
     /// # Errors
     /// If something moves before the history is read, because other rows count then.
     pub(crate) fn go_on(&mut self, state: &LedgerState, rows: usize) -> Result<Option<TrialBalance>, Why> {
-        if self.next.posted < self.end.posted {
+        if self.next.posted < self.end.posted || self.next.transitions < self.end.transitions {
             if state.shards.map().epoch != self.epoch {
                 return Err(Why::Moved);
             }
             self.take_back_postings(state, rows as u64);
+            self.take_back_creations(state, rows as u64);
             return Ok(None);
         }
         let mut left = rows * ACCOUNTS_PER_ROW;
@@ -133,6 +134,19 @@ impl Summing {
             }
             if let Some(sum) = self.sum_of(state, posted.transfer.credit).filter(|_| posted.sides != Sides::Debit) {
                 sum.credits.subtract(posted.transfer.amount);
+            }
+        }
+    }
+
+    fn take_back_creations(&mut self, state: &LedgerState, rows: u64) {
+        let positions = self.next.transitions..self.end.transitions.min(self.next.transitions + rows);
+        self.next.transitions = positions.end;
+        for (position, row) in state.history.transitions().rows(positions) {
+            if row.stamp.timestamp >= self.cut
+                && let Some(Transition::Created((new, _))) = row.counted(position, state.history.residents())
+                && let Some(sum) = self.sum_of(state, new.id)
+            {
+                sum.accounts -= 1;
             }
         }
     }

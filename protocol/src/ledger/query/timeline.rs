@@ -13,7 +13,7 @@ use crate::ledger::state::LedgerState;
 use crate::message::client::Why;
 use crate::message::cut::{CompleteQuestion, GroupNow};
 use crate::message::moves::HistoryCursor;
-use crate::model::{Grant, Key, Outcome, Posted, Sides, Subject, UserRole, Value};
+use crate::model::{Grant, Key, Outcome, Posted, Sides, Subject, Transition, UserRole, Value};
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
 
@@ -35,6 +35,8 @@ pub enum Changed {
     Posted(Posted),
     /// The transaction has its outcome, or an operation in it that has an id of its own.
     Outcome(TxnId, Outcome),
+    /// An account was created, closed or reopened, or a pending transfer began or ended.
+    Transition(Transition),
     /// A key has a new value, or none.
     Key(Key, Option<Value>),
 }
@@ -120,6 +122,10 @@ impl Timeline<'_> {
             if row.named && posted.sides != Sides::Credit {
                 changes.push(Change { at, txn, what: Changed::Outcome(txn, Outcome::Committed) });
             }
+        }
+        for (position, row) in history.transitions().rows(from.transitions..u64::MAX) {
+            let what = row.counted(position, history.residents()).map(Changed::Transition);
+            changes.extend(what.map(|what| Change { at: row.stamp.moment(), txn: row.stamp.txn, what }));
         }
         // A pinned row is a participant's note. The id's own group has the outcome.
         for (position, (txn, row)) in history.outcomes().rows(from.outcomes..u64::MAX) {
