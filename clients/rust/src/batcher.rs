@@ -173,7 +173,9 @@ impl<T: Batchable> Turn<T> {
             AttemptResult::Answer(response) => response.late().into_iter().collect(),
             _ => BTreeSet::new(),
         };
-        let denied = || Some(T::over(Status::Denied, attempts));
+        // After an attempt without an answer, each caller decides by itself what a denial means.
+        let is_certain = retries.has_one_attempt();
+        let denied = || is_certain.then(|| T::over(Status::Denied, attempts));
         let mut has_moved = matches!(heard, AttemptResult::Refused(Why::Moved));
         let answers = match heard {
             AttemptResult::Answer(response) => {

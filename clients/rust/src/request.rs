@@ -102,6 +102,8 @@ pub(crate) struct RetryLoop<'a> {
     attempts: u32,
     // The number of attempts, including those that were not sent.
     tries: u32,
+    // The number of attempts that a node has turned away.
+    refusals: u32,
     outstanding: Vec<Try>,
     // When the next attempt is due.
     due: Instant,
@@ -215,6 +217,7 @@ impl<'a> RetryLoop<'a> {
             deadline,
             attempts: 0,
             tries: 0,
+            refusals: 0,
             outstanding: Vec::new(),
             due: Instant::now(),
             look: router.hedge_delay(),
@@ -256,6 +259,12 @@ impl<'a> RetryLoop<'a> {
     /// How often the request was sent.
     pub(crate) fn attempts(&self) -> u32 {
         self.attempts
+    }
+
+    /// Whether every attempt but one was turned away. Otherwise a denial says nothing about the others, which may have had other
+    /// rights (hazard H26).
+    pub(crate) fn has_one_attempt(&self) -> bool {
+        self.attempts.saturating_sub(self.refusals) <= 1
     }
 
     /// The node that sent the last response or refusal.
@@ -440,6 +449,7 @@ impl<'a> RetryLoop<'a> {
         tracing::trace!(group = %self.group, node = %ended.node, why = ?refused.why, "refused");
         self.last = Some(ended.node);
         self.router.heard(ended.node);
+        self.refusals = self.refusals.saturating_add(1);
         let wish = Some(Duration::from_micros(refused.after.0));
         match refused.why {
             Why::NotLeader | Why::NoQuorum | Why::WrongNode | Why::Lagging => {

@@ -122,8 +122,7 @@ pub(crate) async fn transact(
         }
     }
     // Boxed, because futures are moved, and the one for a separate transaction is large and rarely needed.
-    let done = Box::pin(alone(inner, transaction, body, deadline)).await;
-    TransactionAnswer { attempts: done.attempts + sent, ..done }
+    Box::pin(alone(inner, transaction, (body, sent), deadline)).await
 }
 
 /// Routes a request with these accounts and keys.
@@ -144,13 +143,19 @@ fn only_group(inner: &Inner, transaction: &Transaction) -> Option<(GroupId, Rout
     is_alone.then_some((group, route.routed))
 }
 
-async fn alone(inner: &Inner, transaction: &Transaction, body: Bytes, deadline: Option<Instant>) -> TransactionAnswer {
+/// Sends a transaction in a command of its own, after it was `sent` so many times together with others.
+async fn alone(
+    inner: &Inner,
+    transaction: &Transaction,
+    (body, sent): (Bytes, u32),
+    deadline: Option<Instant>,
+) -> TransactionAnswer {
     if body.len() > LIMIT_CLIENT - ENVELOPE_BYTES {
         return TransactionAnswer::unsent(Reason::TooLarge);
     }
     let sequence = inner.sequence.fetch_add(1, Ordering::Relaxed);
     let mut follower = Follower::new();
-    let mut attempts = 0;
+    let (mut attempts, mut is_first) = (sent, sent == 0);
     loop {
         let route = route(inner, transaction.subjects());
         let first = transaction.txn(route.shards()).first;
@@ -165,7 +170,12 @@ async fn alone(inner: &Inner, transaction: &Transaction, body: Bytes, deadline: 
         let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(&route.routed);
         let ended = settle(&mut retries, group, &call).await;
         attempts += retries.attempts();
+        is_first &= retries.has_one_attempt();
         match ended {
+            // Callers take the denial of a named payment to mean that this call has not paid (hazard H26).
+            Some(denied) if denied.status == Status::Denied && transaction.naming.is_some() && !is_first => {
+                return TransactionAnswer { attempts, ..TransactionAnswer::without(Status::Unknown) };
+            }
             Some(transacted) => {
                 let replies = transacted.replies.or_else(|| plain(transaction, transacted.status));
                 return TransactionAnswer { attempts, replies, ..transacted };

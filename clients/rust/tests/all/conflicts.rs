@@ -1,14 +1,16 @@
 //! Tests ids that belong to another transfer or transaction.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use drachma_client::{
     AccountId, Key, Level, Linked, Operation, Outcome, Put, Reason, Status, Transaction, Transfer, TransferId, Value,
 };
-use drachma_protocol::message::client::{Call, OutcomeDone, Response, TransactionDone, TransfersDone};
+use drachma_protocol::message::client::{Call, OutcomeDone, Response, TransactionDone, TransfersDone, Why};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::level::{WriteDone, WriteResult};
-use drachma_protocol::model::TransferResult;
+use drachma_protocol::model::{TransferResult, TxnName};
 
-use crate::fake::{Fake, Question, Reply, item, transfer};
+use crate::fake::{Fake, Question, Reply, item, refused, transfer};
 
 const CONFLICT: TransferResult = TransferResult::Done(Outcome::Rejected(Reason::IdConflict));
 
@@ -85,4 +87,21 @@ async fn a_transaction_with_a_transfer_whose_id_is_taken_says_so() {
     let transaction = Transaction::new(TransferId(50), Vec::new(), operations);
     let done = client.transact(&transaction, None).await;
     assert_eq!(done.status, Status::IdConflict(Some(Outcome::Committed)));
+}
+
+#[tokio::test]
+async fn h26_a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
+    type First = fn() -> Reply;
+    let cases: [(First, Status); 2] =
+        [(|| Reply::HangUp, Status::Unknown), (|| refused(Why::NotLeader, None), Status::Denied)];
+    for (first, expected) in cases {
+        let is_first = AtomicBool::new(true);
+        let deny = move |question: Question| match is_first.swap(false, Ordering::Relaxed) {
+            true => first(),
+            false => question.transacted(&TransferResult::Denied.into()),
+        };
+        let fake = Fake::start(&[&[1]], &[], deny).await;
+        let named = Transaction::default().named("order-1".parse::<TxnName>().unwrap());
+        assert_eq!(fake.client().await.transact(&named, None).await.status, expected);
+    }
 }
