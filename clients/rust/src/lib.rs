@@ -1,5 +1,8 @@
 //! The client library for Drachma, a sharded, replicated ledger. It moves money between accounts, exactly once.
 //!
+//! **Start with [`books`]**: names for payments, accounts and ledgers, decimal amounts, holds, refunds and statements. The rest of
+//! this page describes the raw calls below it, which are faster. They take numbers, and an id is only unique per debit account.
+//!
 //! ```no_run
 //! use drachma_client::{AccountId, Client, NewAccount, Status, Transfer, new_id};
 //!
@@ -91,6 +94,7 @@ mod all_groups;
 mod backoff;
 mod batch;
 mod batcher;
+pub mod books;
 mod chain;
 mod conflict;
 mod connection;

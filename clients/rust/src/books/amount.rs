@@ -1,0 +1,124 @@
+//! Decimal amounts. Nothing is ever rounded.
+
+use std::fmt;
+use std::str::FromStr;
+
+use drachma_protocol::model::Balance;
+
+/// Maximum number of digits after the point: 10^38 still fits 128 bits.
+const PLACES_LIMIT: u8 = 38;
+
+/// A decimal number, as it was written: `50.0` and `50.00` are not equal, although they pay the same.
+///
+/// In a ledger with a scale, an amount needs a point, and has at most so many digits after it. In one without, it has no
+/// point. So `5000` is refused in EUR, instead of paying either 50 or 5,000 euros. Results have exactly the ledger's scale.
+///
+/// ```
+/// # use drachma_client::books::Amount;
+/// let price: Amount = "12.5".parse()?;
+/// assert_eq!(price.units(2), Ok(1250));
+/// assert!(price.units(0).is_err());
+/// assert_eq!(Amount::of(1250, 2).to_string(), "12.50");
+/// # Ok::<(), String>(())
+/// ```
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Amount {
+    digits: u128,
+    places: u8,
+    // Never for zero.
+    is_negative: bool,
+}
+
+impl Amount {
+    /// So many smallest units of a ledger with this scale.
+    pub fn of(units: u128, scale: u8) -> Amount {
+        Amount { digits: units, places: scale, is_negative: false }
+    }
+
+    /// The same with a sign.
+    pub fn signed(units: Balance, scale: u8) -> Amount {
+        Amount { digits: units.magnitude, places: scale, is_negative: units.negative && units.magnitude > 0 }
+    }
+
+    /// The number without its sign and point. In a result, these are smallest units.
+    pub fn digits(self) -> u128 {
+        self.digits
+    }
+
+    /// Whether it is below zero.
+    pub fn is_negative(self) -> bool {
+        self.is_negative
+    }
+
+    /// The smallest units of a ledger with this scale.
+    ///
+    /// # Errors
+    /// What is wrong, if it is negative, does not fit the scale, or exceeds 128 bits.
+    pub fn units(self, scale: u8) -> Result<u128, String> {
+        match self.is_negative {
+            true => Err(format!("{self} is negative; to pay the other way, swap the accounts")),
+            false => Ok(self.signed_units(scale)?.magnitude),
+        }
+    }
+
+    /// The same for a number that may be negative.
+    ///
+    /// # Errors
+    /// What is wrong, if it does not fit the scale, or exceeds 128 bits.
+    pub fn signed_units(self, scale: u8) -> Result<Balance, String> {
+        if scale == 0 && self.places > 0 {
+            return Err(format!("{self} has a point, but amounts in this ledger are whole numbers"));
+        }
+        if scale > 0 && self.places == 0 {
+            let (zeros, units) = ("0".repeat(scale.into()), Amount { places: scale, ..self });
+            return Err(format!(
+                "{self} needs a point in this ledger: write {self}.{zeros}, or {units} if it is in smallest units"
+            ));
+        }
+        let Some(missing) = scale.checked_sub(self.places) else {
+            return Err(format!("{self} has more than {scale} digits after the point; amounts are never rounded"));
+        };
+        let units = 10u128.checked_pow(missing.into()).and_then(|factor| self.digits.checked_mul(factor));
+        let magnitude = units.ok_or_else(|| format!("{self} is too large: at most 2^128-1 smallest units"))?;
+        Ok(Balance { negative: self.is_negative, magnitude })
+    }
+
+    /// The digits and places without zeros at the end: the same for all spellings of a number.
+    pub(super) fn shortest(self) -> (u128, u8) {
+        let (mut digits, mut places) = (self.digits, self.places);
+        while places > 0 && digits.is_multiple_of(10) {
+            (digits, places) = (digits / 10, places - 1);
+        }
+        (digits, places)
+    }
+}
+
+impl FromStr for Amount {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Amount, String> {
+        let unsigned = text.strip_prefix('-').unwrap_or(text);
+        let (whole, fraction) = unsigned.split_once('.').map_or((unsigned, None), |(whole, rest)| (whole, Some(rest)));
+        let are_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+        if !are_digits(whole) || !fraction.is_none_or(are_digits) {
+            return Err("an amount is a decimal number such as 12.50, without an exponent or separators".to_owned());
+        }
+        let fraction = fraction.unwrap_or_default();
+        let append = |digits: u128, byte: u8| digits.checked_mul(10)?.checked_add((byte - b'0').into());
+        let digits = whole.bytes().chain(fraction.bytes()).try_fold(0, append);
+        let places = u8::try_from(fraction.len()).ok().filter(|places| *places <= PLACES_LIMIT);
+        let (digits, places) = digits.zip(places).ok_or("the amount has too many digits for 128 bits")?;
+        Ok(Amount { digits, places, is_negative: unsigned.len() < text.len() && digits > 0 })
+    }
+}
+
+impl fmt::Display for Amount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (sign, width) = (if self.is_negative { "-" } else { "" }, usize::from(self.places));
+        match 10u128.checked_pow(self.places.into()) {
+            Some(1) => write!(f, "{sign}{}", self.digits),
+            Some(one) => write!(f, "{sign}{}.{:0width$}", self.digits / one, self.digits % one),
+            None => write!(f, "{sign}0.{:0width$}", self.digits),
+        }
+    }
+}

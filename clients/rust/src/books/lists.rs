@@ -1,0 +1,354 @@
+//! Lists: ledgers, accounts, holds, statements, and the search by reference. A page fails if a group is down.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use drachma_protocol::ids::{AccountId, Epoch, GroupId, TransferId, TxnId};
+use drachma_protocol::model::{
+    self, Balance, LIST_LIMIT, LedgerName, List, ListOf, ListedRows, Operation, RecordReply, Sides,
+};
+use drachma_protocol::time::{Date, Dated};
+use drachma_protocol::wire::codec::{Decode, Encode, Nothing};
+
+use super::amount::Amount;
+use super::cursor::{Cursor, Of};
+use super::error::{Code, Error};
+use super::note::reference_hash;
+use super::pay::RECORDS_AT_ONCE;
+use super::plan::check_reference;
+use super::request::{AccountRef, LedgerRef, PAGE_LIMIT, Paging, Period};
+use super::stored::Stored;
+use super::view::{Account, Effect, Entry, Ledger, Line, OpenHold, Page, Receipt, Statement};
+use super::{Books, Until};
+use crate::Status;
+
+/// Maximum number of requests for one page. A node returns an empty page when its budget for a request is spent.
+const REQUESTS: usize = 64;
+
+/// A position in the lists of all groups: the map's epoch, the group and the index of its list, and that list's cursor.
+type Walk = (Epoch, (GroupId, u8), Option<model::Cursor>);
+/// The filter of a statement: the account, `since` and `until`, `effective` and `newest`.
+type StatementOf = (AccountId, (Option<Date>, Option<Date>), (bool, bool));
+
+fn other_list() -> Error {
+    Error::refused(Code::Invalid, "the cursor belongs to another list or filter")
+}
+
+fn unexpected() -> Error {
+    Error::Unknown(Status::Unknown)
+}
+
+/// Checks the limit, and returns the cursor's filter and position.
+fn open<F: Decode, P: Decode>(paging: &Paging, of: Of) -> Result<(Option<F>, Option<P>), Error> {
+    if !(1..=PAGE_LIMIT).contains(&paging.limit) {
+        return Err(Error::refused(Code::Invalid, format!("the limit must be 1 to {PAGE_LIMIT}")));
+    }
+    Ok(paging.cursor.as_ref().map(|cursor| cursor.open(of).ok_or_else(other_list)).transpose()?.unzip())
+}
+
+/// Whether a part of a filter is either not given, or that of the cursor.
+fn agrees<T: Default + PartialEq>(given: &T, stored: &T) -> bool {
+    *given == T::default() || given == stored
+}
+
+fn page<T>(rows: Vec<T>, of: Of, filter: &impl Encode, next: Option<impl Encode>) -> Page<T> {
+    Page { rows, next: next.map(|next| Cursor::new(of, filter, &next)) }
+}
+
+fn first_page(of: ListOf) -> List {
+    List { of, newest: false, since: None, until: None, from: None, limit: LIST_LIMIT }
+}
+
+impl Books {
+    /// Up to `limit` rows of the same lists in all groups, from a position, and the next position.
+    async fn walk(
+        &self,
+        lists: &[ListOf],
+        from: Option<Walk>,
+        limit: u32,
+        until: Until,
+    ) -> Result<(Vec<ListedRows>, Option<Walk>), Error> {
+        let once = || async {
+            let map = self.client.inner.router.map().0;
+            let (epoch, groups) = (map.map.epoch, BTreeSet::from_iter(map.map.owners.iter().copied()));
+            let (since, start, mut cursor) = from.clone().unwrap_or((epoch, (GroupId(0), 0), None));
+            // No error, so that it is repeated if it is this client's map that is behind.
+            if since != epoch {
+                return Ok(None);
+            }
+            let places: Vec<(GroupId, u8)> = groups
+                .iter()
+                .flat_map(|group| (0..lists.len() as u8).map(|list| (*group, list)))
+                .filter(|it| *it >= start)
+                .collect();
+            let (mut places, mut pages, mut left) = (&places[..], Vec::new(), limit);
+            while let Some(&(group, list)) = places.first().filter(|_| left > 0 && pages.len() < REQUESTS) {
+                let list = List { from: cursor, limit: left, ..first_page(lists[usize::from(list)]) };
+                let listed = self.client.list(group, list, until.left()).await?;
+                (left, cursor) = (left.saturating_sub(listed.rows.len() as u32), listed.next);
+                pages.push(listed.rows);
+                places = &places[usize::from(cursor.is_none())..];
+            }
+            Ok::<_, Status>(Some((pages, places.first().map(|place| (epoch, *place, cursor)))))
+        };
+        let found = crate::all_groups::between_moves(&self.client.inner, || until.0, once).await??;
+        found
+            .ok_or_else(|| Error::refused(Code::CursorExpired, "a shard or an account has moved; begin the list again"))
+    }
+
+    /// Up to `list.limit` rows of an account's list, and the next cursor.
+    async fn fill(&self, mut list: List, until: Until) -> Result<(Vec<ListedRows>, Option<model::Cursor>), Error> {
+        let mut pages = Vec::new();
+        loop {
+            let listed = self.client.list(GroupId::NONE, list.clone(), until.left()).await?;
+            (list.limit, list.from) = (list.limit.saturating_sub(listed.rows.len() as u32), listed.next);
+            pages.push(listed.rows);
+            if list.from.is_none() || list.limit == 0 || pages.len() == REQUESTS {
+                return Ok((pages, list.from));
+            }
+        }
+    }
+
+    /// The defined ledgers that the user may read, by name.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if a group does not respond.
+    pub async fn ledgers(&self, paging: &Paging, deadline: Option<Duration>) -> Result<Page<Ledger>, Error> {
+        let (_, after) = open::<Nothing, LedgerName>(paging, Of::Ledgers)?;
+        let (until, limit, mut rows, mut from) = (self.until(deadline), paging.limit as usize, BTreeSet::new(), None);
+        loop {
+            let (pages, next) = match self.walk(&[ListOf::Ledgers(Nothing {})], from, LIST_LIMIT, until).await {
+                Err(error) if error.code() == Some(Code::CursorExpired) => {
+                    from = None;
+                    continue;
+                }
+                found => found?,
+            };
+            for rows_of_group in pages {
+                let ListedRows::Ledgers(found) = rows_of_group else { return Err(unexpected()) };
+                rows.extend(found.into_iter().filter(|it| after.as_ref().is_none_or(|after| it.name > *after)));
+            }
+            rows = rows.into_iter().take(limit + 1).collect();
+            from = next;
+            if from.is_none() {
+                let next = rows.iter().nth(limit - 1).filter(|_| rows.len() > limit).map(|last| last.name.clone());
+                return Ok(page(
+                    rows.into_iter().take(limit).map(Ledger::from).collect(),
+                    Of::Ledgers,
+                    &Nothing {},
+                    next,
+                ));
+            }
+        }
+    }
+
+    /// The accounts of a ledger, or those with a code, in no particular order. The rows are no snapshot.
+    ///
+    /// # Errors
+    /// [`Code::CursorExpired`] after a move.
+    pub async fn accounts(
+        &self,
+        ledger: &LedgerRef,
+        code: Option<u16>,
+        paging: &Paging,
+        deadline: Option<Duration>,
+    ) -> Result<Page<Account>, Error> {
+        let (until, (filter, from)) = (self.until(deadline), open(paging, Of::Accounts)?);
+        let ledger = self.resolve(ledger, until).await?;
+        let filter: (u32, Option<u16>) = filter.unwrap_or((ledger.number, code));
+        if filter.0 != ledger.number || !agrees(&code, &filter.1) {
+            return Err(other_list());
+        }
+        let (pages, next) = self.walk(&[ListOf::Accounts(filter)], from, paging.limit, until).await?;
+        let mut rows = Vec::new();
+        for found in pages {
+            let ListedRows::Accounts(found) = found else { return Err(unexpected()) };
+            rows.extend(
+                found
+                    .into_iter()
+                    .map(|(raw, label)| Account::of(ledger.clone(), AccountRef::of(raw.id, label.as_ref()), raw)),
+            );
+        }
+        Ok(page(rows, Of::Accounts, &filter, next))
+    }
+
+    /// The open holds from and for an account, oldest first.
+    ///
+    /// # Errors
+    /// [`Code::NoSuchAccount`].
+    pub async fn holds(
+        &self,
+        ledger: &LedgerRef,
+        account: &AccountRef,
+        paging: &Paging,
+        deadline: Option<Duration>,
+    ) -> Result<Page<OpenHold>, Error> {
+        let (until, (filter, from)) = (self.until(deadline), open::<AccountId, _>(paging, Of::Holds)?);
+        let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
+        if filter.is_some_and(|id| id != raw.id) {
+            return Err(other_list());
+        }
+        let (pages, next) =
+            self.fill(List { from, limit: paging.limit, ..first_page(ListOf::Open(raw.id)) }, until).await?;
+        let mut holds = Vec::new();
+        for found in pages {
+            let ListedRows::Pending(found) = found else { return Err(unexpected()) };
+            holds.extend(found);
+        }
+        let accounts: Vec<AccountId> = holds.iter().flat_map(|it| [it.transfer.debit, it.transfer.credit]).collect();
+        let transactions: Vec<TxnId> = holds.iter().map(|it| it.begun_by).collect();
+        let (names, titles) =
+            tokio::try_join!(self.names(&accounts, until.left()), self.titles(&transactions, until.left()))?;
+        let rows = holds.iter().zip(names.as_chunks().0).map(|(it, [from, to])| {
+            let (amount, code) = (ledger.amount(it.transfer.amount), it.transfer.code);
+            let transfer =
+                Line { ledger: ledger.clone(), from: from.clone(), to: to.clone(), amount, code, effect: Effect::Held };
+            let (transaction, reference) = titles.get(&it.begun_by).cloned().unzip();
+            // Only the debit account's group knows the date by its own clock.
+            let expires_at = it.expires_at.or(it.timeout.map(|timeout| it.made_at + timeout));
+            OpenHold {
+                transaction,
+                id: it.transfer.id,
+                transfer,
+                at: it.made_at,
+                expires_at,
+                reference: reference.flatten(),
+            }
+        });
+        Ok(page(rows.collect(), Of::Holds, &raw.id, next))
+    }
+
+    /// A page of an account's posted transfers in a period, with its opening and closing balance. Cursors survive moves.
+    ///
+    /// # Errors
+    /// [`Code::NoSuchAccount`]; [`Code::Invalid`] if the period ends before it begins.
+    pub async fn statement(
+        &self,
+        ledger: &LedgerRef,
+        account: &AccountRef,
+        period: Period,
+        paging: &Paging,
+        deadline: Option<Duration>,
+    ) -> Result<Statement, Error> {
+        let (until, (filter, from)) = (self.until(deadline), open(paging, Of::Statement)?);
+        let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
+        let filter: StatementOf =
+            filter.unwrap_or((raw.id, (period.since, period.until), (period.effective, period.newest)));
+        let (id, (start, end), (effective, newest)) = filter;
+        let dates = agrees(&period.since, &start) && agrees(&period.until, &end);
+        if id != raw.id || !dates || !agrees(&period.effective, &effective) || !agrees(&period.newest, &newest) {
+            return Err(other_list());
+        }
+        if start.zip(end).is_some_and(|(start, end)| start > end) {
+            return Err(Error::refused(Code::Invalid, "the period ends before it begins"));
+        }
+        // First, so that the entries and balances of a complete period are all there.
+        let complete = match end {
+            Some(end) if !effective => self.client.is_complete(id, end, until.left()).await?,
+            _ => false,
+        };
+        let dated = if effective { Dated::Effective } else { Dated::Posted };
+        let list =
+            List { of: ListOf::Entries((id, dated)), newest, since: start, until: end, from, limit: paging.limit };
+        let (pages, next) = self.fill(list, until).await?;
+        let rows = self.entries(&ledger, pages, until).await?;
+        let balance = |date| self.client.balance_at(id, date, dated, until.left());
+        let (opening, closing) = tokio::try_join!(balance(Some(start.unwrap_or_default())), balance(end))?;
+        let [opening, closing] = [opening, closing].map(|it| Amount::signed(it.balance(), ledger.scale));
+        // A payment may have arrived since the entries were read.
+        let last = if newest {
+            rows.first().filter(|_| paging.cursor.is_none())
+        } else {
+            rows.last().filter(|_| next.is_none())
+        };
+        let closing = last.map_or(closing, |entry| entry.balance);
+        Ok(Statement { ledger, opening, closing, complete, page: page(rows, Of::Statement, &filter, next) })
+    }
+
+    async fn entries(&self, ledger: &Ledger, pages: Vec<ListedRows>, until: Until) -> Result<Vec<Entry>, Error> {
+        let mut rows = Vec::new();
+        for found in pages {
+            let ListedRows::Entries(found) = found else { return Err(unexpected()) };
+            rows.extend(found);
+        }
+        let others: Vec<AccountId> = rows.iter().map(|it| it.other).collect();
+        let transactions: Vec<TxnId> = rows.iter().filter_map(|it| it.transaction).collect();
+        let (others, titles) =
+            tokio::try_join!(self.names(&others, until.left()), self.titles(&transactions, until.left()))?;
+        let entries = rows.iter().zip(others).map(|(it, other)| {
+            let (transaction, reference) = it.transaction.and_then(|txn| titles.get(&txn).cloned()).unzip();
+            Entry {
+                at: it.at,
+                effective_at: Some(it.effective_at).filter(|date| *date != Date(0)),
+                transaction,
+                id: it.transfer,
+                other,
+                amount: Amount::signed(Balance { negative: it.is_debit, magnitude: it.amount }, ledger.scale),
+                balance: Amount::signed(it.balance(), ledger.scale),
+                code: it.code,
+                reference: reference.flatten(),
+            }
+        });
+        Ok(entries.collect())
+    }
+
+    /// The transactions with a reference that have posted or held money, each once, in no particular order. A page has at most
+    /// 128. The reference may be `None` if there is a cursor.
+    ///
+    /// # Errors
+    /// [`Code::CursorExpired`] after a move.
+    pub async fn search(
+        &self,
+        reference: Option<&str>,
+        paging: &Paging,
+        deadline: Option<Duration>,
+    ) -> Result<Page<Receipt>, Error> {
+        let (until, (filter, from)) = (self.until(deadline), open::<String, _>(paging, Of::Search)?);
+        let filter = filter.unwrap_or_else(|| reference.unwrap_or_default().to_owned());
+        if reference.is_some_and(|given| given != filter) {
+            return Err(other_list());
+        }
+        check_reference(&filter)?;
+        let lists = [ListOf::UserData128, ListOf::PendingWith].map(|list| list(reference_hash(&filter)));
+        let (pages, next) = self.walk(&lists, from, paging.limit.min(RECORDS_AT_ONCE as u32), until).await?;
+        let mut hits: Vec<(TxnId, TransferId)> = Vec::new();
+        for found in pages {
+            match found {
+                ListedRows::Posted(rows) => {
+                    hits.extend(
+                        rows.iter()
+                            .filter(|it| it.sides != Sides::Credit)
+                            .filter_map(|it| Some((it.transaction?, it.transfer.id))),
+                    );
+                }
+                ListedRows::Pending(rows) => {
+                    hits.extend(
+                        rows.iter().filter(|it| it.sides != Sides::Credit).map(|it| (it.begun_by, it.transfer.id)),
+                    );
+                }
+                _ => return Err(unexpected()),
+            }
+        }
+        let named: BTreeSet<TxnId> = hits.iter().map(|(txn, _)| *txn).filter(|txn| txn.first.is_name_home()).collect();
+        let (named, mut rows) = (Vec::from_iter(named), Vec::new());
+        for (txn, reply) in named.iter().zip(self.client.records(&named, until.left()).await?) {
+            let RecordReply::Found(record, _) = reply else { continue };
+            let stored = Stored::from(*record);
+            // A transaction has rows in several groups and pages. It is listed where its first transfer is debited.
+            let is_here = first_transfer(*txn, &stored).is_some_and(|id| hits.contains(&(*txn, id)));
+            if is_here && stored.note.as_ref().is_some_and(|note| note.reference.as_ref() == Some(&filter)) {
+                rows.push(self.render(stored, false, until).await?);
+            }
+        }
+        rows.sort_by_key(|receipt| receipt.at);
+        Ok(page(rows, Of::Search, &filter, next))
+    }
+}
+
+/// The id of the first transfer that a transaction posts or holds.
+fn first_transfer(txn: TxnId, stored: &Stored) -> Option<TransferId> {
+    let moves =
+        |(_, it): &&(u32, Operation)| matches!(it, Operation::Transfer(_) | Operation::Post(_) | Operation::Pend(_));
+    let (index, operation) = stored.record.operations.iter().find(moves)?;
+    Some(operation.named().map_or_else(|| txn.posting(*index as usize), |own| own.id))
+}

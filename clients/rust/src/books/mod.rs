@@ -1,0 +1,126 @@
+//! Ledgers, accounts and payments by name, with decimal amounts. The HTTP API and the command line are built on this.
+//!
+//! ```no_run
+//! use drachma_client::Client;
+//! use drachma_client::books::{Action, Books, Create, Error, LedgerDefinition, Leg, Payment, Rule};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let books = Books::new(Client::connect("127.0.0.1:7101").await?);
+//! books.define(&LedgerDefinition { name: "EUR".parse()?, number: 978, scale: 2 }, None).await?;
+//! books.create(&Create { rule: Rule::None, ..Create::new("EUR".parse()?, "bank".parse()?) }, None).await?;
+//! books.create(&Create::new("EUR".parse()?, "customer:alice".parse()?), None).await?;
+//!
+//! let deposit = Payment::of([Leg::parse("EUR", "bank", "customer:alice", "100.00")?]);
+//! match books.pay(&"deposit-1".parse()?, &deposit, None).await {
+//!     Ok(receipt) => println!("paid {}", receipt.transfers[0].amount),
+//!     Err(Error::Rejected(receipt)) => println!("not paid: {:?}", receipt.outcome),
+//!     // No final answer yet: send the same payment under the same name, or cancel the name.
+//!     Err(error) => println!("{error}"),
+//! }
+//!
+//! let refund = Action::Reverse { of: "deposit-1".parse()?, amounts: Some(vec!["40.00".parse()?]) };
+//! books.pay(&"refund-1".parse()?, &refund.into(), None).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Names
+//!
+//! Every payment has a name that you choose, such as `order-4711`. It is unique in the cluster, and never expires. The first
+//! outcome under it is stored for good, also a rejection. The same request under that name gets the same [`Receipt`], through any
+//! client and through HTTP; another request gets [`Error::Conflict`]. So take the name from your own data, and repeat the call
+//! until it returns a receipt or [`Error::Rejected`].
+//!
+//! # Deadlines
+//!
+//! `deadline` bounds the whole call; `None` stands for the client's own. It ends the wait, not the payment.
+//!
+//! # Costs
+//!
+//! A payment takes one request, once its ledgers are cached. `all` first reads the account. A capture or release first reads the
+//! hold's record, and a reversal also the earlier reversals.
+
+mod accounts;
+mod amount;
+mod cursor;
+mod error;
+mod ledgers;
+mod lists;
+mod note;
+mod pay;
+mod plan;
+mod request;
+mod stored;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+pub use drachma_protocol::model::{AccountName, LedgerDefinition, LedgerName, NameError, TxnName};
+pub use drachma_protocol::time::Date;
+
+pub use self::amount::Amount;
+pub use self::cursor::Cursor;
+pub use self::error::{Code, Error, Refusal};
+pub use self::plan::REVERSALS_LIMIT;
+pub use self::request::{
+    AccountRef, Action, Bound, Check, Create, Hold, LEGS_LIMIT, LedgerRef, Leg, METADATA_ENTRIES_LIMIT, METADATA_LIMIT,
+    Measure, PAGE_LIMIT, Paging, Payment, Period, Quantity, REFERENCE_LIMIT, Read, Rule, Write,
+};
+pub use self::view::{
+    Account, Cancellation, Culprit, Details, Effect, Entry, Found, HoldState, Kind, Ledger, Line, Made, OpenHold, Page,
+    Receipt, Statement, Sums, TrialBalance,
+};
+
+use crate::Client;
+
+/// Each ledger with the time until which it may be used; `None` for a definition, which never changes.
+type Cache = HashMap<LedgerRef, (Ledger, Option<Instant>)>;
+
+/// The named calls of a [`Client`]. Cheap to clone; clones share a cache of ledger definitions, so keep one for each client.
+#[derive(Clone)]
+pub struct Books {
+    client: Client,
+    ledgers: Arc<Mutex<Cache>>,
+}
+
+impl Books {
+    /// The books that this client's user may see.
+    pub fn new(client: Client) -> Books {
+        Books { client, ledgers: Arc::default() }
+    }
+
+    /// The client, for raw calls.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// The same books, whose payments a [`Recorder`](crate::Recorder) records as those of one client.
+    pub fn recorded(&self, recorder: &crate::Recorder) -> Books {
+        Books { client: self.client.recorded(recorder), ledgers: Arc::clone(&self.ledgers) }
+    }
+
+    fn until(&self, deadline: Option<Duration>) -> Until {
+        Until(self.client.until(deadline))
+    }
+}
+
+/// The end of a call that makes several requests.
+#[derive(Clone, Copy)]
+struct Until(Option<Instant>);
+
+impl Until {
+    /// The deadline for the next request.
+    fn left(self) -> Option<Duration> {
+        Some(self.0.map_or(Duration::MAX, |until| until.saturating_duration_since(Instant::now())))
+    }
+
+    fn has_passed(self) -> bool {
+        self.0.is_some_and(|until| until <= Instant::now())
+    }
+}

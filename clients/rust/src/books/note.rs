@@ -1,0 +1,283 @@
+//! The note in the record of a payment, and the operations that follow from it.
+//!
+//! The engine does not read notes, and any poster can write one. So a note only counts if the record's operations are exactly
+//! those that [`Note::operations`] derives from it (hazard H28). That proves its account names, too: they hash to the accounts
+//! that were debited and credited.
+//!
+//! The format, the request digest and the derived ids are stored for good, and every native client must agree on them. See
+//! `docs/internals/named-payments.md` and `docs/reference/named-vectors.json`.
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{AccountId, TransferId, TxnId};
+use drachma_protocol::model::{Operation, Pend, PostPending, Transfer, TxnName, VoidPending};
+use drachma_protocol::time::{Date, Span};
+use drachma_protocol::wire::codec::{Decode, DecodeError, Encode, Reader, encode_array_len, encode_bin, to_vec};
+use sha2::{Digest, Sha256};
+
+use super::request::{AccountRef, Hold, LEGS_LIMIT};
+use super::view::{Effect, Kind};
+
+const VERSION: u8 = 1;
+/// A reversal of a capture has that one's captured and further transfers, and its own.
+const STEPS_LIMIT: usize = 3 * LEGS_LIMIT;
+/// The slot in the capture or release of a transfer of zero, which has no pending transfer.
+pub(super) const NOT_HELD: u32 = u32::MAX;
+/// The effects, each at the index that is its tag less 1.
+const EFFECTS: [Effect; 5] = [Effect::Posted, Effect::Held, Effect::Captured, Effect::Released, Effect::Reversed];
+
+/// The SHA-256 of some bytes.
+pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
+    Sha256::digest(bytes).into()
+}
+
+fn hash128(bytes: &[u8]) -> u128 {
+    u128::from_be_bytes(sha256(bytes).as_chunks().0[0])
+}
+
+/// The `user_data_128` of transfers with this reference.
+pub(super) fn reference_hash(reference: &str) -> u128 {
+    hash128(reference.as_bytes())
+}
+
+/// The id of the hold of a payment's transfer, or of one of its reversals.
+fn slot_id(purpose: &str, payment: &TxnName, leg: u32, slot: u32) -> TransferId {
+    TransferId(hash128(&to_vec(&Fields(&[&purpose, &payment.as_str(), &leg, &slot]))))
+}
+
+/// The id of a reversal of a payment's transfer. It belongs to the account that pays back.
+pub(super) fn reversal_id(payment: &TxnName, leg: u32, slot: u32) -> TransferId {
+    slot_id("reversal", payment, leg, slot)
+}
+
+/// Values that are encoded as one array.
+pub(super) struct Fields<'a>(pub(super) &'a [&'a dyn Encode]);
+
+impl Encode for Fields<'_> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_array_len(out, self.0.len());
+        self.0.iter().for_each(|field| field.encode(out));
+    }
+}
+
+/// Bytes that are encoded as such.
+pub(super) struct Bin<'a>(pub(super) &'a [u8]);
+
+impl Encode for Bin<'_> {
+    fn encode(&self, out: &mut Vec<u8>) {
+        encode_bin(out, self.0);
+    }
+}
+
+/// An account of a step, with its number.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Party {
+    pub(super) name: AccountRef,
+    pub(super) id: AccountId,
+}
+
+impl Party {
+    pub(super) fn new(name: AccountRef, ledger: u32) -> Party {
+        Party { id: name.id(ledger), name }
+    }
+}
+
+impl Encode for Party {
+    fn encode(&self, out: &mut Vec<u8>) {
+        match &self.name {
+            AccountRef::Name(name) => name.as_str().encode(out),
+            raw => raw.to_string().encode(out),
+        }
+    }
+}
+
+/// One transfer of a payment, in smallest units. It may be zero.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Step {
+    pub(super) effect: Effect,
+    pub(super) ledger: u32,
+    pub(super) from: Party,
+    pub(super) to: Party,
+    pub(super) amount: u128,
+    pub(super) code: u16,
+    /// Its index in the payment that posted or held it first: this one, or the one that this one refers to.
+    pub(super) leg: u32,
+    /// Makes the id of a hold or reversal unique. A capture or release has that of the hold.
+    pub(super) slot: u32,
+}
+
+impl Step {
+    /// Whether a reversal can pay it back. A hold is reversed through its capture, or both would be (hazard H23).
+    pub(super) fn is_posted(&self) -> bool {
+        matches!(self.effect, Effect::Posted | Effect::Captured)
+    }
+
+    /// Whether it belongs to an earlier payment.
+    pub(super) fn is_derived(&self) -> bool {
+        !matches!(self.effect, Effect::Posted | Effect::Held)
+    }
+
+    /// The pending transfer of a step that `payment` has held.
+    pub(super) fn hold(&self, payment: &TxnName) -> TxnId {
+        TxnId { id: slot_id("hold", payment, self.leg, self.slot), first: self.from.id }
+    }
+}
+
+impl Encode for Step {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let Step { effect, ledger, from, to, amount, code, leg, slot } = self;
+        let tag = (1u8..).zip(EFFECTS).find_map(|(tag, it)| (it == *effect).then_some(tag));
+        Fields(&[&tag, ledger, from, to, amount, code, leg, slot]).encode(out);
+    }
+}
+
+impl Decode for Step {
+    fn decode(reader: &mut Reader<'_>) -> Result<Step, DecodeError> {
+        reader.array_of(8)?;
+        let tag = u8::decode(reader)?;
+        let effect = *EFFECTS.get(usize::from(tag).wrapping_sub(1)).ok_or(DecodeError::Tag(tag.into()))?;
+        let ledger = u32::decode(reader)?;
+        let mut party = || match String::decode(reader)?.parse() {
+            Ok(name) => Ok(Party::new(name, ledger)),
+            Err(_) => Err(DecodeError::Expected("an account")),
+        };
+        let (from, to) = (party()?, party()?);
+        let (amount, code) = (Decode::decode(reader)?, Decode::decode(reader)?);
+        Ok(Step { effect, ledger, from, to, amount, code, leg: Decode::decode(reader)?, slot: Decode::decode(reader)? })
+    }
+}
+
+/// Everything about a payment that the engine's record does not have.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Note {
+    /// The SHA-256 of the canonical request.
+    pub(super) digest: [u8; 32],
+    pub(super) kind: Kind,
+    /// The derived steps, then its own.
+    pub(super) steps: Vec<Step>,
+    pub(super) hold: Option<Hold>,
+    pub(super) reference: Option<String>,
+    pub(super) metadata: BTreeMap<String, String>,
+    pub(super) effective_at: Option<Date>,
+    /// Whether the client has asked the engine to reject it. Then it has no operations.
+    pub(super) is_doomed: bool,
+    /// The step that dooms it.
+    pub(super) culprit: Option<u32>,
+}
+
+/// The tag of a kind, the earlier payment, and the effect of its derived steps.
+pub(super) fn parts(kind: &Kind) -> (u8, Option<&TxnName>, Option<Effect>) {
+    match kind {
+        Kind::Other => (0, None, None),
+        Kind::Payment => (1, None, None),
+        Kind::Capture(of) => (2, Some(of), Some(Effect::Captured)),
+        Kind::Release(of) => (3, Some(of), Some(Effect::Released)),
+        Kind::Reversal(of) => (4, Some(of), Some(Effect::Reversed)),
+    }
+}
+
+/// A hold as it is encoded: its seconds, or 0 for no limit.
+pub(super) fn seconds(hold: Option<Hold>) -> Option<u32> {
+    hold.map(|hold| hold.seconds.unwrap_or(0))
+}
+
+impl Note {
+    /// The steps that this payment holds or posts itself.
+    pub(super) fn own(&self) -> &[Step] {
+        &self.steps[self.steps.iter().take_while(|step| step.is_derived()).count()..]
+    }
+
+    /// The operations of the payment with this name, each with the index of its step.
+    pub(super) fn operations(&self, name: &TxnName) -> Vec<(usize, Operation)> {
+        let user_data_128 = self.reference.as_deref().map_or(0, reference_hash);
+        let steps = self.steps.iter().enumerate().filter(|_| !self.is_doomed);
+        steps.filter_map(|(index, step)| Some((index, self.operation(name, step, user_data_128)?))).collect()
+    }
+
+    fn operation(&self, name: &TxnName, step: &Step, user_data_128: u128) -> Option<Operation> {
+        let Step { ledger, amount, code, .. } = *step;
+        let (debit, credit, effective_at) = (step.from.id, step.to.id, self.effective_at.unwrap_or_default());
+        let transfer =
+            Transfer { debit, credit, amount, ledger, code, user_data_128, effective_at, ..Transfer::default() };
+        let (earlier, id) = (parts(&self.kind).1, TransferId(0));
+        Some(match step.effect {
+            Effect::Captured | Effect::Released if step.slot == NOT_HELD => return None,
+            Effect::Captured if amount > 0 => Operation::Post(PostPending {
+                pending: step.hold(earlier?).id,
+                debit,
+                credit,
+                amount: Some(amount),
+                code: Some(code),
+                user_data_128: Some(user_data_128),
+                ..PostPending::default()
+            }),
+            Effect::Captured | Effect::Released => {
+                Operation::Void(VoidPending { id, pending: step.hold(earlier?).id, debit, credit })
+            }
+            _ if amount == 0 => return None,
+            Effect::Posted => Operation::Transfer(transfer),
+            Effect::Reversed => {
+                Operation::Transfer(Transfer { id: reversal_id(earlier?, step.leg, step.slot), ..transfer })
+            }
+            Effect::Held => {
+                let timeout = self.hold?.seconds.map(|seconds| Span(u64::from(seconds) * 1_000_000));
+                Operation::Pend(Pend { transfer: Transfer { id: step.hold(name).id, ..transfer }, timeout })
+            }
+        })
+    }
+
+    /// Whether the steps fit the kind. Otherwise a step could claim an amount that no operation has moved.
+    fn is_consistent(&self) -> bool {
+        let own = self.own();
+        let (derived, first) = (parts(&self.kind).2, self.steps.len() - own.len());
+        let effect = if self.hold.is_some() { Effect::Held } else { Effect::Posted };
+        let is_derived =
+            |step: &Step| Some(step.effect) == derived && (step.slot != NOT_HELD || step.amount == 0 || self.is_doomed);
+        let is_own = |(step, index): (&Step, usize)| {
+            step.effect == effect && step.leg as usize == index && step.slot != NOT_HELD
+        };
+        self.steps[..first].iter().all(is_derived)
+            && own.iter().zip(first..).all(is_own)
+            && self.steps.len() <= STEPS_LIMIT
+    }
+}
+
+impl Encode for Note {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let Note { digest, kind, steps, hold, reference, metadata, effective_at, is_doomed, culprit } = self;
+        let ((tag, of, _), metadata) = (parts(kind), Vec::from_iter(metadata));
+        let (digest, hold) = (Bin(digest), seconds(*hold));
+        Fields(&[&VERSION, &digest, &tag, &of, steps, &hold, reference, &metadata, effective_at, is_doomed, culprit])
+            .encode(out);
+    }
+}
+
+impl Decode for Note {
+    fn decode(reader: &mut Reader<'_>) -> Result<Note, DecodeError> {
+        const FOREIGN: DecodeError = DecodeError::Expected("the note of a payment");
+        reader.array_of(11)?;
+        if u8::decode(reader)? != VERSION {
+            return Err(FOREIGN);
+        }
+        let digest = reader.bin()?.try_into().map_err(|_| FOREIGN)?;
+        let kind = match (u8::decode(reader)?, Option::decode(reader)?) {
+            (1, None) => Kind::Payment,
+            (2, Some(of)) => Kind::Capture(of),
+            (3, Some(of)) => Kind::Release(of),
+            (4, Some(of)) => Kind::Reversal(of),
+            _ => return Err(FOREIGN),
+        };
+        let note = Note {
+            digest,
+            kind,
+            steps: Decode::decode(reader)?,
+            hold: Option::<u32>::decode(reader)?.map(|seconds| Hold { seconds: Some(seconds).filter(|it| *it > 0) }),
+            reference: Decode::decode(reader)?,
+            metadata: Vec::<(String, String)>::decode(reader)?.into_iter().collect(),
+            effective_at: Decode::decode(reader)?,
+            is_doomed: Decode::decode(reader)?,
+            culprit: Decode::decode(reader)?,
+        };
+        if note.is_consistent() { Ok(note) } else { Err(FOREIGN) }
+    }
+}

@@ -1,0 +1,458 @@
+//! Turns a payment into a transaction, and decides whether a stored record belongs to it. No I/O.
+//!
+//! A [`Plan`] has everything that follows from the request and from facts that never change. [`Facts`] are the rest: available
+//! amounts, and earlier reversals. They may be out of date when the transaction arrives, and that is safe. A sweep that has read
+//! too much is rejected by its account's rule (hazard H22). A reversal that has missed another one finds its slot taken (hazard H8).
+
+use std::collections::BTreeSet;
+
+use drachma_protocol::ids::{AccountId, TxnId};
+use drachma_protocol::model::{
+    Account, BalanceIs, Condition, Flags, HeldIs, Label, Naming, NewAccount, Operation, Outcome, Reason, Recorded,
+    Transaction, TxnName,
+};
+use drachma_protocol::time::Date;
+use drachma_protocol::wire::codec::{Encode, encode_array_len, to_vec};
+
+use super::amount::Amount;
+use super::error::{Code, Error};
+use super::note::{Fields, NOT_HELD, Note, Party, Step, parts, reversal_id, seconds, sha256};
+use super::request::{
+    Action, Bound, Check, LEGS_LIMIT, METADATA_ENTRIES_LIMIT, METADATA_LIMIT, Measure, Payment, Quantity,
+    REFERENCE_LIMIT, Write,
+};
+use super::stored::Stored;
+use super::view::{Effect, Kind, Ledgers};
+
+/// Maximum number of reversals of one transfer, including cancelled slots. Each further one reads them all.
+pub const REVERSALS_LIMIT: u32 = 1000;
+
+/// The reversals of one posted transfer, as far as they have been read.
+#[derive(Clone, Debug)]
+pub(super) struct Slots {
+    payment: TxnName,
+    leg: u32,
+    // The accounts of a reversal.
+    debit: AccountId,
+    credit: AccountId,
+    /// The posted amount.
+    pub(super) cap: u128,
+    /// The sum in the slots before `next`.
+    pub(super) reversed: u128,
+    /// The first slot that is not known to be taken.
+    pub(super) next: u32,
+    /// The transactions of the reversals, with their dates.
+    pub(super) by: Vec<(Date, TxnId)>,
+}
+
+impl Slots {
+    pub(super) fn new(payment: &TxnName, leg: u32, step: &Step) -> Slots {
+        let (debit, credit, cap) = (step.to.id, step.from.id, step.amount);
+        Slots { payment: payment.clone(), leg, debit, credit, cap, reversed: 0, next: 0, by: Vec::new() }
+    }
+
+    /// Whether a further slot could matter.
+    pub(super) fn is_open(&self) -> bool {
+        self.reversed < self.cap && self.next < REVERSALS_LIMIT
+    }
+
+    pub(super) fn id(&self, slot: u32) -> TxnId {
+        TxnId { id: reversal_id(&self.payment, self.leg, slot), first: self.debit }
+    }
+
+    /// Counts the outcome of the slot `next`. A raw client may have cancelled its id, or used it for something else.
+    pub(super) fn take(&mut self, used: &Recorded) {
+        let id = self.id(self.next).id;
+        self.next += 1;
+        let is_named = used.transaction.is_some_and(|txn| txn.first.is_name_home());
+        let amount = match used.transfer {
+            _ if used.outcome != Outcome::Committed || used.state.is_some() => return,
+            Some(it) if (it.id, it.debit, it.credit) == (id, self.debit, self.credit) => it.amount,
+            // It may be a reversal. Paying back too little can be repaired, paying twice cannot.
+            None if is_named => self.cap,
+            _ => return,
+        };
+        self.reversed = self.reversed.saturating_add(amount);
+        self.by.extend(used.transaction.map(|txn| (used.at, txn)));
+    }
+}
+
+/// The state on which a plan depends.
+pub(super) struct Facts {
+    /// The account of each of [`Plan::sweeps`], if it exists.
+    pub(super) swept: Vec<Option<Account>>,
+    /// For a reversal: the slots of each derived step.
+    pub(super) slots: Vec<Slots>,
+    /// The number of earlier attempts that found an id taken. Holds take new ids each time.
+    pub(super) round: u32,
+}
+
+/// A reason to reject, and the step that has it.
+type Doom = (Reason, Option<usize>);
+
+/// A valid request in smallest units.
+pub(super) struct Plan {
+    name: TxnName,
+    // The amounts that depend on the state are 0 here.
+    note: Note,
+    // The indexes of the steps with `all`.
+    sweeps: Vec<usize>,
+    is_full_reversal: bool,
+    slots: Vec<Slots>,
+    creations: Vec<NewAccount>,
+    labels: Vec<Label>,
+    conditions: Vec<Condition>,
+    writes: Vec<Operation>,
+    ledgers: Vec<u32>,
+    doom: Option<Doom>,
+}
+
+fn invalid(field: impl std::fmt::Display, detail: impl Into<String>) -> Error {
+    Error::refused(Code::Invalid, detail).at(field)
+}
+
+/// Checks what can be checked without the cluster.
+pub(super) fn check(name: &TxnName, payment: &Payment) -> Result<(), Error> {
+    let Payment { action, transfers, create, hold, conditions, writes, reference, metadata, effective_at } = payment;
+    let lists = [
+        ("transfers", transfers.len()),
+        ("create", create.len()),
+        ("conditions", conditions.len()),
+        ("writes", writes.len()),
+    ];
+    if let Some((list, count)) = lists.into_iter().find(|(_, count)| *count > LEGS_LIMIT) {
+        return Err(invalid(format_args!("/{list}"), format!("at most {LEGS_LIMIT} are allowed, not {count}")));
+    }
+    if *action == Action::Pay && transfers.is_empty() && create.is_empty() && writes.is_empty() {
+        return Err(invalid("/transfers", "a transaction needs a transfer, an account to create, or a write"));
+    }
+    if hold.is_some() && transfers.is_empty() {
+        return Err(invalid("/hold", "a hold needs transfers to reserve"));
+    }
+    if hold.is_some_and(|hold| hold.seconds == Some(0)) {
+        return Err(invalid("/hold/seconds", "a hold lasts at least 1 second; leave it out for no limit"));
+    }
+    if let Some(index) = conditions.iter().position(|it| matches!(it, Check::Committed(other) if other == name)) {
+        return Err(invalid(format_args!("/conditions/{index}"), "a transaction cannot depend on its own name"));
+    }
+    reference.as_deref().map_or(Ok(()), check_reference).map_err(|error| error.at("/reference"))?;
+    let bytes: usize = metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
+    if bytes > METADATA_LIMIT || metadata.len() > METADATA_ENTRIES_LIMIT {
+        let limit = format!("metadata has at most {METADATA_ENTRIES_LIMIT} entries with {METADATA_LIMIT} bytes in all");
+        return Err(invalid("/metadata", limit));
+    }
+    if *effective_at == Some(Date(0)) {
+        return Err(invalid("/effective_at", "an effective date must be after 1970-01-01T00:00:00Z"));
+    }
+    if effective_at.is_some() && (hold.is_some() || matches!(action, Action::Capture { .. } | Action::Release { .. })) {
+        return Err(invalid("/effective_at", "holds, captures and releases have no effective date"));
+    }
+    Ok(())
+}
+
+pub(super) fn check_reference(reference: &str) -> Result<(), Error> {
+    match reference.len() {
+        1..=REFERENCE_LIMIT => Ok(()),
+        length => {
+            Err(Error::refused(Code::Invalid, format!("a reference has 1 to {REFERENCE_LIMIT} bytes, not {length}")))
+        }
+    }
+}
+
+fn bad_amount(field: String) -> impl FnOnce(String) -> Error {
+    move |detail| Error::refused(Code::InvalidAmount, detail).at(field)
+}
+
+impl Plan {
+    /// Plans a payment that has passed [`check`]. `original` is the record that its action refers to, and `ledgers` has the
+    /// ledgers of both.
+    pub(super) fn new(
+        name: &TxnName,
+        payment: &Payment,
+        ledgers: &Ledgers,
+        original: Option<&Stored>,
+    ) -> Result<Plan, Error> {
+        let (kind, amounts) = match &payment.action {
+            Action::Pay => (Kind::Payment, None),
+            Action::Capture { of, amounts } => (Kind::Capture(of.clone()), amounts.as_deref()),
+            Action::Release { of } => (Kind::Release(of.clone()), None),
+            Action::Reverse { of, amounts } => (Kind::Reversal(of.clone()), amounts.as_deref()),
+        };
+        let inherited = || original?.note.as_ref()?.reference.clone();
+        let note = Note {
+            digest: [0; 32],
+            kind,
+            steps: Vec::with_capacity(payment.transfers.len()),
+            hold: payment.hold,
+            reference: payment.reference.clone().or_else(inherited),
+            metadata: payment.metadata.clone(),
+            effective_at: payment.effective_at,
+            is_doomed: false,
+            culprit: None,
+        };
+        let mut plan = Plan {
+            name: name.clone(),
+            note,
+            sweeps: Vec::new(),
+            is_full_reversal: matches!(payment.action, Action::Reverse { amounts: None, .. }),
+            slots: Vec::new(),
+            creations: Vec::new(),
+            labels: Vec::new(),
+            conditions: Vec::new(),
+            writes: payment.writes.iter().cloned().map(write).collect(),
+            ledgers: ledgers.0.iter().map(|ledger| ledger.number).collect(),
+            doom: None,
+        };
+        plan.ledgers.sort_unstable();
+        plan.ledgers.dedup();
+        if let Some(original) = original {
+            plan.derive(original, amounts, ledgers)?;
+        }
+        plan.add_transfers(payment, ledgers)?;
+        plan.add_accounts(payment, ledgers)?;
+        plan.note.digest = plan.digest(payment, amounts);
+        // A cut of the history must not have this transaction without the earlier one (hazard B20).
+        plan.conditions.extend(payment.action.of().cloned().map(Condition::Committed));
+        Ok(plan)
+    }
+
+    /// Adds the steps of a capture, release or reversal.
+    fn derive(&mut self, original: &Stored, amounts: Option<&[Amount]>, ledgers: &Ledgers) -> Result<(), Error> {
+        let (effect, of) = (parts(&self.note.kind).2.expect("only payments have no original"), &original.record.name);
+        let (steps, reason) = if effect == Effect::Reversed {
+            self.slots = original.reversible().map(|(leg, step)| Slots::new(of, leg, step)).collect();
+            let back = |(leg, it): (u32, &Step)| Step {
+                effect,
+                from: it.to.clone(),
+                to: it.from.clone(),
+                amount: 0,
+                leg,
+                slot: 0,
+                ..*it
+            };
+            (original.reversible().map(back).collect(), Reason::NotReversible)
+        } else {
+            let end = |it: &Step| Step { effect, slot: if it.amount > 0 { it.slot } else { NOT_HELD }, ..it.clone() };
+            (original.held().unwrap_or_default().iter().map(end).collect(), Reason::NotAHold)
+        };
+        self.note.steps = steps;
+        let count = self.note.steps.len();
+        if count == 0 {
+            self.doom = Some((reason, None));
+            return Ok(());
+        }
+        let Some(amounts) = amounts else { return Ok(()) };
+        if amounts.len() != count {
+            let which = if effect == Effect::Reversed { "posted" } else { "held" };
+            let detail = format!("give one amount for each {which} transfer of {of}: {count}, not {}", amounts.len());
+            return Err(invalid("/amounts", detail));
+        }
+        for (index, (step, amount)) in self.note.steps.iter_mut().zip(amounts).enumerate() {
+            let scale = ledgers.by_number(step.ledger).scale;
+            step.amount = amount.units(scale).map_err(bad_amount(format!("/amounts/{index}")))?;
+            if step.slot == NOT_HELD && step.amount > 0 {
+                self.doom.get_or_insert((Reason::ExceedsPendingAmount, Some(index)));
+            }
+        }
+        Ok(())
+    }
+
+    fn add_transfers(&mut self, payment: &Payment, ledgers: &Ledgers) -> Result<(), Error> {
+        let effect = if payment.hold.is_some() { Effect::Held } else { Effect::Posted };
+        for (index, it) in payment.transfers.iter().enumerate() {
+            let bad = |detail| bad_amount(format!("/transfers/{index}/amount"))(detail);
+            let ((ledger, scale), leg) = (ledgers.terms(&it.ledger), self.note.steps.len());
+            let (from, to) = (Party::new(it.from.clone(), ledger), Party::new(it.to.clone(), ledger));
+            let amount = match it.amount {
+                Quantity::Exactly(amount) => amount.units(scale).map_err(bad)?,
+                Quantity::All if self.sweeps().any(|account| account == from.id) => {
+                    return Err(bad(format!("only one transfer from {} can have the amount `all`", it.from)));
+                }
+                Quantity::All => {
+                    self.sweeps.push(leg);
+                    0
+                }
+            };
+            self.note.steps.push(Step { effect, ledger, from, to, amount, code: it.code, leg: leg as u32, slot: 0 });
+        }
+        Ok(())
+    }
+
+    /// Adds creations and conditions.
+    fn add_accounts(&mut self, payment: &Payment, ledgers: &Ledgers) -> Result<(), Error> {
+        let mut labels = BTreeSet::new();
+        for (index, it) in payment.create.iter().enumerate() {
+            let new = it.in_ledger(ledgers.terms(&it.ledger).0);
+            if self.creations.iter().any(|other| other.id == new.id) {
+                return Err(invalid(format_args!("/create/{index}"), format!("{} is created twice", it.account)));
+            }
+            self.creations.push(new);
+            labels.extend(it.account.label(new.ledger));
+        }
+        for (index, check) in payment.conditions.iter().enumerate() {
+            self.conditions.push(condition(check, ledgers).map_err(bad_amount(format!("/conditions/{index}")))?);
+            // So that a rejection can name the account.
+            labels.extend(check.bound().and_then(|bound| bound.account.label(ledgers.terms(&bound.ledger).0)));
+        }
+        self.labels = Vec::from_iter(labels);
+        Ok(())
+    }
+
+    /// The SHA-256 of the request, with numbers instead of names, so that all spellings of it are the same.
+    fn digest(&self, payment: &Payment, amounts: Option<&[Amount]>) -> [u8; 32] {
+        let (tag, of, _) = parts(&self.note.kind);
+        let amounts: Option<Vec<(u128, u8)>> = amounts.map(|amounts| amounts.iter().map(|it| it.shortest()).collect());
+        let (hold, metadata) = (seconds(payment.hold), Vec::from_iter(&payment.metadata));
+        let Plan { creations, conditions, writes, .. } = self;
+        let rest = [
+            &tag as &dyn Encode,
+            &of,
+            &amounts,
+            creations,
+            &hold,
+            conditions,
+            writes,
+            &payment.reference,
+            &metadata,
+            &payment.effective_at,
+        ];
+        let mut bytes = Vec::with_capacity(128);
+        encode_array_len(&mut bytes, 1 + rest.len());
+        encode_array_len(&mut bytes, self.note.own().len());
+        for step in self.note.own() {
+            let amount = Some(step.amount).filter(|_| !self.sweeps.contains(&(step.leg as usize)));
+            Fields(&[&step.ledger, &step.from.id, &step.to.id, &amount, &step.code]).encode(&mut bytes);
+        }
+        rest.iter().for_each(|field| field.encode(&mut bytes));
+        sha256(&bytes)
+    }
+
+    /// The accounts whose available amounts it needs.
+    pub(super) fn sweeps(&self) -> impl Iterator<Item = AccountId> {
+        self.sweeps.iter().map(|index| self.note.steps[*index].from.id)
+    }
+
+    /// The facts before anything is read.
+    pub(super) fn facts(&self) -> Facts {
+        Facts { swept: Vec::new(), slots: self.slots.clone(), round: 0 }
+    }
+
+    /// The transaction to send, and its note.
+    pub(super) fn transaction(&self, facts: &Facts) -> Result<(Transaction, Note), Error> {
+        let mut note = self.note.clone();
+        note.steps.iter_mut().filter(|step| step.effect == Effect::Held).for_each(|step| step.slot = facts.round);
+        let doom =
+            self.doom.or(self.reverse(&mut note.steps, &facts.slots)).or(self.sweep(&mut note.steps, &facts.swept)?);
+        let mut transaction = Transaction::default();
+        if let Some((reason, step)) = doom {
+            (note.is_doomed, note.culprit) = (true, step.map(|step| step as u32));
+            transaction.conditions.push(Condition::Never(reason));
+        } else {
+            let moves = note.operations(&self.name).into_iter().map(|(_, operation)| operation);
+            let creations = self.creations.iter().copied().map(Operation::Create);
+            transaction.operations = creations.chain(moves).chain(self.writes.iter().cloned()).collect();
+            (transaction.conditions, transaction.labels) = (self.conditions.clone(), self.labels.clone());
+        }
+        let naming = Naming { name: self.name.clone(), ledgers: self.ledgers.clone(), note: to_vec(&note).into() };
+        let transaction = transaction.named(naming);
+        match transaction.fault() {
+            Some(fault) => Err(Error::refused(Code::Invalid, format!("a transaction needs {fault}"))),
+            None => Ok((transaction, note)),
+        }
+    }
+
+    /// Gives each step of a reversal its slot and amount.
+    fn reverse(&self, steps: &mut [Step], slots: &[Slots]) -> Option<Doom> {
+        let mut doom = None;
+        for (index, (step, slots)) in steps.iter_mut().zip(slots).enumerate() {
+            let left = slots.cap.saturating_sub(slots.reversed);
+            (step.slot, step.amount) = (slots.next, if self.is_full_reversal { left } else { step.amount });
+            if step.amount > left {
+                doom.get_or_insert((Reason::ExceedsReversible, Some(index)));
+            } else if step.amount > 0 && slots.next >= REVERSALS_LIMIT {
+                doom.get_or_insert((Reason::TooLarge, Some(index)));
+            }
+        }
+        // A second full refund must not look like a success.
+        let is_spent = slots.iter().all(|it| it.reversed >= it.cap) && slots.iter().any(|it| it.cap > 0);
+        doom.or((self.is_full_reversal && is_spent).then_some((Reason::ExceedsReversible, None)))
+    }
+
+    /// Gives each step with `all` its amount.
+    fn sweep(&self, steps: &mut [Step], accounts: &[Option<Account>]) -> Result<Option<Doom>, Error> {
+        let mut doom = None;
+        for (&index, account) in self.sweeps.iter().zip(accounts) {
+            let Step { ref from, ledger, .. } = steps[index];
+            let new = self.creations.iter().find(|new| new.id == from.id).map(|new| Account::from(*new));
+            let Some(account) = account.or(new).filter(|account| account.ledger == ledger) else {
+                // The engine would not notice: a transfer of zero is not sent.
+                let reason = if account.is_some() { Reason::LedgerMismatch } else { Reason::NoSuchAccount };
+                doom.get_or_insert((reason, Some(index)));
+                continue;
+            };
+            if !account.flags.has(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS) {
+                let own = index - (steps.len() - self.note.own().len());
+                let detail = format!(
+                    "`all` needs an account without overdraft, or two sweeps could both pay; {} allows it",
+                    from.name
+                );
+                return Err(bad_amount(format!("/transfers/{own}/amount"))(detail));
+            }
+            // Holds that end here were not available before.
+            let takes =
+                |step: &&Step| step.from.id == from.id && !matches!(step.effect, Effect::Captured | Effect::Released);
+            let others =
+                steps.iter().filter(takes).fold(account.debits_pending, |sum, step| sum.saturating_add(step.amount));
+            steps[index].amount = account.credits_posted.saturating_sub(account.debits_posted).saturating_sub(others);
+        }
+        Ok(doom)
+    }
+
+    /// Whether a record is that of this request, although an amount that depends on the state may differ (hazard H10). The
+    /// digest alone proves nothing, because anybody can put it into a note (hazard H28).
+    pub(super) fn is_answered_by(&self, stored: &Stored) -> bool {
+        let Some(other) = &stored.note else { return false };
+        let is_same = |(index, (own, its)): (usize, (&Step, &Step))| {
+            let is_free = self.sweeps.contains(&index) || (self.is_full_reversal && own.is_derived());
+            let terms = |it: &Step| (it.effect, it.ledger, it.from.id, it.to.id, it.code, it.leg);
+            terms(own) == terms(its) && (is_free || own.amount == its.amount)
+        };
+        let own = &self.note;
+        (own.digest, &own.kind, own.hold, &own.reference, &own.metadata, own.effective_at)
+            == (other.digest, &other.kind, other.hold, &other.reference, &other.metadata, other.effective_at)
+            && own.steps.len() == other.steps.len()
+            && own.steps.iter().zip(&other.steps).enumerate().all(is_same)
+            && (other.is_doomed || stored.creations().eq(&self.creations))
+    }
+}
+
+fn write(write: Write) -> Operation {
+    match write {
+        Write::Put(put) => Operation::Put(put),
+        Write::Delete(key) => Operation::Delete(key),
+        Write::Append(put) => Operation::Append(put),
+        Write::Add(add) => Operation::Add(add),
+    }
+}
+
+fn condition(check: &Check, ledgers: &Ledgers) -> Result<Condition, String> {
+    let (Bound { ledger, account, measure, amount }, is_least) = match check {
+        Check::AtLeast(bound) => (bound, true),
+        Check::AtMost(bound) => (bound, false),
+        Check::Is(is) => return Ok(Condition::Is(is.clone())),
+        Check::IsNot(is) => return Ok(Condition::IsNot(is.clone())),
+        Check::Committed(name) => return Ok(Condition::Committed(name.clone())),
+    };
+    let (ledger, scale) = ledgers.terms(ledger);
+    let is = BalanceIs { account: account.id(ledger), balance: amount.signed_units(scale)? };
+    let held = HeldIs { account: is.account, amount: is.balance.magnitude };
+    Ok(match (measure, is_least) {
+        (Measure::Balance, true) => Condition::AtLeast(is),
+        (Measure::Balance, false) => Condition::AtMost(is),
+        (Measure::Available, true) => Condition::AvailableAtLeast(is),
+        (Measure::Available, false) => Condition::AvailableAtMost(is),
+        (Measure::Held, _) if amount.is_negative() => return Err("a held amount is never negative".to_owned()),
+        (Measure::Held, true) => Condition::HeldAtLeast(held),
+        (Measure::Held, false) => Condition::HeldAtMost(held),
+    })
+}

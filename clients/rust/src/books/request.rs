@@ -1,0 +1,417 @@
+//! What callers ask for: payments, accounts, reads and pages.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use drachma_protocol::ids::AccountId;
+use drachma_protocol::model::{AccountName, Add, Flags, Key, KeyIs, Label, LedgerName, NewAccount, Put, Scan, TxnName};
+use drachma_protocol::time::Date;
+
+use super::amount::Amount;
+use super::cursor::Cursor;
+
+/// Maximum number of transfers in a payment, and of its created accounts, its conditions and its writes, each.
+pub const LEGS_LIMIT: usize = 100;
+/// Maximum size of a payment's metadata: the UTF-8 bytes of all keys and values.
+pub const METADATA_LIMIT: usize = 4096;
+/// Maximum number of entries in a payment's metadata.
+pub const METADATA_ENTRIES_LIMIT: usize = 128;
+/// Maximum length of a reference in UTF-8 bytes.
+pub const REFERENCE_LIMIT: usize = 255;
+/// Maximum number of rows in a page, and of reads in a snapshot.
+pub const PAGE_LIMIT: u32 = 1000;
+
+/// A ledger in a request. As text: `EUR`, or `978`.
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+pub enum LedgerRef {
+    /// A defined ledger. Amounts have a point if it has a scale.
+    Name(LedgerName),
+    /// Any ledger, defined or not. Amounts in requests are whole numbers of its smallest unit.
+    Number(u32),
+}
+
+impl From<LedgerName> for LedgerRef {
+    fn from(name: LedgerName) -> LedgerRef {
+        LedgerRef::Name(name)
+    }
+}
+
+impl FromStr for LedgerRef {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<LedgerRef, String> {
+        if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+            return text.parse().map(LedgerRef::Name).map_err(|error| format!("{error}"));
+        }
+        text.parse().map(LedgerRef::Number).map_err(|_| "a ledger's number is at most 4294967295".to_owned())
+    }
+}
+
+impl fmt::Display for LedgerRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LedgerRef::Name(name) => name.fmt(f),
+            LedgerRef::Number(number) => number.fmt(f),
+        }
+    }
+}
+
+/// An account within a ledger. As text, `42` is a name, and `~42` is the account with that number.
+#[derive(Clone, Debug, Eq, Hash, PartialEq)]
+pub enum AccountRef {
+    /// A named account.
+    Name(AccountName),
+    /// The account with this number, if it is in the ledger.
+    Raw(AccountId),
+}
+
+impl AccountRef {
+    /// The account's number.
+    pub fn id(&self, ledger: u32) -> AccountId {
+        match self {
+            AccountRef::Name(name) => name.account(ledger),
+            AccountRef::Raw(id) => *id,
+        }
+    }
+
+    pub(super) fn label(&self, ledger: u32) -> Option<Label> {
+        if let AccountRef::Name(name) = self { Some(Label::Account { ledger, name: name.clone() }) } else { None }
+    }
+
+    /// The name in an account's label, or else its number.
+    pub(super) fn of(id: AccountId, label: Option<&Label>) -> AccountRef {
+        match label {
+            Some(Label::Account { name, .. }) => AccountRef::Name(name.clone()),
+            _ => AccountRef::Raw(id),
+        }
+    }
+}
+
+impl From<AccountName> for AccountRef {
+    fn from(name: AccountName) -> AccountRef {
+        AccountRef::Name(name)
+    }
+}
+
+impl FromStr for AccountRef {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<AccountRef, String> {
+        let Some(digits) = text.strip_prefix('~') else {
+            return text.parse().map(AccountRef::Name).map_err(|error| format!("{error}"));
+        };
+        // One spelling for each number, so that `~007` is not taken for `~7`.
+        let number = digits.parse::<u128>().ok().filter(|number| number.to_string() == digits);
+        let expected = "`~` is followed by an account number without leading zeros, such as ~42";
+        number.map(|number| AccountRef::Raw(AccountId(number))).ok_or_else(|| expected.to_owned())
+    }
+}
+
+impl fmt::Display for AccountRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            AccountRef::Name(name) => name.fmt(f),
+            AccountRef::Raw(id) => write!(f, "~{}", id.0),
+        }
+    }
+}
+
+/// The limit on an account's balance.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum Rule {
+    /// The balance never falls below zero.
+    #[default]
+    NoOverdraft,
+    /// The balance never rises above zero.
+    NeverPositive,
+    /// Both: money can only pass through, within one transaction.
+    AlwaysZero,
+    /// Any balance, as for the bank account through which money enters.
+    None,
+}
+
+impl Rule {
+    /// The rule in an account's flags.
+    pub fn of(flags: Flags) -> Rule {
+        let rules = [Rule::AlwaysZero, Rule::NoOverdraft, Rule::NeverPositive];
+        rules.into_iter().find(|rule| flags.has(rule.flags())).unwrap_or(Rule::None)
+    }
+
+    /// The rule as flags.
+    pub fn flags(self) -> Flags {
+        match self {
+            Rule::NoOverdraft => Flags::DEBITS_MUST_NOT_EXCEED_CREDITS,
+            Rule::NeverPositive => Flags::CREDITS_MUST_NOT_EXCEED_DEBITS,
+            Rule::AlwaysZero => Flags::DEBITS_MUST_NOT_EXCEED_CREDITS.with(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS),
+            Rule::None => Flags::NONE,
+        }
+    }
+}
+
+/// An account to create.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Create {
+    /// Its ledger.
+    pub ledger: LedgerRef,
+    /// Its name or number.
+    pub account: AccountRef,
+    /// The limit on its balance.
+    pub rule: Rule,
+    /// Your own account type. The trial balance adds up by it.
+    pub code: u16,
+    /// Whether it stores its balances, which statements and balances at a date need.
+    pub history: bool,
+}
+
+impl Create {
+    /// An account with the defaults: no overdraft, code 1, with history.
+    pub fn new(ledger: LedgerRef, account: AccountRef) -> Create {
+        Create { ledger, account, rule: Rule::NoOverdraft, code: 1, history: true }
+    }
+
+    pub(super) fn in_ledger(&self, ledger: u32) -> NewAccount {
+        let flags = self.rule.flags().with(if self.history { Flags::HISTORY } else { Flags::NONE });
+        NewAccount { id: self.account.id(ledger), ledger, code: self.code, flags, ..NewAccount::default() }
+    }
+}
+
+/// The amount of a transfer. As text: a decimal number, or `all`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Quantity {
+    /// This amount. Zero is accepted, and posts nothing.
+    Exactly(Amount),
+    /// The available amount of the paying account, less the payment's other transfers from it. The account must have
+    /// [`Rule::NoOverdraft`]. A concurrent debit may get the payment rejected.
+    All,
+}
+
+impl From<Amount> for Quantity {
+    fn from(amount: Amount) -> Quantity {
+        Quantity::Exactly(amount)
+    }
+}
+
+impl FromStr for Quantity {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Quantity, String> {
+        if text == "all" { Ok(Quantity::All) } else { text.parse().map(Quantity::Exactly) }
+    }
+}
+
+/// One transfer of a payment.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Leg {
+    /// The ledger of both accounts.
+    pub ledger: LedgerRef,
+    /// The account to debit.
+    pub from: AccountRef,
+    /// The account to credit.
+    pub to: AccountRef,
+    /// The amount.
+    pub amount: Quantity,
+    /// Your own transfer type.
+    pub code: u16,
+}
+
+impl Leg {
+    /// A transfer with code 1, from text: `Leg::parse("EUR", "customer:alice", "seller:bob", "20.00")`.
+    ///
+    /// # Errors
+    /// The expected form of the first malformed argument.
+    pub fn parse(ledger: &str, from: &str, to: &str, amount: &str) -> Result<Leg, String> {
+        Ok(Leg { ledger: ledger.parse()?, from: from.parse()?, to: to.parse()?, amount: amount.parse()?, code: 1 })
+    }
+}
+
+/// What a payment does to an earlier one. Its own transfers commit together with that.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub enum Action {
+    /// Nothing: an ordinary payment.
+    #[default]
+    Pay,
+    /// Posts the held transfers of a payment, and releases the rest.
+    Capture {
+        /// The payment with the hold.
+        of: TxnName,
+        /// One amount for each of its held transfers; `None` for all in full.
+        amounts: Option<Vec<Amount>>,
+    },
+    /// Releases the held transfers of a payment.
+    Release {
+        /// The payment with the hold.
+        of: TxnName,
+    },
+    /// Pays back posted transfers. All reversals of a transfer together never exceed it.
+    Reverse {
+        /// The payment or capture.
+        of: TxnName,
+        /// One amount for each of its posted transfers; `None` for all that is not yet reversed.
+        amounts: Option<Vec<Amount>>,
+    },
+}
+
+impl Action {
+    /// The earlier payment.
+    pub fn of(&self) -> Option<&TxnName> {
+        match self {
+            Action::Pay => None,
+            Action::Capture { of, .. } | Action::Release { of } | Action::Reverse { of, .. } => Some(of),
+        }
+    }
+}
+
+/// Reserves a payment's transfers instead of posting them.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Hold {
+    /// After how many seconds the hold expires, at least 1; `None` for never.
+    pub seconds: Option<u32>,
+}
+
+/// An amount of an account that a condition examines.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Measure {
+    /// Posted credits less posted debits.
+    Balance,
+    /// The balance after the account's holds.
+    Available,
+    /// The amount in holds.
+    Held,
+}
+
+/// A comparison of an account's amount.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Bound {
+    /// The account's ledger.
+    pub ledger: LedgerRef,
+    /// The account.
+    pub account: AccountRef,
+    /// Which of its amounts.
+    pub measure: Measure,
+    /// The inclusive bound, which may be negative.
+    pub amount: Amount,
+}
+
+/// A condition that must hold before the payment.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Check {
+    /// An account's amount is at least this.
+    AtLeast(Bound),
+    /// An account's amount is at most this.
+    AtMost(Bound),
+    /// The key has exactly this value; `None`: it does not exist.
+    Is(KeyIs),
+    /// The key has another value; `None`: it exists.
+    IsNot(KeyIs),
+    /// The transaction with this name has committed.
+    Committed(TxnName),
+}
+
+impl Check {
+    pub(super) fn bound(&self) -> Option<&Bound> {
+        if let Check::AtLeast(bound) | Check::AtMost(bound) = self { Some(bound) } else { None }
+    }
+}
+
+/// A change to a key that commits with the payment.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Write {
+    /// Sets a value.
+    Put(Put),
+    /// Deletes a key.
+    Delete(Key),
+    /// Appends to a value.
+    Append(Put),
+    /// Adds to a counter.
+    Add(Add),
+}
+
+/// A request to move money. All of it takes effect, or none.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Payment {
+    /// Whether it captures, releases or reverses an earlier payment.
+    pub action: Action,
+    /// Its own transfers. Rules apply to their net effect on each account.
+    pub transfers: Vec<Leg>,
+    /// Accounts to create first, unless they exist with the same content.
+    pub create: Vec<Create>,
+    /// Reserves `transfers` instead of posting them.
+    pub hold: Option<Hold>,
+    /// Conditions, all of which must hold.
+    pub conditions: Vec<Check>,
+    /// Changes to keys.
+    pub writes: Vec<Write>,
+    /// Your own text to search by, such as an invoice number. Need not be unique. A capture, release or reversal without one
+    /// gets that of the earlier payment.
+    pub reference: Option<String>,
+    /// Your own data. It can never be changed or erased, so keep personal data out of it.
+    pub metadata: BTreeMap<String, String>,
+    /// The date for which the transfers count, if that is not the date of posting. Needs the role `importer`. Not for holds,
+    /// captures and releases.
+    pub effective_at: Option<Date>,
+}
+
+impl Payment {
+    /// An ordinary payment with these transfers.
+    pub fn of(transfers: impl IntoIterator<Item = Leg>) -> Payment {
+        Payment { transfers: transfers.into_iter().collect(), ..Payment::default() }
+    }
+
+    /// The ledgers that it names, each with the list and the index at which it does.
+    pub(super) fn ledgers(&self) -> impl Iterator<Item = (&LedgerRef, &'static str, usize)> {
+        let transfers = self.transfers.iter().enumerate().map(|(index, leg)| (&leg.ledger, "transfers", index));
+        let created = self.create.iter().enumerate().map(|(index, new)| (&new.ledger, "create", index));
+        let bounds = self
+            .conditions
+            .iter()
+            .enumerate()
+            .filter_map(|(index, check)| Some((&check.bound()?.ledger, "conditions", index)));
+        transfers.chain(created).chain(bounds)
+    }
+}
+
+impl From<Action> for Payment {
+    fn from(action: Action) -> Payment {
+        Payment { action, ..Payment::default() }
+    }
+}
+
+/// One read of a snapshot.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Read {
+    /// An account.
+    Account(LedgerRef, AccountRef),
+    /// A key.
+    Key(Key),
+    /// A range of keys.
+    Scan(Scan),
+}
+
+/// Selects a page of a list.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Paging {
+    /// `next` of the previous page. It contains the list's filter, which need not be given again, and must not change.
+    pub cursor: Option<Cursor>,
+    /// Maximum number of rows: 1 to [`PAGE_LIMIT`], by default 100.
+    pub limit: u32,
+}
+
+impl Default for Paging {
+    fn default() -> Paging {
+        Paging { cursor: None, limit: 100 }
+    }
+}
+
+/// The period and order of a statement. By default: all entries, oldest first.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Period {
+    /// The start, inclusive.
+    pub since: Option<Date>,
+    /// The end, exclusive.
+    pub until: Option<Date>,
+    /// Whether to select by `effective_at`, where a transfer has one. The order stays that of posting.
+    pub effective: bool,
+    /// Whether the newest entry comes first.
+    pub newest: bool,
+}

@@ -1,0 +1,158 @@
+//! Verifies stored records, and renders them as receipts.
+
+use drachma_protocol::ids::AccountId;
+use drachma_protocol::model::{Blame, Flags, NewAccount, Operation, Outcome, Pend, Reason, Record};
+use drachma_protocol::wire::codec::from_slice;
+
+use super::note::{Note, Step};
+use super::request::{AccountRef, Create, Rule};
+use super::view::{Culprit, Effect, Kind, Ledgers, Line, Receipt};
+
+/// A record, with its note if that is true.
+pub(super) struct Stored {
+    pub(super) record: Record,
+    pub(super) note: Option<Note>,
+}
+
+impl From<Record> for Stored {
+    fn from(record: Record) -> Stored {
+        let is_true = |note: &Note| {
+            let moves = record.operations.iter().map(|(_, it)| it).filter(|it| !matches!(it, Operation::Create(_)));
+            note.operations(&record.name).iter().map(|(_, it)| it).eq(moves)
+                && note.steps.iter().all(|step| record.ledgers.contains(&step.ledger))
+                && !(note.is_doomed && record.decision.outcome == Outcome::Committed)
+        };
+        Stored { note: from_slice(&record.note).ok().filter(is_true), record }
+    }
+}
+
+impl Stored {
+    /// The note of a payment that has committed.
+    pub(super) fn committed(&self) -> Option<&Note> {
+        self.note.as_ref().filter(|_| self.record.decision.outcome == Outcome::Committed)
+    }
+
+    /// The held steps, if there is a hold: transfers of zero alone hold nothing.
+    pub(super) fn held(&self) -> Option<&[Step]> {
+        let steps = self.committed().filter(|note| note.hold.is_some())?.own();
+        steps.iter().any(|step| step.amount > 0).then_some(steps)
+    }
+
+    /// The steps that can be reversed, each with its index.
+    pub(super) fn reversible(&self) -> impl Iterator<Item = (u32, &Step)> {
+        let note = self.committed().filter(|note| !matches!(note.kind, Kind::Reversal(_)));
+        (0..).zip(note.into_iter().flat_map(|note| &note.steps)).filter(|(_, step)| step.is_posted())
+    }
+
+    pub(super) fn creations(&self) -> impl Iterator<Item = &NewAccount> {
+        self.record
+            .operations
+            .iter()
+            .filter_map(|(_, it)| if let Operation::Create(new) = it { Some(new) } else { None })
+    }
+
+    fn name_of(&self, id: AccountId) -> AccountRef {
+        AccountRef::of(id, self.record.labels.iter().find(|label| label.accounts().any(|it| it == id)))
+    }
+
+    pub(super) fn receipt(self, ledgers: &Ledgers, replayed: bool) -> Receipt {
+        let create = |new: &NewAccount| Create {
+            ledger: (&ledgers.by_number(new.ledger)).into(),
+            account: self.name_of(new.id),
+            rule: Rule::of(new.flags),
+            code: new.code,
+            history: new.flags.has(Flags::HISTORY),
+        };
+        let (decision, created) = (self.record.decision, self.creations().map(create).collect());
+        let bare = Receipt {
+            transfers: self.lines(ledgers),
+            culprit: self.culprit(),
+            name: self.record.name,
+            outcome: decision.outcome,
+            at: decision.at,
+            replayed,
+            kind: Kind::Other,
+            created,
+            hold: None,
+            reference: None,
+            metadata: Default::default(),
+            effective_at: None,
+        };
+        match self.note {
+            Some(Note { kind, hold, reference, metadata, effective_at, .. }) => {
+                Receipt { kind, hold, reference, metadata, effective_at, ..bare }
+            }
+            None => bare,
+        }
+    }
+
+    pub(super) fn lines(&self, ledgers: &Ledgers) -> Vec<Line> {
+        let line = |effect, ledger, (from, to), amount, code| {
+            let ledger = ledgers.by_number(ledger);
+            Line { amount: ledger.amount(amount), ledger, from, to, code, effect }
+        };
+        if let Some(note) = &self.note {
+            let names = |step: &Step| (step.from.name.clone(), step.to.name.clone());
+            return note.steps.iter().map(|it| line(it.effect, it.ledger, names(it), it.amount, it.code)).collect();
+        }
+        let foreign = |(_, operation): &(u32, Operation)| {
+            let (effect, it) = match operation {
+                Operation::Transfer(transfer) => (Effect::Posted, transfer),
+                Operation::Pend(Pend { transfer, .. }) => (Effect::Held, transfer),
+                _ => return None,
+            };
+            Some(line(effect, it.ledger, (self.name_of(it.debit), self.name_of(it.credit)), it.amount, it.code))
+        };
+        self.record.operations.iter().filter_map(foreign).collect()
+    }
+
+    /// Translates the engine's blame into the terms of the request.
+    fn culprit(&self) -> Culprit {
+        let Outcome::Rejected(reason) = self.record.decision.outcome else { return Culprit::default() };
+        let blame = self.record.decision.blame;
+        let account = if let Some(Blame::Account(id)) = blame { Some(id) } else { None };
+        let unplaced = Culprit { account: account.map(|id| self.name_of(id)), ..Culprit::default() };
+        let Some(note) = &self.note else { return unplaced };
+        let at = |list: &str, index: usize| Some(format!("/{list}/{index}"));
+        let creation = |index: usize| {
+            let account = self.creations().nth(index).map(|new| self.name_of(new.id));
+            Culprit { field: at("create", index), transfer: None, account }
+        };
+        let moving: Vec<usize> = note.operations(&self.record.name).into_iter().map(|(step, _)| step).collect();
+        let step = match blame {
+            _ if note.is_doomed => note.culprit.map(|step| step as usize),
+            None => None,
+            Some(Blame::Condition(index)) => return Culprit { field: at("conditions", index as usize), ..unplaced },
+            Some(Blame::Operation(index)) => match (index as usize).checked_sub(self.creations().count()) {
+                None => return creation(index as usize),
+                Some(index) if index < moving.len() => Some(moving[index]),
+                Some(index) => return Culprit { field: at("writes", index - moving.len()), ..unplaced },
+            },
+            Some(Blame::Account(id)) => {
+                let is_at_fault = |step: &Step| match reason {
+                    Reason::ExceedsCredits => step.from.id == id,
+                    Reason::ExceedsDebits => step.to.id == id,
+                    Reason::ExistsDifferent | Reason::AccountsLimit => false,
+                    _ => step.from.id == id || step.to.id == id,
+                };
+                // Ending a hold never exceeds a limit, so the other transfers come first.
+                let takes = |index: &usize| !matches!(note.steps[*index].effect, Effect::Captured | Effect::Released);
+                let step =
+                    moving.iter().copied().filter(|it| is_at_fault(&note.steps[*it])).min_by_key(|it| !takes(it));
+                match (step, self.creations().position(|new| new.id == id)) {
+                    (None, Some(index)) => return creation(index),
+                    _ => step,
+                }
+            }
+        };
+        let Some((index, step)) = step.and_then(|index| Some((index, note.steps.get(index)?))) else { return unplaced };
+        let field = match index.checked_sub(note.steps.len() - note.own().len()) {
+            Some(own) => at("transfers", own),
+            None => at("amounts", index).filter(|_| step.effect != Effect::Released),
+        };
+        // The only account that a client blames itself is that of a sweep.
+        let is_sweep = note.is_doomed && !step.is_derived();
+        let party = [&step.from, &step.to].into_iter().find(|party| is_sweep || Some(party.id) == account);
+        Culprit { field, transfer: Some(index), account: party.map(|party| party.name.clone()) }
+    }
+}

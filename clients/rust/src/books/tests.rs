@@ -1,0 +1,500 @@
+//! Plans, notes and receipts, without a cluster.
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{AccountId, ShardId, TransferId, TxnId};
+use drachma_protocol::model::{
+    self, Add, Blame, Condition, Decision, Key, KeyIs, Operation, Outcome, PendingState, Reason, Record, Recorded,
+    Transaction, Transfer,
+};
+use drachma_protocol::wire::codec::{from_slice, to_vec};
+use drachma_protocol::wire::hex::to_hex;
+use serde_json::json;
+
+use super::cursor::Of;
+use super::note::Note;
+use super::plan::{self, Facts, Plan};
+use super::stored::Stored;
+use super::view::Ledgers;
+use super::*;
+
+fn parse<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
+    text.parse().unwrap()
+}
+
+fn ledgers(names: &[&str]) -> Ledgers {
+    let all = [("EUR", 978, 2), ("JPY", 392, 0)].into_iter().filter(|it| names.contains(&it.0));
+    Ledgers(all.map(|(name, number, scale)| Ledger { name: Some(parse(name)), number, scale }).collect())
+}
+
+/// Transfers in EUR, such as `alice bob 20.00, alice fees all`.
+fn legs(text: &str) -> Vec<Leg> {
+    let leg = |text: &str| {
+        let words = Vec::from_iter(text.split(' '));
+        Leg::parse("EUR", words[0], words[1], words[2]).unwrap()
+    };
+    text.split(", ").map(leg).collect()
+}
+
+fn pay(text: &str) -> Payment {
+    Payment::of(legs(text))
+}
+
+fn hold(text: &str) -> Payment {
+    Payment { hold: Some(Hold { seconds: Some(60) }), ..pay(text) }
+}
+
+fn amounts(text: &str) -> Option<Vec<Amount>> {
+    (!text.is_empty()).then(|| text.split(' ').map(parse).collect())
+}
+
+fn capture(of: &str, text: &str) -> Payment {
+    Action::Capture { of: parse(of), amounts: amounts(text) }.into()
+}
+
+fn reverse(of: &str, text: &str) -> Payment {
+    Action::Reverse { of: parse(of), amounts: amounts(text) }.into()
+}
+
+fn try_plan(name: &str, payment: &Payment, original: Option<&Stored>) -> Result<Plan, Error> {
+    let has_yen = payment.ledgers().any(|it| *it.0 == parse("JPY"));
+    plan::check(&parse(name), payment)?;
+    Plan::new(&parse(name), payment, &ledgers(if has_yen { &["EUR", "JPY"] } else { &["EUR"] }), original)
+}
+
+fn plan(name: &str, payment: &Payment, original: Option<&Stored>) -> Plan {
+    try_plan(name, payment, original).unwrap()
+}
+
+/// The transaction of a plan, as a node decodes it.
+fn sent(plan: &Plan, learn: impl FnOnce(&mut Facts)) -> Transaction {
+    let mut facts = plan.facts();
+    learn(&mut facts);
+    let (transaction, note) = plan.transaction(&facts).unwrap();
+    assert_eq!(from_slice::<Note>(&transaction.naming.as_ref().unwrap().note), Ok(note));
+    from_slice(&to_vec(&transaction)).unwrap()
+}
+
+fn decided(transaction: &Transaction, outcome: Outcome, blame: Option<Blame>) -> Stored {
+    Record::of(transaction, Decision { outcome, blame, at: Date(7) }).unwrap().into()
+}
+
+/// The record of a transaction whose conditions hold, unless one never does.
+fn stored(transaction: &Transaction) -> Stored {
+    match transaction.conditions[..] {
+        [Condition::Never(reason)] => decided(transaction, Outcome::Rejected(reason), Some(Blame::Condition(0))),
+        _ => decided(transaction, Outcome::Committed, None),
+    }
+}
+
+fn made(name: &str, payment: &Payment, original: Option<&Stored>) -> Stored {
+    stored(&sent(&plan(name, payment, original), |_| {}))
+}
+
+fn receipt(stored: Stored) -> Receipt {
+    stored.receipt(&ledgers(&["EUR", "JPY"]), false)
+}
+
+/// The outcome and the transfers of a record, as text.
+fn shown(stored: Stored) -> String {
+    let Receipt { outcome, transfers, culprit, .. } = receipt(stored);
+    match outcome {
+        Outcome::Committed => {
+            Vec::from_iter(transfers.iter().map(|it| format!("{:?} {} {} {}", it.effect, it.from, it.to, it.amount)))
+                .join(", ")
+        }
+        Outcome::Rejected(reason) => {
+            let account = culprit.account.map(|it| it.to_string());
+            [Some(reason.to_string()), culprit.field, account].into_iter().flatten().collect::<Vec<_>>().join(" ")
+        }
+    }
+}
+
+fn account(name: &str, rule: Rule, balance: u128, held: u128) -> Option<model::Account> {
+    let new = Create { rule, ..Create::new(parse("EUR"), parse(name)) }.in_ledger(978);
+    Some(model::Account { credits_posted: balance, debits_pending: held, ..new.into() })
+}
+
+/// Lets the facts of a reversal see the transfers of an earlier one.
+fn see(facts: &mut Facts, earlier: &Transaction) {
+    let transaction = Some(TxnId { id: earlier.id, first: AccountId::name_home(ShardId(0)) });
+    for transfer in earlier.transfers() {
+        let slots = facts.slots.iter_mut().find(|it| it.id(it.next) == transfer.into()).unwrap();
+        slots.take(&Recorded { transaction, ..used(Outcome::Committed, Some(*transfer)) });
+    }
+}
+
+fn used(outcome: Outcome, transfer: Option<Transfer>) -> Recorded {
+    let txn = TxnId { id: TransferId(1), first: AccountId(1) };
+    Recorded { txn, outcome, at: Date(7), transfer, state: None, blame: None, transaction: None }
+}
+
+fn refusal<T>(result: Result<T, Error>) -> String {
+    match result.err() {
+        Some(Error::Refused(it)) => format!("{} {}", it.code.name(), it.field.unwrap_or_default()),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// An amount, a scale, and its smallest units unless it is refused.
+const AMOUNTS: [(&str, u8, Option<u128>); 21] = [
+    ("50.00", 2, Some(5000)),
+    ("50.0", 2, Some(5000)),
+    ("0.01", 2, Some(1)),
+    ("0.00", 2, Some(0)),
+    ("5000", 0, Some(5000)),
+    ("340282366920938463463374607431768211455", 0, Some(u128::MAX)),
+    ("3.40282366920938463463374607431768211455", 38, Some(u128::MAX)),
+    ("340282366920938463463374607431768211456", 0, None),
+    ("3.5", 38, None),
+    ("5000", 2, None),
+    ("0", 2, None),
+    ("50.0", 0, None),
+    ("0.001", 2, None),
+    ("1.000", 2, None),
+    ("-1.00", 2, None),
+    ("+1.00", 2, None),
+    ("1e2", 0, None),
+    ("1.", 2, None),
+    (".5", 2, None),
+    ("1,00", 2, None),
+    ("١", 0, None),
+];
+
+#[test]
+fn h12_no_amount_is_guessed_or_rounded() {
+    for (text, scale, units) in AMOUNTS {
+        assert_eq!(text.parse().and_then(|it: Amount| it.units(scale)).ok(), units, "{text}");
+        units.iter().for_each(|units| {
+            assert_eq!(parse::<Amount>(&Amount::of(*units, scale).to_string()).units(scale), Ok(*units))
+        });
+    }
+    assert_eq!([parse::<Amount>("-0.50"), parse("-0.00")].map(|it| it.to_string()), ["-0.50", "0.00"]);
+    assert_eq!(refusal(try_plan("a", &pay("a b 1.00, a b 5000"), None)), "invalid_amount /transfers/1/amount");
+}
+
+#[test]
+fn h25_digits_are_a_name_and_each_number_has_one_spelling() {
+    let ids = ["7", "007", "~7"].map(|text| parse::<AccountRef>(text).id(978));
+    assert!(ids[0] != ids[1] && ids[0] != ids[2] && ids[2] == AccountId(7));
+    assert!(["~007", "~+7", "~", "~a", "a?b"].iter().all(|text| text.parse::<AccountRef>().is_err()));
+}
+
+/// A payment with every part.
+fn everything() -> Payment {
+    let key = |text: &'static str| Key::new(text).unwrap();
+    let bound =
+        |measure, amount| Bound { ledger: parse("EUR"), account: parse("guarantor"), measure, amount: parse(amount) };
+    let mut transfers = legs("alice bob 20.00, alice ~7 0.00, bob fees 0.2");
+    transfers.push(Leg { code: 9, ..Leg::parse("JPY", "bob", "a@b.example", "300").unwrap() });
+    Payment {
+        create: vec![Create { rule: Rule::None, code: 4, ..Create::new(parse("EUR"), parse("fees")) }],
+        conditions: vec![
+            Check::AtLeast(bound(Measure::Available, "-5.00")),
+            Check::AtMost(bound(Measure::Held, "0.00")),
+            Check::Is(KeyIs { key: key("order/1"), value: None }),
+            Check::Committed(parse("kyc-1")),
+        ],
+        writes: vec![Write::Add(Add { key: key("stock/apple"), delta: -1 }), Write::Delete(key("cart/1"))],
+        reference: Some("inv-88".to_owned()),
+        metadata: BTreeMap::from([("ü", "1"), ("basket", "b7")].map(|(key, value)| (key.to_owned(), value.to_owned()))),
+        effective_at: Some(Date(1_700_000_000_000_000)),
+        ..Payment::of(transfers)
+    }
+}
+
+#[test]
+fn a_receipt_shows_the_request_with_the_scale_of_each_ledger() {
+    let (payment, record) = (everything(), || made("a", &everything(), None));
+    assert_eq!(record().record.operations.len(), 4, "a transfer of zero is not sent");
+    assert_eq!(
+        shown(record()),
+        "Posted alice bob 20.00, Posted alice ~7 0.00, Posted bob fees 0.20, Posted bob a@b.example 300"
+    );
+    let Receipt { created, reference, metadata, effective_at, .. } = receipt(record());
+    assert_eq!(
+        (created, reference, metadata, effective_at),
+        (payment.create, payment.reference, payment.metadata, payment.effective_at)
+    );
+}
+
+#[test]
+fn h4_every_spelling_is_a_replay_and_every_other_change_a_conflict() {
+    let first = made("a", &everything(), None);
+    let is_replay = |change: &dyn Fn(&mut Payment)| {
+        let mut payment = everything();
+        change(&mut payment);
+        plan("a", &payment, None).is_answered_by(&first)
+    };
+    assert!(is_replay(&|it| it.transfers[0].amount = parse("20.0")));
+    assert!(is_replay(&|it| it.transfers[0] = Leg::parse("978", "alice", "bob", "2000").unwrap()));
+    let changes: [&dyn Fn(&mut Payment); 12] = [
+        &|it| it.transfers.swap(0, 2),
+        &|it| it.transfers[0].amount = parse("20.01"),
+        &|it| it.transfers[0].amount = Quantity::All,
+        &|it| it.transfers[1].to = parse("7"),
+        &|it| it.transfers[3].code = 1,
+        &|it| it.create[0].history = false,
+        &|it| drop(it.conditions.pop()),
+        &|it| drop(it.writes.pop()),
+        &|it| it.reference = None,
+        &|it| it.metadata.clear(),
+        &|it| it.effective_at = None,
+        &|it| (it.effective_at, it.hold) = (None, Some(Hold::default())),
+    ];
+    for (index, change) in changes.into_iter().enumerate() {
+        assert!(!is_replay(change), "change {index}");
+    }
+}
+
+#[test]
+fn h28_a_forged_note_counts_for_nothing() {
+    let honest = plan("a", &pay("alice bob 20.00"), None);
+    let genuine = sent(&honest, |_| {});
+    // The genuine note on other operations, or on none.
+    for operations in [sent(&plan("a", &pay("alice mallory 20.00"), None), |_| {}).operations, Vec::new()] {
+        let forged = stored(&Transaction { operations, ..genuine.clone() });
+        assert!(!honest.is_answered_by(&forged) && forged.reversible().next().is_none());
+        assert!(!shown(forged).contains("bob"));
+    }
+    // The genuine digest in a note that is true otherwise.
+    let digest = stored(&genuine).note.unwrap().digest;
+    for other in ["alice bob 0.01", "alice mallory 20.00", "alice bob 20.00, bob mallory 20.00"] {
+        let mut forged = made("a", &pay(other), None);
+        forged.note.as_mut().unwrap().digest = digest;
+        assert!(!honest.is_answered_by(&forged), "{other}");
+    }
+    // A committed note that claims to have no operations.
+    let mut forged = Transaction { operations: Vec::new(), ..genuine.clone() };
+    forged.naming.as_mut().unwrap().note = to_vec(&Note { is_doomed: true, ..stored(&genuine).note.unwrap() }).into();
+    assert!(stored(&forged).note.is_none());
+}
+
+#[test]
+fn no_damaged_note_panics() {
+    let record = made("a", &everything(), None).record;
+    for (place, byte) in (0..record.note.len()).flat_map(|place| [0, 3, 0x90, 0xc0, 0xc3].map(|byte| (place, byte))) {
+        let mut note = record.note.to_vec();
+        note[place] = byte;
+        let decision =
+            Decision { outcome: Outcome::Rejected(Reason::Closed), blame: Some(Blame::Operation(2)), at: Date(7) };
+        receipt(Record { note: note.into(), decision, ..record.clone() }.into());
+    }
+}
+
+#[test]
+fn h10_h22_a_sweep_takes_what_is_available_and_is_replayed_with_its_first_amount() {
+    let plan = plan("a", &pay("bob fees 1.00, bob bank all, alice bob 5.00"), None);
+    let sweep = |account| stored(&sent(&plan, |facts| facts.swept = vec![account]));
+    let swept =
+        |balance, held| receipt(sweep(account("bob", Rule::NoOverdraft, balance, held))).transfers[1].amount.digits();
+    assert_eq!([swept(10_000, 2500), swept(100, 0), swept(50, 0)], [7400, 0, 0]);
+    assert!(plan.is_answered_by(&sweep(account("bob", Rule::NoOverdraft, 10_000, 0))));
+    assert_eq!(shown(sweep(None)), "no_such_account /transfers/1 bob");
+    let overdraft = Facts { swept: vec![account("bob", Rule::None, 10_000, 0)], ..plan.facts() };
+    assert_eq!(refusal(plan.transaction(&overdraft)), "invalid_amount /transfers/1/amount");
+    assert_eq!(refusal(try_plan("a", &pay("bob a all, bob b all"), None)), "invalid_amount /transfers/1/amount");
+}
+
+#[test]
+fn h11_a_capture_ends_every_transfer_of_a_hold() {
+    let held = made("h", &hold("alice bob 15.00, alice fees 1.00, alice tip 0.00"), None);
+    let end = |payment: &Payment| made("c", payment, Some(&held));
+    assert_eq!(
+        shown(end(&capture("h", ""))),
+        "Captured alice bob 15.00, Captured alice fees 1.00, Captured alice tip 0.00"
+    );
+    let partial = end(&capture("h", "12.00 0.00 0.00")).record.operations;
+    let ids = Vec::from_iter(held.record.operations.iter().map(|(_, it)| it.named().unwrap().id));
+    assert!(matches!(&partial[..], [(_, Operation::Post(post)), (_, Operation::Void(void))]
+        if (post.pending, post.amount, void.pending) == (ids[0], Some(1200), ids[1])));
+    assert_eq!(shown(end(&capture("h", "1.00 1.00 1.00"))), "exceeds_pending_amount /amounts/2");
+    assert_eq!(refusal(try_plan("c", &capture("h", "1.00"), Some(&held))), "invalid /amounts");
+    assert_eq!(refusal(try_plan("c", &capture("h", "1.00 1 0.00"), Some(&held))), "invalid_amount /amounts/1");
+    // In parts: the rest is held again, and only that can be captured next.
+    let first = end(&Payment { action: capture("h", "5.00 1.00 0.00").action, ..hold("alice bob 10.00") });
+    assert_eq!(shown(made("d", &capture("c", "4.00"), Some(&first))), "Captured alice bob 4.00");
+    for other in [pay("a b 1.00"), hold("a b 0.00")] {
+        assert_eq!(shown(made("c", &capture("p", "1.00"), Some(&made("p", &other, None)))), "not_a_hold");
+    }
+}
+
+#[test]
+fn h8_reversals_share_slots_and_never_exceed_their_payment() {
+    let paid =
+        made("p", &Payment { reference: Some("inv-88".to_owned()), ..pay("alice bob 20.00, alice fees 0.20") }, None);
+    let after = |name, amounts, earlier: &[&Transaction]| {
+        sent(&plan(name, &reverse("p", amounts), Some(&paid)), |facts| earlier.iter().for_each(|it| see(facts, it)))
+    };
+    let (first, racing) = (after("r1", "15.00 0.00", &[]), after("r2", "15.00 0.00", &[]));
+    assert_eq!(first.operations, racing.operations, "both want the same slot");
+    assert_eq!(first.conditions, [Condition::Committed(parse("p"))]);
+    assert_eq!(receipt(stored(&first)).reference.as_deref(), Some("inv-88"));
+    assert_eq!(shown(stored(&after("r2", "5.01 0.00", &[&first]))), "exceeds_reversible /amounts/0");
+    let rest = after("r3", "", &[&first]);
+    assert_eq!(shown(stored(&rest)), "Reversed bob alice 5.00, Reversed fees alice 0.20");
+    assert_eq!(shown(stored(&after("r4", "", &[&first, &rest]))), "exceeds_reversible");
+    assert!(plan("r3", &reverse("p", ""), Some(&paid)).is_answered_by(&stored(&rest)));
+    assert!(!plan("r1", &reverse("p", ""), Some(&paid)).is_answered_by(&stored(&first)));
+}
+
+#[test]
+fn a_slot_that_holds_no_reversal_is_skipped() {
+    let plan = plan("r", &reverse("p", ""), Some(&made("p", &pay("alice bob 20.00"), None)));
+    let genuine = *sent(&plan, |_| {}).transfers().next().unwrap();
+    for other in [
+        used(Outcome::Rejected(Reason::Cancelled), None),
+        used(Outcome::Committed, None),
+        used(Outcome::Committed, Some(Transfer { credit: AccountId(9), ..genuine })),
+        Recorded { state: Some(PendingState::Open), ..used(Outcome::Committed, Some(genuine)) },
+    ] {
+        let next = *sent(&plan, |facts| facts.slots[0].take(&other)).transfers().next().unwrap();
+        assert!(next.id != genuine.id && next.amount == 2000);
+    }
+    assert_eq!(shown(stored(&sent(&plan, |facts| facts.slots[0].next = REVERSALS_LIMIT))), "too_large /amounts/0");
+}
+
+#[test]
+fn h23_only_posted_transfers_are_reversed() {
+    let held = made("h", &hold("alice bob 15.00"), None);
+    let captured = made("c", &capture("h", "12.00"), Some(&held));
+    let reversal = made("r", &reverse("c", ""), Some(&captured));
+    let rejected = decided(&sent(&plan("p", &pay("a b 1.00"), None), |_| {}), Outcome::Rejected(Reason::Closed), None);
+    let released = made("e", &Action::Release { of: parse("h") }.into(), Some(&held));
+    for original in [&held, &reversal, &rejected, &released] {
+        assert_eq!(shown(made("x", &reverse(original.record.name.as_str(), ""), Some(original))), "not_reversible");
+    }
+    assert_eq!(shown(reversal), "Reversed bob alice 12.00");
+}
+
+#[test]
+fn a_rejection_points_at_its_part_of_the_request() {
+    let (transaction, id) =
+        (sent(&plan("a", &everything(), None), |_| {}), |name| parse::<AccountName>(name).account(978));
+    for (reason, blame, expected) in [
+        (Reason::ExceedsCredits, Blame::Account(id("bob")), "exceeds_credits /transfers/2 bob"),
+        (Reason::Closed, Blame::Account(id("bob")), "closed /transfers/0 bob"),
+        (Reason::ExistsDifferent, Blame::Account(id("fees")), "exists_different /create/0 fees"),
+        (Reason::ExistsDifferent, Blame::Operation(0), "exists_different /create/0 fees"),
+        (Reason::NoSuchAccount, Blame::Account(id("guarantor")), "no_such_account guarantor"),
+        (Reason::Condition, Blame::Condition(3), "condition /conditions/3"),
+        (Reason::SameAccount, Blame::Operation(2), "same_account /transfers/2"),
+        (Reason::NotANumber, Blame::Operation(4), "not_a_number /writes/0"),
+    ] {
+        assert_eq!(shown(decided(&transaction, Outcome::Rejected(reason), Some(blame))), expected);
+    }
+}
+
+#[test]
+fn limits_are_refused_with_their_field_and_the_largest_payments_fit() {
+    let metadata = |bytes| BTreeMap::from([(String::new(), "m".repeat(bytes))]);
+    let plain = || pay("a b 1.00");
+    for (payment, field) in [
+        (Payment::default(), "/transfers"),
+        (Payment::of(vec![legs("a b 1.00").remove(0); LEGS_LIMIT + 1]), "/transfers"),
+        (Payment { hold: Some(Hold { seconds: Some(0) }), ..plain() }, "/hold/seconds"),
+        (Payment { effective_at: Some(Date(1)), ..hold("a b 1.00") }, "/effective_at"),
+        (Payment { reference: Some("r".repeat(REFERENCE_LIMIT + 1)), ..plain() }, "/reference"),
+        (Payment { metadata: metadata(METADATA_LIMIT + 1), ..plain() }, "/metadata"),
+        (Payment { conditions: vec![Check::Committed(parse("a"))], ..plain() }, "/conditions/0"),
+        (Payment { create: vec![Create::new(parse("EUR"), parse("a")); 2], ..plain() }, "/create/1"),
+    ] {
+        assert_eq!(refusal(try_plan("a", &payment, None)), format!("invalid {field}"));
+    }
+    let long = |index| format!("{index:0255}");
+    let large = |action, hold| Payment {
+        action,
+        hold,
+        create: (0..LEGS_LIMIT).map(|index| Create::new(parse("EUR"), parse(&long(index)))).collect(),
+        metadata: metadata(METADATA_LIMIT),
+        ..Payment::of((0..LEGS_LIMIT).map(|index| Leg::parse("EUR", &long(index), &long(index + 1), "1.00").unwrap()))
+    };
+    let held = made("h", &large(Action::Pay, Some(Hold::default())), None);
+    let captured = made("c", &large(capture("h", "").action, None), Some(&held));
+    assert_eq!(
+        receipt(made("r", &large(reverse("c", "").action, None), Some(&captured))).transfers.len(),
+        3 * LEGS_LIMIT
+    );
+}
+
+#[test]
+fn a_cursor_is_only_accepted_whole_and_by_its_list() {
+    let text = Cursor::new(Of::Search, &"r".repeat(REFERENCE_LIMIT), &7u8).to_string();
+    assert_eq!(parse::<Cursor>(&text).open(Of::Search), Some(("r".repeat(REFERENCE_LIMIT), 7u8)));
+    assert_eq!(parse::<Cursor>(&text).open::<String, u8>(Of::Holds), None);
+    assert!(["", "00", &text[2..], &text.replace("72", "73")].iter().all(|text| text.parse::<Cursor>().is_err()));
+}
+
+/// Records are kept for good, and other clients must replay them. So no existing vector may ever change.
+#[test]
+fn the_vectors_are_current() {
+    let (mut records, mut transactions) = (BTreeMap::<&str, Stored>::new(), Vec::new());
+    let mut earlier = None;
+    let release = Payment { action: Action::Release { of: parse("capture") }, ..pay("alice fees 0.50") };
+    for (name, what, payment) in [
+        ("plain", "EUR (978, scale 2): alice pays bob 20.00", pay("alice bob 20.00")),
+        ("everything", "every part of a request; JPY is 392, scale 0", everything()),
+        (
+            "sweep",
+            "bob pays fees 1.00 and bank all, with 100.00 of which 25.00 are held",
+            pay("bob fees 1.00, bob bank all"),
+        ),
+        ("hold", "alice holds 15.00 for bob and 0.00 for tip, for 60 s", hold("alice bob 15.00, alice tip 0.00")),
+        (
+            "capture",
+            "12.0 and 0.00 of it, and 3.00 held again",
+            Payment { action: capture("hold", "12.0 0.00").action, ..hold("alice bob 3.00") },
+        ),
+        ("release", "of that new hold, with a fee of 0.50", release),
+        ("part", "a reversal of 5.00 of plain", reverse("plain", "5.00")),
+        ("rest", "then one of the rest", reverse("plain", "")),
+        ("excess", "or one of 15.01", reverse("plain", "15.01")),
+    ] {
+        let plan = plan(name, &payment, payment.action.of().map(|of| &records[of.as_str()]));
+        let transaction = sent(&plan, |facts| {
+            facts.swept = vec![account("bob", Rule::NoOverdraft, 10_000, 2500)];
+            earlier.iter().for_each(|part| see(facts, part));
+        });
+        transactions.push(json!({ "name": name, "what": what, "hex": to_hex(&transaction) }));
+        records.insert(name, stored(&transaction));
+        earlier = earlier.or((name == "part").then_some(transaction));
+    }
+    let amount = |(text, scale, units): (&str, u8, Option<u128>)| json!({ "text": text, "scale": scale, "units": units.map(|it| it.to_string()) });
+    let text = format!("{:#}\n", json!({ "amounts": AMOUNTS.map(amount), "transactions": transactions }));
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/named-vectors.json");
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        std::fs::write(path, &text).unwrap();
+    }
+    assert_eq!(std::fs::read_to_string(path).unwrap(), text, "UPDATE_GOLDEN=1 rewrites it");
+}
+
+/// Servers call these from tasks.
+#[expect(dead_code, reason = "it only has to compile")]
+fn calls_can_be_sent(
+    books: &Books,
+    name: &TxnName,
+    new: &Create,
+    paging: &Paging,
+    defined: &LedgerDefinition,
+) -> impl Send {
+    let Create { ledger, account, .. } = new;
+    async move {
+        let _ = (books.pay_all(&[], None).await, books.get(name, None).await, books.cancel(name, None).await);
+        let _ = (
+            books.define(defined, None).await,
+            books.ledgers(paging, None).await,
+            books.trial_balance(ledger, None).await,
+        );
+        let _ = (
+            books.create(new, None).await,
+            books.set_closed(ledger, account, true, None).await,
+            books.read(&[], None).await,
+        );
+        let _ = (books.accounts(ledger, None, paging, None).await, books.holds(ledger, account, paging, None).await);
+        let _ = (
+            books.statement(ledger, account, Period::default(), paging, None).await,
+            books.search(None, paging, None).await,
+        );
+        let _ = books.account_at(ledger, account, Date(0), None).await;
+    }
+}

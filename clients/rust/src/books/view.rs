@@ -1,0 +1,348 @@
+//! What callers get back: receipts, accounts, statements and pages.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use drachma_protocol::ids::{GroupId, TransferId};
+use drachma_protocol::model::{self, Flags, LedgerName, Outcome, PendingState, Rows, TxnName, UserName, Value};
+use drachma_protocol::time::Date;
+
+use super::amount::Amount;
+use super::cursor::Cursor;
+use super::request::{AccountRef, Create, Hold, LedgerRef, Rule};
+
+/// A ledger. It never changes once it is defined.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Ledger {
+    /// Its name; `None` if the number was never defined.
+    pub name: Option<LedgerName>,
+    /// Its number.
+    pub number: u32,
+    /// The number of digits after the point; 0 if it is not defined.
+    pub scale: u8,
+}
+
+impl Ledger {
+    /// An amount of so many smallest units.
+    pub fn amount(&self, units: u128) -> Amount {
+        Amount::of(units, self.scale)
+    }
+}
+
+impl From<&Ledger> for LedgerRef {
+    fn from(ledger: &Ledger) -> LedgerRef {
+        ledger.name.clone().map_or(LedgerRef::Number(ledger.number), LedgerRef::Name)
+    }
+}
+
+/// The ledgers that one call needs.
+#[derive(Default)]
+pub(super) struct Ledgers(pub(super) Vec<Ledger>);
+
+impl Ledgers {
+    pub(super) fn find(&self, wanted: &LedgerRef) -> Option<&Ledger> {
+        self.0.iter().find(|ledger| match wanted {
+            LedgerRef::Name(name) => ledger.name.as_ref() == Some(name),
+            LedgerRef::Number(number) => ledger.number == *number,
+        })
+    }
+
+    /// The number of a ledger in a request, and the scale of the amounts there.
+    pub(super) fn terms(&self, wanted: &LedgerRef) -> (u32, u8) {
+        match wanted {
+            LedgerRef::Name(_) => self.find(wanted).map(|it| (it.number, it.scale)).expect("resolved before planning"),
+            LedgerRef::Number(number) => (*number, 0),
+        }
+    }
+
+    pub(super) fn by_number(&self, number: u32) -> Ledger {
+        self.find(&LedgerRef::Number(number)).cloned().unwrap_or(Ledger { name: None, number, scale: 0 })
+    }
+}
+
+/// The name, or else the number.
+impl fmt::Display for Ledger {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.name {
+            Some(name) => name.fmt(f),
+            None => self.number.fmt(f),
+        }
+    }
+}
+
+/// The result of defining a ledger or creating an account.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Made<T> {
+    /// The ledger or account.
+    pub value: T,
+    /// Whether it was missing when the call began. Several concurrent calls may all see that.
+    pub is_new: bool,
+}
+
+/// An account with its amounts.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Account {
+    /// Its ledger.
+    pub ledger: Ledger,
+    /// Its name, or its number if it has none.
+    pub name: AccountRef,
+    /// The limit on its balance.
+    pub rule: Rule,
+    /// Posted credits less posted debits.
+    pub balance: Amount,
+    /// The balance after its holds: see [`Account::available`](crate::Account::available).
+    pub available: Amount,
+    /// Reserved by holds from this account; with [`Rule::NeverPositive`], by holds for it.
+    pub held: Amount,
+    /// Reserved by holds in the other direction.
+    pub incoming: Amount,
+    /// Its number, code, flags and totals in smallest units.
+    pub raw: model::Account,
+}
+
+impl Account {
+    pub(super) fn of(ledger: Ledger, name: AccountRef, raw: model::Account) -> Account {
+        let (balance, available) =
+            (Amount::signed(raw.balance(), ledger.scale), Amount::signed(raw.available(), ledger.scale));
+        let is_mirrored = raw.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
+        let incoming = if is_mirrored { raw.debits_pending } else { raw.credits_pending };
+        let (held, incoming) = (ledger.amount(raw.held()), ledger.amount(incoming));
+        Account { ledger, name, rule: Rule::of(raw.flags), balance, available, held, incoming, raw }
+    }
+
+    /// Whether it is closed.
+    pub fn is_closed(&self) -> bool {
+        self.raw.flags.has(Flags::CLOSED)
+    }
+
+    /// Whether it stores its balances.
+    pub fn has_history(&self) -> bool {
+        self.raw.flags.has(Flags::HISTORY)
+    }
+}
+
+/// What a transaction is.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Kind {
+    /// An ordinary payment, or a hold.
+    Payment,
+    /// A capture of this hold.
+    Capture(TxnName),
+    /// A release of this hold.
+    Release(TxnName),
+    /// A reversal of this payment.
+    Reversal(TxnName),
+    /// A cancelled name, or a transaction that was not made by [`Books`](super::Books). Only its operations are shown.
+    Other,
+}
+
+/// What a transaction does with a transfer.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Effect {
+    /// Posts it.
+    Posted,
+    /// Reserves it.
+    Held,
+    /// Posts this much of a held transfer, and releases the rest.
+    Captured,
+    /// Releases a held transfer of this amount.
+    Released,
+    /// Pays back this much of a posted transfer. `from` is the account that pays back.
+    Reversed,
+}
+
+/// A transfer of a receipt.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Line {
+    /// Its ledger.
+    pub ledger: Ledger,
+    /// The debit account.
+    pub from: AccountRef,
+    /// The credit account.
+    pub to: AccountRef,
+    /// The amount, also for `all`.
+    pub amount: Amount,
+    /// Your own transfer type.
+    pub code: u16,
+    /// What the transaction does with it, or would have done.
+    pub effect: Effect,
+}
+
+/// The cause of a rejection, as far as it is known.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Culprit {
+    /// The part of the request as a JSON pointer: `/transfers/1`, `/amounts/0`, `/create/0`, `/conditions/2` or `/writes/0`.
+    pub field: Option<String>,
+    /// The index in [`Receipt::transfers`].
+    pub transfer: Option<usize>,
+    /// The account.
+    pub account: Option<AccountRef>,
+}
+
+/// The stored record of a named transaction. Apart from `replayed`, it is the same every time.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Receipt {
+    /// Its name.
+    pub name: TxnName,
+    /// Its final outcome.
+    pub outcome: Outcome,
+    /// The date of the outcome.
+    pub at: Date,
+    /// Whether the outcome existed before the attempt that was answered. The first answer that a caller gets may be a replay.
+    pub replayed: bool,
+    /// What it is.
+    pub kind: Kind,
+    /// The transfers that it captures, releases or reverses, then its own.
+    pub transfers: Vec<Line>,
+    /// The accounts in its `create`. Their ledger is given by name if it has one.
+    pub created: Vec<Create>,
+    /// Its hold, as requested.
+    pub hold: Option<Hold>,
+    /// Its reference.
+    pub reference: Option<String>,
+    /// Its metadata.
+    pub metadata: BTreeMap<String, String>,
+    /// Its effective date.
+    pub effective_at: Option<Date>,
+    /// The cause of a rejection. Empty for a commit.
+    pub culprit: Culprit,
+}
+
+/// The current state of a payment's hold.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct HoldState {
+    /// `Posted` if any transfer was captured; `Expired` as soon as one has expired.
+    pub state: PendingState,
+    /// When the first transfer expires.
+    pub expires_at: Option<Date>,
+    /// The capture or release, if the user may see it.
+    pub ended_by: Option<TxnName>,
+}
+
+/// A receipt, and what has happened to the transaction since.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Details {
+    /// The record.
+    pub receipt: Receipt,
+    /// The state of its hold, if it has committed one.
+    pub hold: Option<HoldState>,
+    /// For each transfer: the captured amount, if it was held.
+    pub captured: Vec<Option<Amount>>,
+    /// For each transfer: the amount reversed so far, if it can be reversed.
+    pub reversed: Vec<Option<Amount>>,
+    /// Its committed reversals that the user may see, oldest first.
+    pub reversals: Vec<TxnName>,
+    /// The groups that own its name and its accounts now, as far as this client knows; that of the name first.
+    pub groups: Vec<GroupId>,
+    /// For operators: the user who sent it.
+    pub by: Option<UserName>,
+}
+
+/// The final outcome that a cancel has forced or found.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[must_use = "a cancel undoes nothing: the transaction may have committed"]
+pub enum Cancellation {
+    /// The name will never commit: it is `Cancelled` now, or was rejected before.
+    Never(model::Reason),
+    /// A request under this name has committed, perhaps another one than yours. Nothing was undone.
+    AlreadyCommitted,
+}
+
+/// A page of a list.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Page<T> {
+    /// The rows. There may be fewer than the limit, or none, before the end.
+    pub rows: Vec<T>,
+    /// Where the list continues; only `None` ends it.
+    pub next: Option<Cursor>,
+}
+
+/// An open hold on an account.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct OpenHold {
+    /// The payment to capture or release, if it has a name that the user may see.
+    pub transaction: Option<TxnName>,
+    /// The id of the pending transfer.
+    pub id: TransferId,
+    /// The transfer.
+    pub transfer: Line,
+    /// When it was made.
+    pub at: Date,
+    /// When it expires.
+    pub expires_at: Option<Date>,
+    /// The payment's reference.
+    pub reference: Option<String>,
+}
+
+/// A posted transfer in a statement.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Entry {
+    /// The date of posting.
+    pub at: Date,
+    /// Its effective date, if it has one.
+    pub effective_at: Option<Date>,
+    /// Its transaction, if that has a name that the user may see.
+    pub transaction: Option<TxnName>,
+    /// The id of the transfer.
+    pub id: TransferId,
+    /// The other account.
+    pub other: AccountRef,
+    /// The amount; negative for a debit.
+    pub amount: Amount,
+    /// The opening balance plus the entries up to this one, in the order of posting.
+    pub balance: Amount,
+    /// Your own transfer type.
+    pub code: u16,
+    /// The transaction's reference.
+    pub reference: Option<String>,
+}
+
+/// A page of an account's statement.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Statement {
+    /// The account's ledger.
+    pub ledger: Ledger,
+    /// The balance at the start of the period.
+    pub opening: Amount,
+    /// The balance at its end. Unless the statement is complete, later pages may show another one.
+    pub closing: Amount,
+    /// Whether the period has ended and nothing in it is in doubt, so that it never changes. Never by effective dates.
+    pub complete: bool,
+    /// The entries.
+    pub page: Page<Entry>,
+}
+
+/// The sums of some accounts.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Sums {
+    /// The number of accounts.
+    pub accounts: u64,
+    /// Their posted debits.
+    pub debits: Amount,
+    /// Their posted credits.
+    pub credits: Amount,
+    /// Credits less debits.
+    pub balance: Amount,
+}
+
+/// The sums of a ledger at one moment.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct TrialBalance {
+    /// The ledger.
+    pub ledger: Ledger,
+    /// The sums for each account code, in ascending order.
+    pub codes: Vec<(u16, Sums)>,
+    /// The sums of all accounts. Their balance is zero.
+    pub total: Sums,
+}
+
+/// The result of one read of a snapshot.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Found {
+    /// An account; `None` if the ledger has no such account.
+    Account(Option<Box<Account>>),
+    /// A key's value; `None` if it does not exist.
+    Value(Option<Value>),
+    /// A range of keys.
+    Rows(Rows),
+}
