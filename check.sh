@@ -16,7 +16,7 @@ set -euo pipefail
 cd "$(dirname "$0")"
 
 quick=(format lints tests docs)
-gate=("${quick[@]}" book workflow licences alerts unit seeds models scripts faults examples growth python)
+gate=("${quick[@]}" book workflow licences alerts unit seeds models scripts faults examples growth openapi python)
 full=("${gate[@]}" release containers compare cost flood fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
@@ -153,6 +153,14 @@ step_python() {
   fi
   build_debug
   DRACHMA_BIN=$(realpath "$drachma") clients/python/check.sh
+}
+
+# Schemathesis against a real cluster.
+step_openapi() {
+  local schemathesis=${DRACHMA_VENV:+$DRACHMA_VENV/bin/}schemathesis
+  command -v "$schemathesis" >/dev/null || { echo "skipped: there is no schemathesis (pip install -r tests/openapi/requirements.txt)"; return; }
+  build_debug
+  SCHEMATHESIS=$schemathesis tests/openapi/check.sh "$drachma" --seed "$from"
 }
 
 step_release() {

@@ -8,6 +8,7 @@ mod cluster;
 mod command_line;
 mod docs;
 mod flood;
+mod http;
 mod imports;
 mod links;
 mod rig;

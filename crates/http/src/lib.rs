@@ -1,1 +1,88 @@
-//! The HTTP API and the console.
+//! The *front*: the HTTP API and the console, as an [`axum::Router`].
+//!
+//! The front authenticates, bounds, parses and renders. It decides nothing: [`drachma_client::books`] turns requests into
+//! transactions, and the cluster judges them with the rights of the caller's token. So a front keeps no state that matters,
+//! and may stop at any moment.
+//!
+//! | a request passes | which |
+//! |---|---|
+//! | `guard` | checks `Host` and `Drachma-Cluster`, and sets the headers of every response |
+//! | `call` | checks the token (`users`), reads the body within the memory `budget`, and parses it (`strict`) |
+//! | `api` | calls the token's own client, and renders the types in `json`, or a `problem` |
+//!
+//! This crate opens no socket and starts no thread. The server that drives the router limits connections and the time for
+//! headers. `docs/reference/http.md` describes the API, and `docs/internals/hazards.md` what can go wrong.
+
+mod api;
+mod budget;
+mod call;
+mod cluster;
+mod console;
+mod guard;
+mod json;
+#[cfg(test)]
+mod openapi;
+mod problem;
+mod strict;
+mod users;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::middleware::from_fn_with_state;
+use drachma_client::{Grant, Options};
+use drachma_tls::Token;
+use tokio::sync::Semaphore;
+
+use crate::guard::Guard;
+use crate::users::Users;
+
+/// The configuration of a front.
+pub struct Front {
+    /// How the front reaches the cluster. `cluster` must be set. The first endpoint should be the front's own node.
+    pub options: Options,
+    /// Who may call.
+    pub access: Access,
+    /// Whether it listens on a loopback address. It then refuses every other `Host` (hazard H14).
+    pub is_loopback: bool,
+}
+
+/// Looks up the rights of a token's user; `None` if the token is unknown or revoked.
+pub type Tokens = Arc<dyn Fn(&Token) -> Option<Grant> + Send + Sync>;
+
+/// Who may call a front, and with which rights.
+pub enum Access {
+    /// The users that have tokens. The function is called for every request, so a revocation takes effect at once. Each token
+    /// gets its own client, whose connections present that token: the front has no rights of its own (hazard H13).
+    Tokens(Tokens),
+    /// One person, read-only, with the identity in the options: `drachma console`.
+    Console {
+        /// A secret that `POST /v1/session` exchanges for a token, once.
+        code: String,
+    },
+}
+
+/// The state that all requests share.
+struct Shared {
+    users: Users,
+    cluster: String,
+    /// A trial balance reads every account of a ledger, so they take turns.
+    trial_balances: Semaphore,
+}
+
+/// The routes of the API and the console. Serve them in a tokio runtime with time and I/O enabled.
+///
+/// # Panics
+/// If `front.options.cluster` is not set.
+pub fn router(front: Front) -> Router {
+    let Front { options, access, is_loopback } = front;
+    let cluster = options.cluster.expect("a front knows its cluster");
+    let users = Users::new(options, access);
+    let shared = Shared { users, cluster: cluster.to_string(), trial_balances: Semaphore::new(1) };
+    api::routes()
+        .merge(console::routes())
+        .fallback(guard::not_found)
+        .method_not_allowed_fallback(guard::method_not_allowed)
+        .with_state(Arc::new(shared))
+        .layer(from_fn_with_state(Guard::new(cluster, is_loopback), guard::guard))
+}

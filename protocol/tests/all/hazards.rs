@@ -28,6 +28,7 @@ fn check(title: &str) -> usize {
         "protocol/src",
         "protocol/tests",
         "crates/admin/src",
+        "crates/http/src",
         "crates/trace/src",
         "actors/src",
         "clients/rust/tests",
@@ -64,6 +65,11 @@ fn every_hazard_has_the_tests_that_are_listed() {
 #[test]
 fn every_hazard_of_balancing_has_the_tests_that_are_listed() {
     assert_eq!(check("Balancing and repair\n"), 8);
+}
+
+#[test]
+fn every_hazard_of_the_http_api_has_the_tests_that_are_listed() {
+    assert_eq!(check("The HTTP API\n"), 29);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 use crate::json::responses::Transfer;
 
 /// The state of the cluster, according to the nodes that respond. It needs no quorum.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 pub(crate) struct ClusterReport {
     /// The cluster's name.
     pub name: String,
@@ -33,7 +33,7 @@ pub(crate) struct ClusterReport {
 }
 
 /// A node.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 pub(crate) struct ClusterNode {
     /// Such as `n1`.
     pub id: String,
@@ -50,7 +50,7 @@ pub(crate) struct ClusterNode {
 }
 
 /// A group of replicas.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 pub(crate) struct ClusterGroup {
     /// Such as `g1`.
     pub id: String,
@@ -81,7 +81,7 @@ pub(crate) struct ClusterGroup {
 }
 
 /// A replica of a group.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 pub(crate) struct ClusterReplica {
     /// Its node.
     pub node: String,
@@ -98,7 +98,7 @@ pub(crate) struct ClusterReplica {
 }
 
 /// A shard. Its size is absent if no replica of its group responds.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 pub(crate) struct ClusterShard {
     /// Such as `s0`.
     pub id: String,
@@ -116,7 +116,7 @@ pub(crate) struct ClusterShard {
 }
 
 /// A move of a shard, or of some accounts.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 pub(crate) struct ClusterMove {
     /// The shard. Absent for a move of accounts.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -135,7 +135,7 @@ pub(crate) struct ClusterMove {
 }
 
 /// A change of groups, members or shards, as `drachma events` lists it.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 pub(crate) struct ClusterEvent {
     /// Its number.
     pub number: u64,
@@ -165,7 +165,7 @@ pub(crate) struct ClusterEvent {
 }
 
 /// Something that needs an operator.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 pub(crate) struct ClusterProblem {
     /// A stable name, such as `node_down`.
     pub kind: String,
@@ -184,7 +184,7 @@ pub(crate) struct ClusterProblem {
 }
 
 /// The transactions in doubt. Under load there are always some, each for milliseconds.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 pub(crate) struct InDoubtList {
     /// Their number. Above 1,000, one that several groups hold may count several times.
     pub total: u64,
@@ -195,7 +195,7 @@ pub(crate) struct InDoubtList {
 }
 
 /// A transaction in doubt.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 pub(crate) struct InDoubtTransaction {
     /// Its name, or else its raw id.
     pub id: String,
@@ -216,7 +216,7 @@ pub(crate) struct InDoubtTransaction {
 }
 
 /// The writes that the responding nodes have answered.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 pub(crate) struct Activity {
     /// The length of each period.
     pub period_seconds: u64,
@@ -225,7 +225,7 @@ pub(crate) struct Activity {
 }
 
 /// The writes of one period. Latencies are measured in the nodes, without HTTP, and are at most an eighth too high.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 pub(crate) struct ActivityPeriod {
     /// Its end.
     #[schema(format = DateTime)]

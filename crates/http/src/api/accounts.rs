@@ -1,0 +1,219 @@
+//! Accounts, their statements and holds, and consistent reads.
+
+use axum::http::header::CONTENT_DISPOSITION;
+use axum::http::{HeaderName, HeaderValue, StatusCode};
+use drachma_client::books::{Found, Period, Read};
+use serde::Deserialize;
+use utoipa::{IntoParams, ToSchema};
+
+use super::{csv, made};
+use crate::call::{Answer, Nothing, With};
+use crate::json::requests::{AccountChange, AccountRequest, ReadsRequest};
+use crate::json::responses::{Account, AccountPage, HoldPage, KeyValue, ReadsResponse, ScanPage, Statement};
+use crate::json::text::{AccountName, CodeFilter, Cursor, DateTime, LedgerId, LedgerName, Limit, paging};
+use crate::problem::{Problem, kinds};
+
+const NEXT: HeaderName = HeaderName::from_static("drachma-next");
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Named {
+    ledger: LedgerName,
+    name: AccountName,
+}
+
+/// Create an account
+///
+/// May be repeated. Needs the role `manager`.
+#[cfg_attr(test, utoipa::path(
+    put, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(Named),
+    request_body = Option<AccountRequest>,
+    responses(
+        (status = 201, description = "It was created.", body = Account),
+        (status = 200, description = "It existed with the same content.", body = Account),
+        (status = 409, description = "It exists with other content, or its group has no room."),
+    ),
+))]
+pub(crate) async fn create_account(With(call, Named { ledger, name }): With<Named>) -> Answer {
+    let create = call.optional_body::<AccountRequest>()?.create(ledger, name);
+    let account = call.books().await?.create(&create, Some(call.time_left())).await?;
+    call.json(made(account.is_new), &Account::from(account.value))
+}
+
+/// Close or reopen an account
+///
+/// Needs the role `manager`.
+#[cfg_attr(test, utoipa::path(
+    patch, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(Named), request_body = AccountChange,
+    responses(
+        (status = 200, description = "The account afterwards.", body = Account),
+        (status = 409, description = "It has a balance or holds."),
+    ),
+))]
+pub(crate) async fn update_account(With(call, Named { ledger, name }): With<Named>) -> Answer {
+    let AccountChange { closed } = call.body()?;
+    let account = call.books().await?.set_closed(&ledger.0.into(), &name.0, closed, Some(call.time_left())).await?;
+    call.ok(&Account::from(account))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Dated {
+    ledger: LedgerId,
+    name: AccountName,
+    /// Returns the balance of everything that was posted before this date.
+    at: Option<DateTime>,
+}
+
+/// Get an account
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/ledgers/{ledger}/accounts/{name}", tag = "accounts", params(Dated),
+    responses((status = 200, description = "The account.", body = Account)),
+))]
+pub(crate) async fn get_account(With(call, Dated { ledger, name, at }): With<Dated>) -> Answer {
+    let (books, deadline) = (call.books().await?, Some(call.time_left()));
+    let account = match at {
+        Some(at) => Account::from(books.account_at(&ledger.0, &name.0, at.0, deadline).await?).at(at),
+        None => Account::from(books.account(&ledger.0, &name.0, deadline).await?),
+    };
+    call.ok(&account)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Listing {
+    ledger: LedgerId,
+    code: Option<CodeFilter>,
+    cursor: Option<Cursor>,
+    limit: Option<Limit>,
+}
+
+/// List accounts
+///
+/// In no particular order. The balances are not those of one moment: for that, use `POST /v1/reads`.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/ledgers/{ledger}/accounts", tag = "accounts", params(Listing),
+    responses((status = 200, description = "A page.", body = AccountPage)),
+))]
+pub(crate) async fn list_accounts(With(call, Listing { ledger, code, cursor, limit }): With<Listing>) -> Answer {
+    let (code, paging) = (code.map(|code| code.0), paging(cursor, limit));
+    let page = call.books().await?.accounts(&ledger.0, code, &paging, Some(call.time_left())).await?;
+    call.ok(&AccountPage::from(page))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Holds {
+    ledger: LedgerId,
+    name: AccountName,
+    cursor: Option<Cursor>,
+    limit: Option<Limit>,
+}
+
+/// List open holds
+///
+/// Those from the account and those for it, oldest first.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/ledgers/{ledger}/accounts/{name}/holds", tag = "accounts", params(Holds),
+    responses((status = 200, description = "A page.", body = HoldPage)),
+))]
+pub(crate) async fn list_holds(With(call, Holds { ledger, name, cursor, limit }): With<Holds>) -> Answer {
+    let page = call.books().await?.holds(&ledger.0, &name.0, &paging(cursor, limit), Some(call.time_left())).await?;
+    call.ok(&HoldPage::from(page))
+}
+
+/// The date by which a statement selects; `posted` by default. The order is always that of posting.
+#[derive(Deserialize, PartialEq, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Dates {
+    Posted,
+    Effective,
+}
+
+/// `asc`, the default, has the oldest entry first.
+#[derive(Deserialize, PartialEq, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Order {
+    Asc,
+    Desc,
+}
+
+/// The format of a statement; by default the one that `Accept` names, or else `json`.
+#[derive(Deserialize, PartialEq, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Format {
+    Json,
+    Csv,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Entries {
+    ledger: LedgerId,
+    name: AccountName,
+    /// The start of the period, inclusive.
+    since: Option<DateTime>,
+    /// The end of the period, exclusive.
+    until: Option<DateTime>,
+    dates: Option<Dates>,
+    order: Option<Order>,
+    format: Option<Format>,
+    cursor: Option<Cursor>,
+    limit: Option<Limit>,
+}
+
+/// Get a statement
+///
+/// Lists the posted transfers of a period, with the opening, running and closing balance.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/ledgers/{ledger}/accounts/{name}/entries", tag = "accounts", params(Entries),
+    responses((
+        status = 200, description = "A page.",
+        content((Statement = "application/json"), (String = "text/csv")),
+        headers(("Drachma-Next" = String, description = "With CSV: the cursor for the next page, unless this is the last.")),
+    )),
+))]
+pub(crate) async fn list_entries(With(call, asked): With<Entries>) -> Answer {
+    let Entries { ledger, name, since, until, dates, order, format, cursor, limit } = asked;
+    let period = Period {
+        since: since.map(|since| since.0),
+        until: until.map(|until| until.0),
+        effective: dates == Some(Dates::Effective),
+        newest: order == Some(Order::Desc),
+    };
+    let paging = paging(cursor, limit);
+    let statement = call.books().await?.statement(&ledger.0, &name.0, period, &paging, Some(call.time_left())).await?;
+    if !format.map_or_else(|| call.prefers_csv(), |format| format == Format::Csv) {
+        return call.ok(&Statement::from(statement));
+    }
+    let mut response = call.respond(StatusCode::OK, "text/csv; charset=utf-8", csv::of(&statement.page.rows).into())?;
+    response.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment; filename=statement.csv"));
+    if let Some(next) = statement.page.next {
+        response.headers_mut().insert(NEXT, HeaderValue::try_from(next.to_string()).expect("a cursor is ASCII"));
+    }
+    Ok(response)
+}
+
+/// Read a consistent snapshot
+///
+/// Reads accounts, keys and ranges of keys as of one moment, in any groups.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/reads", tag = "accounts", request_body = ReadsRequest,
+    responses((status = 200, description = "The snapshot.", body = ReadsResponse)),
+))]
+pub(crate) async fn read(With(call, Nothing {}): With<Nothing>) -> Answer {
+    let (reads, wants_hex) = call.body::<ReadsRequest>()?.reads()?;
+    let found = call.books().await?.read(&reads, Some(call.time_left())).await;
+    // The accounts come first, and the other reads have been checked.
+    let found = found.map_err(|error| Problem::from(error).within("/accounts"))?;
+    let mut response = ReadsResponse::default();
+    for ((read, found), wants_hex) in reads.iter().zip(found).zip(wants_hex) {
+        match (read, found) {
+            (_, Found::Account(Some(account))) => response.accounts.push(Account::from(*account)),
+            (Read::Key(key), Found::Value(value)) => response.keys.push(KeyValue::new(key, value.as_ref(), wants_hex)),
+            (_, Found::Rows(rows)) => response.scans.push(ScanPage::new(&rows, wants_hex)),
+            _ => return Err(kinds::NO_SUCH_ACCOUNT.problem().at(&format!("/accounts/{}", response.accounts.len()))),
+        }
+    }
+    call.ok(&response)
+}

@@ -1,0 +1,44 @@
+//! Statements as CSV (RFC 4180).
+
+use drachma_client::books::Entry;
+use drachma_formats::date;
+
+const HEADER: &str = "at,effective_at,transaction,other,amount,balance,code,reference\r\n";
+
+pub(super) fn of(entries: &[Entry]) -> String {
+    let row = |Entry { at, effective_at, transaction, other, amount, balance, code, reference, .. }: &Entry| {
+        let (at, effective_at) = (date::show(at.0), effective_at.map(|at| date::show(at.0)).unwrap_or_default());
+        let transaction = transaction.as_ref().map_or("", |name| name.as_str());
+        let reference = reference.as_deref().map(cell).unwrap_or_default();
+        format!("{at},{effective_at},{transaction},{other},{amount},{balance},{code},{reference}\r\n")
+    };
+    entries.iter().map(row).fold(HEADER.to_owned(), |text, row| text + &row)
+}
+
+/// Free text as a cell that no spreadsheet evaluates (hazard H15). Names need none of this: they begin with a letter, a digit
+/// or `~`, and have no separators.
+fn cell(text: &str) -> String {
+    let is_plain = text.starts_with(char::is_alphanumeric);
+    format!("\"{}{}\"", if is_plain { "" } else { "'" }, text.replace('"', "\"\""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn h15_a_cell_is_never_a_formula() {
+        for (text, written) in [
+            ("inv-88", r#""inv-88""#),
+            ("a\",=1", r#""a"",=1""#),
+            ("=HYPERLINK(\"x\")", r#""'=HYPERLINK(""x"")""#),
+            ("+1", "\"'+1\""),
+            ("-1", "\"'-1\""),
+            ("@SUM(1)", "\"'@SUM(1)\""),
+            (" \t=1", "\"' \t=1\""),
+            ("＝1", "\"'＝1\""),
+        ] {
+            assert_eq!(cell(text), written);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Ledgers and their trial balances.
+
+use drachma_client::books::LedgerDefinition;
+use serde::Deserialize;
+use tokio::time::timeout_at;
+use utoipa::IntoParams;
+
+use super::made;
+use crate::call::{Answer, With};
+use crate::json::requests::LedgerRequest;
+use crate::json::responses::{Ledger, LedgerPage, TrialBalance};
+use crate::json::text::{Cursor, LedgerId, LedgerName, Limit, paging};
+use crate::problem::kinds;
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Named {
+    ledger: LedgerName,
+}
+
+/// Define a ledger
+///
+/// A definition never changes, and may be repeated. Needs the role `manager` for all ledgers.
+#[cfg_attr(test, utoipa::path(
+    put, path = "/v1/ledgers/{ledger}", tag = "ledgers", params(Named), request_body = LedgerRequest,
+    responses(
+        (status = 201, description = "It was defined.", body = Ledger),
+        (status = 200, description = "It existed with the same content.", body = Ledger),
+        (status = 409, description = "The name or the number has another definition."),
+    ),
+))]
+pub(crate) async fn define_ledger(With(call, Named { ledger }): With<Named>) -> Answer {
+    let LedgerRequest { number, scale } = call.body()?;
+    let definition = LedgerDefinition { name: ledger.0, number, scale };
+    let ledger = call.books().await?.define(&definition, Some(call.time_left())).await?;
+    call.json(made(ledger.is_new), &Ledger::from(ledger.value))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Selected {
+    ledger: LedgerId,
+}
+
+/// Get a ledger
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/ledgers/{ledger}", tag = "ledgers", params(Selected),
+    responses((status = 200, description = "The ledger.", body = Ledger)),
+))]
+pub(crate) async fn get_ledger(With(call, Selected { ledger }): With<Selected>) -> Answer {
+    let ledger = call.books().await?.ledger(&ledger.0, Some(call.time_left())).await?;
+    call.ok(&Ledger::from(ledger))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Listing {
+    cursor: Option<Cursor>,
+    limit: Option<Limit>,
+}
+
+/// List ledgers
+///
+/// Lists the defined ledgers that the user may read, by name.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/ledgers", tag = "ledgers", params(Listing),
+    responses((status = 200, description = "A page.", body = LedgerPage)),
+))]
+pub(crate) async fn list_ledgers(With(call, Listing { cursor, limit }): With<Listing>) -> Answer {
+    let page = call.books().await?.ledgers(&paging(cursor, limit), Some(call.time_left())).await?;
+    call.ok(&LedgerPage::from(page))
+}
+
+/// Get a trial balance
+///
+/// Adds up the ledger's accounts by code, at one moment in all groups. A node computes one at a time. For a large ledger, send
+/// `Prefer: wait=30`.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/ledgers/{ledger}/trial-balance", tag = "ledgers", params(Selected),
+    responses((status = 200, description = "The sums.", body = TrialBalance)),
+))]
+pub(crate) async fn get_trial_balance(With(call, Selected { ledger }): With<Selected>) -> Answer {
+    let books = call.books().await?;
+    let turn = timeout_at(call.until, call.shared.trial_balances.acquire()).await;
+    let turn = turn.map_err(|_| kinds::OVERLOADED.because("a node computes one trial balance at a time"))?;
+    let sums = books.trial_balance(&ledger.0, Some(call.time_left())).await?;
+    drop(turn);
+    call.ok(&TrialBalance::from(sums))
+}

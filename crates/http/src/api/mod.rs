@@ -1,0 +1,50 @@
+//! The routes and their handlers. A handler's doc comment is its description in the OpenAPI document.
+
+#![cfg_attr(test, allow(unused_qualifications, reason = "in the code that `utoipa` generates"))]
+
+pub(crate) mod accounts;
+mod csv;
+pub(crate) mod ledgers;
+pub(crate) mod service;
+pub(crate) mod transactions;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::StatusCode;
+use axum::routing::{get, post};
+
+use crate::Shared;
+
+pub(crate) fn routes() -> Router<Arc<Shared>> {
+    Router::new()
+        .route("/v1/transactions", post(transactions::pay).get(transactions::search_transactions))
+        .route("/v1/transactions/{id}", get(transactions::get_transaction))
+        .route("/v1/transactions/{id}/capture", post(transactions::capture))
+        .route("/v1/transactions/{id}/release", post(transactions::release))
+        .route("/v1/transactions/{id}/reverse", post(transactions::reverse))
+        .route("/v1/transactions/{id}/cancel", post(transactions::cancel))
+        .route("/v1/batch", post(transactions::batch))
+        .route("/v1/ledgers", get(ledgers::list_ledgers))
+        .route("/v1/ledgers/{ledger}", get(ledgers::get_ledger).put(ledgers::define_ledger))
+        .route("/v1/ledgers/{ledger}/trial-balance", get(ledgers::get_trial_balance))
+        .route("/v1/ledgers/{ledger}/accounts", get(accounts::list_accounts))
+        .route(
+            "/v1/ledgers/{ledger}/accounts/{name}",
+            get(accounts::get_account).put(accounts::create_account).patch(accounts::update_account),
+        )
+        .route("/v1/ledgers/{ledger}/accounts/{name}/entries", get(accounts::list_entries))
+        .route("/v1/ledgers/{ledger}/accounts/{name}/holds", get(accounts::list_holds))
+        .route("/v1/reads", post(accounts::read))
+        .route("/v1/cluster", get(service::get_cluster))
+        .route("/v1/whoami", get(service::whoami))
+        .route("/v1/session", post(service::create_session))
+        .route("/v1/health", get(service::health))
+        .route("/v1/openapi.json", get(service::get_openapi))
+        .route("/problems/{code}", get(service::explain))
+}
+
+/// The status of a `PUT`.
+fn made(is_new: bool) -> StatusCode {
+    if is_new { StatusCode::CREATED } else { StatusCode::OK }
+}

@@ -1,0 +1,192 @@
+//! Payments, holds, captures, releases, reversals, cancels and batches.
+
+use axum::http::header::LOCATION;
+use axum::http::{HeaderName, HeaderValue, StatusCode};
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use drachma_client::books::{self, Action, Error, Payment, Receipt, TxnName};
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use crate::call::{Answer, Call, Nothing, With};
+use crate::json::requests::{AmountsRequest, BatchRequest, TransactionRequest};
+use crate::json::responses::{BatchResponse, Cancellation, Outcome, Transaction, TransactionPage};
+use crate::json::text::{Cursor, Limit, Reference, TransactionId, paging};
+use crate::problem::{Problem, kinds};
+
+const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Named {
+    id: TransactionId,
+}
+
+/// Pay, or reserve money
+///
+/// Executes a transaction exactly once under its `Idempotency-Key`. A repeat gets the same status and body. Only 201 and 402
+/// end a payment: after a 429, a 5xx or no response, repeat the request with the same key, or cancel it.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/transactions", tag = "payments", request_body = TransactionRequest,
+    responses((status = 201, description = "It has committed.", body = Transaction)),
+))]
+pub(crate) async fn pay(With(call, Nothing {}): With<Nothing>) -> Answer {
+    execute(call, |call| call.body::<TransactionRequest>()?.payment(Action::Pay)).await
+}
+
+/// Capture a hold
+///
+/// Posts the held transfers, in full or by `amounts`, and releases the rest. To capture in parts, reserve the rest again with
+/// `transfers` and `hold`.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/transactions/{id}/capture", tag = "payments", params(Named), request_body = Option<AmountsRequest>,
+    responses((status = 201, description = "The capture has committed.", body = Transaction)),
+))]
+pub(crate) async fn capture(With(call, Named { id }): With<Named>) -> Answer {
+    execute(call, |call| with_amounts(call, |amounts| Action::Capture { of: id.0, amounts })).await
+}
+
+/// Release a hold
+///
+/// Frees the held amounts. To raise a hold, reserve the new amount with `transfers` and `hold`.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/transactions/{id}/release", tag = "payments", params(Named),
+    request_body = Option<TransactionRequest>,
+    responses((status = 201, description = "The release has committed.", body = Transaction)),
+))]
+pub(crate) async fn release(With(call, Named { id }): With<Named>) -> Answer {
+    execute(call, |call| call.optional_body::<TransactionRequest>()?.payment(Action::Release { of: id.0 })).await
+}
+
+/// Refund a payment or a capture
+///
+/// Pays back posted transfers, in full or by `amounts`. All reversals of a transfer together never exceed it.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/transactions/{id}/reverse", tag = "payments", params(Named), request_body = Option<AmountsRequest>,
+    responses((status = 201, description = "The reversal has committed.", body = Transaction)),
+))]
+pub(crate) async fn reverse(With(call, Named { id }): With<Named>) -> Answer {
+    execute(call, |call| with_amounts(call, |amounts| Action::Reverse { of: id.0, amounts })).await
+}
+
+fn with_amounts(call: &Call, action: impl FnOnce(Option<Vec<books::Amount>>) -> Action) -> Result<Payment, Problem> {
+    let mut request: AmountsRequest = call.optional_body()?;
+    let amounts = request.amounts.take().map(|amounts| amounts.into_iter().map(|amount| amount.0).collect());
+    request.payment(action(amounts))
+}
+
+async fn execute(call: Call, parse: impl FnOnce(&Call) -> Result<Payment, Problem>) -> Answer {
+    let name = call.key()?;
+    let about = |problem: Problem| problem.about(&name);
+    let payment = parse(&call).map_err(about)?;
+    let result = call.books().await.map_err(about)?.pay(&name, &payment, Some(call.time_left())).await;
+    let (result, is_replay) = render(&name, result);
+    let mut response = match result {
+        Ok(transaction) => {
+            let mut response = call.json(StatusCode::CREATED, &transaction).map_err(about)?;
+            let location = Bytes::from(["/v1/transactions/", name.as_str()].concat());
+            response.headers_mut().insert(LOCATION, HeaderValue::from_maybe_shared(location).expect("names are ASCII"));
+            response
+        }
+        Err(problem) => problem.into_response(),
+    };
+    if is_replay {
+        response.headers_mut().insert(REPLAYED, HeaderValue::from_static("true"));
+    }
+    Ok(response)
+}
+
+/// The JSON for the result of a payment, and whether that is a replay.
+fn render(name: &TxnName, result: Result<Receipt, Error>) -> (Result<Transaction, Problem>, bool) {
+    let is_replay = match &result {
+        Ok(receipt) => receipt.replayed,
+        Err(Error::Rejected(receipt)) => receipt.replayed,
+        Err(_) => false,
+    };
+    (result.map(Transaction::from).map_err(|error| Problem::from(error).about(name)), is_replay)
+}
+
+/// Execute many transactions
+///
+/// The transactions are independent, and run in any order. The status is 200 whatever becomes of them, so check every result.
+/// A body that does not fit the schema is refused as a whole. The whole batch may be repeated.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/batch", tag = "transactions", request_body = BatchRequest,
+    responses((status = 200, description = "A result for each transaction.", body = BatchResponse)),
+))]
+pub(crate) async fn batch(With(call, Nothing {}): With<Nothing>) -> Answer {
+    let items = call.body::<BatchRequest>()?.transactions;
+    let mut payments = Vec::with_capacity(items.len());
+    for (index, item) in items.into_iter().enumerate() {
+        let within = |problem: Problem| problem.within(&format!("/transactions/{index}"));
+        payments.push((item.id.0.clone(), item.payment(Action::Pay).map_err(within)?));
+    }
+    let results = call.books().await?.pay_all(&payments, Some(call.time_left())).await;
+    let mut response = BatchResponse::default();
+    for ((name, _), result) in payments.into_iter().zip(results) {
+        let (result, is_replay) = render(&name, result);
+        response.push(TransactionId(name), result, is_replay);
+    }
+    call.ok(&response)
+}
+
+/// Force a final outcome
+///
+/// Blocks the name for good, unless it has an outcome. **This is not a refund:** if a request under the name has committed, the
+/// answer is 409, and nothing is undone.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/transactions/{id}/cancel", tag = "transactions", params(Named),
+    responses(
+        (status = 200, description = "The name will never commit.", body = Cancellation),
+        (status = 409, description = "A request under this name has committed."),
+    ),
+))]
+pub(crate) async fn cancel(With(call, Named { id }): With<Named>) -> Answer {
+    let about = |problem: Problem| problem.about(&id.0);
+    let Nothing {} = call.optional_body().map_err(about)?;
+    let result = call.books().await.map_err(about)?.cancel(&id.0, Some(call.time_left())).await;
+    match result.map_err(|error| about(error.into()))? {
+        books::Cancellation::Never(reason) => {
+            call.ok(&Cancellation { id, outcome: Outcome::Rejected, is_final: true, code: reason.to_string() })
+        }
+        books::Cancellation::AlreadyCommitted => Err(about(kinds::ALREADY_COMMITTED.problem())),
+    }
+}
+
+/// Get a transaction
+///
+/// Returns the record, also of a rejected or cancelled name, so check `outcome`. A 404 is not final: a request may still be on
+/// its way.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/transactions/{id}", tag = "transactions", params(Named),
+    responses((status = 200, description = "The record, and what has happened since.", body = Transaction)),
+))]
+pub(crate) async fn get_transaction(With(call, Named { id }): With<Named>) -> Answer {
+    let details = call.books().await?.get(&id.0, Some(call.time_left())).await;
+    call.ok(&Transaction::from(details.map_err(|error| Problem::from(error).about(&id.0))?))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Search {
+    /// The exact reference. Required without a cursor.
+    reference: Option<Reference>,
+    cursor: Option<Cursor>,
+    limit: Option<Limit>,
+}
+
+/// Find transactions by reference
+///
+/// Lists the committed transactions that have posted or reserved money with this reference, in no particular order. A page has at most 128.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/transactions", tag = "transactions", params(Search),
+    responses((status = 200, description = "A page.", body = TransactionPage)),
+))]
+pub(crate) async fn search_transactions(With(call, Search { reference, cursor, limit }): With<Search>) -> Answer {
+    if reference.is_none() && cursor.is_none() {
+        return Err(kinds::INVALID_REQUEST.because("a search needs a `reference`").in_parameter("reference"));
+    }
+    let reference = reference.as_ref().map(|reference| reference.0.as_str());
+    let page = call.books().await?.search(reference, &paging(cursor, limit), Some(call.time_left())).await?;
+    call.ok(&TransactionPage::from(page))
+}

@@ -1,0 +1,293 @@
+//! An authenticated request with its parameters and its body, and the response to it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::{FromRequest, FromRequestParts, Query, RawPathParams, Request};
+use axum::http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use drachma_client::Grant;
+use drachma_client::books::{Books, TxnName};
+use http_body_util::BodyExt;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+
+use crate::budget::Charge;
+use crate::guard::{last, refuse};
+use crate::problem::{Problem, kinds};
+use crate::users::Session;
+use crate::{Shared, strict};
+
+/// Maximum size of a body in bytes.
+const BODY_LIMIT: usize = 1 << 20;
+/// The same for `POST /v1/batch`.
+const BATCH_LIMIT: usize = 4 << 20;
+/// The time in which a whole body must arrive.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An estimate of a request's memory apart from its body.
+const REQUEST_MEMORY: usize = 16 << 10;
+/// The same for each byte of its body: parsed, as a transaction, in a frame, and in the result.
+const MEMORY_PER_BYTE: usize = 16;
+
+/// How long a request waits for the cluster, in seconds: by default, and at most.
+const WAIT: u64 = 5;
+const LONGEST_WAIT: u64 = 30;
+
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+const PREFER: HeaderName = HeaderName::from_static("prefer");
+
+pub(crate) const JSON: &str = "application/json";
+
+/// What a handler returns.
+pub(crate) type Answer = Result<Response, Problem>;
+
+/// Extracts a [`Call`], and the parameters of its path and query as a `P`.
+pub(crate) struct With<P>(pub(crate) Call, pub(crate) P);
+
+/// The parameters of a request that has none.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Nothing {}
+
+impl<P: DeserializeOwned> FromRequest<Arc<Shared>> for With<P> {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, shared: &Arc<Shared>) -> Result<With<P>, Response> {
+        let (call, pairs) = Call::admit(request, shared).await?;
+        Ok(With(call, strict::parameters(pairs).map_err(Problem::into_response)?))
+    }
+}
+
+/// A request whose token is valid, and whose body has arrived.
+pub(crate) struct Call {
+    pub(crate) shared: Arc<Shared>,
+    session: Arc<Session>,
+    grant: Option<Grant>,
+    headers: HeaderMap,
+    body: Vec<u8>,
+    pub(crate) until: Instant,
+    charge: Charge,
+}
+
+impl Call {
+    async fn admit(request: Request, shared: &Arc<Shared>) -> Result<(Call, Vec<(String, String)>), Response> {
+        let (mut parts, body) = request.into_parts();
+        let (session, grant) = match authorize(&parts, shared) {
+            Ok(found) => found,
+            Err(problem) => return Err(refuse(body, problem).await),
+        };
+        let mut charge = Charge::new(Arc::clone(&session.share));
+        if !charge.resize(REQUEST_MEMORY) {
+            return Err(refuse(body, kinds::OVERLOADED.problem()).await);
+        }
+        let limit = if parts.uri.path() == "/v1/batch" { BATCH_LIMIT } else { BODY_LIMIT };
+        let body =
+            read(body, limit, |bytes| charge.resize(REQUEST_MEMORY + MEMORY_PER_BYTE * bytes)).await.map_err(last)?;
+        let pairs = pairs(&mut parts).await.map_err(Problem::into_response)?;
+        let until = Instant::now() + wait(&parts.headers);
+        Ok((Call { shared: Arc::clone(shared), session, grant, headers: parts.headers, body, until, charge }, pairs))
+    }
+
+    /// The client of the caller's token.
+    pub(crate) async fn books(&self) -> Result<&Books, Problem> {
+        self.session.books(self.until).await
+    }
+
+    /// The caller's rights. They only inform: the cluster checks every request itself.
+    pub(crate) async fn grant(&self) -> Result<Grant, Problem> {
+        if let Some(grant) = &self.grant {
+            return Ok(grant.clone());
+        }
+        let grant = self.books().await?.client().grant(self.time_left()).await;
+        grant.map_err(|error| kinds::UNAVAILABLE.because(error.to_string()))
+    }
+
+    /// How much longer the caller wants to wait.
+    pub(crate) fn time_left(&self) -> Duration {
+        self.until.saturating_duration_since(Instant::now())
+    }
+
+    /// The name in `Idempotency-Key`. The IETF's draft puts it in quotes; most clients do not.
+    pub(crate) fn key(&self) -> Result<TxnName, Problem> {
+        let invalid = |detail: String| kinds::INVALID_REQUEST.because(detail).in_parameter("Idempotency-Key");
+        let mut values = self.headers.get_all(IDEMPOTENCY_KEY).into_iter();
+        let missing = || kinds::IDEMPOTENCY_KEY_REQUIRED.problem().in_parameter("Idempotency-Key");
+        let text = String::from_utf8_lossy(values.next().ok_or_else(missing)?.as_bytes());
+        if values.next().is_some() {
+            return Err(invalid("the request has several keys".to_owned()));
+        }
+        let name = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(&text);
+        name.parse::<TxnName>().map_err(|error| invalid(error.to_string()))
+    }
+
+    pub(crate) fn body<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        parse(&self.headers, &self.body)
+    }
+
+    /// The same, but a missing body counts as `{}`.
+    pub(crate) fn optional_body<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        if self.body.is_empty() { strict::body(b"{}") } else { self.body() }
+    }
+
+    /// Whether `Accept` names CSV, and not JSON.
+    pub(crate) fn prefers_csv(&self) -> bool {
+        let accept = self.headers.get(ACCEPT).and_then(|value| value.to_str().ok());
+        accept.is_some_and(|accept| accept.contains("text/csv") && !accept.contains(JSON))
+    }
+
+    pub(crate) fn ok(self, value: &impl Serialize) -> Answer {
+        self.json(StatusCode::OK, value)
+    }
+
+    pub(crate) fn json(self, status: StatusCode, value: &impl Serialize) -> Answer {
+        self.respond(status, JSON, to_json(value))
+    }
+
+    /// The response stays charged until it is sent, so a caller that does not read holds up only its own token.
+    pub(crate) fn respond(self, status: StatusCode, media_type: &'static str, bytes: Vec<u8>) -> Answer {
+        let mut charge = self.charge;
+        if !charge.resize(bytes.capacity()) {
+            return Err(kinds::OVERLOADED.problem());
+        }
+        Ok(response(status, media_type, Bytes::from_owner(Charged { bytes, _charge: charge })))
+    }
+}
+
+struct Charged {
+    bytes: Vec<u8>,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(512);
+    serde_json::to_writer(&mut bytes, value).expect("responses have only strings as keys");
+    bytes.push(b'\n');
+    bytes
+}
+
+pub(crate) fn response(status: StatusCode, media_type: &'static str, body: impl Into<Body>) -> Response {
+    let mut response = Response::new(body.into());
+    *response.status_mut() = status;
+    // Room for the headers of a payment, so that the map does not grow.
+    response.headers_mut().reserve(8);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response
+}
+
+fn authorize(parts: &Parts, shared: &Shared) -> Result<(Arc<Session>, Option<Grant>), Problem> {
+    let found = shared.users.authenticate(&parts.headers)?;
+    let reads = || matches!(parts.method, Method::GET | Method::HEAD) || parts.uri.path() == "/v1/reads";
+    if shared.users.is_read_only() && !reads() {
+        return Err(kinds::DENIED.because("`drachma console` is read-only"));
+    }
+    Ok(found)
+}
+
+/// Reads a body. `has_room` is asked as it arrives, so announcing a large one reserves nothing.
+pub(crate) async fn read(
+    mut body: Body,
+    limit: usize,
+    mut has_room: impl FnMut(usize) -> bool,
+) -> Result<Vec<u8>, Problem> {
+    let too_large = || kinds::TOO_LARGE.because(format!("the body has more than {limit} bytes"));
+    if body.size_hint().lower() > limit as u64 {
+        return Err(too_large());
+    }
+    let reading = async {
+        let mut bytes = Vec::new();
+        while !body.is_end_stream()
+            && let Some(frame) = body.frame().await
+        {
+            let frame =
+                frame.map_err(|error| kinds::INVALID_REQUEST.because(format!("cannot read the body: {error}")))?;
+            let Some(data) = frame.data_ref() else { continue };
+            if bytes.len() + data.len() > limit {
+                return Err(too_large());
+            }
+            if !has_room(bytes.len() + data.len()) {
+                return Err(kinds::OVERLOADED.problem());
+            }
+            bytes.extend_from_slice(data);
+        }
+        Ok(bytes)
+    };
+    timeout(BODY_TIMEOUT, reading).await.unwrap_or_else(|_| Err(kinds::REQUEST_TIMEOUT.problem()))
+}
+
+/// Parses a body that is declared as JSON. A page of another origin cannot send that type without asking (hazard H14).
+pub(crate) fn parse<T: DeserializeOwned>(headers: &HeaderMap, body: &[u8]) -> Result<T, Problem> {
+    if body.is_empty() {
+        return Err(kinds::MALFORMED_JSON.because("the request has no body"));
+    }
+    let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+    if !media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case(JSON)) || headers.contains_key(CONTENT_ENCODING) {
+        return Err(kinds::UNSUPPORTED_MEDIA_TYPE.problem());
+    }
+    strict::body(body)
+}
+
+/// The decoded parameters of the path and the query.
+async fn pairs(parts: &mut Parts) -> Result<Vec<(String, String)>, Problem> {
+    let path = RawPathParams::from_request_parts(parts, &()).await;
+    let path = path.map_err(|_| kinds::INVALID_REQUEST.because("the path is not UTF-8"))?;
+    let mut pairs: Vec<_> = path.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    if parts.uri.query().is_some() {
+        let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri);
+        pairs.extend(query.map_err(|error| kinds::INVALID_REQUEST.because(error.body_text()))?.0);
+    }
+    Ok(pairs)
+}
+
+/// The time in `Prefer: wait=SECONDS`. RFC 7240 has a server ignore preferences that it does not understand.
+fn wait(headers: &HeaderMap) -> Duration {
+    let values = headers.get_all(PREFER).into_iter().filter_map(|value| value.to_str().ok());
+    let seconds = values.flat_map(|value| value.split([',', ';'])).find_map(|preference| {
+        let (name, value) = preference.split_once('=')?;
+        name.trim().eq_ignore_ascii_case("wait").then(|| value.trim().trim_matches('"').parse::<u64>().ok())?
+    });
+    Duration::from_secs(seconds.unwrap_or(WAIT).clamp(1, LONGEST_WAIT))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_is_the_preferred_one_within_bounds() {
+        for (prefer, seconds) in [
+            ("wait=10", 10),
+            ("respond-async, Wait = \"7\"; x", 7),
+            ("wait=0", 1),
+            ("wait=9999", 30),
+            ("wait=soon", 5),
+            ("await=9", 5),
+        ] {
+            let headers = HeaderMap::from_iter([(PREFER, HeaderValue::from_static(prefer))]);
+            assert_eq!(wait(&headers).as_secs(), seconds, "{prefer}");
+        }
+        assert_eq!(wait(&HeaderMap::new()).as_secs(), 5);
+    }
+
+    #[tokio::test]
+    async fn a_body_is_read_up_to_its_limit_while_there_is_room() {
+        let read = async |length: usize, room: usize| {
+            let body = read(Body::from(vec![b' '; length]), 10, |bytes| bytes <= room).await;
+            body.map(|bytes| bytes.len()).map_err(|problem| problem.status())
+        };
+        assert_eq!(read(10, 10).await, Ok(10));
+        assert_eq!(read(11, 99).await, Err(StatusCode::PAYLOAD_TOO_LARGE));
+        assert_eq!(read(10, 9).await, Err(StatusCode::TOO_MANY_REQUESTS));
+    }
+}

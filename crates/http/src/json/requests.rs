@@ -1,0 +1,485 @@
+//! The bodies of requests.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::num::NonZeroU32;
+
+use drachma_client::books::{
+    self, Action, Bound, Check, Create, LEGS_LIMIT, Leg, METADATA_ENTRIES_LIMIT, Payment, Read,
+};
+use drachma_client::{Add, Key, KeyIs, Put, Scan, Value};
+use drachma_formats::bytes::{from_hex, key_of, value_of};
+use serde::de::{Error, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+use utoipa::ToSchema;
+
+use super::text::{AccountName, Amount, DateTime, LedgerName, Quantity, Reference, TransactionId};
+use crate::problem::{Problem, kinds};
+use crate::strict::at_most;
+
+/// Maximum number of transactions in a batch, and of reads in a snapshot.
+const ITEMS_LIMIT: usize = 1000;
+
+/// Defines a request with the members of a payment, besides its own. (`serde` cannot flatten and refuse unknown members.)
+macro_rules! payment_request {
+    ($(#[$doc:meta])* $name:ident { $($own:tt)* }) => {
+        $(#[$doc])*
+        #[derive(Deserialize, ToSchema)]
+        #[serde(deny_unknown_fields)]
+        pub(crate) struct $name {
+            $($own)*
+            /// The transfers. Balance rules apply to their net effect on each account. A transfer of zero posts nothing.
+            #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
+            #[schema(max_items = 100)]
+            transfers: Vec<NewTransfer>,
+            /// Accounts to create first, unless they exist with the same content. Needs the role `manager`.
+            #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
+            #[schema(max_items = 100)]
+            create: Vec<NewAccount>,
+            /// Reserves `transfers` instead of posting them.
+            hold: Option<NewHold>,
+            /// Conditions that must all hold before the transaction.
+            #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
+            #[schema(max_items = 100)]
+            conditions: Vec<Condition>,
+            /// Changes to keys, which commit with the transfers.
+            #[serde(default, deserialize_with = "at_most::<_, _, LEGS_LIMIT>")]
+            #[schema(max_items = 100)]
+            writes: Vec<Write>,
+            /// A capture, release or reversal without one gets that of the earlier transaction.
+            reference: Option<Reference>,
+            /// Your own data: at most 128 entries and 4 KiB. It can never be changed or erased, so keep personal data out.
+            #[serde(default, deserialize_with = "metadata")]
+            metadata: BTreeMap<String, String>,
+            /// The date for which the transfers count, if that is not today. Needs the role `importer`.
+            effective_at: Option<DateTime>,
+        }
+
+        impl $name {
+            pub(crate) fn payment(self, action: Action) -> Result<Payment, Problem> {
+                Ok(Payment {
+                    action,
+                    transfers: self.transfers.into_iter().map(Leg::from).collect(),
+                    create: self.create.into_iter().map(Create::from).collect(),
+                    hold: self.hold.map(|hold| books::Hold { seconds: hold.seconds.map(NonZeroU32::get) }),
+                    conditions: each("conditions", self.conditions, Condition::check)?,
+                    writes: each("writes", self.writes, Write::write)?,
+                    reference: self.reference.map(|reference| reference.0),
+                    metadata: self.metadata,
+                    effective_at: self.effective_at.map(|at| at.0),
+                })
+            }
+        }
+    };
+}
+
+payment_request! {
+    /// A transaction. All of it takes effect, or none.
+    TransactionRequest {}
+}
+
+payment_request! {
+    /// A capture or a reversal. The other members commit together with it.
+    AmountsRequest {
+        /// One amount for each held transfer to capture, or for each posted transfer to reverse. Without this member: everything
+        /// that is held, or not yet reversed.
+        #[serde(default, deserialize_with = "amounts")]
+        #[schema(max_items = 1000)]
+        pub(crate) amounts: Option<Vec<Amount>>,
+    }
+}
+
+payment_request! {
+    /// A transaction of a batch.
+    BatchItem {
+        pub(crate) id: TransactionId,
+    }
+}
+
+fn amounts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<Amount>>, D::Error> {
+    at_most::<_, _, ITEMS_LIMIT>(deserializer).map(Some)
+}
+
+/// A plain map would keep the last of two equal members.
+fn metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
+    struct Entries;
+
+    impl<'de> Visitor<'de> for Entries {
+        type Value = BTreeMap<String, String>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("an object of strings")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Self::Value, A::Error> {
+            let mut entries = BTreeMap::new();
+            while let Some((name, value)) = members.next_entry::<String, String>()? {
+                if entries.contains_key(&name) {
+                    return Err(Error::custom(format_args!("duplicate field `{name}`")));
+                }
+                if entries.len() == METADATA_ENTRIES_LIMIT {
+                    return Err(Error::custom(format_args!("expected at most {METADATA_ENTRIES_LIMIT} entries")));
+                }
+                entries.insert(name, value);
+            }
+            Ok(entries)
+        }
+    }
+
+    deserializer.deserialize_map(Entries)
+}
+
+/// Converts the items of the array `name`.
+fn each<T, U>(name: &str, items: Vec<T>, convert: fn(T) -> Result<U, String>) -> Result<Vec<U>, Problem> {
+    let invalid = |index, cause: String| kinds::INVALID_REQUEST.because(cause).at(&format!("/{name}/{index}"));
+    items.into_iter().enumerate().map(|(index, item)| convert(item).map_err(|cause| invalid(index, cause))).collect()
+}
+
+/// Independent transactions, which run concurrently and in any order.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct BatchRequest {
+    /// The transactions, each with its name.
+    #[serde(deserialize_with = "at_most::<_, _, ITEMS_LIMIT>")]
+    #[schema(max_items = 1000)]
+    pub(crate) transactions: Vec<BatchItem>,
+}
+
+/// A transfer between two accounts of a ledger.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewTransfer {
+    ledger: LedgerName,
+    /// The account to debit.
+    from: AccountName,
+    /// The account to credit.
+    to: AccountName,
+    amount: Quantity,
+    /// Your own transfer type; 1 by default.
+    #[schema(maximum = 65535)]
+    code: Option<u16>,
+}
+
+impl From<NewTransfer> for Leg {
+    fn from(NewTransfer { ledger, from, to, amount, code }: NewTransfer) -> Leg {
+        Leg { ledger: ledger.0.into(), from: from.0, to: to.0, amount: amount.0, code: code.unwrap_or(1) }
+    }
+}
+
+/// The limit on an account's balance.
+///
+/// - `no_overdraft`, the default: never below zero.
+/// - `no_credit_balance`: never above zero.
+/// - `always_zero`: both, so money can only pass through within one transaction.
+/// - `none`: any balance, as for the account through which money enters the ledger.
+#[derive(Clone, Copy, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Rule {
+    NoOverdraft,
+    NoCreditBalance,
+    AlwaysZero,
+    None,
+}
+
+impl From<Rule> for books::Rule {
+    fn from(rule: Rule) -> books::Rule {
+        match rule {
+            Rule::NoOverdraft => books::Rule::NoOverdraft,
+            Rule::NoCreditBalance => books::Rule::NeverPositive,
+            Rule::AlwaysZero => books::Rule::AlwaysZero,
+            Rule::None => books::Rule::None,
+        }
+    }
+}
+
+impl From<books::Rule> for Rule {
+    fn from(rule: books::Rule) -> Rule {
+        match rule {
+            books::Rule::NoOverdraft => Rule::NoOverdraft,
+            books::Rule::NeverPositive => Rule::NoCreditBalance,
+            books::Rule::AlwaysZero => Rule::AlwaysZero,
+            books::Rule::None => Rule::None,
+        }
+    }
+}
+
+/// An account that a transaction creates.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewAccount {
+    ledger: LedgerName,
+    name: AccountName,
+    rule: Option<Rule>,
+    /// Your own account type; 1 by default.
+    #[schema(maximum = 65535)]
+    code: Option<u16>,
+    /// Whether it stores its past balances, which makes statements of old periods fast; true by default.
+    history: Option<bool>,
+}
+
+impl From<NewAccount> for Create {
+    fn from(NewAccount { ledger, name, rule, code, history }: NewAccount) -> Create {
+        AccountRequest { rule, code, history }.create(ledger, name)
+    }
+}
+
+/// The properties of a new account. They never change.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AccountRequest {
+    rule: Option<Rule>,
+    /// Your own account type; 1 by default.
+    #[schema(maximum = 65535)]
+    code: Option<u16>,
+    /// Whether it stores its past balances, which makes statements of old periods fast; true by default.
+    history: Option<bool>,
+}
+
+impl AccountRequest {
+    pub(crate) fn create(self, ledger: LedgerName, name: AccountName) -> Create {
+        let usual = Create::new(ledger.0.into(), name.0);
+        Create {
+            rule: self.rule.map_or(usual.rule, Into::into),
+            code: self.code.unwrap_or(usual.code),
+            history: self.history.unwrap_or(usual.history),
+            ..usual
+        }
+    }
+}
+
+/// A change to an account.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AccountChange {
+    /// Whether it refuses transfers. Closing needs a balance of zero and no holds.
+    pub(crate) closed: bool,
+}
+
+/// The definition of a ledger. It never changes.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct LedgerRequest {
+    /// A number that no other ledger has, such as the currency's in ISO 4217. Rights name ledgers by it.
+    #[schema(format = Int64, maximum = 4294967295u32, example = 978)]
+    pub(crate) number: u32,
+    /// The number of digits after the point.
+    #[schema(maximum = 38, example = 2)]
+    pub(crate) scale: u8,
+}
+
+/// The terms of a hold.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewHold {
+    /// The hold is released after this many seconds; by default never.
+    #[schema(value_type = Option<u64>, minimum = 1, maximum = 4294967295u32, example = 604800)]
+    seconds: Option<NonZeroU32>,
+}
+
+/// The amount of an account that a condition examines; `balance` by default.
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum Measure {
+    Balance,
+    Available,
+    Held,
+}
+
+/// A condition, in one of three forms:
+///
+/// - on an account: `ledger`, `account`, optionally `of`, and either `at_least` or `at_most`;
+/// - on a key: `key`, optionally `hex`, and one of `equals`, `not_equals` and `exists`;
+/// - on another transaction: `committed`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Condition {
+    ledger: Option<LedgerName>,
+    account: Option<AccountName>,
+    of: Option<Measure>,
+    /// The amount is at least this.
+    at_least: Option<Amount>,
+    /// The amount is at most this.
+    at_most: Option<Amount>,
+    /// 1 to 1,024 bytes.
+    key: Option<String>,
+    /// The key has this value.
+    equals: Option<String>,
+    /// The key has another value, or none.
+    not_equals: Option<String>,
+    /// The key has a value, or has none.
+    exists: Option<bool>,
+    /// Whether key and value are written in hexadecimal digits.
+    hex: Option<bool>,
+    /// The transaction with this name has committed.
+    committed: Option<TransactionId>,
+}
+
+impl Condition {
+    fn check(self) -> Result<Check, String> {
+        let Condition { ledger, account, of, at_least, at_most, key, equals, not_equals, exists, hex, committed } =
+            self;
+        let on_account =
+            ledger.is_some() || account.is_some() || of.is_some() || at_least.is_some() || at_most.is_some();
+        let on_key = key.is_some() || equals.is_some() || not_equals.is_some() || exists.is_some() || hex.is_some();
+        match (on_account, on_key, committed) {
+            (true, false, None) => {
+                let expected = "a condition on an account has `ledger`, `account`, and either `at_least` or `at_most`";
+                let (ledger, account) = ledger.zip(account).ok_or(expected)?;
+                let measure = match of {
+                    None | Some(Measure::Balance) => books::Measure::Balance,
+                    Some(Measure::Available) => books::Measure::Available,
+                    Some(Measure::Held) => books::Measure::Held,
+                };
+                let bound = |Amount(amount)| Bound { ledger: ledger.0.into(), account: account.0, measure, amount };
+                match (at_least, at_most) {
+                    (Some(amount), None) => Ok(Check::AtLeast(bound(amount))),
+                    (None, Some(amount)) => Ok(Check::AtMost(bound(amount))),
+                    _ => Err(expected.to_owned()),
+                }
+            }
+            (false, true, None) => {
+                let expected = "a condition on a key has `key`, and one of `equals`, `not_equals` and `exists`";
+                let key = parse_key(key.ok_or(expected)?, hex)?;
+                match (equals, not_equals, exists) {
+                    (Some(text), None, None) => Ok(Check::Is(KeyIs { key, value: Some(parse_value(text, hex)?) })),
+                    (None, Some(text), None) => Ok(Check::IsNot(KeyIs { key, value: Some(parse_value(text, hex)?) })),
+                    (None, None, Some(true)) => Ok(Check::IsNot(KeyIs { key, value: None })),
+                    (None, None, Some(false)) => Ok(Check::Is(KeyIs { key, value: None })),
+                    _ => Err(expected.to_owned()),
+                }
+            }
+            (false, false, Some(name)) => Ok(Check::Committed(name.0)),
+            _ => Err("a condition examines one thing: an `account`, a `key`, or what has `committed`".to_owned()),
+        }
+    }
+}
+
+/// A change to a key: one of `put`, `append`, `add` and `delete`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Write {
+    /// 1 to 1,024 bytes. Keys with the same part before the first `/` are stored together, and can be scanned.
+    #[schema(example = "orders/4711")]
+    key: String,
+    /// Sets the value, of at most 256 KiB.
+    put: Option<String>,
+    /// Appends to the value.
+    append: Option<String>,
+    /// Adds to the whole number in the value; a missing key counts as 0.
+    add: Option<i64>,
+    /// `true` deletes the key.
+    delete: Option<bool>,
+    /// Whether key and value are written in hexadecimal digits.
+    hex: Option<bool>,
+}
+
+impl Write {
+    fn write(self) -> Result<books::Write, String> {
+        let key = parse_key(self.key, self.hex)?;
+        match (self.put, self.append, self.add, self.delete) {
+            (Some(text), None, None, None) => Ok(books::Write::Put(Put { key, value: parse_value(text, self.hex)? })),
+            (None, Some(text), None, None) => {
+                Ok(books::Write::Append(Put { key, value: parse_value(text, self.hex)? }))
+            }
+            (None, None, Some(delta), None) => Ok(books::Write::Add(Add { key, delta })),
+            (None, None, None, Some(true)) => Ok(books::Write::Delete(key)),
+            _ => Err("a write has one of `put`, `append`, `add` and `\"delete\": true`".to_owned()),
+        }
+    }
+}
+
+fn bytes(text: String, hex: Option<bool>) -> Result<Vec<u8>, String> {
+    if hex == Some(true) { from_hex(&text) } else { Ok(text.into_bytes()) }
+}
+
+fn parse_key(text: String, hex: Option<bool>) -> Result<Key, String> {
+    key_of(bytes(text, hex)?)
+}
+
+fn parse_value(text: String, hex: Option<bool>) -> Result<Value, String> {
+    value_of(bytes(text, hex)?)
+}
+
+/// What to read in one snapshot: at most 1,000 things together.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReadsRequest {
+    /// Accounts, all of which must exist.
+    #[serde(default, deserialize_with = "at_most::<_, _, ITEMS_LIMIT>")]
+    #[schema(max_items = 1000)]
+    accounts: Vec<AccountRead>,
+    /// Single keys.
+    #[serde(default, deserialize_with = "at_most::<_, _, ITEMS_LIMIT>")]
+    #[schema(max_items = 1000)]
+    keys: Vec<KeyRead>,
+    /// Ranges of keys.
+    #[serde(default, deserialize_with = "at_most::<_, _, ITEMS_LIMIT>")]
+    #[schema(max_items = 1000)]
+    scans: Vec<ScanRead>,
+}
+
+impl ReadsRequest {
+    /// The accounts, then the keys, then the scans; and for each whether it asks for hexadecimal digits.
+    pub(crate) fn reads(self) -> Result<(Vec<Read>, Vec<bool>), Problem> {
+        let accounts = self.accounts.into_iter().map(|it| (Read::Account(it.ledger.0.into(), it.name.0), false));
+        let keys = each("keys", self.keys, |it| Ok((Read::Key(parse_key(it.key, it.hex)?), it.hex == Some(true))))?;
+        Ok(accounts.chain(keys).chain(each("scans", self.scans, ScanRead::read)?).unzip())
+    }
+}
+
+/// An account to read.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct AccountRead {
+    ledger: LedgerName,
+    name: AccountName,
+}
+
+/// A key to read.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct KeyRead {
+    /// 1 to 1,024 bytes.
+    #[schema(example = "orders/4711")]
+    key: String,
+    /// Whether the key, and the response, are in hexadecimal digits.
+    hex: Option<bool>,
+}
+
+/// A range of keys that have the same part before the first `/`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct ScanRead {
+    /// The first key.
+    #[schema(example = "orders/")]
+    from: String,
+    /// The end, exclusive; by default that of the part.
+    to: Option<String>,
+    /// Maximum number of keys; 100 by default.
+    #[schema(minimum = 1, maximum = 1000)]
+    limit: Option<u32>,
+    /// Whether the keys, and the response, are in hexadecimal digits.
+    hex: Option<bool>,
+}
+
+impl ScanRead {
+    fn read(self) -> Result<(Read, bool), String> {
+        let ScanRead { from, to, limit, hex } = self;
+        let (from, to) = (parse_key(from, hex)?, to.map(|to| parse_key(to, hex)).transpose()?);
+        if to.as_ref().is_some_and(|to| to.part() != from.part()) {
+            return Err("`from` and `to` must have the same part before the first `/`".to_owned());
+        }
+        match limit.unwrap_or(100) {
+            limit @ 1..=books::PAGE_LIMIT => Ok((Read::Scan(Scan { from, to, limit }), hex == Some(true))),
+            _ => Err(format!("`limit` must be from 1 to {}", books::PAGE_LIMIT)),
+        }
+    }
+}
+
+/// Signs in to `drachma console`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SessionRequest {
+    /// The one-time code in the address that the command has printed.
+    pub(crate) code: String,
+}

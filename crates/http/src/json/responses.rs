@@ -1,0 +1,646 @@
+//! The bodies of responses. A member without a value is left out; only `next` can be null.
+
+use std::collections::BTreeMap;
+
+use drachma_client::books::{self, Details, Kind, Line, OpenHold, Page, Receipt, Sums};
+use drachma_client::{Grant, Key, PendingState, Rows, Value};
+use drachma_formats::bytes::to_hex;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::requests::Rule;
+use super::text::{AccountName, Amount, Cursor, DateTime, LedgerId, TransactionId};
+use crate::problem::{Members, Problem, fragment};
+
+/// Defines the pages of lists.
+macro_rules! pages {
+    ($($name:ident: $from:ty => $item:ident),+) => {$(
+        /// A page of a list. It may be short or empty before the end.
+        #[derive(Serialize, ToSchema)]
+        pub(crate) struct $name {
+            /// The rows.
+            data: Vec<$item>,
+            /// The `cursor` for the next page. Only null ends the list.
+            #[schema(value_type = Option<String>, required)]
+            next: Option<Cursor>,
+        }
+
+        impl From<Page<$from>> for $name {
+            fn from(page: Page<$from>) -> $name {
+                $name { data: page.rows.into_iter().map($item::from).collect(), next: page.next.map(Cursor) }
+            }
+        }
+    )+};
+}
+
+pages!(
+    LedgerPage: books::Ledger => Ledger,
+    AccountPage: books::Account => Account,
+    HoldPage: OpenHold => Hold,
+    TransactionPage: Receipt => Transaction
+);
+
+/// The final outcome of a transaction.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Outcome {
+    Committed,
+    Rejected,
+}
+
+/// The record of a transaction. Members marked *current* are only in `GET /v1/transactions/{id}`; all others never change.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Transaction {
+    id: TransactionId,
+    outcome: Outcome,
+    /// Always true: the outcome never changes.
+    #[serde(rename = "final")]
+    is_final: bool,
+    /// When it was decided.
+    at: DateTime,
+    /// Why it was rejected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    code: Option<String>,
+    /// The part of the request that caused the rejection, as a JSON pointer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pointer: Option<String>,
+    /// The account that caused the rejection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    account: Option<AccountName>,
+    /// The hold that it captures.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    captures: Option<TransactionId>,
+    /// The hold that it releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    releases: Option<TransactionId>,
+    /// The transaction that it reverses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reverses: Option<TransactionId>,
+    /// The transfers that it captures, releases or reverses, then its own.
+    transfers: Vec<Transfer>,
+    /// The accounts in its `create`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    created: Vec<CreatedAccount>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hold: Option<HoldTerms>,
+    /// Your own text to search by.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reference: Option<String>,
+    /// Your own data.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    metadata: BTreeMap<String, String>,
+    /// The date for which it counts, if the request gave one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    effective_at: Option<DateTime>,
+    /// *Current:* its committed reversals, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    reversals: Vec<TransactionId>,
+    /// *Current:* the groups that own its name and its accounts; that of the name first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    groups: Vec<String>,
+    /// *Current,* for operators: the user who sent it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    by: Option<String>,
+}
+
+impl From<Receipt> for Transaction {
+    fn from(receipt: Receipt) -> Transaction {
+        let (outcome, code) = match receipt.outcome {
+            drachma_client::Outcome::Committed => (Outcome::Committed, None),
+            drachma_client::Outcome::Rejected(reason) => (Outcome::Rejected, Some(reason.to_string())),
+        };
+        let (captures, releases, reverses) = match receipt.kind {
+            Kind::Payment | Kind::Other => (None, None, None),
+            Kind::Capture(of) => (Some(TransactionId(of)), None, None),
+            Kind::Release(of) => (None, Some(TransactionId(of)), None),
+            Kind::Reversal(of) => (None, None, Some(TransactionId(of))),
+        };
+        let created = |it: books::Create| CreatedAccount { ledger: LedgerId(it.ledger), name: AccountName(it.account) };
+        Transaction {
+            id: TransactionId(receipt.name),
+            outcome,
+            is_final: true,
+            at: DateTime(receipt.at),
+            code,
+            pointer: receipt.culprit.field.as_deref().map(fragment),
+            account: receipt.culprit.account.map(AccountName),
+            captures,
+            releases,
+            reverses,
+            transfers: receipt.transfers.into_iter().map(Transfer::from).collect(),
+            created: receipt.created.into_iter().map(created).collect(),
+            hold: receipt.hold.map(|it| HoldTerms {
+                seconds: it.seconds,
+                state: None,
+                expires_at: None,
+                ended_by: None,
+            }),
+            reference: receipt.reference,
+            metadata: receipt.metadata,
+            effective_at: receipt.effective_at.map(DateTime),
+            reversals: Vec::new(),
+            groups: Vec::new(),
+            by: None,
+        }
+    }
+}
+
+impl From<Details> for Transaction {
+    fn from(details: Details) -> Transaction {
+        let mut transaction = Transaction {
+            reversals: details.reversals.into_iter().map(TransactionId).collect(),
+            groups: details.groups.iter().map(ToString::to_string).collect(),
+            by: details.by.map(|user| user.to_string()),
+            ..details.receipt.into()
+        };
+        for (transfer, captured) in transaction.transfers.iter_mut().zip(details.captured) {
+            transfer.captured = captured.map(Amount);
+        }
+        for (transfer, reversed) in transaction.transfers.iter_mut().zip(details.reversed) {
+            transfer.reversed = reversed.map(Amount);
+        }
+        if let Some((terms, now)) = transaction.hold.as_mut().zip(details.hold) {
+            terms.state = Some(match now.state {
+                PendingState::Open => HoldState::Open,
+                PendingState::Posted => HoldState::Captured,
+                PendingState::Voided => HoldState::Released,
+                PendingState::Expired => HoldState::Expired,
+            });
+            (terms.expires_at, terms.ended_by) = (now.expires_at.map(DateTime), now.ended_by.map(TransactionId));
+        }
+        transaction
+    }
+}
+
+/// What a transaction does with a transfer, or would have done.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum Effect {
+    Posted,
+    Held,
+    Captured,
+    Released,
+    Reversed,
+}
+
+/// A transfer of a transaction.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Transfer {
+    ledger: LedgerId,
+    /// The debit account. In a reversal, it is the account that pays back.
+    from: AccountName,
+    /// The credit account.
+    to: AccountName,
+    amount: Amount,
+    /// Your own transfer type.
+    code: u16,
+    effect: Effect,
+    /// *Current,* if it was held: how much of it was captured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    captured: Option<Amount>,
+    /// *Current,* if it can be reversed: how much of it has been.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reversed: Option<Amount>,
+}
+
+impl From<Line> for Transfer {
+    fn from(Line { ledger, from, to, amount, code, effect }: Line) -> Transfer {
+        let effect = match effect {
+            books::Effect::Posted => Effect::Posted,
+            books::Effect::Held => Effect::Held,
+            books::Effect::Captured => Effect::Captured,
+            books::Effect::Released => Effect::Released,
+            books::Effect::Reversed => Effect::Reversed,
+        };
+        let (from, to, amount) = (AccountName(from), AccountName(to), Amount(amount));
+        Transfer { ledger: ledger.into(), from, to, amount, code, effect, captured: None, reversed: None }
+    }
+}
+
+/// An account that a transaction has created, or found.
+#[derive(Serialize, ToSchema)]
+struct CreatedAccount {
+    ledger: LedgerId,
+    name: AccountName,
+}
+
+/// The state of a hold.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum HoldState {
+    Open,
+    Captured,
+    Released,
+    Expired,
+}
+
+/// The hold of a transaction.
+#[derive(Serialize, ToSchema)]
+struct HoldTerms {
+    /// After how many seconds it expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = Int64)]
+    seconds: Option<u32>,
+    /// *Current.*
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<HoldState>,
+    /// *Current:* when it expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at: Option<DateTime>,
+    /// *Current:* its capture or release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ended_by: Option<TransactionId>,
+}
+
+/// The promise that a name will never commit.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Cancellation {
+    pub(crate) id: TransactionId,
+    /// Always `rejected`.
+    pub(crate) outcome: Outcome,
+    /// Always true.
+    #[serde(rename = "final")]
+    pub(crate) is_final: bool,
+    /// `cancelled`, or the reason for which it was rejected before.
+    pub(crate) code: String,
+}
+
+/// The results of a batch, and their number by outcome.
+#[derive(Default, Serialize, ToSchema)]
+pub(crate) struct BatchResponse {
+    /// Status 201.
+    committed: u32,
+    /// Status 402.
+    rejected: u32,
+    /// Status 422.
+    conflict: u32,
+    /// Status 400, 403 or 404.
+    refused: u32,
+    /// Status 503: repeat these.
+    unknown: u32,
+    /// One for each transaction, in the order of the request.
+    results: Vec<BatchResult>,
+}
+
+impl BatchResponse {
+    pub(crate) fn push(&mut self, id: TransactionId, result: Result<Transaction, Problem>, replayed: bool) {
+        let status = result.as_ref().map_or_else(|problem| problem.status().as_u16(), |_| 201);
+        *match status {
+            201 => &mut self.committed,
+            402 => &mut self.rejected,
+            422 => &mut self.conflict,
+            500.. => &mut self.unknown,
+            _ => &mut self.refused,
+        } += 1;
+        let (transaction, problem) = result.map_or_else(|problem| (None, Some(problem)), |it| (Some(it), None));
+        self.results.push(BatchResult { id, status, replayed, transaction, problem });
+    }
+}
+
+/// What `POST /v1/transactions` would have answered.
+#[derive(Serialize, ToSchema)]
+struct BatchResult {
+    id: TransactionId,
+    /// The HTTP status.
+    status: u16,
+    /// Whether the outcome existed before.
+    replayed: bool,
+    /// With status 201.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transaction: Option<Transaction>,
+    /// With every other status. Its pointer starts at this transaction.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Members>)]
+    problem: Option<Problem>,
+}
+
+/// A ledger: a currency, or another unit.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Ledger {
+    name: LedgerId,
+    /// The number by which rights and raw transfers name it.
+    #[schema(format = Int64)]
+    number: u32,
+    /// The number of digits after the point.
+    scale: u8,
+}
+
+impl From<books::Ledger> for Ledger {
+    fn from(ledger: books::Ledger) -> Ledger {
+        Ledger { number: ledger.number, scale: ledger.scale, name: ledger.into() }
+    }
+}
+
+/// The sums of a ledger's accounts at one moment.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct TrialBalance {
+    ledger: LedgerId,
+    /// The number of accounts.
+    accounts: u64,
+    /// The sum of posted debits.
+    debits: Amount,
+    /// The sum of posted credits.
+    credits: Amount,
+    /// Credits less debits: always zero.
+    balance: Amount,
+    /// The sums for each account code, in ascending order.
+    codes: Vec<CodeSums>,
+}
+
+/// The sums of the accounts with one code.
+#[derive(Serialize, ToSchema)]
+struct CodeSums {
+    /// Your own account type.
+    code: u16,
+    /// The number of accounts.
+    accounts: u64,
+    /// The sum of posted debits.
+    debits: Amount,
+    /// The sum of posted credits.
+    credits: Amount,
+    /// Credits less debits.
+    balance: Amount,
+}
+
+impl From<(u16, Sums)> for CodeSums {
+    fn from((code, Sums { accounts, debits, credits, balance }): (u16, Sums)) -> CodeSums {
+        CodeSums { code, accounts, debits: Amount(debits), credits: Amount(credits), balance: Amount(balance) }
+    }
+}
+
+impl From<books::TrialBalance> for TrialBalance {
+    fn from(books::TrialBalance { ledger, codes, total }: books::TrialBalance) -> TrialBalance {
+        let CodeSums { accounts, debits, credits, balance, .. } = (0, total).into();
+        let codes = codes.into_iter().map(CodeSums::from).collect();
+        TrialBalance { ledger: ledger.into(), accounts, debits, credits, balance, codes }
+    }
+}
+
+/// An account. With `at`, it has only the `balance` of that date, and none of the other amounts.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Account {
+    ledger: LedgerId,
+    name: AccountName,
+    /// Its number, as the command line and the wire protocol know it.
+    number: String,
+    rule: Rule,
+    /// Your own account type.
+    code: u16,
+    /// Whether it stores its past balances.
+    history: bool,
+    /// Whether it refuses transfers.
+    closed: bool,
+    /// Credits less debits.
+    balance: Amount,
+    /// What it can pay: the balance after its holds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    available: Option<Amount>,
+    /// Reserved by holds from this account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    held: Option<Amount>,
+    /// Reserved by holds for this account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    incoming: Option<Amount>,
+    /// The sum of its posted debits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    debits: Option<Amount>,
+    /// The sum of its posted credits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    credits: Option<Amount>,
+    /// The date that was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at: Option<DateTime>,
+}
+
+impl Account {
+    pub(crate) fn at(self, at: DateTime) -> Account {
+        Account { available: None, held: None, incoming: None, debits: None, credits: None, at: Some(at), ..self }
+    }
+}
+
+impl From<books::Account> for Account {
+    fn from(account: books::Account) -> Account {
+        Account {
+            number: account.raw.id.0.to_string(),
+            rule: account.rule.into(),
+            code: account.raw.code,
+            history: account.has_history(),
+            closed: account.is_closed(),
+            balance: Amount(account.balance),
+            available: Some(Amount(account.available)),
+            held: Some(Amount(account.held)),
+            incoming: Some(Amount(account.incoming)),
+            debits: Some(Amount(account.ledger.amount(account.raw.debits_posted))),
+            credits: Some(Amount(account.ledger.amount(account.raw.credits_posted))),
+            at: None,
+            ledger: account.ledger.into(),
+            name: AccountName(account.name),
+        }
+    }
+}
+
+/// A transfer that is reserved.
+#[derive(Serialize, ToSchema)]
+struct Hold {
+    /// The transaction to capture or release, if it has a name that the user may see.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transaction: Option<TransactionId>,
+    /// The debit account.
+    from: AccountName,
+    /// The credit account.
+    to: AccountName,
+    amount: Amount,
+    /// Your own transfer type.
+    code: u16,
+    /// When it was reserved.
+    at: DateTime,
+    /// When it expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at: Option<DateTime>,
+    /// Your own text to search by.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reference: Option<String>,
+}
+
+impl From<OpenHold> for Hold {
+    fn from(hold: OpenHold) -> Hold {
+        Hold {
+            transaction: hold.transaction.map(TransactionId),
+            from: AccountName(hold.transfer.from),
+            to: AccountName(hold.transfer.to),
+            amount: Amount(hold.transfer.amount),
+            code: hold.transfer.code,
+            at: DateTime(hold.at),
+            expires_at: hold.expires_at.map(DateTime),
+            reference: hold.reference,
+        }
+    }
+}
+
+/// A page of an account's statement.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Statement {
+    /// The balance at the start of the period.
+    opening: Amount,
+    /// The balance at its end. Unless the statement is complete, later pages may show another one.
+    closing: Amount,
+    /// Whether the period has ended and nothing in it is in doubt, so that it never changes. Never true by effective dates.
+    complete: bool,
+    /// The entries, in the order of posting or its reverse.
+    data: Vec<Entry>,
+    /// The `cursor` for the next page. Only null ends the list.
+    #[schema(value_type = Option<String>, required)]
+    next: Option<Cursor>,
+}
+
+impl From<books::Statement> for Statement {
+    fn from(books::Statement { opening, closing, complete, page, .. }: books::Statement) -> Statement {
+        let (data, next) = (page.rows.into_iter().map(Entry::from).collect(), page.next.map(Cursor));
+        Statement { opening: Amount(opening), closing: Amount(closing), complete, data, next }
+    }
+}
+
+/// A posted transfer in a statement.
+#[derive(Serialize, ToSchema)]
+struct Entry {
+    /// When it was posted.
+    at: DateTime,
+    /// The date for which it counts, if the request gave one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    effective_at: Option<DateTime>,
+    /// Its transaction, if that has a name that the user may see.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transaction: Option<TransactionId>,
+    /// The other account.
+    other: AccountName,
+    /// Negative for a debit.
+    amount: Amount,
+    /// The opening balance plus the entries up to this one.
+    balance: Amount,
+    /// Your own transfer type.
+    code: u16,
+    /// Your own text to search by.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reference: Option<String>,
+}
+
+impl From<books::Entry> for Entry {
+    fn from(entry: books::Entry) -> Entry {
+        Entry {
+            at: DateTime(entry.at),
+            effective_at: entry.effective_at.map(DateTime),
+            transaction: entry.transaction.map(TransactionId),
+            other: AccountName(entry.other),
+            amount: Amount(entry.amount),
+            balance: Amount(entry.balance),
+            code: entry.code,
+            reference: entry.reference,
+        }
+    }
+}
+
+/// One consistent snapshot, in the order of the request.
+#[derive(Default, Serialize, ToSchema)]
+pub(crate) struct ReadsResponse {
+    /// The accounts.
+    pub(crate) accounts: Vec<Account>,
+    /// The single keys.
+    pub(crate) keys: Vec<KeyValue>,
+    /// The ranges.
+    pub(crate) scans: Vec<ScanPage>,
+}
+
+/// A key with its value.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct KeyValue {
+    /// The key.
+    key: String,
+    /// Missing if the key does not exist.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    /// `true` if key and value are in hexadecimal digits: on request, or because one of them is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hex: Option<bool>,
+}
+
+impl KeyValue {
+    pub(crate) fn new(key: &Key, value: Option<&Value>, wants_hex: bool) -> KeyValue {
+        let (key, value) = (key.as_bytes(), value.map(Value::as_bytes));
+        let is_hex = wants_hex || [Some(key), value].into_iter().flatten().any(|bytes| str::from_utf8(bytes).is_err());
+        let text = |bytes| if is_hex { to_hex(bytes) } else { String::from_utf8_lossy(bytes).into_owned() };
+        KeyValue { key: text(key), value: value.map(text), hex: is_hex.then_some(true) }
+    }
+}
+
+/// The keys of a range, in order.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct ScanPage {
+    /// The keys and their values.
+    data: Vec<KeyValue>,
+    /// The `from` of a scan that continues this one; null at the end of the range.
+    #[schema(required)]
+    next: Option<String>,
+    /// `true` if `next` is in hexadecimal digits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hex: Option<bool>,
+}
+
+impl ScanPage {
+    pub(crate) fn new(Rows { rows, next }: &Rows, wants_hex: bool) -> ScanPage {
+        let data = rows.iter().map(|(key, value)| KeyValue::new(key, Some(value), wants_hex)).collect();
+        let next = next.as_ref().map(|key| KeyValue::new(key, None, wants_hex));
+        ScanPage { data, hex: next.as_ref().and_then(|next| next.hex), next: next.map(|next| next.key) }
+    }
+}
+
+/// The user of a token, and its rights. A missing list means all.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Whoami {
+    /// Missing in a cluster without users.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<String>,
+    /// `reader`, `poster`, `importer`, `manager` or `operator`, without those that another one includes.
+    roles: Vec<String>,
+    /// The numbers of its ledgers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<u64>>)]
+    ledgers: Option<Vec<u32>>,
+    /// The parts before the first `/` of its keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keys: Option<Vec<String>>,
+    /// The prefixes of its transactions' names, without the `:` that follows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    names: Option<Vec<String>>,
+    /// The cluster's id.
+    cluster: String,
+    /// Whether this server refuses all changes, as `drachma console` does.
+    read_only: bool,
+}
+
+impl Whoami {
+    pub(crate) fn new(grant: &Grant, cluster: String, read_only: bool) -> Whoami {
+        Whoami {
+            user: grant.user().map(ToString::to_string),
+            roles: grant.roles().iter().map(ToString::to_string).collect(),
+            ledgers: grant.ledgers().map(Vec::from),
+            keys: grant.keys().map(Vec::from),
+            names: grant.names().map(Vec::from),
+            cluster,
+            read_only,
+        }
+    }
+}
+
+/// The state of this server.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Health {
+    /// Always `ok`.
+    pub(crate) status: &'static str,
+}
+
+/// A session of `drachma console`.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Session {
+    /// A bearer token, valid until the command ends.
+    pub(crate) token: String,
+}

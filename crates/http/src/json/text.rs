@@ -1,0 +1,181 @@
+//! The values that are written as strings: names, amounts, dates and cursors.
+
+use std::fmt::{self, Display};
+use std::str::FromStr;
+
+use drachma_client::books::{self, AccountRef, Date, LedgerRef, PAGE_LIMIT, Paging, REFERENCE_LIMIT, TxnName};
+use drachma_formats::date;
+use serde::de::{Error, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use utoipa::ToSchema;
+
+/// Visits a string: what is expected, and its parser.
+struct Text<T>(&'static str, fn(&str) -> Result<T, String>);
+
+impl<T> Visitor<'_> for Text<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0)
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
+        self.1(text).map_err(E::custom)
+    }
+}
+
+fn from_str<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
+    text.parse().map_err(|error: T::Err| error.to_string())
+}
+
+macro_rules! parsed {
+    ($($name:ident $expected:literal $parse:expr;)+) => {$(
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<$name, D::Error> {
+                deserializer.deserialize_str(Text($expected, $parse)).map($name)
+            }
+        }
+    )+};
+}
+
+parsed! {
+    TransactionId "the name of a transaction, as a string" from_str;
+    LedgerName "the name of a ledger, as a string" from_str;
+    LedgerId "the name of a ledger, as a string" from_str;
+    AccountName "the name of an account, as a string" from_str;
+    Amount "a string" from_str;
+    Quantity "a string" quantity;
+    DateTime "a date and time, as a string" date_time;
+    Reference "a string" reference;
+    Cursor "a cursor" from_str;
+    Limit "a number" |text| number(text, 1, PAGE_LIMIT);
+    CodeFilter "a number" |text| number(text, 0, u16::MAX);
+    Seconds "a number" |text| number(text, 0, 600);
+}
+
+macro_rules! shown {
+    ($($name:ident),+) => {$(
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.collect_str(&self.0)
+            }
+        }
+    )+};
+}
+
+shown!(TransactionId, LedgerId, AccountName, Amount, Cursor);
+
+/// The name of a transaction: its idempotency key. It is unique in the cluster, and never expires.
+#[derive(ToSchema)]
+#[schema(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9_.:=-]*$", max_length = 255, example = "order-4711")]
+pub(crate) struct TransactionId(pub(crate) TxnName);
+
+/// The name of a ledger. It is not all digits.
+#[derive(ToSchema)]
+#[schema(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9_.:=-]*$", max_length = 255, example = "EUR")]
+pub(crate) struct LedgerName(pub(crate) books::LedgerName);
+
+/// The name of a ledger, or its number. Responses have the number only for a ledger that was never defined.
+#[derive(ToSchema)]
+#[schema(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9_.:=-]*$", max_length = 255, example = "EUR")]
+pub(crate) struct LedgerId(pub(crate) LedgerRef);
+
+impl From<books::Ledger> for LedgerId {
+    fn from(ledger: books::Ledger) -> LedgerId {
+        LedgerId(ledger.name.map_or(LedgerRef::Number(ledger.number), LedgerRef::Name))
+    }
+}
+
+/// The name of an account within its ledger. `42` is a name; the account with the number 42 is `~42`.
+#[derive(ToSchema)]
+#[schema(
+    value_type = String,
+    pattern = "^([A-Za-z0-9][A-Za-z0-9_.:=@-]*|~[0-9]+)$",
+    max_length = 255,
+    example = "customer:alice"
+)]
+pub(crate) struct AccountName(pub(crate) AccountRef);
+
+/// A decimal number. It has a point if its ledger has a scale, and is never rounded: `50.00` or `50.0` in EUR, but not `50` or
+/// `0.001`. Responses have exactly the ledger's scale.
+#[derive(ToSchema)]
+#[schema(value_type = String, pattern = "^-?[0-9]+(\\.[0-9]+)?$", example = "20.00")]
+pub(crate) struct Amount(pub(crate) books::Amount);
+
+/// An amount that is not negative, or `all`: the paying account's available amount, less the transaction's other transfers
+/// from it. Only accounts with the rule `no_overdraft` allow `all`.
+#[derive(ToSchema)]
+#[schema(value_type = String, pattern = "^(all|[0-9]+(\\.[0-9]+)?)$", example = "20.00")]
+pub(crate) struct Quantity(pub(crate) books::Quantity);
+
+fn quantity(text: &str) -> Result<books::Quantity, String> {
+    if text.starts_with('-') { Err("a transfer's amount cannot be negative".to_owned()) } else { text.parse() }
+}
+
+/// A date and time by RFC 3339, from 1970 on. Responses are in UTC, with microseconds.
+#[derive(ToSchema)]
+#[schema(value_type = String, format = DateTime, example = "2026-11-01T00:00:00Z")]
+pub(crate) struct DateTime(pub(crate) Date);
+
+impl Serialize for DateTime {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&date::show(self.0.0))
+    }
+}
+
+/// Takes only RFC 3339. The command line's `today` would mean another day in a retry.
+fn date_time(text: &str) -> Result<Date, String> {
+    let shape: String =
+        text.chars().map(|it| if it.is_ascii_digit() { '0' } else { it.to_ascii_uppercase() }).collect();
+    let zone = shape.strip_prefix("0000-00-00T00:00:00").map(|rest| match rest.strip_prefix(".0") {
+        Some(fraction) => fraction.trim_start_matches('0'),
+        None => rest,
+    });
+    let is_rfc_3339 = match zone {
+        Some("+00:00" | "-00:00") => text[text.len() - "00:00".len()..] < *"24",
+        zone => zone == Some("Z"),
+    };
+    let expected = "expected a date and time from 1970 on, such as 2026-11-01T00:00:00Z; in a query, write `+` as %2B";
+    date::parse(text).ok().filter(|_| is_rfc_3339).map(Date).ok_or_else(|| expected.to_owned())
+}
+
+/// Your own text to search by, such as an invoice number: 1 to 255 bytes of UTF-8. It need not be unique.
+#[derive(ToSchema)]
+#[schema(value_type = String, min_length = 1, max_length = 255, example = "inv-88")]
+pub(crate) struct Reference(pub(crate) String);
+
+fn reference(text: &str) -> Result<String, String> {
+    if (1..=REFERENCE_LIMIT).contains(&text.len()) {
+        return Ok(text.to_owned());
+    }
+    Err(format!("a reference has 1 to {REFERENCE_LIMIT} bytes, not {}", text.len()))
+}
+
+/// `next` of the previous page. It contains the list's filter, which need not be repeated, and must not change.
+#[derive(ToSchema)]
+#[schema(value_type = String)]
+pub(crate) struct Cursor(pub(crate) books::Cursor);
+
+/// Maximum number of rows; 100 by default.
+#[derive(ToSchema)]
+#[schema(minimum = 1, maximum = 1000)]
+pub(crate) struct Limit(u32);
+
+/// Only the accounts with this code.
+#[derive(ToSchema)]
+#[schema(maximum = 65535)]
+pub(crate) struct CodeFilter(pub(crate) u16);
+
+/// A number of seconds.
+#[derive(ToSchema)]
+#[schema(maximum = 600)]
+pub(crate) struct Seconds(pub(crate) u32);
+
+fn number<T: FromStr + PartialOrd + Display>(text: &str, least: T, most: T) -> Result<T, String> {
+    let number = text.parse().ok().filter(|number| least <= *number && *number <= most && !text.starts_with('+'));
+    number.ok_or_else(|| format!("expected a whole number from {least} to {most}"))
+}
+
+pub(crate) fn paging(cursor: Option<Cursor>, limit: Option<Limit>) -> Paging {
+    Paging { cursor: cursor.map(|cursor| cursor.0), limit: limit.map_or(Paging::default().limit, |limit| limit.0) }
+}

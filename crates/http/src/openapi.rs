@@ -1,0 +1,232 @@
+//! Generates `openapi.json` from the handlers and their types. Nodes serve the file, so they need none of this code.
+
+use serde_json::{Map, Value, json};
+use utoipa::OpenApi;
+
+use crate::api::{accounts, ledgers, service, transactions};
+use crate::json::text;
+use crate::problem;
+
+#[derive(OpenApi)]
+#[openapi(
+    paths(
+        transactions::pay, transactions::capture, transactions::release, transactions::reverse, transactions::batch,
+        transactions::cancel, transactions::get_transaction, transactions::search_transactions,
+        ledgers::define_ledger, ledgers::get_ledger, ledgers::list_ledgers, ledgers::get_trial_balance,
+        accounts::create_account, accounts::update_account, accounts::get_account, accounts::list_accounts,
+        accounts::list_holds, accounts::list_entries, accounts::read,
+        service::get_cluster, service::whoami, service::create_session, service::health, service::get_openapi,
+    ),
+    components(schemas(
+        problem::Members, text::Cursor, text::Limit, text::CodeFilter, text::Seconds, accounts::Dates, accounts::Order,
+        accounts::Format,
+    )),
+    tags(
+        (name = "payments", description = "Requests that move or reserve money, exactly once under their idempotency key."),
+        (name = "transactions", description = "Batches, and the records of transactions."),
+        (name = "ledgers", description = "Currencies and other units."),
+        (name = "accounts", description = "Accounts, balances, statements and keys."),
+        (name = "service", description = "The caller, the server and the cluster."),
+    ),
+)]
+struct Api;
+
+const DESCRIPTION: &str = "A sharded, replicated ledger. Every movement of money is a transaction with a name, its \
+    `Idempotency-Key`, which never expires and never pays twice.\n\n**Only 201, 402 and the 200 of a cancel end a payment.** \
+    After a 429, a 5xx or no response, repeat the request with the same key, or cancel it.\n\nRequests must not have unknown \
+    members, duplicate members or nulls. Responses may get further members and codes.";
+
+fn document() -> Value {
+    let mut document = serde_json::to_value(Api::openapi()).unwrap();
+    let license = json!({"name": "MIT OR Apache-2.0", "identifier": "MIT OR Apache-2.0"});
+    document["openapi"] = json!("3.1.0");
+    document["info"] = json!({"title": "Drachma", "version": "1", "description": DESCRIPTION, "license": license});
+    document["security"] = json!([{"token": []}]);
+    let token = json!({"type": "http", "scheme": "bearer", "description": "From `drachma token create`."});
+    document["components"]["securitySchemes"] = json!({"token": token});
+    document["components"]["parameters"] = shared_parameters();
+    document["components"]["headers"] = shared_headers();
+    for (path, operations) in object(&mut document["paths"]) {
+        object(operations).values_mut().for_each(|operation| complete(path, operation));
+    }
+    document["components"]["responses"] = PROBLEMS.iter().map(|it| (it.1, problem_response(it.0, it.2))).collect();
+
+    // Generators make a class of every named schema, so strings and numbers are written in place.
+    let schemas = object(&mut document["components"]["schemas"]);
+    let is_scalar = |schema: &Value| schema["type"] != "object" && schema.get("enum").is_none();
+    let scalars: Map<_, _> = schemas.clone().into_iter().filter(|(_, schema)| is_scalar(schema)).collect();
+    schemas.retain(|_, schema| !is_scalar(schema));
+    simplify(&mut document, &scalars, false);
+    document
+}
+
+fn object(value: &mut Value) -> &mut Map<String, Value> {
+    value.as_object_mut().unwrap()
+}
+
+fn shared_parameters() -> Value {
+    let name = "[A-Za-z0-9][A-Za-z0-9_.:=-]{0,254}";
+    json!({
+        "IdempotencyKey": {
+            "name": "Idempotency-Key", "in": "header", "required": true,
+            "description": "The transaction's name. Store it before you send the request, and send it with every retry.",
+            "schema": {"type": "string", "pattern": format!("^({name}|\"{name}\")$")}, "example": "order-4711",
+        },
+        "Prefer": {
+            "name": "Prefer", "in": "header", "required": false, "schema": {"type": "string"}, "example": "wait=5",
+            "description": "`wait=SECONDS` bounds the wait for the cluster, not the transaction: 5 by default, at most 30.",
+        },
+        "Cluster": {
+            "name": "Drachma-Cluster", "in": "header", "required": false, "schema": {"type": "string"},
+            "description": "The header of an earlier response. Another cluster answers 421, so a retry cannot pay in both.",
+        },
+    })
+}
+
+fn shared_headers() -> Value {
+    let header =
+        |description, required| json!({"description": description, "required": required, "schema": {"type": "string"}});
+    json!({
+        "Drachma-Cluster": header("The cluster's id.", true),
+        "Idempotent-Replayed": header("`true` if the outcome existed before. Even your first response may be a replay.", false),
+        "Location": header("The path of the transaction.", true),
+        "Retry-After": header("The seconds to wait before a retry.", true),
+    })
+}
+
+/// The errors that many operations share.
+const PROBLEMS: [(u16, &str, &str); 13] = [
+    (400, "Invalid", "Refused: the request is malformed."),
+    (401, "Unauthenticated", "Refused: the token is missing, unknown or revoked."),
+    (402, "Rejected", "Rejected: no money moved, and that is recorded under the key."),
+    (403, "Denied", "Refused: the user lacks a right."),
+    (404, "NotFound", "Refused: a ledger, account or transaction was not found."),
+    (408, "Timeout", "Refused: the body did not arrive in time."),
+    (410, "CursorExpired", "A move has voided the cursor: begin the list again."),
+    (413, "TooLarge", "Refused: the body is too large."),
+    (415, "UnsupportedMediaType", "Refused: the body is not declared as JSON."),
+    (421, "Misdirected", "Refused: the request is meant for another host or cluster."),
+    (422, "Conflict", "The key belongs to another request, which may have moved money."),
+    (429, "Overloaded", "Unknown: repeat the request after `Retry-After`."),
+    (503, "Unavailable", "Unknown: repeat the request, with the same key."),
+];
+
+fn headers(names: &[&str]) -> Value {
+    let names = ["Drachma-Cluster"].iter().chain(names);
+    names.map(|name| (*name, json!({"$ref": format!("#/components/headers/{name}")}))).collect()
+}
+
+fn problem_response(status: u16, description: &str) -> Value {
+    let headers = headers(match status {
+        402 => &["Idempotent-Replayed"],
+        429 | 503 => &["Retry-After"],
+        _ => &[],
+    });
+    let content = json!({"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}});
+    json!({"description": description, "headers": headers, "content": content})
+}
+
+/// Adds what the guard and the extractor do for every handler.
+fn complete(path: &str, operation: &mut Value) {
+    let (is_payment, has_token) = (operation["tags"][0] == "payments", operation.get("security").is_none());
+    let has_body = operation.get("requestBody").is_some() || path.ends_with("/cancel");
+    let camel =
+        |(index, word): (usize, &str)| if index == 0 { word.to_owned() } else { word[..1].to_uppercase() + &word[1..] };
+    operation["operationId"] =
+        operation["operationId"].as_str().unwrap().split('_').enumerate().map(camel).collect::<String>().into();
+
+    let mut parameters = operation["parameters"].as_array().cloned().unwrap_or_default();
+    for parameter in &mut parameters {
+        let is_in_path = path.contains(&format!("{{{}}}", parameter["name"].as_str().unwrap()));
+        parameter["in"] = json!(if is_in_path { "path" } else { "query" });
+        parameter["required"] = json!(is_in_path);
+    }
+    let is_list = parameters.iter().any(|parameter| parameter["name"] == "cursor");
+    let shared =
+        [("IdempotencyKey", is_payment), ("Prefer", has_token), ("Cluster", true)].into_iter().filter(|it| it.1);
+    parameters.extend(shared.map(|(name, _)| json!({"$ref": format!("#/components/parameters/{name}")})));
+    operation["parameters"] = parameters.into();
+
+    let responses = object(&mut operation["responses"]);
+    for (status, response) in responses.iter_mut() {
+        if status.starts_with('4') {
+            *response = problem_response(status.parse().unwrap(), response["description"].as_str().unwrap());
+            continue;
+        }
+        let mut all = headers(if is_payment { &["Location", "Idempotent-Replayed"] } else { &[] });
+        object(&mut all).extend(response["headers"].as_object().cloned().unwrap_or_default());
+        response["headers"] = all;
+    }
+    for (status, name, _) in PROBLEMS {
+        let applies = match status {
+            402 | 422 => is_payment,
+            410 => is_list,
+            408 | 413 | 415 => has_body,
+            400 | 404 => has_token || has_body,
+            421 => true,
+            _ => has_token,
+        };
+        if applies {
+            responses.insert(status.to_string(), json!({"$ref": format!("#/components/responses/{name}")}));
+        }
+    }
+}
+
+/// Inlines scalars, and removes the `null` that `utoipa` allows for every `Option`: only a required member can be null.
+fn simplify(value: &mut Value, scalars: &Map<String, Value>, may_be_null: bool) {
+    let members = match value {
+        Value::Array(items) => return items.iter_mut().for_each(|item| simplify(item, scalars, false)),
+        Value::Object(members) => members,
+        _ => return,
+    };
+    if let Some(Value::Array(cases)) = members.remove("oneOf") {
+        let [case] = &cases.iter().filter(|case| case["type"] != "null").collect::<Vec<_>>()[..] else {
+            panic!("generators cannot handle {cases:?}")
+        };
+        members.extend(case.as_object().unwrap().clone());
+    }
+    let name = members.get("$ref").and_then(|it| it.as_str()?.strip_prefix("#/components/schemas/"));
+    if let Some(scalar) = name.and_then(|name| scalars.get(name)) {
+        members.remove("$ref");
+        for (name, value) in scalar.as_object().unwrap() {
+            members.entry(name).or_insert_with(|| value.clone());
+        }
+    }
+    if let Some(Value::Array(types)) = members.get("type").filter(|_| !may_be_null) {
+        members.insert("type".to_owned(), types.iter().find(|it| *it != "null").unwrap().clone());
+    }
+    let required = members.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
+    for (name, member) in members {
+        match member {
+            Value::Object(properties) if name == "properties" => {
+                properties.iter_mut().for_each(|(name, it)| simplify(it, scalars, required.contains(&json!(name))));
+            }
+            _ => simplify(member, scalars, false),
+        }
+    }
+}
+
+#[test]
+fn the_openapi_document_is_current() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json");
+    let text = serde_json::to_string_pretty(&document()).unwrap() + "\n";
+    if std::env::var_os("DRACHMA_UPDATE_DOCS").is_some() {
+        std::fs::write(path, &text).unwrap();
+    }
+    let is_current = std::fs::read_to_string(path).unwrap() == text;
+    assert!(is_current, "run `DRACHMA_UPDATE_DOCS=1 cargo test --workspace --lib openapi`, and review the diff");
+}
+
+#[test]
+fn the_openapi_document_has_every_route_and_every_schema_that_it_names() {
+    let document = document();
+    let text = document.to_string();
+    assert!(!["oneOf", "allOf", "anyOf"].iter().any(|word| text.contains(word)));
+    for rest in text.split("\"$ref\":\"#").skip(1) {
+        let target = rest.split('"').next().unwrap();
+        assert!(document.pointer(target).is_some(), "there is no {target}");
+    }
+    let mut routes: Vec<&str> = include_str!("api/mod.rs").split('"').filter(|text| text.starts_with("/v1/")).collect();
+    routes.sort_unstable();
+    assert_eq!(document["paths"].as_object().unwrap().keys().collect::<Vec<_>>(), routes);
+}

@@ -1,0 +1,233 @@
+//! Errors as problem details (RFC 9457). Each says whether it ends a payment.
+
+pub(crate) mod kinds;
+
+use std::fmt::Write;
+
+use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use drachma_client::books::{Code, Error, Receipt, Refusal, TxnName};
+use drachma_client::{Outcome, Status};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::call::{response, to_json};
+use crate::json::responses::Transaction;
+use crate::json::text::{AccountName, DateTime, TransactionId};
+
+/// Texts that may quote a request are cut to this many bytes.
+const QUOTE_LIMIT: usize = 512;
+
+/// A kind of problem.
+#[derive(Debug)]
+pub(crate) struct Kind {
+    pub(crate) status: u16,
+    pub(crate) code: &'static str,
+    pub(crate) title: &'static str,
+    /// What it means, and what to do.
+    pub(crate) advice: &'static str,
+}
+
+impl Kind {
+    pub(crate) fn problem(&self) -> Problem {
+        self.with_detail(self.advice.to_owned())
+    }
+
+    /// A problem whose detail is a cause, followed by the kind's advice.
+    pub(crate) fn because(&self, cause: impl AsRef<str>) -> Problem {
+        self.with_detail(format!("{}. {}", cut(cause.as_ref()).trim_end_matches('.'), self.advice))
+    }
+
+    fn with_detail(&self, detail: String) -> Problem {
+        let Kind { status, code, title, .. } = *self;
+        let outcome = match status {
+            402 => ProblemOutcome::Rejected,
+            422 => ProblemOutcome::Conflict,
+            429 | 500.. => ProblemOutcome::Unknown,
+            _ => ProblemOutcome::Refused,
+        };
+        Problem(Box::new(Members {
+            page: format!("/problems/{code}"),
+            title,
+            status,
+            code,
+            detail,
+            outcome,
+            is_final: matches!(outcome, ProblemOutcome::Rejected | ProblemOutcome::Conflict),
+            id: None,
+            at: None,
+            pointer: None,
+            parameter: None,
+            account: None,
+            existing: None,
+        }))
+    }
+}
+
+fn cut(text: &str) -> &str {
+    &text[..text.floor_char_boundary(QUOTE_LIMIT)]
+}
+
+/// What a problem means for a payment.
+///
+/// - `rejected`: no money moved, and that is recorded under the key.
+/// - `conflict`: the key belongs to another request, which may have moved money.
+/// - `refused`: this request had no effect, and left the key free. An earlier one may have committed.
+/// - `unknown`: money may have moved, or may still do so. Repeat the request with the same key, or cancel it.
+#[derive(Clone, Copy, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum ProblemOutcome {
+    Rejected,
+    Conflict,
+    Refused,
+    Unknown,
+}
+
+/// An error response.
+#[derive(Serialize)]
+pub(crate) struct Problem(Box<Members>);
+
+/// An error, by RFC 9457.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Problem)]
+pub(crate) struct Members {
+    /// The path of a page that explains the code.
+    #[serde(rename = "type")]
+    #[schema(example = "/problems/exceeds_credits")]
+    page: String,
+    /// A short summary of the code, for people.
+    title: &'static str,
+    /// The HTTP status.
+    status: u16,
+    /// A stable word for programs. Later versions may add codes.
+    #[schema(example = "exceeds_credits")]
+    code: &'static str,
+    /// What is wrong and what to do, for people.
+    detail: String,
+    outcome: ProblemOutcome,
+    /// Whether repeating this request can never commit.
+    #[serde(rename = "final")]
+    is_final: bool,
+    /// The transaction's name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<TransactionId>,
+    /// When it was rejected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at: Option<DateTime>,
+    /// The part of the body that is at fault, as a JSON pointer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(example = "#/transfers/0")]
+    pointer: Option<String>,
+    /// The parameter or header that is at fault.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parameter: Option<String>,
+    /// The account that caused a rejection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    account: Option<AccountName>,
+    /// After a conflict: the transaction that has the key, if the user may see it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    existing: Option<Transaction>,
+}
+
+impl Problem {
+    pub(crate) fn status(&self) -> StatusCode {
+        StatusCode::from_u16(self.0.status).expect("kinds have valid statuses")
+    }
+
+    /// Points at a part of the body, such as `/transfers/0`.
+    pub(crate) fn at(mut self, pointer: &str) -> Problem {
+        self.0.pointer = Some(fragment(cut(pointer)));
+        self
+    }
+
+    /// Moves the pointer into a part of the body.
+    pub(crate) fn within(mut self, outer: &str) -> Problem {
+        self.0.pointer = self.0.pointer.take().map(|pointer| pointer.replacen('#', &fragment(outer), 1));
+        self
+    }
+
+    pub(crate) fn in_parameter(mut self, name: &str) -> Problem {
+        self.0.parameter = Some(cut(name).to_owned());
+        self
+    }
+
+    pub(crate) fn about(mut self, name: &TxnName) -> Problem {
+        self.0.id = Some(TransactionId(name.clone()));
+        self
+    }
+
+    /// Rendered from the record alone, so that every repeat gets the same body.
+    fn rejected(receipt: Receipt) -> Problem {
+        let Outcome::Rejected(reason) = receipt.outcome else { return kinds::UNAVAILABLE.problem() };
+        let kind = kinds::of_rejection(reason);
+        let account = receipt.culprit.account;
+        let subject = account.as_ref().map_or_else(|| "An account".to_owned(), ToString::to_string);
+        let cause = kind.advice.replacen("An account", &subject, 1);
+        let mut problem = kind.with_detail(format!("{cause} {}", kinds::AFTER_REJECTION)).about(&receipt.name);
+        problem.0.at = Some(DateTime(receipt.at));
+        problem.0.pointer = receipt.culprit.field.as_deref().map(fragment);
+        problem.0.account = account.map(AccountName);
+        problem
+    }
+
+    fn refused(Refusal { code, field, detail }: Refusal) -> Problem {
+        let kind = match code {
+            Code::Invalid => &kinds::INVALID_REQUEST,
+            Code::InvalidAmount => &kinds::INVALID_AMOUNT,
+            Code::Denied => &kinds::DENIED,
+            Code::NoSuchLedger => &kinds::NO_SUCH_LEDGER,
+            Code::NoSuchAccount => &kinds::NO_SUCH_ACCOUNT,
+            Code::NoSuchTransaction => &kinds::NO_SUCH_TRANSACTION,
+            Code::ExistsDifferent => &kinds::EXISTS_DIFFERENT,
+            Code::NotEmpty => &kinds::NOT_EMPTY,
+            Code::NoHistory => &kinds::NO_HISTORY,
+            Code::AccountsLimit => &kinds::ACCOUNTS_LIMIT,
+            Code::CursorExpired => &kinds::CURSOR_EXPIRED,
+        };
+        // The library's detail says what to do.
+        let mut problem = kind.with_detail(detail);
+        problem.0.pointer = field.as_deref().map(fragment);
+        problem
+    }
+}
+
+/// A JSON pointer as a URI fragment (RFC 6901, section 6).
+pub(crate) fn fragment(pointer: &str) -> String {
+    pointer.bytes().fold("#".to_owned(), |mut text, byte| {
+        if byte.is_ascii_alphanumeric() || b"/~-_.".contains(&byte) {
+            text.push(char::from(byte));
+        } else {
+            write!(text, "%{byte:02X}").expect("a string takes everything");
+        }
+        text
+    })
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Problem {
+        match error {
+            Error::Rejected(receipt) => Problem::rejected(*receipt),
+            Error::Conflict(existing) => {
+                let mut problem = kinds::IDEMPOTENCY_CONFLICT.problem();
+                problem.0.existing = existing.map(|receipt| Transaction::from(*receipt));
+                problem
+            }
+            Error::Refused(refusal) => Problem::refused(refusal),
+            Error::Unknown(Status::Unavailable) => kinds::UNAVAILABLE.because("a group has no quorum"),
+            Error::Unknown(_) => kinds::UNAVAILABLE.because("the cluster did not answer in time"),
+        }
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let mut response = response(self.status(), "application/problem+json", to_json(&self));
+        match self.0.status {
+            401 => response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")),
+            429 | 503 => response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1")),
+            _ => None,
+        };
+        response
+    }
+}

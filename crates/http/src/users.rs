@@ -1,0 +1,138 @@
+//! Checks bearer tokens, and keeps one client for each token in use.
+
+use std::collections::HashMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicUsize};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+
+use axum::http::HeaderMap;
+use axum::http::header::AUTHORIZATION;
+use drachma_client::books::Books;
+use drachma_client::{Client, Grant, Options};
+use drachma_tls::Token;
+use sha2::{Digest, Sha256};
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::budget::Share;
+use crate::problem::{Problem, kinds};
+use crate::{Access, Tokens};
+
+/// How often a session is checked for a revoked token.
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+/// A session ends after this many checks without a request: ten minutes.
+const IDLE_CHECKS: u32 = 300;
+
+/// The client of one token.
+pub(crate) struct Session {
+    options: Options,
+    books: OnceCell<Books>,
+    pub(crate) share: Arc<Share>,
+    idle_checks: AtomicU32,
+}
+
+impl Session {
+    fn new(options: Options, charged: Arc<AtomicUsize>) -> Arc<Session> {
+        let (books, share) = (OnceCell::new(), Share::new(charged));
+        Arc::new(Session { options, books, share, idle_checks: AtomicU32::new(0) })
+    }
+
+    /// Connects at the first call. That needs one node, and no quorum (hazard H17).
+    pub(crate) async fn books(&self, until: Instant) -> Result<&Books, Problem> {
+        if let Some(books) = self.books.get() {
+            return Ok(books);
+        }
+        let connect = || async { Client::connect(self.options.clone()).await.map(Books::new) };
+        match timeout_at(until, Box::pin(self.books.get_or_try_init(connect))).await {
+            Ok(Ok(books)) => Ok(books),
+            Ok(Err(error)) => Err(kinds::UNAVAILABLE.because(format!("cannot connect to the cluster: {error}"))),
+            Err(_) => Err(kinds::UNAVAILABLE.because("no node responded")),
+        }
+    }
+}
+
+type Sessions = Mutex<HashMap<Token, Arc<Session>>>;
+
+fn lock(sessions: &Sessions) -> MutexGuard<'_, HashMap<Token, Arc<Session>>> {
+    sessions.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The callers of a front.
+pub(crate) enum Users {
+    Tokens { rights: Tokens, options: Options, sessions: Arc<Sessions>, charged: Arc<AtomicUsize> },
+    Console { code: [u8; 32], token: OnceLock<Token>, session: Arc<Session> },
+}
+
+impl Users {
+    pub(crate) fn new(options: Options, access: Access) -> Users {
+        match access {
+            Access::Tokens(rights) => {
+                Users::Tokens { rights, options, sessions: Arc::default(), charged: Arc::default() }
+            }
+            Access::Console { code } => {
+                let session = Session::new(options, Arc::default());
+                Users::Console { code: Sha256::digest(code).into(), token: OnceLock::new(), session }
+            }
+        }
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        matches!(self, Users::Console { .. })
+    }
+
+    /// The session of a request's token, and its rights if the front knows them.
+    pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Result<(Arc<Session>, Option<Grant>), Problem> {
+        let token =
+            bearer(headers).ok_or_else(|| kinds::UNAUTHENTICATED.because("the request has no valid bearer token"))?;
+        let unknown = || kinds::UNAUTHENTICATED.because("this cluster does not know the token, or it was revoked");
+        match self {
+            Users::Tokens { rights, options, sessions, charged } => {
+                let grant = rights(&token).ok_or_else(unknown)?;
+                let mut known = lock(sessions);
+                let session = known.entry(token).or_insert_with_key(|token| {
+                    tokio::spawn(expire(Arc::downgrade(sessions), token.clone(), Arc::clone(rights)));
+                    Session::new(Options { token: Some(token.clone()), ..options.clone() }, Arc::clone(charged))
+                });
+                session.idle_checks.store(0, Relaxed);
+                Ok((Arc::clone(session), Some(grant)))
+            }
+            Users::Console { token: own, session, .. } => match own.get() {
+                Some(own) if own.digest() == token.digest() => Ok((Arc::clone(session), None)),
+                _ => Err(unknown()),
+            },
+        }
+    }
+
+    /// Exchanges the console's code for its token. The code stays in the browser's history, so it works only once.
+    pub(crate) fn exchange(&self, given: &str) -> Result<&Token, Problem> {
+        let Users::Console { code, token, .. } = self else {
+            return Err(kinds::NOT_FOUND.because("only `drachma console` has sessions"));
+        };
+        let new = Token::generate().ok_or_else(|| kinds::UNAVAILABLE.because("the system has no random numbers"))?;
+        // Digests are compared, so the time taken reveals nothing about the code.
+        let is_first = Sha256::digest(given)[..] == code[..] && token.set(new).is_ok();
+        let wrong = || kinds::UNAUTHENTICATED.because("the code is wrong or used up: run `drachma console` again");
+        token.get().filter(|_| is_first).ok_or_else(wrong)
+    }
+}
+
+fn bearer(headers: &HeaderMap) -> Option<Token> {
+    let mut values = headers.get_all(AUTHORIZATION).into_iter();
+    let (scheme, token) = values.next()?.to_str().ok()?.split_once(' ')?;
+    (scheme.eq_ignore_ascii_case("bearer") && values.next().is_none()).then(|| token.trim_start().parse().ok())?
+}
+
+/// Closes a token's connections when it is revoked or idle.
+async fn expire(sessions: Weak<Sessions>, token: Token, rights: Tokens) {
+    loop {
+        sleep(CHECK_EVERY).await;
+        let Some(sessions) = sessions.upgrade() else { return };
+        let is_valid = rights(&token).is_some();
+        let mut known = lock(&sessions);
+        if !is_valid || known.get(&token).is_none_or(|it| it.idle_checks.fetch_add(1, Relaxed) >= IDLE_CHECKS) {
+            known.remove(&token);
+            return;
+        }
+    }
+}
