@@ -17,6 +17,7 @@ pub(crate) use line::{Parsed, grammar, parse_line};
 use self::help::GroupedHelp;
 use crate::commands::cert::CertArgs;
 use crate::commands::config::ConfigCommand;
+use crate::commands::console::ConsoleArgs;
 use crate::commands::log::LogArgs;
 use crate::commands::member::{MemberCommand, NodeCommand};
 use crate::commands::node::NodeArgs;
@@ -79,6 +80,9 @@ pub(crate) enum Command {
     Cert(CertArgs),
     /// Create, list or revoke bearer tokens for the HTTP API
     Token(TokenArgs),
+    /// Open the web console, read-only, with your identity
+    #[command(after_help = "It runs on this machine, so the cluster needs no HTTP port.")]
+    Console(ConsoleArgs),
     /// Check a configuration, or export a running cluster's
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -184,6 +188,9 @@ pub fn main() -> ExitCode {
         Command::Ask(asked) => ask(globals, async |context| asked.carry_out(context, globals).await),
         Command::Cert(args) => commands::cert::cert(args, globals),
         Command::Token(args) => commands::token::token(args, globals),
+        Command::Console(args) => {
+            ask(globals, async |context| commands::console::console(&args, context, globals).await)
+        }
         Command::Config(ConfigCommand::Check) => commands::config::check(globals),
         Command::Config(ConfigCommand::Export) => ask(globals, commands::config::export),
         Command::Sim(_) | Command::Check(_) | Command::Chaos(_) | Command::Verify(_) => {
@@ -312,6 +319,7 @@ mod tests {
             "cert user a --role poster,operator --ledgers 1,2 --keys all --days 30",
             "token create shop --role poster --ledgers 978 --names shop",
             "token revoke 0123456789ab",
+            "console --port 8080 --no-open",
             "cert show a.pem",
             "cert join n10",
             "cert renew n1 payments --days 30",

@@ -9,6 +9,7 @@ pub mod beside;
 pub mod cert;
 pub mod committed;
 pub mod config;
+pub mod console;
 mod context;
 pub mod db;
 pub mod events;

@@ -7,11 +7,13 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use drachma_actors::logging;
-use drachma_actors::node::{self, NodeError};
+use drachma_actors::node::{self, Api, NodeError};
 use drachma_actors::signals::Stop;
 use drachma_actors::storage::{self, StorageError};
-use drachma_config::address::{address, bindable, listen};
+use drachma_client::{Identity, Options};
+use drachma_config::address::{address, bindable, listen, on_this_machine};
 use drachma_config::{LogSettings, NodeConfig, OwnAddresses, Settings};
+use drachma_http::{Access, Front};
 use drachma_protocol::ids::NodeId;
 use drachma_tls::Certificate;
 use drachma_tls::files::{self, Protection};
@@ -112,9 +114,19 @@ pub fn node(args: NodeArgs, globals: &Globals) -> Outcome {
             }
         });
     };
-    node::run(&config, &stop, Box::new(|_| drachma_actors::web::Router::new()), ready)
-        .map_err(|error| failure(&error))?;
+    node::run(&config, &stop, api(&config), ready).map_err(|error| failure(&error))?;
     Ok(Exit::Done)
+}
+
+/// The HTTP API, which enters the cluster through its own node.
+fn api(config: &NodeConfig) -> Api {
+    let options = Options {
+        cluster: Some(config.cluster),
+        identity: config.tls.as_ref().map_or(Identity::None, |tls| Identity::File(tls.identity.clone())),
+        ..Options::from(on_this_machine(&config.listen))
+    };
+    let is_loopback = config.http.as_ref().is_some_and(|http| http.is_local);
+    Box::new(move |tokens| drachma_http::router(Front { options, access: Access::Tokens(tokens), is_loopback }))
 }
 
 /// The identity file that the node was given. A user's file in `DRACHMA_IDENTITY` is meant for the other commands of that shell.

@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use drachma_actors::signals::StopSignals;
+use drachma_client::books::Books;
 use drachma_client::{Client, ClientError};
 use drachma_config::{Settings, TlsMode};
 use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_protocol::model::LedgerDefinition;
 
 use super::{block_on, data_dir, settings};
 use crate::exit::{Exit, Failure, Outcome};
@@ -84,7 +86,7 @@ pub fn up(args: UpArgs, globals: &Globals) -> Outcome {
                 return Err(failure);
             }
         }
-        let (took, has_demo) = (began.elapsed(), false);
+        let (took, has_demo) = (began.elapsed(), define_demo(&cluster).await);
         announce(&cluster, globals.output, (old, has_demo), took, args.detach)?;
         if args.detach {
             return Ok(Exit::Done);
@@ -227,6 +229,16 @@ async fn bring_up(cluster: &mut LocalCluster, patience: Duration) -> Result<(), 
         output::remark("warning: the placement group has no leader; requests are not affected. See `drachma health`");
     }
     Ok(())
+}
+
+/// Names the sample's ledger `demo`, so that the first payment over HTTP is one request. Returns whether that payment can commit.
+/// Other clusters are left alone, because a ledger's name can never change.
+async fn define_demo(cluster: &LocalCluster) -> bool {
+    let settings = cluster.settings();
+    let has_money = settings.accounts() >= 2 && settings.initial_balance() >= 5;
+    let (true, Ok(name)) = (settings.name() == "sample" && has_money, "demo".parse()) else { return false };
+    let Ok(client) = Client::connect(cluster.client_options(Some(READY))).await else { return false };
+    Books::new(client).define(&LedgerDefinition { name, number: 1, scale: 0 }, None).await.is_ok()
 }
 
 /// The console's address, and a request to try; nothing without HTTP.

@@ -1,0 +1,70 @@
+//! `drachma console`: serves the console on this machine, read-only and with the caller's identity. So a remote cluster needs no
+//! HTTP port.
+
+use std::net::Ipv4Addr;
+use std::process::{Command, Stdio};
+
+use clap::Args;
+use drachma_actors::signals::StopSignals;
+use drachma_client::{Identity, Options};
+use drachma_http::{Access, Front};
+use tokio::net::TcpListener;
+
+use super::Context;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
+use crate::output::{self, Cell, Format};
+
+/// `drachma console`.
+#[derive(Args, Clone, Debug)]
+pub struct ConsoleArgs {
+    /// The port on 127.0.0.1 [default: any free one]
+    #[arg(long)]
+    port: Option<u16>,
+    /// Only print the address; do not open a browser
+    #[arg(long)]
+    no_open: bool,
+}
+
+/// Serves the console until it is interrupted.
+///
+/// # Errors
+/// Exit status 2 if the port is taken.
+pub async fn console(args: &ConsoleArgs, context: &Context, globals: &Globals) -> Outcome {
+    let (mut stop, port) = (StopSignals::new()?, args.port.unwrap_or(0));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|error| {
+        Failure::usage(format!("cannot listen on port {port}: {error}")).hint("choose another with --port")
+    })?;
+    // Other users of this machine reach the port, too. A browser does not send the fragment.
+    let code = format!("{:032x}", crate::id::random()?);
+    let url = format!("http://{}/#code={code}", listener.local_addr()?);
+    let client = &context.client;
+    let known = client.map().nodes.into_iter().map(|node| node.address);
+    let options = Options {
+        cluster: Some(client.cluster()),
+        identity: client.identity().map_or(Identity::None, |file| Identity::File(file.to_owned())),
+        ..Options::from(globals.endpoints.iter().cloned().chain(known).collect::<Vec<_>>())
+    };
+    let router = drachma_http::router(Front { options, access: Access::Console { code }, is_loopback: true });
+    match context.format {
+        Format::Json => output::print(context.format, &["url"], &[vec![Cell::text(&url)]])?,
+        Format::Table => {
+            output::line(&url)?;
+            output::remark("This address works once. Ctrl-C stops the console");
+        }
+    }
+    if !args.no_open {
+        open(&url);
+    }
+    tokio::select! {
+        () = drachma_actors::web::serve_locally(listener, router) => Ok(Exit::Done),
+        () = stop.wait() => Ok(Exit::Interrupted),
+    }
+}
+
+/// Opens a page in the user's browser, if there is one. The address was printed, so a failure needs no message.
+fn open(url: &str) {
+    let mut command = Command::new(if cfg!(target_os = "macos") { "open" } else { "xdg-open" });
+    command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    std::thread::spawn(move || command.status());
+}
