@@ -3,6 +3,7 @@
 //! Environment variables set the duration, see `docs/internals/testing.md`.
 
 mod balance;
+mod books;
 mod cleanup;
 mod commands;
 mod coordinators;
