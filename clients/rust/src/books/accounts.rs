@@ -137,10 +137,10 @@ impl Books {
         }
     }
 
-    /// The names of accounts, in order. An account without a name that the user may read keeps its number.
+    /// The names of accounts, in order. An account without a name keeps its number.
     ///
     /// # Errors
-    /// [`Error::Unknown`] if a group does not respond.
+    /// [`Code::Denied`] if the user may not read one of them.
     pub async fn names(&self, accounts: &[AccountId], deadline: Option<Duration>) -> Result<Vec<AccountRef>, Error> {
         let mut named: Vec<AccountId> = accounts.iter().copied().filter(|id| id.is_named()).collect();
         named.sort_unstable();
