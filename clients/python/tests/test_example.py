@@ -22,14 +22,15 @@ def test_the_tour(nine: RealCluster) -> None:
     assert "too much: exceeds_credits" in said
 
 
-def test_the_wallet(single: RealCluster, tmp_path: Path) -> None:
-    for _ in range(2):
-        said = run("wallet.py", single.endpoints[0], str(tmp_path / "journal"))
-        assert "1000 euros: rejected: exceeds_credits" in said
-        assert "after the crash: committed before" in said
-        rows = [line.split()[-1] for line in said.splitlines() if "code" in line]
-        assert rows == ["+50.00", "-20.00", "-0.35", "-8.50", "+5.00", "-1.00"]
-        assert "balances: 25.15 24.5" in said
+def test_the_wallet(single: RealCluster) -> None:
+    for when in ("now", "before"):
+        said = run("wallet.py", single.endpoints[0])
+        assert f"top-up: committed {when}" in said
+        assert "wallet:order-2 was rejected: exceeds_credits, wallet:alice" in said
+        rows = [line.split()[-1] for line in said.splitlines() if line.startswith("  ")]
+        assert rows == ["+50.00", "-20.00", "-0.35", "-8.50", "+5.00"]
+        assert "paid out: 23.50" in said
+        assert "balance: 26.15" in said
 
 
 def test_the_code_in_the_main_readme(single: RealCluster, tmp_path: Path) -> None:

@@ -1,14 +1,13 @@
 """A client for Drachma, a sharded, replicated ledger and key-value store.
 
     async with await drachma.connect("127.0.0.1:7101", timeout=5) as client:
-        identity = drachma.new_id()  # store it with the payment, before you send it
-        await client.transfer(1, 4000, 5, ledger=1, id=identity)
-        print(await client.balance(4000))
+        await client.books.pay("order-4711", [drachma.books.Leg("EUR", "customer:alice", "seller:bob", "20.00")])
 
-See `help(drachma.Client)` for all calls, `help(drachma.new_id)` for how to store an id, and `help(drachma.Transfer)`
-for the fields of a transfer. All errors derive from `DrachmaError`. The records that calls take and return follow.
+See `help(drachma.books)` for payments by name, and `help(drachma.Client)` for the raw calls, which take numbers. All
+errors derive from `DrachmaError`. The records that raw calls take and return follow.
 """
 
+from . import books
 from ._client import Client, connect
 from ._errors import (
     ConnectionLost,
@@ -41,19 +40,26 @@ from ._model import (
     Append,
     AtLeast,
     AtMost,
+    AvailableAtLeast,
+    AvailableAtMost,
     BalancesAt,
     Close,
     CreateResult,
     Delete,
+    EffectiveFilter,
     Filter,
     Get,
     Got,
+    HasCommitted,
+    HeldAtLeast,
+    HeldAtMost,
     Is,
     IsNot,
     Length,
     List,
     Listed,
     NewAccount,
+    NoHolds,
     Nothing,
     OfAccount,
     OfBalances,
@@ -97,6 +103,8 @@ __all__ = [
     "Append",
     "AtLeast",
     "AtMost",
+    "AvailableAtLeast",
+    "AvailableAtMost",
     "BalancesAt",
     "Client",
     "Close",
@@ -107,9 +115,13 @@ __all__ = [
     "Denied",
     "Differ",
     "DrachmaError",
+    "EffectiveFilter",
     "Filter",
     "Get",
     "Got",
+    "HasCommitted",
+    "HeldAtLeast",
+    "HeldAtMost",
     "IdConflict",
     "IdentityError",
     "InvalidRequest",
@@ -120,6 +132,7 @@ __all__ = [
     "List",
     "Listed",
     "NewAccount",
+    "NoHolds",
     "NotFinal",
     "Nothing",
     "OfAccount",
@@ -156,6 +169,7 @@ __all__ = [
     "Unknown",
     "Verdict",
     "Void",
+    "books",
     "connect",
     "new_id",
 ]

@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import cached_property
 from types import TracebackType
 
 from ._cluster import Seconds
 from ._identity import Identity, discover
 from ._levels import Session
-from ._phases import Phases
+from ._rows import RowReader
+from .books import Books
 
 
-class Client(Phases):
+class Client(RowReader):
     """A client of one cluster. Use it as an asynchronous context manager, or `close` it."""
+
+    @cached_property
+    def books(self) -> Books:
+        """Ledgers, accounts and payments by name, with decimal amounts: see `drachma.books`."""
+        return Books(self)
 
     def session(self, token: str | None = None) -> Session:
         """A new session, or the one of a token: it sees its own writes, and supports consistency levels."""

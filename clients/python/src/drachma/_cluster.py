@@ -174,6 +174,13 @@ async def race(ways: Iterable[Callable[[], Awaitable[T | None]]], delay: float) 
 
 
 @dataclass
+class Tally:
+    """Counts the copies of a request that no node has turned away."""
+
+    copies: int = 0
+
+
+@dataclass
 class _Ask:
     """One request under way."""
 
@@ -181,6 +188,7 @@ class _Ask:
     call_of: CallOf
     deadline: Deadline
     accounts: Sequence[int]
+    tally: Tally
     pending: dict[asyncio.Future[Any], int] = field(default_factory=dict)
     # When each node was last sent a copy.
     sent: dict[int, float] = field(default_factory=dict)
@@ -192,6 +200,11 @@ class _Ask:
     look: float = 0.0
     # Whether it uses a separate connection: after a goodbye that blames one of the requests on a shared one.
     alone: bool = False
+
+    def copy(self) -> Any:
+        """The call for a copy that is sent now."""
+        self.tally.copies += 1
+        return self.call_of(self.deadline.span())
 
 
 @dataclass(frozen=True)
@@ -408,7 +421,13 @@ class Cluster:
         return await self._links[node].open(self.cluster)
 
     async def _ask(
-        self, group: int, call_of: CallOf, deadline: Deadline, routed: int | None = None, accounts: Sequence[int] = ()
+        self,
+        group: int,
+        call_of: CallOf,
+        deadline: Deadline,
+        routed: int | None = None,
+        accounts: Sequence[int] = (),
+        tally: Tally | None = None,
     ) -> Any:
         """Tries the nodes of a group until one of them responds.
 
@@ -416,7 +435,7 @@ class Cluster:
         the map by which the group was chosen; by default the present one. `accounts` are those of the request.
         """
         routed = self._map.epoch if routed is None else routed
-        ask = _Ask(group, call_of, deadline, accounts, look=self._hedging.delay)
+        ask = _Ask(group, call_of, deadline, accounts, tally or Tally(), look=self._hedging.delay)
         hosts = self._map.locations.hosts(accounts)
         try:
             while True:
@@ -525,7 +544,7 @@ class Cluster:
         if ask.alone:
             copy = asyncio.ensure_future(self._send_alone(ask, link))
         elif connection is not None:
-            copy = connection.send(ask.group, ask.call_of(ask.deadline.span()))
+            copy = connection.send(ask.group, ask.copy())
         else:
             copy = asyncio.ensure_future(self._open_and_send(ask, link))
         ask.pending[copy] = node
@@ -534,12 +553,12 @@ class Cluster:
 
     async def _open_and_send(self, ask: _Ask, link: Link) -> Any:
         connection = await link.open(self.cluster)
-        return await connection.send(ask.group, ask.call_of(ask.deadline.span()))
+        return await connection.send(ask.group, ask.copy())
 
     async def _send_alone(self, ask: _Ask, link: Link) -> Any:
         connection = await link.connect(self.cluster)
         try:
-            return await connection.send(ask.group, ask.call_of(ask.deadline.span()))
+            return await connection.send(ask.group, ask.copy())
         finally:
             connection.close()
 
@@ -589,6 +608,7 @@ class Cluster:
             ask.denied.discard(node)
             self._hints[ask.group] = node
             return answer
+        ask.tally.copies -= answer.why is not Why.DENIED
         if answer.why is Why.WRONG_NODE or answer.leader not in (None, *self._map.groups.get(ask.group, ())):
             self._look_for_changes([node])
         if answer.why is Why.NO_QUORUM:

@@ -9,13 +9,14 @@ in order), one derived from `Bare` for its only field, and a union annotated wit
 from __future__ import annotations
 
 import dataclasses
+import re
 import types
 import typing
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta, timezone
 from enum import Enum
 from functools import cache
-from typing import Annotated, Any, TypeVar, Union
+from typing import Annotated, Any, ClassVar, TypeVar, Union
 
 import msgpack
 
@@ -63,7 +64,17 @@ class Number:
 
 @dataclasses.dataclass(frozen=True)
 class Moment:
-    """Encodes a `datetime` in UTC as microseconds since 1970."""
+    """Encodes a `datetime` in UTC as microseconds since 1970. With `optional`, 0 stands for `None`."""
+
+    optional: bool = False
+
+
+@dataclasses.dataclass(frozen=True)
+class Pattern:
+    """The annotation of text: a regular expression for all of it, and the same in words."""
+
+    expression: str
+    wanted: str
 
 
 @dataclasses.dataclass(frozen=True)
@@ -140,6 +151,16 @@ class Growing(Record):
     __slots__ = ()
 
 
+class Extended(Record):
+    """The base of records whose fields after the first `REQUIRED` ones are left out while they have their defaults.
+
+    So adding a field changes neither the encoding nor the digest of a value that does not use it.
+    """
+
+    __slots__ = ()
+    REQUIRED: ClassVar[int]
+
+
 class Bare:
     """The base of dataclasses that are encoded as their only field."""
 
@@ -200,7 +221,9 @@ def form(kind: Any) -> _Form:
             if isinstance(note, Number):
                 return _number(note)
             if isinstance(note, Moment):
-                return _moment()
+                return _optional_moment() if note.optional else _moment()
+            if isinstance(note, Pattern):
+                return _matching(note)
             if isinstance(note, Microseconds):
                 return _microseconds()
             if isinstance(note, SignAndMagnitude):
@@ -293,6 +316,25 @@ def _moment() -> _Form:
         return _BEGINNING + timedelta(microseconds=number.raise_(plain))
 
     return _Form(lower, raise_)
+
+
+def _optional_moment() -> _Form:
+    moment = _moment()
+    return _Form(
+        lambda value: 0 if value is None else moment.lower(value),
+        lambda plain: None if (value := moment.raise_(plain)) == _BEGINNING else value,
+    )
+
+
+def _matching(pattern: Pattern) -> _Form:
+    expression = re.compile(pattern.expression)
+
+    def matching(value: Any) -> Any:
+        if type(value) is not str or not expression.fullmatch(value):
+            raise _UnfitError(pattern.wanted, value)
+        return value
+
+    return _Form(matching, matching)
 
 
 def _microseconds() -> _Form:
@@ -415,14 +457,25 @@ def _record(kind: Any) -> _Form:
     if issubclass(kind, Growing):
         least = sum(field.default is dataclasses.MISSING for field in dataclasses.fields(kind))
         most = LONGEST_LIST
+    defaults: dict[int, Any] = {}
+    if issubclass(kind, Extended):
+        least = kind.REQUIRED
+        described = dataclasses.fields(typing.cast(Any, kind))
+        defaults = {at + 1: fields[at][1].lower(described[at].default) for at in range(least, most)}
+
+    def ends_with_default(plain: list[Any]) -> bool:
+        return len(plain) in defaults and plain[-1] == defaults[len(plain)]
 
     def lower(value: Any) -> list[Any]:
         if type(value) is not kind:
             raise _UnfitError(f"a {kind.__name__}", value)
-        return [inner(name, getattr(value, name)) for name, inner in lowers]
+        plain = [inner(name, getattr(value, name)) for name, inner in lowers]
+        while ends_with_default(plain):
+            plain.pop()
+        return plain
 
     def raise_(plain: Any) -> Any:
-        if type(plain) is not list or not least <= len(plain) <= most:
+        if type(plain) is not list or not least <= len(plain) <= most or ends_with_default(plain):
             raise MalformedError(f"{plain!r:.60} for {kind.__name__}, which has {len(fields)} fields")
         return kind(*[inner.raise_(one) for (_, inner), one in zip(fields, plain, strict=False)])
 

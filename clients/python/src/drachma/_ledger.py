@@ -43,6 +43,7 @@ from ._model import (
     TxnId,
     Verdict,
 )
+from ._names import is_derived
 from ._routing import TOP
 from ._rules import check_transfers
 
@@ -383,7 +384,7 @@ class Ledger(Cluster):
         parts: dict[int, list[int]] = defaultdict(list)
         for place, account in todo.items():
             group = self._map.group_of_account(account.id)
-            if group is None or account.id >= TOP - self._map.shards:
+            if group is None or account.id >= TOP - self._map.shards or is_derived(account.id):
                 results[place] = CreateResult.MOVED
             else:
                 parts[group].append(place)
@@ -480,13 +481,15 @@ class Ledger(Cluster):
             raise Rejected(Reason.NO_SUCH_ACCOUNT)
         return found.balance
 
-    async def _settled(self, kind: type[CancelCall], txn: TxnId, deadline: Deadline) -> Outcome | None:
+    async def _settled(
+        self, kind: type[CancelCall], txn: TxnId, deadline: Deadline, name: str | None = None
+    ) -> Outcome | None:
         backoff = Backoff.of_moves()
         while True:
             group = self._map.group_of_account(txn.first)
             if group is None:
                 raise InvalidRequest("that account is outside all ranges, so no id can exist there")
-            answer = await self._ask(group, lambda span: kind(txn, span), deadline, accounts=[txn.first])
+            answer = await self._ask(group, lambda span: kind(txn, span, name), deadline, accounts=[txn.first])
             if isinstance(answer, OutcomeDone):
                 return answer.outcome
             if not isinstance(answer, Changed):

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Union
+from typing import Annotated, ClassVar, Union
 
-from ._codec import U8, U16, U32, U64, Bare, Growing, Name, Record, Tagged
+from ._codec import U8, U16, U32, U64, U128, Bare, Extended, Growing, Name, Record, Tagged
 from ._model import (
     Account,
     AccountId,
     ClusterId,
     CreateResult,
+    Cursor,
+    Date,
+    Decision,
     DirectoryId,
     Epoch,
     GroupId,
@@ -26,6 +29,7 @@ from ._model import (
     Span,
     TransferResult,
     TxnId,
+    TxnName,
 )
 from ._operators import OperatorAnswer, OperatorCall
 
@@ -140,12 +144,15 @@ class CreatedDone(Record):
 
 
 @dataclass(frozen=True, slots=True)
-class TransactionDone(Record):
+class TransactionDone(Extended):
     """The result of a transaction; after a commit, one reply per operation, if they are still stored."""
 
+    REQUIRED: ClassVar[int] = 3
     result: TransferResult
     replayed: bool
     replies: tuple[Reply, ...] | None
+    # For a named transaction with an outcome.
+    decision: Decision | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,11 +214,13 @@ class ReadDone(Record):
 
 
 @dataclass(frozen=True, slots=True)
-class CancelCall(Record):
+class CancelCall(Extended):
     """Cancels an id, or looks it up."""
 
+    REQUIRED: ClassVar[int] = 2
     txn: TxnId
     deadline: Span
+    name: TxnName | None = None
 
 
 class LookupCall(CancelCall):
@@ -327,13 +336,15 @@ class GrantCall(Record):
 
 
 @dataclass(frozen=True, slots=True)
-class Grant(Record):
-    """A user and its rights; `None` stands for all ledgers, or all keys."""
+class Grant(Extended):
+    """A user and its rights; `None` stands for all ledgers, keys or names."""
 
+    REQUIRED: ClassVar[int] = 4
     user: str
     roles: U8
     ledgers: tuple[U32, ...] | None
     keys: tuple[str, ...] | None
+    names: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -456,6 +467,91 @@ class MapDone(Growing):
     located: tuple[Location, ...] = ()
 
 
+@dataclass(frozen=True, slots=True)
+class SumsQuestion(Record):
+    """Asks for the sums of a ledger's accounts at a cut."""
+
+    ledger: U32
+    cut: U64
+    bookmark: Cursor
+
+
+@dataclass(frozen=True, slots=True)
+class CompleteQuestion(Record):
+    """Asks whether an account has all its rows that are dated before `until`."""
+
+    account: AccountId
+    until: Date
+
+
+CutQuestion = Annotated[
+    Union[Nothing, SumsQuestion, CompleteQuestion], Tagged({1: Nothing, 2: SumsQuestion, 3: CompleteQuestion})
+]
+
+
+@dataclass(frozen=True, slots=True)
+class CutCall(Record):
+    """A question about the order of changes; `Nothing` asks how far the group is."""
+
+    question: CutQuestion
+    deadline: Span
+
+
+@dataclass(frozen=True, slots=True)
+class Ownership(Record):
+    """A shard with its term and its group."""
+
+    shard: U16
+    term: U64
+    owner: GroupId
+    guests: GuestTally
+
+
+@dataclass(frozen=True, slots=True)
+class GroupNow(Record):
+    """A group's greatest timestamp, its shards, and the end of its history."""
+
+    last: U64
+    shards: tuple[Ownership, ...]
+    bookmark: Cursor
+
+
+@dataclass(frozen=True, slots=True)
+class CodeTotals(Record):
+    """The posted sums of the accounts with one code."""
+
+    code: U16
+    accounts: U64
+    debits: U128
+    credits: U128
+
+
+@dataclass(frozen=True, slots=True)
+class TrialBalance(Record):
+    """A group's sums at a cut."""
+
+    cut: U64
+    codes: tuple[CodeTotals, ...]
+    overflowed: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Complete(Bare):
+    """The answer to a `CompleteQuestion`."""
+
+    is_complete: bool
+
+
+CutAnswer = Annotated[Union[GroupNow, TrialBalance, Complete], Tagged({1: GroupNow, 2: TrialBalance, 3: Complete})]
+
+
+@dataclass(frozen=True, slots=True)
+class CutDone(Bare):
+    """The response to a `CutCall`."""
+
+    answer: CutAnswer
+
+
 class Why(Name):
     """Why a request was refused; that says nothing about its outcome."""
 
@@ -510,6 +606,7 @@ Call = Annotated[
         WriteCall,
         PositionCall,
         ReplicaReadCall,
+        CutCall,
     ],
     Tagged(
         {
@@ -525,6 +622,7 @@ Call = Annotated[
             16: WriteCall,
             17: PositionCall,
             18: ReplicaReadCall,
+            19: CutCall,
         }
     ),
 ]
@@ -560,6 +658,7 @@ Response = Annotated[
         WriteDone,
         PositionDone,
         ReplicaReadDone,
+        CutDone,
     ],
     Tagged(
         {
@@ -580,6 +679,7 @@ Response = Annotated[
             16: WriteDone,
             17: PositionDone,
             18: ReplicaReadDone,
+            19: CutDone,
         }
     ),
 ]

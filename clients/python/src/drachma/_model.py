@@ -4,20 +4,23 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Annotated, Union
+from typing import Annotated, ClassVar, Union
 
 from ._codec import (
     I64,
+    U8,
     U16,
     U32,
     U64,
     U128,
     Bare,
     Choice,
+    Extended,
     Microseconds,
     Moment,
     Name,
     Names,
+    Pattern,
     Record,
     SignAndMagnitude,
     Size,
@@ -40,10 +43,17 @@ ProcessId = U128
 Time = U64
 Span = U64
 Date = Annotated[datetime, Moment()]
+EffectiveDate = Annotated[datetime | None, Moment(optional=True)]
 Duration = Annotated[timedelta, Microseconds()]
 Balance = Annotated[int, SignAndMagnitude()]
 Key = Annotated[bytes, Size(1, 1_024)]
 Value = Annotated[bytes, Size(0, 256 << 10)]
+_NAME = "1 to 255 ASCII letters, digits and the signs {}, beginning with a letter or digit"
+TxnName = Annotated[str, Pattern(r"[A-Za-z0-9][-A-Za-z0-9_.:=]{0,254}", _NAME.format("-_.:="))]
+AccountName = Annotated[str, Pattern(r"[A-Za-z0-9][-A-Za-z0-9_.:=@]{0,254}", _NAME.format("-_.:=@"))]
+LedgerName = Annotated[
+    str, Pattern(r"(?![0-9]+$)[A-Za-z0-9][-A-Za-z0-9_.:=]{0,254}", _NAME.format("-_.:=") + ", and not only digits")
+]
 
 DEBITS_MUST_NOT_EXCEED_CREDITS = 1
 CREDITS_MUST_NOT_EXCEED_DEBITS = 2
@@ -63,12 +73,14 @@ class Nothing(Record):
 
 
 @dataclass(frozen=True, slots=True)
-class Transfer(Record):
+class Transfer(Extended):
     """Moves an amount from one account to another, exactly once per id.
 
-    The id belongs to the debit account: the same id with another debit account is another transfer.
+    The id belongs to the debit account: the same id with another debit account is another transfer. Only importers may
+    set `effective_at`, the date for which it counts if that is not the date of its posting.
     """
 
+    REQUIRED: ClassVar[int] = 9
     id: TransferId
     debit: AccountId
     credit: AccountId
@@ -78,6 +90,7 @@ class Transfer(Record):
     user_data_128: U128 = 0
     user_data_64: U64 = 0
     user_data_32: U32 = 0
+    effective_at: EffectiveDate = None
 
     @classmethod
     def part(
@@ -125,6 +138,11 @@ class Reason(Name):
     KEY_BYTES_LIMIT = 24
     NO_HISTORY = 25
     ZERO_ID = 26
+    EXCEEDS_REVERSIBLE = 27
+    NOT_A_HOLD = 28
+    NOT_REVERSIBLE = 29
+    NO_SUCH_TRANSACTION = 30
+    NOT_EMPTY = 31
 
 
 class Verdict(Name):
@@ -206,6 +224,11 @@ class Account(Record):
             return self.balance + self.credits_pending
         return self.balance - self.debits_pending
 
+    @property
+    def held(self) -> int:
+        """The pending amount by which `available` differs from the balance."""
+        return abs(self.balance - self.available)
+
 
 @dataclass(frozen=True, slots=True)
 class _KeyIs(Record):
@@ -247,9 +270,77 @@ class AtMost(_BalanceIs):
     __slots__ = ()
 
 
+class AvailableAtLeast(_BalanceIs):
+    """The account's available amount, which counts holds, is at least this."""
+
+    __slots__ = ()
+
+
+class AvailableAtMost(_BalanceIs):
+    """The account's available amount is at most this."""
+
+    __slots__ = ()
+
+
+@dataclass(frozen=True, slots=True)
+class _HeldIs(Record):
+    """An account, and an amount."""
+
+    account: AccountId
+    amount: U128
+
+
+class HeldAtLeast(_HeldIs):
+    """The account's held amount is at least this."""
+
+    __slots__ = ()
+
+
+class HeldAtMost(_HeldIs):
+    """The account's held amount is at most this."""
+
+    __slots__ = ()
+
+
+@dataclass(frozen=True, slots=True)
+class NoHolds(Bare):
+    """The account has no open pending transfer, in either direction."""
+
+    account: AccountId
+
+
+@dataclass(frozen=True, slots=True)
+class HasCommitted(Bare):
+    """The transaction with this name has committed."""
+
+    name: TxnName
+
+
+@dataclass(frozen=True, slots=True)
+class Never(Bare):
+    """Rejects a named transaction with this reason."""
+
+    reason: Reason
+
+
+OnAccount = AtLeast | AtMost | AvailableAtLeast | AvailableAtMost | HeldAtLeast | HeldAtMost | NoHolds
 Condition = Annotated[
-    Union[Is, IsNot, AtLeast, AtMost],
-    Tagged({1: Is, 2: IsNot, 3: AtLeast, 4: AtMost}),
+    Union[Is, IsNot, OnAccount, HasCommitted, Never],
+    Tagged(
+        {
+            1: Is,
+            2: IsNot,
+            3: AtLeast,
+            4: AtMost,
+            5: AvailableAtLeast,
+            6: AvailableAtMost,
+            7: HeldAtLeast,
+            8: HeldAtMost,
+            9: NoHolds,
+            10: HasCommitted,
+            11: Never,
+        }
+    ),
 ]
 
 
@@ -443,8 +534,61 @@ class Filter(Record):
     user_data_32: U32 = 0
 
 
+class EffectiveFilter(Filter):
+    """As `Filter`, but `since` and `until` select by effective date."""
+
+    __slots__ = ()
+
+
+class Dated(Name):
+    """The date by which a list selects."""
+
+    POSTED = 1
+    EFFECTIVE = 2
+
+
+@dataclass(frozen=True, slots=True)
+class OfEntries(Record):
+    """The entries of an account's statement."""
+
+    account: AccountId
+    dated: Dated
+
+
+class OfBalanceAt(OfEntries):
+    """An account's totals before `until`: the only row of the last page."""
+
+    __slots__ = ()
+
+
+class OfOpen(_OneAccount):
+    """An account's open pending transfers."""
+
+    __slots__ = ()
+
+
+class OfPendingWith(OfUserData128):
+    """The pending transfers with these 128 bits of user data."""
+
+    __slots__ = ()
+
+
+@dataclass(frozen=True, slots=True)
+class OfAccounts(Record):
+    """The accounts of a ledger, or those with a code."""
+
+    ledger: U32
+    code: U16 | None
+
+
+@dataclass(frozen=True, slots=True)
+class OfLedgers(Record):
+    """The definitions of ledgers."""
+
+
+ByAccount = OfAccount | OfPending | OfBalances | OfEntries | OfOpen
 ListOf = Annotated[
-    Union[OfAccount, OfCode, OfUserData128, OfUserData64, OfUserData32, OfPending, OfBalances, OfId, Filter],
+    Union[ByAccount, OfCode, OfUserData128, OfUserData64, OfUserData32, OfId, Filter, OfAccounts, OfLedgers],
     Tagged(
         {
             1: OfAccount,
@@ -456,6 +600,13 @@ ListOf = Annotated[
             7: OfBalances,
             8: OfId,
             9: Filter,
+            10: OfEntries,
+            11: OfBalanceAt,
+            12: OfOpen,
+            13: OfPendingWith,
+            14: OfAccounts,
+            15: OfLedgers,
+            16: EffectiveFilter,
         }
     ),
 ]
@@ -473,8 +624,72 @@ class List(Record):
     limit: U32 = 1024
 
 
+@dataclass(frozen=True, slots=True)
+class TxnId(Record):
+    """The identity of a transfer or transaction."""
+
+    id: TransferId
+    first: AccountId
+
+
+@dataclass(frozen=True, slots=True)
+class _OneTxn(Bare):
+    """An identity."""
+
+    txn: TxnId
+
+    @property
+    def account(self) -> int:
+        """The account whose group has the row."""
+        return self.txn.first
+
+
+class ReadRecord(_OneTxn):
+    """Reads the record of a name."""
+
+    __slots__ = ()
+
+
+class ReadHold(_OneTxn):
+    """Reads a pending transfer, open or ended."""
+
+    __slots__ = ()
+
+
+class ReadOutcome(_OneTxn):
+    """Reads the outcome of an id."""
+
+    __slots__ = ()
+
+
+class ReadLabel(_OneAccount):
+    """Reads the label with which an account was created."""
+
+    __slots__ = ()
+
+
+# Reads of the history, which only queries may contain.
+ReadRow = ReadRecord | ReadLabel | ReadHold | ReadOutcome
 Operation = Annotated[
-    Union[Transfer, Put, Delete, Append, Add, Swap, Get, Scan, Read, Pend, Post, Void, Close, Open, List, NewAccount],
+    Union[
+        Transfer,
+        Put,
+        Delete,
+        Append,
+        Add,
+        Swap,
+        Get,
+        Scan,
+        Read,
+        Pend,
+        Post,
+        Void,
+        Close,
+        Open,
+        List,
+        NewAccount,
+        ReadRow,
+    ],
     Tagged(
         {
             1: Transfer,
@@ -493,18 +708,129 @@ Operation = Annotated[
             14: Open,
             15: List,
             16: NewAccount,
+            17: ReadRecord,
+            18: ReadLabel,
+            19: ReadHold,
+            20: ReadOutcome,
         }
     ),
 ]
 
 
 @dataclass(frozen=True, slots=True)
-class Transaction(Record):
+class AccountLabel(Record):
+    """The name from which an account's number is derived."""
+
+    ledger: U32
+    name: AccountName
+
+
+@dataclass(frozen=True, slots=True)
+class LedgerDefinition(Record):
+    """The name of a ledger, and its digits after the point."""
+
+    name: LedgerName
+    number: U32
+    scale: U8
+
+
+Label = Annotated[Union[AccountLabel, LedgerDefinition], Tagged({1: AccountLabel, 2: LedgerDefinition})]
+
+
+@dataclass(frozen=True, slots=True)
+class Naming(Record):
+    """The name of a transaction, its declared ledgers, and a note for its record."""
+
+    name: TxnName
+    ledgers: tuple[U32, ...]
+    note: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Transaction(Extended):
     """Conditions and operations that take effect together, or not at all."""
 
+    REQUIRED: ClassVar[int] = 3
     id: TransferId
     conditions: tuple[Condition, ...]
     operations: tuple[Operation, ...]
+    labels: tuple[Label, ...] = ()
+    naming: Naming | None = None
+
+
+class BlameAccount(_OneAccount):
+    """A rejection is due to this account."""
+
+    __slots__ = ()
+
+
+@dataclass(frozen=True, slots=True)
+class BlameCondition(Bare):
+    """A rejection is due to the condition with this index."""
+
+    index: U32
+
+
+@dataclass(frozen=True, slots=True)
+class BlameOperation(Bare):
+    """A rejection is due to the operation with this index."""
+
+    index: U32
+
+
+Blame = Annotated[
+    Union[BlameAccount, BlameCondition, BlameOperation], Tagged({1: BlameAccount, 2: BlameCondition, 3: BlameOperation})
+]
+
+
+@dataclass(frozen=True, slots=True)
+class Decision(Record):
+    """The outcome of a name, the cause of a rejection, and the date."""
+
+    outcome: Outcome
+    blame: Blame | None
+    at: Date
+
+
+@dataclass(frozen=True, slots=True)
+class Indexed(Record):
+    """An operation with its index in its transaction."""
+
+    index: U32
+    operation: Operation
+
+
+@dataclass(frozen=True, slots=True)
+class NameRecord(Record):
+    """What is stored under a name, for commits and rejections alike."""
+
+    name: TxnName
+    decision: Decision
+    ledgers: tuple[U32, ...] = ()
+    operations: tuple[Indexed, ...] = ()
+    labels: tuple[Label, ...] = ()
+    note: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class Absent(Record):
+    """The name has no outcome yet, or the user may not use it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Hidden(Record):
+    """The name has an outcome, but the user may not read all of its ledgers."""
+
+
+@dataclass(frozen=True, slots=True)
+class Shown(Record):
+    """A record; and for operators, its user."""
+
+    record: NameRecord
+    by: str | None
+
+
+RecordReply = Annotated[Union[Absent, Hidden, Shown], Tagged({1: Absent, 2: Hidden, 3: Shown})]
 
 
 @dataclass(frozen=True, slots=True)
@@ -561,14 +887,6 @@ class Sides(Name):
 
 
 @dataclass(frozen=True, slots=True)
-class TxnId(Record):
-    """The identity of a transfer or transaction."""
-
-    id: TransferId
-    first: AccountId
-
-
-@dataclass(frozen=True, slots=True)
 class Posted(Record):
     """A posted transfer, with its date and the transaction that posted it, if any."""
 
@@ -599,6 +917,8 @@ class PendingTransfer(Record):
     state: PendingState
     ended_at: Date | None
     posted: U128
+    begun_by: TxnId
+    ended_by: TxnId | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -620,17 +940,67 @@ class BalancesAt(Record):
 
 
 @dataclass(frozen=True, slots=True)
-class Recorded(Record):
+class Recorded(Extended):
     """The outcome of an id, with the transfer that was posted or reserved under it.
 
     `state` is the present state of a pending transfer. A transaction has one record per transfer that it posted.
     """
 
+    REQUIRED: ClassVar[int] = 5
     txn: TxnId
     outcome: Outcome
     at: Date
     transfer: Transfer | None
     state: PendingState | None
+    # The cause of a rejection.
+    blame: Blame | None = None
+    # The transaction that contains the id.
+    transaction: TxnId | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Entry(Record):
+    """A posted transfer in an account's statement, with the totals after it."""
+
+    at: Date
+    effective_at: EffectiveDate
+    transfer: TransferId
+    transaction: TxnId | None
+    other: AccountId
+    is_debit: bool
+    amount: U128
+    code: U16
+    debits_posted: U128
+    credits_posted: U128
+
+
+@dataclass(frozen=True, slots=True)
+class Labelled(Record):
+    """An account with its label."""
+
+    account: Account
+    label: Label | None
+
+
+@dataclass(frozen=True, slots=True)
+class EntryRows(Bare):
+    """Rows of a statement."""
+
+    rows: tuple[Entry, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class AccountRows(Bare):
+    """Rows of accounts."""
+
+    rows: tuple[Labelled, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class LedgerRows(Bare):
+    """Rows of ledgers."""
+
+    rows: tuple[LedgerDefinition, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -662,8 +1032,10 @@ class RecordedRows(Bare):
 
 
 ListedRows = Annotated[
-    Union[PostedRows, PendingRows, BalanceRows, RecordedRows],
-    Tagged({1: PostedRows, 2: PendingRows, 3: BalanceRows, 4: RecordedRows}),
+    Union[PostedRows, PendingRows, BalanceRows, RecordedRows, EntryRows, AccountRows, LedgerRows],
+    Tagged(
+        {1: PostedRows, 2: PendingRows, 3: BalanceRows, 4: RecordedRows, 5: EntryRows, 6: AccountRows, 7: LedgerRows}
+    ),
 ]
 
 
@@ -677,7 +1049,57 @@ class Listed(Record):
     by: tuple[str | None, ...] = ()
 
 
+@dataclass(frozen=True, slots=True)
+class GotRecord(Bare):
+    """The reply to `ReadRecord`."""
+
+    row: RecordReply
+
+
+@dataclass(frozen=True, slots=True)
+class GotLabel(Bare):
+    """The reply to `ReadLabel`."""
+
+    row: Label | None
+
+
+@dataclass(frozen=True, slots=True)
+class GotHold(Bare):
+    """The reply to `ReadHold`."""
+
+    row: PendingTransfer | None
+
+
+@dataclass(frozen=True, slots=True)
+class GotOutcome(Bare):
+    """The reply to `ReadOutcome`."""
+
+    row: Recorded | None
+
+
+@dataclass(frozen=True, slots=True)
+class Later(Record):
+    """The read did not fit the query's budget: ask for it again."""
+
+
+GotRow = GotRecord | GotLabel | GotHold | GotOutcome
 Reply = Annotated[
-    Union[Nothing, Got, Account, Rows, Added, Length, Swapped, Listed],
-    Tagged({1: Nothing, 2: Got, 3: Account, 4: Rows, 5: Added, 6: Length, 7: Swapped, 8: Listed}),
+    Union[Nothing, Got, Account, Rows, Added, Length, Swapped, Listed, GotRow, Later],
+    Tagged(
+        {
+            1: Nothing,
+            2: Got,
+            3: Account,
+            4: Rows,
+            5: Added,
+            6: Length,
+            7: Swapped,
+            8: Listed,
+            9: GotRecord,
+            10: GotLabel,
+            11: GotHold,
+            12: GotOutcome,
+            13: Later,
+        }
+    ),
 ]

@@ -36,7 +36,7 @@ ByContent = o.OfCode | o.OfUserData128 | o.OfUserData64 | o.OfUserData32 | o.Fil
 # The order of the transfers of all groups: date, id and debit account.
 _Order = tuple[datetime, int, int]
 T = TypeVar("T")
-R = TypeVar("R", o.PostedRows, o.PendingRows, o.BalanceRows, o.RecordedRows)
+R = TypeVar("R")
 
 
 class Phases(Store):
@@ -373,9 +373,9 @@ class Phases(Store):
         backoff = Backoff.of_moves()
         while True:
             of = wanted.of
-            if isinstance(of, o.Filter) and replace(of, ledger=None) == o.Filter():
+            if isinstance(of, o.Filter) and replace(of, ledger=None) == type(of)():
                 raise InvalidRequest("a filter needs an account, a code or user data")
-            if isinstance(of, o.OfAccount | o.OfPending | o.OfBalances | o.Filter) and of.account is not None:
+            if isinstance(of, o.ByAccount | o.Filter) and of.account is not None:
                 group = self._map.group_of_account(of.account)
                 if group is None:
                     raise Rejected(o.Reason.NO_SUCH_ACCOUNT)

@@ -10,7 +10,8 @@ import xxhash
 
 from ._codec import U128, check
 from ._messages import GroupNodes, Hash, MapDone, NodeAddress, ShardMap
-from ._model import Key
+from ._model import Key, TxnId
+from ._names import NAME_HOME, is_derived, name_home, name_id, prefix_of
 
 TOP = 1 << 128
 # The maximum number of accounts that one request for the map locates.
@@ -157,6 +158,10 @@ class Routes:
         check(U128, account, "account")
         if TOP - 1 - account < self.shards:
             return TOP - 1 - account
+        if prefix_of(account) == NAME_HOME:
+            return home if (home := account - name_home(0)) < self.shards else None
+        if is_derived(account):
+            return account % self.shards
         layout = self.map.layout
         if isinstance(layout, Hash):
             prefix = account >> layout.locality_bits
@@ -168,6 +173,14 @@ class Routes:
         """The shard of a key, with both layouts."""
         check(Key, key, "key")
         return xxhash.xxh3_64_intdigest(part_of(key)) % self.shards
+
+    def shard_of_name(self, name: str) -> int:
+        """The shard that records the outcome of a name."""
+        return name_id(name) % self.shards
+
+    def txn_of_name(self, name: str) -> TxnId:
+        """The identity of the transaction with a name."""
+        return TxnId(name_id(name), name_home(self.shard_of_name(name)))
 
     def group_of_account(self, account: int) -> int | None:
         """The group of an account, as far as known; `None` if it belongs to no shard."""

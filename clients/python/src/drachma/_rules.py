@@ -39,7 +39,7 @@ def check_reads(operations: Sequence[o.Operation]) -> None:
 def check_transaction(transaction: o.Transaction) -> None:
     """Checks a transaction whose values fit their types."""
     count = len(transaction.conditions) + len(transaction.operations)
-    if not 1 <= count <= MOST:
+    if count > MOST or (count == 0 and transaction.naming is None):
         raise InvalidRequest(f"a transaction must have 1 to {MOST:,} conditions and operations, got {count:,}")
     refuse_zero(transaction.id)
     check_reads([one for one in transaction.operations if isinstance(one, o.Scan)])

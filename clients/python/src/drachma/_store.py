@@ -10,9 +10,9 @@ from typing import Any, TypeVar
 
 from . import _messages as m
 from . import _model as o
-from ._cluster import Backoff, Changed, Deadline
+from ._cluster import Backoff, Changed, Deadline, Tally
 from ._codec import encode
-from ._errors import DrachmaError, IdConflict, InvalidRequest, Rejected, Unavailable, Unknown
+from ._errors import Denied, DrachmaError, IdConflict, InvalidRequest, Rejected, Unavailable, Unknown
 from ._ids import Id, new_id, number_of
 from ._ledger import Command, Default, Ledger, MovedAway, Timeout, final_result, unexpected
 from ._routing import Routes, reserved_account
@@ -22,15 +22,15 @@ from ._rules import check_reads, check_transaction, check_transfers
 SNAPSHOT_TRIES = 3
 ROWS = 1_024
 
-Condition = o.Is | o.IsNot | o.AtLeast | o.AtMost
+Condition = o.Is | o.IsNot | o.OnAccount | o.HasCommitted
 Read = o.Get | o.Scan | o.Read
 Phase = o.Pend | o.Post | o.Void
 Changes = o.Transfer | Phase | o.Close | o.Open | o.NewAccount | o.Put | o.Delete | o.Append | o.Add | o.Swap
 Operation = Changes | Read
-Reply = o.Nothing | o.Got | o.Account | o.Rows | o.Added | o.Length | o.Swapped | o.Listed
+Reply = o.Reply
 R = TypeVar("R")
-# An account by its number, a key by its bytes.
-Thing = int | bytes
+# An account by its number, a key by its bytes, a transaction by its name.
+Thing = int | bytes | str
 
 
 @dataclass(frozen=True)
@@ -47,9 +47,13 @@ class Committed:
     level_met: bool = True
 
 
-def things_of(one: Condition | Operation | o.List) -> tuple[Thing, ...]:
+def things_of(one: o.Condition | o.Operation) -> tuple[Thing, ...]:
     """The accounts and keys of a condition or operation, in their order."""
-    if isinstance(one, o.List):
+    if isinstance(one, o.Never):
+        return ()
+    if isinstance(one, o.HasCommitted):
+        return (one.name,)
+    if isinstance(one, o.List | o.ReadRow):
         raise InvalidRequest("a transaction cannot contain lists: use `posted`, `pending` or `history`")
     if isinstance(one, o.Transfer | o.Post | o.Void):
         return one.debit, one.credit
@@ -57,7 +61,7 @@ def things_of(one: Condition | Operation | o.List) -> tuple[Thing, ...]:
         return one.transfer.debit, one.transfer.credit
     if isinstance(one, o.Swap):
         return one.left, one.right
-    if isinstance(one, o.AtLeast | o.AtMost | o.Read | o.Close | o.Open):
+    if isinstance(one, o.OnAccount | o.Read | o.Close | o.Open):
         return (one.account,)
     if isinstance(one, o.NewAccount):
         return (one.id,)
@@ -80,17 +84,22 @@ def first_account(routes: Routes, conditions: Sequence[Condition], operations: S
 
 def account_of(routes: Routes, first: Thing) -> int:
     """The account under which the id of a transaction with this first account or key is stored."""
-    return first if isinstance(first, int) else reserved_account(routes.shard_of_key(first))
+    return first if isinstance(first, int) else reserved_account(shard_of(routes, first))
+
+
+def shard_of(routes: Routes, thing: bytes | str) -> int:
+    """The shard of a key or name."""
+    return routes.shard_of_name(thing) if isinstance(thing, str) else routes.shard_of_key(thing)
 
 
 def group_of(routes: Routes, thing: Thing) -> int | None:
     """The group of an account or key."""
-    return routes.group_of_account(thing) if isinstance(thing, int) else routes.group_of_key(thing)
+    return routes.group_of_account(thing) if isinstance(thing, int) else routes.map.owners[shard_of(routes, thing)]
 
 
 def shards_of(routes: Routes, things: Iterable[Thing]) -> set[int]:
     """The shards by which a session token names accounts and keys: for an account, its birth shard."""
-    shards = (routes.shard_of_account(one) if isinstance(one, int) else routes.shard_of_key(one) for one in things)
+    shards = (routes.shard_of_account(one) if isinstance(one, int) else shard_of(routes, one) for one in things)
     return {shard for shard in shards if shard is not None}
 
 
@@ -108,7 +117,7 @@ def accounts_of(things: Iterable[Thing]) -> list[int]:
     return [thing for thing in things if isinstance(thing, int)]
 
 
-def accounts_read(operations: Iterable[Read | o.List]) -> list[int]:
+def accounts_read(operations: Iterable[Read | o.List | o.ReadRow]) -> list[int]:
     """The accounts of reads and lists."""
     named = (getattr(one.of if isinstance(one, o.List) else one, "account", None) for one in operations)
     return [account for account in named if account is not None]
@@ -125,6 +134,7 @@ class Whole:
     body: bytes
     # The ids of its transfers, with their debit accounts.
     transfers: tuple[o.TxnId, ...]
+    is_named: bool = False
 
     @classmethod
     def of(cls, transaction: o.Transaction) -> Whole:
@@ -132,11 +142,12 @@ class Whole:
         body = encode(o.Transaction, transaction)
         check_transaction(transaction)
         all_of_it = (*transaction.conditions, *transaction.operations)
-        things = tuple(thing for one in all_of_it for thing in things_of(one))
+        name = () if transaction.naming is None else (transaction.naming.name,)
+        things = (*name, *(thing for one in all_of_it for thing in things_of(one)))
         kinds = (m.CommandKind.TRANSACTION, m.CommandKind.TRANSACT_OVER)
         named = (one.transfer if isinstance(one, o.Pend) else one for one in transaction.operations)
         ids = (o.TxnId(one.id, one.debit) for one in named if isinstance(one, o.Transfer | o.Post | o.Void) and one.id)
-        return cls(transaction.id, *kinds, things, body, tuple(ids))
+        return cls(transaction.id, *kinds, things, body, tuple(ids), bool(name))
 
     @classmethod
     def of_transfer(cls, transfer: o.Transfer) -> Whole:
@@ -160,6 +171,7 @@ class Done:
     accepted: bool = False
     slot: int | None = None
     level_met: bool = True
+    decision: o.Decision | None = None
 
     @classmethod
     def of(cls, answer: Any, groups: frozenset[int]) -> Done:
@@ -170,7 +182,7 @@ class Done:
             inner = cls.of(answer.result, groups)
             return replace(inner, slot=answer.slot, level_met=answer.level_met)
         if isinstance(answer, m.TransactionDone):
-            return cls(answer.result, answer.replayed, answer.replies, groups)
+            return cls(answer.result, answer.replayed, answer.replies, groups, decision=answer.decision)
         if isinstance(answer, m.TransfersDone) and len(answer.items) <= 1:
             for item in answer.items:
                 return cls(item.result, item.replayed, None, groups)
@@ -208,8 +220,19 @@ class Store(Ledger):
     async def _carry_out(self, whole: Whole, deadline: Deadline, level: m.Level | None = None) -> Done:
         """Sends a command until it has an outcome; raises `Rejected`, `IdConflict`, `Unavailable` or `Unknown`.
 
-        With a level, it is sent at that level if it is for one group.
+        With a level, it is sent at that level if it is for one group. A named transaction returns its rejection or
+        conflict instead.
         """
+        tally = Tally()
+        try:
+            return await self._until_final(whole, deadline, level, tally)
+        except Denied:
+            # Callers take the denial of a named payment to mean that this call has not paid.
+            if whole.is_named and tally.copies > 1:
+                raise Unknown("denied after an attempt without an answer, which may have committed") from None
+            raise
+
+    async def _until_final(self, whole: Whole, deadline: Deadline, level: m.Level | None, tally: Tally) -> Done:
         backoff, accounts = Backoff.of_moves(), accounts_of(whole.things)
         if level is m.Level.ANY:
             await self._require_one_group(whole.things, deadline)
@@ -225,11 +248,13 @@ class Store(Ledger):
             def call(span: int, command: Command = command, at: m.Level | None = level if is_one else None) -> Any:
                 return command.call(span) if at is None else m.WriteCall(at, command.call(span))
 
-            answer = await self._ask(group, call, deadline, accounts=accounts)
+            answer = await self._ask(group, call, deadline, accounts=accounts, tally=tally)
             if isinstance(answer, Changed):
                 await self._changed(answer, group, deadline, backoff)
                 continue
             done = Done.of(answer, frozenset(one for one in groups if one is not None))
+            if whole.is_named and isinstance(done.result, o.Reason):
+                return done
             result = final_result(whole.id, done.result, done.replayed)
             if result is not None:
                 if isinstance(result.error, IdConflict):
@@ -326,7 +351,7 @@ class Store(Ledger):
         return found
 
     async def _look_in(
-        self, group: int, operations: tuple[Read | o.List, ...], confirmed: bool, deadline: Deadline
+        self, group: int, operations: tuple[Read | o.List | o.ReadRow, ...], confirmed: bool, deadline: Deadline
     ) -> m.QueryDone:
         """The results of one group; raises `MovedAway` if it no longer owns an account or key."""
         epoch = self._map.epoch
