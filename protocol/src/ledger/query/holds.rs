@@ -55,12 +55,14 @@ impl Indexed for Shown {
 /// What the row at a position begins at an account of this group that satisfies `is_wanted`.
 fn begun(state: &LedgerState, position: u64, is_wanted: impl Fn(AccountId) -> bool) -> Option<Shown> {
     let row: TransitionRow = state.history.transitions().at(position)?;
-    let Transition::Hold(hold) = row.counted(position, state.history.residents())?.among(is_wanted)? else {
+    let Transition::Hold(hold) = row.counted(position, state.history.residents())?.among(&is_wanted)? else {
         return None;
     };
     let account = if hold.sides == Sides::Credit { hold.transfer.credit } else { hold.transfer.debit };
     let now = (hold.state == PendingState::Open).then(|| current(state, TxnId::from(&hold.transfer), account))??;
-    Some(Shown(now, row.stamp.by))
+    // After a move, each side has a row of its own. If both are here and wanted, the debit's stands for both.
+    let is_second = hold.sides == Sides::Credit && now.sides == Sides::Both && is_wanted(hold.transfer.debit);
+    (!is_second).then_some(Shown(now, row.stamp.by))
 }
 
 fn page(rows: impl Iterator<Item = Shown>, next: Option<Cursor>) -> Page {
