@@ -400,7 +400,7 @@ impl Client {
         let options = options.into();
         let token = options.token.as_ref().map(|token| token.as_str().to_owned());
         let hello = Hello { cluster: options.cluster, token, ..router::hello() };
-        let dialer = Dialer::new(hello, options.identity.file(), &options.endpoints);
+        let mut dialer = Dialer::new(hello, options.identity.file(), &options.endpoints);
         if let Some(file) = &dialer.identity {
             drachma_tls::Credentials::load(file).map_err(|error| ClientError::Identity(error.to_string()))?;
         }
@@ -408,10 +408,11 @@ impl Client {
         let nothing = if options.endpoints.is_empty() { "no endpoints given" } else { "timed out" };
         let mut last = ClientError::Unreachable(nothing.to_owned());
         let found = within(until, search(&options, &dialer, &mut last)).await.flatten();
-        let Some((map, hello, awake)) = found else { return Err(last) };
+        let Some((map, cluster, awake)) = found else { return Err(last) };
+        dialer.hello.cluster = Some(cluster);
         let named = map.nodes.iter().filter(|known| options.endpoints.contains(&known.address)).map(|known| known.node);
         let near: BTreeSet<NodeId> = named.collect();
-        let router = Arc::new(Router::new(map, Dialer { hello, ..dialer }, awake, &options.endpoints));
+        let router = Arc::new(Router::new(map, dialer, awake, &options.endpoints));
         let inner = Inner {
             _refreshing: AbortOnDropHandle::new(tokio::spawn(Arc::clone(&router).keep_fresh())),
             router,
@@ -667,8 +668,8 @@ impl Client {
     }
 }
 
-/// The response of an endpoint: the shard map, the Hello for the other nodes, and the responding node.
-type Found = (MapDone, Hello, NodeId);
+/// The response of an endpoint: the shard map, its cluster, and the responding node.
+type Found = (MapDone, ClusterId, NodeId);
 
 /// Asks the endpoints for the shard map until one returns it. Returns `None` if none does and one refuses; the reason
 /// is in `last`.

@@ -525,9 +525,8 @@ async fn ask_map(link: &Link, call: MapCall, until: Instant) -> Result<MapDone, 
         .map(|(map, ..)| map)
 }
 
-/// Gets the shard map from the node at the end of `link`, with the Hello for the other nodes of its cluster, and the
-/// node's id.
-pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<(MapDone, Hello, NodeId), ConnectionError> {
+/// Gets the shard map from the node at the end of `link`, with the ids of its cluster and of the node.
+pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<(MapDone, ClusterId, NodeId), ConnectionError> {
     let address = link.address();
     let (pipe, welcome) = link.pipe(false).await?;
     let request = Request { group: GroupId::NONE, call: Call::Map(call) };
@@ -537,8 +536,7 @@ pub(crate) async fn fetch_map(link: &Link, call: MapCall) -> Result<(MapDone, He
         Response::Map(map) => {
             maps::check(&map)
                 .map_err(|what| ConnectionError::Protocol(format!("{address}: invalid shard map: {what}")))?;
-            let hello = Hello { cluster: Some(welcome.cluster), ..hello() };
-            Ok((*map, hello, welcome.node))
+            Ok((*map, welcome.cluster, welcome.node))
         }
         Response::Refused(refused) => {
             Err(ConnectionError::Unreachable(format!("{address}: refused: {:?}", refused.why)))
