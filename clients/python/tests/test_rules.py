@@ -434,3 +434,11 @@ async def test_without_a_deadline_ten_seconds_are_said() -> None:
         assert fake.asked[-1][2].deadline == 10_000_000
         await client.transfer(1, 2, 1, timeout=2, ledger=1)
         assert 1_000_000 < fake.asked[-1][2].deadline <= 2_000_000
+
+
+@pytest.mark.parametrize(("first", "error"), [(None, drachma.Unknown), (refused(Why.NOT_LEADER), drachma.Denied)])
+async def test_a_denial_after_a_lost_attempt_is_no_refusal(first: Any, error: type[Exception]) -> None:
+    answers = iter([first, m.TransactionDone(NotYet.DENIED, False, None)])
+    async with nodes(lambda *_: next(answers), hedge=5) as (client, _):
+        with pytest.raises(error):
+            await client.books.pay("order-1", writes=[Put(b"k", b"v")])

@@ -12,6 +12,7 @@ import pytest
 from drachma import _codec as codec
 from drachma import _messages as messages
 from drachma import _model as model
+from drachma import _names as names
 from drachma import _operators as operators
 from drachma._base import InvalidRequest, MalformedError
 from drachma._codec import decode, encode, form
@@ -23,7 +24,7 @@ VECTORS: dict[str, Any] = json.loads(
 )
 
 # Names that differ between the page and this package.
-RENAMED = {"Operator": operators.OperatorCall}
+RENAMED = {"Operator": operators.OperatorCall, "Record": model.NameRecord}
 BASIC = {
     "u8": codec.U8,
     "u16": codec.U16,
@@ -104,6 +105,23 @@ def test_a_route(entry: dict[str, Any]) -> None:
     else:
         key = plain(entry["key"])
         assert routes.shard_of_key(key.encode() if isinstance(key, str) else key) == entry["shard"]
+
+
+@pytest.mark.parametrize("entry", VECTORS["names"], ids=lambda one: f"{one['of']}-{one['name']}")
+def test_a_name_has_its_number_and_shard(entry: dict[str, Any]) -> None:
+    name, shards = entry["name"], entry["shards"]
+    routes = Routes.of_map(messages.ShardMap(1, messages.Hash(shards, 0), (1,) * shards, (), ()))
+    if entry["of"] == "transaction":
+        account = int(entry["first"])
+        assert routes.txn_of_name(name) == model.TxnId(int(entry["id"], 16), account)
+    else:
+        account = {
+            "account": names.named_account(entry["ledger"], name),
+            "ledger by name": names.ledger_by_name(name),
+            "ledger by number": names.ledger_by_number(entry["ledger"]),
+        }[entry["of"]]
+        assert account == int(entry["account"])
+    assert routes.shard_of_account(account) == entry["shard"]
 
 
 # Well-formed, but against a rule, such as an empty transaction or a key swapped with itself. These rules are checked
