@@ -1,0 +1,144 @@
+package drachma
+
+import (
+	"bytes"
+	"context"
+	"net/url"
+	"strconv"
+	"time"
+)
+
+const accountPath = "/ledgers/%s/accounts/%s"
+
+// DefineLedger defines a ledger for good. Repeating it with the same content is harmless.
+func (c *Client) DefineLedger(ctx context.Context, ledger string, definition LedgerRequest) (*Ledger, error) {
+	return fetch[Ledger](ctx, c, request{method: "PUT", path: path("/ledgers/%s", ledger), body: definition, writes: true})
+}
+
+// Ledger returns a ledger's definition.
+func (c *Client) Ledger(ctx context.Context, ledger string) (*Ledger, error) {
+	return fetch[Ledger](ctx, c, request{method: "GET", path: path("/ledgers/%s", ledger)})
+}
+
+// Ledgers lists the ledgers that the user may read.
+func (c *Client) Ledgers() List[Ledger, LedgerPage] {
+	split := func(page *LedgerPage) ([]Ledger, string) { return page.Data, page.Next }
+	return List[Ledger, LedgerPage]{c, path("/ledgers"), nil, split}
+}
+
+// TrialBalance returns a ledger's debits, credits and balance by account code, at one moment. It reads every account.
+func (c *Client) TrialBalance(ctx context.Context, ledger string) (*TrialBalance, error) {
+	return fetch[TrialBalance](ctx, c, request{method: "GET", path: path("/ledgers/%s/trial-balance", ledger)})
+}
+
+// CreateAccount creates an account, by default without overdraft. Repeating it with the same content is harmless.
+func (c *Client) CreateAccount(ctx context.Context, ledger, name string, account AccountRequest) (*Account, error) {
+	return fetch[Account](ctx, c, request{method: "PUT", path: path(accountPath, ledger, name), body: account, writes: true})
+}
+
+// Account returns an account with its amounts.
+func (c *Client) Account(ctx context.Context, ledger, name string) (*Account, error) {
+	return fetch[Account](ctx, c, request{method: "GET", path: path(accountPath, ledger, name)})
+}
+
+// AccountAt returns an account with only the balance of everything dated before at.
+func (c *Client) AccountAt(ctx context.Context, ledger, name string, at time.Time) (*Account, error) {
+	query := with(nil, "at", at.UTC().Format(time.RFC3339Nano))
+	return fetch[Account](ctx, c, request{method: "GET", path: path(accountPath, ledger, name), query: query})
+}
+
+// CloseAccount closes an account, so that it accepts no transfers. It must have a balance of zero and no holds.
+func (c *Client) CloseAccount(ctx context.Context, ledger, name string) (*Account, error) {
+	return c.changeAccount(ctx, ledger, name, AccountChange{Closed: true})
+}
+
+// OpenAccount opens a closed account again.
+func (c *Client) OpenAccount(ctx context.Context, ledger, name string) (*Account, error) {
+	return c.changeAccount(ctx, ledger, name, AccountChange{Closed: false})
+}
+
+func (c *Client) changeAccount(ctx context.Context, ledger, name string, change AccountChange) (*Account, error) {
+	return fetch[Account](ctx, c, request{method: "PATCH", path: path(accountPath, ledger, name), body: change, writes: true})
+}
+
+// Accounts lists a ledger's accounts, in no particular order.
+func (c *Client) Accounts(ledger string) List[Account, AccountPage] {
+	split := func(page *AccountPage) ([]Account, string) { return page.Data, page.Next }
+	return List[Account, AccountPage]{c, path("/ledgers/%s/accounts", ledger), nil, split}
+}
+
+// AccountsWithCode lists a ledger's accounts that have one code, in no particular order.
+func (c *Client) AccountsWithCode(ledger string, code int) List[Account, AccountPage] {
+	list := c.Accounts(ledger)
+	list.query = with(nil, "code", strconv.Itoa(code))
+	return list
+}
+
+// Period selects the entries of a statement. The zero value selects all, oldest first.
+type Period struct {
+	// Since is the start, inclusive.
+	Since time.Time
+	// Until is the end, exclusive.
+	Until time.Time
+	// Effective selects by EffectiveAt where a transfer has one, instead of by the date of posting.
+	Effective bool
+	// NewestFirst reverses the order.
+	NewestFirst bool
+}
+
+func (p Period) query() url.Values {
+	query := url.Values{}
+	for name, date := range map[string]time.Time{"since": p.Since, "until": p.Until} {
+		if !date.IsZero() {
+			query.Set(name, date.UTC().Format(time.RFC3339Nano))
+		}
+	}
+	if p.Effective {
+		query.Set("dates", "effective")
+	}
+	if p.NewestFirst {
+		query.Set("order", "desc")
+	}
+	return query
+}
+
+// Statement lists an account's entries. Each [List.Page] also has the period's opening and closing balance.
+func (c *Client) Statement(ledger, name string, period Period) List[Entry, Statement] {
+	split := func(page *Statement) ([]Entry, string) { return page.Data, page.Next }
+	return List[Entry, Statement]{c, path(accountPath+"/entries", ledger, name), period.query(), split}
+}
+
+// StatementCSV returns an account's entries as one CSV file with a header row.
+func (c *Client) StatementCSV(ctx context.Context, ledger, name string, period Period) ([]byte, error) {
+	r := request{method: "GET", path: path(accountPath+"/entries", ledger, name)}
+	r.query = with(with(period.query(), "format", "csv"), "limit", "1000")
+	var file []byte
+	for {
+		call, end := c.begin(ctx)
+		page, header, err := send[[]byte](call, r)
+		end()
+		if err != nil {
+			return nil, err
+		}
+		rows := *page
+		if r.query.Has("cursor") {
+			_, rows, _ = bytes.Cut(rows, []byte("\n"))
+		}
+		file = append(file, rows...)
+		if header.Get("Drachma-Next") == "" {
+			return file, nil
+		}
+		r.query.Set("cursor", header.Get("Drachma-Next"))
+	}
+}
+
+// Holds lists an account's open holds, from it and for it.
+func (c *Client) Holds(ledger, name string) List[Hold, HoldPage] {
+	split := func(page *HoldPage) ([]Hold, string) { return page.Data, page.Next }
+	return List[Hold, HoldPage]{c, path(accountPath+"/holds", ledger, name), nil, split}
+}
+
+// Read reads accounts, keys and ranges of keys in one consistent snapshot.
+func (c *Client) Read(ctx context.Context, reads ReadsRequest) (*ReadsResponse, error) {
+	return fetch[ReadsResponse](ctx, c, request{method: "POST", path: path("/reads"), body: reads})
+}

@@ -1,0 +1,313 @@
+// Tests the client against a fake node. The tests on a real cluster are in clients/tests.
+
+package drachma
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+type response struct {
+	Status  int
+	Headers map[string]string
+	Body    json.RawMessage
+	Fault   string
+}
+
+var rules = load[struct {
+	Responses map[string]response
+	Scenarios []struct {
+		Name, Result, Code, Visits, Cluster string
+		Responses                           []string
+		AIsClosed                           bool          `json:"a_is_closed"`
+		TimeoutMs                           time.Duration `json:"timeout_ms"`
+		AttemptMs                           time.Duration `json:"attempt_ms"`
+		AtLeastMs                           time.Duration `json:"at_least_ms"`
+	}
+}]("../tests/retries.json")
+
+var payment = TransactionRequest{Transfers: []NewTransfer{{Ledger: "EUR", From: "a", To: "b", Amount: "1.00"}}}
+
+func load[T any](file string) (value T) {
+	text, err := os.ReadFile(file)
+	if err = cmp.Or(err, json.Unmarshal(text, &value)); err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func named(names ...string) (responses []response) {
+	for _, name := range names {
+		responses = append(responses, rules.Responses[name])
+	}
+	return responses
+}
+
+func bodies(texts ...string) (responses []response) {
+	for _, text := range texts {
+		responses = append(responses, response{Body: []byte(text)})
+	}
+	return responses
+}
+
+func equal[T any](t *testing.T, got, want T) {
+	t.Helper()
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+// result names what a call has returned, as retries.json does.
+func result(receipt *Receipt, err error) string {
+	words := map[error]string{ErrRejected: "rejected", ErrConflict: "conflict", ErrRefused: "refused", ErrNotFinal: "unknown", ErrAlreadyCommitted: "late"}
+	matches := ""
+	for kind, word := range words {
+		if errors.Is(err, kind) {
+			matches += word
+		}
+	}
+	if receipt != nil {
+		matches += map[bool]string{false: "committed", true: "replayed"}[receipt.Replayed]
+	}
+	return matches
+}
+
+type received struct {
+	*http.Request
+	body string
+}
+
+// fake returns a client of a node that gives these responses in turn, and the requests that it has received.
+func fake(t *testing.T, config Config, responses []response) (*Client, func() []received) {
+	var mutex sync.Mutex
+	var seen []received
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, err := io.ReadAll(r.Body)
+		given := response{Body: []byte("{}")}
+		if err == nil && !strings.HasSuffix(r.URL.Path, "/health") {
+			mutex.Lock()
+			seen = append(seen, received{r, string(body)})
+			given = responses[min(len(seen), len(responses))-1]
+			mutex.Unlock()
+		}
+		if given.Headers == nil {
+			w.Header().Set("Drachma-Cluster", "c1")
+		}
+		for name, value := range given.Headers {
+			w.Header().Set(name, value)
+		}
+		switch given.Fault {
+		case "silence":
+			<-r.Context().Done()
+		case "half":
+			io.WriteString(w, "{")
+			w.(http.Flusher).Flush()
+			panic(http.ErrAbortHandler)
+		case "cut":
+			panic(http.ErrAbortHandler)
+		default:
+			w.WriteHeader(cmp.Or(given.Status, 200))
+			w.Write(given.Body)
+		}
+	}))
+	t.Cleanup(server.Close)
+	config.Endpoints = append(config.Endpoints, server.URL+"/a", server.URL+"/b/v1/")
+	if len(config.Endpoints) > 2 {
+		config.Endpoints = slices.Delete(config.Endpoints, 1, 2)
+	}
+	config.Token, config.AttemptTimeout = "drm_secret\n", cmp.Or(config.AttemptTimeout, 30*time.Second)
+	client, err := New(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return client, func() []received {
+		mutex.Lock()
+		defer mutex.Unlock()
+		return slices.Clone(seen)
+	}
+}
+
+func TestRetries(t *testing.T) {
+	for _, scenario := range rules.Scenarios {
+		t.Run(scenario.Name, func(t *testing.T) {
+			t.Parallel()
+			config := Config{Cluster: scenario.Cluster, Timeout: scenario.TimeoutMs * time.Millisecond, AttemptTimeout: scenario.AttemptMs * time.Millisecond}
+			if scenario.AIsClosed {
+				config.Endpoints = []string{"http://127.0.0.1:2"}
+			}
+			client, seen := fake(t, config, named(scenario.Responses...))
+			began := time.Now()
+			receipt, err := client.Pay(t.Context(), "k", payment)
+			equal(t, result(receipt, err), scenario.Result)
+			equal(t, Code(err), cmp.Or(scenario.Code, Code(err)))
+			equal(t, time.Since(began) >= scenario.AtLeastMs*time.Millisecond, true)
+			visits := ""
+			for _, r := range seen() {
+				visits += r.URL.Path[1:2]
+				headers := []string{r.Header.Get("Authorization"), r.Header.Get("Idempotency-Key"), r.Header.Get("Drachma-Cluster")}
+				equal(t, headers, []string{"Bearer drm_secret", "k", "c1"})
+				equal(t, r.body, seen()[0].body)
+			}
+			equal(t, visits, cmp.Or(scenario.Visits, visits))
+		})
+	}
+}
+
+func TestLaterCallsBeginAtTheEndpointThatWorked(t *testing.T) {
+	client, seen := fake(t, Config{}, named("cut", "committed"))
+	equal(t, result(client.Pay(t.Context(), "k", payment)), "committed")
+	equal(t, result(client.Pay(t.Context(), "k", payment)), "committed")
+	equal(t, seen()[2].URL.Path, "/b/v1/transactions")
+}
+
+func TestAContextEndsACall(t *testing.T) {
+	client, _ := fake(t, Config{}, named("silence"))
+	ctx, cancel := context.WithCancel(t.Context())
+	time.AfterFunc(20*time.Millisecond, cancel)
+	_, err := client.Pay(ctx, "k", payment)
+	equal(t, errors.Is(err, ErrNotFinal) && errors.Is(err, context.Canceled), true)
+	equal(t, strings.Contains(fmt.Sprintf("%+v %+v", client, err), "secret"), false)
+}
+
+func TestAReadOrALateCancelIsAnsweredEvenAfterALostResponse(t *testing.T) {
+	late := response{Status: 409, Body: []byte(`{"code":"already_committed","outcome":"refused"}`)}
+	client, _ := fake(t, Config{}, append(named("cut", "denied", "cut"), late))
+	_, err := client.Read(t.Context(), ReadsRequest{})
+	equal(t, result(nil, err), "refused")
+	_, err = client.Cancel(t.Context(), "k")
+	equal(t, result(nil, err), "late")
+}
+
+func TestH25NoNameAddressesAnythingElse(t *testing.T) {
+	client, seen := fake(t, Config{}, bodies("{}"))
+	for _, key := range []string{"", " k", `"k"`, "k\n", strings.Repeat("k", 256)} {
+		equal(t, result(client.Pay(t.Context(), key, payment)), "refused")
+	}
+	for _, name := range []string{"", ".", ".."} {
+		_, err := client.Cancel(t.Context(), name)
+		equal(t, result(nil, err), "refused")
+	}
+	client.Cancel(t.Context(), "a?b/../c#")
+	equal(t, seen()[0].RequestURI, "/a/v1/transactions/a%3Fb%2F..%2Fc%23/cancel")
+}
+
+func TestOnlyMissingAmountsMeanEverything(t *testing.T) {
+	client, seen := fake(t, Config{}, named("committed"))
+	client.Reverse(t.Context(), "k", "x", AmountsRequest{})
+	client.Reverse(t.Context(), "k", "x", AmountsRequest{Amounts: []string{}})
+	equal(t, []string{seen()[0].body, seen()[1].body}, []string{`{}`, `{"amounts":[]}`})
+}
+
+func TestABatchRepeatsOnlyWhatHasNoFinalAnswer(t *testing.T) {
+	results := func(first int, names ...string) string {
+		for index, name := range names {
+			body := rules.Responses[name].Body
+			member := map[bool]string{true: "transaction", false: "problem"}[name == "committed"]
+			names[index] = fmt.Sprintf(`{"id":"%d",%q:%s}`, first+index, member, body)
+		}
+		return `{"results":[` + strings.Join(names, ",") + `]}`
+	}
+	rounds := bodies(results(0, "committed", "denied", "unavailable", "unavailable", "unavailable"), results(2, "rejected", "denied", "unavailable"))
+	client, seen := fake(t, Config{}, append(rounds, named("denied")...))
+	items := []BatchItem{{ID: "0"}, {ID: "1"}, {ID: "2"}, {ID: "3"}, {ID: "4"}}
+	outcomes, err := client.Batch(t.Context(), items)
+	var got []string
+	for _, outcome := range outcomes {
+		got = append(got, outcome.ID+" "+result(outcome.Receipt, outcome.Err))
+	}
+	equal(t, err, nil)
+	equal(t, got, []string{"0 committed", "1 refused", "2 rejected", "3 unknown", "4 unknown"})
+	equal(t, seen()[1].body, `{"transactions":[{"id":"2"},{"id":"3"},{"id":"4"}]}`)
+	_, err = client.Batch(t.Context(), items)
+	equal(t, result(nil, err), "refused")
+}
+
+func TestAListContinuesAfterAnEmptyPageAndFetchesNoMoreThanNeeded(t *testing.T) {
+	one := `{"data":[{"amount":"1"}],"next":"x"}`
+	client, seen := fake(t, Config{}, append(bodies(one, `{"data":[],"next":"y"}`, `{"data":[{"amount":"2"}],"next":null}`, one, one), named("denied")...))
+	statement := client.Statement("EUR", "a", Period{Since: time.Unix(0, 0)}).Limit(2)
+	all := func() (rows []string) {
+		for entry, err := range statement.All(t.Context()) {
+			rows = append(rows, entry.Amount+Code(err))
+		}
+		return rows
+	}
+	equal(t, all(), []string{"1", "2"})
+	for range statement.All(t.Context()) {
+		break
+	}
+	equal(t, len(seen()), 4)
+	equal(t, all(), []string{"1", "denied"})
+	equal(t, seen()[2].URL.RawQuery, "cursor=y&limit=2&since=1970-01-01T00%3A00%3A00Z")
+}
+
+func TestThePagesOfACSVStatementMakeOneFile(t *testing.T) {
+	pages := bodies("at\r\n1\r\n", "at\r\n2\r\n")
+	pages[0].Headers = map[string]string{"Drachma-Cluster": "c1", "Drachma-Next": "x"}
+	client, _ := fake(t, Config{}, pages)
+	file, _ := client.StatementCSV(t.Context(), "EUR", "a", Period{})
+	equal(t, string(file), "at\r\n1\r\n2\r\n")
+}
+
+func TestEveryRequestOfTheOpenAPIDocumentHasAMethod(t *testing.T) {
+	c, seen := fake(t, Config{}, bodies(`{"id":"x","outcome":"committed"}`))
+	ctx := t.Context()
+	c.Pay(ctx, "x", payment)
+	c.Capture(ctx, "x", "x", AmountsRequest{})
+	c.Release(ctx, "x", "x", TransactionRequest{})
+	c.Reverse(ctx, "x", "x", AmountsRequest{})
+	c.Cancel(ctx, "x")
+	c.Batch(ctx, []BatchItem{{ID: "x"}})
+	c.Transaction(ctx, "x")
+	c.Search("x").Page(ctx, "")
+	c.DefineLedger(ctx, "x", LedgerRequest{})
+	c.Ledger(ctx, "x")
+	c.Ledgers().Page(ctx, "")
+	c.TrialBalance(ctx, "x")
+	c.CreateAccount(ctx, "x", "x", AccountRequest{})
+	c.Account(ctx, "x", "x")
+	c.CloseAccount(ctx, "x", "x")
+	c.Accounts("x").Page(ctx, "")
+	c.Statement("x", "x", Period{}).Page(ctx, "")
+	c.Holds("x", "x").Page(ctx, "")
+	c.Read(ctx, ReadsRequest{})
+	c.Whoami(ctx)
+	c.Cluster(ctx, time.Minute)
+	var sent, documented []string
+	for _, r := range seen() {
+		sent = append(sent, r.Method+" "+r.URL.Path[2:])
+	}
+	for path, methods := range load[struct{ Paths map[string]map[string]any }]("../../crates/http/openapi.json").Paths {
+		for method := range methods {
+			if !regexp.MustCompile(`health|session|openapi|problems`).MatchString(path) {
+				documented = append(documented, strings.ToUpper(method)+" "+regexp.MustCompile(`{\w+}`).ReplaceAllString(path, "x"))
+			}
+		}
+	}
+	slices.Sort(sent)
+	slices.Sort(documented)
+	equal(t, sent, documented)
+}
+
+func TestMistakesInTheConfigShowAtOnce(t *testing.T) {
+	good := []string{"http://localhost:7100"}
+	for _, config := range []Config{{Token: "t"}, {Endpoints: []string{"localhost:7100"}, Token: "t"}, {Endpoints: good}, {Endpoints: good, Token: "t", Timeout: -1}} {
+		if _, err := New(config); err == nil {
+			t.Errorf("%+v was accepted", config)
+		}
+	}
+}

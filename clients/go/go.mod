@@ -1,0 +1,3 @@
+module drachma
+
+go 1.24

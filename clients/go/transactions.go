@@ -1,0 +1,137 @@
+package drachma
+
+import (
+	"context"
+	"errors"
+	"net/url"
+)
+
+// Receipt is a committed transaction.
+type Receipt struct {
+	Transaction
+	// Replayed says that it had committed before the attempt that was answered. Even the first answer that you get may
+	// be a replay.
+	Replayed bool `json:"replayed"`
+}
+
+// Pay makes a payment, or with Hold reserves one. It takes effect at most once, however often you call Pay with its key.
+//
+// The key names the transaction for good, such as "order-4711". Derive it from the business event, or store it before
+// you call. It has 1 to 255 letters, digits and -_.:=, and begins with a letter or digit.
+//
+// An error is [ErrRejected], [ErrConflict], [ErrRefused] or [ErrNotFinal]. Ending ctx does not cancel the payment.
+func (c *Client) Pay(ctx context.Context, key string, payment TransactionRequest) (*Receipt, error) {
+	return c.transact(ctx, key, path("/transactions"), payment)
+}
+
+// Capture posts the hold with the key of, or Amounts of it, and releases the rest. It has its own key, and fails like
+// [Client.Pay].
+func (c *Client) Capture(ctx context.Context, key, of string, capture AmountsRequest) (*Receipt, error) {
+	return c.transact(ctx, key, path("/transactions/%s/capture", of), capture)
+}
+
+// Release releases the hold with the key of. It has its own key, and fails like [Client.Pay].
+func (c *Client) Release(ctx context.Context, key, of string, release TransactionRequest) (*Receipt, error) {
+	return c.transact(ctx, key, path("/transactions/%s/release", of), release)
+}
+
+// Reverse pays back the payment or capture with the key of, or Amounts of it. All reversals of a transfer together
+// never exceed it. It has its own key, and fails like [Client.Pay].
+func (c *Client) Reverse(ctx context.Context, key, of string, reversal AmountsRequest) (*Receipt, error) {
+	return c.transact(ctx, key, path("/transactions/%s/reverse", of), reversal)
+}
+
+func (c *Client) transact(ctx context.Context, key string, to route, body any) (*Receipt, error) {
+	// A header would lose the spaces or quotes around a key, and so name another transaction.
+	if !validKey.MatchString(key) {
+		return nil, invalid("a key has 1 to 255 letters, digits and -_.:=, and begins with a letter or digit; got %q", key)
+	}
+	call, end := c.begin(ctx)
+	defer end()
+	receipt, header, err := send[Receipt](call, request{method: "POST", path: to, body: body, key: key, writes: true})
+	if err != nil {
+		return nil, err
+	}
+	receipt.Replayed = header.Get("Idempotent-Replayed") == "true"
+	return receipt, nil
+}
+
+// Cancel forces a final outcome after [ErrNotFinal]. If it succeeds, the key will never commit. It undoes nothing: if it
+// is too late, the error is [ErrAlreadyCommitted].
+func (c *Client) Cancel(ctx context.Context, key string) (*Cancellation, error) {
+	return fetch[Cancellation](ctx, c, request{method: "POST", path: path("/transactions/%s/cancel", key), writes: true})
+}
+
+// BatchOutcome is the result of one transaction of a batch: what [Client.Pay] would have returned.
+type BatchOutcome struct {
+	ID      string
+	Receipt *Receipt
+	Err     error
+}
+
+// Batch makes up to 1,000 independent payments, in any order, and repeats those that have no final answer.
+//
+// It returns one result for each transaction, in the same order; check the Err of each. Its own error is [ErrRefused]:
+// the batch was refused as a whole, and none of it had an effect.
+func (c *Client) Batch(ctx context.Context, transactions []BatchItem) ([]BatchOutcome, error) {
+	call, end := c.begin(ctx)
+	defer end()
+	outcomes, open := make([]BatchOutcome, len(transactions)), make([]int, len(transactions))
+	for index := range open {
+		open[index] = index
+	}
+	for len(open) > 0 {
+		var batch BatchRequest
+		for _, index := range open {
+			batch.Transactions = append(batch.Transactions, transactions[index])
+		}
+		response, _, err := send[BatchResponse](call, request{method: "POST", path: path("/batch"), body: batch, writes: true})
+		if err != nil && !errors.Is(err, ErrNotFinal) {
+			return nil, err
+		}
+		var again []int
+		for position, index := range open {
+			id := transactions[index].ID
+			if err != nil {
+				outcomes[index] = BatchOutcome{ID: id, Err: err}
+				continue
+			}
+			var result BatchResult
+			if position < len(response.Results) && response.Results[position].ID == id {
+				result = response.Results[position]
+			}
+			outcomes[index] = outcomeOf(id, result, call.inDoubt)
+			if result.Problem != nil && result.Problem.Outcome == ProblemOutcomeUnknown {
+				again = append(again, index)
+			}
+		}
+		open, call.inDoubt = again, true
+		if len(open) > 0 && !call.pause(nil) {
+			break
+		}
+	}
+	return outcomes, nil
+}
+
+func outcomeOf(id string, result BatchResult, inDoubt bool) BatchOutcome {
+	switch {
+	case result.Problem != nil:
+		return BatchOutcome{ID: id, Err: errorOf(result.Problem, inDoubt)}
+	case result.Transaction != nil && result.Transaction.Outcome == OutcomeCommitted:
+		return BatchOutcome{ID: id, Receipt: &Receipt{*result.Transaction, result.Replayed}}
+	}
+	return BatchOutcome{ID: id, Err: &Error{Kind: ErrNotFinal, Code: "no_response", detail: "the response has no result for " + id}}
+}
+
+// Transaction returns the record of a key, also if it was rejected, with the state of its hold and the amounts reversed.
+//
+// Without a record, the error has the code "no_such_transaction". That is not final: only [Client.Cancel] is.
+func (c *Client) Transaction(ctx context.Context, key string) (*Transaction, error) {
+	return fetch[Transaction](ctx, c, request{method: "GET", path: path("/transactions/%s", key)})
+}
+
+// Search lists the transactions with a reference.
+func (c *Client) Search(reference string) List[Transaction, TransactionPage] {
+	split := func(page *TransactionPage) ([]Transaction, string) { return page.Data, page.Next }
+	return List[Transaction, TransactionPage]{c, path("/transactions"), url.Values{"reference": {reference}}, split}
+}

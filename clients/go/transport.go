@@ -1,0 +1,260 @@
+// Sends requests, and repeats them over the endpoints. docs/guides/generate-a-client.md explains the rules.
+
+package drachma
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/url"
+	"regexp"
+	"strconv"
+	"time"
+)
+
+const (
+	firstPause         = 50 * time.Millisecond
+	longestPause       = 2 * time.Second
+	longestWaitSeconds = 30
+	// longestResponse is far above any page.
+	longestResponse = 256 << 20
+)
+
+var (
+	validKey  = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.:=-]{0,254}$`)
+	validName = regexp.MustCompile(`^[A-Za-z0-9~]`)
+)
+
+// route is a path after /v1, or the reason why there is none.
+type route struct {
+	text string
+	err  error
+}
+
+// path builds a route in which no name can address anything else, as "a?b" or ".." would (hazard H25).
+func path(format string, names ...string) route {
+	escaped := make([]any, len(names))
+	for index, name := range names {
+		if !validName.MatchString(name) {
+			return route{err: invalid("%q is not a name", name)}
+		}
+		escaped[index] = url.PathEscape(name)
+	}
+	return route{text: fmt.Sprintf(format, escaped...)}
+}
+
+type request struct {
+	method string
+	path   route
+	query  url.Values
+	body   any
+	key    string
+	// writes says whether the request can change anything.
+	writes bool
+}
+
+// answer is a node's response.
+type answer struct {
+	header  http.Header
+	problem *Problem
+}
+
+// call is one call of the client, with all its attempts.
+type call struct {
+	client   *Client
+	ctx      context.Context
+	endpoint int32
+	attempt  time.Duration
+	backoff  time.Duration
+	// inDoubt says that an attempt without an answer may have taken effect. A refusal then proves nothing (hazard H26).
+	inDoubt bool
+}
+
+func (c *Client) begin(ctx context.Context) (*call, context.CancelFunc) {
+	end := func() {}
+	if _, has := ctx.Deadline(); !has {
+		ctx, end = context.WithTimeout(ctx, c.timeout)
+	}
+	return &call{client: c, ctx: ctx, endpoint: c.preferred.Load(), attempt: c.attemptTimeout, backoff: firstPause}, end
+}
+
+// fetch makes a call with a single request.
+func fetch[T any](ctx context.Context, client *Client, r request) (*T, error) {
+	c, end := client.begin(ctx)
+	defer end()
+	result, _, err := send[T](c, r)
+	return result, err
+}
+
+// send repeats a request until a node answers it or the time is up. T is the type of its JSON, or []byte for CSV.
+func send[T any](c *call, r request) (*T, http.Header, error) {
+	if r.path.err != nil {
+		return nil, nil, r.path.err
+	}
+	var body []byte
+	if r.body != nil {
+		var err error
+		if body, err = json.Marshal(r.body); err != nil {
+			return nil, nil, invalid("%v", err)
+		}
+	}
+	foreign := map[int32]bool{}
+	for {
+		began, result := time.Now(), new(T)
+		got, err := c.try(r, body, result)
+		if err == nil && got.problem == nil {
+			return result, got.header, nil
+		}
+		if err == nil && got.problem.Outcome != ProblemOutcomeUnknown && got.problem.Code != "request_timeout" {
+			foreign[c.endpoint] = true
+			if got.problem.Code != "wrong_cluster" || len(foreign) == len(c.client.endpoints) {
+				return nil, nil, errorOf(got.problem, c.inDoubt)
+			}
+		}
+		if time.Since(began) > c.attempt/2 {
+			c.attempt *= 2
+		}
+		if where := c.client.endpoints[c.endpoint]; !c.pause(got.header) {
+			return nil, nil, c.giveUp(r, where, got.problem, err)
+		}
+	}
+}
+
+// giveUp describes a call whose last attempt ended with a problem or with err.
+func (c *call) giveUp(r request, where string, problem *Problem, err error) *Error {
+	e := &Error{Kind: ErrNotFinal, Code: "no_response", Problem: problem}
+	if problem != nil {
+		e.Code, e.detail = problem.Code, fmt.Sprintf("last attempt, at %s: %s", where, problem.Detail)
+	} else {
+		e.detail, e.causes = fmt.Sprintf("last attempt, at %s: %v", where, err), []error{err}
+	}
+	if r.key != "" {
+		e.detail = fmt.Sprintf("money may have moved: repeat the call with the key %s, or cancel it; %s", r.key, e.detail)
+	}
+	if c.ctx.Err() != nil {
+		e.causes = append(e.causes, c.ctx.Err())
+	} else {
+		e.causes = append(e.causes, context.DeadlineExceeded)
+	}
+	return e
+}
+
+// pause turns to the next endpoint, and waits. It returns false if there is no time for another attempt.
+func (c *call) pause(header http.Header) bool {
+	if errors.Is(c.ctx.Err(), context.Canceled) {
+		return false
+	}
+	next := (c.endpoint + 1) % int32(len(c.client.endpoints))
+	c.client.preferred.CompareAndSwap(c.endpoint, next)
+	c.endpoint = next
+	asked, _ := strconv.ParseUint(header.Get("Retry-After"), 10, 32)
+	wait := time.Duration(asked)*time.Second + c.backoff/2 + rand.N(c.backoff/2)
+	c.backoff = min(2*c.backoff, longestPause)
+	if deadline, _ := c.ctx.Deadline(); wait >= time.Until(deadline) {
+		return false
+	}
+	select {
+	case <-time.After(wait):
+		return true
+	case <-c.ctx.Done():
+		return false
+	}
+}
+
+// try makes one attempt.
+func (c *call) try(r request, body []byte, result any) (answer, error) {
+	// If the response to the first write were lost, its retry could reach a copy of the cluster, and pay there too (hazard H27).
+	if r.writes && c.client.cluster.Load() == nil {
+		if got, err := c.exchange(request{method: "GET", path: path("/health")}, nil, &Health{}); err != nil || got.problem != nil {
+			return got, err
+		}
+	}
+	got, err := c.exchange(r, body, result)
+	var op *net.OpError
+	isUnsent := errors.As(err, &op) && op.Op == "dial"
+	if r.writes && (err != nil && !isUnsent || got.problem != nil && got.problem.Outcome == ProblemOutcomeUnknown) {
+		c.inDoubt = true
+	}
+	return got, err
+}
+
+// exchange sends a request once. It fails unless a node of the cluster responds completely.
+func (c *call) exchange(r request, body []byte, result any) (answer, error) {
+	ctx, end := context.WithTimeout(c.ctx, c.attempt)
+	defer end()
+	address := c.client.endpoints[c.endpoint] + r.path.text
+	if len(r.query) > 0 {
+		address += "?" + r.query.Encode()
+	}
+	out, err := http.NewRequestWithContext(ctx, r.method, address, bytes.NewReader(body))
+	if err != nil {
+		return answer{}, err
+	}
+	if r.writes {
+		// With GetBody, net/http silently resends a request that has an Idempotency-Key, and hides the lost attempt.
+		out.GetBody = nil
+	}
+	deadline, _ := ctx.Deadline()
+	wait := min(max(time.Until(deadline).Round(time.Second)/time.Second-1, 1), longestWaitSeconds)
+	out.Header.Set("Authorization", "Bearer "+c.client.token())
+	out.Header.Set("Prefer", fmt.Sprintf("wait=%d", wait))
+	if cluster := c.client.cluster.Load(); cluster != nil {
+		out.Header.Set("Drachma-Cluster", *cluster)
+	}
+	if r.key != "" {
+		out.Header.Set("Idempotency-Key", r.key)
+	}
+	if body != nil {
+		out.Header.Set("Content-Type", "application/json")
+	}
+	response, err := c.client.http.Do(out)
+	if err != nil {
+		return answer{}, err
+	}
+	defer response.Body.Close()
+	problem, err := c.read(r, response, result)
+	if err != nil {
+		err = fmt.Errorf("status %d: %w", response.StatusCode, err)
+	}
+	return answer{header: response.Header, problem: problem}, err
+}
+
+// read parses a response into result, or returns its problem.
+func (c *call) read(r request, response *http.Response, result any) (*Problem, error) {
+	cluster := response.Header.Get("Drachma-Cluster")
+	if cluster == "" {
+		return nil, errors.New("no Drachma-Cluster header, so not from a node")
+	}
+	c.client.cluster.CompareAndSwap(nil, &cluster)
+	if own := *c.client.cluster.Load(); cluster != own && response.StatusCode != http.StatusMisdirectedRequest {
+		return nil, fmt.Errorf("a response from cluster %s instead of %s", cluster, own)
+	}
+	text, err := io.ReadAll(http.MaxBytesReader(nil, response.Body, longestResponse))
+	if err != nil {
+		return nil, err
+	}
+	if response.StatusCode/100 != 2 {
+		var problem Problem
+		if json.Unmarshal(text, &problem) != nil || problem.Code == "" {
+			return nil, errors.New("an unexpected body")
+		}
+		return &problem, nil
+	}
+	if csv, is := result.(*[]byte); is {
+		*csv = text
+		return nil, nil
+	}
+	if err := json.Unmarshal(text, result); err != nil {
+		return nil, err
+	}
+	if paid, is := result.(*Receipt); is && (paid.ID != r.key || paid.Outcome != OutcomeCommitted) {
+		return nil, errors.New("an unexpected body")
+	}
+	return nil, nil
+}

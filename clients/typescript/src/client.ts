@@ -1,0 +1,294 @@
+// The client: one method for each request of the HTTP API.
+
+import { DrachmaError, NotFinalError, RefusedError, errorOf } from "./errors.js";
+import { List } from "./list.js";
+import { Call, type CallOptions, type Options, type Request, Transport } from "./transport.js";
+import type * as api from "./types.js";
+
+/** A committed transaction. */
+export interface Receipt extends api.Transaction {
+  outcome: "committed";
+  /** Whether it had committed before the attempt that was answered. Even the first answer that you get may be a replay. */
+  replayed: boolean;
+}
+
+/** Names the transaction that a capture, release or reversal applies to. */
+export interface Of {
+  /** The key of the earlier transaction. */
+  of: string;
+}
+
+/** The result of one transaction of a batch: either `receipt` or `error`. */
+export type BatchOutcome =
+  { id: string; receipt: Receipt; error?: undefined } | { id: string; receipt?: undefined; error: DrachmaError };
+
+/** Options of every list. */
+export interface ListOptions extends CallOptions {
+  /** The maximum number of rows in a page: 1 to 1,000. Default: 100. */
+  limit?: number;
+}
+
+/** The period and order of a statement. Default: all entries, oldest first. */
+export interface StatementOptions extends ListOptions {
+  /** The start, inclusive. */
+  since?: Date | string;
+  /** The end, exclusive. */
+  until?: Date | string;
+  /** Which date of a transfer has to be in the period: that of posting, or `effective_at` where it has one. */
+  dates?: "posted" | "effective";
+  /** `desc` lists the newest entry first. */
+  order?: "asc" | "desc";
+}
+
+type Query = Record<string, string | number | Date | undefined>;
+
+/**
+ * A client of a Drachma cluster. One serves a whole process.
+ *
+ * Every method retries until it has an answer or its time is up, and throws a `DrachmaError` unless it succeeds.
+ */
+export class Drachma {
+  readonly #transport: Transport;
+
+  /** Sends nothing. Throws a `TypeError` if an option is malformed. */
+  constructor(options: Options) {
+    this.#transport = new Transport(options);
+  }
+
+  /**
+   * Makes a payment, or with `hold` reserves one. It takes effect at most once, however often you call this with its key.
+   *
+   * @param key Names the transaction for good, such as `order-4711`. Derive it from the business event, or store it
+   * before you call. It has 1 to 255 letters, digits and `-_.:=`, and begins with a letter or digit.
+   * @throws `RejectedError` if it will never commit; `ConflictError` if the key belongs to another request;
+   * `RefusedError` if the request is invalid or not allowed; `NotFinalError` if the outcome is not known.
+   */
+  async pay(key: string, request: api.TransactionRequest, options?: CallOptions): Promise<Receipt> {
+    return this.#transact(key, "/transactions", request, options);
+  }
+
+  /** Posts a hold, or `amounts` of it, and releases the rest. `key` is the capture's own. Throws like `pay`. */
+  async capture(key: string, { of, ...request }: Of & api.AmountsRequest, options?: CallOptions): Promise<Receipt> {
+    return this.#transact(key, path`/transactions/${of}/capture`, request, options);
+  }
+
+  /** Releases a hold. `key` is the release's own. Throws like `pay`. */
+  async release(key: string, { of, ...request }: Of & api.TransactionRequest, options?: CallOptions): Promise<Receipt> {
+    return this.#transact(key, path`/transactions/${of}/release`, request, options);
+  }
+
+  /**
+   * Pays back a payment or a capture, or `amounts` of it. All reversals of a transfer together never exceed it. `key` is
+   * the reversal's own. Throws like `pay`.
+   */
+  async reverse(key: string, { of, ...request }: Of & api.AmountsRequest, options?: CallOptions): Promise<Receipt> {
+    return this.#transact(key, path`/transactions/${of}/reverse`, request, options);
+  }
+
+  /**
+   * Forces a final outcome after a `NotFinalError`. If it returns, the key will never commit. It undoes nothing.
+   *
+   * @throws `AlreadyCommittedError` if it is too late.
+   */
+  async cancel(key: string, options?: CallOptions): Promise<api.Cancellation> {
+    return this.#send({ method: "POST", path: path`/transactions/${key}/cancel`, writes: true }, options);
+  }
+
+  /**
+   * Makes up to 1,000 independent payments, in any order, and repeats those that have no final answer.
+   *
+   * @returns One result for each transaction, in the same order. Check each: a failed payment does not throw.
+   * @throws `RefusedError` if the batch is refused as a whole, so that none of it had an effect.
+   */
+  async batch(transactions: readonly api.BatchItem[], options?: CallOptions): Promise<BatchOutcome[]> {
+    const call = new Call(this.#transport, options);
+    const outcomes: BatchOutcome[] = [];
+    let open = structuredClone(transactions).map((item, index) => ({ item, index }));
+    try {
+      while (open.length > 0) {
+        const body: api.BatchRequest = { transactions: open.map(({ item }) => item) };
+        const answer = await call.send<api.BatchResponse>({ method: "POST", path: "/batch", body, writes: true });
+        open = open.filter(({ item, index }, position) => {
+          const result = answer.body.results?.[position];
+          outcomes[index] = outcomeOf(item.id, result, call.inDoubt);
+          return result?.problem?.outcome === "unknown";
+        });
+        call.inDoubt = true;
+        if (open.length > 0 && !(await call.pause())) break;
+      }
+    } catch (error) {
+      if (!(error instanceof NotFinalError)) throw error;
+      for (const { item, index } of open) outcomes[index] = { id: item.id, error };
+    }
+    return outcomes;
+  }
+
+  /**
+   * The record of a key, also if it was rejected, with the state of its hold and the amounts reversed.
+   *
+   * @throws `RefusedError` with the code `no_such_transaction` if it has none. That is not final: only `cancel` is.
+   */
+  async transaction(key: string, options?: CallOptions): Promise<api.Transaction> {
+    return this.#get(path`/transactions/${key}`, {}, options);
+  }
+
+  /** The transactions with a reference. */
+  search(reference: string, options?: ListOptions): List<api.TransactionPage> {
+    return this.#list("/transactions", { reference }, options);
+  }
+
+  /** Defines a ledger for good. Repeating it with the same content is harmless. */
+  async defineLedger(ledger: string, request: api.LedgerRequest, options?: CallOptions): Promise<api.Ledger> {
+    return this.#send({ method: "PUT", path: path`/ledgers/${ledger}`, body: request, writes: true }, options);
+  }
+
+  /** A ledger's definition. */
+  async ledger(ledger: string, options?: CallOptions): Promise<api.Ledger> {
+    return this.#get(path`/ledgers/${ledger}`, {}, options);
+  }
+
+  /** The ledgers that the user may read. */
+  ledgers(options?: ListOptions): List<api.LedgerPage> {
+    return this.#list("/ledgers", {}, options);
+  }
+
+  /** A ledger's debits, credits and balance by account code, at one moment. It reads every account. */
+  async trialBalance(ledger: string, options?: CallOptions): Promise<api.TrialBalance> {
+    return this.#get(path`/ledgers/${ledger}/trial-balance`, {}, options);
+  }
+
+  /** Creates an account, by default without overdraft. Repeating it with the same content is harmless. */
+  async createAccount(
+    ledger: string,
+    name: string,
+    body: api.AccountRequest = {},
+    options?: CallOptions,
+  ): Promise<api.Account> {
+    return this.#send({ method: "PUT", path: account(ledger, name), body, writes: true }, options);
+  }
+
+  /** An account with its amounts; with `at`, only the balance of everything dated before it. */
+  async account(ledger: string, name: string, options?: CallOptions & { at?: Date | string }): Promise<api.Account> {
+    return this.#get(account(ledger, name), { at: options?.at }, options);
+  }
+
+  /** Closes an account, so that it accepts no transfers. It must have a balance of zero and no holds. */
+  async closeAccount(ledger: string, name: string, options?: CallOptions): Promise<api.Account> {
+    return this.#send({ method: "PATCH", path: account(ledger, name), body: { closed: true }, writes: true }, options);
+  }
+
+  /** Opens a closed account again. */
+  async openAccount(ledger: string, name: string, options?: CallOptions): Promise<api.Account> {
+    return this.#send({ method: "PATCH", path: account(ledger, name), body: { closed: false }, writes: true }, options);
+  }
+
+  /** A ledger's accounts, or those with one `code`, in no particular order. */
+  accounts(ledger: string, options?: ListOptions & { code?: number }): List<api.AccountPage> {
+    return this.#list(path`/ledgers/${ledger}/accounts`, { code: options?.code }, options);
+  }
+
+  /** An account's entries. Each `page()` also has the period's opening and closing balance. */
+  statement(ledger: string, name: string, options: StatementOptions = {}): List<api.Statement> {
+    const { since, until, dates, order } = options;
+    return this.#list(`${account(ledger, name)}/entries`, { since, until, dates, order }, options);
+  }
+
+  /** An account's entries as one CSV file with a header row. */
+  async statementCsv(ledger: string, name: string, options: StatementOptions = {}): Promise<string> {
+    const { since, until, dates, order, limit = 1000 } = options;
+    let text = "";
+    let cursor: string | undefined;
+    do {
+      const url = `${account(ledger, name)}/entries${query({ since, until, dates, order, limit, cursor, format: "csv" })}`;
+      const { body, headers } = await new Call(this.#transport, options).send<string>({
+        method: "GET",
+        path: url,
+        csv: true,
+      });
+      text += cursor === undefined ? body : body.slice(body.indexOf("\n") + 1);
+      cursor = headers.get("Drachma-Next") ?? undefined;
+    } while (cursor !== undefined);
+    return text;
+  }
+
+  /** An account's open holds, from it and for it. */
+  holds(ledger: string, name: string, options?: ListOptions): List<api.HoldPage> {
+    return this.#list(`${account(ledger, name)}/holds`, {}, options);
+  }
+
+  /** Reads accounts, keys and ranges of keys in one consistent snapshot. */
+  async read(request: api.ReadsRequest, options?: CallOptions): Promise<api.ReadsResponse> {
+    return this.#send({ method: "POST", path: "/reads", body: request }, options);
+  }
+
+  /** The token's user and rights, and the cluster's id. */
+  async whoami(options?: CallOptions): Promise<api.Whoami> {
+    return this.#get("/whoami", {}, options);
+  }
+
+  /** For operators: the state of nodes, groups and shards, and the last `activity` seconds of traffic. */
+  async cluster(options?: CallOptions & { activity?: number }): Promise<api.ClusterReport> {
+    return this.#get("/cluster", { activity: options?.activity }, options);
+  }
+
+  /** Succeeds if an endpoint responds. That says nothing about the groups. */
+  async health(options?: CallOptions): Promise<api.Health> {
+    return this.#get("/health", {}, options);
+  }
+
+  async #transact(key: string, path: string, body: object, options?: CallOptions): Promise<Receipt> {
+    // A header would lose the spaces or quotes around a key, and so name another transaction.
+    if (typeof key !== "string" || !/^[A-Za-z0-9][\w.:=-]{0,254}$/.test(key)) {
+      const rule = "a key has 1 to 255 letters, digits and -_.:=, and begins with a letter or digit";
+      throw new RefusedError(`invalid_request: ${rule}; got ${JSON.stringify(key)}`, "invalid_request");
+    }
+    const call = new Call(this.#transport, options);
+    const answer = await call.send<Receipt>({ method: "POST", path, body, key, writes: true });
+    return { ...answer.body, replayed: answer.headers.get("Idempotent-Replayed") === "true" };
+  }
+
+  async #send<Body>(request: Request, options?: CallOptions): Promise<Body> {
+    return (await new Call(this.#transport, options).send<Body>(request)).body;
+  }
+
+  #get<Body>(path: string, filter: Query, options?: CallOptions): Promise<Body> {
+    return this.#send({ method: "GET", path: path + query(filter) }, options);
+  }
+
+  #list<Page extends { data: unknown[]; next: string | null }>(
+    path: string,
+    filter: Query,
+    options?: ListOptions,
+  ): List<Page> {
+    return new List((cursor) => this.#get(path, { ...filter, limit: options?.limit, cursor }, options));
+  }
+}
+
+function outcomeOf(id: string, result: api.BatchResult | undefined, inDoubt: boolean): BatchOutcome {
+  if (result?.id === id && result.problem) return { id, error: errorOf(result.problem, inDoubt) };
+  if (result?.id === id && result.transaction?.outcome === "committed") {
+    return { id, receipt: { ...result.transaction, outcome: "committed", replayed: result.replayed } };
+  }
+  return { id, error: new NotFinalError(`The response has no result for ${id}`, "no_response") };
+}
+
+/** Builds a path in which no name can address anything else, as `a?b` or `..` would (hazard H25). */
+function path(parts: TemplateStringsArray, ...names: string[]): string {
+  const escape = (name: string) => {
+    if (typeof name === "string" && /^[A-Za-z0-9~][ -~]*$/.test(name)) return encodeURIComponent(name);
+    throw new RefusedError(`invalid_request: ${JSON.stringify(name)} is not a name`, "invalid_request");
+  };
+  return String.raw(parts, ...names.map(escape));
+}
+
+function account(ledger: string, name: string): string {
+  return path`/ledgers/${ledger}/accounts/${name}`;
+}
+
+function query(values: Query): string {
+  const parameters = new URLSearchParams();
+  for (const [name, value] of Object.entries(values)) {
+    if (value !== undefined) parameters.set(name, value instanceof Date ? value.toISOString() : String(value));
+  }
+  return `?${parameters}`.replace(/^\?$/, "");
+}

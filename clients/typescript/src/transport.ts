@@ -1,0 +1,232 @@
+// Sends requests, and repeats them over the endpoints. docs/guides/generate-a-client.md explains the rules.
+
+import { NotFinalError, errorOf } from "./errors.js";
+import type { Problem } from "./types.js";
+
+/** How to reach a cluster. */
+export interface Options {
+  /** The URLs of one or more nodes, such as `http://127.0.0.1:7100`. The client uses the first until it fails, then the next. */
+  endpoints: string | readonly string[];
+  /** A token from `drachma token create`. */
+  token: string;
+  /** The cluster's id, so that no other cluster accepts a request. Default: that of the first node that responds. */
+  cluster?: string;
+  /** The time limit of a call with all its attempts, in milliseconds. Default: 30,000. */
+  timeoutMs?: number;
+  /** The time limit of a call's first attempt, in milliseconds. It doubles after an attempt that was too slow. Default: 6,000. */
+  attemptTimeoutMs?: number;
+  /** Replaces the global `fetch`, for example to trace requests. It must not retry. */
+  fetch?: typeof fetch;
+}
+
+/** Options of a single call. In a list, they apply to each page. */
+export interface CallOptions {
+  /** Overrides the client's `timeoutMs`. */
+  timeoutMs?: number;
+  /** Ends the call with a `NotFinalError`. That does not cancel a payment. */
+  signal?: AbortSignal;
+}
+
+export interface Request {
+  method: "GET" | "POST" | "PUT" | "PATCH";
+  /** The path after `/v1`, with the query. */
+  path: string;
+  body?: unknown;
+  key?: string;
+  /** Whether it can change anything. */
+  writes?: boolean;
+  csv?: boolean;
+}
+
+/** A node's response. The body of a successful one is parsed JSON, or CSV text. */
+export interface Answer<Body> {
+  body: Body;
+  headers: Headers;
+  problem?: Problem;
+}
+
+const FIRST_PAUSE_MS = 50;
+const LONGEST_PAUSE_MS = 2_000;
+const LONGEST_WAIT_SECONDS = 30;
+/** A longer timer would fire at once. */
+const LONGEST_TIMER_MS = 2 ** 31 - 1;
+/** Errors of Node.js that prove that no byte of the request was sent. */
+const UNSENT = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
+
+/** What the calls of a client share. */
+export class Transport {
+  readonly endpoints: string[];
+  readonly authorization: string;
+  readonly timeoutMs: number;
+  readonly attemptTimeoutMs: number;
+  readonly fetch: typeof fetch;
+  cluster: string | undefined;
+  /** The index of the endpoint at which calls begin. */
+  preferred = 0;
+
+  constructor({ endpoints, token, cluster, timeoutMs = 30_000, attemptTimeoutMs = 6_000, fetch }: Options) {
+    const urls = (typeof endpoints === "string" ? endpoints.split(",") : (endpoints ?? [])).map((url) => url.trim());
+    if (urls.length === 0 || !urls.every((url) => /^https?:\/\/[^\s/?#@]+(\/[^\s?#]*)?$/.test(url))) {
+      throw new TypeError("endpoints must be one or more URLs such as http://127.0.0.1:7100");
+    }
+    if (!/^[!-~]+$/.test(token?.trim() ?? "")) throw new TypeError("token must be one from `drachma token create`");
+    if (!(timeoutMs > 0 && attemptTimeoutMs > 0)) throw new TypeError("timeouts must be positive");
+    this.endpoints = urls.map((url) => url.replace(/(\/v1)?\/*$/, "/v1"));
+    this.authorization = `Bearer ${token.trim()}`;
+    this.cluster = cluster || undefined;
+    this.timeoutMs = timeoutMs;
+    this.attemptTimeoutMs = attemptTimeoutMs;
+    this.fetch = fetch ?? ((url, init) => globalThis.fetch(url, init));
+  }
+}
+
+/** One call of the client, with all its attempts. */
+export class Call {
+  /** Whether an attempt without an answer may have taken effect. A refusal then proves nothing (hazard H26). */
+  inDoubt = false;
+  readonly #transport: Transport;
+  readonly #signal: AbortSignal | undefined;
+  readonly #deadline: number;
+  #endpoint: number;
+  #attemptMs: number;
+  #pauseMs = FIRST_PAUSE_MS;
+
+  constructor(transport: Transport, options: CallOptions = {}) {
+    this.#transport = transport;
+    this.#signal = options.signal;
+    this.#deadline = performance.now() + (options.timeoutMs ?? transport.timeoutMs);
+    this.#endpoint = transport.preferred;
+    this.#attemptMs = transport.attemptTimeoutMs;
+  }
+
+  /** Repeats a request until a node answers it or the time is up. Throws a `DrachmaError` unless it succeeds. */
+  async send<Body>(request: Request): Promise<Answer<Body>> {
+    // Serialised once, so that every attempt has the same body even if the caller changes its object.
+    const body = request.body === undefined ? undefined : JSON.stringify(request.body);
+    const foreign = new Set<number>();
+    for (;;) {
+      const began = performance.now();
+      let answer: Answer<Body> | undefined, cause: unknown;
+      try {
+        answer = await this.#attempt<Body>(request, body);
+      } catch (error) {
+        cause = error;
+      }
+      const problem = answer?.problem;
+      if (answer && !problem) return answer;
+      if (problem?.code === "wrong_cluster") foreign.add(this.#endpoint);
+      if (problem && problem.outcome !== "unknown" && problem.code !== "request_timeout") {
+        const hasOtherEndpoint = problem.code === "wrong_cluster" && foreign.size < this.#transport.endpoints.length;
+        if (!hasOtherEndpoint) throw errorOf(problem, this.inDoubt);
+      }
+      const last = problem ? `${problem.code}: ${problem.detail}` : describe(cause);
+      const where = this.#transport.endpoints[this.#endpoint];
+      if (performance.now() - began > this.#attemptMs / 2) this.#attemptMs *= 2;
+      if (!(await this.pause(answer?.headers))) {
+        const advice = request.key
+          ? ` Money may have moved: repeat the call with the key ${request.key}, or cancel it.`
+          : "";
+        throw new NotFinalError(
+          `No final answer.${advice} Last attempt, at ${where}: ${last}`,
+          problem ?? "no_response",
+          cause,
+        );
+      }
+    }
+  }
+
+  /** Turns to the next endpoint, and waits. Returns false if there is no time for another attempt. */
+  async pause(headers?: Headers): Promise<boolean> {
+    const signal = this.#signal;
+    if (signal?.aborted) return false;
+    const next = (this.#endpoint + 1) % this.#transport.endpoints.length;
+    if (this.#transport.preferred === this.#endpoint) this.#transport.preferred = next;
+    this.#endpoint = next;
+    const asked = Math.max(Number(headers?.get("Retry-After")) || 0, 0) * 1000;
+    const ms = asked + (this.#pauseMs * (1 + Math.random())) / 2;
+    this.#pauseMs = Math.min(2 * this.#pauseMs, LONGEST_PAUSE_MS);
+    if (!(performance.now() + ms < this.#deadline)) return false;
+    await new Promise<void>((resolve) => {
+      const stop = after(ms, signal, () => (stop(), resolve()));
+    });
+    return !signal?.aborted;
+  }
+
+  async #attempt<Body>(request: Request, body: string | undefined): Promise<Answer<Body>> {
+    // If the response to the first write were lost, its retry could reach a copy of the cluster, and pay there too (hazard H27).
+    if (request.writes && this.#transport.cluster === undefined) {
+      const health = await this.#exchange<Body>({ method: "GET", path: "/health" }, undefined);
+      if (health.problem) return health;
+    }
+    this.#signal?.throwIfAborted();
+    try {
+      const answer = await this.#exchange<Body>(request, body);
+      if (request.writes && answer.problem?.outcome === "unknown") this.inDoubt = true;
+      return answer;
+    } catch (error) {
+      const code = (error as { cause?: { code?: string } } | undefined)?.cause?.code;
+      if (request.writes && !UNSENT.includes(code ?? "")) this.inDoubt = true;
+      throw error;
+    }
+  }
+
+  /** Sends a request once. Throws unless a node of the cluster responds completely. */
+  async #exchange<Body>(request: Request, body: string | undefined): Promise<Answer<Body>> {
+    const { endpoints, authorization, cluster, fetch } = this.#transport;
+    const limitMs = Math.min(this.#attemptMs, this.#deadline - performance.now());
+    const wait = Math.min(Math.max(Math.floor(limitMs / 1000) - 1, 1), LONGEST_WAIT_SECONDS);
+    const headers: Record<string, string> = { Authorization: authorization, Prefer: `wait=${wait}` };
+    if (cluster !== undefined) headers["Drachma-Cluster"] = cluster;
+    if (request.key !== undefined) headers["Idempotency-Key"] = request.key;
+    if (body !== undefined) headers["Content-Type"] = "application/json";
+
+    this.#signal?.throwIfAborted();
+    const abort = new AbortController();
+    const stop = after(limitMs, this.#signal, () => abort.abort(this.#signal?.reason ?? new Error("timed out")));
+    try {
+      const url = endpoints[this.#endpoint] + request.path;
+      const response = await fetch(url, {
+        method: request.method,
+        headers,
+        body,
+        signal: abort.signal,
+        redirect: "manual",
+      });
+      return this.#read(request, response, await response.text());
+    } finally {
+      stop();
+    }
+  }
+
+  #read<Body>(request: Request, { ok, status, headers }: Response, text: string): Answer<Body> {
+    const cluster = headers.get("Drachma-Cluster");
+    if (!cluster) throw new Error(`status ${status} without a Drachma-Cluster header, so not from a node`);
+    this.#transport.cluster ??= cluster;
+    if (cluster !== this.#transport.cluster && status !== 421) {
+      throw new Error(`a response from cluster ${cluster} instead of ${this.#transport.cluster}`);
+    }
+    const body = ok && request.csv ? text : JSON.parse(text);
+    if (ok && (request.key === undefined || (body.id === request.key && body.outcome === "committed"))) {
+      return { body, headers };
+    }
+    if (ok || typeof body.code !== "string") throw new Error(`status ${status} with an unexpected body`);
+    return { body, headers, problem: body };
+  }
+}
+
+/** Calls `act` after a time, or when the signal aborts. The returned function prevents that. */
+function after(ms: number, signal: AbortSignal | undefined, act: () => void): () => void {
+  const timer = setTimeout(act, Math.min(Math.max(ms, 0), LONGEST_TIMER_MS));
+  signal?.addEventListener("abort", act);
+  return () => {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", act);
+  };
+}
+
+/** The innermost message, because that of `fetch` is only "fetch failed". */
+function describe(error: unknown): string {
+  if (!(error instanceof Error)) return String(error);
+  const inner = error instanceof AggregateError ? error.errors[0] : error.cause;
+  return inner === undefined ? error.message : describe(inner);
+}

@@ -1,0 +1,207 @@
+// Tests the client against a fake node. The tests on a real cluster are in clients/tests.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { type IncomingMessage, createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { text } from "node:stream/consumers";
+import { type TestContext, test } from "node:test";
+import { inspect } from "node:util";
+import { AlreadyCommittedError, Drachma, DrachmaError, NotFinalError, type Options, RefusedError } from "drachma";
+
+interface Response {
+  status?: number;
+  headers?: Record<string, string>;
+  body?: unknown;
+  fault?: "cut" | "half" | "silence";
+}
+
+interface Scenario {
+  name: string;
+  responses: string[];
+  result: string;
+  code?: string;
+  visits?: string;
+  cluster?: string;
+  a_is_closed?: boolean;
+  timeout_ms?: number;
+  attempt_ms?: number;
+  at_least_ms?: number;
+}
+
+const rules: { responses: Record<string, Response>; scenarios: Scenario[] } = JSON.parse(
+  readFileSync("../tests/retries.json", "utf8"),
+);
+const named = (...names: string[]) => names.map((name) => rules.responses[name]!);
+const payment = { transfers: [{ ledger: "EUR", from: "a", to: "b", amount: "1.00" }] };
+
+/** A node that gives these responses in turn, a client of it, and the requests that it has received. */
+async function fake(t: TestContext, responses: Response[], options: Partial<Options> = {}, aIsClosed = false) {
+  const seen: { request: IncomingMessage; body: string }[] = [];
+  const server = createServer(async (request, response) => {
+    const body = await text(request).catch(() => undefined);
+    if (body === undefined) return;
+    const latest = () => responses[Math.min(seen.length, responses.length) - 1]!;
+    const isHealth = request.url!.endsWith("/health");
+    // After a 421, `fetch` itself sends the request once more.
+    const isResent = seen.at(-1)?.request.url === request.url && latest().status === 421;
+    if (!isHealth && !isResent) seen.push({ request, body });
+    const given = isHealth ? { body: {} } : latest();
+    if (given.fault === "cut") request.socket.destroy();
+    if (given.fault === "half")
+      request.socket.end("HTTP/1.1 201 Created\r\nDrachma-Cluster: c1\r\nContent-Length: 9\r\n\r\n{");
+    if (given.fault) return;
+    response.writeHead(given.status ?? 200, given.headers ?? { "Drachma-Cluster": "c1" });
+    response.end(typeof given.body === "string" ? given.body : JSON.stringify(given.body));
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close().closeAllConnections());
+  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const endpoints = [aIsClosed ? "http://127.0.0.1:2" : `${url}/a`, `${url}/b/v1/`];
+  return { drachma: new Drachma({ endpoints, token: "drm_secret\n", attemptTimeoutMs: 30_000, ...options }), seen };
+}
+
+for (const scenario of rules.scenarios) {
+  test(scenario.name, async (t) => {
+    const options = {
+      cluster: scenario.cluster,
+      timeoutMs: scenario.timeout_ms,
+      attemptTimeoutMs: scenario.attempt_ms ?? 30_000,
+    };
+    const { drachma, seen } = await fake(t, named(...scenario.responses), options, scenario.a_is_closed);
+    const began = performance.now();
+    const [result, code] = await drachma.pay("k", payment).then(
+      (receipt) => [receipt.replayed ? "replayed" : "committed"],
+      (error: DrachmaError) => [error.outcome, error.code],
+    );
+    assert.equal(result, scenario.result);
+    if (scenario.code) assert.equal(code, scenario.code);
+    if (scenario.visits) assert.equal(seen.map(({ request }) => request.url![1]).join(""), scenario.visits);
+    assert.ok(performance.now() - began >= (scenario.at_least_ms ?? 0));
+    for (const { request, body } of seen) {
+      const { authorization, "idempotency-key": key, "drachma-cluster": cluster } = request.headers;
+      assert.deepEqual([authorization, key, cluster, JSON.parse(body)], ["Bearer drm_secret", "k", "c1", payment]);
+    }
+  });
+}
+
+test("later calls begin at the endpoint that worked", async (t) => {
+  const { drachma, seen } = await fake(t, named("cut", "committed"), { attemptTimeoutMs: undefined });
+  await drachma.pay("k", payment);
+  await drachma.pay("k", payment);
+  assert.deepEqual([seen.at(-1)?.request.url, seen[0]?.request.headers.prefer], ["/b/v1/transactions", "wait=5"]);
+  assert.equal(seen.length, 3);
+});
+
+test("a signal ends a call, and says why", async (t) => {
+  const abort = new AbortController();
+  const abortingFetch: typeof fetch = (url, init) => fetch(url, (queueMicrotask(() => abort.abort("enough")), init));
+  const { drachma } = await fake(t, named("silence"), { cluster: "c1", fetch: abortingFetch });
+  await assert.rejects(drachma.pay("k", payment, { signal: abort.signal }), { name: "NotFinalError", cause: "enough" });
+});
+
+test("a read or a late cancel is answered even after a lost response", async (t) => {
+  const late = { status: 409, body: { code: "already_committed", outcome: "refused" } };
+  const { drachma } = await fake(t, [...named("cut", "denied", "cut"), late]);
+  await assert.rejects(drachma.read({}), RefusedError);
+  await assert.rejects(drachma.cancel("k"), AlreadyCommittedError);
+});
+
+test("H25: no name addresses anything else", async (t) => {
+  const { drachma, seen } = await fake(t, [{ body: {} }]);
+  for (const key of ["", " k", '"k"', "k\n", "k".repeat(256), undefined as never]) {
+    await assert.rejects(drachma.pay(key, payment), RefusedError);
+  }
+  for (const name of ["", ".", "..", undefined as never]) await assert.rejects(drachma.cancel(name), RefusedError);
+  await drachma.cancel("a?b/../c#");
+  assert.deepEqual(
+    seen.map(({ request }) => request.url),
+    ["/a/v1/transactions/a%3Fb%2F..%2Fc%23/cancel"],
+  );
+});
+
+test("a batch repeats only what has no final answer", async (t) => {
+  const committed = (id: string) => ({ id, transaction: { id, outcome: "committed" } });
+  const failed = (id: string, name: string) => ({ id, problem: rules.responses[name]!.body });
+  const { drachma, seen } = await fake(t, [
+    {
+      body: {
+        results: [committed("0"), failed("1", "denied"), ...["2", "3", "4"].map((id) => failed(id, "unavailable"))],
+      },
+    },
+    { body: { results: [failed("2", "rejected"), failed("3", "denied"), failed("4", "unavailable")] } },
+    ...named("denied"),
+  ]);
+  const items = ["0", "1", "2", "3", "4"].map((id) => ({ id, ...payment }));
+  const outcomes = (await drachma.batch(items)).map(({ id, receipt, error }) => `${id} ${(receipt ?? error).outcome}`);
+  assert.deepEqual(outcomes, ["0 committed", "1 refused", "2 rejected", "3 unknown", "4 unknown"]);
+  assert.deepEqual(
+    seen.map(({ body }) => JSON.parse(body).transactions),
+    [items, items.slice(2), items.slice(4)],
+  );
+  await assert.rejects(drachma.batch(items), RefusedError);
+});
+
+test("a list continues after an empty page, and fetches no more than needed", async (t) => {
+  const pages = [
+    { data: [1], next: "x" },
+    { data: [], next: "y" },
+    { data: [2, 3], next: null },
+    { data: [4], next: "z" },
+  ];
+  const { drachma, seen } = await fake(
+    t,
+    pages.map((body) => ({ body })),
+  );
+  const statement = drachma.statement("EUR", "a", { since: new Date(0), limit: 2 });
+  assert.deepEqual(await statement.toArray(), [1, 2, 3]);
+  for await (const _ of statement) break;
+  assert.equal(seen.length, 4);
+  assert.equal(
+    seen[2]?.request.url,
+    "/a/v1/ledgers/EUR/accounts/a/entries?since=1970-01-01T00%3A00%3A00.000Z&limit=2&cursor=y",
+  );
+});
+
+test("the pages of a CSV statement make one file", async (t) => {
+  const first = { body: "at\r\n1\r\n", headers: { "Drachma-Cluster": "c1", "Drachma-Next": "x" } };
+  const { drachma } = await fake(t, [first, { body: "at\r\n2\r\n" }]);
+  assert.equal(await drachma.statementCsv("EUR", "a"), "at\r\n1\r\n2\r\n");
+});
+
+test("every request of the OpenAPI document has a method", async (t) => {
+  const { drachma: d, seen } = await fake(t, [{ body: { id: "x", outcome: "committed", data: [], next: null } }]);
+  const lists = [d.search("x"), d.ledgers(), d.accounts("x"), d.statement("x", "x"), d.holds("x", "x")];
+  await Promise.all([
+    ...lists.map((list) => list.page()),
+    ...[d.capture, d.release, d.reverse].map((method) => method.call(d, "x", { of: "x" })),
+    ...[d.pay("x", {}), d.cancel("x"), d.transaction("x"), d.batch([{ id: "x" }]), d.read({}), d.whoami(), d.cluster()],
+    ...[d.defineLedger("x", { number: 1, scale: 0 }), d.ledger("x"), d.trialBalance("x"), d.health()],
+    ...[d.createAccount("x", "x"), d.account("x", "x"), d.closeAccount("x", "x")],
+  ]);
+  const sent = seen.map(({ request }) => `${request.method} ${request.url!.slice(2).split("?")[0]}`);
+  const paths: Record<string, object> = JSON.parse(readFileSync("../../crates/http/openapi.json", "utf8")).paths;
+  const documented = Object.entries(paths)
+    .filter(([path]) => !/health|session|openapi|problems/.test(path))
+    .flatMap(([path, methods]) =>
+      Object.keys(methods).map((it) => `${it.toUpperCase()} ${path.replace(/{\w+}/g, "x")}`),
+    );
+  assert.deepEqual(sent.sort(), documented.sort());
+});
+
+test("mistakes in the options show at once, and the token never shows", async (t) => {
+  const good = { endpoints: "http://localhost:7100", token: "drm_secret" };
+  for (const bad of [
+    { endpoints: [] },
+    { endpoints: "localhost:7100" },
+    { token: undefined as never },
+    { timeoutMs: 0 },
+  ]) {
+    assert.throws(() => new Drachma({ ...good, ...bad }), TypeError);
+  }
+  const { drachma } = await fake(t, named("cut"), { timeoutMs: 50 });
+  const error = await drachma.pay("k", payment).catch((error) => error);
+  assert.ok(error instanceof NotFinalError && error instanceof DrachmaError);
+  assert.doesNotMatch(inspect([drachma, drachma.ledgers(), error], { depth: 9 }), /secret/);
+});
