@@ -17,7 +17,7 @@ cd "$(dirname "$0")"
 
 quick=(format lints tests docs)
 gate=("${quick[@]}" book workflow licences alerts unit seeds models scripts faults examples growth openapi python)
-full=("${gate[@]}" release containers compare cost flood fuzzers many-seeds large-models random-tests planted)
+full=("${gate[@]}" typescript go clients generated release containers compare cost flood fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 # Built with the tests, so with assertions. `full` repeats the important steps with a release build.
@@ -161,6 +161,37 @@ step_openapi() {
   command -v "$schemathesis" >/dev/null || { echo "skipped: there is no schemathesis (pip install -r tests/openapi/requirements.txt)"; return; }
   build_debug
   SCHEMATHESIS=$schemathesis tests/openapi/check.sh "$drachma" --seed "$from"
+}
+
+step_typescript() {
+  command -v npm >/dev/null || { echo "skipped: there is no npm (Debian: apt-get install nodejs npm)"; return; }
+  clients/generate.py --check typescript
+  (cd clients/typescript && npm ci --no-audit --no-fund --silent && npm test --silent)
+}
+
+step_go() {
+  command -v go >/dev/null || { echo "skipped: there is no go (conda-forge has it)"; return; }
+  clients/generate.py --check go
+  (cd clients/go && export CGO_ENABLED=0 && diff <(gofmt -d .) /dev/null && go test -count=1)
+}
+
+# The cases that all four clients share, and the code of the recipes. It uses what the steps python and typescript have built.
+step_clients() {
+  local venv=${DRACHMA_VENV:-$PWD/clients/python/.venv}
+  [ -x "$venv/bin/pytest" ] || { echo "skipped: run the step python first"; return; }
+  build_debug
+  "$venv/bin/ruff" format --check --no-cache --config clients/tests/ruff.toml clients/tests clients/generate.py
+  "$venv/bin/ruff" check --no-cache --config clients/tests/ruff.toml clients/tests clients/generate.py
+  DRACHMA_BIN=$(realpath "$drachma") "$venv/bin/pytest" -q -rs clients/tests
+}
+
+# The Java client of docs/guides/generate-a-client.md.
+step_generated() {
+  local venv=${DRACHMA_VENV:-$PWD/clients/python/.venv}
+  command -v javac >/dev/null && [ -x "$venv/bin/pytest" ] || { echo "skipped: it needs javac, and the step python"; return; }
+  "$venv/bin/pip" install --quiet --disable-pip-version-check openapi-generator-cli==7.26.0
+  build_debug
+  DRACHMA_BIN=$(realpath "$drachma") "$venv/bin/pytest" -q clients/tests -k generate
 }
 
 step_release() {

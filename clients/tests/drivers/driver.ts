@@ -1,0 +1,45 @@
+// Makes the calls of test_cases.py with the TypeScript client.
+
+import { createInterface } from "node:readline";
+import { AlreadyCommittedError, type AmountsRequest, Drachma, DrachmaError, type Transaction } from "drachma";
+
+interface Line {
+  urls: string[];
+  token: string;
+  timeout_ms: number;
+  call: "pay" | "capture" | "release" | "reverse" | "cancel" | "get" | "statement";
+  key: string;
+  of: string;
+  body: AmountsRequest;
+}
+
+const clients = new Map<string, Drachma>();
+const amounts = (rows: { amount: string }[]) => rows.map((row) => row.amount);
+const shown = (transaction: Transaction) => ({ ...transaction, amounts: amounts(transaction.transfers) });
+
+async function call({ urls, token, timeout_ms, call, key, of, body }: Line): Promise<object> {
+  const drachma = clients.get(token) ?? new Drachma({ endpoints: urls, token });
+  clients.set(token, drachma);
+  const options = { timeoutMs: timeout_ms };
+  switch (call) {
+    case "pay":
+      return shown(await drachma.pay(key, body, options));
+    case "get":
+      return shown(await drachma.transaction(key, options));
+    case "cancel":
+      return drachma.cancel(key, options);
+    case "statement":
+      return { outcome: "read", amounts: amounts(await drachma.statement("EUR", key, { limit: 2 }).toArray()) };
+    default:
+      return shown(await drachma[call](key, { of, ...body }, options));
+  }
+}
+
+for await (const line of createInterface(process.stdin)) {
+  const result = await call(JSON.parse(line)).catch((error) => {
+    if (!(error instanceof DrachmaError)) throw error;
+    const outcome = error instanceof AlreadyCommittedError ? "already_committed" : error.outcome;
+    return { outcome, code: error.code, account: error.problem?.account, message: error.message };
+  });
+  console.log(JSON.stringify(result));
+}

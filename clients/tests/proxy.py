@@ -1,0 +1,109 @@
+"""A TCP proxy that loses the traffic of one process. It parses nothing, so it serves HTTP, TLS and tunnels alike."""
+
+from __future__ import annotations
+
+import os
+import socket
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+Address = tuple[str, int]
+
+
+@dataclass
+class Loss:
+    """What to drop of a process's traffic. Each drop cuts all its connections."""
+
+    pid: int
+    of_responses: bool
+    # Asked after bytes have arrived, and before they are passed on.
+    is_due: Callable[[], bool]
+    once: bool
+    # Runs after the cut, before any other byte of the process passes.
+    then: Callable[[], None]
+    drops: int = 0
+
+
+class Proxy:
+    """Nodes reach each other through it too, because native clients use the addresses that nodes publish."""
+
+    def __init__(self) -> None:
+        self.loss: Loss | None = None
+        self._lock = threading.Lock()
+        self._listeners: list[socket.socket] = []
+        # The open sockets of each process whose traffic can be lost.
+        self._watched: dict[int, set[socket.socket]] = {}
+
+    def watch(self, pid: int) -> None:
+        """Tracks the connections that a process opens from now on."""
+        self._watched = {**self._watched, pid: set()}
+
+    def forward(self, address: Address, target: Address) -> None:
+        """Passes the connections to one address on to another."""
+        self._listeners.append(socket.create_server(address))
+        threading.Thread(target=self._accept, args=(self._listeners[-1], target), daemon=True).start()
+
+    def close(self) -> None:
+        """Stops listening."""
+        for listener in self._listeners:
+            _cut(listener)
+            listener.close()
+
+    def _accept(self, listener: socket.socket, target: Address) -> None:
+        with suppress(OSError):
+            while True:
+                threading.Thread(target=self._serve, args=(*listener.accept(), target), daemon=True).start()
+
+    def _serve(self, client: socket.socket, source: Address, target: Address) -> None:
+        with suppress(OSError), client, socket.create_connection(target) as node:
+            pid = _owner(source[1], client.getsockname()[1], list(self._watched))
+            sockets = self._watched.get(pid, set())
+            sockets.add(client)
+            responses = threading.Thread(target=self._pump, args=(node, client, pid, True), daemon=True)
+            responses.start()
+            self._pump(client, node, pid, False)
+            responses.join()
+            sockets.discard(client)
+
+    def _pump(self, source: socket.socket, sink: socket.socket, pid: int, is_response: bool) -> None:
+        with suppress(OSError):
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while (data := source.recv(1 << 16)) and not (pid and self._drops(pid, is_response)):
+                sink.sendall(data)
+        _cut(source)
+        _cut(sink)
+
+    def _drops(self, pid: int, is_response: bool) -> bool:
+        with self._lock:
+            loss = self.loss
+            if not loss or (loss.pid, loss.of_responses) != (pid, is_response) or (loss.once and loss.drops):
+                return False
+            if not loss.is_due():
+                return False
+            loss.drops += 1
+            # These bytes may be of some background request, while the wanted ones wait on another connection.
+            for one in list(self._watched[pid]):
+                _cut(one)
+            loss.then()
+            return True
+
+
+def _cut(one: socket.socket) -> None:
+    with suppress(OSError):
+        one.shutdown(socket.SHUT_RDWR)
+
+
+def _owner(source_port: int, port: int, pids: list[int]) -> int:
+    """The process among these that has opened a connection, or 0."""
+    rows = [row.split() for row in Path("/proc/net/tcp").read_text().splitlines()[1:]] if pids else []
+    ends = (f"{source_port:04X}", f"{port:04X}")
+    inodes = {f"socket:[{row[9]}]" for row in rows if (row[1][-4:], row[2][-4:]) == ends}
+    for pid in pids:
+        for file in Path(f"/proc/{pid}/fd").glob("*"):
+            with suppress(OSError):
+                if os.readlink(file) in inodes:
+                    return pid
+    return 0

@@ -1,0 +1,132 @@
+"""A real cluster behind the proxy, and the pages whose code runs against it."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import re
+import socket
+import subprocess
+import time
+from contextlib import ExitStack, suppress
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any
+
+from proxy import Proxy
+
+ROOT = Path(__file__).resolve().parents[2]
+NODES = range(3)
+# For everything that must happen eventually, in seconds.
+TIMEOUT = 120
+# Nodes listen on one loopback address, and the proxy on the same ports of another.
+NODE, PROXY = "127.0.0.1", "127.0.0.2"
+
+Programs = dict[str, list[str | Path]]
+
+
+def run(*command: str | Path, cwd: Path, **environment: str) -> str:
+    """Runs a program that must succeed, and returns its output."""
+    done = subprocess.run(command, cwd=cwd, env=os.environ | environment, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def blocks(page: str, language: str) -> str:
+    """A page's code blocks of one language, joined."""
+    return "".join(re.findall(rf"^```{language}\n(.*?)^```$", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL))
+
+
+# Each page with the language of its program.
+PAGES = {
+    page: next(language for language in ["ts", "go", "python", "java", "sh"] if blocks(page, language))
+    for pattern in [
+        "docs/recipes/*.md",
+        "docs/guides/generate-*.md",
+        "clients/typescript/README.md",
+        "clients/go/README.md",
+    ]
+    for page in sorted(str(file.relative_to(ROOT)) for file in ROOT.glob(pattern) if file.name != "index.md")
+}
+
+
+def free_ports(count: int) -> int:
+    """The first of several free ports in a row, below those of outgoing connections."""
+    while True:
+        base = random.randrange(10240, 32000)
+        with suppress(OSError), ExitStack() as sockets:
+            for port in range(base, base + count):
+                sockets.enter_context(socket.socket()).bind(("", port))
+            return base
+
+
+class Cluster:
+    """Two groups on three nodes, with TLS and HTTP."""
+
+    def __init__(self, binary: Path, directory: Path) -> None:
+        self.binary, self.directory, self.tls = binary, directory, directory / "data/tls"
+        base = free_ports(2 * len(NODES))
+        self.http_ports = [base + len(NODES) - 1 - node for node in NODES]
+        self.ports = [base + len(NODES) + node for node in NODES]
+        self.tokens: dict[str, str] = {}
+        self.proxy = Proxy()
+        for port in self.ports + self.http_ports:
+            self.proxy.forward((PROXY, port), (NODE, port))
+        (directory / "cluster.toml").write_text(
+            f'[cluster]\nname = "clients"\nlisten = "{NODE}"\n[tls]\n[http]\naddress = "{NODE}:{self.http_ports[0]}"\n'
+            + "".join(f'[[node]]\nid = "n{node + 1}"\naddress = "{PROXY}:{self.ports[node]}"\n' for node in NODES)
+            + "".join(f'[[group]]\nid = "{group}"\nnodes = ["n1", "n2", "n3"]\n' for group in ["g1", "g2"])
+        )
+
+    def with_own_ports(self, text: str) -> str:
+        """Replaces the ports of `drachma up`."""
+        ports = dict(zip(["7100", "7099", "7098", "7101"], self.http_ports + self.ports, strict=False))
+        return re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda port: str(ports[port[0]]), text)
+
+    def command(self, *words: str) -> str:
+        """Runs the command line."""
+        return run(self.binary, *words, cwd=self.directory)
+
+    def start(self) -> None:
+        """Starts the nodes, and defines the ledger EUR."""
+        self.command("up", "--detach")
+        self.tokens["owner"] = (self.tls / "owner.token").read_text().strip()
+        assert self.request("PUT", "/ledgers/EUR", {"number": 978, "scale": 2})[0] in (200, 201)
+
+    def request(
+        self, method: str, path: str, body: object = None, key: str = "", user: str = "owner", node: int = 0
+    ) -> tuple[int, Any]:
+        """The status and body of an HTTP request that passes no proxy, and uses none of the clients under test."""
+        headers = {"Authorization": f"Bearer {self.tokens[user]}", "Content-Type": "application/json"}
+        headers |= {"Prefer": "wait=30"} | ({"Idempotency-Key": key} if key else {})
+        deadline = time.monotonic() + TIMEOUT
+        while True:
+            connection = HTTPConnection(NODE, self.http_ports[node], timeout=TIMEOUT)
+            connection.request(method, f"/v1{path}", None if body is None else json.dumps(body), headers)
+            response = connection.getresponse()
+            answer = response.status, json.load(response)
+            connection.close()
+            if answer[0] != 503 or time.monotonic() > deadline:
+                return answer
+            time.sleep(0.1)
+
+    def add_users(self, roles: dict[str, str]) -> None:
+        """Creates users with a certificate and a token each."""
+        for user, role in roles.items():
+            self.command("cert", "user", user, "--role", role)
+            self.tokens[user] = self.command("token", "create", user).strip()
+        self._await_role(user, role)
+
+    def demote(self, user: str) -> None:
+        """Makes a poster a reader."""
+        file, new = self.tls / "access.toml", self.tls / "access.new"
+        new.write_text(re.sub(rf'(name = "{user}"\nroles = )\["poster"\]', r'\1["reader"]', file.read_text()))
+        new.replace(file)
+        self._await_role(user, "reader")
+
+    def _await_role(self, user: str, role: str) -> None:
+        deadline = time.monotonic() + TIMEOUT
+        while any(self.request("GET", "/whoami", user=user, node=node)[1].get("roles") != [role] for node in NODES):
+            assert time.monotonic() < deadline, f"{user} never became a {role}"
+            time.sleep(0.1)

@@ -1,0 +1,130 @@
+"""Runs cases.toml with every client. A driver makes one call for each line of JSON, and prints its result."""
+
+from __future__ import annotations
+
+import json
+import select
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+from proxy import Loss
+from rig import PROXY, TIMEOUT, Cluster, Programs
+
+if sys.version_info >= (3, 11):
+    import tomllib
+else:
+    import tomli as tomllib
+
+CASES = tomllib.loads(Path(__file__).with_name("cases.toml").read_text())["case"]
+CLIENTS = ["ts", "go", "rs", "python"]
+ACCOUNTS = ["alice", "bob", "fees"]
+# How long a client tries in a step that cannot succeed.
+HOPELESS_MS = 300
+
+Json = dict[str, Any]
+Drivers = dict[str, subprocess.Popen[str]]
+
+
+@pytest.fixture(scope="module")
+def drivers(cluster: Cluster, programs: Programs) -> Iterator[Drivers]:
+    cluster.add_users({"reader": "reader"} | {f"poster-{client}": "poster" for client in CLIENTS})
+    with ExitStack() as stack:
+        started = {}
+        for client in filter(programs.__contains__, CLIENTS):
+            driver = subprocess.Popen(programs[client], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+            started[client] = stack.enter_context(driver)
+            stack.callback(driver.kill)
+            cluster.proxy.watch(driver.pid)
+        yield started
+
+
+class Run:
+    """One case with one client."""
+
+    def __init__(self, cluster: Cluster, drivers: Drivers, client: str, prefix: str) -> None:
+        self.cluster, self.drivers, self.client, self.prefix = cluster, drivers, client, prefix
+
+    def legs(self, legs: list[str]) -> list[Json]:
+        return [
+            {"ledger": "EUR", "from": self.prefix + debit, "to": self.prefix + credit, "amount": amount}
+            for debit, credit, amount in map(str.split, legs)
+        ]
+
+    def create_accounts(self) -> None:
+        create = [{"ledger": "EUR", "name": self.prefix + name} for name in ACCOUNTS]
+        create.append({"ledger": "EUR", "name": self.prefix + "bank", "rule": "none"})
+        body = {"create": create, "transfers": self.legs(["bank alice 100.00"])}
+        assert self.cluster.request("POST", "/transactions", body, key=self.prefix + "deposit")[0] == 201
+
+    def balances(self) -> list[str]:
+        accounts = [{"ledger": "EUR", "name": self.prefix + name} for name in ACCOUNTS]
+        return [it["balance"] for it in self.cluster.request("POST", "/reads", {"accounts": accounts})[1]["accounts"]]
+
+    def ask(self, client: str, user: str, call: Json) -> Json:
+        # Nothing listens on the first endpoint.
+        endpoints = [f"{PROXY}:{port}" for port in [2, *self.cluster.ports]]
+        urls = [f"http://{PROXY}:{port}" for port in [2, *self.cluster.http_ports]]
+        identity, token = str(self.cluster.tls / f"{user}.pem"), self.cluster.tokens[user]
+        line = {"endpoints": endpoints, "urls": urls, "identity": identity, "token": token, "timeout_ms": 60_000} | call
+        driver = self.drivers[client]
+        print(json.dumps(line), file=driver.stdin, flush=True)
+        assert select.select([driver.stdout], [], [], TIMEOUT)[0], f"the {client} driver does not respond"
+        result = json.loads(driver.stdout.readline())
+        print(client, call, result)
+        return result | {"account": (result.get("account") or "").removeprefix(self.prefix)}
+
+    def step(self, step: Json, client: str) -> None:
+        name, *keys = step["call"].split()
+        body = {member: step[member] for member in ["amounts", "hold", "reference", "metadata"] if member in step}
+        body |= {"transfers": self.legs(step["legs"])} if "legs" in step else {}
+        call = {"call": name, "key": self.prefix + keys[0], "of": self.prefix + keys[-1], "body": body}
+        user = step.get("user", "owner").replace("poster", f"poster-{client}")
+        loss = self.loss(step, client, user, call["key"]) if "lose" in step else None
+        if loss:
+            # So that the client is connected, and the loss hits the call itself.
+            self.ask(client, user, call | {"call": "get"})
+            call |= {} if loss.once else {"timeout_ms": HOPELESS_MS}
+        self.cluster.proxy.loss = loss
+        try:
+            deadline = time.monotonic() + TIMEOUT
+            result = self.ask(client, user, call)
+            # A busy machine may make a call end before its loss, or send a copy, after which no denial is certain.
+            while result["outcome"] == "unknown" and not (loss and loss.drops) and time.monotonic() < deadline:
+                result = self.ask(client, user, call)
+        finally:
+            self.cluster.proxy.loss = None
+        assert not loss or loss.drops > 0, f"{client}: nothing was lost in {step}"
+        assert {member: result.get(member) for member in step["expect"]} == step["expect"], f"{client}: {step}"
+
+    def loss(self, step: Json, client: str, user: str, key: str) -> Loss:
+        def has_outcome() -> bool:
+            return self.cluster.request("GET", f"/transactions/{key}")[0] == 200
+
+        assert step["lose"] in ("response", "responses", "requests")
+        of_responses = step["lose"] != "requests"
+        return Loss(
+            self.drivers[client].pid,
+            of_responses,
+            is_due=has_outcome if of_responses else lambda: True,
+            once=step["lose"] == "response",
+            then=lambda: self.cluster.demote(user) if step.get("demote") else None,
+        )
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case["name"])
+def test_case(case: Json, client: str, cluster: Cluster, drivers: Drivers) -> None:
+    if client not in drivers:
+        pytest.skip(f"the tools for {client} are missing")
+    run = Run(cluster, drivers, client, f"{client}{CASES.index(case)}:")
+    run.create_accounts()
+    for step in case["steps"]:
+        for caller in drivers if step.get("by") == "all" else [client]:
+            run.step(step, caller)
+    assert run.balances() == case["balances"]
