@@ -8,7 +8,7 @@ use drachma_protocol::message::operator::{PageCall, PostedPage, ShardStatus};
 use drachma_protocol::model::{Posted, Sides};
 use drachma_protocol::placement::guests::Hosts;
 use drachma_protocol::placement::plan::balance::choose_by_traffic;
-use drachma_protocol::placement::plan::capacity::{COST_IN_BATCHES, COST_OF_SINGLES, Traffic};
+use drachma_protocol::placement::plan::capacity::{COST_IN_BATCHES, COST_OF_SINGLES, Load, Traffic};
 use drachma_protocol::placement::plan::reshard::Present;
 
 use crate::shard::{self, Pace, Step, Survey, Targets};
@@ -72,13 +72,16 @@ pub(super) async fn forecast(
     let seconds = routes.keys().map(|(from, _)| of_source(*from)).fold(0.0, f64::max);
     let owners: Vec<GroupId> =
         survey.ids().map(|shard| targets.get(&shard).copied().unwrap_or_else(|| survey.heading(shard))).collect();
-    let traffic = traffic(&reshard::locate(admin, survey).await?, newest.values());
-    let (now, after) = (traffic.load(&survey.map().owners), traffic.load(&owners));
+    let sample = sample(&reshard::locate(admin, survey).await?, newest.values());
+    let load = |owners| {
+        sample.as_ref().map_or_else(|| Traffic::Random.load(owners), |it| Load::of(it.iter().copied(), owners))
+    };
+    let (now, after) = (load(&survey.map().owners), load(&owners));
     let gain = |cost| after.capacity(cost) / now.capacity(cost);
     Ok(Some(Forecast {
         routes,
         seconds,
-        sample: if let Traffic::Sampled(pairs) = &traffic { Some(pairs.len()) } else { None },
+        sample: sample.as_ref().map(Vec::len),
         across_now: now.across(),
         across_after: after.across(),
         gain: gain(COST_OF_SINGLES),
@@ -93,7 +96,9 @@ pub(super) async fn improve(admin: &Admin, survey: &Survey, targets: &mut Target
         survey.ids().zip(&owners).map(|(shard, now)| *targets.get(&shard).unwrap_or(now)).collect();
     // A shard that is on its way cannot be given another target.
     if planned != owners && survey.ids().all(|shard| survey.undecided(shard).is_none()) {
-        let traffic = traffic(&reshard::locate(admin, survey).await?, newest(admin, survey).await?.values());
+        let sample = sample(&reshard::locate(admin, survey).await?, newest(admin, survey).await?.values());
+        let traffic =
+            sample.map_or(Traffic::Random, |it| Traffic::Sampled(it.iter().map(|it| (it[0], it[1])).collect()));
         *targets = survey.ids().zip(choose_by_traffic(&owners, planned, &traffic)).collect();
     }
     Ok(())
@@ -126,14 +131,20 @@ fn routes(survey: &Survey, steps: &[Step], pace: Pace) -> BTreeMap<(GroupId, Gro
     routes
 }
 
-/// The transfers in the period that all pages cover, so that a busy group counts for more than an idle one.
-fn traffic<'a>(Present { map, hosts }: &Present, pages: impl Iterator<Item = &'a PostedPage> + Clone) -> Traffic {
+/// The transfers in the period that all pages cover, so that a busy group counts for more than an idle one; `None` if they are
+/// too few. Each has the shards of its debit account, its credit account, and its name or else its debit account.
+fn sample<'a>(
+    Present { map, hosts }: &Present,
+    pages: impl Iterator<Item = &'a PostedPage> + Clone,
+) -> Option<Vec<[ShardId; 3]>> {
     let partial = pages.clone().filter(|page| page.total > SAMPLE.into());
     let since = partial.filter_map(|page| page.rows.iter().map(|row| row.posted_at).min()).max();
     // A transfer across groups has a row in each of them.
     let counts = |row: &&Posted| row.sides != Sides::Credit && since.is_none_or(|since| row.posted_at >= since);
-    let shards =
-        |row: &Posted| Some((hosts.shard_of(map, row.transfer.debit)?, hosts.shard_of(map, row.transfer.credit)?));
-    let pairs: Vec<_> = pages.flat_map(|page| &page.rows).filter(counts).filter_map(shards).collect();
-    if pairs.len() >= SMALLEST_SAMPLE { Traffic::Sampled(pairs) } else { Traffic::Random }
+    let shards = |Posted { transfer, transaction, .. }: &Posted| {
+        let home = transaction.map(|txn| txn.first).filter(|first| first.is_name_home()).unwrap_or(transfer.debit);
+        Some([hosts.shard_of(map, transfer.debit)?, hosts.shard_of(map, transfer.credit)?, hosts.shard_of(map, home)?])
+    };
+    let sample: Vec<_> = pages.flat_map(|page| &page.rows).filter(counts).filter_map(shards).collect();
+    (sample.len() >= SMALLEST_SAMPLE).then_some(sample)
 }

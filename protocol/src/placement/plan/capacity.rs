@@ -28,6 +28,8 @@ pub enum Traffic {
 struct Shares {
     within: f64,
     across: f64,
+    /// As `across`, with each transfer divided among its groups.
+    parts: f64,
 }
 
 /// The traffic of each group under one assignment of shards.
@@ -37,38 +39,48 @@ pub struct Load(BTreeMap<GroupId, Shares>);
 impl Traffic {
     /// `owners` has the group of each shard.
     pub fn load(&self, owners: &[GroupId]) -> Load {
+        if let Traffic::Sampled(pairs) = self {
+            return Load::of(pairs.iter().map(|(one, other)| [*one, *other, *one]), owners);
+        }
         let mut groups: BTreeMap<GroupId, Shares> = BTreeMap::new();
-        match self {
-            Traffic::Sampled(pairs) => {
-                let (owner, share) = (|shard: &ShardId| owners.get(usize::from(shard.0)), 1.0 / pairs.len() as f64);
-                for (one, other) in pairs.iter().filter_map(|(one, other)| Some((*owner(one)?, *owner(other)?))) {
-                    if one == other {
-                        groups.entry(one).or_default().within += share;
-                    } else {
-                        [one, other].into_iter().for_each(|group| groups.entry(group).or_default().across += share);
-                    }
-                }
-            }
-            Traffic::Random => {
-                for group in owners {
-                    groups.entry(*group).or_insert_with(|| {
-                        let part = owners.iter().filter(|owner| *owner == group).count() as f64 / owners.len() as f64;
-                        Shares { within: part * part, across: 2.0 * part * (1.0 - part) }
-                    });
-                }
-            }
+        for group in owners {
+            groups.entry(*group).or_insert_with(|| {
+                let part = owners.iter().filter(|owner| *owner == group).count() as f64 / owners.len() as f64;
+                Shares { within: part * part, across: 2.0 * part * (1.0 - part), parts: part * (1.0 - part) }
+            });
         }
         Load(groups)
     }
 }
 
 impl Load {
-    /// The share of transfers across groups.
-    pub fn across(&self) -> f64 {
-        self.0.values().map(|shares| shares.across).sum::<f64>() / 2.0
+    /// The load of some transfers, each with the shards of its two accounts and of its id. That of a name is anywhere, so named
+    /// payments cross groups more often than others.
+    pub fn of(transfers: impl ExactSizeIterator<Item = [ShardId; 3]>, owners: &[GroupId]) -> Load {
+        let (mut groups, share) = (BTreeMap::<GroupId, Shares>::new(), 1.0 / transfers.len() as f64);
+        for shards in transfers {
+            let [Some(one), Some(two), Some(three)] = shards.map(|it| owners.get(usize::from(it.0))) else { continue };
+            let distinct = [Some(one), (two != one).then_some(two), (three != one && three != two).then_some(three)];
+            let count = distinct.iter().flatten().count();
+            for group in distinct.into_iter().flatten() {
+                let shares = groups.entry(*group).or_default();
+                if count == 1 {
+                    shares.within += share;
+                } else {
+                    (shares.across, shares.parts) = (shares.across + share, shares.parts + share / count as f64);
+                }
+            }
+        }
+        Load(groups)
     }
 
-    /// The transfers that the cluster can carry, relative to a single group. The two groups of a transfer share its `cost`.
+    /// The share of transfers across groups.
+    pub fn across(&self) -> f64 {
+        self.0.values().map(|shares| shares.parts).sum()
+    }
+
+    /// The transfers that the cluster can carry, relative to a single group. Each group of a transfer across groups bears half
+    /// of `cost`.
     pub fn capacity(&self, cost: f64) -> f64 {
         1.0 / self.0.values().map(|shares| shares.within + shares.across * cost / 2.0).fold(f64::EPSILON, f64::max)
     }
@@ -95,6 +107,15 @@ mod tests {
                 assert!((load.across() - (1.0 - 1.0 / f64::from(groups))).abs() < 1e-9);
             }
         }
+    }
+
+    #[test]
+    fn named_payments_cross_groups_even_between_accounts_that_are_together() {
+        let load = |all: Vec<[u16; 3]>| Load::of(all.into_iter().map(|shards| shards.map(ShardId)), &owners(3));
+        let together = load((0..9).map(|n| [n / 3, n / 3, n % 3]).collect());
+        let random = load((0..27).map(|n| [n / 9, n / 3 % 3, n % 3]).collect());
+        assert!((together.across() - 2.0 / 3.0).abs() < 1e-9 && (random.across() - 8.0 / 9.0).abs() < 1e-9);
+        assert!((random.capacity(COST_OF_SINGLES) - 1.03).abs() < 0.01);
     }
 
     #[test]
