@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::message::history::{HistoryLine, RecordedOutcome, RecordedRequest};
-use drachma_protocol::model::{Account, Key, Operation, Outcome, Reply, Subject, Transaction};
+use drachma_protocol::model::{Account, Condition, Key, Operation, Outcome, Reply, Subject, Transaction};
 use drachma_protocol::placement::layout::SHARDS_LIMIT;
 use drachma_protocol::wire::codec::to_vec;
 use serde_json::Value as Json;
@@ -39,6 +39,8 @@ pub struct Recorded {
     moves: Vec<Moved>,
     /// Reads that found an account beyond its limits.
     beyond: Vec<(AccountId, usize)>,
+    /// The first operations on names that contradict each other, with what they are about.
+    clash: Option<(String, Vec<usize>)>,
 }
 
 /// What happened at an account: the amounts debited and those credited.
@@ -108,6 +110,9 @@ impl Recorded {
             let part = part.into_iter().map(|name| self.registers.sources[name].clone()).collect();
             Verdict::Bad { about, part, sources: Vec::new() }
         };
+        if let Some((about, part)) = self.clash.clone() {
+            return bad(about, part);
+        }
         if let Some((id, read)) = self.beyond.first() {
             return bad(format!("the limits of account {id}"), vec![*read]);
         }
@@ -135,6 +140,8 @@ struct Reader {
     asked: Vec<Asked>,
     // By content: a request sent again is the same operation.
     known: BTreeMap<(&'static str, Vec<u8>), usize>,
+    // The ids of names whose outcome is a rejection.
+    rejected: BTreeSet<TransferId>,
 }
 
 impl Reader {
@@ -161,6 +168,7 @@ impl Reader {
         };
         if place == self.asked.len() {
             let name = match transaction.id {
+                _ if let Some(name) = transaction.name() => format!("{function} {name}"),
                 TransferId(0) => function.to_owned(),
                 id => format!("{function} {id}"),
             };
@@ -176,15 +184,52 @@ impl Reader {
             RecordedOutcome::Rejected => End::Never,
             _ => return Ok(()),
         };
+        let name = match begun {
+            Begun::Asked(place) => self.asked[*place].transaction.name().map(|name| name.id()),
+            Begun::Cancel(txn) => txn.first.is_name_home().then_some(txn.id),
+            Begun::Weak => None,
+        };
+        // Neither a conflict nor a size that the client library refuses is an outcome of the name.
+        let is_outcome = !matches!(answer.reason.as_deref(), Some("id_conflict" | "too_large"));
+        self.rejected.extend(name.filter(|_| end == End::Never && is_outcome));
         match begun {
             Begun::Asked(place) => self.asked[*place].settle(end),
-            Begun::Cancel(txn) => {
-                let meant = self.asked.iter_mut().filter(|asked| asked.is(*txn));
-                meant.for_each(|asked| asked.settle(end.clone()));
-            }
+            Begun::Cancel(txn) => self.cancel(*txn, end),
             Begun::Weak => {}
         }
         Ok(())
+    }
+
+    /// Takes in the outcome of an id. If several contents may have had it, a commit does not say which.
+    fn cancel(&mut self, txn: TxnId, end: End) {
+        let mut meant = Vec::from_iter(self.asked.iter_mut().filter(|asked| asked.is(txn) && asked.end != End::Never));
+        if meant.len() == 1 || end == End::Never {
+            meant.iter_mut().for_each(|asked| asked.settle(end.clone()));
+        }
+    }
+
+    /// The first named transactions that cannot all have committed, with what they are about.
+    fn clash(&self) -> Option<(String, Vec<&Asked>)> {
+        let (mut names, mut ids) = (BTreeMap::new(), BTreeMap::new());
+        for asked in &self.asked {
+            let (Some(name), End::Done(..)) = (asked.transaction.name(), &asked.end) else { continue };
+            let other = names.insert(name, asked);
+            if other.is_some() || self.rejected.contains(&name.id()) {
+                return Some((format!("the name {name}"), other.into_iter().chain([asked]).collect()));
+            }
+            for id in asked.transaction.operations.iter().filter_map(Operation::named) {
+                if let Some(other) = ids.insert(id, asked) {
+                    return Some((format!("the transfer {id}"), vec![other, asked]));
+                }
+            }
+            for condition in &asked.transaction.conditions {
+                let Condition::Committed(required) = condition else { continue };
+                if self.rejected.contains(&required.id()) {
+                    return Some((format!("the name {required}, which never commits"), vec![asked]));
+                }
+            }
+        }
+        None
     }
 
     fn finish(self) -> Recorded {
@@ -207,7 +252,11 @@ impl Reader {
             reads: Vec::new(),
             moves: Vec::new(),
             beyond: Vec::new(),
+            clash: None,
         };
+        recorded.clash = self
+            .clash()
+            .map(|(about, all)| (about, all.into_iter().map(|asked| recorded.source(asked, "committed")).collect()));
         for asked in self.asked.iter().filter(|asked| asked.end != End::Never) {
             recorded.take(asked, &keys, &pending);
         }
@@ -420,7 +469,7 @@ fn moves(operation: &Operation, pending: &BTreeMap<TxnId, u128>) -> Option<(Acco
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::model::{Add, Condition, Flags, KeyIs, Put, Rows, Scan, Swap, Swapped, Transfer, Value};
+    use drachma_protocol::model::{Add, Flags, KeyIs, Put, Rows, Scan, Swap, Swapped, Transfer, Value};
     use drachma_protocol::wire::hex::to_hex;
 
     use super::*;
@@ -494,6 +543,32 @@ mod tests {
 
     fn done(operation: Operation) -> (Operation, Reply) {
         (operation, Reply::Done(drachma_protocol::wire::codec::Nothing {}))
+    }
+
+    #[test]
+    fn a_name_commits_once_and_only_after_the_names_that_it_requires() {
+        let pay = |name: &str, id, debit, after: Option<&str>| {
+            let transfer = Transfer { id: TransferId(id), debit: AccountId(debit), amount: 1, ..Transfer::default() };
+            let conditions = Vec::from_iter(after.map(|name| Condition::Committed(name.parse().expect("a name"))));
+            let transaction = Transaction::new(TransferId(0), conditions, vec![Operation::Transfer(transfer)]);
+            transaction.named(name.parse::<drachma_protocol::model::TxnName>().expect("a name"))
+        };
+        let judged = |first: &str, second: Transaction| {
+            let mut story = Story::default();
+            for (at, transaction, outcome) in [(10, pay("a", 7, 1, None), first), (20, second, "committed")] {
+                let number = story.begin(at, "transact", to_hex(&transaction));
+                story.end(number, at + 1, outcome, None);
+            }
+            story.judged().map(|(about, _)| about)
+        };
+        assert_eq!(judged("committed", pay("a", 7, 1, None)), None);
+        assert_eq!(judged("unknown", pay("a", 0, 2, None)), None);
+        assert_eq!(judged("committed", pay("b", 0, 2, Some("a"))), None);
+        for first in ["committed", "rejected"] {
+            assert_eq!(judged(first, pay("a", 0, 2, None)).as_deref(), Some("the name a"));
+        }
+        assert!(judged("committed", pay("b", 7, 1, None)).is_some_and(|about| about.starts_with("the transfer")));
+        assert!(judged("rejected", pay("b", 0, 2, Some("a"))).is_some_and(|about| about.ends_with("never commits")));
     }
 
     #[test]
