@@ -251,7 +251,7 @@ impl Serving {
         };
         for (item, transfer) in self.requests.open(origin, by, give_up, command).zip(transfers) {
             let txn = TxnId::from(&transfer);
-            let is_bundled = cx.shared.limits.bundles > 0;
+            let is_bundled = cx.shared.limits.bundles > 0 && !txn.first.is_name_home();
             let is_known = self.txns.contains_key(&txn) || self.decisions.has(txn);
             let (home, target) = (cx.shared.owner_of(transfer.debit), cx.shared.owner_of(transfer.credit));
             match target {

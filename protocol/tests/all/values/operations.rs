@@ -58,28 +58,30 @@ fn condition() -> BoxedStrategy<Condition> {
     .boxed()
 }
 
-pub(crate) fn txn_name() -> impl Strategy<Value = TxnName> {
-    "[a-z][a-zA-Z0-9_.:=-]{0,40}".prop_map(|text| text.parse().unwrap())
+pub(crate) fn txn_name() -> BoxedStrategy<TxnName> {
+    "[a-z][a-zA-Z0-9_.:=-]{0,40}".prop_map(|text| text.parse().unwrap()).boxed()
 }
 
-fn label() -> impl Strategy<Value = Label> {
-    (txn_name(), u32s(), option::of(0u8..39)).prop_map(|(name, number, scale)| match scale {
-        None => Label::Account { ledger: number, name: name.as_str().parse().unwrap() },
-        Some(scale) => Label::Ledger(LedgerDefinition { name: name.as_str().parse().unwrap(), number, scale }),
-    })
+fn label() -> BoxedStrategy<Label> {
+    (txn_name(), u32s(), option::of(0u8..39))
+        .prop_map(|(name, number, scale)| match scale {
+            None => Label::Account { ledger: number, name: name.as_str().parse().unwrap() },
+            Some(scale) => Label::Ledger(LedgerDefinition { name: name.as_str().parse().unwrap(), number, scale }),
+        })
+        .boxed()
 }
 
-pub(crate) fn rejection() -> impl Strategy<Value = Rejection> {
+pub(crate) fn rejection() -> BoxedStrategy<Rejection> {
     let blame = prop_oneof![
         account_id().prop_map(Blame::Account),
         u32s().prop_map(Blame::Condition),
         u32s().prop_map(Blame::Operation),
     ];
-    (one_of(Reason::ALL), option::of(blame)).prop_map(|(reason, blame)| Rejection { reason, blame })
+    (one_of(Reason::ALL), option::of(blame)).prop_map(|(reason, blame)| Rejection { reason, blame }).boxed()
 }
 
-pub(crate) fn decision() -> impl Strategy<Value = Decision> {
-    (option::of(rejection()), date()).prop_map(|(rejection, at)| Decision::of(rejection, at))
+pub(crate) fn decision() -> BoxedStrategy<Decision> {
+    (option::of(rejection()), date()).prop_map(|(rejection, at)| Decision::of(rejection, at)).boxed()
 }
 
 pub(crate) fn operation() -> BoxedStrategy<Operation> {
