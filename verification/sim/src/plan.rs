@@ -99,6 +99,7 @@ const KNOBS: &[Knob] = &[
     knob("account-moves", 100, |s| s.account_moves, |s, n| s.account_moves = n),
     knob("late-moves", 10_000_000, |s| s.late_moves, |s, n| s.late_moves = n),
     knob("levels", 100, |s| s.clients.levels, |s, n| s.clients.levels = n),
+    knob("names", 100, |s| s.clients.names, |s, n| s.clients.names = n),
     knob("handed-tokens", 90, |s| s.clients.handed_tokens, |s, n| s.clients.handed_tokens = n),
     knob("members", 3_600_000_000, |s| s.members.unwrap_or(0), |s, n| s.change_members((n > 0).then_some(n))),
     knob(
@@ -149,6 +150,7 @@ shard-moves=N (microseconds between two orders to move shards; 0 for none) \
 account-moves=N (percent of these turns that move accounts, too) \
 late-moves=N (microseconds by which some messages about these accounts are late) \
 levels=N (percent of operations with a consistency level) \
+names=N (percent of operations with named accounts and shared names; 0 for no names at all) \
 handed-tokens=N (percent of a session's reads of a guest after which a client that knows no guests takes over) \
 members=N (microseconds between two orders to change members or groups; 0 for none) \
 witnesses=N (in each group at first; 0 for none at any time) new-groups=N (at most; 0 to found and close none) \

@@ -162,6 +162,7 @@ fn overrides(bug: Bug) -> Overrides {
         Bug::TokenNamesHost => {
             "account-moves=100,shard-moves=400000,levels=80,handed-tokens=50".parse().expect("it is a valid list")
         }
+        Bug::NamesUnbounded | Bug::PosterImports => "names=50,rights=300000".parse().expect("it is a valid list"),
         Bug::AccountRepliesStay => "account-moves=100,shard-moves=400000".parse().expect("it is a valid list"),
         // The first needs two moves out of one group at once.
         Bug::PassSkipsSlowExport | Bug::SweepDropsCredits => {

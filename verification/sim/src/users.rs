@@ -6,6 +6,7 @@ use drachma_protocol::model::{Grant, UserName, UserRole};
 use drachma_protocol::rng::Rng;
 
 use crate::client::key_ranges::KeyRanges;
+use crate::client::names::PREFIXES;
 use crate::draw::pick;
 use crate::shape::Shape;
 
@@ -23,18 +24,25 @@ pub struct Rights {
     pub ledger: Option<u32>,
     /// Its parts of keys; `None` for all.
     pub keys: Option<Vec<String>>,
+    /// Its only prefix of names; `None` for all.
+    pub names: Option<&'static str>,
 }
 
 impl Rights {
     /// Every right, for a client.
     pub fn all(client: u32) -> Rights {
         let user = format!("c{client}").parse().expect("a valid name");
-        Rights { user, roles: &UserRole::ALL, ledger: None, keys: None }
+        Rights { user, roles: &UserRole::ALL, ledger: None, keys: None, names: None }
+    }
+
+    /// Whether these are all rights.
+    pub fn are_all(&self) -> bool {
+        self.roles == UserRole::ALL
     }
 
     /// The rights of a client on a node at the time `now`. The file changes every `period`; both are in microseconds.
     pub fn at(seed: u64, period: u64, (client, node): (u32, NodeId), now: u64, shape: &Shape) -> Rights {
-        use UserRole::{Manager, Operator, Poster, Reader};
+        use UserRole::{Importer, Manager, Operator, Poster, Reader};
         let lag = Rng::new(seed ^ u64::from(node.0)).below(3 * period);
         let mut rng = Rng::new(seed ^ (u64::from(client) << 48) ^ ((now + lag) / period) << 16);
         if !rng.chance(RESTRICTED) {
@@ -42,18 +50,21 @@ impl Rights {
         }
         let roles = pick::<&[UserRole]>(
             &mut rng,
-            &[&[Reader], &[Operator], &[Poster], &[Poster, Operator], &[Manager], &[Manager]],
+            &[&[Reader], &[Operator], &[Poster], &[Poster, Operator], &[Manager], &[Manager], &[Importer]],
         );
         let ledger = pick(&mut rng, &[None, Some(1), Some(2), Some(2)]);
         let keys = rng
             .chance(50)
             .then(|| KeyRanges::of(shape).parts.into_iter().map(|(_, part)| part).filter(|_| rng.chance(60)).collect());
-        Rights { roles, ledger, keys, ..Rights::all(client) }
+        let names = rng.chance(50).then(|| pick(&mut rng, &PREFIXES));
+        Rights { roles, ledger, keys, names, ..Rights::all(client) }
     }
 
     /// The grant that a node makes of the entry.
     pub fn grant(&self) -> Grant {
         let ledgers = self.ledger.map(|ledger| vec![ledger]);
-        Grant::new(self.user.clone(), self.roles, ledgers, self.keys.clone()).expect("the bounds are few and short")
+        Grant::new(self.user.clone(), self.roles, ledgers, self.keys.clone())
+            .and_then(|grant| grant.with_names(self.names.map(|prefix| vec![prefix.to_owned()])))
+            .expect("the bounds are few and short")
     }
 }

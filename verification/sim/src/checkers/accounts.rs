@@ -91,7 +91,8 @@ fn is_reserved(shape: &Shape, id: AccountId) -> bool {
 }
 
 fn is_opened_by_clients(shape: &Shape, id: AccountId) -> bool {
-    (id.0 == 0 || id.0 > u128::from(shape.accounts)) && !is_reserved(shape, id)
+    // The checker `names` looks after accounts with labels.
+    (id.0 == 0 || id.0 > u128::from(shape.accounts)) && !is_reserved(shape, id) && !id.needs_label()
 }
 
 fn is_true(

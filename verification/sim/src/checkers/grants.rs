@@ -10,10 +10,10 @@ use drachma_protocol::ids::{AccountId, Origin, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall, Found, Request, Response, TransactionDone};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{WriteCall, WriteResult};
-use drachma_protocol::model::UserRole::{self, Manager, Operator, Poster, Reader};
+use drachma_protocol::model::UserRole::{self, Importer, Manager, Operator, Poster, Reader};
 use drachma_protocol::model::{
-    CreateResult, ItemResult, NewAccount, Operation, Outcome, Reason, Reply as Shown, Subject, Transaction, Transfer,
-    TransferResult, UserName,
+    CreateResult, ItemResult, Label, NewAccount, Operation, Outcome, Pend, Reason, RecordReply, Reply as Shown,
+    Subject, Transaction, Transfer, TransferResult, TxnName, UserName,
 };
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::wire::codec::from_slice;
@@ -59,23 +59,38 @@ enum Allowed {
 
 fn has(rights: &Rights, role: UserRole, is_within: impl FnOnce() -> bool) -> bool {
     let is_auditor = role == Reader && rights.roles.contains(&Operator);
-    is_auditor || rights.roles.iter().any(|own| (role..=Manager).contains(own)) && is_within()
+    let includes = |own: &UserRole| {
+        if *own == Importer { role <= Poster || role == Importer } else { (role..=Manager).contains(own) }
+    };
+    is_auditor || rights.roles.iter().any(includes) && is_within()
 }
 
 fn has_ledger(rights: &Rights, role: UserRole, ledger: Option<u32>) -> bool {
     has(rights, role, || rights.ledger.zip(ledger).is_none_or(|(own, ledger)| own == ledger))
 }
 
+fn has_name(rights: &Rights, role: UserRole, name: &TxnName) -> bool {
+    has(rights, role, || rights.names.is_none_or(|prefix| name.as_str().split(':').next() == Some(prefix)))
+}
+
+/// What a cancel or lookup needs the right for.
+fn subject_of(call: &CancelCall) -> Subject<'_> {
+    call.name.as_ref().filter(|name| name.id() == call.txn.id).map_or(Subject::Account(call.txn.first), Subject::Name)
+}
+
 fn role_of(operation: &Operation) -> UserRole {
     match operation {
         Operation::Get(_) | Operation::Scan(_) | Operation::Read(_) | Operation::List(_) => Reader,
         Operation::Create(_) | Operation::Close(_) | Operation::Open(_) => Manager,
+        Operation::Transfer(transfer) | Operation::Pend(Pend { transfer, .. }) if transfer.effective_at.0 > 0 => {
+            Importer
+        }
         _ => Poster,
     }
 }
 
 /// The items of a command, each as a transaction.
-fn items_of(command: &ClientCommand) -> Vec<Transaction> {
+pub(super) fn items_of(command: &ClientCommand) -> Vec<Transaction> {
     let alone = |id, operation| Transaction::new(id, Vec::new(), vec![operation]);
     match command.kind {
         CommandKind::Transfers | CommandKind::TransfersAtOnce | CommandKind::Transact | CommandKind::TransactAtOnce => {
@@ -95,11 +110,12 @@ fn items_of(command: &ClientCommand) -> Vec<Transaction> {
 impl Grants {
     fn may_use(&self, rights: &Rights, role: UserRole, subject: Subject<'_>) -> bool {
         match subject {
+            Subject::Account(account) if account.is_name_home() => false,
             Subject::Account(account) => has_ledger(rights, role, self.ledgers.get(&account).copied()),
             Subject::Key(key) => has(rights, role, || {
                 rights.keys.as_ref().is_none_or(|parts| parts.iter().any(|part| part.as_bytes() == key.part()))
             }),
-            Subject::Name(_) => has(rights, role, || true),
+            Subject::Name(name) => has_name(rights, role, name),
         }
     }
 
@@ -111,16 +127,21 @@ impl Grants {
         place: fn(&ShardMap, AccountId) -> P,
     ) -> Allowed {
         let Transaction { conditions, operations, .. } = transaction;
-        if !operations.iter().all(|operation| has_ledger(rights, role_of(operation), operation.ledger())) {
+        let defines = transaction.labels.iter().any(|label| matches!(label, Label::Ledger(_)));
+        if !operations.iter().all(|operation| has_ledger(rights, role_of(operation), operation.ledger()))
+            || !transaction.ledgers().all(|ledger| has_ledger(rights, Reader, Some(ledger)))
+            || (defines && rights.ledger.is_some())
+        {
             return Allowed::Nothing;
         }
         let used =
             operations.iter().flat_map(|it| it.subjects().into_iter().flatten().map(|subject| (role_of(it), subject)));
         let used = used.chain(conditions.iter().filter_map(|condition| Some((Reader, condition.subject()?))));
+        let used = used.chain(transaction.name().map(|name| (Poster, Subject::Name(name))));
         let home = place(map, transaction.txn(map).first);
         let allowed = used.map(|(role, subject)| match subject {
             _ if self.may_use(rights, role, subject) => Allowed::All,
-            Subject::Account(account) if place(map, account) != home => Allowed::AtHome,
+            Subject::Account(account) if !account.is_name_home() && place(map, account) != home => Allowed::AtHome,
             _ => Allowed::Nothing,
         });
         allowed.min().unwrap_or(Allowed::All)
@@ -133,7 +154,15 @@ impl Arrival {
     }
 
     fn sees(&self, shown: &Shown) -> bool {
-        !matches!(shown, Shown::Account(account) if !has_ledger(&self.rights, Reader, Some(account.ledger)))
+        let reads = |ledger: &u32| has_ledger(&self.rights, Reader, Some(*ledger));
+        match shown {
+            Shown::Account(account) => reads(&account.ledger),
+            Shown::Record(RecordReply::Found(record, by)) => {
+                let is_shown = by.is_none() || self.rights.roles.contains(&Operator);
+                is_shown && has_name(&self.rights, Reader, &record.name) && record.ledgers.iter().all(reads)
+            }
+            _ => true,
+        }
     }
 
     fn explains_done(&self, index: usize, done: &TransactionDone) -> bool {
@@ -162,7 +191,8 @@ impl Arrival {
     }
 
     fn explains(&self, response: &Response) -> bool {
-        if self.rights.roles == UserRole::ALL {
+        // Nobody may use the identity of a name without the name.
+        if self.rights.are_all() && !self.items.contains(&Allowed::Nothing) {
             return !response.has_denial();
         }
         match response {
@@ -234,12 +264,12 @@ impl Checker for Grants {
                 self.asked.extend(asked.map(|(item, _)| (item.txn(map), rights.user.clone())));
                 allowed
             }
-            Call::Cancel(CancelCall { txn, .. }) => {
-                let is_allowed = self.may_use(rights, Poster, Subject::Account(txn.first));
+            Call::Cancel(call @ CancelCall { txn, .. }) => {
+                let is_allowed = self.may_use(rights, Poster, subject_of(call));
                 self.cancelled.extend(is_allowed.then_some(*txn));
                 whole(is_allowed)
             }
-            Call::Lookup(CancelCall { txn, .. }) => whole(self.may_use(rights, Reader, Subject::Account(txn.first))),
+            Call::Lookup(call) => whole(self.may_use(rights, Reader, subject_of(call))),
             Call::Query(query) => keys(&query.operations),
             Call::ReplicaRead(read) => keys(&read.operations),
             _ => Vec::new(),

@@ -19,6 +19,7 @@
 //! | 7 | no account violates its balance rules at any posting | [`limits`] |
 //! | 8 | exactly once, and outcomes are final | [`exactly_once`] |
 //! | 8 | of several contents under one id, at most one has its own outcome | [`contests`] |
+//! | 8 | a name has one decision and one record, and pays once; its conditions and blame are true | [`names`] |
 //! | 8 | lookups return the same outcome as all other answers | [`lookups`] |
 //! | 8 | nothing is executed under a session that its group does not know | [`sessions`] |
 //! | 9 | transactions commit in every group or in none, and leave nothing behind | [`atomicity`] |
@@ -69,6 +70,7 @@ pub mod logs;
 pub mod lookups;
 pub mod members;
 pub mod moves;
+pub mod names;
 pub mod owners;
 pub mod ownership;
 pub mod pending;
@@ -559,6 +561,7 @@ impl Checkers {
             Box::new(accounts::Accounts::default()),
             Box::new(lists::Lists),
             Box::new(pending::Pending),
+            Box::new(names::Names::default()),
             Box::new(lookups::Lookups),
             Box::new(contests::Contests),
             Box::new(sessions::Sessions),

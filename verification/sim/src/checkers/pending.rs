@@ -14,15 +14,16 @@ use drachma_protocol::model::{
 };
 
 use super::{Checker, End, Verdict};
+use crate::client::names;
 use crate::client::pending_accounts::{CHAINED, CODE, PendingAccounts};
 use crate::history::TransactionRecord;
 
 /// See the module.
 pub struct Pending;
 
-/// Whether a transfer involves these accounts, according to its code.
+/// Whether a transfer involves these accounts or the named ones, according to its code.
 pub fn is_pending_account(transfer: &Transfer) -> bool {
-    transfer.code == CHAINED || transfer.code == CODE
+    [CHAINED, CODE, names::CODE].contains(&transfer.code)
 }
 
 /// The data of all groups, by id.

@@ -14,6 +14,7 @@ use drachma_workload::Operation;
 use super::Client;
 use super::client_accounts::Special;
 use super::exchange::Ask;
+use super::names::name_of;
 use super::sessions::Pending;
 use crate::draw::{between, pick, shuffle};
 use crate::history::{BadRecord, History, LaterCommand, LostSession};
@@ -74,14 +75,14 @@ impl Client {
         if self.rng.chance(50) {
             self.routes.advance(group);
         }
-        self.lone(now, group, Ask::Lookup { txn });
+        self.lone(now, group, Ask::Lookup { txn, name: name_of(&self.exchanges, txn) });
         true
     }
 
     fn cancel_something(&mut self, now: u64) -> bool {
         let Some(txn) = self.some_id() else { return false };
         let Some(group) = self.map.owner_of(txn.first) else { return false };
-        self.lone(now, group, Ask::Cancel { txn });
+        self.lone(now, group, Ask::Cancel { txn, name: name_of(&self.exchanges, txn) });
         true
     }
 

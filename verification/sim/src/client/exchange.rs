@@ -6,7 +6,9 @@ use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, Session, SessionI
 use drachma_protocol::message::client::{Call, CancelCall, QueryCall, ReadCall, Request, TransfersDone};
 use drachma_protocol::message::command::{ClientCommand, CommandKind};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
-use drachma_protocol::model::{List, NewAccount, Operation, Outcome, Subject, Transaction, Transfer, TransferResult};
+use drachma_protocol::model::{
+    List, NewAccount, Operation, Outcome, Subject, Transaction, Transfer, TransferResult, TxnName,
+};
 use drachma_protocol::time::Span;
 use drachma_protocol::wire::codec::to_vec;
 
@@ -75,9 +77,11 @@ pub(super) enum Ask {
     },
     Cancel {
         txn: TxnId,
+        name: Option<TxnName>,
     },
     Lookup {
         txn: TxnId,
+        name: Option<TxnName>,
     },
     /// A command under a lost session, with the session and the command in the history.
     Later {
@@ -151,7 +155,7 @@ impl Exchange {
     pub(super) fn txns(&self) -> Vec<TxnId> {
         match &self.ask {
             Ask::Transfers { transfers, .. } => transfers.iter().map(TxnId::from).collect(),
-            Ask::Cancel { txn } => vec![*txn],
+            Ask::Cancel { txn, .. } => vec![*txn],
             // Read-only transactions within one group are not recorded under their ids.
             Ask::Transaction { kind, txn, transaction, .. } if transaction.writes() || kind.is_coordinated() => {
                 vec![*txn]
@@ -175,7 +179,7 @@ impl Exchange {
             Ask::Transaction { transaction, .. } => of(transaction),
             Ask::Transactions { asked, .. } => asked.iter().flat_map(|(_, transaction)| of(transaction)).collect(),
             Ask::Query { operations, .. } => operations.iter().filter_map(|it| it.subjects()[0]?.account()).collect(),
-            Ask::Cancel { txn } | Ask::Lookup { txn } => vec![txn.first],
+            Ask::Cancel { txn, .. } | Ask::Lookup { txn, .. } => vec![txn.first],
             Ask::Register { .. } | Ask::Position { .. } | Ask::Later { .. } | Ask::Bad { .. } => Vec::new(),
         }
     }
@@ -226,8 +230,8 @@ impl Exchange {
             Ask::Position { everywhere, .. } => {
                 Call::Position(PositionCall { everywhere: *everywhere, deadline, epoch })
             }
-            Ask::Cancel { txn } => Call::Cancel(CancelCall { txn: *txn, deadline, name: None }),
-            Ask::Lookup { txn } => Call::Lookup(CancelCall { txn: *txn, deadline, name: None }),
+            Ask::Cancel { txn, name } => Call::Cancel(CancelCall { txn: *txn, deadline, name: name.clone() }),
+            Ask::Lookup { txn, name } => Call::Lookup(CancelCall { txn: *txn, deadline, name: name.clone() }),
             Ask::Later { call, .. } | Ask::Bad { call, .. } => call.clone(),
         };
         Request { group: self.group, call }

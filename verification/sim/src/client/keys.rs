@@ -16,6 +16,7 @@ use super::Client;
 use super::exchange::{Ask, Part};
 use super::jobs::PartEnd;
 use super::key_ranges::{COUNTERS, KeyRange, LISTS, ODDS, RING, SEATS, TOKEN};
+use super::names::maybe_named;
 use super::owners::{DRAWS, by_key};
 use crate::draw::{between, pick};
 use crate::history::{BadRecord, History, QueryRecord, TransactionAnswer};
@@ -308,6 +309,7 @@ impl Client {
     /// A new transaction.
     fn transact(&mut self, now: u64, conditions: Vec<Condition>, operations: Vec<Operation>, history: &mut History) {
         let transaction = Transaction::new(TransferId(self.rng.next_u128()), conditions, operations);
+        let transaction = maybe_named(self, transaction);
         self.submit(now, transaction, history);
     }
 

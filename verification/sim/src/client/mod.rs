@@ -17,6 +17,7 @@ pub mod key_ranges;
 mod keys;
 mod levels;
 mod lists;
+pub mod names;
 mod options;
 mod owners;
 pub mod pending_accounts;
@@ -26,7 +27,7 @@ mod sessions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, ShardId, TxnId};
-use drachma_protocol::message::client::{Refused, Request, Response, TransactionItem, TransfersDone, Why};
+use drachma_protocol::message::client::{Call, Refused, Request, Response, TransactionItem, TransfersDone, Why};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::model::{ItemResult, Key, Outcome, Transaction, Transfer, TransferResult, Value};
 
@@ -248,6 +249,10 @@ impl Client {
                 self.next_page(now, history);
                 continue;
             }
+            if self.options.names > 0 && self.rng.chance(self.options.names) {
+                names::operation(self, now, history);
+                continue;
+            }
             if self.options.pending_accounts > 0 && self.rng.chance(self.options.pending_accounts) {
                 self.pending_operation(now, history);
                 continue;
@@ -357,7 +362,7 @@ impl Client {
     /// Gets the final outcome of an id, or cancels it, if any group is responsible.
     fn cancel(&mut self, now: u64, txn: TxnId) {
         match self.map.owner_of(txn.first) {
-            Some(group) => self.lone(now, group, Ask::Cancel { txn }),
+            Some(group) => self.lone(now, group, Ask::Cancel { txn, name: names::name_of(&self.exchanges, txn) }),
             None => {
                 self.orphans.remove(&txn);
             }
@@ -670,11 +675,11 @@ impl Client {
                 self.close(now, number, PartEnd::Queried(done.found.clone()), history);
                 Vec::new()
             }
-            (Ask::Cancel { txn }, Response::Outcome(done)) => {
+            (Ask::Cancel { txn, .. }, Response::Outcome(done)) => {
                 let (txn, outcome) = (*txn, done.outcome);
                 outcome.map_or_else(Vec::new, |outcome| self.on_settled(now, number, txn, outcome, history))
             }
-            (Ask::Lookup { txn }, Response::Outcome(done)) => {
+            (Ask::Lookup { txn, .. }, Response::Outcome(done)) => {
                 let (txn, outcome) = (*txn, done.outcome);
                 history.lookups.push(LookupRecord { txn, invoked: sent, completed: now, outcome });
                 match outcome {
@@ -790,7 +795,8 @@ impl Client {
                 return self.retry_soon(now, correlation, refused.after, 10_000);
             }
             Why::Overloaded | Why::Expired => return self.retry_soon(now, correlation, refused.after, pause),
-            // Its rights will be back.
+            // Its rights will be back, but nobody has that to cancel a name without it.
+            Why::Denied if matches!(exchange.ask, Ask::Bad { call: Call::Cancel(_), .. }) => {}
             Why::Denied => return self.retry_soon(now, correlation, Span(0), 30_000),
             Why::Lagging => return self.on_lagging(now, correlation, history),
             Why::Moved if self.options.moving && !matches!(exchange.ask, Ask::Later { .. } | Ask::Bad { .. }) => {

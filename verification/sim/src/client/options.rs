@@ -77,6 +77,8 @@ pub struct ClientOptions {
     pub lists: u64,
     /// Percentage of operations with pending transfers, chains and closed accounts.
     pub pending_accounts: u64,
+    /// Percentage of operations with named accounts and shared names. Unless it is 0, some other transactions get names, too.
+    pub names: u64,
     /// Percentage of operations with a consistency level.
     pub levels: u64,
     /// Percentage of a session's reads of a guest after which a client that knows no guests continues with the token. Only on request.
@@ -100,6 +102,7 @@ impl ClientOptions {
         let mut own = Rng::new(rng.clone().next_u64() ^ 0x0076_6175_6c74);
         ClientOptions {
             pending_accounts: pick(&mut own, &[0, 10, 40, 80]),
+            names: pick(&mut own.clone().fork(), &[0, 5, 15, 15, 50]),
             mean_pause: pick(rng, &[300_000, 1_000_000, 2_000_000]),
             beat: pick(&mut own, &[1, 200_000, 1_000_000]),
             operations: between(rng, 5_000, 20_000),

@@ -18,7 +18,7 @@ use drachma_protocol::time::Span;
 use super::exchange::{Ask, Exchange, Part};
 use super::jobs::PartEnd;
 use super::sessions::Pending;
-use super::{COPIES, Client, ClientAction};
+use super::{COPIES, Client, ClientAction, names};
 use crate::draw::pick;
 use crate::history::History;
 
@@ -136,6 +136,9 @@ impl Client {
             self.change_key_in(now, shard, account, history);
             self.ask_again_in(now, shard);
         }
+        if self.options.names > 0 {
+            names::operation(self, now, history);
+        }
         if self.options.pending_accounts > 0 {
             self.pend_in(now, shard, history);
         }
@@ -214,7 +217,9 @@ impl Client {
                 self.hand_on(number);
             }
             Ask::Read { account } | Ask::Page { account, .. } => return self.send_to(now, number, elsewhere(account)),
-            Ask::Cancel { txn } | Ask::Lookup { txn } => return self.send_to(now, number, elsewhere(txn.first)),
+            Ask::Cancel { txn, .. } | Ask::Lookup { txn, .. } => {
+                return self.send_to(now, number, elsewhere(txn.first));
+            }
             _ => return false,
         }
         true

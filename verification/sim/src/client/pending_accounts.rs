@@ -11,6 +11,7 @@ use drachma_protocol::model::{
 use drachma_protocol::time::Span;
 
 use super::Client;
+use super::names::maybe_named;
 use super::owners::DRAWS;
 use crate::draw::{between, pick};
 use crate::history::History;
@@ -275,7 +276,7 @@ impl Client {
         history: &mut History,
     ) {
         let id = id.unwrap_or_else(|| TransferId(self.rng.next_u128()));
-        let transaction = Transaction::new(id, conditions, operations);
+        let transaction = maybe_named(self, Transaction::new(id, conditions, operations));
         assert_eq!(transaction.fault(), None, "clients draw valid operations");
         let across = self.map.participants(&transaction).are_several();
         let kind = if across || self.rng.chance(5) { CommandKind::TransactOver } else { CommandKind::Transaction };

@@ -492,7 +492,7 @@ impl Swarm {
         (self.disk.mean_sync, self.disk.slow, self.disk.torn) = (500, 0, 0);
         let clients = &mut self.clients;
         clients.beat = 1;
-        (clients.second_copy, clients.give_up, clients.shared_ids) = (0, 0, 0);
+        (clients.second_copy, clients.give_up, clients.shared_ids, clients.names) = (0, 0, 0, 0);
         (clients.bank, clients.ledger, clients.snapshots, clients.adversarial, clients.sessions) = (0, 0, 0, 0, 0);
         (clients.late_copies, clients.hurried, clients.bursts, clients.restarts, clients.doubles) = (0, 0, 0, 0, 0);
         self

@@ -12,6 +12,7 @@ use drachma_protocol::wire::codec::Nothing;
 
 use super::{Order, ShardMover};
 use crate::client::client_accounts::ClientAccounts;
+use crate::client::names;
 use crate::client::pending_accounts::PendingAccounts;
 use crate::draw::{exponential, pick};
 use crate::faults::Swarm;
@@ -34,6 +35,9 @@ impl Accounts {
         busy.extend(created.special.iter().take(2).flat_map(|it| [it.source.id, it.closed.id, it.debtor.id]));
         if swarm.clients.pending_accounts > 0 {
             busy.extend(PendingAccounts::of(shape).accounts().map(|new| new.id));
+        }
+        if swarm.clients.names > 0 {
+            busy.extend(names::accounts().map(|new| new.id));
         }
         Accounts { named: BTreeMap::new(), orders: Vec::new(), busy, percent: swarm.account_moves }
     }

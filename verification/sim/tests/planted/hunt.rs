@@ -47,6 +47,17 @@ fn a_hasty_placer_is_found() {
     }
 }
 
+#[test]
+#[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]
+fn the_bugs_of_names_are_found() {
+    let bugs = Bug::ALL.iter().filter(|bug| (Bug::NameAtFirstAccount..=Bug::PosterImports).contains(bug));
+    let found = Vec::from_iter(bugs.map(|bug| (bug.name(), look(&REAL, *bug, seeds(0, FEW)))));
+    for (name, found) in &found {
+        println!("{name}: {:?}", found.as_ref().map(|(seed, violation)| (seed, violation.checker)));
+    }
+    assert!(found.iter().all(|(_, found)| found.is_some()));
+}
+
 // The hunt runs each failing seed again without the bug, and counts it only if that passes.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "minutes in a debug build: `check.sh full` runs it in a release build")]

@@ -1,0 +1,293 @@
+//! Property 8 for names: of all contents under a name at most one has an outcome, and only that one moves money. Every response
+//! about the name has the same decision, whose blame is possible. The record is that of the content and the decision, wherever the
+//! name's shard has moved. A condition on a name holds if and only if that name has committed.
+//!
+//! Accounts whose numbers come from names are in the ledgers of their labels; a ledger's name and number are defined together;
+//! and conditions on the available amount keep an account without a rule from being overdrawn.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::{AccountId, Origin, TransferId, TxnId};
+use drachma_protocol::message::client::{Call, CancelCall, Request, Response, TransactionDone};
+use drachma_protocol::message::command::CommandKind::{TransactOver, Transaction as Alone, TransactionsAtOnce};
+use drachma_protocol::model::{
+    Account, Blame, Condition, Decision, Flags, Operation, Outcome, Posted, Reason, Record, RecordReply,
+    Reply as Shown, Sides, Subject, Transaction, Transfer, TransferResult,
+};
+
+use super::grants::items_of;
+use super::{Checker, End, Reply, Sample, Verdict};
+use crate::client::names::{GUARDED, accounts};
+use crate::users::Rights;
+
+const CANCELLED: Outcome = Outcome::Rejected(Reason::Cancelled);
+
+/// See the module.
+#[derive(Default)]
+pub struct Names {
+    /// Counts requests and responses, for their order.
+    clock: u64,
+    /// The requests that concern names, with when they were sent.
+    requests: BTreeMap<Origin, (u64, Asked)>,
+    /// Those of them that have arrived without all rights.
+    restricted: BTreeSet<Origin>,
+    names: BTreeMap<TransferId, Name>,
+}
+
+enum Asked {
+    Transactions(Vec<Transaction>),
+    /// A cancel or a lookup.
+    Outcome(TransferId),
+    /// A linearizable read.
+    Record(TransferId),
+}
+
+/// What is known about a name.
+#[derive(Debug, Default)]
+struct Name {
+    /// Its contents, each with when it was first sent.
+    contents: Vec<(Transaction, u64)>,
+    is_cancel_sent: bool,
+    /// Its outcome, with when that was first told.
+    outcome: Option<(Outcome, u64)>,
+    decision: Option<Decision>,
+    /// The index of the content that was told the outcome; none after a cancel.
+    winner: Option<usize>,
+    /// Those that were told of a conflict.
+    losers: BTreeSet<usize>,
+}
+
+impl Name {
+    fn has_committed(&self) -> bool {
+        matches!(self.outcome, Some((Outcome::Committed, _)))
+    }
+
+    fn settle(&mut self, outcome: Outcome, now: u64) -> Verdict {
+        if self.outcome.get_or_insert((outcome, now)).0 != outcome {
+            return Err(format!("its outcome is now {outcome:?}"));
+        }
+        if outcome == CANCELLED && !self.is_cancel_sent { Err("nobody has cancelled it".to_owned()) } else { Ok(()) }
+    }
+
+    fn decide(&mut self, decision: Decision, now: u64) -> Verdict {
+        self.settle(decision.outcome, now)?;
+        let is_same = *self.decision.get_or_insert(decision) == decision;
+        if is_same { Ok(()) } else { Err(format!("its decision is now {decision:?}")) }
+    }
+
+    fn answer(&mut self, transaction: &Transaction, done: &TransactionDone, now: u64) -> Verdict {
+        let index = self.contents.iter().position(|(it, _)| it == transaction).expect("it was sent");
+        match (done.result, done.decision) {
+            (TransferResult::Done(Outcome::Rejected(Reason::IdConflict)), None) => drop(self.losers.insert(index)),
+            (result, None) if !result.is_outcome() => {}
+            (result, Some(decision)) if result == TransferResult::Done(decision.outcome) => {
+                self.decide(decision, now)?;
+                if decision.outcome != CANCELLED && *self.winner.get_or_insert(index) != index {
+                    return Err(format!("content {index} has an outcome, too"));
+                }
+                if !is_possible(transaction, decision) {
+                    return Err(format!("content {index} cannot get {decision:?}"));
+                }
+            }
+            _ => return Err(format!("content {index} got {done:?}")),
+        }
+        match self.winner.filter(|winner| self.losers.contains(winner)) {
+            Some(winner) => Err(format!("content {winner} has both an outcome and a conflict")),
+            None => Ok(()),
+        }
+    }
+
+    fn show(&mut self, record: &Record, now: u64) -> Verdict {
+        self.decide(record.decision, now)?;
+        let may_have_won = |index: &usize| self.winner.is_none_or(|winner| winner == *index);
+        let mut contents = (0..self.contents.len()).filter(may_have_won).map(|index| &self.contents[index].0);
+        let is_right = match record.decision.outcome {
+            CANCELLED => record.operations.is_empty() && record.ledgers.is_empty() && record.note.is_empty(),
+            _ => contents.any(|it| Record::of(it, record.decision).as_ref() == Some(record)),
+        };
+        if is_right { Ok(()) } else { Err(format!("its record is {record:?}")) }
+    }
+}
+
+/// Whether the blame of a decision fits its reason and the transaction.
+fn is_possible(transaction: &Transaction, Decision { outcome, blame, .. }: Decision) -> bool {
+    let is_never = |condition: &Condition| matches!(condition, Condition::Never(_));
+    let Outcome::Rejected(reason) = outcome else {
+        return blame.is_none() && !transaction.conditions.iter().any(is_never);
+    };
+    let has_side = |side: usize, account| {
+        transaction.operations.iter().any(|it| it.subjects()[side] == Some(Subject::Account(account)))
+    };
+    match (reason, blame) {
+        (Reason::Cancelled | Reason::AccountsLimit | Reason::KeyBytesLimit | Reason::TooLarge, None) => true,
+        (_, Some(Blame::Condition(index))) => match transaction.conditions.get(index as usize) {
+            Some(Condition::Never(given)) => *given == reason,
+            condition => condition.is_some() && [Reason::Condition, Reason::NoSuchAccount].contains(&reason),
+        },
+        (Reason::ExceedsCredits, Some(Blame::Account(account))) => has_side(0, account),
+        (Reason::ExceedsDebits, Some(Blame::Account(account))) => has_side(1, account),
+        (Reason::Condition | Reason::ExceedsCredits | Reason::ExceedsDebits, _) | (_, None) => false,
+        (_, Some(Blame::Account(account))) => has_side(0, account) || has_side(1, account),
+        (_, Some(Blame::Operation(index))) => (index as usize) < transaction.operations.len(),
+    }
+}
+
+impl Names {
+    /// Checks the conditions on other names of the content that has the outcome.
+    fn conditions(&self, name: &Name) -> Verdict {
+        let (Some(winner), Some(decision), Some((_, told))) = (name.winner, name.decision, name.outcome) else {
+            return Ok(());
+        };
+        let (transaction, sent) = &name.contents[winner];
+        for (index, condition) in (0..).zip(&transaction.conditions) {
+            let Condition::Committed(required) = condition else { continue };
+            let other = self.names.get(&required.id()).filter(|other| other.has_committed());
+            let was_sent = other.is_some_and(|other| other.contents.iter().any(|(_, at)| *at < told));
+            let was_known = other.and_then(|other| other.outcome).is_some_and(|(_, at)| at < *sent);
+            if (name.has_committed() && !was_sent) || (decision.blame == Some(Blame::Condition(index)) && was_known) {
+                return Err(format!(
+                    "its condition on {required} was judged wrongly: {:?}",
+                    self.names.get(&required.id())
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks that the postings under a name are those of one content, if it has committed, and have the decision's date.
+fn postings(name: &Name, rows: &[&Posted]) -> Verdict {
+    let posted = Vec::from_iter(rows.iter().map(|row| row.transfer));
+    let explains = |transaction: &Transaction| {
+        let mut rest = posted.clone();
+        let all_posted = transaction.transfers().all(|asked| {
+            let is = |it: &Transfer| [asked.id, TransferId(0)].iter().any(|id| Transfer { id: *id, ..*it } == *asked);
+            rest.iter().position(is).map(|place| rest.swap_remove(place)).is_some()
+        });
+        all_posted && rest.len() == transaction.operations.iter().filter(|it| matches!(it, Operation::Post(_))).count()
+    };
+    let mut contents = name.contents.iter().enumerate().filter(|(index, _)| name.winner.is_none_or(|it| it == *index));
+    let is_right = if name.has_committed() { contents.any(|(_, (it, _))| explains(it)) } else { rows.is_empty() };
+    let is_dated = |row: &&Posted| name.decision.is_none_or(|decision| decision.at == row.posted_at);
+    if is_right && rows.iter().all(is_dated) { Ok(()) } else { Err(format!("it has posted {rows:?}")) }
+}
+
+/// Checks that each account of a definition has its twin.
+fn definitions(all: &BTreeMap<AccountId, Account>) -> Verdict {
+    for account in all.values().filter(|account| account.id.is_definition()) {
+        let twins = [AccountId(account.user_data_128), AccountId::of_ledger(account.ledger)];
+        let is_alike = |id: &AccountId| all.get(id) == Some(&Account { id: *id, ..*account });
+        if !twins.contains(&account.id) || !twins.iter().all(is_alike) || account.flags != Flags::CLOSED {
+            return Err(format!("{account:?} is not one of two closed accounts that define a ledger"));
+        }
+    }
+    Ok(())
+}
+
+impl Checker for Names {
+    fn name(&self) -> &'static str {
+        "names"
+    }
+
+    fn on_copy(&mut self, client: u32, correlation: u64, request: &Request) -> Verdict {
+        self.clock += 1;
+        let asked = match &request.call {
+            Call::Command(command) if [Alone, TransactOver, TransactionsAtOnce].contains(&command.kind) => {
+                let all = items_of(command);
+                for transaction in all.iter().filter(|it| it.naming.is_some()) {
+                    let contents = &mut self.names.entry(transaction.id).or_default().contents;
+                    if contents.iter().all(|(known, _)| known != transaction) {
+                        contents.push((transaction.clone(), self.clock));
+                    }
+                }
+                all.iter().any(|it| it.naming.is_some()).then_some(Asked::Transactions(all))
+            }
+            Call::Cancel(CancelCall { txn, name: Some(name), .. })
+            | Call::Lookup(CancelCall { txn, name: Some(name), .. })
+                if txn.id == name.id() =>
+            {
+                self.names.entry(txn.id).or_default().is_cancel_sent |= matches!(request.call, Call::Cancel(_));
+                Some(Asked::Outcome(txn.id))
+            }
+            Call::Query(query) if query.confirmed => match query.operations[..] {
+                [Operation::Record(TxnId { id, .. })] => Some(Asked::Record(id)),
+                _ => None,
+            },
+            _ => None,
+        };
+        if let Some(asked) = asked {
+            self.requests.entry(Origin { connection: client.into(), correlation }).or_insert((self.clock, asked));
+        }
+        Ok(())
+    }
+
+    fn on_arrival(&mut self, origin: Origin, _: &Request, rights: &Rights) -> Verdict {
+        if !rights.are_all() && self.requests.contains_key(&origin) {
+            self.restricted.insert(origin);
+        }
+        Ok(())
+    }
+
+    fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
+        self.clock += 1;
+        let (Some((sent, asked)), now) = (self.requests.get(&reply.to), self.clock) else { return Ok(()) };
+        let mut check = |id: TransferId, check: &dyn Fn(&mut Name) -> Verdict| {
+            let name = self.names.entry(id).or_default();
+            check(name).map_err(|text| format!("the name with the id {id}: {text}: {name:?}"))
+        };
+        let mut answer = |transaction: Option<&Transaction>, done: &TransactionDone| {
+            let named = transaction.filter(|it| it.naming.is_some());
+            named.map_or(Ok(()), |it| check(it.id, &|name| name.answer(it, done, now)))
+        };
+        match (asked, reply.response) {
+            (Asked::Transactions(all), Response::Transaction(done)) => answer(all.first(), done),
+            (Asked::Transactions(all), Response::Late(item)) => answer(all.get(item.index as usize), &item.done),
+            (Asked::Transactions(all), Response::Transactions(done)) => (0..).zip(all).try_for_each(|(index, it)| {
+                let listed = done.items.iter().find(|item| item.index == index).map(|item| &item.done);
+                answer(Some(it), listed.unwrap_or(&TransferResult::Done(Outcome::Committed).into()))
+            }),
+            (Asked::Outcome(id), Response::Outcome(done)) => {
+                done.outcome.map_or(Ok(()), |outcome| check(*id, &|name| name.settle(outcome, now)))
+            }
+            (Asked::Record(id), Response::Queried(done)) => {
+                match done.found.iter().flatten().next().map(|it| &it.reply) {
+                    Some(Shown::Record(RecordReply::Found(record, _))) => check(*id, &|name| name.show(record, now)),
+                    Some(Shown::Record(other)) if !self.restricted.contains(&reply.to) => check(*id, &|name| {
+                        let is_right =
+                            *other == RecordReply::Absent && name.outcome.is_none_or(|(_, told)| told > *sent);
+                        if is_right { Ok(()) } else { Err(format!("its record is {other:?}")) }
+                    }),
+                    _ => Ok(()),
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn on_sample(&mut self, sample: &Sample<'_>) -> Verdict {
+        for account in sample.accounts.iter().filter(|account| account.id.is_named()) {
+            match accounts().iter().position(|new| new.is(account)) {
+                None => return Err(format!("no label hashes to {account:?}")),
+                Some(GUARDED) if account.available().negative => return Err(format!("overdrawn: {account:?}")),
+                Some(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+        let mut posted: BTreeMap<TransferId, Vec<&Posted>> = BTreeMap::new();
+        for row in end.furthest().flat_map(|(_, replica)| &replica.posted).filter(|row| row.sides != Sides::Credit) {
+            row.transaction.into_iter().for_each(|txn| posted.entry(txn.id).or_default().push(row));
+        }
+        for (id, name) in &self.names {
+            let checked = postings(name, posted.get(id).map_or(&[], Vec::as_slice)).and(self.conditions(name));
+            // Only the ids of its transfers explain a conflict without an outcome.
+            let has_ids = |index: &usize| name.contents[*index].0.operations.iter().any(|it| it.named().is_some());
+            let is_explained = name.outcome.is_some() || name.losers.iter().all(has_ids);
+            let explained = if is_explained { Ok(()) } else { Err("it has a conflict, but no outcome".to_owned()) };
+            checked.and(explained).map_err(|text| format!("the name with the id {id}: {text}: {name:?}"))?;
+        }
+        definitions(&end.furthest().flat_map(|(_, replica)| &replica.accounts).map(|it| (it.id, *it)).collect())
+    }
+}

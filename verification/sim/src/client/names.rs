@@ -1,0 +1,239 @@
+//! Named transactions on named accounts.
+//!
+//! All clients share a few names for each period, and send different contents under them at once. They cancel and look up these
+//! names, read their records, and refund or release what may have committed under them. They also define ledgers in contradictory
+//! ways, and try to take names and numbers without having them. Some of their other transactions get [a name](maybe_named), too.
+//! The checker [`names`](crate::checkers::names) sees all this on the wire, so it needs no history.
+
+use drachma_protocol::ids::{TransferId, TxnId};
+use drachma_protocol::message::client::{Call, CancelCall};
+use drachma_protocol::message::command::CommandKind;
+use drachma_protocol::model::{
+    AccountName, Balance, BalanceIs, Condition, Flags, Label, LedgerDefinition, Naming, NewAccount, Operation, Pend,
+    Reason, Transaction, Transfer, TxnName, VoidPending,
+};
+use drachma_protocol::rng::Rng;
+use drachma_protocol::time::{Date, Span};
+use drachma_protocol::wire::codec::to_vec;
+
+use super::Client;
+use super::exchange::{Ask, Exchange};
+use crate::draw::{between, pick};
+use crate::history::{BadRecord, History};
+
+/// The code of these accounts and their transfers; no other has it.
+pub const CODE: u16 = 79;
+/// The prefixes of all names. A user may be limited to one.
+pub const PREFIXES: [&str; 2] = ["a", "b"];
+/// How long the same shared names are in use, in microseconds.
+const PERIOD: u64 = 2_000_000;
+
+/// The accounts of ledger 1, with their rules. Only conditions keep [`GUARDED`] from being overdrawn.
+const ACCOUNTS: [(&str, Flags); 5] = [
+    ("bank", Flags::NONE),
+    ("shop", Flags::HISTORY),
+    ("wallet", Flags::NONE),
+    ("customer:alice", Flags::DEBITS_MUST_NOT_EXCEED_CREDITS.with(Flags::HISTORY)),
+    ("bob@example.com", Flags::DEBITS_MUST_NOT_EXCEED_CREDITS),
+];
+const BANK: usize = 0;
+const SHOP: usize = 1;
+/// The index of the account whose available amount never falls below zero, although it has no rule.
+pub const GUARDED: usize = 2;
+
+/// The named accounts.
+pub fn accounts() -> [NewAccount; ACCOUNTS.len()] {
+    std::array::from_fn(|index| account(index).0)
+}
+
+fn account(index: usize) -> (NewAccount, Label) {
+    let (name, flags) = ACCOUNTS[index];
+    let name: AccountName = name.parse().expect("a valid name");
+    (NewAccount { code: CODE, flags, ..NewAccount::new(name.account(1), 1) }, Label::Account { ledger: 1, name })
+}
+
+/// What a shared name is used for.
+#[derive(Clone, Copy, Debug)]
+enum Use {
+    Payment,
+    Hold,
+    Cancelled,
+}
+
+fn shared(kind: Use, period: u64) -> TxnName {
+    format!("{}:{kind:?}-{period}", PREFIXES[period as usize % PREFIXES.len()]).parse().expect("a valid name")
+}
+
+fn fresh(rng: &mut Rng) -> TxnName {
+    format!("{}:{:x}", pick(rng, &PREFIXES), rng.next_u64()).parse().expect("a valid name")
+}
+
+/// Sometimes gives a transaction that writes a name of its own.
+pub(super) fn maybe_named(client: &mut Client, transaction: Transaction) -> Transaction {
+    let is_named = client.options.names > 0 && transaction.writes() && client.rng.chance(30);
+    if is_named { transaction.named(fresh(&mut client.rng)) } else { transaction }
+}
+
+/// The name with this identity, from the latest request that had it.
+pub(super) fn name_of(exchanges: &[Exchange], txn: TxnId) -> Option<TxnName> {
+    let name = |exchange: &Exchange| match &exchange.ask {
+        Ask::Transaction { txn: own, transaction, .. } if *own == txn => transaction.name().cloned(),
+        Ask::Transactions { asked, .. } => asked.iter().find(|(own, _)| *own == txn)?.1.name().cloned(),
+        Ask::Cancel { txn: own, name } if *own == txn => name.clone(),
+        _ => None,
+    };
+    exchanges.iter().rev().take_while(|_| txn.first.is_name_home()).find_map(name)
+}
+
+/// A random operation with names.
+pub(super) fn operation(client: &mut Client, now: u64, history: &mut History) {
+    let rng = &mut client.rng;
+    let period = now / PERIOD;
+    let recent = period.saturating_sub(rng.below(3));
+    let kind = pick(rng, &[Use::Payment, Use::Hold, Use::Cancelled]);
+    let transactions = match rng.below(100) {
+        0..35 => {
+            let name =
+                if rng.chance(50) { fresh(rng) } else { shared(pick(rng, &[Use::Payment, Use::Cancelled]), period) };
+            let contents = Vec::from_iter((0..between(rng, 1, 3)).map(|_| payment(rng, &name)));
+            // The first one again, for its decision.
+            [&contents[..], &contents[..usize::from(rng.chance(30))]].concat()
+        }
+        35..47 => vec![hold(rng, shared(Use::Hold, period))],
+        47..53 => vec![release(rng, shared(Use::Hold, recent))],
+        53..65 => Vec::from_iter((0..between(rng, 1, 2)).map(|_| refund(rng, shared(kind, recent)))),
+        65..69 => vec![definition(rng)],
+        69..76 => {
+            let name = shared(if rng.chance(25) { kind } else { Use::Cancelled }, period);
+            return ask(client, now, &name, |txn, name| Ask::Cancel { txn, name });
+        }
+        76..80 => return ask(client, now, &shared(kind, recent), |txn, name| Ask::Lookup { txn, name }),
+        80..92 => {
+            // Also long ago, so that its shard has moved since.
+            let name = shared(kind, if rng.chance(50) { recent } else { rng.below(period + 1) });
+            return ask(client, now, &name, |txn, _| Ask::Query {
+                operations: vec![Operation::Record(txn)],
+                confirmed: true,
+            });
+        }
+        _ => return trespass(client, now, &shared(kind, period + 1), history),
+    };
+    for transaction in transactions {
+        assert_eq!(transaction.fault(), None, "clients draw valid transactions");
+        let (txn, across) = (transaction.txn(&client.shape.map), client.map.participants(&transaction).are_several());
+        if !across && client.rng.chance(40) {
+            client.together.entry(client.group_of(txn.first)).or_default().push((txn, transaction));
+        } else {
+            client.send_transaction(
+                now,
+                if across { CommandKind::TransactOver } else { CommandKind::Transaction },
+                transaction,
+            );
+        }
+    }
+}
+
+fn transfer(id: u128, debit: usize, credit: usize, amount: u128) -> Transfer {
+    let [debit, credit] = [debit, credit].map(|index| account(index).0.id);
+    Transfer { id: TransferId(id), debit, credit, amount, ledger: 1, code: CODE, ..Transfer::default() }
+}
+
+/// The condition for taking an amount from the guarded account.
+fn covers(magnitude: u128) -> Condition {
+    let account = account(GUARDED).0.id;
+    Condition::AvailableAtLeast(BalanceIs { account, balance: Balance { negative: false, magnitude } })
+}
+
+/// Up to three legs between any accounts, some of which it creates.
+fn payment(rng: &mut Rng, name: &TxnName) -> Transaction {
+    let mut transaction = Transaction::default();
+    let (mut used, mut guarded) = (Vec::new(), 0);
+    for _ in 0..pick(rng, &[0, 1, 1, 1, 2, 2, 3]) {
+        let debit = if rng.chance(25) { BANK } else { rng.below(ACCOUNTS.len() as u64) as usize };
+        let credit = (debit + between(rng, 1, ACCOUNTS.len() as u64 - 1) as usize) % ACCOUNTS.len();
+        let (amount, effective_at) = (u128::from(between(rng, 1, 20)), Date(pick(rng, &[0, 0, 0, 0, 1, 1 << 50])));
+        transaction
+            .operations
+            .push(Operation::Transfer(Transfer { effective_at, ..transfer(0, debit, credit, amount) }));
+        guarded += if debit == GUARDED { amount } else { 0 };
+        used.extend([debit, credit]);
+    }
+    transaction.conditions.extend((guarded > 0).then(|| covers(guarded)));
+    transaction.conditions.extend(rng.chance(5).then_some(Condition::Never(Reason::NotReversible)));
+    for (new, label) in (0..ACCOUNTS.len()).filter(|index| used.contains(index) && rng.chance(50)).map(account) {
+        transaction.operations.push(Operation::Create(new));
+        transaction.labels.push(label);
+    }
+    // Some notes take several rows.
+    let note = vec![rng.next_u64() as u8; pick(rng, &[0, 40, 40, 700])].into();
+    transaction.named(Naming { name: name.clone(), ledgers: Vec::from_iter(rng.chance(10).then_some(2)), note })
+}
+
+/// Reserves an amount of the guarded account, under an id that follows from the name.
+fn hold(rng: &mut Rng, name: TxnName) -> Transaction {
+    let transfer = transfer(name.id().0 ^ 1, GUARDED, SHOP, u128::from(between(rng, 1, 20)));
+    let operations = vec![Operation::Pend(Pend { transfer, timeout: None })];
+    Transaction::new(TransferId(0), vec![covers(transfer.amount)], operations).named(name)
+}
+
+fn release(rng: &mut Rng, of: TxnName) -> Transaction {
+    let Transfer { id: pending, debit, credit, .. } = transfer(of.id().0 ^ 1, GUARDED, SHOP, 0);
+    let operations = vec![Operation::Void(VoidPending { id: TransferId(0), pending, debit, credit })];
+    Transaction::new(TransferId(0), vec![Condition::Committed(of)], operations).named(fresh(rng))
+}
+
+/// Pays only if a name has committed, and at most once for that name.
+fn refund(rng: &mut Rng, of: TxnName) -> Transaction {
+    let operations = vec![Operation::Transfer(transfer(of.id().0 ^ 2, SHOP, GUARDED, 1))];
+    Transaction::new(TransferId(0), vec![Condition::Committed(of)], operations).named(fresh(rng))
+}
+
+/// One of several definitions that exclude each other.
+fn definition(rng: &mut Rng) -> Transaction {
+    let name = pick(rng, &["EUR", "USD"]).parse().expect("a valid name");
+    let definition = LedgerDefinition { name, number: pick(rng, &[840, 978]), scale: pick(rng, &[0, 2]) };
+    Transaction::define(TransferId(rng.next_u128()), definition)
+}
+
+/// Sends a request about a name.
+fn ask(client: &mut Client, now: u64, name: &TxnName, ask: impl FnOnce(TxnId, Option<TxnName>) -> Ask) {
+    let txn = name.txn(&client.shape.map);
+    client.lone(now, client.group_of(txn.first), ask(txn, Some(name.clone())));
+}
+
+/// Tries to use up a name without having it, or to take the number of a named account in another ledger.
+fn trespass(client: &mut Client, now: u64, name: &TxnName, history: &mut History) {
+    let txn = name.txn(&client.shape.map);
+    let mut transfers = Vec::new();
+    let (what, owner, call) = match client.rng.below(4) {
+        0 => {
+            let (deadline, name) =
+                (Span(client.options.deadline), client.rng.chance(50).then(|| fresh(&mut client.rng)));
+            ("a cancel without its name", txn.first, Call::Cancel(CancelCall { txn, deadline, name }))
+        }
+        1 => {
+            let kind = pick(&mut client.rng, &[CommandKind::Transfers, CommandKind::Transact]);
+            transfers.push(Transfer { debit: txn.first, ..transfer(txn.id.0, BANK, SHOP, 1) });
+            ("a transfer under a name", txn.first, client.command(kind, None, 1, to_vec(&transfers)))
+        }
+        2 => {
+            let raw = Transaction::new(txn.id, Vec::new(), vec![Operation::Close(txn.first)]);
+            let kind = pick(&mut client.rng, &[CommandKind::Transaction, CommandKind::TransactOver]);
+            ("a transaction under a name", txn.first, client.command(kind, None, 1, to_vec(&raw)))
+        }
+        _ => {
+            let (new, label) = account(client.rng.below(ACCOUNTS.len() as u64) as usize);
+            let operations = vec![Operation::Create(NewAccount { ledger: 2, ..new })];
+            let mut taking = Transaction::new(TransferId(client.rng.next_u128()), Vec::new(), operations);
+            taking.labels.extend(client.rng.chance(50).then_some(label));
+            (
+                "a named account in another ledger",
+                new.id,
+                client.command(CommandKind::Transaction, None, 1, to_vec(&taking)),
+            )
+        }
+    };
+    let record = history.bad.len();
+    history.bad.push(BadRecord { what, transfers, accounts: Vec::new(), answers: Vec::new() });
+    client.lone(now, client.group_of(owner), Ask::Bad { call, record });
+}
