@@ -31,7 +31,8 @@ impl Repository {
             let name = entry.file_name().to_string_lossy().into_owned();
             let path = format!("{prefix}{name}");
             let is_hidden = name.starts_with('.') && ![".cargo", ".ci", ".github"].contains(&name.as_str());
-            let is_cache = name.ends_with(".egg-info") || name == "node_modules" || entry.path().join("CACHEDIR.TAG").exists();
+            let is_cache =
+                name.ends_with(".egg-info") || name == "node_modules" || entry.path().join("CACHEDIR.TAG").exists();
             if entry.file_type().unwrap().is_file() {
                 self.0.insert(path, fs::read_to_string(entry.path()).unwrap_or_default());
             } else if entry.file_type().unwrap().is_dir()

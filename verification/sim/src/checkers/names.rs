@@ -282,10 +282,12 @@ impl Checker for Names {
         }
         for (id, name) in &self.names {
             let checked = postings(name, posted.get(id).map_or(&[], Vec::as_slice)).and(self.conditions(name));
-            // Only the ids of its transfers explain a conflict without an outcome.
+            // A cancel answers every content, so then only the ids of its transfers explain a conflict.
             let has_ids = |index: &usize| name.contents[*index].0.operations.iter().any(|it| it.named().is_some());
-            let is_explained = name.outcome.is_some() || name.losers.iter().all(has_ids);
-            let explained = if is_explained { Ok(()) } else { Err("it has a conflict, but no outcome".to_owned()) };
+            let is_explained =
+                name.outcome.is_some_and(|(outcome, _)| outcome != CANCELLED) || name.losers.iter().all(has_ids);
+            let explained =
+                if is_explained { Ok(()) } else { Err("it has a conflict with no other content".to_owned()) };
             checked.and(explained).map_err(|text| format!("the name with the id {id}: {text}: {name:?}"))?;
         }
         definitions(&end.furthest().flat_map(|(_, replica)| &replica.accounts).map(|it| (it.id, *it)).collect())

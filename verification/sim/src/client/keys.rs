@@ -397,7 +397,10 @@ impl Client {
         }
         let answer = TransactionAnswer { at: now, outcome, replayed: done.replayed, replies: done.replies.clone() };
         history.answer_transaction(txn, answer);
-        self.orphans.remove(&txn);
+        // A conflict does not tell the outcome of a name, whose own content may have been abandoned.
+        if done.result.is_outcome() || !txn.first.is_name_home() {
+            self.orphans.remove(&txn);
+        }
         self.job_ended(txn.id, outcome, done.replies.as_deref());
         Some(outcome)
     }
