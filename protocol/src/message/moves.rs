@@ -281,7 +281,8 @@ pub struct StreamId {
 }
 wire_struct!(StreamId { id, ballot, number });
 
-/// Positions in the three logs of a group's history. They are the same on all its replicas.
+/// Positions in the logs of a group's history, except that of the records, which follow their outcomes.
+/// They are the same on all its replicas.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct HistoryCursor {
     /// In the posted transfers.

@@ -786,7 +786,7 @@ pub struct ShardStatus {
     pub keys: u64,
     /// The size of all keys and values in bytes.
     pub key_bytes: u64,
-    /// An estimate of its rows in the history. Those of accounts that have left it still count.
+    /// An estimate of its rows in the history. Those of accounts that have left it still count, and a record counts by its size.
     #[serde(default)]
     pub rows: u64,
     /// An estimate of the bytes that it takes on the disk of each replica.
@@ -908,7 +908,7 @@ pub struct WhereaboutsPage {
 pub struct Whereabouts {
     /// Its present shard, if it exists in this group.
     pub shard: Option<ShardId>,
-    /// Its pending transfers, including those that have ended; counted up to one more than a move takes.
+    /// Its open pending transfers; counted up to one more than a move takes.
     pub holds: u32,
     /// Why an order would skip it now; `None` if this group would let it go.
     #[serde(with = "strict")]

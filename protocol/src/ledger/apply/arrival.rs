@@ -8,6 +8,7 @@ use crate::ledger::history::balances::BalanceRow;
 use crate::ledger::history::posted::{PostedRow, with_sides};
 use crate::ledger::history::residents::Stay;
 use crate::ledger::history::transitions::TransitionRow;
+use crate::ledger::history::{balances, outcomes, posted, records, transitions};
 use crate::ledger::moves::{Arrival, Moves, ShardRow, lane, may_arrive};
 use crate::ledger::section::Fault;
 use crate::ledger::shards::copy::ShardCopy;
@@ -154,23 +155,23 @@ impl Importing {
             ShardRow::User((number, name)) => drop(self.users.insert(number, state.users.number(Some(&name)))),
             ShardRow::Posted(row) => {
                 let Some(posted) = with_sides(row.posted, is_in) else { return foreign };
-                state.history.import_posted(PostedRow { posted, by: user(row.by), stay, ..row });
+                posted::import(&mut state.history, PostedRow { posted, by: user(row.by), stay, ..row });
             }
             ShardRow::Outcome((txn, mut row, record))
                 if is_in(txn.first) && row.outcome != Outcome::Rejected(Reason::IdConflict) =>
             {
                 planted!(Bug::AccountOutcomesStay => if id.is_of_accounts() { return Ok(()) }, else {});
                 (row.by, row.stay) = (user(row.by), stay);
-                state.history.import_outcome(txn, row);
-                record.into_iter().for_each(|record| state.history.import_record(txn, record));
+                outcomes::import(&mut state.history, txn, row);
+                record.into_iter().for_each(|record| records::import(&mut state.history, txn, record));
             }
             ShardRow::Transition(row) => {
                 let Some(transition) = row.transition.among(is_in) else { return foreign };
                 let stamp = Stamp { by: user(row.stamp.by), ..row.stamp };
-                state.history.import_transition(&TransitionRow { transition, stamp, stay });
+                transitions::import(&mut state.history, &TransitionRow { transition, stamp, stay });
             }
             ShardRow::Balances(row) if is_in(row.after.account) => {
-                state.history.import_balances(BalanceRow { stay, ..row })
+                balances::import(&mut state.history, BalanceRow { stay, ..row })
             }
             ShardRow::Replies((txn, replies)) if is_in(txn.first) => state.replies.import(txn, &replies),
             ShardRow::Outcome(_) | ShardRow::Balances(_) | ShardRow::Replies(_) => return foreign,

@@ -2,7 +2,7 @@
 
 use crate::ids::TxnId;
 use crate::ledger::commit::bundles::transfers_of;
-use crate::ledger::history::History;
+use crate::ledger::history::{History, prefetch};
 use crate::ledger::shards::Shards;
 use crate::message::command::{Bundle, BundleEnd, Command};
 use crate::model::{Action, Condition, Operation, PendingRef, Transaction};
@@ -66,6 +66,6 @@ fn referenced(history: &mut History, shards: &Shards, transaction: &Transaction)
 fn ended(history: &mut History, shards: &Shards, named: PendingRef) {
     let is_here = [named.txn.first, named.credit].into_iter().any(|account| shards.lookup(account).is_own());
     if is_here && shards.scope(None).pending(named).is_none() {
-        history.prefetch_end(named.txn);
+        prefetch::end(history, named.txn);
     }
 }

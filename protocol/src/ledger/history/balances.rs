@@ -1,9 +1,9 @@
 //! Account balance histories: one row per change, in posting order.
 
-use super::History;
 use super::attribute::{Attribute, effective};
 use super::linked::Log;
 use super::residents::Origin;
+use super::{History, count_row_of};
 use crate::ids::{AccountId, TxnId};
 use crate::lsm::attribute_index::Indexed;
 use crate::model::{BalancesAt, Transfer};
@@ -81,15 +81,15 @@ impl BalanceRow {
 impl History {
     /// Records the balances of an account after a change.
     pub(crate) fn push_balances(&mut self, row: BalanceRow) {
-        self.count_row_of(row.after.account, row.origin(self.balances.len()));
+        count_row_of(self, row.after.account, row.origin(self.balances.len()));
         self.balances.push(&row, row.digest(self.balances.len()));
     }
+}
 
-    /// Adds a row that arrives with its account.
-    pub(crate) fn import_balances(&mut self, row: BalanceRow) {
-        self.push_balances(row);
-        self.balances.pack();
-    }
+/// Adds a row that arrives with its account.
+pub(crate) fn import(history: &mut History, row: BalanceRow) {
+    history.push_balances(row);
+    history.balances.pack();
 }
 
 // Totals saturate, because a statement takes them from the client's cursor.

@@ -24,7 +24,7 @@ pub(crate) mod balances;
 pub(crate) mod linked;
 pub(crate) mod outcomes;
 pub(crate) mod posted;
-mod prefetch;
+pub(crate) mod prefetch;
 pub(crate) mod records;
 pub(crate) mod residents;
 pub(crate) mod sweep;
@@ -85,13 +85,6 @@ impl History {
         }
     }
 
-    /// The rows with which loading a later snapshot can begin.
-    pub(crate) fn into_known(mut self) -> History {
-        (self.is_stale, self.prefetch) = (sweep::is_needed(&self), Prefetch::default());
-        Log::ALL.into_iter().for_each(|log| in_log!(&mut self, log, rows => rows.keep_full_chunks()));
-        self
-    }
-
     /// Which rows count.
     pub(crate) fn residents(&self) -> &Arc<Residents> {
         &self.residents
@@ -105,11 +98,6 @@ impl History {
         self.residents = Arc::new(residents);
     }
 
-    /// Prepares an empty history for loading a snapshot, which says itself whether a sweep is due.
-    pub(crate) fn clear_residents(&mut self) {
-        Arc::make_mut(&mut self.residents).shards.fill(None);
-    }
-
     /// An estimate of the rows that a copy of a shard would have.
     pub(crate) fn rows_of(&self, shard: ShardId) -> u64 {
         self.rows_by_shard[usize::from(shard.0)]
@@ -119,16 +107,6 @@ impl History {
     pub(crate) fn count_row(&mut self, shard: ShardId) {
         let rows = &mut self.rows_by_shard[usize::from(shard.0)];
         *rows = rows.saturating_add(1);
-    }
-
-    fn count_row_of(&mut self, account: AccountId, origin: Origin) {
-        self.shard_for(account, origin).into_iter().for_each(|shard| self.count_row(shard));
-    }
-
-    /// The shard in which a row counts for an account, or will when the shard has arrived.
-    fn shard_for(&self, account: AccountId, origin: Origin) -> Option<ShardId> {
-        let copied = || self.residents.copies.get(&origin.stay).copied().flatten();
-        self.residents.shard_of(account, origin).or_else(copied)
     }
 
     /// The size of its files, and the number of rows that are not in files.
@@ -208,6 +186,28 @@ impl History {
         );
         assert!(!self.prefetch.lacks_pages(), "an entry only ends after all pages that it needs were read");
     }
+}
+
+/// The rows with which loading a later snapshot can begin.
+pub(crate) fn into_known(mut history: History) -> History {
+    (history.is_stale, history.prefetch) = (sweep::is_needed(&history), Prefetch::default());
+    Log::ALL.into_iter().for_each(|log| in_log!(&mut history, log, rows => rows.keep_full_chunks()));
+    history
+}
+
+/// Prepares an empty history for loading a snapshot, which says itself whether a sweep is due.
+pub(crate) fn clear_residents(history: &mut History) {
+    Arc::make_mut(&mut history.residents).shards.fill(None);
+}
+
+/// The shard in which a row counts for an account, or will when the shard has arrived.
+fn shard_for(history: &History, account: AccountId, origin: Origin) -> Option<ShardId> {
+    let copied = || history.residents.copies.get(&origin.stay).copied().flatten();
+    history.residents.shard_of(account, origin).or_else(copied)
+}
+
+fn count_row_of(history: &mut History, account: AccountId, origin: Origin) {
+    shard_for(history, account, origin).into_iter().for_each(|shard| history.count_row(shard));
 }
 
 impl Rows for RowsSnapshot {

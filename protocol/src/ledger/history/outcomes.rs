@@ -7,10 +7,10 @@
 //! participant for another home. The first kind moves with the account (hazard G6). The second stays for ever, because a prepare or
 //! a decision may arrive again at any time (hazard G7). No other row is ever found, whether it is still on the disk or not.
 
-use super::History;
 use super::linked::Log;
 use super::posted::PostedRow;
 use super::residents::{Origin, Residents};
+use super::{History, count_row_of};
 use crate::ids::TxnId;
 use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
@@ -143,24 +143,13 @@ impl History {
 
     /// The outcome of an id, compared with this content.
     pub(crate) fn known(&self, txn: TxnId, digest: ContentDigest) -> Known {
-        self.compare(txn, |posted| posted.digest() == digest, || digest)
+        compare(self, txn, |posted| posted.digest() == digest, || digest)
     }
 
     /// The same for a plain transfer. It is compared with its posted row field by field, so only the retry of a rejected
     /// transfer, or of one with a separate outcome, pays for a digest.
     pub(crate) fn known_transfer(&self, transfer: &Transfer) -> Known {
-        self.compare(TxnId::from(transfer), |posted| posted == transfer, || transfer.digest())
-    }
-
-    fn compare(&self, txn: TxnId, is: impl Fn(&Transfer) -> bool, digest: impl Fn() -> ContentDigest) -> Known {
-        match self.find(txn) {
-            None => Known::Open,
-            Some(Record::Posted(row)) if !is(&row.posted.transfer) => Known::Conflict,
-            Some(Record::Posted(_)) => Known::Committed,
-            Some(Record::Row(row)) if !row.any && row.digest != digest() => Known::Conflict,
-            Some(Record::Row(OutcomeRow { outcome: Outcome::Committed, .. })) => Known::Committed,
-            Some(Record::Row(OutcomeRow { outcome: Outcome::Rejected(reason), .. })) => Known::Rejected(reason),
-        }
+        compare(self, TxnId::from(transfer), |posted| posted == transfer, || transfer.digest())
     }
 
     /// Records a rejection, or with `None` a commit, at the id's home. It must be the first outcome of the id.
@@ -190,13 +179,24 @@ impl History {
             self.outcomes.push(&(txn, row), hash(txn, &row));
         }
     }
+}
 
-    /// Adds the outcome of an id that arrives with its first account.
-    pub(crate) fn import_outcome(&mut self, txn: TxnId, row: OutcomeRow) {
-        let row = OutcomeRow { posted: self.posted.len(), records: self.records.len(), is_pinned: false, ..row };
-        push(self, txn, row);
-        self.outcomes.pack();
+fn compare(history: &History, txn: TxnId, is: impl Fn(&Transfer) -> bool, digest: impl Fn() -> ContentDigest) -> Known {
+    match history.find(txn) {
+        None => Known::Open,
+        Some(Record::Posted(row)) if !is(&row.posted.transfer) => Known::Conflict,
+        Some(Record::Posted(_)) => Known::Committed,
+        Some(Record::Row(row)) if !row.any && row.digest != digest() => Known::Conflict,
+        Some(Record::Row(OutcomeRow { outcome: Outcome::Committed, .. })) => Known::Committed,
+        Some(Record::Row(OutcomeRow { outcome: Outcome::Rejected(reason), .. })) => Known::Rejected(reason),
     }
+}
+
+/// Adds the outcome of an id that arrives with its first account.
+pub(crate) fn import(history: &mut History, txn: TxnId, row: OutcomeRow) {
+    let row = OutcomeRow { posted: history.posted.len(), records: history.records.len(), is_pinned: false, ..row };
+    push(history, txn, row);
+    history.outcomes.pack();
 }
 
 fn new_row(
@@ -230,7 +230,7 @@ fn new_row(
 }
 
 fn push(history: &mut History, txn: TxnId, row: OutcomeRow) {
-    history.count_row_of(txn.first, row.origin(history.outcomes.len()));
+    count_row_of(history, txn.first, row.origin(history.outcomes.len()));
     history.outcomes.push(&(txn, row), hash(txn, &row));
 }
 

@@ -3,9 +3,9 @@
 //! If a transfer was posted on its own, the row is also the outcome of its id, and there is no other record
 //! ([`outcomes`](super::outcomes)).
 
-use super::History;
 use super::linked::Log;
 use super::residents::{Origin, Residents};
+use super::{History, count_row_of};
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
@@ -111,14 +111,14 @@ impl History {
     pub(crate) fn push_posted(&mut self, row: &PostedRow, checksum: u128) {
         self.posted.push(row, row.digest(self.posted.len(), checksum));
     }
+}
 
-    /// Adds a row that arrives with its accounts. An id moves with its debit account, so a credit side records none.
-    pub(crate) fn import_posted(&mut self, row: PostedRow) {
-        let (transfer, is_credit) = (row.posted.transfer, row.posted.sides == Sides::Credit);
-        self.count_row_of(if is_credit { transfer.credit } else { transfer.debit }, row.origin(self.posted.len()));
-        self.push_posted(&PostedRow { named: row.named && !is_credit, ..row }, transfer.checksum());
-        self.posted.pack();
-    }
+/// Adds a row that arrives with its accounts. An id moves with its debit account, so a credit side records none.
+pub(crate) fn import(history: &mut History, row: PostedRow) {
+    let (transfer, is_credit) = (row.posted.transfer, row.posted.sides == Sides::Credit);
+    count_row_of(history, if is_credit { transfer.credit } else { transfer.debit }, row.origin(history.posted.len()));
+    history.push_posted(&PostedRow { named: row.named && !is_credit, ..row }, transfer.checksum());
+    history.posted.pack();
 }
 
 /// A posted transfer with only those of its sides whose accounts satisfy `counts`; `None` if there are none.

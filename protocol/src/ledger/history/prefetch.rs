@@ -88,11 +88,6 @@ impl History {
         self.prefetch.wanted.extend(wants.into_iter().flatten().map(|want| (Lookup::Outcome(txn), want)));
     }
 
-    /// Collects the pages that must be read before looking up how a pending transfer has ended.
-    pub(crate) fn prefetch_end(&mut self, txn: TxnId) {
-        self.prefetch.wanted.extend(self.transitions.prefetch(txn).map(|want| (Lookup::End(txn), want)));
-    }
-
     /// Whether the entry has to wait for collected pages. If so, [`next_task`](History::next_task) reads them.
     pub(crate) fn awaits_pages(&mut self) -> bool {
         if !self.prefetch.lacks_pages() || self.prefetch.is_reading() {
@@ -102,7 +97,7 @@ impl History {
             self.prefetch.at_hand.push(job);
             ids.into_iter().for_each(|lookup| match lookup {
                 Lookup::Outcome(txn) => self.prefetch(txn),
-                Lookup::End(txn) => self.prefetch_end(txn),
+                Lookup::End(txn) => end(self, txn),
             });
         }
         if self.prefetch.wanted.is_empty() {
@@ -116,4 +111,9 @@ impl History {
         self.prefetch.is_new = true;
         true
     }
+}
+
+/// Collects the pages that must be read before looking up how a pending transfer has ended.
+pub(crate) fn end(history: &mut History, txn: TxnId) {
+    history.prefetch.wanted.extend(history.transitions.prefetch(txn).map(|want| (Lookup::End(txn), want)));
 }

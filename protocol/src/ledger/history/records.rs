@@ -9,11 +9,11 @@
 
 use bytes::Bytes;
 
-use super::History;
 use super::attribute::Attribute;
 use super::linked::Log;
 use super::outcomes::OutcomeRow;
 use super::residents::Origin;
+use super::{History, ROW_DISK_BYTES, count_row_of};
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::Indexed;
@@ -87,12 +87,6 @@ impl History {
         push(self, txn, to_vec(record).into());
     }
 
-    /// Adds the encoded record of the outcome that has just arrived.
-    pub(crate) fn import_record(&mut self, txn: TxnId, record: Bytes) {
-        push(self, txn, record);
-        self.records.pack();
-    }
-
     /// The record of a name whose home is here, and the user of its outcome.
     pub(crate) fn record_of(&self, txn: TxnId) -> Option<(Record, UserNumber)> {
         let (position, row) = self.outcomes.find_map(txn, |position, (_, row)| {
@@ -104,6 +98,12 @@ impl History {
     }
 }
 
+/// Adds the encoded record of the outcome that has just arrived.
+pub(crate) fn import(history: &mut History, txn: TxnId, record: Bytes) {
+    push(history, txn, record);
+    history.records.pack();
+}
+
 fn push(history: &mut History, txn: TxnId, mut record: Bytes) {
     let position = history.outcomes.len().checked_sub(1).expect("a record follows its outcome");
     let is_its_own =
@@ -112,7 +112,9 @@ fn push(history: &mut History, txn: TxnId, mut record: Bytes) {
     while !record.is_empty() {
         let bytes = record.split_to(record.len().min(FRAGMENT));
         let row = Fragment { home: txn.first, outcome: (position, outcome.stay), bytes, is_last: record.is_empty() };
-        history.count_row_of(txn.first, row.origin());
+        // The count is for estimates of disk space.
+        (0..(row.bytes.len() as u64).div_ceil(ROW_DISK_BYTES))
+            .for_each(|_| count_row_of(history, txn.first, row.origin()));
         history.records.push(&row, row.digest(history.records.len()));
     }
 }

@@ -6,10 +6,10 @@
 //! Rows are found by id: a creation by its account under the id 0, which no pending transfer has, and an end by the identity of its
 //! pending transfer.
 
-use super::History;
 use super::attribute::Attribute;
 use super::linked::Log;
 use super::residents::{Origin, Residents};
+use super::{History, shard_for};
 use crate::ids::{AccountId, TransferId, TxnId};
 use crate::ledger::users::Stamp;
 use crate::lsm::attribute_index::Indexed;
@@ -89,36 +89,36 @@ impl History {
     pub(crate) fn add_transition(&mut self, transition: Transition, stamp: Stamp) {
         push(self, &TransitionRow { transition, stamp, stay: 0 });
     }
+}
 
-    /// Adds a row that arrives with its accounts.
-    pub(crate) fn import_transition(&mut self, row: &TransitionRow) {
-        push(self, row);
-        self.transitions.pack();
-    }
+/// How a pending transfer has ended at an account of this group that satisfies `is_wanted`. It has the row's sides that count.
+pub(crate) fn ended(history: &History, txn: TxnId, is_wanted: impl Fn(AccountId) -> bool) -> Option<PendingTransfer> {
+    history.transitions.find_map(txn, |position, row| match row.counted(position, &history.residents)? {
+        Transition::Hold(hold) => hold.sides.among(&hold.transfer, &is_wanted).map(|_| hold),
+        _ => None,
+    })
+}
 
-    /// The label with which an account of this group was created.
-    pub(crate) fn label(&self, account: AccountId) -> Option<Label> {
-        let counts = |position, row: &TransitionRow| row.counted(position, &self.residents);
-        match self.transitions.find_map(creation_of(account), counts)? {
-            Transition::Created((_, label)) => label,
-            _ => None,
-        }
+/// The label with which an account of this group was created.
+pub(crate) fn label(history: &History, account: AccountId) -> Option<Label> {
+    let counts = |position, row: &TransitionRow| row.counted(position, &history.residents);
+    match history.transitions.find_map(creation_of(account), counts)? {
+        Transition::Created((_, label)) => label,
+        _ => None,
     }
+}
 
-    /// How a pending transfer has ended at an account of this group that satisfies `is_wanted`. It has the row's sides that count.
-    pub(crate) fn ended(&self, txn: TxnId, is_wanted: impl Fn(AccountId) -> bool) -> Option<PendingTransfer> {
-        self.transitions.find_map(txn, |position, row| match row.counted(position, &self.residents)? {
-            Transition::Hold(hold) => hold.sides.among(&hold.transfer, &is_wanted).map(|_| hold),
-            _ => None,
-        })
-    }
+/// Adds a row that arrives with its accounts.
+pub(crate) fn import(history: &mut History, row: &TransitionRow) {
+    push(history, row);
+    history.transitions.pack();
 }
 
 fn push(history: &mut History, row: &TransitionRow) {
     let (position, [one, other]) = (history.transitions.len(), row.transition.accounts());
     let mut shards = [one, other].map(|account| {
         let has = row.transition.among(|side| side == account).is_some();
-        history.shard_for(account, row.origin(position)).filter(|_| has)
+        shard_for(history, account, row.origin(position)).filter(|_| has)
     });
     shards[1] = shards[1].filter(|shard| shards[0] != Some(*shard));
     shards.into_iter().flatten().for_each(|shard| history.count_row(shard));

@@ -52,7 +52,8 @@ pub(super) fn accounts(
     let (limit, mut rows) = (list.limit.min(LIST_LIMIT), Vec::new());
     let from = match content(list)?.unwrap_or(Next::Opening(1)) {
         Next::Opening(first) if (ledger, code.unwrap_or(OPENING.1)) == OPENING => {
-            for id in first..=accounts::opening(&state.shards) {
+            // Account 0 may be of any ledger, and a cursor may be forged.
+            for id in first.max(1)..=accounts::opening(&state.shards) {
                 let found = look(looks, || live(state, AccountId(id.into())));
                 match found.filter(|found| found.is_none() || rows.len() < limit as usize) {
                     Some(found) => rows.extend(found.map(|account| (account, None))),

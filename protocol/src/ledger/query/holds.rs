@@ -3,7 +3,7 @@
 use super::cursor::{AccountRows, At, ForeignCursor, Owner, Page, content, cursor, fingerprint, readable, wanted};
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::history::attribute::Attribute;
-use crate::ledger::history::transitions::TransitionRow;
+use crate::ledger::history::transitions::{self, TransitionRow};
 use crate::ledger::shards::pending::{ALL_RANKS, Rank};
 use crate::ledger::shards::reserve::at_account;
 use crate::ledger::state::{LedgerState, View};
@@ -130,7 +130,7 @@ impl View<'_> {
             return current(self.state, txn, txn.first);
         }
         let open = shards.own().pending().find_map(|rows| rows.any(txn));
-        open.map(|row| row.pending).or_else(|| history.ended(txn, |_| true))
+        open.map(|row| row.pending).or_else(|| transitions::ended(history, txn, |_| true))
     }
 
     /// All pending transfers, open or ended, by date and id. For tests and checkers.

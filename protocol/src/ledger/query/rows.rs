@@ -8,10 +8,12 @@ use super::read::QueryState;
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::access::Access;
 use crate::ledger::admission::locks::Lock;
+use crate::ledger::history::outcomes::Named;
+use crate::ledger::history::transitions;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::state::{LedgerState, View};
 use crate::lsm::attribute_index::look;
-use crate::model::{Grant, Operation, RECORD_LIMIT, REPLIES_LIMIT, RecordReply, Reply, Subject};
+use crate::model::{Grant, Operation, Outcome, RECORD_LIMIT, REPLIES_LIMIT, Record, RecordReply, Reply, Subject};
 use crate::wire::codec::Nothing;
 
 /// The bytes of a query's replies after which no further row is read. Any row fits the rest.
@@ -55,9 +57,22 @@ pub(super) fn read(
         Operation::Outcome(txn) => Reply::Recorded(
             view.recorded_one(txn, &mut left).filter(|it| Access::whole(state, by).sees(it)).map(Box::new),
         ),
-        _ => Reply::Label(account.needs_label().then(|| state.history.label(account)).flatten()),
+        _ => Reply::Label(account.needs_label().then(|| transitions::label(&state.history, account)).flatten()),
     };
     let reply = if bytes < FULL { look(looks, read) } else { None };
     *looks = looks.saturating_sub(usize::MAX - left);
     Ok(reply.unwrap_or(Reply::Later(Nothing {})))
+}
+
+impl View<'_> {
+    /// The outcomes of all names whose homes are here, each with its record. For tests and checkers.
+    pub fn names(self) -> Vec<(TxnId, Outcome, Option<Record>)> {
+        let history = &self.state.history;
+        let counts = |(position, (txn, row)): &(u64, Named)| {
+            let is_here = history.residents().shard_of(txn.first, row.origin(*position)).is_some();
+            txn.first.is_name_home() && !row.is_pinned && is_here
+        };
+        let rows = history.outcomes().rows(0..u64::MAX).filter(counts);
+        rows.map(|(_, (txn, row))| (txn, row.outcome, history.record_of(txn).map(|(record, _)| record))).collect()
+    }
 }

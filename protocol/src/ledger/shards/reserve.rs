@@ -7,7 +7,7 @@ use super::pending::{PendingRow, PendingTransfers, Side, SnapshotRow};
 use super::scope::Scope;
 use super::{AccountRef, Shards};
 use crate::ids::{AccountId, ShardId, TxnId};
-use crate::ledger::history::History;
+use crate::ledger::history::{History, transitions};
 use crate::ledger::section::Fault;
 use crate::ledger::users::Stamp;
 use crate::model::{
@@ -163,7 +163,7 @@ pub(crate) fn at_account(
     account: AccountId,
 ) -> Option<PendingTransfer> {
     let open = scope.pending_at(account)?.get(txn, Side::of(txn, account)).map(|row| row.pending);
-    open.or_else(|| history.ended(txn, |other| other == account))
+    open.or_else(|| transitions::ended(history, txn, |other| other == account))
 }
 
 /// Whether a transaction's pending transfers can be begun or ended here. Checked when the transaction votes, or

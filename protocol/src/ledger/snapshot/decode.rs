@@ -10,8 +10,8 @@ use crate::ids::{GroupId, TxnId};
 use crate::ledger::commit::Participation;
 use crate::ledger::commit::bundles::{OpenBundle, effect, is_recorded, transfers_of};
 use crate::ledger::digest::DigestSum;
-use crate::ledger::history::History;
 use crate::ledger::history::linked::{Linked, Log, RowAt};
+use crate::ledger::history::{self, History};
 use crate::ledger::section::Fault;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::reserve::is_pending_what_is_held;
@@ -117,7 +117,7 @@ impl View<'_> {
     /// The rows of its history. Fast, because files and full chunks are shared. Only the hash table of the newest ids
     /// is copied, up to 9 MB.
     pub fn known_rows(self) -> KnownRows {
-        KnownRows(self.state.history.clone().into_known())
+        KnownRows(history::into_known(self.state.history.clone()))
     }
 }
 
@@ -273,7 +273,7 @@ impl SnapshotDecoder {
     pub fn into_known(self) -> Option<KnownRows> {
         let Some((mut ledger, _)) = self.loading else { return self.known };
         update_history(&mut ledger, self.linked.as_ref());
-        Some(KnownRows(ledger.history.into_known()))
+        Some(KnownRows(history::into_known(ledger.history)))
     }
 
     /// The next row that is needed before the next chunk, because the snapshot only links its file.
@@ -478,7 +478,7 @@ impl SnapshotDecoder {
         accounts::set_opening(&mut ledger.shards, genesis);
         match self.known.take() {
             Some(KnownRows(history)) => ledger.history = history,
-            None => ledger.history.clear_residents(),
+            None => history::clear_residents(&mut ledger.history),
         }
         self.loading = Some((ledger, head.counts));
         Ok(())
