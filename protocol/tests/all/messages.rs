@@ -52,7 +52,7 @@ use drachma_protocol::model::{
     OPERATIONS_LIMIT, Operation, Pend, PendingState, PendingTransfer, PostPending, Posted, Put, REPLIES_LIMIT, Reason,
     Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer, VALUE_LIMIT, VoidPending,
 };
-use drachma_protocol::model::{Blame, Decision, HeldIs, Label, LedgerDefinition, Naming, Record, RecordReply};
+use drachma_protocol::model::{Blame, Decision, Entry, HeldIs, Label, LedgerDefinition, Naming, Record, RecordReply};
 use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult, Mark};
 use drachma_protocol::placement::cluster::{
     ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupKind, GroupStage, NodeFact,
@@ -66,6 +66,7 @@ use drachma_protocol::placement::guests::{GuestList, Location};
 use drachma_protocol::placement::layout::{AccountRange, HashLayout, Layout, SHARDS_LIMIT};
 use drachma_protocol::placement::map::{GuestTally, Ownership, ShardMap};
 use drachma_protocol::placement::policy::{Policy, Setting};
+use drachma_protocol::time::Dated;
 use drachma_protocol::wire::codec::Nothing;
 use drachma_protocol::wire::frame::{Kind, LIMIT_CLIENT, LIMIT_HELLO, LIMIT_PEER};
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
@@ -221,7 +222,9 @@ fn every_definition_is_the_codes() {
     choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, Skip, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact);
     records!(definitions, checked: HeldIs, Naming, LedgerDefinition, Decision, Record);
     choices!(definitions, checked, owned, KINDS: Label, Blame, RecordReply);
-    for pair in ["AccountLabel", "RecordedOperation", "FoundRecord"] {
+    records!(definitions, checked: Entry);
+    choices!(definitions, checked, named, ALL: Dated);
+    for pair in ["DatedAccount", "LedgerCode", "LabelledAccount", "AccountLabel", "RecordedOperation", "FoundRecord"] {
         assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
         checked.insert(pair.to_owned());
     }

@@ -1,6 +1,7 @@
 //! Compares `docs/reference/test-vectors.json` with the code: values and their encodings. `UPDATE_GOLDEN=1` rewrites the file.
 
 mod names;
+mod rows;
 
 use bytes::Bytes;
 use drachma_protocol::ids::{
@@ -261,6 +262,7 @@ fn values() -> Vec<Value> {
     vectors.push(value("Transaction", "the posting of a pending transfer", &posting()));
     vectors.extend(results());
     vectors.extend(names::values());
+    vectors.extend(rows::values());
     vectors
 }
 

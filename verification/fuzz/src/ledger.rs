@@ -4,6 +4,7 @@ use drachma_protocol::ids::{Ballot, ReplicaId, Slot};
 use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::command::{Content, Entry, FORMAT, LeaderStart};
 use drachma_protocol::message::output::Output;
+use drachma_protocol::model::Grant;
 use drachma_protocol::time::{Date, LogTime};
 use drachma_protocol::wire::codec::to_vec;
 
@@ -12,6 +13,8 @@ use crate::values::genesis;
 
 /// Maximum number of entries per input, so that a run takes milliseconds.
 const ENTRIES: u64 = 200;
+/// Number of reads of the history after them.
+const READS: usize = 16;
 
 /// Entries with anything that clients and other groups can cause, applied in slices of different sizes by two replicas
 /// whose hash tables have different seeds. Nothing panics, and both replicas have the same outputs and states.
@@ -40,6 +43,12 @@ pub fn ledger_entry(data: &[u8]) {
         }
         let slice = usize::from(draw.below(40)) + 1;
         apply_both(&mut one, &mut two, &entry, slice);
+    }
+    let mut draw = Draw::new(data);
+    for _ in 0..READS {
+        let read = [draw.history_read()];
+        let [mine, other] = [&one, &two].map(|ledger| ledger.peek(&read, &Grant::UNRESTRICTED));
+        assert_eq!(mine, other, "replicas have equal answers");
     }
 }
 

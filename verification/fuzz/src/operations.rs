@@ -1,12 +1,13 @@
 //! Generates transactions that often conflict.
 
-use drachma_protocol::ids::{AccountId, TransferId, TxnId};
+use drachma_protocol::ids::{AccountId, ShardId, TransferId, TxnId};
 use drachma_protocol::model::{
-    AccountName, Action, Add, Balance, BalanceIs, Blame, Condition, HeldIs, Key, KeyIs, Label, LedgerDefinition,
-    NewAccount, Operation, OperationReply, Pend, PostPending, Put, Rejection, Reply, Rows, Scan, Swap, Swapped,
-    Transaction, TxnName, Value, VoidPending,
+    AccountName, Action, Add, Balance, BalanceIs, Blame, Condition, Cursor, Filter, HeldIs, Key, KeyIs, Label,
+    LedgerDefinition, List, ListOf, NewAccount, Operation, OperationReply, Pend, PostPending, Put, Rejection, Reply,
+    Rows, Scan, Swap, Swapped, Transaction, TxnName, Value, VoidPending,
 };
-use drachma_protocol::wire::codec::Nothing;
+use drachma_protocol::time::{Date, Dated};
+use drachma_protocol::wire::codec::{Nothing, to_vec};
 
 use crate::draw::Draw;
 use crate::values::shard_map;
@@ -52,6 +53,49 @@ impl Draw<'_> {
             2 => Condition::AtLeast(BalanceIs { account, balance }),
             _ => Condition::AtMost(BalanceIs { account, balance }),
         }
+    }
+
+    /// A cursor with the form of one of the lists, and any numbers.
+    fn cursor(&mut self) -> Option<Cursor> {
+        let place = [self.number(), self.number()];
+        let place =
+            [&[0x94][..], &to_vec(&place[0]), &to_vec(&place[1]), &to_vec(&self.once_in(2)), &[self.below(2)]].concat();
+        let statement =
+            [&[0x94, 1 + self.below(5)][..], &place, &to_vec(&vec![self.number(); 4]), &to_vec(&self.number())];
+        let forms =
+            [place.clone(), statement.concat(), to_vec(&(1 + self.below(2), self.number())), to_vec(&self.number())];
+        Cursor::new(&forms[usize::from(self.below(4))]).filter(|_| self.once_in(2))
+    }
+
+    /// A list, or a read of a single row.
+    pub(crate) fn history_read(&mut self) -> Operation {
+        let (account, id) = (AccountId(u128::from(self.below(14))), TransferId(u128::from(self.below(14))));
+        let (txn, dated) = (TxnId { id, first: account }, self.pick(&[Dated::Posted, Dated::Effective]));
+        let of = match self.below(14) {
+            0 => return Operation::Hold(txn),
+            1 => return Operation::Outcome(txn),
+            2 => return Operation::Label(account),
+            3 => return Operation::Record(TxnId { id, first: AccountId::name_home(ShardId(self.below(3).into())) }),
+            4 => ListOf::Entries((account, dated)),
+            5 => ListOf::BalanceAt((account, dated)),
+            6 => ListOf::Open(account),
+            7 => ListOf::Pending(account),
+            8 => ListOf::PendingWith(id.0),
+            9 => ListOf::Accounts((self.below(3).into(), self.once_in(2).then_some(1))),
+            10 => ListOf::Ledgers(Nothing {}),
+            11 => ListOf::Balances(account),
+            12 => ListOf::Id(id),
+            _ => ListOf::Effective(Filter { code: Some(1), ..Filter::default() }),
+        };
+        let [since, until] = [(); 2].map(|()| self.once_in(2).then(|| Date(self.number())));
+        Operation::List(List {
+            of,
+            newest: self.once_in(2),
+            since,
+            until,
+            from: self.cursor(),
+            limit: self.below(5).into(),
+        })
     }
 
     pub(crate) fn operation(&mut self) -> Operation {

@@ -79,7 +79,7 @@ fn start(accounts: &[u128], host: ShardId, from: &mut World, target: &mut World)
     Moving::resume(ShardId::NONE, from, target)
 }
 
-fn move_accounts(accounts: &[u128], host: ShardId, from: &mut World, to: &mut World) -> MoveEnd {
+pub(super) fn move_accounts(accounts: &[u128], host: ShardId, from: &mut World, to: &mut World) -> MoveEnd {
     let mut moving = start(accounts, host, from, to);
     assert_eq!(moving.round(from, to), CopyState::Partial);
     moving.finish(from, to)

@@ -78,7 +78,8 @@ impl Pair {
                 })
                 .collect();
             let outcomes: Vec<_> = ids.map(|txn| view.outcome(txn)).collect();
-            (view.totals(), view.posted_page(&all).rows, view.posted_digest(&all), lists, outcomes)
+            let rest = (view.transitions().collect::<Vec<_>>(), view.pending_transfers(), view.names());
+            (rest, view.totals(), view.posted_page(&all).rows, view.posted_digest(&all), lists, outcomes)
         };
         let expected = seen(&self.other);
         assert!(seen(&self.swept) == expected, "the clean-up is visible");
@@ -242,4 +243,30 @@ fn a_lagging_replica_continues_its_rows_with_a_swept_snapshot_and_sweeps_its_own
     }
     move_shard(S2, &mut g1, &mut g2);
     assert!(fetched(&mut g1.other.ledger, None).needs_sweep(), "a restart does not forget the clean-up");
+}
+
+#[test]
+fn transitions_and_records_are_removed_with_their_shards_and_return_with_them() {
+    let (mut g1, mut g2) = (Pair::new(G1), Pair::new(G2));
+    g1.both(|world| world.create(&[NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(101), 1) }]));
+    for id in 1..=100 {
+        let ended = phases::void(1000 + id, (id, 101, 1)).named(names::name(id as usize));
+        g1.both(|world| (world.committed(&phases::pend(id, 101, 1, 1, None)), world.committed(&ended)));
+    }
+    let all = |pair: &Pair| {
+        let (view, mut names) = (pair.swept.ledger.view(), pair.swept.ledger.view().names());
+        names.sort_by_key(|(txn, ..)| *txn);
+        (view.pending_transfers(), names)
+    };
+    let (before, bytes) = (all(&g1), g1.file_bytes());
+    assert_eq!((before.0.len(), before.1.iter().filter(|(.., record)| record.is_some()).count()), (100, 100));
+    for shard in [S2, S0] {
+        move_shard(shard, &mut g1, &mut g2);
+        g1.check();
+    }
+    assert!(g1.file_bytes() < bytes / 4, "{} of {bytes} bytes stay", g1.file_bytes());
+    assert!(all(&g2) == before);
+    [S0, S2].into_iter().for_each(|shard| move_shard(shard, &mut g2, &mut g1));
+    g1.check();
+    assert!(all(&g1) == before);
 }

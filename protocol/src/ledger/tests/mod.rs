@@ -23,6 +23,7 @@ mod random;
 mod recorded;
 mod reserved;
 mod rights;
+mod rows;
 mod rules;
 mod statements;
 mod transactions;

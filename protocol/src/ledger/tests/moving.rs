@@ -162,3 +162,20 @@ pub(super) fn move_shard(shard: ShardId, from: &mut World, to: &mut World) -> Mo
     assert_eq!(moving.round(from, to), CopyState::Partial);
     moving.finish(from, to)
 }
+
+/// The same without a snapshot before each command, for groups with rows in files. Returns the size of the largest piece.
+pub(super) fn move_quickly(shard: ShardId, from: &mut World, to: &mut World) -> usize {
+    let term = from.ledger.view().map().terms[usize::from(shard.0)];
+    let action = MoveAction::Start(Destination::new(to.ledger.shards.group()));
+    from.one(Command::Move(MoveCommand::Order((1, MoveOrder { shard, term, action }))));
+    let mut moving = Moving::offered(shard, from, HistoryCursor::default());
+    to.one(Command::Move(MoveCommand::Expect(moving.offer)));
+    from.one(Command::Move(MoveCommand::Drain(moving.attempt(1))));
+    let pieces = moving.pieces(from);
+    pieces.iter().for_each(|piece| drop(to.one(Command::Move(MoveCommand::Import(piece.clone())))));
+    from.one(Command::Move(MoveCommand::Commit((moving.attempt(1), moving.summary.clone()))));
+    let DeparturePhase::Committed(at) = moving.phase(from) else { panic!("the shard has not left") };
+    let end = MoveCommand::End(MoveEnd { id: moving.id, committed: Some(at), term: Term(0) });
+    assert_eq!(moves(to.one(Command::Move(end))), [MoveOutput::Ended(moving.id)]);
+    pieces.iter().map(|piece| piece.rows.len()).max().unwrap_or(0)
+}

@@ -12,22 +12,22 @@ use crate::model::{
 };
 use crate::wire::codec::{Nothing, from_slice};
 
-fn map() -> ShardMap {
+pub(super) fn map() -> ShardMap {
     genesis(G1, Limits::default()).map
 }
 
 /// The `number`th name with this prefix whose home is a group.
-fn name_in(group: GroupId, prefix: &str, number: usize) -> TxnName {
+pub(super) fn name_in(group: GroupId, prefix: &str, number: usize) -> TxnName {
     let (map, names) = (map(), (0..).map(|n| format!("{prefix}:{n}").parse::<TxnName>().unwrap()));
     names.filter(|name| map.owner_of(name.txn(&map).first) == Some(group)).nth(number).unwrap()
 }
 
 /// A name of g1.
-fn name(number: usize) -> TxnName {
+pub(super) fn name(number: usize) -> TxnName {
     name_in(G1, "shop", number)
 }
 
-fn named(name: &TxnName, conditions: &[Condition], operations: &[Operation]) -> Transaction {
+pub(super) fn named(name: &TxnName, conditions: &[Condition], operations: &[Operation]) -> Transaction {
     let transaction = Transaction::new(TransferId(0), conditions.to_vec(), operations.to_vec()).named(name.clone());
     assert_eq!(transaction.fault(), None);
     transaction
@@ -42,7 +42,7 @@ fn send(world: &mut World, by: &Grant, transaction: &Transaction) -> Transaction
     done(&world.one(sent_by(by, command(transaction)))).expect("it does not wait").clone()
 }
 
-fn run(world: &mut World, transaction: &Transaction) -> TransactionDone {
+pub(super) fn run(world: &mut World, transaction: &Transaction) -> TransactionDone {
     send(world, &Grant::UNRESTRICTED, transaction)
 }
 
@@ -82,7 +82,7 @@ fn vote(outputs: &[Output]) -> VoteKind {
 }
 
 /// Prepares in both groups, and applies the verdict in both with the home's moment.
-fn decide_both(over: &Over, home: &mut World, other: &mut World) -> Verdict {
+pub(super) fn decide_both(over: &Over, home: &mut World, other: &mut World) -> Verdict {
     let votes = [vote(&home.one(over.begin())), vote(&other.one(over.prepare()))];
     let no = votes.into_iter().find_map(|vote| if let VoteKind::No(it) = vote { Some(it) } else { None });
     assert!(no.is_some() || votes == [VoteKind::Yes; 2], "{votes:?}");

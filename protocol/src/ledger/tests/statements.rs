@@ -5,8 +5,11 @@ use super::lists::ALL;
 use super::*;
 use crate::ids::ShardId;
 use crate::lsm::attribute_index::LOOKS;
-use crate::model::{BalancesAt, Flags, List, ListOf, ListedRows, Operation, Pend, PostPending, VoidPending};
+use crate::model::{
+    BalancesAt, Entry, Filter, Flags, List, ListOf, ListedRows, Operation, Pend, PostPending, VoidPending,
+};
 use crate::rng::Rng;
+use crate::time::Dated;
 
 const KEPT: AccountId = AccountId(101);
 const HISTORY: List = List { of: ListOf::Balances(KEPT), ..ALL };
@@ -138,4 +141,82 @@ fn every_row_of_a_transaction_obeys_the_accounts_rule() {
             assert_eq!(rows(&world, List { since, ..HISTORY }, LOOKS).iter().map(sides).collect::<Vec<_>>(), expected);
         }
     }
+}
+
+fn entries(world: &World, list: List, looks: usize) -> Vec<Entry> {
+    let rows = |page| if let ListedRows::Entries(rows) = page { rows } else { panic!("{page:?}") };
+    rows::pages(world, list, &Grant::UNRESTRICTED, looks).into_iter().flat_map(rows).collect()
+}
+
+fn balance_at(world: &World, of: (AccountId, Dated), date: Option<u64>, looks: usize) -> i128 {
+    let list = List { of: ListOf::BalanceAt(of), until: date.map(Date), ..ALL };
+    let [row] = rows(world, list, looks)[..] else { panic!("not one row") };
+    balance(&row)
+}
+
+#[test]
+fn b3_entries_and_balances_at_dates_agree_by_either_date_with_or_without_stored_balances() {
+    let (mut world, mut rng, mut changes) = (world(Flags::NONE), Rng::new(9), [Vec::new(), Vec::new()]);
+    for id in 1..=30 {
+        world.time = 10 + id as u64;
+        let effective_at = Date(if rng.chance(50) { 1 + rng.below(50) } else { 0 });
+        let (transfer, amount) = match rng.chance(50) {
+            true => (move_money(id, 101, 102, id), -(id as i128)),
+            false => (move_money(id, 102, 101, id), id as i128),
+        };
+        assert_eq!(world.transfer(Transfer { effective_at, ..transfer }), Some(COMMITTED));
+        changes[0].push((world.time, amount));
+        changes[1].push((if effective_at == Date(0) { world.time } else { effective_at.0 }, amount));
+    }
+    let dates = || (0..60).step_by(11).map(Some).chain([None]);
+    let cases = [Dated::Posted, Dated::Effective].into_iter().zip(&changes);
+    // Account 102 has the opposite changes, and stores no balances.
+    for ((dated, changes), (account, sign)) in cases.flat_map(|it| [(it, (KEPT, 1)), (it, (AccountId(102), -1))]) {
+        for (since, looks) in dates().flat_map(|since| [(since, LOOKS), (since, 4)]) {
+            let before = statement(changes, 0, since.unwrap_or(u64::MAX)).last().copied().unwrap_or(0);
+            assert_eq!(sign * balance_at(&world, (account, dated), since, looks), before, "{account} at {since:?}");
+            for (until, newest) in dates().flat_map(|until| [(until, false), (until, true)]) {
+                let of = ListOf::Entries((account, dated));
+                let list = List { of, since: since.map(Date), until: until.map(Date), newest, limit: 3, from: None };
+                let found = entries(&world, list.clone(), looks);
+                let mut found: Vec<i128> =
+                    found.iter().map(|it| sign * (it.credits_posted as i128 - it.debits_posted as i128)).collect();
+                if newest {
+                    found.reverse();
+                }
+                assert_eq!(found, statement(changes, since.unwrap_or(0), until.unwrap_or(u64::MAX)), "{list:?}");
+            }
+        }
+    }
+    let of = ListOf::Effective(Filter { code: Some(1), ..Filter::default() });
+    let (found, _) = lists::ids(&world, List { of, since: Some(Date(5)), until: Some(Date(20)), ..ALL });
+    assert!(found.into_iter().eq((1..=30).filter(|id| (5..20).contains(&changes[1][*id as usize - 1].0))));
+}
+
+#[test]
+fn an_entry_leads_to_its_transfer_and_money_arrives_before_it_leaves() {
+    let mut world = world(Flags::DEBITS_MUST_NOT_EXCEED_CREDITS);
+    world.time = 7;
+    let spent = Transfer { code: 9, effective_at: Date(3), ..move_money(20, 101, 1, 5) };
+    let hold = Operation::Pend(Pend { transfer: move_money(21, 101, 2, 1), timeout: None });
+    let transaction = of(1, &[Operation::Transfer(spent), hold, pay(102, 101, 6)]);
+    world.committed(&transaction);
+    let txn = TxnId { id: TransferId(1), first: KEPT };
+    let earned = Entry {
+        at: Date(7),
+        effective_at: Date(0),
+        transfer: txn.posting(2),
+        transaction: Some(txn),
+        other: AccountId(102),
+        is_debit: false,
+        amount: 6,
+        code: 1,
+        debits_posted: 0,
+        credits_posted: 6,
+    };
+    let (effective_at, transfer, other) = (Date(3), spent.id, AccountId(1));
+    let spent = Entry { effective_at, transfer, other, is_debit: true, amount: 5, code: 9, debits_posted: 5, ..earned };
+    assert_eq!(entries(&world, List { of: ListOf::Entries((KEPT, Dated::Posted)), ..ALL }, LOOKS), [earned, spent]);
+    // An opening balance is before every date.
+    assert_eq!([Some(0), None].map(|date| balance_at(&world, (other, Dated::Posted), date, LOOKS)), [10, 15]);
 }

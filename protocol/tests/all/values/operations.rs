@@ -2,12 +2,12 @@
 
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{
-    Account, Action, Add, Balance, BalanceIs, BalancesAt, Blame, Condition, Cursor, Decision, Expire, Filter, HeldIs,
-    Key, KeyIs, Label, LedgerDefinition, List, ListOf, Listed, ListedRows, Naming, Operation, OperationReply, Outcome,
-    Pend, PendingState, PendingTransfer, PostPending, Posted, Put, Reason, Record, RecordReply, Recorded, Rejection,
-    Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, TxnName, Value, VoidPending,
+    Account, Action, Add, Balance, BalanceIs, BalancesAt, Blame, Condition, Cursor, Decision, Entry, Expire, Filter,
+    HeldIs, Key, KeyIs, Label, LedgerDefinition, List, ListOf, Listed, ListedRows, Naming, Operation, OperationReply,
+    Outcome, Pend, PendingState, PendingTransfer, PostPending, Posted, Put, Reason, Record, RecordReply, Recorded,
+    Rejection, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, TxnName, Value, VoidPending,
 };
-use drachma_protocol::time::{Date, Span};
+use drachma_protocol::time::{Date, Dated, Span};
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
 use proptest::option;
@@ -103,9 +103,10 @@ pub(crate) fn operation() -> BoxedStrategy<Operation> {
         account_id().prop_map(Operation::Open),
         list().prop_map(Operation::List),
         new_account().prop_map(Operation::Create),
-        (transfer_id(), account_id(), 0..3).prop_map(|(id, first, kind)| match kind {
+        (transfer_id(), account_id(), 0..4).prop_map(|(id, first, kind)| match kind {
             0 => Operation::Record(TxnId { id, first }),
             1 => Operation::Hold(TxnId { id, first }),
+            2 => Operation::Outcome(TxnId { id, first }),
             _ => Operation::Label(first),
         }),
     ]
@@ -124,7 +125,7 @@ pub(crate) fn cursor() -> impl Strategy<Value = Cursor> {
     vec(any::<u8>(), 1..=Cursor::LIMIT).prop_map(|bytes| Cursor::new(&bytes).unwrap())
 }
 
-fn list() -> impl Strategy<Value = List> {
+fn list() -> BoxedStrategy<List> {
     let of = prop_oneof![
         account_id().prop_map(ListOf::Account),
         any::<u16>().prop_map(ListOf::Code),
@@ -134,6 +135,19 @@ fn list() -> impl Strategy<Value = List> {
         account_id().prop_map(ListOf::Pending),
         account_id().prop_map(ListOf::Balances),
         transfer_id().prop_map(ListOf::Id),
+        (account_id(), one_of(Dated::ALL), u32s(), any::<Option<u16>>(), 0..7).prop_map(
+            |(account, dated, ledger, code, kind)| {
+                match kind {
+                    0 => ListOf::Entries((account, dated)),
+                    1 => ListOf::BalanceAt((account, dated)),
+                    2 => ListOf::Open(account),
+                    3 => ListOf::PendingWith(account.0),
+                    4 => ListOf::Accounts((ledger, code)),
+                    5 => ListOf::Ledgers(Nothing {}),
+                    _ => ListOf::Effective(Filter { account: Some(account), code, ..Filter::default() }),
+                }
+            }
+        ),
         (option::of(account_id()), option::of(u32s()), transfer()).prop_map(|(account, ledger, like)| {
             let (code, user_data_128, user_data_64) = (Some(like.code), like.user_data_128, like.user_data_64);
             ListOf::Matching(Filter {
@@ -149,9 +163,10 @@ fn list() -> impl Strategy<Value = List> {
     let times = (option::of(date()), option::of(date()));
     (of, any::<bool>(), times, option::of(cursor()), u32s())
         .prop_map(|(of, newest, (since, until), from, limit)| List { of, newest, since, until, from, limit })
+        .boxed()
 }
 
-fn listed() -> impl Strategy<Value = Listed> {
+fn listed() -> BoxedStrategy<Listed> {
     let pending = (transfer(), u64s(), u128s()).prop_map(|(transfer, timeout, posted)| PendingTransfer {
         transfer,
         sides: Sides::Credit,
@@ -191,13 +206,31 @@ fn listed() -> impl Strategy<Value = Listed> {
             blame: None,
             transaction: None,
         });
+    let entry = (transfer(), date(), any::<bool>()).prop_map(|(it, at, is_debit)| Entry {
+        at,
+        effective_at: it.effective_at,
+        transfer: it.id,
+        transaction: is_debit.then(|| TxnId::from(&it)),
+        other: it.credit,
+        is_debit,
+        amount: it.amount,
+        code: it.code,
+        debits_posted: it.user_data_128,
+        credits_posted: it.amount,
+    });
+    let definition = |label| if let Label::Ledger(definition) = label { Some(definition) } else { None };
     let rows = prop_oneof![
-        vec(posted, 0..4).prop_map(ListedRows::Posted),
-        vec(pending, 0..4).prop_map(ListedRows::Pending),
-        vec(balances, 0..4).prop_map(ListedRows::Balances),
-        vec(recorded, 0..4).prop_map(ListedRows::Recorded),
+        vec(entry, 0..4).prop_map(ListedRows::Entries).boxed(),
+        vec((new_account().prop_map(Account::from), option::of(label())), 0..4).prop_map(ListedRows::Accounts).boxed(),
+        vec(label(), 0..4)
+            .prop_map(move |all| ListedRows::Ledgers(all.into_iter().filter_map(definition).collect()))
+            .boxed(),
+        vec(posted, 0..4).prop_map(ListedRows::Posted).boxed(),
+        vec(pending, 0..4).prop_map(ListedRows::Pending).boxed(),
+        vec(balances, 0..4).prop_map(ListedRows::Balances).boxed(),
+        vec(recorded, 0..4).prop_map(ListedRows::Recorded).boxed(),
     ];
-    (rows, option::of(cursor()), users()).prop_map(|(rows, next, by)| Listed { rows, next, by })
+    (rows, option::of(cursor()), users()).prop_map(|(rows, next, by)| Listed { rows, next, by }).boxed()
 }
 
 fn ending() -> impl Strategy<Value = (TransferId, TransferId, AccountId, AccountId)> {
@@ -244,6 +277,11 @@ pub(crate) fn reply() -> BoxedStrategy<Reply> {
         u64s().prop_map(Reply::Length),
         (option::of(value()), option::of(value())).prop_map(|(left, right)| Reply::Swapped(Swapped { left, right })),
         listed().prop_map(Reply::Listed),
+        listed().prop_map(|listed| match listed.rows {
+            ListedRows::Pending(rows) => Reply::Hold(rows.first().copied().map(Box::new)),
+            ListedRows::Recorded(rows) => Reply::Recorded(rows.first().copied().map(Box::new)),
+            _ => Reply::Later(Nothing {}),
+        }),
         option::of(label()).prop_map(Reply::Label),
         (transaction(), decision(), users()).prop_map(|(transaction, decision, by)| {
             Reply::Record(match Record::of(&transaction, decision) {

@@ -1,0 +1,371 @@
+//! Tests the transitions and records in the history, their reads and lists, and that ended pending transfers leave memory.
+
+use super::account_moves::move_accounts;
+use super::keys::{Over, command, of, pair, pay};
+use super::lists::ALL;
+use super::moving::{Moving, S0, move_quickly, move_shard, reloaded};
+use super::names::{decide_both, map, name, name_in, named, run};
+use super::phases::{pend, post, void};
+use super::*;
+use crate::ids::ShardId;
+use crate::ledger::QueryState;
+use crate::lsm::attribute_index::LOOKS;
+use crate::message::moves::{CopyState, MOVED_HOLDS_LIMIT};
+use crate::model::{
+    AccountName, Flags, Label, LedgerDefinition, List, ListOf, ListedRows, Naming, Operation, Pend, PendingState,
+    PendingTransfer, RECORD_LIMIT, Record, RecordReply, Recorded, Reply, Sides, Transaction, Transition, UserRole,
+};
+use crate::wire::codec::Nothing;
+
+const S1: ShardId = ShardId(1);
+
+fn txn(id: u128, first: u128) -> TxnId {
+    TxnId { id: TransferId(id), first: AccountId(first) }
+}
+
+fn reader(ledger: u32) -> Grant {
+    Grant::new("r".parse().unwrap(), &[UserRole::Reader], Some(vec![ledger]), None).unwrap()
+}
+
+/// A group with tables so small that its rows are in files after a few hundred.
+fn small(group: GroupId) -> World {
+    with_parts(group, 1)
+}
+
+fn with_parts(group: GroupId, parts: usize) -> World {
+    let ledger = Ledger::with_parts(3, &genesis(group, Limits::default()), parts);
+    let mut world = World { ledger, time: 0, log: Vec::new() };
+    world.lead(1);
+    world
+}
+
+fn replies(world: &World, reads: &[Operation], by: &Grant) -> Vec<Reply> {
+    match world.ledger.query(reads, by) {
+        QueryState::Ready(found) => found.into_iter().map(|found| found.reply).collect(),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn reply(world: &World, read: Operation) -> Reply {
+    replies(world, &[read], &Grant::UNRESTRICTED).remove(0)
+}
+
+fn hold(world: &World, id: u128, debit: u128) -> Option<PendingTransfer> {
+    let Reply::Hold(hold) = reply(world, Operation::Hold(txn(id, debit))) else { panic!("no hold") };
+    hold.map(|hold| *hold)
+}
+
+fn record(world: &World, transaction: &Transaction) -> Option<Record> {
+    match reply(world, Operation::Record(transaction.txn(&map()))) {
+        Reply::Record(RecordReply::Found(record, _)) => Some(*record),
+        _ => None,
+    }
+}
+
+/// All pages of a list, each read with a budget.
+pub(super) fn pages(world: &World, mut list: List, by: &Grant, looks: usize) -> Vec<ListedRows> {
+    let mut pages = Vec::new();
+    loop {
+        let page = world.ledger.view().list(&list, by, &mut looks.clone()).expect("a cursor of its own");
+        assert!(page.next.is_none() || page.next != list.from, "a page goes on");
+        pages.push(page.rows);
+        list.from = page.next;
+        if list.from.is_none() {
+            return pages;
+        }
+    }
+}
+
+fn holds(world: &World, list: List, by: &Grant) -> Vec<(u128, PendingState)> {
+    let rows = |page| if let ListedRows::Pending(rows) = page { rows } else { panic!("{page:?}") };
+    pages(world, list, by, LOOKS).into_iter().flat_map(rows).map(|it| (it.transfer.id.0, it.state)).collect()
+}
+
+fn open_rows(world: &World) -> u64 {
+    world.ledger.shards.own().pending().map(|rows| rows.len()).sum()
+}
+
+fn result(world: &mut World, transaction: &Transaction) -> TransferResult {
+    run(world, transaction).result
+}
+
+#[test]
+fn every_change_of_an_account_or_hold_has_one_row_with_its_transaction() {
+    let mut world = World::new(G1);
+    let new = NewAccount::new(AccountId(101), 1);
+    world.create(&[new]);
+    let (close, open) = (Operation::Close(new.id), Operation::Open(new.id));
+    world.committed(&of(1, &[Operation::Create(new)]));
+    for (id, switch) in (2..).zip([&close, &close, &open, &open]) {
+        world.committed(&of(id, std::slice::from_ref(switch)));
+    }
+    for transaction in [pend(6, 1, 101, 4, None), post(7, (6, 1, 101), Some(3)), pend(8, 1, 2, 1, Span(5))] {
+        world.committed(&transaction);
+    }
+    assert_eq!(result(&mut world, &pend(9, 1, 2, 99, None)), rejected(Reason::ExceedsCredits));
+    world.time = 5;
+    world.run([]);
+    let rows: Vec<_> = world.ledger.history.transitions().rows(0..u64::MAX).map(|(_, row)| row).collect();
+    let shown = rows.iter().map(|row| match &row.transition {
+        Transition::Created((created, None)) if *created == new => "created".to_owned(),
+        Transition::Switched(switch) => format!("closed: {}", switch.is_closed),
+        Transition::Hold(hold) if hold.sides == Sides::Both => format!("{} {}", hold.state, hold.posted),
+        other => panic!("{other:?}"),
+    });
+    assert!(shown.eq(["created", "closed: true", "closed: false", "pending 0", "posted 3", "pending 0", "expired 0"]));
+    assert!(rows.iter().map(|row| row.stamp.txn.id.0).take(6).eq([0, 2, 4, 6, 7, 8]));
+    assert!(rows.is_sorted_by(|one, next| one.stamp.timestamp < next.stamp.timestamp));
+    let ends = [6, 8].map(|id| hold(&world, id, 1).map(|it| (it.begun_by, it.ended_by)));
+    assert_eq!(ends, [Some((txn(6, 1), Some(txn(7, 1)))), Some((txn(8, 1), None))]);
+}
+
+#[test]
+fn ended_holds_leave_memory_and_answer_late_attempts_from_files_and_after_moves() {
+    let (mut g1, mut g2) = (small(G1), small(G2));
+    g1.create(&[NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(101), 1) }]);
+    for id in 1..=300 {
+        g1.committed(&pend(id, 101, 1, 2, (id % 3 == 2).then_some(Span(1))));
+        match id % 3 {
+            0 => drop(g1.committed(&post(1000 + id, (id, 101, 1), Some(1)))),
+            1 => drop(g1.committed(&void(1000 + id, (id, 101, 1)))),
+            _ => g1.time += 1,
+        }
+        g1.run_tasks();
+    }
+    assert_eq!(open_rows(&g1), 0);
+    assert!(g1.ledger.history.transitions().stored().in_memory() > 500, "the ends are in files");
+    let reasons = [Reason::PendingAlreadyPosted, Reason::PendingAlreadyVoided, Reason::PendingExpired];
+    for id in 1..=9 {
+        assert_eq!(result(&mut g1, &post(2000 + id, (id, 101, 1), None)), rejected(reasons[id as usize % 3]));
+        assert_eq!(result(&mut g1, &void(3000 + id, (id, 101, 2))), rejected(Reason::PendingDifferentAccounts));
+        assert_eq!(result(&mut g1, &pend(id, 101, 2, 1, None)), rejected(Reason::IdConflict));
+    }
+    // The credit account leaves: each group knows its side.
+    g2.time = g1.time;
+    let before = hold(&g1, 3, 101).expect("it has ended");
+    move_quickly(S0, &mut g1, &mut g2);
+    assert_eq!(hold(&g1, 3, 101), Some(before.with_sides(Sides::Debit)));
+    assert_eq!(g2.ledger.view().pending(txn(3, 101)), Some(before.with_sides(Sides::Credit)));
+    let late = Over::new(post(4000, (3, 101, 1), None), 1);
+    let Command::Prepare(mut prepare) = late.prepare() else { unreachable!("it is one") };
+    prepare.participants = late.action.participants(g2.ledger.view().map());
+    let found = votes(&g2.one(Command::Prepare(prepare)));
+    assert!(matches!(found[..], [VoteKind::No(it)] if it.reason == Reason::PendingAlreadyPosted), "{found:?}");
+}
+
+#[test]
+fn a_copy_follows_holds_that_end_and_begin_at_the_same_positions() {
+    let (mut g1, mut g2) = pair();
+    (1..=5).for_each(|id| drop(g1.committed(&pend(id, 1, 2, 1, None))));
+    g1.committed(&void(11, (2, 1, 2)));
+    let mut moving = Moving::start(S0, &mut g1, &mut g2);
+    assert_eq!(moving.round(&mut g1, &mut g2), CopyState::Partial);
+    // The table shrinks, one position is used again, and one stays vacant.
+    [1, 4, 5].into_iter().for_each(|id| drop(g1.committed(&void(20 + id, (id, 1, 2)))));
+    g1.committed(&pend(6, 2, 3, 1, None));
+    let before = g1.ledger.view().pending_transfers();
+    moving.finish(&mut g1, &mut g2);
+    assert_eq!((g2.ledger.view().pending_transfers(), open_rows(&g2)), (before, 2));
+    g2.committed(&pend(7, 2, 3, 1, None));
+    g2.committed(&post(8, (3, 1, 2), None));
+    assert_eq!(reloaded(&mut g2).view().totals(), g2.ledger.view().totals());
+}
+
+#[test]
+fn ended_holds_do_not_keep_an_account_from_moving() {
+    let mut g1 = World::new(G1);
+    let ids = 1..=MOVED_HOLDS_LIMIT as u128 + 1;
+    let pairs = ids.flat_map(|id| [pend(id, 1, 2, 1, None), void(10_000 + id, (id, 1, 2))]);
+    g1.run(pairs.map(|it| command(&it)).collect::<Vec<_>>());
+    let whereabouts = g1.ledger.tenancy().whereabouts(&[AccountId(1)]).accounts;
+    assert_eq!((whereabouts[0].holds, whereabouts[0].obstacle), (0, None));
+    assert_eq!(hold(&g1, MOVED_HOLDS_LIMIT as u128 + 1, 1).map(|it| it.state), Some(PendingState::Voided));
+}
+
+#[test]
+fn holds_are_listed_by_account_by_state_and_by_user_data() {
+    let (mut g1, mut g2) = pair();
+    for id in 1..=6 {
+        g1.time = 10 * id as u64;
+        let (debit, credit) = if id % 2 == 0 { (1, 2) } else { (2, 1) };
+        // Ids fall while dates rise.
+        let transfer = Transfer { user_data_128: 7 + id % 2, ..move_money(7 - id, debit, credit, 1) };
+        g1.committed(&of(7 - id, &[Operation::Pend(Pend { transfer, timeout: None })]));
+    }
+    g1.committed(&void(20, (5, 1, 2)));
+    let (everybody, open) = (Grant::UNRESTRICTED, List { of: ListOf::Open(AccountId(1)), limit: 2, ..ALL });
+    let ids = |world: &World, list| holds(world, list, &everybody).iter().map(|it| it.0).collect::<Vec<_>>();
+    assert_eq!(ids(&g1, open.clone()), [6, 4, 3, 2, 1]);
+    assert_eq!(
+        ids(&g1, List { newest: true, since: Some(Date(30)), until: Some(Date(60)), ..open.clone() }),
+        [2, 3, 4]
+    );
+    assert_eq!(ids(&g1, List { since: Some(Date(50)), until: Some(Date(20)), ..open.clone() }), []);
+    let with = List { of: ListOf::PendingWith(7), limit: 1, ..ALL };
+    let expected = [(5, PendingState::Voided), (3, PendingState::Open), (1, PendingState::Open)];
+    assert_eq!((holds(&g1, with.clone(), &reader(1)), holds(&g1, with, &reader(2))), (expected.to_vec(), vec![]));
+    // The cursors of an account's lists survive its move.
+    let all = List { of: ListOf::Pending(AccountId(1)), ..open.clone() };
+    let next = |list: &List| List { from: lists::listed(&g1, list.clone()).unwrap().next, ..list.clone() };
+    let (open, all) = (next(&open), next(&all));
+    g2.time = g1.time;
+    move_accounts(&[1], S1, &mut g1, &mut g2);
+    assert_eq!((ids(&g2, open), ids(&g2, all)), (vec![3, 2, 1], vec![4, 3, 2, 1]));
+}
+
+fn with_note(number: usize, bytes: usize, operations: &[Operation]) -> Transaction {
+    let note = (0..bytes).map(|at| (at + number) as u8).collect();
+    Transaction::new(TransferId(0), Vec::new(), operations.to_vec()).named(Naming { note, ..name(number).into() })
+}
+
+#[test]
+fn records_of_any_size_are_read_back_from_files_and_move_in_small_pieces() {
+    let (mut g1, mut g2) = (small(G1), small(G2));
+    let sizes = [0, 400, 511, 512, 5_000, RECORD_LIMIT - 200, 9];
+    // All but the first are rejected, so that no posting is between their outcomes.
+    let all: Vec<_> =
+        (0..21).map(|at| with_note(at, sizes[at % 7], &[pay(1, 2, if at == 0 { 1 } else { 99 })])).collect();
+    let expected: Vec<_> =
+        all.iter().map(|it| Record::of(it, run(&mut g1, it).decision.expect("it has a name"))).collect();
+    g1.run_tasks();
+    assert!(all.iter().map(|it| record(&g1, it)).eq(expected.iter().cloned()));
+    for shard in [S0, ShardId(2)] {
+        let largest = move_quickly(shard, &mut g1, &mut g2);
+        assert!(largest < RECORD_LIMIT + 8_000, "a piece of {largest} bytes");
+    }
+    assert!(all.iter().map(|it| record(&g2, it)).eq(expected.iter().cloned()));
+    assert_eq!(g1.ledger.query(&[Operation::Record(all[0].txn(&map()))], &Grant::UNRESTRICTED), QueryState::Moved);
+}
+
+#[test]
+fn b23_a_record_arrives_at_a_group_that_knows_the_name_as_a_participant() {
+    let (mut g1, mut g2) = pair();
+    let name = name_in(G1, "shop", 0);
+    let payment = named(&name, &[], &[pay(11, 12, 3)]);
+    decide_both(&Over::new(payment.clone(), 1), &mut g1, &mut g2);
+    let before = record(&g1, &payment).expect("the home has it");
+    move_shard(map().layout.shard_of_name(&name), &mut g1, &mut g2);
+    assert_eq!(record(&g2, &payment), Some(before));
+}
+
+#[test]
+fn a_query_leaves_the_rows_beyond_its_budget_for_later() {
+    let mut world = World::new(G1);
+    let large = with_note(0, RECORD_LIMIT - 200, &[]);
+    run(&mut world, &large);
+    let found = replies(&world, &vec![Operation::Record(large.txn(&map())); 1024], &Grant::UNRESTRICTED);
+    let answered = found.iter().take_while(|reply| matches!(reply, Reply::Record(RecordReply::Found(..)))).count();
+    assert!((1..8).contains(&answered), "{answered} records");
+    assert!(found[answered..].iter().all(|reply| *reply == Reply::Later(Nothing {})));
+    // Pages count, too. A file needs several, or its only one stays in memory.
+    let mut world = with_parts(G1, 4);
+    for id in 1..=400 {
+        world.run([command(&pend(id, 1, 2, 1, None)), command(&void(1000 + id, (id, 1, 2)))]);
+    }
+    world.run_tasks();
+    let reads: Vec<_> = (0..1024).map(|at| Operation::Hold(txn(1 + at * 67 % 400, 1))).collect();
+    let found = replies(&world, &reads, &Grant::UNRESTRICTED);
+    assert!(matches!(found[0], Reply::Hold(Some(_))) && found[1023] == Reply::Later(Nothing {}));
+}
+
+#[test]
+fn an_id_within_a_transaction_leads_to_its_transfer_and_transaction() {
+    let (mut g1, mut g2) = pair();
+    let (slot, alone) = (move_money(7, 1, 2, 3), move_money(8, 1, 2, 1));
+    g1.committed(&of(5, &[pay(3, 4, 1), Operation::Transfer(slot), pay(4, 3, 1)]));
+    g1.transfer(alone);
+    g1.one(cancel(move_money(9, 1, 2, 1)));
+    let read = |world: &World, id, first| match reply(world, Operation::Outcome(txn(id, first))) {
+        Reply::Recorded(found) => found.map(|it: Box<Recorded>| (it.outcome, it.transfer, it.transaction)),
+        other => panic!("{other:?}"),
+    };
+    let expected = [
+        Some((Outcome::Committed, Some(slot), Some(txn(5, 3)))),
+        Some((Outcome::Committed, Some(alone), None)),
+        Some((Outcome::Rejected(Reason::Cancelled), None, None)),
+        None,
+    ];
+    assert_eq!([7, 8, 9, 10].map(|id| read(&g1, id, 1)), expected);
+    assert_eq!(g1.ledger.query(&[Operation::Outcome(txn(7, 1))], &reader(2)), QueryState::Denied);
+    // What is prepared may have been acknowledged by its home.
+    let over = Over::new(of(6, &[pay(1, 11, 1), Operation::Transfer(move_money(7, 11, 12, 1))]), 1);
+    let replies = over.prepare_both(&mut g1, &mut g2);
+    assert_eq!(g2.ledger.query(&[Operation::Outcome(txn(7, 11))], &Grant::UNRESTRICTED), QueryState::InDoubt);
+    over.commit(&mut g1, &mut g2, replies);
+    move_accounts(&[1], S1, &mut g1, &mut g2);
+    assert_eq!([7, 8, 9, 10].map(|id| read(&g2, id, 1)), expected);
+}
+
+/// The first names whose accounts in a ledger belong to g1.
+fn labelled(ledger: u32, count: usize) -> Vec<(NewAccount, Label)> {
+    let names = (0..).map(|number| format!("customer:{number}").parse::<AccountName>().unwrap());
+    let names = names.filter(|name| map().owner_of(name.account(ledger)) == Some(G1)).take(count);
+    let new = |(code, name): (u16, AccountName)| {
+        (
+            NewAccount { code: code % 2, ..NewAccount::new(name.account(ledger), ledger) },
+            Label::Account { ledger, name },
+        )
+    };
+    (0..).zip(names).map(new).collect()
+}
+
+fn create_labelled(world: &mut World, accounts: &[(NewAccount, Label)]) {
+    let creations: Vec<_> = accounts.iter().map(|(new, _)| Operation::Create(*new)).collect();
+    let labels = accounts.iter().map(|(_, label)| label.clone()).collect();
+    world.committed(&Transaction { labels, ..Transaction::new(TransferId(1), Vec::new(), creations) });
+}
+
+fn accounts(world: &World, of: (u32, Option<u16>), limit: u32, looks: usize) -> Vec<(AccountId, Option<Label>)> {
+    let rows = |page| if let ListedRows::Accounts(rows) = page { rows } else { panic!("{page:?}") };
+    let pages = pages(world, List { of: ListOf::Accounts(of), limit, ..ALL }, &reader(of.0), looks);
+    assert!(pages.iter().all(|page| page.len() <= limit as usize));
+    pages.into_iter().flat_map(rows).map(|(account, label)| (account.id, label)).collect()
+}
+
+#[test]
+fn accounts_are_listed_by_ledger_and_code_with_their_labels_wherever_they_are() {
+    let (mut g1, mut g2) = pair();
+    let (ones, twos) = (labelled(1, 4), labelled(2, 3));
+    [&ones, &twos].into_iter().for_each(|all| create_labelled(&mut g1, all));
+    let shown = |(new, label): &(NewAccount, Label)| (new.id, Some(label.clone()));
+    let opening = || (1..=10).map(|id| (AccountId(id), None));
+    for (limit, looks) in [(1024, LOOKS), (1, LOOKS), (5, LOOKS), (3, 2)] {
+        assert!(accounts(&g1, (1, None), limit, looks).into_iter().eq(opening().chain(ones.iter().map(shown))));
+        assert!(
+            accounts(&g1, (1, Some(1)), limit, looks)
+                .into_iter()
+                .eq(opening().chain([1, 3].map(|at| shown(&ones[at]))))
+        );
+        assert_eq!(accounts(&g1, (2, Some(0)), limit, looks), [shown(&twos[0]), shown(&twos[2])]);
+    }
+    let list = Operation::List(List { of: ListOf::Accounts((2, None)), ..ALL });
+    let (moved, label) = shown(&twos[1]);
+    for read in [list, Operation::Label(moved)] {
+        assert_eq!(g1.ledger.query(&[read], &reader(1)), QueryState::Denied);
+    }
+    move_accounts(&[moved.0, 3], S1, &mut g1, &mut g2);
+    g2.ledger = reloaded(&mut g2);
+    assert_eq!(reply(&g2, Operation::Label(moved)), Reply::Label(label));
+    assert_eq!(
+        (accounts(&g1, (2, None), 9, LOOKS).len(), accounts(&g2, (2, None), 9, LOOKS)),
+        (2, vec![shown(&twos[1])])
+    );
+    assert_eq!((accounts(&g1, (1, None), 9, LOOKS).len(), accounts(&g2, (1, None), 9, LOOKS).len()), (13, 11));
+}
+
+#[test]
+fn each_ledger_is_listed_once_to_its_readers_and_its_definition_is_no_account() {
+    let mut world = World::new(G1);
+    let define = |number| LedgerDefinition { name: format!("L{number}").parse().unwrap(), number, scale: 2 };
+    let is_here = |it: &LedgerDefinition| it.accounts().iter().all(|new| map().owner_of(new.id) == Some(G1));
+    let all: Vec<_> = (2..).map(define).filter(is_here).take(3).collect();
+    all.iter().for_each(|it| drop(world.committed(&Transaction::define(TransferId(1), it.clone()))));
+    let ledgers = |by: &Grant| {
+        let rows = |page| if let ListedRows::Ledgers(rows) = page { rows } else { panic!("{page:?}") };
+        pages(&world, List { of: ListOf::Ledgers(Nothing {}), limit: 2, ..ALL }, by, LOOKS).into_iter().flat_map(rows)
+    };
+    assert!(ledgers(&Grant::UNRESTRICTED).eq(all.clone()) && ledgers(&reader(all[1].number)).eq([all[1].clone()]));
+    assert_eq!([None, Some(0)].map(|code| accounts(&world, (all[0].number, code), 9, LOOKS)), [[], []]);
+    let label = reply(&world, Operation::Label(all[0].name.account()));
+    assert_eq!(label, Reply::Label(Some(Label::Ledger(all[0].clone()))));
+}
