@@ -45,6 +45,7 @@ impl Story {
             keys: BTreeMap::new(),
             pending: Vec::new(),
             posted_by: Vec::new(),
+            stored: None,
         };
         Story { shape, history: History::default(), groups: BTreeMap::from([(GroupId(1), vec![view])]) }
     }

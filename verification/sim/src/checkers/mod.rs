@@ -38,6 +38,7 @@
 //! | 14 | dates are right, and the same in all groups | [`dates`] |
 //! | 15 | once faults are healed, everything completes | [`liveness`] |
 //! | 16 | memory, log and messages are bounded | [`bounds`] |
+//! | 17 | the history replays to the state; names have their records; lists and statements agree with both | [`rows`] |
 //!
 //! Number 13 is reserved for streams. [`logs`], [`owners`] and [`versions`] have shared knowledge about disks, shards and
 //! accounts; [`graph`] finds cycles.
@@ -80,6 +81,7 @@ pub mod reads;
 pub mod refusals;
 pub mod rejections;
 pub mod replicas;
+pub mod rows;
 pub mod serializable;
 pub mod sessions;
 #[cfg(test)]
@@ -320,8 +322,10 @@ pub struct ReplicaView {
     pub accounts: Vec<Account>,
     /// All keys of the clients, with their values.
     pub keys: BTreeMap<Key, Value>,
-    /// All pending transfers, including those that have ended, in the order of their creation.
+    /// All pending transfers, including those that have ended, by date.
     pub pending: Vec<PendingTransfer>,
+    /// The rest of its history; `None` if it is within an entry.
+    pub stored: Option<rows::Stored>,
 }
 
 /// The end of a run.
@@ -562,6 +566,7 @@ impl Checkers {
             Box::new(lists::Lists),
             Box::new(pending::Pending),
             Box::new(names::Names::default()),
+            Box::new(rows::Rows),
             Box::new(lookups::Lookups),
             Box::new(contests::Contests),
             Box::new(sessions::Sessions),

@@ -59,8 +59,8 @@ impl PendingAccounts {
         let accounts = |group: GroupId| {
             [
                 new(group, 40, Flags::NONE),
-                new(group, 41, Flags::NONE),
-                new(group, 42, Flags::DEBITS_MUST_NOT_EXCEED_CREDITS),
+                new(group, 41, Flags::HISTORY),
+                new(group, 42, Flags::DEBITS_MUST_NOT_EXCEED_CREDITS.with(Flags::HISTORY)),
                 new(group, 43, Flags::CREDITS_MUST_NOT_EXCEED_DEBITS),
                 new(group, 44, Flags::NONE),
             ]

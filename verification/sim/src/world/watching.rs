@@ -15,6 +15,7 @@ use drachma_workload::play::{Play, Rest};
 use super::census::Group;
 use super::events::Event;
 use super::{SAMPLE_EVERY, World, placing};
+use crate::checkers::rows::Stored;
 use crate::checkers::{Applied, Checkers, Class, End, ReplicaView, Sample, State};
 use crate::client::key_ranges::KeyRanges;
 use crate::clock::EPOCH;
@@ -332,5 +333,6 @@ fn view(node: NodeId, ledger: &Ledger, keys: BTreeMap<Key, Value>) -> ReplicaVie
         posted_by.extend(page.by);
     }
     let (accounts, pending) = (all_accounts(ledger), ledger.view().pending_transfers());
-    ReplicaView { node, totals, posted, posted_by, accounts, keys, pending }
+    let stored = Stored::of(ledger, &accounts, &posted);
+    ReplicaView { node, totals, posted, posted_by, accounts, keys, stored, pending }
 }

@@ -130,6 +130,7 @@ impl Story {
                 pending: Vec::new(),
                 keys: BTreeMap::new(),
                 posted_by: Vec::new(),
+                stored: None,
             };
             groups.insert(*group, nodes.iter().map(view).collect());
         }

@@ -1,0 +1,319 @@
+//! Property 17: the history is complete, wherever shards and accounts have moved. Its transitions replay to the accounts and the open
+//! pending transfers. Each name has a record, which agrees with its outcome and its postings. And the lists of accounts and open
+//! holds, statements, and balances at dates say what the state and the postings do.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::{AccountId, TransferId, TxnId};
+use drachma_protocol::ledger::{Ledger, QueryState};
+use drachma_protocol::model::{
+    Account, BalancesAt, Entry, Flags, Grant, Label, List, ListOf, ListedRows, Operation, Outcome, PendingState,
+    PendingTransfer, Posted, Record, Reply, Sides, Transition,
+};
+use drachma_protocol::time::{Date, Dated};
+
+use super::{Checker, End, ReplicaView, Verdict, sides_of};
+
+/// Number of accounts of a replica whose statements are read.
+const STATEMENTS: usize = 6;
+
+/// See the module.
+pub struct Rows;
+
+/// What a replica tells about its history, besides its postings.
+#[derive(Clone, Debug, Default)]
+pub struct Stored {
+    /// The transitions that count, in order.
+    pub transitions: Vec<Transition>,
+    /// The outcomes of names, each with its record.
+    pub names: Vec<(TxnId, Outcome, Option<Record>)>,
+    /// The lists of the accounts of all ledgers.
+    pub listed: Vec<(Account, Option<Label>)>,
+    /// The lists of the open holds of all accounts that have any.
+    pub open: Vec<(AccountId, PendingTransfer)>,
+    /// Some statements.
+    pub statements: Vec<Statement>,
+}
+
+/// The statement of an account from a date on, or before it.
+#[derive(Clone, Debug)]
+pub struct Statement {
+    /// The account.
+    pub account: Account,
+    /// Where the periods meet.
+    pub date: (Date, Dated),
+    /// The balance at the date.
+    pub balance: Vec<BalancesAt>,
+    /// The entries before the date, read newest first, and then those from the date on; all in the order of posting.
+    pub entries: [Vec<Entry>; 2],
+}
+
+/// All pages of a list.
+fn pages(ledger: &Ledger, mut list: List) -> Vec<ListedRows> {
+    let mut pages = Vec::new();
+    while let QueryState::Ready(mut found) = ledger.peek(&[Operation::List(list.clone())], &Grant::UNRESTRICTED)
+        && let Some(Reply::Listed(page)) = found.pop().map(|found| found.reply)
+    {
+        pages.push(page.rows);
+        list.from = page.next;
+        if list.from.is_none() {
+            break;
+        }
+    }
+    pages
+}
+
+/// The rows of all pages, which are of this kind.
+macro_rules! rows {
+    ($ledger:expr, $kind:ident, $list:expr) => {
+        pages($ledger, $list)
+            .into_iter()
+            .flat_map(|page| if let ListedRows::$kind(rows) = page { rows } else { Vec::new() })
+    };
+}
+
+fn date_of(row: &Posted, dated: Dated) -> Date {
+    let effective = row.transfer.effective_at;
+    if dated == Dated::Posted || effective == Date(0) { row.posted_at } else { effective }
+}
+
+impl Stored {
+    /// Reads a ledger with these accounts and postings; `None` within an entry.
+    pub fn of(ledger: &Ledger, accounts: &[Account], posted: &[Posted]) -> Option<Stored> {
+        if ledger.is_busy() {
+            return None;
+        }
+        let list = |of, limit| List { of, newest: false, since: None, until: None, from: None, limit };
+        let (transitions, names) = (ledger.view().transitions().collect(), ledger.view().names());
+        let mut stored = Stored { transitions, names, ..Stored::default() };
+        for number in accounts.iter().map(|account| account.ledger).collect::<BTreeSet<_>>() {
+            let all = list(ListOf::Accounts((number, None)), 1 + accounts.len() as u32 / 5);
+            stored.listed.extend(rows!(ledger, Accounts, all));
+        }
+        for account in accounts.iter().filter(|it| it.debits_pending > 0 || it.credits_pending > 0) {
+            stored.open.extend(rows!(ledger, Pending, list(ListOf::Open(account.id), 2)).map(|row| (account.id, row)));
+        }
+        let mut postings: BTreeMap<AccountId, Vec<&Posted>> = BTreeMap::new();
+        posted.iter().for_each(|row| sides_of(row).for_each(|(own, _)| postings.entry(own).or_default().push(row)));
+        // Half of them store their balances. Those whose dates go back come first.
+        let mut used: Vec<&Account> = accounts.iter().filter(|it| postings.contains_key(&it.id)).collect();
+        used.sort_by_key(|it| postings[&it.id].is_sorted_by_key(|row| date_of(row, Dated::Effective)));
+        let half = |is_kept| used.iter().filter(move |it| it.flags.has(Flags::HISTORY) == is_kept).take(STATEMENTS / 2);
+        for (account, dated) in
+            half(true).chain(half(false)).flat_map(|it| [(**it, Dated::Posted), (**it, Dated::Effective)])
+        {
+            let dates: Vec<Date> = postings[&account.id].iter().map(|row| date_of(row, dated)).collect();
+            // The date that a later row undercuts, if there is one (hazard B3).
+            let date = dates.windows(2).find(|pair| pair[1] < pair[0]).map_or(dates[dates.len() / 2], |pair| pair[0]);
+            let entries = list(ListOf::Entries((account.id, dated)), 1 + dates.len() as u32 / 4);
+            let older = List { newest: true, until: Some(date), ..entries.clone() };
+            let balance = List { of: ListOf::BalanceAt((account.id, dated)), ..older.clone() };
+            let newer = rows!(ledger, Entries, List { since: Some(date), ..entries }).collect();
+            let entries = [rows!(ledger, Entries, older).rev().collect(), newer];
+            let balance = rows!(ledger, Balances, balance).collect();
+            stored.statements.push(Statement { account, date: (date, dated), balance, entries });
+        }
+        Some(stored)
+    }
+}
+
+impl Checker for Rows {
+    fn name(&self) -> &'static str {
+        "rows"
+    }
+
+    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+        for (group, replica) in end.groups.iter().flat_map(|(group, all)| all.iter().map(move |it| (group, it))) {
+            let Some(stored) = &replica.stored else { continue };
+            accounts(end, replica, stored)
+                .and_then(|()| holds(replica, stored))
+                .and_then(|()| stored.statements.iter().try_for_each(|it| statement(it, &replica.posted)))
+                .map_err(|text| format!("{group} on {}: {text}", replica.node))?;
+        }
+        let mut posted: BTreeMap<TxnId, BTreeSet<TxnId>> = BTreeMap::new();
+        for row in end.furthest().flat_map(|(_, replica)| &replica.posted) {
+            posted.entry(row.transaction.unwrap_or_default()).or_default().insert(TxnId::from(&row.transfer));
+        }
+        let mut names = end.furthest().filter_map(|(_, replica)| replica.stored.as_ref()).flat_map(|it| &it.names);
+        names.try_for_each(|(txn, outcome, record)| match record {
+            Some(record) => named(end, (*txn, *outcome), record, posted.remove(txn).unwrap_or_default()),
+            None => Err(format!("the name with the identity {txn} has an outcome, and no record")),
+        })
+    }
+}
+
+/// Checks that the transitions give the accounts, and that the lists have each once.
+fn accounts(end: &End<'_>, replica: &ReplicaView, stored: &Stored) -> Verdict {
+    let mut replayed = BTreeMap::new();
+    let mut closed: BTreeMap<AccountId, bool> = BTreeMap::new();
+    for transition in &stored.transitions {
+        let is_possible = match transition {
+            Transition::Created((new, label)) => {
+                closed.insert(new.id, new.flags.has(Flags::CLOSED));
+                label.iter().any(|label| label.accounts().any(|id| id == new.id)) == new.id.needs_label()
+                    && replayed.insert(new.id, (*new, label.clone())).is_none()
+            }
+            Transition::Switched(it) => closed.insert(it.account, it.is_closed).unwrap_or(false) != it.is_closed,
+            Transition::Hold(_) => true,
+        };
+        if !is_possible {
+            return Err(format!("{transition:?} is repeated, or has a wrong label"));
+        }
+    }
+    let mut expected = Vec::new();
+    for account in replica.accounts.iter().filter(|account| !end.map.layout.is_reserved(account.id)) {
+        let (created, is_opening) =
+            (replayed.remove(&account.id), (1..=end.shape.accounts.into()).contains(&account.id.0));
+        let is_closed = closed.get(&account.id).copied().unwrap_or(false);
+        if created.as_ref().map_or(!is_opening, |(new, _)| !new.is(account))
+            || is_closed != account.flags.has(Flags::CLOSED)
+        {
+            return Err(format!("{account:?} was created as {created:?}, and is closed by its rows: {is_closed}"));
+        }
+        expected.extend((!account.id.is_definition()).then_some((*account, created.and_then(|(_, label)| label))));
+    }
+    if let Some(created) = replayed.values().next() {
+        return Err(format!("{created:?} counts, but the account is not here"));
+    }
+    let mut listed = stored.listed.clone();
+    [&mut listed, &mut expected].into_iter().for_each(|all| all.sort_by_key(|(account, _)| account.id));
+    if listed == expected { Ok(()) } else { Err(format!("the lists have the accounts {listed:?}, not {expected:?}")) }
+}
+
+/// Each side of a pending transfer with its account, and what all rows of that side agree on.
+fn hold_sides(hold: &PendingTransfer) -> impl Iterator<Item = ((AccountId, TxnId), PendingTransfer)> + use<> {
+    let (hold, txn) = (*hold, TxnId::from(&hold.transfer));
+    let sides = [(hold.transfer.debit, Sides::Debit), (hold.transfer.credit, Sides::Credit)].into_iter();
+    sides
+        .filter(move |(_, side)| [Sides::Both, *side].contains(&hold.sides))
+        .map(move |(account, side)| ((account, txn), hold.with_sides(side)))
+}
+
+/// Checks that each side of a pending transfer begins once and ends at most once, and that the others are the open ones.
+fn holds(replica: &ReplicaView, stored: &Stored) -> Verdict {
+    let mut replayed = BTreeMap::new();
+    for transition in &stored.transitions {
+        let Transition::Hold(hold) = transition else { continue };
+        for (key, side) in hold_sides(hold) {
+            let begun =
+                PendingTransfer { state: PendingState::Open, ended_at: None, posted: 0, ended_by: None, ..side };
+            let is_by_somebody = matches!(side.state, PendingState::Posted | PendingState::Voided);
+            if replayed.insert(key, side) != (side != begun).then_some(begun)
+                || side.ended_by.is_some() != is_by_somebody
+            {
+                return Err(format!("{side:?} begins twice, or ends without being open"));
+            }
+        }
+    }
+    let all: BTreeMap<_, _> = replica.pending.iter().flat_map(hold_sides).collect();
+    if let Some(hold) = replayed.iter().chain(&all).find(|(key, _)| replayed.get(key) != all.get(key)) {
+        return Err(format!("{hold:?} is in the rows or in the state, and not the same in the other"));
+    }
+    replayed.retain(|_, hold| hold.state == PendingState::Open);
+    let own = stored.open.iter().flat_map(|(account, hold)| hold_sides(hold).filter(move |(key, _)| key.0 == *account));
+    if stored.open.len() != replayed.len() || own.collect::<BTreeMap<_, _>>() != replayed {
+        return Err(format!("the lists have the open holds {:?}, not {replayed:?}", stored.open));
+    }
+    Ok(())
+}
+
+/// Checks that a statement has the postings of its periods, and that its balances add up to the account's.
+fn statement(it: &Statement, posted: &[Posted]) -> Verdict {
+    let (Statement { account, balance, entries, .. }, (date, dated)) = (it, it.date);
+    let wrong = |what: &str| Err(format!("a statement has {what}: {it:?}"));
+    // Backwards from the present totals.
+    let mut totals = (account.debits_posted, account.credits_posted);
+    for (entries, is_newer) in entries.iter().zip([false, true]).rev() {
+        let mut expected = Vec::new();
+        for row in posted.iter().filter(|row| (date_of(row, dated) >= date) == is_newer) {
+            let Posted { transfer, posted_at, transaction, .. } = *row;
+            for (_, is_debit) in sides_of(row).filter(|(own, _)| *own == account.id) {
+                let other = if is_debit { transfer.credit } else { transfer.debit };
+                expected.push((transfer.id, other, is_debit, transfer.amount, posted_at, transaction));
+            }
+        }
+        let mut found: Vec<_> =
+            entries.iter().map(|it| (it.transfer, it.other, it.is_debit, it.amount, it.at, it.transaction)).collect();
+        [&mut found, &mut expected].into_iter().for_each(|all| all.sort_unstable());
+        if found != expected {
+            return wrong("other entries than the postings of its period");
+        }
+        for entry in entries.iter().rev() {
+            if (entry.debits_posted, entry.credits_posted) != totals {
+                return wrong("a wrong balance after an entry");
+            }
+            *if entry.is_debit { &mut totals.0 } else { &mut totals.1 } -= entry.amount;
+        }
+        if is_newer && !balance.iter().map(|it| (it.debits_posted, it.credits_posted)).eq([totals]) {
+            return wrong("a wrong balance at its date");
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a record is that of its name and outcome, and lists exactly the transfers that were posted under it.
+fn named(end: &End<'_>, (txn, outcome): (TxnId, Outcome), record: &Record, posted: BTreeSet<TxnId>) -> Verdict {
+    let posting = |(index, operation): &(u32, Operation)| {
+        let (id, first) = match operation {
+            Operation::Transfer(transfer) => (transfer.id, transfer.debit),
+            Operation::Post(post) => (post.id, post.debit),
+            _ => return None,
+        };
+        Some(TxnId { id: if id == TransferId(0) { txn.posting(*index as usize) } else { id }, first })
+    };
+    let listed: BTreeSet<TxnId> =
+        record.operations.iter().filter(|_| outcome == Outcome::Committed).filter_map(posting).collect();
+    if record.name.txn(end.map) != txn || record.decision.outcome != outcome || listed != posted {
+        return Err(format!("{txn} is {outcome:?} and has posted {posted:?}, but its record is {record:?}"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use drachma_protocol::model::Transfer;
+
+    use super::*;
+
+    fn transfer() -> Transfer {
+        Transfer { id: TransferId(7), debit: AccountId(1), credit: AccountId(2), amount: 3, ..Transfer::default() }
+    }
+
+    #[test]
+    fn a_statement_with_a_missing_entry_or_a_wrong_balance_is_found() {
+        let posted = [Posted { transfer: transfer(), sides: Sides::Both, posted_at: Date(5), transaction: None }];
+        let judge = |entries: usize, after: u128, opening: u128| {
+            let (account, transfer, at) = (AccountId(1), TransferId(7), Date(5));
+            let (debits_pending, credits_pending, credits_posted) = (0, 0, 0);
+            let balance = BalancesAt {
+                account,
+                transfer,
+                at,
+                debits_pending,
+                debits_posted: opening,
+                credits_pending,
+                credits_posted,
+            };
+            let (effective_at, other, debits_posted) = (Date(0), AccountId(2), after);
+            let (transaction, is_debit, amount, code) = (None, true, 3, 0);
+            let entry = Entry {
+                at,
+                effective_at,
+                transfer,
+                transaction,
+                other,
+                is_debit,
+                amount,
+                code,
+                debits_posted,
+                credits_posted,
+            };
+            let account = Account { id: account, debits_posted: 4, ..Account::default() };
+            let entries = [Vec::new(), vec![entry; entries]];
+            statement(&Statement { account, date: (at, Dated::Posted), balance: vec![balance], entries }, &posted)
+                .is_ok()
+        };
+        assert!(judge(1, 4, 1));
+        assert!(!judge(0, 4, 1) && !judge(2, 4, 1) && !judge(1, 3, 1) && !judge(1, 4, 0));
+    }
+}
