@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, GroupId, Session, TxnId};
 use drachma_protocol::message::client::{Response, TransactionDone, TransfersDone, Why};
+use drachma_protocol::message::cut::TrialBalance;
 use drachma_protocol::message::level::Level;
 use drachma_protocol::model::{Account, CreateResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer};
 
@@ -268,6 +269,17 @@ pub struct BadRecord {
     pub answers: Vec<(u64, Response)>,
 }
 
+/// A trial balance that all groups have answered.
+#[derive(Clone, Debug)]
+pub struct AuditRecord {
+    /// When its first request was sent.
+    pub invoked: u64,
+    /// The ledger.
+    pub ledger: u32,
+    /// The sums.
+    pub balance: TrialBalance,
+}
+
 /// Every request and response of a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
@@ -297,6 +309,8 @@ pub struct History {
     pub lookups: Vec<LookupRecord>,
     /// In the order in which they began.
     pub lists: Vec<ListRecord>,
+    /// In the order in which they ended.
+    pub audits: Vec<AuditRecord>,
     /// Ids used with several contents.
     pub contests: BTreeMap<TxnId, ContestRecord>,
     /// Sessions that no group may know.

@@ -95,6 +95,7 @@ const KNOBS: &[Knob] = &[
     knob("torn", 1000, |s| s.disk.torn, |s, n| s.disk.torn = n),
     knob("broken-links", 3_600_000_000, |s| s.broken_links.unwrap_or(0), |s, n| s.broken_links = (n > 0).then_some(n)),
     knob("moves", 3_600_000_000, |s| s.moves.unwrap_or(0), |s, n| s.moves = (n > 0).then_some(n)),
+    knob("audits", 3_600_000_000, |s| s.audits.unwrap_or(0), |s, n| s.audits = (n > 0).then_some(n)),
     knob("shard-moves", 3_600_000_000, |s| s.shard_moves.unwrap_or(0), |s, n| s.move_shards((n > 0).then_some(n))),
     knob("account-moves", 100, |s| s.account_moves, |s, n| s.account_moves = n),
     knob("late-moves", 10_000_000, |s| s.late_moves, |s, n| s.late_moves = n),
@@ -146,6 +147,7 @@ to rest: too short, and a sound run fails); \
 loss=N duplicate=N straggler=N (of 1000 messages) slow=N (of 1000 syncs) torn=N (of 1000 power losses); \
 broken-links=N (microseconds for which a single link stays broken, in runs with partitions; 0 for none) \
 moves=N (microseconds between two leader transfers; 0 for none) \
+audits=N (microseconds between two questions about cuts; 0 for none) \
 shard-moves=N (microseconds between two orders to move shards; 0 for none) \
 account-moves=N (percent of these turns that move accounts, too) \
 late-moves=N (microseconds by which some messages about these accounts are late) \

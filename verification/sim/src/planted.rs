@@ -163,6 +163,12 @@ fn overrides(bug: Bug) -> Overrides {
             "account-moves=100,shard-moves=400000,levels=80,handed-tokens=50".parse().expect("it is a valid list")
         }
         Bug::NamesUnbounded | Bug::PosterImports => "names=50,rights=300000".parse().expect("it is a valid list"),
+        Bug::MarkFromLeadersClock | Bug::NowFromMarks | Bug::CompleteInDoubt => {
+            "audits=10000".parse().expect("it is a valid list")
+        }
+        Bug::CutByGroups | Bug::ArrivalNotRaised | Bug::RaisedToFreeze | Bug::KeyChangesStay => {
+            "audits=10000,account-moves=50,shard-moves=200000".parse().expect("it is a valid list")
+        }
         Bug::AccountRepliesStay => "account-moves=100,shard-moves=400000".parse().expect("it is a valid list"),
         // The first needs two moves out of one group at once.
         Bug::PassSkipsSlowExport | Bug::SweepDropsCredits => {

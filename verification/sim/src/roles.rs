@@ -4,6 +4,7 @@ use drachma_protocol::ids::{GroupId, NodeId};
 use drachma_protocol::ledger::{Genesis, Ledger};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request};
+use drachma_protocol::message::command::Capacity;
 use drachma_protocol::message::load::{DiskUse, Measurement};
 use drachma_protocol::message::operator::{LeaderStatus, OperatorCall};
 use drachma_protocol::paxos::{Leader, LeaderConfig, Replica, ReplicaConfig};
@@ -20,6 +21,8 @@ use crate::node::{Assembly, Hosted, PARTS, RoleInit};
 use crate::run::Simulation;
 use crate::shape::Shape;
 
+/// Each leader draws one, so that changes of keys are dropped at once, soon, or never.
+const KEY_CHANGE_BYTES: [u64; 3] = [1_000, 20_000, 1 << 20];
 /// The minimum capacity of a coordinator, in transfers.
 const BATCH_ROOM: usize = 64;
 
@@ -143,7 +146,7 @@ impl Assembly for RealRoles {
             leader_timeout: self.shape.leader_timeout,
             restart_wait: LeaderConfig::restart_wait(self.shape.leader_timeout),
             promise: recovered.promise,
-            capacity: drachma_protocol::message::command::Capacity::default(),
+            capacity: Capacity { key_change_bytes: KEY_CHANGE_BYTES[seed as usize % 3], ..Capacity::default() },
             seed,
         });
         let genesis = self.shape.genesis(group);

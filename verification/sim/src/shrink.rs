@@ -212,6 +212,7 @@ impl Search<'_> {
             "witnesses",
             "account-moves",
             "shard-moves",
+            "audits",
             "loss",
             "duplicate",
             "straggler",

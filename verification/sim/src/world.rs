@@ -5,6 +5,7 @@
 //! goes first is drawn. Messages that leave a node are encoded, and decoded on arrival.
 
 mod altered;
+mod auditor;
 mod balancing;
 mod census;
 mod damage;
@@ -295,6 +296,9 @@ impl<'a> World<'a> {
         if self.swarm.moves.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::Move);
         }
+        if self.swarm.audits.is_some() {
+            self.at(self.now + SAMPLE_EVERY, Event::Audit);
+        }
         if self.swarm.shard_moves.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::ShardTurn);
         }
@@ -442,6 +446,7 @@ impl<'a> World<'a> {
             Event::Order { group, call } => self.order(group, call),
             Event::MemberTurn => self.on_member_turn(),
             Event::Submit => submitter::on_turn(self),
+            Event::Audit => auditor::on_turn(self),
             Event::FollowUp => self.follow_up(),
             Event::MapSaved { node, boot, map } if self.is_current(node, boot) => self.on_map_saved(node, &map),
             Event::Map { node, from, message } => self.on_map(node, from, &message),
@@ -511,6 +516,9 @@ impl<'a> World<'a> {
     }
 
     fn on_response(&mut self, client: u32, correlation: u64, from: NodeId, response: &Response) {
+        if client == self.swarm.client_count + auditor::CLIENT {
+            return auditor::on_response(self, correlation, response);
+        }
         let Some(requester) = self.clients.get_mut(client as usize) else {
             return self.malformed_client.on_response(response);
         };

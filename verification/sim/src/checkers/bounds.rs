@@ -195,6 +195,8 @@ impl Checker for Bounds {
             ) => {
                 self.seen.add_request(0, false, 0);
             }
+            // It may have an `Advance` logged.
+            Call::Cut(_) => self.seen.add_request(0, false, 0),
             // Each step logs a few stages and a configuration.
             Call::Operator(OperatorCall::Catalog(call)) => {
                 let steps = if let CatalogOrder::Submit(event) = &call.order { event.goals.len() as u64 } else { 1 };

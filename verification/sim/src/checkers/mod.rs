@@ -35,12 +35,13 @@
 //! | | malformed and misrouted requests are refused and change nothing | [`refusals`] |
 //! | | users do and see only what their rights allow, and the history names them | [`grants`] |
 //! | | the invariants of the workloads | [`workloads`] |
+//! | 13 | timestamps order all changes; marks, trial balances and complete periods hold; no change of a key is lost unnoticed | [`cut`] |
 //! | 14 | dates are right, and the same in all groups | [`dates`] |
 //! | 15 | once faults are healed, everything completes | [`liveness`] |
 //! | 16 | memory, log and messages are bounded | [`bounds`] |
 //! | 17 | the history replays to the state; names have their records; lists and statements agree with both | [`rows`] |
 //!
-//! Number 13 is reserved for streams. [`logs`], [`owners`] and [`versions`] have shared knowledge about disks, shards and
+//! [`logs`], [`owners`] and [`versions`] have shared knowledge about disks, shards and
 //! accounts; [`graph`] finds cycles.
 
 pub mod accounts;
@@ -51,6 +52,7 @@ pub mod bounds;
 pub mod canary;
 pub mod conservation;
 pub mod contests;
+pub mod cut;
 pub mod dates;
 pub mod digests;
 pub mod elections;
@@ -572,6 +574,7 @@ impl Checkers {
             Box::new(sessions::Sessions),
             Box::new(refusals::Refusals),
             Box::new(workloads::Workloads::default()),
+            Box::new(cut::Cut::default()),
         ];
         checkers
     }

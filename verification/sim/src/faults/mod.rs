@@ -350,6 +350,8 @@ pub struct Swarm {
     pub greedy: bool,
     /// Mean time between leadership transfers requested by an operator, in microseconds, if there are any.
     pub moves: Option<u64>,
+    /// Mean time between two turns of a client that asks for trial balances, in microseconds, if there is one.
+    pub audits: Option<u64>,
     /// Mean time between two turns of an operator who moves shards, in microseconds, if there is one.
     pub shard_moves: Option<u64>,
     /// In how many percent of its turns that operator also moves accounts.
@@ -424,6 +426,7 @@ impl Swarm {
             greedy: false,
             wrong_majority,
             moves,
+            audits: None,
             shard_moves: None,
             account_moves,
             late_moves: 0,
@@ -449,6 +452,7 @@ impl Swarm {
         let mut own = Rng::new(own.next_u64() ^ 0x6261_6c61_6e63);
         swarm.policies = own.chance(70).then(|| between(&mut own, 200_000, 600_000));
         swarm.shape.zones = pick(&mut own, &[0, 0, 3, 5]);
+        swarm.audits = pick(&mut Rng::new(own.clone().next_u64() ^ 0x0063_7574), &[None, Some(200_000), Some(30_000)]);
         swarm
     }
 
@@ -483,7 +487,7 @@ impl Swarm {
     pub(crate) fn calm(mut self, shape: Shape, mean_delay: u64) -> Swarm {
         self.shape = shape;
         self.kinds.clear();
-        self.rights = None;
+        (self.rights, self.audits) = (None, None);
         self.move_shards(None);
         (self.members, self.policies, self.clients.changing) = (None, None, false);
         (self.drift, self.malformed_client, self.moves, self.repairs) = (Drift::None, false, None, None);

@@ -147,6 +147,8 @@ pub(super) enum Event {
     /// It continues its unfinished work.
     FollowUp,
     Submit,
+    /// The auditor asks about a cut.
+    Audit,
     /// A node's cluster map is on its disk.
     MapSaved {
         node: usize,

@@ -18,6 +18,7 @@ use drachma_protocol::time::{Date, Span};
 use drachma_protocol::wire::codec::Nothing;
 
 use super::World;
+use super::auditor::Auditor;
 use super::events::Event;
 use super::watching::all_accounts;
 use crate::checkers::Shards;
@@ -42,6 +43,7 @@ pub(super) struct Newest {
     pub(super) whole: BTreeSet<TxnId>,
     groups: BTreeMap<GroupId, Group>,
     pub(super) operator: ShardMover,
+    pub(super) auditor: Auditor,
     /// The guests that each node knows, by its index and start.
     directories: BTreeMap<(usize, u32), Directory>,
     rng: Rng,
@@ -71,6 +73,7 @@ impl Newest {
             map: swarm.shape.map.clone(),
             whole: BTreeSet::new(),
             groups: swarm.shape.groups.iter().map(|(id, _)| (*id, Group::new(&swarm.shape))).collect(),
+            auditor: Auditor::new(Rng::new(rng.clone().next_u64() ^ 0x0061_7564_6974)),
             operator: ShardMover::new(swarm, rng.fork()),
             directories: BTreeMap::new(),
             rng,

@@ -104,7 +104,8 @@ impl Books {
     pub(super) fn apply(&self, time: LogTime, content: Content, setup: Setup) -> (Books, Results) {
         let mut ledger = self.ledger.clone();
         // A move waits while the dates of its groups differ, and the clocks of the model drift apart without limit.
-        let date = Date(if setup.moves { 0 } else { time.0 });
+        // At so late a date all timestamps are the greatest one, so the order of changes adds no states.
+        let date = Date((1 << 60) + if setup.moves { 0 } else { time.0 });
         let entry = to_vec(&Entry { format: FORMAT, time, date, content });
         let mut outputs = Vec::new();
         ledger.begin(ledger.applied(), entry);

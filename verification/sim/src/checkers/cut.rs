@@ -1,0 +1,227 @@
+//! Property 13: the cut. Sorted by timestamp, the changes of all groups are a serial history, and a mark is a promise that is kept.
+//!
+//! The checker applies each group's log to a ledger of its own, so that it sees every mark and every change of a key, however soon
+//! that is dropped. [`replay`] judges the order at the end. The rules are in `docs/internals/cut.md`.
+
+pub mod replay;
+
+use std::collections::BTreeMap;
+
+use drachma_protocol::ids::{AccountId, GroupId, MoveId, ShardId, Slot};
+use drachma_protocol::ledger::{Change, Changed, Ledger};
+use drachma_protocol::message::client::{Call, Request, Response};
+use drachma_protocol::message::command::Content;
+use drachma_protocol::message::cut::{CutAnswer, CutQuestion};
+use drachma_protocol::message::moves::{Departure, DeparturePhase, HistoryCursor, MoveOutput};
+use drachma_protocol::message::operator::{AccountsCall, KeysCall};
+use drachma_protocol::message::output::{Output, TxnOutput};
+use drachma_protocol::model::{Account, Key, Value};
+use drachma_protocol::time::{Date, Moment};
+use drachma_protocol::wire::codec::to_vec;
+
+use super::{Checker, Chosen, End, Reply, Verdict, sides_of};
+use crate::faults::Swarm;
+use crate::shape::Shape;
+use replay::{Order, State};
+
+/// See the module.
+#[derive(Default)]
+pub struct Cut {
+    shape: Option<Shape>,
+    ledgers: BTreeMap<GroupId, Ledger>,
+    /// The accounts before the first entry.
+    opening: State,
+    order: Order,
+    /// Every change of each shard's keys, by its number.
+    key_changes: BTreeMap<ShardId, Vec<Change>>,
+    /// The source's last mark before each committed move.
+    handed_over: BTreeMap<MoveId, Moment>,
+    /// The auditor's questions, by correlation id.
+    questions: BTreeMap<u64, CutQuestion>,
+    /// The date up to which each account was declared complete.
+    complete: BTreeMap<AccountId, Date>,
+}
+
+fn is_before(at: Moment, mark: Moment) -> bool {
+    at.timestamp < mark.timestamp || at.date < mark.date
+}
+
+fn accounts(ledger: &Ledger) -> Vec<(AccountId, Account)> {
+    let (mut accounts, mut next) = (Vec::new(), Some(0));
+    while let Some(from) = next {
+        let page = ledger.view().accounts_page(&AccountsCall { from, limit: 1000, changed: false, reserved: true });
+        accounts.extend(page.accounts.into_iter().map(|account| (account.id, account)));
+        next = page.next;
+    }
+    accounts
+}
+
+fn keys(ledger: &Ledger) -> Vec<(Key, Value)> {
+    let (mut keys, mut call) = (Vec::new(), KeysCall { shard: ShardId(0), from: None, limit: 1000 });
+    loop {
+        let page = ledger.view().keys_page(&call);
+        keys.extend(page.rows);
+        let Some((shard, key)) = page.next else { return keys };
+        (call.shard, call.from) = (shard, Some(key));
+    }
+}
+
+impl Cut {
+    /// Applies an entry; returns the changes and the outputs.
+    fn apply(&mut self, ledger: &mut Ledger, chosen: &Chosen<'_>) -> Result<(Vec<Change>, Vec<Output>), String> {
+        let (from, mut changes, mut outputs) = (ledger.timeline().end(), Vec::new(), Vec::new());
+        ledger.begin(chosen.slot, to_vec(chosen.entry));
+        loop {
+            let before = ledger.view().used().key_change_bytes;
+            let is_finished = ledger.apply(1, &mut outputs);
+            if ledger.view().used().key_change_bytes != before {
+                self.collect_key_changes(chosen.group, ledger, &mut changes)?;
+            }
+            if is_finished {
+                changes.extend(ledger.timeline().changes(from));
+                return Ok((changes, outputs));
+            }
+        }
+    }
+
+    fn collect_key_changes(&mut self, group: GroupId, ledger: &Ledger, changes: &mut Vec<Change>) -> Verdict {
+        for shard in ledger.view().map().shards_of(group) {
+            let Some((numbers, _)) = ledger.timeline().key_changes(shard) else { continue };
+            let seen = self.key_changes.entry(shard).or_default();
+            for number in seen.len() as u64..numbers.end {
+                let change = ledger.timeline().key_change(shard, number);
+                seen.push(change.ok_or_else(|| format!("{shard} never had change {number} of its keys"))?);
+                changes.extend(seen.last().cloned());
+            }
+        }
+        Ok(())
+    }
+
+    /// Each shard keeps its newest changes of keys, and tells how far it has dropped them (hazards B9 and B11).
+    fn check_key_changes(&self, group: GroupId, ledger: &Ledger) -> Verdict {
+        let timeline = ledger.timeline();
+        for shard in ledger.view().map().shards_of(group) {
+            let (Some((numbers, dropped)), Some(seen)) = (timeline.key_changes(shard), self.key_changes.get(&shard))
+            else {
+                continue;
+            };
+            let (gone, kept) = seen.split_at((numbers.start as usize).min(seen.len()));
+            let greatest = gone.iter().map(|change| change.at.timestamp).max().unwrap_or_default();
+            let found = numbers.clone().filter_map(|number| timeline.key_change(shard, number));
+            if dropped != greatest || !found.eq(kept.iter().cloned()) {
+                let count = seen.len();
+                return Err(format!(
+                    "{shard} in {group} has {numbers:?} of {count} changes of keys, above {dropped:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// A new row is not below what was promised before its entry.
+    fn check_change(&self, change: &Change, mark: Moment) -> Verdict {
+        if is_before(change.at, mark) {
+            return Err(format!("after its mark was {mark:?}, it gets {change:?}"));
+        }
+        let Changed::Posted(posted) = &change.what else { return Ok(()) };
+        match sides_of(posted).find(|(id, _)| self.complete.get(id).is_some_and(|until| change.at.date < *until)) {
+            Some((account, _)) => Err(format!("a period of {account} was complete, and gets {change:?}")),
+            None => Ok(()),
+        }
+    }
+
+    /// The target of a move keeps the promise of the source (rule C5).
+    fn check_move(&mut self, output: &Output, mark: Moment, next: Moment) -> Verdict {
+        match output {
+            Output::Txn(TxnOutput::Move(MoveOutput::Changed(Departure {
+                id,
+                phase: DeparturePhase::Committed(_),
+                ..
+            }))) => _ = self.handed_over.entry(*id).or_insert(mark),
+            Output::Txn(TxnOutput::Move(MoveOutput::Ended(id))) => {
+                if let Some(promised) = self.handed_over.get(id).filter(|promised| is_before(next, **promised)) {
+                    return Err(format!(
+                        "it continues at {next:?} after {id:?}, whose source had the mark {promised:?}"
+                    ));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn follow(&mut self, ledger: &mut Ledger, chosen: &Chosen<'_>) -> Verdict {
+        let (mark, epoch) = (ledger.timeline().mark(), ledger.view().map().epoch);
+        let (changes, outputs) = self.apply(ledger, chosen)?;
+        if is_before(ledger.timeline().mark(), mark) {
+            return Err(format!("its mark goes back from {mark:?} to {:?}", ledger.timeline().mark()));
+        }
+        for change in changes {
+            self.check_change(&change, mark)?;
+            self.order.add(change)?;
+        }
+        outputs.iter().try_for_each(|output| self.check_move(output, mark, ledger.timeline().next()))?;
+        if ledger.view().map().epoch == epoch { Ok(()) } else { self.check_key_changes(chosen.group, ledger) }
+    }
+}
+
+impl Checker for Cut {
+    fn name(&self) -> &'static str {
+        "cut"
+    }
+
+    fn on_begin(&mut self, swarm: &Swarm) {
+        self.shape = Some(swarm.shape.clone());
+    }
+
+    fn on_entry(&mut self, chosen: &Chosen<'_>) -> Verdict {
+        let (group, slot) = (chosen.group, chosen.slot);
+        // The tests of other checkers make up logs that no leader has begun.
+        let is_first = slot == Slot(0) && matches!(chosen.entry.content, Content::LeaderStart(_));
+        if let Some(shape) = self.shape.as_ref().filter(|_| is_first) {
+            let ledger = Ledger::with_parts(0, &shape.genesis(group), 16);
+            self.opening.accounts.extend(accounts(&ledger));
+            self.ledgers.insert(group, ledger);
+        }
+        let Some(mut ledger) = self.ledgers.remove(&group) else { return Ok(()) };
+        self.follow(&mut ledger, chosen).map_err(|text| format!("{group} at {slot}: {text}"))?;
+        self.ledgers.insert(group, ledger);
+        Ok(())
+    }
+
+    fn on_copy(&mut self, _client: u32, correlation: u64, request: &Request) -> Verdict {
+        if let Call::Cut(call) = &request.call {
+            self.questions.insert(correlation, call.question.clone());
+        }
+        Ok(())
+    }
+
+    fn on_reply(&mut self, reply: &Reply<'_>) -> Verdict {
+        let Response::Cut(answer) = reply.response else { return Ok(()) };
+        let (group, question) = (reply.from.group, self.questions.get(&reply.to.correlation));
+        match (question, answer, self.ledgers.get(&group).map(|ledger| ledger.timeline().mark())) {
+            (_, CutAnswer::Sums(sums), Some(mark)) if mark.timestamp < sums.cut => {
+                return Err(format!("{group} has sums at {:?}, but only the mark {mark:?}", sums.cut));
+            }
+            (Some(CutQuestion::Complete(question)), CutAnswer::Complete(true), _) => {
+                let until = self.complete.entry(question.account).or_default();
+                *until = question.until.max(*until);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn at_end(&mut self, end: &End<'_>) -> Verdict {
+        let (mut last, mut kept) = (State::default(), Order::default());
+        for (group, ledger) in &self.ledgers {
+            self.check_key_changes(*group, ledger)?;
+            last.accounts.extend(accounts(ledger));
+            last.keys.extend(keys(ledger));
+            ledger.timeline().changes(HistoryCursor::default()).into_iter().try_for_each(|change| kept.add(change))?;
+        }
+        self.key_changes.values().flatten().try_for_each(|change| kept.add(change.clone()))?;
+        self.order.equals(&kept)?;
+        self.order.replay(self.opening.clone(), end)?.equals(&last)
+    }
+}

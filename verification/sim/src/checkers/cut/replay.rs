@@ -1,0 +1,277 @@
+//! Replays the changes of all groups in the order of their timestamps.
+//!
+//! Every prefix must be a state that a single ledger could have had: whole transactions, and no broken rule. Reads and trial balances
+//! must have seen the prefix that their timestamps name, and the last prefix is the state of the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::{AccountId, TxnId};
+use drachma_protocol::ledger::{Change, Changed};
+use drachma_protocol::message::cut::CodeTotals;
+use drachma_protocol::model::{
+    Account, Flags, Key, Operation, Outcome, PendingState, PendingTransfer, Posted, Reply, Sides, Transfer, Transition,
+    Value,
+};
+use drachma_protocol::time::{Date, Timestamp};
+
+use crate::checkers::limits::within;
+use crate::checkers::{End, Verdict};
+use crate::history::{AuditRecord, History, TransactionRecord};
+
+/// The rows of all groups, by transaction. A row with both sides is kept as two, as it is after a move.
+#[derive(Default)]
+pub(super) struct Order(BTreeMap<(Timestamp, TxnId), (Date, Vec<Changed>)>);
+
+/// Accounts and keys.
+#[derive(Clone, Default)]
+pub(super) struct State {
+    pub(super) accounts: BTreeMap<AccountId, Account>,
+    pub(super) keys: BTreeMap<Key, Value>,
+}
+
+/// The transfer of a row that has sides, and the sides.
+fn sided(row: &Changed) -> Option<(&Transfer, Sides)> {
+    match row {
+        Changed::Posted(Posted { transfer, sides, .. })
+        | Changed::Transition(Transition::Hold(PendingTransfer { transfer, sides, .. })) => Some((transfer, *sides)),
+        _ => None,
+    }
+}
+
+fn with_sides(row: &Changed, sides: Sides) -> Changed {
+    match row {
+        Changed::Posted(posted) => Changed::Posted(Posted { sides, ..*posted }),
+        Changed::Transition(Transition::Hold(hold)) => {
+            Changed::Transition(Transition::Hold(PendingTransfer { sides, ..*hold }))
+        }
+        other => other.clone(),
+    }
+}
+
+/// The account that a row with one side changes.
+fn account_of(row: &Changed) -> Option<AccountId> {
+    match (sided(row), row) {
+        (Some((transfer, sides)), _) => Some(if sides == Sides::Debit { transfer.debit } else { transfer.credit }),
+        (_, Changed::Transition(transition)) => Some(transition.accounts()[0]),
+        _ => None,
+    }
+}
+
+impl Order {
+    pub(super) fn add(&mut self, Change { at, txn, what }: Change) -> Verdict {
+        let (date, rows) = self.0.entry((at.timestamp, txn)).or_insert((at.date, Vec::new()));
+        if *date != at.date {
+            return Err(format!("{txn} has the date {date:?}, but {at:?} in {what:?}"));
+        }
+        match sided(&what) {
+            Some((_, Sides::Both)) => rows.extend([Sides::Debit, Sides::Credit].map(|side| with_sides(&what, side))),
+            _ => rows.push(what),
+        }
+        Ok(())
+    }
+
+    /// Moves change no row: the groups have at the end what they had when each row was new.
+    pub(super) fn equals(&self, kept: &Order) -> Verdict {
+        for key in self.0.keys().chain(kept.0.keys()) {
+            let [new, now] = [self, kept].map(|order| order.0.get(key));
+            let is_same = new.zip(now).is_some_and(|((date, new), (kept_date, now))| {
+                date == kept_date && new.len() == now.len() && new.iter().all(|row| now.contains(row))
+            });
+            if !is_same {
+                return Err(format!("the rows of {key:?} were {new:?}, and are {now:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The timestamp and result of each id.
+    fn outcomes(&self) -> Result<BTreeMap<TxnId, (Timestamp, Outcome)>, String> {
+        let mut outcomes = BTreeMap::new();
+        for ((timestamp, _), (_, rows)) in &self.0 {
+            for row in rows {
+                let Changed::Outcome(id, outcome) = row else { continue };
+                if let Some(other) = outcomes.insert(*id, (*timestamp, *outcome)).filter(|it| it.0 != *timestamp) {
+                    return Err(format!("{id} has an outcome at {:?}, and one at {timestamp:?}", other.0));
+                }
+            }
+        }
+        Ok(outcomes)
+    }
+
+    /// Returns the state after all changes.
+    pub(super) fn replay(&self, mut state: State, end: &End<'_>) -> Result<State, String> {
+        let (history, outcomes) = (end.history, self.outcomes()?);
+        let mut audits = Vec::from_iter(&history.audits);
+        audits.sort_by_key(|audit| std::cmp::Reverse(audit.balance.cut));
+        audits.iter().try_for_each(|audit| has_acknowledged(audit, history, &outcomes))?;
+        for ((timestamp, txn), (_, rows)) in &self.0 {
+            while let Some(audit) = audits.pop_if(|audit| audit.balance.cut <= *timestamp) {
+                state.has_sums(audit, end)?;
+            }
+            let record = history.transactions.get(txn).or_else(|| history.pending_accounts.get(txn));
+            is_whole((*timestamp, *txn), rows, &outcomes)
+                .and_then(|()| record.map_or(Ok(()), |record| state.was_read(*txn, record, rows)))
+                .and_then(|()| state.apply(rows))
+                .map_err(|text| format!("{txn} at {timestamp:?}: {text}"))?;
+        }
+        audits.iter().try_for_each(|audit| state.has_sums(audit, end))?;
+        Ok(state)
+    }
+}
+
+/// All rows of a transaction have its timestamp (rule C4), and the outcome of an operation names the transaction (hazard B21).
+fn is_whole(
+    (timestamp, txn): (Timestamp, TxnId),
+    rows: &[Changed],
+    outcomes: &BTreeMap<TxnId, (Timestamp, Outcome)>,
+) -> Verdict {
+    for row in rows {
+        if let Some((transfer, sides)) = sided(row) {
+            let other = if sides == Sides::Debit { Sides::Credit } else { Sides::Debit };
+            if !rows.iter().any(|it| sided(it) == Some((transfer, other))) {
+                return Err(format!("the other side of {row:?} is elsewhere"));
+            }
+        }
+        let Changed::Posted(posted) = row else { continue };
+        for id in [txn, TxnId::from(&posted.transfer)] {
+            let found = outcomes.get(&id).filter(|_| !rows.contains(&Changed::Outcome(id, Outcome::Committed)));
+            if let Some(found) = found.filter(|(at, _)| id == txn || *at == timestamp) {
+                return Err(format!("the outcome of {id} is apart from {row:?}: {found:?}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A trial balance has everything that was acknowledged before it was asked for.
+fn has_acknowledged(
+    audit: &AuditRecord,
+    history: &History,
+    outcomes: &BTreeMap<TxnId, (Timestamp, Outcome)>,
+) -> Verdict {
+    let transfers = history.transfers.iter().map(|(txn, record)| (txn, record.answers.first().copied()));
+    let transactions = history.transactions.iter().chain(&history.pending_accounts);
+    let transactions = transactions.filter(|(_, it)| it.transaction.writes()).map(|(txn, it)| (txn, it.outcome()));
+    for (txn, answer) in transfers.chain(transactions) {
+        let is_known = answer.is_some_and(|(at, outcome)| at < audit.invoked && outcome == Outcome::Committed);
+        if is_known && outcomes.get(txn).is_some_and(|(timestamp, _)| *timestamp >= audit.balance.cut) {
+            return Err(format!("{txn} was acknowledged before {audit:?}, and is not in it"));
+        }
+    }
+    Ok(())
+}
+
+impl State {
+    fn account(&mut self, id: AccountId) -> Result<&mut Account, String> {
+        self.accounts.get_mut(&id).ok_or_else(|| format!("{id} does not exist yet"))
+    }
+
+    fn apply(&mut self, rows: &[Changed]) -> Verdict {
+        let (mut touched, mut reopened) = (BTreeSet::new(), BTreeSet::new());
+        // Creations come first, because the rows of different logs are in no order.
+        for row in rows {
+            if let Changed::Transition(Transition::Created((new, _))) = row
+                && self.accounts.insert(new.id, Account::from(*new)).is_some()
+            {
+                return Err(format!("{} exists already", new.id));
+            }
+        }
+        for row in rows {
+            touched.extend(account_of(row));
+            match row {
+                Changed::Key(key, Some(value)) => _ = self.keys.insert(key.clone(), value.clone()),
+                Changed::Key(key, None) => _ = self.keys.remove(key),
+                Changed::Transition(Transition::Switched(switch)) => {
+                    let account = self.account(switch.account)?;
+                    if account.flags.has(Flags::CLOSED) == switch.is_closed {
+                        return Err(format!("{switch:?} changes nothing"));
+                    }
+                    let open = account.flags.without(Flags::CLOSED);
+                    account.flags = if switch.is_closed { open.with(Flags::CLOSED) } else { open };
+                    reopened.insert(switch.account);
+                }
+                _ => self.add_amount(row)?,
+            }
+        }
+        for row in rows.iter().filter(|row| matches!(row, Changed::Posted(_))) {
+            let id = account_of(row).filter(|id| !reopened.contains(id));
+            if id.is_some_and(|id| self.accounts[&id].flags.has(Flags::CLOSED)) {
+                return Err(format!("a closed account gets {row:?}"));
+            }
+        }
+        touched.into_iter().try_for_each(|id| within(&self.accounts[&id]))
+    }
+
+    fn add_amount(&mut self, row: &Changed) -> Verdict {
+        let (Some((transfer, sides)), Some(id)) = (sided(row), account_of(row)) else { return Ok(()) };
+        let account = self.account(id)?;
+        let (posted, pending) = match sides {
+            Sides::Debit => (&mut account.debits_posted, &mut account.debits_pending),
+            _ => (&mut account.credits_posted, &mut account.credits_pending),
+        };
+        let (sum, changed) = match row {
+            Changed::Transition(Transition::Hold(hold)) if hold.state == PendingState::Open => {
+                (pending.checked_add(transfer.amount), pending)
+            }
+            Changed::Transition(_) => (pending.checked_sub(transfer.amount), pending),
+            _ => (posted.checked_add(transfer.amount), posted),
+        };
+        *changed = sum.ok_or_else(|| format!("{id} cannot take {row:?}"))?;
+        Ok(())
+    }
+
+    /// What a transaction has read, and not changed, is as the changes before it have left it (hazard B4).
+    fn was_read(&self, txn: TxnId, record: &TransactionRecord, rows: &[Changed]) -> Verdict {
+        let first = record.answers.iter().filter(|answer| !answer.replayed).find_map(|answer| answer.replies.as_ref());
+        let is_decided_here = record.is_recorded() && rows.contains(&Changed::Outcome(txn, Outcome::Committed));
+        let Some(replies) = first.filter(|_| is_decided_here) else { return Ok(()) };
+        for (operation, reply) in record.transaction.operations.iter().zip(replies) {
+            let is_right = match (operation, reply) {
+                (Operation::Get(key), Reply::Value(value)) => {
+                    self.keys.get(key) == value.as_ref()
+                        || rows.iter().any(|row| matches!(row, Changed::Key(changed, _) if changed == key))
+                }
+                (Operation::Read(id), Reply::Account(account)) => {
+                    self.accounts.get(id) == Some(account) || rows.iter().any(|row| account_of(row) == Some(*id))
+                }
+                _ => true,
+            };
+            if !is_right {
+                return Err(format!("{operation:?} has returned {reply:?}, which is not the state at its timestamp"));
+            }
+        }
+        Ok(())
+    }
+
+    /// This is the state at the cut of a trial balance.
+    fn has_sums(&self, audit: &AuditRecord, end: &End<'_>) -> Verdict {
+        let mut codes: BTreeMap<u16, CodeTotals> = BTreeMap::new();
+        for account in self.accounts.values().filter(|it| it.ledger == audit.ledger && !it.id.is_definition()) {
+            let sum = codes.entry(account.code).or_insert(CodeTotals { code: account.code, ..CodeTotals::default() });
+            sum.accounts += u64::from(!end.map.layout.is_reserved(account.id));
+            sum.debits = sum.debits.wrapping_add(account.debits_posted);
+            sum.credits = sum.credits.wrapping_add(account.credits_posted);
+        }
+        codes.retain(|_, sum| sum.accounts > 0 || sum.debits > 0 || sum.credits > 0);
+        if audit.balance.overflowed || codes.values().eq(&audit.balance.codes) {
+            return Ok(());
+        }
+        Err(format!("{audit:?} differs from the sums at its cut: {codes:?}"))
+    }
+
+    /// The changes lead to the state of the cluster.
+    pub(super) fn equals(&self, last: &State) -> Verdict {
+        for id in self.accounts.keys().chain(last.accounts.keys()) {
+            let (replayed, found) = (self.accounts.get(id), last.accounts.get(id));
+            if replayed != found {
+                return Err(format!("the changes lead to {replayed:?}, but the cluster has {found:?}"));
+            }
+        }
+        match self.keys.keys().chain(last.keys.keys()).find(|key| self.keys.get(key) != last.keys.get(key)) {
+            Some(key) => {
+                Err(format!("the changes of {key:?} lead to {:?}, which is not its value", self.keys.get(key)))
+            }
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! A client that asks for trial balances, and whether periods are complete. [`Cut`](crate::checkers::cut::Cut) judges the answers.
+//!
+//! It asks one group after the other, so that transactions and moves fall between its questions. Some of its cuts are in the future:
+//! they put the timestamps of some groups ahead of their dates, as a fast clock would.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use drachma_protocol::ids::{AccountId, GroupId};
+use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::cut::{
+    CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, SumsQuestion, TrialBalance, cut_after,
+};
+use drachma_protocol::rng::Rng;
+use drachma_protocol::time::{Date, Span, Timestamp};
+use drachma_protocol::wire::codec::Nothing;
+
+use super::World;
+use super::events::Event;
+use crate::clock::EPOCH;
+use crate::draw::{between, exponential, pick};
+use crate::history::AuditRecord;
+
+/// Its number, counted from the first after the ordinary clients.
+pub(super) const CLIENT: u32 = 5;
+const DEADLINE: Span = Span::from_millis(500);
+/// How long it tries to finish one trial balance, in microseconds.
+const PATIENCE: u64 = 3_000_000;
+
+/// See the module.
+pub(super) struct Auditor {
+    rng: Rng,
+    asked: u64,
+    audit: Option<Audit>,
+}
+
+/// A trial balance in progress.
+#[derive(Default)]
+struct Audit {
+    invoked: u64,
+    ledger: u32,
+    groups: BTreeSet<GroupId>,
+    /// The group of each question, by correlation id.
+    asked: BTreeMap<u64, GroupId>,
+    nows: BTreeMap<GroupId, GroupNow>,
+    cut: Option<Timestamp>,
+    parts: BTreeMap<GroupId, TrialBalance>,
+}
+
+impl Auditor {
+    pub(super) fn new(rng: Rng) -> Auditor {
+        Auditor { rng, asked: 0, audit: None }
+    }
+}
+
+impl Audit {
+    /// What remains to be asked in this round.
+    fn questions(&self) -> Vec<(GroupId, CutQuestion)> {
+        let question = |group: &GroupId| match (self.cut, self.nows.get(group)) {
+            (_, None) => Some(CutQuestion::Now(Nothing {})),
+            (Some(cut), Some(now)) if !self.parts.contains_key(group) => {
+                Some(CutQuestion::Sums(SumsQuestion { ledger: self.ledger, cut, bookmark: now.bookmark.clone() }))
+            }
+            _ => None,
+        };
+        self.groups.iter().filter_map(|group| Some((*group, question(group)?))).collect()
+    }
+}
+
+/// Its turn.
+pub(super) fn on_turn(world: &mut World<'_>) {
+    let Some(mean) = world.swarm.audits.filter(|_| !world.healed) else { return };
+    let (mut rng, now) = (world.newest.auditor.rng.fork(), world.now);
+    world.at(now + 1 + exponential(&mut rng, mean), Event::Audit);
+    if rng.chance(30) {
+        ask_about_period(world, &mut rng);
+    }
+    let map = &world.newest.map;
+    let groups = world.census.data().map(|group| group.id()).filter(|group| !map.shards_of(*group).is_empty());
+    let known = world.newest.auditor.audit.take().filter(|audit| now < audit.invoked + PATIENCE);
+    let mut audit = known.unwrap_or_else(|| {
+        let created = world.history.creations.last().and_then(|record| record.accounts.first());
+        let ledger = created.filter(|_| rng.chance(30)).map_or(1, |account| account.ledger);
+        Audit { invoked: now, ledger, groups: groups.collect(), ..Audit::default() }
+    });
+    let mut questions = audit.questions();
+    if questions.len() > 1 && rng.chance(60) {
+        questions = vec![questions.swap_remove(rng.below(questions.len() as u64) as usize)];
+    }
+    for (group, question) in questions {
+        audit.asked.insert(ask(world, &mut rng, group, question), group);
+    }
+    world.newest.auditor.audit = Some(audit);
+}
+
+/// Asks about a period that has just ended, or is about to, at an account that may have a transfer in doubt.
+fn ask_about_period(world: &mut World<'_>, rng: &mut Rng) {
+    let open = world.history.transfers.values().filter(|record| record.answers.is_empty());
+    let mut accounts = Vec::from_iter(open.take(8).flat_map(|it| [it.transfer.debit, it.transfer.credit]));
+    accounts.push(AccountId(between(rng, 1, world.swarm.shape.accounts.max(1)).into()));
+    let account = pick(rng, &accounts);
+    let until = Date(EPOCH + world.now + pick(rng, &[0, 0, 1_000, 50_000, 2_000_000]));
+    if let Some(group) = world.newest.map.owner_of(account) {
+        ask(world, rng, group, CutQuestion::Complete(CompleteQuestion { account, until }));
+    }
+}
+
+/// Returns the correlation id.
+fn ask(world: &mut World<'_>, rng: &mut Rng, group: GroupId, question: CutQuestion) -> u64 {
+    world.newest.auditor.asked += 1;
+    let (correlation, leaders) = (world.newest.auditor.asked, &world.leaders);
+    let deposed = world.deposed.get(&group).map(|(node, _)| node).filter(|_| rng.chance(10));
+    if let Some(node) = deposed.or(leaders.get(&group)).copied() {
+        let request = Request { group, call: Call::Cut(CutCall { question, deadline: DEADLINE }) };
+        world.ask(world.swarm.client_count + CLIENT, node, correlation, &request);
+    }
+    correlation
+}
+
+/// A response has arrived.
+pub(super) fn on_response(world: &mut World<'_>, correlation: u64, response: &Response) {
+    let Auditor { rng, audit: current, .. } = &mut world.newest.auditor;
+    let Some((group, audit)) = current.as_mut().and_then(|it| Some((*it.asked.get(&correlation)?, it))) else { return };
+    match response {
+        Response::Cut(CutAnswer::Now(now)) if audit.cut.is_none() => {
+            audit.nows.insert(group, now.clone());
+            if audit.nows.len() == audit.groups.len() {
+                let ahead = Timestamp::from(Date(pick(rng, &[0, 0, 0, 0, 20_000, 900_000])));
+                let cut = cut_after(audit.nows.values(), world.newest.map.owners.len());
+                audit.cut = cut.map(|cut| Timestamp(cut.0.saturating_add(ahead.0)));
+                current.take_if(|audit| audit.cut.is_none());
+            }
+        }
+        Response::Cut(CutAnswer::Sums(sums)) => {
+            audit.parts.insert(group, sums.clone());
+            if let Some(audit) = current.take_if(|audit| audit.parts.len() == audit.groups.len()) {
+                let balance = TrialBalance::of_groups(sums.cut, audit.parts.into_values());
+                world.history.audits.push(AuditRecord { invoked: audit.invoked, ledger: audit.ledger, balance });
+            }
+        }
+        Response::Refused(refused) if refused.why == Why::Moved => *current = None,
+        _ => {}
+    }
+}
