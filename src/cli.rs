@@ -37,7 +37,7 @@ use crate::shell::ShellArgs;
     version,
     about = "A sharded, replicated ledger and key-value store: moves money between accounts, atomically and exactly once",
     after_help = "`drachma help COMMAND` explains a command.\nExit status: 0 done; 1 rejected, or a \
-                  check failed; 2 wrong usage or configuration; 3 unavailable, unknown, or the level was not met; 6 the id belongs \
+                  check failed; 2 wrong usage or configuration; 3 unavailable, unknown, or the level was not met; 6 the name or id belongs \
                   to another transfer; 130 interrupted.",
     max_term_width = 120,
     grouped_help()
@@ -185,7 +185,9 @@ pub fn main() -> ExitCode {
         Command::Ask(Ask::Log(ref args @ LogArgs { offline: Some(ref directory), .. })) => {
             commands::log::offline::log(directory, args, globals.output)
         }
-        Command::Ask(asked) => ask(globals, async |context| asked.carry_out(context, globals).await),
+        Command::Ask(asked) => {
+            asked.check().and_then(|()| ask(globals, async |context| asked.carry_out(context, globals).await))
+        }
         Command::Cert(args) => commands::cert::cert(args, globals),
         Command::Token(args) => commands::token::token(args, globals),
         Command::Console(args) => {
@@ -220,6 +222,14 @@ mod tests {
     use crate::run::Deadline;
     use clap::CommandFactory;
     use drachma_protocol::model::Reason;
+
+    /// Parses a line, and checks it as far as that needs no cluster.
+    fn understand(line: &str) -> Result<(), Failure> {
+        match Cli::try_parse_from(std::iter::once("drachma").chain(line.split(' ')))?.command {
+            Command::Ask(ask) => ask.check(),
+            _ => Ok(()),
+        }
+    }
 
     #[test]
     fn the_command_line_is_consistent() {
@@ -296,6 +306,25 @@ mod tests {
             "account close 5 --id 7",
             "account open 5",
             "account history 5 --newest",
+            "ledger define EUR --number 978 --scale 2",
+            "ledger list",
+            "trial-balance",
+            "trial-balance --ledger EUR",
+            "account create a b --ledger EUR --rule no-credit-balance --no-history",
+            "account list --ledger EUR --code 2",
+            "account statement a --ledger EUR --effective --since 2026-11-01",
+            "account move a,b g2 --ledger EUR",
+            "balance a ~5 --ledger EUR --at yesterday",
+            "pending a --ledger EUR",
+            "transfer a b 1.00 --ledger EUR --name n --reference r --metadata a=b --effective-at 2020-01-01",
+            "transfer capture h 1.00 2.00 --name c",
+            "transfer release h",
+            "transfer reverse p --reference r",
+            "transfer list --reference r --ledger EUR",
+            "lookup order-1 --cancel",
+            "lookup --name ab --cancel",
+            "log all --txn order-1",
+            "run a.csv --ledger EUR --column from=Payer --column ignore=3",
             "lookup ab",
             "lookup ab --at 1 --cancel",
             "lookup ab --key a/b",
@@ -333,8 +362,7 @@ mod tests {
             "completions bash",
             "version",
         ] {
-            let words = std::iter::once("drachma").chain(line.split(' '));
-            assert!(Cli::try_parse_from(words.clone()).is_ok(), "{line}: {:?}", Cli::try_parse_from(words).err());
+            assert!(understand(line).is_ok(), "{line}: {:?}", understand(line));
         }
         for line in [
             "",
@@ -342,7 +370,9 @@ mod tests {
             "node --id x",
             "stop",
             "transfer 1 2 -3",
-            "transfer 1 2 3 --ledger EUR",
+            "transfer a b 3",
+            "transfer 1 2 3.00 --ledger 978",
+            "transfer a b 3.00 --ledger EUR --id 5",
             "transfer 1 2",
             "transfer 1 2 3 --expires 5s",
             "transfer list",
@@ -356,14 +386,32 @@ mod tests {
         .into_iter()
         .chain(["log n1 --html page.html", "log n1 --txn ff --follow --html page.html"])
         .chain(["lookup ab --cancel", "lookup ab --at 1 --key a", "get", "put a", "add a b", "mput a", "swap a", "txn"])
+        .chain([
+            "ledger define 978 --number 978 --scale 2",
+            "ledger define EUR --number 978 --scale 39",
+            "ledger define EUR",
+        ])
+        .chain([
+            "account create a",
+            "account show ~5",
+            "account list --code 1",
+            "balance a --ledger 1",
+            "pending a/b --ledger EUR",
+        ])
+        .chain([
+            "lookup order-1 --at 1",
+            "lookup a/b",
+            "lookup",
+            "transfer list --reference r --code 1",
+            "txn a.txn --ledger EUR",
+        ])
         .chain(["member add g1", "member add g1 n4 --witness --read-only", "member replace n1", "member remove n1"])
         .chain(["group add g4", "group add n1 g4", "group relocate g1", "node drain", "node remove g1"])
         .chain(["shard", "shard move s1", "shard move g2 s1", "shard move s2-s1 g2", "shard move s1 g2 --rate 0"])
         .chain(["shard move s1 g2 --longest-pause 0s", "shard move s1 g2 --rate 5", "shard pause", "shard load"])
         .chain(["scan a --limit 0", "scan a --limit 1025", "cas a", "cas a b c d", "put a b --id x"])
         {
-            let words = std::iter::once("drachma").chain(line.split(' '));
-            assert_eq!(Cli::try_parse_from(words).map(|_| ()).unwrap_err().exit_code(), 2, "{line}");
+            assert_eq!(understand(line).expect_err(line).exit, Exit::Usage, "{line}");
         }
     }
 

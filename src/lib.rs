@@ -11,6 +11,7 @@ pub mod exit;
 pub mod globals;
 pub mod id;
 pub mod local;
+pub mod named;
 pub mod output;
 pub mod progress;
 pub mod run;

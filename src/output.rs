@@ -37,6 +37,7 @@ fn shown(cell: &Cell) -> String {
         Cell::Moment(micros) => date::show(*micros),
         Cell::Bool(value) => if *value { "yes" } else { "no" }.to_owned(),
         Cell::List(items) => visible(&items.join(" ")).into_owned(),
+        Cell::Pairs(pairs) => visible(&list(pairs.iter().map(|(name, text)| format!("{name}={text}")))).into_owned(),
         Cell::Absent => ABSENT.to_owned(),
         Cell::None => String::new(),
     }

@@ -11,6 +11,7 @@ use crate::commands::group::GroupCommand;
 use crate::commands::health::HealthArgs;
 use crate::commands::keys::KeyCommand;
 use crate::commands::leader::{LeaderArgs, LeaderCommand};
+use crate::commands::ledger::{LedgerCommand, TrialBalanceArgs};
 use crate::commands::log::LogArgs;
 use crate::commands::lookup::LookupArgs;
 use crate::commands::nodes::TargetArgs;
@@ -22,7 +23,7 @@ use crate::commands::status::StatusArgs;
 use crate::commands::transfer::TransferArgs;
 use crate::commands::txn::TxnArgs;
 use crate::commands::{self, Context};
-use crate::exit::Outcome;
+use crate::exit::{Failure, Outcome};
 
 /// A command that asks a running cluster.
 #[derive(Debug, Subcommand)]
@@ -66,20 +67,28 @@ pub(crate) enum Ask {
     Log(LogArgs),
     /// Show the transfers that replicas have applied
     Committed(TargetArgs),
-    /// Create, show, list, close, reopen or move accounts
+    /// Define a ledger's name and scale, or list the ledgers
+    #[command(subcommand)]
+    Ledger(LedgerCommand),
+    /// Add up a ledger's debits and credits by account code
+    #[command(
+        after_help = "The sums are those of one moment, also while payments continue. Exit status 1 if they differ."
+    )]
+    TrialBalance(TrialBalanceArgs),
+    /// Create, show, list, close or move accounts, or show a statement
     #[command(subcommand)]
     Account(AccountCommand),
     /// Show an account's balance
     Balance(BalanceArgs),
     /// Move money from one account to another, exactly once
     Transfer(Box<TransferArgs>),
-    /// Show the outcome of a transfer or transaction
+    /// Show the outcome of a transfer or transaction, or cancel it
     Lookup(LookupArgs),
     #[command(flatten)]
     Key(KeyCommand),
     /// Run the transactions in a file, one after another
     #[command(after_help = commands::txn::HELP)]
-    Txn(TxnArgs),
+    Txn(Box<TxnArgs>),
 }
 
 impl Ask {
@@ -90,10 +99,28 @@ impl Ask {
             Ask::Health(_) | Ask::Db(_) | Ask::Log(_) | Ask::Committed(_) | Ask::Shard(_) | Ask::Group(_) => true,
             Ask::Events(_) | Ask::Placement(_) => true,
             Ask::Reshard(_) => true,
-            Ask::Pending(args) => args.account.is_none(),
-            Ask::Account(command) => matches!(command, AccountCommand::List { .. } | AccountCommand::Move(_)),
+            Ask::Pending(args) => args.account.is_none() && args.ledger.named().is_none(),
+            Ask::Account(AccountCommand::List(args)) => args.ledger.ledger.is_none(),
+            Ask::Account(command) => matches!(command, AccountCommand::Move(_)),
+            Ask::Ledger(_) | Ask::TrialBalance(_) => false,
             Ask::Whoami | Ask::Balance(_) | Ask::Transfer(_) | Ask::Lookup(_) | Ask::Key(_) | Ask::Txn(_) => false,
         }
+    }
+
+    /// Checks the words whose meaning depends on other arguments, such as accounts on `--ledger`. Needs no cluster.
+    ///
+    /// # Errors
+    /// Exit status 2.
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        let checked = match self {
+            Ask::Account(command) => command.check(),
+            Ask::Balance(args) => args.ledger.check(&args.accounts),
+            Ask::Lookup(args) => args.check(),
+            Ask::Pending(args) => args.ledger.check(&args.account),
+            Ask::Transfer(args) => args.check(),
+            _ => Ok(()),
+        };
+        checked.map_err(Failure::usage)
     }
 
     /// Runs the command.
@@ -127,6 +154,8 @@ impl Ask {
             Ask::Db(args) => commands::db::db(context, &args.target).await,
             Ask::Log(args) => commands::log::log(context, args).await,
             Ask::Committed(args) => commands::committed::committed(context, &args.target).await,
+            Ask::Ledger(command) => commands::ledger::ledger(context, command).await,
+            Ask::TrialBalance(args) => commands::ledger::trial_balance(context, args).await,
             Ask::Account(command) => commands::account::account(context, command).await,
             Ask::Balance(args) => commands::balance::balance(context, args).await,
             Ask::Transfer(args) => commands::transfer::transfer(context, args).await,

@@ -56,7 +56,7 @@ fn about(command: &Command) -> String {
 fn table<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
     let row = |arg: &Arg| {
         let mut help = arg.get_long_help().or(arg.get_help()).cloned().unwrap_or_default().to_string();
-        if arg.get_action().takes_values() {
+        if arg.get_num_args().is_some_and(|count| count.takes_values()) {
             let values = arg.get_possible_values();
             let values = values.iter().filter(|value| !value.is_hide_set() && !arg.is_hide_possible_values_set());
             let values = values.map(|value| {

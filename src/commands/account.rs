@@ -1,61 +1,113 @@
-//! `drachma account`: create, show, list, close, open, move.
+//! `drachma account`: create, show, list, close, open, history, move.
 
 use clap::{Args, Subcommand};
 use drachma_client::Status;
-use drachma_formats::json::{self, Creation};
-use drachma_formats::literals::read;
+use drachma_client::books::{self, Code, Create, LedgerRef};
+use drachma_formats::json::{self, Creation, Optional, named};
+use drachma_formats::literals::{LedgerWord, Word, read};
 use drachma_formats::transaction::fields::CreateFields;
-use drachma_protocol::ids::{AccountId, GroupId};
+use drachma_protocol::ids::{AccountId, GroupId, TxnId};
 use drachma_protocol::message::operator::{AccountsCall, OperatorAnswer, OperatorCall};
-use drachma_protocol::model::{Account, CreateResult, Operation};
+use drachma_protocol::model::{Account, CreateResult, NewAccount, Operation};
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::placement::map::ShardMap;
 
 use super::level::WriteArgs;
 use super::lists::HistoryArgs;
-use super::paging::PageArgs;
+use super::paging::{self, PageArgs};
 use super::reshard::{self, MoveArgs};
-use super::{Context, balance, context::unexpected, lists, transfer, txn};
+use super::{Context, balance, context::unexpected, lists, statement, transfer, txn};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::output;
+use crate::named::{LedgerArg, Target, request, rows};
+use crate::output::{self, Format};
 
 /// `drachma account`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum AccountCommand {
     /// Create accounts; existing accounts with the same content are not changed
     Create(CreateFields),
-    /// Show an account with its four totals
+    /// Show an account with its rule and its amounts
     Show {
         /// The account
-        #[arg(value_parser = read::<AccountId>)]
-        id: AccountId,
+        account: Word,
+        #[command(flatten)]
+        ledger: LedgerArg,
     },
-    /// Close an account: it accepts no more transfers, and its pending transfers can only be voided
+    /// Close an account: it accepts no more transfers
+    #[command(
+        after_help = "In a ledger with a name, it needs a balance of zero and no holds. A raw account can always be closed; \
+                            its pending transfers can then only be voided."
+    )]
     Close(SwitchArgs),
     /// Reopen a closed account
     Open(SwitchArgs),
-    /// Show an account's balances after each change, if it was created with `--history`
-    History(HistoryArgs),
+    /// Show an account's statement: its transfers, with the balance after each
+    #[command(visible_alias = "history", after_help = "A raw account must have been created with --history.")]
+    Statement(HistoryArgs),
     /// Move accounts to another group, with their history; no request fails
     Move(MoveArgs),
-    /// List all accounts, by id
-    List {
-        /// Include the shards' reserved accounts
-        #[arg(long)]
-        all: bool,
-        #[command(flatten)]
-        page: PageArgs,
-    },
+    /// List the accounts of a ledger, or of all ledgers
+    List(ListArgs),
+}
+
+/// `drachma account list`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    pub(crate) ledger: LedgerArg,
+    /// Only accounts with this code
+    #[arg(long, value_name = "N", requires = "ledger", value_parser = read::<u16>)]
+    code: Option<u16>,
+    /// Include the shards' reserved accounts
+    #[arg(long, conflicts_with = "ledger")]
+    all: bool,
+    #[command(flatten)]
+    page: PageArgs,
 }
 
 /// `drachma account close` and `drachma account open`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SwitchArgs {
     /// The account
-    #[arg(value_parser = read::<AccountId>)]
-    pub(crate) account: AccountId,
+    pub(crate) account: Word,
+    #[command(flatten)]
+    pub(crate) ledger: LedgerArg,
     #[command(flatten)]
     pub(crate) request: WriteArgs,
+}
+
+impl AccountCommand {
+    /// Checks its words.
+    ///
+    /// # Errors
+    /// What is wrong.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        match self {
+            AccountCommand::Create(fields) => New::of(fields).map(drop),
+            AccountCommand::Show { account, ledger }
+            | AccountCommand::Close(SwitchArgs { account, ledger, .. })
+            | AccountCommand::Open(SwitchArgs { account, ledger, .. })
+            | AccountCommand::Statement(HistoryArgs { account, ledger, .. }) => ledger.check([account]),
+            AccountCommand::Move(args) => args.ledger.check(&args.accounts),
+            AccountCommand::List(_) => Ok(()),
+        }
+    }
+}
+
+/// The accounts to create.
+enum New {
+    Raw(Vec<NewAccount>),
+    Named(Vec<Create>),
+}
+
+impl New {
+    fn of(fields: &CreateFields) -> Result<New, String> {
+        let usual = &LedgerWord::default();
+        match fields.ledger(usual) {
+            LedgerWord::Number(_) => fields.accounts(usual).map(New::Raw),
+            LedgerWord::Name(_) => request::creations(fields, usual).map(New::Named),
+        }
+    }
 }
 
 /// Accounts per request.
@@ -67,20 +119,53 @@ const PAGE: u32 = 1000;
 /// See each subcommand.
 pub(crate) async fn account(context: &Context, command: &AccountCommand) -> Outcome {
     match command {
-        AccountCommand::Create(args) => create(context, args).await,
-        AccountCommand::Show { id } => show(context, *id).await,
-        AccountCommand::List { all, page } => list(context, *all, page).await,
-        AccountCommand::History(args) => lists::history(context, args).await,
+        AccountCommand::Create(fields) => match New::of(fields).map_err(Failure::usage)? {
+            New::Raw(accounts) => create(context, &accounts).await,
+            New::Named(accounts) => create_named(context, &accounts).await,
+        },
+        AccountCommand::Show { account, ledger } => {
+            show(context, ledger.target(account).map_err(Failure::usage)?).await
+        }
+        AccountCommand::List(args) => list(context, args).await,
+        AccountCommand::Statement(args) => match args.ledger.target(&args.account).map_err(Failure::usage)? {
+            Target::Named(ledger, account) => statement::statement(context, &ledger, &account, args).await,
+            Target::Raw(_) if args.effective => Err(Failure::usage("--effective needs a ledger with a name")
+                .hint("`drachma ledger define` gives it one; then its account 42 is '~42'")),
+            Target::Raw(account) => lists::history(context, account, &args.page).await,
+        },
         AccountCommand::Move(args) => reshard::move_accounts(context, args).await,
-        AccountCommand::Close(args) => switch(context, args, Operation::Close(args.account)).await,
-        AccountCommand::Open(args) => switch(context, args, Operation::Open(args.account)).await,
+        AccountCommand::Close(args) => switch(context, args, true).await,
+        AccountCommand::Open(args) => switch(context, args, false).await,
     }
 }
 
+/// Creates accounts one after the other, and stops at an error that the next ones would have, too.
+async fn create_named(context: &Context, accounts: &[Create]) -> Outcome {
+    let (mut rows, mut outcome) = (Vec::new(), Ok(Exit::Done));
+    for create in accounts {
+        let result = match context.books.create(create, Some(context.timeout)).await {
+            Ok(made) if made.is_new => "created",
+            Ok(_) => "exists",
+            Err(error) if error.code() == Some(Code::ExistsDifferent) => {
+                outcome = Ok(Exit::Failed);
+                Code::ExistsDifferent.name()
+            }
+            Err(error) => {
+                outcome = Err(error.into());
+                break;
+            }
+        };
+        rows.push(named::Creation { account: create.account.to_string(), result });
+    }
+    if !rows.is_empty() {
+        output::outcome(context.format, rows)?;
+    }
+    outcome
+}
+
 /// Exit status 1 if an account exists with different content or is outside all ranges, 3 if a response is missing.
-async fn create(context: &Context, args: &CreateFields) -> Outcome {
-    let accounts = args.accounts();
-    let results = context.client.create_accounts(&accounts, Some(context.timeout)).await;
+async fn create(context: &Context, accounts: &[NewAccount]) -> Outcome {
+    let results = context.client.create_accounts(accounts, Some(context.timeout)).await;
     if let Some(denied) = results.iter().position(|result| *result == Err(Status::Denied)) {
         super::rights::explain(context, Status::Denied, &[Operation::Create(accounts[denied])]).await;
     }
@@ -127,12 +212,35 @@ fn ranges(map: &ShardMap) -> String {
 }
 
 /// Closes or opens an account. Exit status 1 if that is rejected, 3 if its outcome is unknown or the level was not met.
-async fn switch(context: &Context, args: &SwitchArgs, operation: Operation) -> Outcome {
-    transfer::alone(context, &args.request.at, txn::id(args.request.id), args.account, operation).await
+async fn switch(context: &Context, args: &SwitchArgs, is_closing: bool) -> Outcome {
+    let WriteArgs { id, at } = &args.request;
+    match args.ledger.target(&args.account).map_err(Failure::usage)? {
+        Target::Raw(first) => {
+            let operation = if is_closing { Operation::Close(first) } else { Operation::Open(first) };
+            transfer::alone(context, at, TxnId { id: txn::id(*id), first }, operation).await
+        }
+        Target::Named(..) if id.is_some() => {
+            Err(Failure::usage("--id is for raw accounts; this command can always be repeated"))
+        }
+        Target::Named(ledger, account) => {
+            at.require_linearizable(context)?;
+            let account = context.books.set_closed(&ledger, &account, is_closing, Some(context.timeout)).await?;
+            output::outcome(context.format, [rows::account(&account)])?;
+            Ok(Exit::Done)
+        }
+    }
 }
 
 /// Exit status 1 if the account does not exist, 3 if it cannot be read in time.
-async fn show(context: &Context, id: AccountId) -> Outcome {
+async fn show(context: &Context, account: Target) -> Outcome {
+    let id = match account {
+        Target::Raw(id) => id,
+        Target::Named(ledger, account) => {
+            let account = context.books.account(&ledger, &account, Some(context.timeout)).await?;
+            output::print_rows(context.format, [rows::account(&account)])?;
+            return Ok(Exit::Done);
+        }
+    };
     let answer = context.client.read(id, Some(context.timeout)).await;
     let account = answer.account.map_err(|status| balance::not_read(&[id], status))?;
     let account = account.ok_or_else(|| balance::no_account(id))?;
@@ -141,9 +249,36 @@ async fn show(context: &Context, id: AccountId) -> Outcome {
 }
 
 /// Exit status 3 if a group has no leader.
-async fn list(context: &Context, all: bool, page: &PageArgs) -> Outcome {
-    let accounts = all_accounts(context, all).await?;
-    page.print(context, accounts.iter().map(|account| (account.id.0, json::Account::from(account))))
+async fn list(context: &Context, args: &ListArgs) -> Outcome {
+    let accounts = match &args.ledger.ledger {
+        None => all_accounts(context, args.all).await?,
+        Some(ledger @ LedgerWord::Number(_)) => {
+            of_ledger(context, &request::ledger(ledger), args.code).await?.iter().map(|account| account.raw).collect()
+        }
+        Some(ledger) => {
+            let row = |account: &books::Account| {
+                let row = rows::account(account);
+                let number = Optional(row.number.0.filter(|_| context.format == Format::Json));
+                (row.account.clone(), named::Account { number, ..row })
+            };
+            return args
+                .page
+                .print(context, of_ledger(context, &request::ledger(ledger), args.code).await?.iter().map(row));
+        }
+    };
+    args.page.print(context, accounts.iter().map(|account| (account.id.0, json::Account::from(account))))
+}
+
+/// The accounts of a ledger, or those with a code. Needs only the right to read that ledger.
+pub(super) async fn of_ledger(
+    context: &Context,
+    ledger: &LedgerRef,
+    code: Option<u16>,
+) -> Result<Vec<books::Account>, Failure> {
+    let timeout = Some(context.timeout);
+    context
+        .between_moves(|| paging::all(async move |page| context.books.accounts(ledger, code, page, timeout).await))
+        .await
 }
 
 /// The accounts of all groups, each once.

@@ -1,11 +1,39 @@
-//! Turns the errors of `drachma_admin` into failures: an exit status, and the commands that help.
+//! Turns the errors of `drachma_admin` and of the named API into failures: an exit status, and the commands that help.
 
 use drachma_admin::{Error, ErrorKind};
+use drachma_client::books::{self, Code};
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::members::MembersResult;
 use drachma_protocol::message::operator::{LeaderTransferEnd, ReplaceDiskEnd};
 
 use crate::exit::Failure;
+use crate::named::rows;
+
+/// The hint after a denial.
+pub(super) const RIGHTS: &str = "`drachma whoami` shows your rights; they are set in access.toml";
+
+impl From<books::Error> for Failure {
+    fn from(error: books::Error) -> Failure {
+        let refusal = match error {
+            books::Error::Refused(refusal) => refusal,
+            books::Error::Unknown(status) => {
+                let message = format!("{}: a group has not responded in time", status.name());
+                return Failure::unavailable(message).hint("`drachma status` shows why; repeating the command is safe");
+            }
+            books::Error::Rejected(_) | books::Error::Conflict(_) => return Failure::failed(error),
+        };
+        let part = refusal.field.as_deref().and_then(rows::part);
+        let message = part.map_or_else(String::new, |part| part + ": ") + &refusal.detail;
+        match refusal.code {
+            Code::Invalid | Code::InvalidAmount => Failure::usage(message),
+            Code::NoSuchLedger => Failure::usage(message)
+                .hint("`drachma ledger list` shows the ledgers; `drachma ledger define` adds one"),
+            Code::Denied => Failure::failed(format!("denied: {message}")).hint(RIGHTS),
+            Code::CursorExpired => Failure::unavailable(message),
+            _ => Failure::failed(message),
+        }
+    }
+}
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {

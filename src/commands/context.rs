@@ -5,15 +5,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use drachma_admin::{Admin, Error};
+use drachma_client::books::Books;
 use drachma_client::{Client, ClientError, Identity, Options};
 use drachma_config::{Settings, TlsMode};
-use drachma_protocol::ids::{GroupId, NodeId};
+use drachma_formats::literals::Word;
+use drachma_protocol::ids::{AccountId, GroupId, NodeId};
 use drachma_protocol::message::operator::{LeaderStatus, OperatorAnswer, OperatorCall};
 
 use super::level::LevelArgs;
 use crate::exit::{Failure, Outcome};
 use crate::globals::Globals;
 use crate::local::{data, tls};
+use crate::named::{LedgerArg, Target};
 use crate::output::{self, Format};
 use crate::target::Topology;
 
@@ -21,6 +24,8 @@ use crate::target::Topology;
 pub struct Context {
     /// The connection.
     pub client: Client,
+    /// The same connection, with names.
+    pub books: Books,
     /// The configuration. It belongs to the cluster only if `verified`.
     pub settings: Settings,
     /// The cluster's id matches the configuration.
@@ -36,7 +41,8 @@ pub struct Context {
 impl Context {
     /// A context for an existing connection to the cluster of these settings.
     pub fn new(client: Client, settings: Settings, format: Format, timeout: Duration) -> Context {
-        Context { client, settings, verified: true, format, timeout, usual: LevelArgs::default() }
+        let books = Books::new(client.clone());
+        Context { client, books, settings, verified: true, format, timeout, usual: LevelArgs::default() }
     }
 
     /// Connects as specified by the global options.
@@ -71,8 +77,20 @@ impl Context {
             }
             ClientError::Protocol(_) | ClientError::Identity(_) => Failure::usage(error),
         })?;
-        let (format, usual) = (globals.output, LevelArgs::default());
-        Ok(Context { client, settings, verified, format, timeout, usual })
+        Ok(Context { verified, ..Context::new(client, settings, globals.output, timeout) })
+    }
+
+    /// The number of an account in a command.
+    ///
+    /// # Errors
+    /// Exit status 2 if the word is invalid. In a ledger with a name: 1 if there is no such account, 3 if it cannot be read.
+    pub async fn account_id(&self, ledger: &LedgerArg, account: &Word) -> Result<AccountId, Failure> {
+        match ledger.target(account).map_err(Failure::usage)? {
+            Target::Raw(id) => Ok(id),
+            Target::Named(ledger, account) => {
+                Ok(self.books.account(&ledger, &account, Some(self.timeout)).await?.raw.id)
+            }
+        }
     }
 
     /// The connection, for administration.

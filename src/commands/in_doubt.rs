@@ -2,14 +2,16 @@
 
 use drachma_protocol::ids::GroupId;
 use drachma_protocol::message::operator::{InDoubtPage, NoArguments, OperatorAnswer, OperatorCall};
+use drachma_protocol::model::Action;
 
 use super::Context;
 use crate::exit::{Exit, Outcome};
 use crate::output::{self, Cell};
 
-const HEADERS: [&str; 6] = ["group", "id", "account", "state", "since", "decided_by"];
+const HEADERS: [&str; 7] = ["group", "id", "account", "state", "since", "decided_by", "name"];
 
-/// Shows the transactions in doubt at each group's leader, since when, and which group decides them.
+/// Shows the transactions in doubt at each group's leader, since when, and which group decides them. Only the
+/// oldest 100 of a group have their names.
 ///
 /// # Errors
 /// If standard output fails. The exit status is 3 if a group has no leader.
@@ -22,13 +24,15 @@ pub async fn in_doubt(context: &Context) -> Outcome {
             continue;
         };
         rows.extend(page.rows.iter().map(|row| {
+            let name = if let Some(Action::Transaction(transaction)) = &row.action { transaction.name() } else { None };
             vec![
                 Cell::text(group.id),
                 Cell::text(row.txn.id),
-                Cell::text(row.txn.first),
+                Cell::maybe(Some(row.txn.first).filter(|first| !first.is_name_home())),
                 Cell::text(if row.waiting { "waiting for its vote" } else { "voted yes" }),
                 Cell::moment(row.since),
                 Cell::text(row.attempt.home),
+                Cell::maybe(name),
             ]
         }));
         let shown = page.rows.len() as u64;

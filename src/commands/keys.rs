@@ -328,5 +328,5 @@ async fn write(context: &Context, command: &KeyCommand, request: &WriteArgs) -> 
     let requests = Requests::open(context, &request.at)?;
     let done = txn::carry_out(&requests, &transaction).await?;
     let reply = done.answer.replies.as_deref().and_then(<[Reply]>::first);
-    txn::outcome(context, &requests, (&transaction, &done), reply)
+    txn::outcome(context, &requests, (&transaction, &done), reply).await
 }

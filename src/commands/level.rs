@@ -29,11 +29,24 @@ pub struct LevelArgs {
     pub session: Option<PathBuf>,
 }
 
+impl LevelArgs {
+    /// Checks that a request of the named API may be sent, which knows no other level and no session.
+    pub(super) fn require_linearizable(&self, context: &Context) -> Result<(), Failure> {
+        let level = self.level.or(context.usual.level).unwrap_or_default();
+        if level == Level::Linearizable && self.session.is_none() && context.usual.session.is_none() {
+            return Ok(());
+        }
+        Err(Failure::usage(
+            "requests with names or past dates are always linearizable: leave out --level and --session",
+        ))
+    }
+}
+
 /// The options of a command that writes.
 #[derive(Args, Clone, Debug, Default)]
 pub struct WriteArgs {
-    /// Transaction id: 1 to 32 hexadecimal digits or a UUID. A retry with the same id takes effect only once [default:
-    /// a new id]
+    /// Transaction id: 1 to 32 hexadecimal digits or a UUID. It belongs to the first account or key: a retry with
+    /// the same id and the same first account or key takes effect only once [default: a new id]
     #[arg(long, value_parser = read::<TransferId>)]
     pub id: Option<TransferId>,
     /// How consistent

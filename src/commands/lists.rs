@@ -1,13 +1,15 @@
-//! `drachma transfer list` and `drachma account history`.
+//! `drachma transfer list` and the history of a raw account.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Instant;
 
 use clap::Args;
 use drachma_client::Status;
+use drachma_client::books::{Ledger, Line, Receipt};
 use drachma_formats::date;
 use drachma_formats::json::{BalanceChange, PendingTransfer, PostedTransfer};
-use drachma_formats::literals::read;
+use drachma_formats::literals::{Word, read};
 use drachma_protocol::ids::{AccountId, GroupId, TransferId};
 use drachma_protocol::model::{
     BalancesAt, Cursor, Filter, LIST_LIMIT, List, ListOf, Listed, ListedRows, Posted, Reason, Sides, UserName,
@@ -17,17 +19,21 @@ use drachma_protocol::time::Date;
 use super::paging::{self, TransferKey};
 use super::{Context, balance};
 use crate::exit::{Failure, Outcome};
+use crate::named::{LedgerArg, request, rows};
 
 /// `drachma transfer list`. A transfer must satisfy all conditions.
 #[derive(Args, Clone, Debug)]
 #[command(group = clap::ArgGroup::new("of").required(true).multiple(true))]
 pub struct ListArgs {
     /// Posted transfers of this account
-    #[arg(long, value_name = "ACCOUNT", group = "of", value_parser = read::<AccountId>)]
-    pub account: Option<AccountId>,
+    #[arg(long, value_name = "ACCOUNT", group = "of")]
+    pub account: Option<Word>,
     /// List this account's pending transfers instead, including ended ones
-    #[arg(long, value_name = "ACCOUNT", group = "of", conflicts_with = "account", value_parser = read::<AccountId>)]
-    pub pending: Option<AccountId>,
+    #[arg(long, value_name = "ACCOUNT", group = "of", conflicts_with = "account")]
+    pub pending: Option<Word>,
+    /// List the transfers and holds of the named transactions with this reference instead; --limit counts transactions
+    #[arg(long, value_name = "TEXT", group = "of", conflicts_with_all = NOT_WITH_REFERENCE)]
+    pub reference: Option<String>,
     /// Only transfers with this code
     #[arg(long, value_name = "N", group = "of", value_parser = read::<u16>)]
     pub code: Option<u16>,
@@ -41,11 +47,21 @@ pub struct ListArgs {
     #[arg(long, value_name = "N", group = "of", value_parser = read::<u32>)]
     pub user_data_32: Option<u32>,
     /// Only transfers in this ledger; needs one of the other conditions
-    #[arg(long, value_name = "N", value_parser = read::<u32>)]
-    pub ledger: Option<u32>,
+    #[command(flatten)]
+    pub ledger: LedgerArg,
     /// Which page
     #[command(flatten)]
     pub page: ListPage,
+}
+
+const NOT_WITH_REFERENCE: [&str; 9] =
+    ["account", "pending", "code", "user_data_128", "user_data_64", "user_data_32", "newest", "since", "until"];
+
+impl ListArgs {
+    /// Checks its words.
+    pub(super) fn check(&self) -> Result<(), String> {
+        self.ledger.check(self.account.iter().chain(&self.pending))
+    }
 }
 
 /// A page of a list.
@@ -68,12 +84,17 @@ pub struct ListPage {
     pub limit: u32,
 }
 
-/// `drachma account history`.
+/// `drachma account statement`.
 #[derive(Args, Clone, Debug)]
 pub struct HistoryArgs {
     /// The account
-    #[arg(value_parser = read::<AccountId>)]
-    pub account: AccountId,
+    pub account: Word,
+    /// Its ledger
+    #[command(flatten)]
+    pub ledger: LedgerArg,
+    /// Select the period by effective dates; the order stays that of posting. Needs a ledger with a name
+    #[arg(long)]
+    pub effective: bool,
     /// Which page
     #[command(flatten)]
     pub page: ListPage,
@@ -81,6 +102,9 @@ pub struct HistoryArgs {
 
 /// The minimum number of rows that a list of all groups requests at once: it must read all rows of its last date.
 const SMALLEST_PAGE: u32 = 256;
+
+/// A posted transfer with the group that listed it, and its user.
+type Posting = (GroupId, Posted, Option<UserName>);
 
 /// Postings by id and date.
 type Changes = BTreeMap<(TransferId, Date), Posted>;
@@ -90,39 +114,73 @@ type Changes = BTreeMap<(TransferId, Date), Posted>;
 /// # Errors
 /// Exit status 1 if the account does not exist, 2 if the page is invalid, 3 if a group does not respond in time.
 pub async fn transfers(context: &Context, args: &ListArgs) -> Outcome {
-    let ListArgs { account, pending, code, user_data_128, user_data_64, user_data_32, ledger, ref page } = *args;
+    if let Some(reference) = &args.reference {
+        return search(context, reference, args).await;
+    }
+    let ListArgs { code, user_data_128, user_data_64, user_data_32, ref page, .. } = *args;
     if user_data_128 == Some(0) || user_data_64 == Some(0) || user_data_32 == Some(0) {
         return Err(Failure::usage("user data 0 means none, and cannot be listed"));
     }
+    let named = match args.ledger.named() {
+        Some(ledger) => Some(context.books.ledger(&ledger, Some(context.timeout)).await?),
+        None => None,
+    };
+    let id = async |word: &Option<Word>| match word {
+        Some(word) => context.account_id(&args.ledger, word).await.map(Some),
+        None => Ok(None),
+    };
     let filter = Filter {
-        account,
-        ledger,
+        account: id(&args.account).await?,
+        ledger: named.as_ref().map(|ledger| ledger.number).or(args.ledger.number()),
         code,
         user_data_128: user_data_128.unwrap_or(0),
         user_data_64: user_data_64.unwrap_or(0),
         user_data_32: user_data_32.unwrap_or(0),
     };
-    show(context, pending.map_or(ListOf::Matching(filter), ListOf::Pending), filter, page).await
+    let of = id(&args.pending).await?.map_or(ListOf::Matching(filter), ListOf::Pending);
+    show(context, of, filter, page, named.as_ref()).await
+}
+
+/// Lists the transfers of the transactions with a reference.
+async fn search(context: &Context, reference: &str, args: &ListArgs) -> Outcome {
+    let (books, timeout) = (&context.books, Some(context.timeout));
+    let ledger = match &args.ledger.ledger {
+        Some(ledger) => Some(books.ledger(&request::ledger(ledger), timeout).await?.number),
+        None => None,
+    };
+    let (from, limit) = (paging::cursor(&args.page.from)?, args.page.limit);
+    let (mut found, next) =
+        paging::collect(from, limit, async |page| books.search(Some(reference), page, timeout).await).await?;
+    found.sort_by_key(|receipt| receipt.at);
+    let is_wanted = |line: &&Line| ledger.is_none_or(|ledger| line.ledger.number == ledger);
+    let rows =
+        |it: &Receipt| Vec::from_iter(it.transfers.iter().filter(is_wanted).map(|line| rows::transfer(it, line)));
+    paging::print(context, found.iter().flat_map(rows).collect(), next)
 }
 
 /// Shows an account's balances after each change, with the transfers posted: an account statement.
 ///
 /// # Errors
 /// See [`transfers`].
-pub async fn history(context: &Context, args: &HistoryArgs) -> Outcome {
-    show(context, ListOf::Balances(args.account), Filter::default(), &args.page).await
+pub async fn history(context: &Context, account: AccountId, page: &ListPage) -> Outcome {
+    show(context, ListOf::Balances(account), Filter::default(), page, None).await
 }
 
-/// Shows a page. Nodes do not filter pending transfers, so `filter` does.
-async fn show(context: &Context, of: ListOf, filter: Filter, page: &ListPage) -> Outcome {
+/// Shows a page. Nodes do not filter pending transfers, so `filter` does. With a ledger, the rows have names.
+async fn show(context: &Context, of: ListOf, filter: Filter, page: &ListPage, named: Option<&Ledger>) -> Outcome {
     let ListPage { newest, since, until, ref from, limit } = *page;
     if since.zip(until).is_some_and(|(since, until)| since >= until) {
         return Err(Failure::usage("--since must be before --until"));
     }
     let list = List { of, newest, since: since.map(Date), until: until.map(Date), from: None, limit };
     match of.account() {
-        Some(account) => show_one(context, List { from: paging::cursor(from)?, ..list }, filter, account).await,
-        None => show_all(context, &list, paging::cursor(from)?).await,
+        Some(account) => show_one(context, List { from: paging::cursor(from)?, ..list }, filter, account, named).await,
+        // Merges the lists of all groups by date.
+        None => {
+            let after = paging::cursor(from)?;
+            let (rows, next) = paging::first(context.between_moves(|| of_all(context, &list, after)).await?, limit);
+            show_posted(context, rows, next, named).await
+        }
     }
 }
 
@@ -175,14 +233,23 @@ pub(super) async fn pages_of(
     }
 }
 
-async fn show_one(context: &Context, list: List, filter: Filter, account: AccountId) -> Outcome {
+async fn show_one(
+    context: &Context,
+    list: List,
+    filter: Filter,
+    account: AccountId,
+    named: Option<&Ledger>,
+) -> Outcome {
     let of = list.of;
     let (pages, next) = pages_of(context, account, list, filter).await?;
     let group = context.client.group_of(account).ok_or_else(|| balance::no_account(account))?;
     match of {
         ListOf::Pending(_) => {
             let rows = rows_of(&pages, |rows| if let ListedRows::Pending(rows) = rows { rows } else { &[] });
-            paging::print(context, rows.map(|(row, by)| PendingTransfer::new(row, by)).collect(), next)
+            match named {
+                Some(ledger) => show_named(context, ledger, rows.map(|(row, _)| row.into()).collect(), next).await,
+                None => paging::print(context, rows.map(|(row, by)| PendingTransfer::new(row, by)).collect(), next),
+            }
         }
         ListOf::Balances(_) => {
             let changes = changes(context, account, &pages).await?;
@@ -191,10 +258,32 @@ async fn show_one(context: &Context, list: List, filter: Filter, account: Accoun
             paging::print(context, rows.collect(), next)
         }
         _ => {
-            let rows = rows_of(&pages, posted).map(|(row, by)| PostedTransfer::new(group, row, by));
-            paging::print(context, rows.collect(), next)
+            show_posted(context, rows_of(&pages, posted).map(|(row, by)| (group, *row, by)).collect(), next, named)
+                .await
         }
     }
+}
+
+async fn show_posted(
+    context: &Context,
+    rows: Vec<Posting>,
+    next: Option<impl Display>,
+    named: Option<&Ledger>,
+) -> Outcome {
+    let raw = |(group, row, by): Posting| PostedTransfer::new(group, &row, by);
+    match named {
+        Some(ledger) => show_named(context, ledger, rows.iter().map(|(_, row, _)| row.into()).collect(), next).await,
+        None => paging::print(context, rows.into_iter().map(raw).collect(), next),
+    }
+}
+
+async fn show_named(
+    context: &Context,
+    ledger: &Ledger,
+    rows: Vec<rows::Listed>,
+    next: Option<impl Display>,
+) -> Outcome {
+    paging::print(context, rows::listed(&context.books, ledger, &rows, context.timeout).await?, next)
 }
 
 /// The rows of one kind in these pages, each with its user.
@@ -234,7 +323,7 @@ async fn of_all(
     context: &Context,
     list: &List,
     after: Option<TransferKey>,
-) -> Result<Vec<(TransferKey, PostedTransfer)>, Failure> {
+) -> Result<Vec<(TransferKey, Posting)>, Failure> {
     let (newest, wanted) = (list.newest, (list.limit as usize).saturating_add(1));
     let mut list = List { limit: list.limit.saturating_add(1).max(SMALLEST_PAGE), ..list.clone() };
     let end_with = |list: &mut List, key: &TransferKey, is_latest: bool| match is_latest {
@@ -242,7 +331,7 @@ async fn of_all(
         false => list.since = list.since.max(Some(key.date)),
     };
     after.iter().for_each(|after| end_with(&mut list, after, newest));
-    let mut found: BTreeMap<TransferKey, PostedTransfer> = BTreeMap::new();
+    let mut found: BTreeMap<TransferKey, Posting> = BTreeMap::new();
     for group in &context.topology().groups {
         loop {
             let Listed { rows: ListedRows::Posted(rows), next, by } = page(context, group.id, &list).await? else {
@@ -252,7 +341,7 @@ async fn of_all(
                 let key = TransferKey::new(row.posted_at, &row.transfer);
                 let is_after = after.is_none_or(|after| if newest { key < after } else { key > after });
                 if is_after && (row.sides == Sides::Debit || !found.contains_key(&key)) {
-                    found.insert(key, PostedTransfer::new(group.id, row, by));
+                    found.insert(key, (group.id, *row, by));
                 }
                 if found.len() > wanted {
                     if newest {
@@ -271,12 +360,6 @@ async fn of_all(
         }
     }
     Ok(if newest { found.into_iter().rev().collect() } else { found.into_iter().collect() })
-}
-
-/// Merges the lists of all groups by date.
-async fn show_all(context: &Context, list: &List, after: Option<TransferKey>) -> Outcome {
-    let rows = context.between_moves(|| of_all(context, list, after)).await?;
-    paging::print_first(context, rows, list.limit)
 }
 
 /// The rows of a page, each with its user, if the page has one for it.

@@ -4,8 +4,9 @@ use std::fmt::{self, Display};
 use std::str::FromStr;
 
 use clap::Args;
+use drachma_client::books::{self, Cursor, PAGE_LIMIT, Page, Paging};
 use drachma_formats::json::{Row, Table};
-use drachma_protocol::ids::AccountId;
+use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::Transfer;
 use drachma_protocol::time::Date;
 
@@ -34,7 +35,8 @@ impl PageArgs {
         let after: Option<K> = cursor(&self.from)?;
         let mut rows: Vec<_> = rows.filter(|(key, _)| after.as_ref().is_none_or(|after| key > after)).collect();
         rows.sort_by(|one, other| one.0.cmp(&other.0));
-        print_first(context, rows, self.limit.unwrap_or(u32::MAX))
+        let (rows, next) = first(rows, self.limit.unwrap_or(u32::MAX));
+        print(context, rows, next)
     }
 }
 
@@ -48,7 +50,11 @@ pub(super) struct TransferKey {
 
 impl TransferKey {
     pub(super) fn new(date: Date, transfer: &Transfer) -> TransferKey {
-        TransferKey { date, id: transfer.id.0, debit: transfer.debit }
+        TransferKey::of(date, transfer.id, transfer.debit)
+    }
+
+    pub(super) fn of(date: Date, id: TransferId, debit: AccountId) -> TransferKey {
+        TransferKey { date, id: id.0, debit }
     }
 }
 
@@ -79,11 +85,34 @@ pub(super) fn wrong_cursor() -> Failure {
         .hint("pass the cursor that was printed with the previous page, and keep the other options")
 }
 
-/// Prints the first rows. If there are more, the key of the last printed one is the cursor.
-pub(super) fn print_first<K: Display>(context: &Context, rows: Vec<(K, impl Row)>, limit: u32) -> Outcome {
+/// The first rows. If there are more, the key of the last one is the cursor.
+pub(super) fn first<K, T>(rows: Vec<(K, T)>, limit: u32) -> (Vec<T>, Option<K>) {
     let has_more = rows.len() > limit as usize;
-    let (mut keys, rows): (Vec<K>, Vec<_>) = rows.into_iter().take(limit as usize).unzip();
-    print(context, rows, keys.pop().filter(|_| has_more))
+    let (mut keys, rows): (Vec<K>, Vec<T>) = rows.into_iter().take(limit as usize).unzip();
+    (rows, keys.pop().filter(|_| has_more))
+}
+
+/// Up to `limit` rows of a list of the named API, after a cursor, and the cursor after them.
+pub(super) async fn collect<T>(
+    mut cursor: Option<Cursor>,
+    limit: u32,
+    mut page: impl AsyncFnMut(&Paging) -> Result<Page<T>, books::Error>,
+) -> Result<(Vec<T>, Option<Cursor>), Failure> {
+    let (mut rows, mut left) = (Vec::new(), limit);
+    loop {
+        let found = page(&Paging { cursor, limit: left.min(PAGE_LIMIT) }).await?;
+        left = left.saturating_sub(u32::try_from(found.rows.len()).unwrap_or(u32::MAX));
+        rows.extend(found.rows);
+        cursor = found.next;
+        if cursor.is_none() || left == 0 {
+            return Ok((rows, cursor));
+        }
+    }
+}
+
+/// All rows of a list of the named API.
+pub(super) async fn all<T>(page: impl AsyncFnMut(&Paging) -> Result<Page<T>, books::Error>) -> Result<Vec<T>, Failure> {
+    Ok(collect(None, u32::MAX, page).await?.0)
 }
 
 /// Prints a page, and how to get the next one.

@@ -4,10 +4,9 @@ use drachma_client::Status;
 use drachma_protocol::model::{Grant, Operation, Subject, UserRole};
 
 use super::Context;
+use super::advice::RIGHTS as HINT;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Cell, visible_bytes};
-
-const HINT: &str = "`drachma whoami` shows your rights; they are set in access.toml";
 
 /// Shows the user and its rights, as a node sees them.
 ///

@@ -1,16 +1,20 @@
-//! `drachma transfer`, `transfer post` and `transfer void`; `transfer list` is in `lists`.
+//! `drachma transfer` and its subcommands; `transfer list` is in `lists`.
 
 use clap::{Args, Subcommand};
 use drachma_client::{Answer, Status, WithLevel};
-use drachma_formats::json::{self, Conflict, Optional, Verdict};
-use drachma_formats::transaction::fields::{NEEDS_ID, NO_ID, PostFields, TransferFields, VoidFields};
-use drachma_protocol::ids::{AccountId, TransferId, TxnId};
+use drachma_formats::json::{self, Conflict, Optional};
+use drachma_formats::literals::Written;
+use drachma_formats::transaction::fields::{EarlierFields, OneName, PostFields, TransferFields, VoidFields};
+use drachma_formats::transaction::{Draft, NameFields, Step};
+use drachma_protocol::ids::{TransferId, TxnId};
 use drachma_protocol::model::{Operation, Outcome as Settled, Transaction};
 
 use super::level::{LevelArgs, Requests};
 use super::lists::ListArgs;
-use super::{Context, lists, rights, txn};
+use super::verdict::{blame, exit, verdict};
+use super::{Context, lists, payment, rights, txn};
 use crate::exit::{Exit, Failure, Outcome};
+use crate::named::request::Request;
 use crate::output;
 
 /// `drachma transfer`.
@@ -22,46 +26,98 @@ pub(crate) struct TransferArgs {
     #[command(flatten)]
     transfer: Option<TransferFields>,
     #[command(flatten)]
+    naming: NameFields,
+    #[command(flatten)]
     at: LevelArgs,
 }
 
 /// Without one of these, `transfer` makes a transfer.
 #[derive(Clone, Debug, Subcommand)]
 enum TransferCommand {
-    /// Post a pending transfer in full or in part; the rest is released
+    /// Capture a named hold in full or in part; the rest is released
+    Capture {
+        #[command(flatten)]
+        hold: EarlierFields,
+        #[command(flatten)]
+        naming: NameFields,
+    },
+    /// Release a named hold
+    Release {
+        #[command(flatten)]
+        hold: OneName,
+        #[command(flatten)]
+        naming: NameFields,
+    },
+    /// Pay back a named payment or capture in full or in part; all reversals together never exceed it
+    Reverse {
+        #[command(flatten)]
+        payment: EarlierFields,
+        #[command(flatten)]
+        naming: NameFields,
+    },
+    /// Post a raw pending transfer in full or in part; the rest is released
     Post {
         #[command(flatten)]
         post: PostFields,
         #[command(flatten)]
         at: LevelArgs,
     },
-    /// Release a pending transfer
+    /// Release a raw pending transfer
     Void {
         #[command(flatten)]
         void: VoidFields,
         #[command(flatten)]
         at: LevelArgs,
     },
-    /// List posted transfers by account, code or user data, or an account's pending transfers
+    /// List posted transfers by account, reference, code or user data, or an account's pending transfers
     List(ListArgs),
 }
 
 impl TransferArgs {
-    /// The operation, under this id if no other one is given.
+    /// Its step in a transaction. A post or a void gets this id if it has none.
     ///
     /// # Errors
-    /// If it is none, or a pending transfer would have id 0.
-    pub(crate) fn operation(&self, id: TransferId) -> Result<Operation, String> {
-        match (&self.command, &self.transfer) {
-            (Some(TransferCommand::Post { post, .. }), _) => Ok(Operation::Post(post.post(id))),
-            (Some(TransferCommand::Void { void, .. }), _) => Ok(Operation::Void(void.void(id))),
-            (Some(TransferCommand::List(_)), _) => Err("a transaction cannot contain lists".to_owned()),
-            (None, Some(fields)) => match fields.operation(id) {
-                Operation::Pend(pend) if pend.transfer.id == NO_ID => Err(NEEDS_ID.to_owned()),
-                operation => Ok(operation),
-            },
-            (None, None) => Err("a transfer needs a debit account, a credit account and an amount".to_owned()),
+    /// If it is a list.
+    pub(crate) fn step(&self, id: TransferId) -> Result<Step, String> {
+        Ok(match (&self.command, &self.transfer) {
+            (Some(TransferCommand::Capture { hold, .. }), _) => Step::Capture(hold.clone()),
+            (Some(TransferCommand::Release { hold, .. }), _) => Step::Release(hold.of.0.clone()),
+            (Some(TransferCommand::Reverse { payment, .. }), _) => Step::Reverse(payment.clone()),
+            (Some(TransferCommand::Post { post, .. }), _) => Step::Operation(Operation::Post(post.post(id))),
+            (Some(TransferCommand::Void { void, .. }), _) => Step::Operation(Operation::Void(void.void(id))),
+            (Some(TransferCommand::List(_)), _) => return Err("a transaction cannot contain lists".to_owned()),
+            (None, Some(fields)) => Step::Transfer(fields.clone().into()),
+            (None, None) => return Err("a transfer needs a debit account, a credit account and an amount".to_owned()),
+        })
+    }
+
+    /// Checks its words.
+    ///
+    /// # Errors
+    /// What is wrong.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        match &self.command {
+            Some(TransferCommand::List(list)) => list.check(),
+            _ => self.request().map(drop),
         }
+    }
+
+    /// A raw request has one operation, under its own id or a new one.
+    fn request(&self) -> Result<Request, String> {
+        use TransferCommand::{Capture, Release, Reverse};
+        let naming = match &self.command {
+            Some(Capture { naming, .. } | Release { naming, .. } | Reverse { naming, .. }) => naming,
+            _ => &self.naming,
+        };
+        let id = drachma_client::new_id();
+        let mut draft = Draft { naming: naming.clone(), steps: vec![self.step(id)?], ..Draft::default() };
+        if draft.is_named() {
+            return Request::of(&draft);
+        }
+        if let [Step::Transfer(fields)] = &mut draft.steps[..] {
+            fields.id.get_or_insert(Written(id));
+        }
+        draft.unchecked().map(Request::Raw)
     }
 
     fn level(&self) -> &LevelArgs {
@@ -72,7 +128,7 @@ impl TransferArgs {
     }
 }
 
-/// Makes a transfer, reserves an amount, or posts or voids a reserved one: exactly once under its id.
+/// Makes a transfer, reserves an amount, or ends or reverses an earlier one: exactly once under its name or id.
 ///
 /// # Errors
 /// If standard output fails. The exit status is 1 if it was rejected, 6 if its id belongs to another transfer, 3 if its
@@ -81,42 +137,34 @@ pub(crate) async fn transfer(context: &Context, args: &TransferArgs) -> Outcome 
     if let Some(TransferCommand::List(list)) = &args.command {
         return lists::transfers(context, list).await;
     }
-    let operation = args.operation(drachma_client::new_id()).map_err(Failure::usage)?;
-    let TxnId { id, first } = operation.named().expect("it has an id");
+    let operation = match args.request().map_err(Failure::usage)? {
+        Request::Named(name, payment) => return payment::pay(context, args.level(), &name, &payment).await,
+        Request::Raw(mut transaction) => transaction.operations.remove(0),
+    };
+    let txn = operation.named().expect("it has an id");
     let Operation::Transfer(transfer) = operation else {
-        return alone(context, args.level(), id, first, operation).await;
+        return alone(context, args.level(), txn, operation).await;
     };
     let requests = Requests::open(context, args.level())?;
     let done = requests.transfer(transfer).await?;
     rights::explain(context, done.answer.status, &[operation]).await;
-    told(context, &requests, id, first, &done)
+    told(context, &requests, txn, &done).await
 }
 
-/// Sends a single operation under its own id. `first` is the account that the id belongs to.
-pub(super) async fn alone(
-    context: &Context,
-    at: &LevelArgs,
-    id: TransferId,
-    first: AccountId,
-    operation: Operation,
-) -> Outcome {
+/// Sends a single operation under its own id.
+pub(super) async fn alone(context: &Context, at: &LevelArgs, txn: TxnId, operation: Operation) -> Outcome {
     let requests = Requests::open(context, at)?;
-    let transaction = Transaction::new(id, Vec::new(), vec![operation]);
+    let transaction = Transaction::new(txn.id, Vec::new(), vec![operation]);
     let WithLevel { answer: done, level_met } = txn::carry_out(&requests, &transaction).await?;
     let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
-    told(context, &requests, id, first, &WithLevel { answer, level_met })
+    told(context, &requests, txn, &WithLevel { answer, level_met }).await
 }
 
 /// Reports the outcome, and how to get a final answer if it is unknown.
-fn told(
-    context: &Context,
-    requests: &Requests<'_>,
-    id: TransferId,
-    first: AccountId,
-    done: &WithLevel<Answer>,
-) -> Outcome {
-    let exit = exit(done.answer.status);
-    output::outcome(context.format, [row(id, &done.answer, requests.met(done.level_met))])?;
+async fn told(context: &Context, requests: &Requests<'_>, txn: TxnId, done: &WithLevel<Answer>) -> Outcome {
+    let (TxnId { id, first }, exit) = (txn, exit(done.answer.status));
+    let blame = blame(context, txn, done.answer.status).await;
+    output::outcome(context.format, [json::Outcome { blame, ..row(id, &done.answer, requests.met(done.level_met)) }])?;
     explain_conflict(id, done.answer.status);
     if exit == Exit::Unavailable {
         output::remark("Outcome unknown. To get a final answer (cancels the transfer if it has not committed):");
@@ -149,21 +197,6 @@ pub(super) fn explain_conflict(id: TransferId, status: Status) {
     };
     output::remark(format!("id {id} belongs to another transfer; {became}. This one did not take effect."));
     output::remark("if it is a new payment, give it a new id; if it is the same one, send it with the same content");
-}
-
-/// The name and reason of an outcome.
-pub(super) fn verdict(status: Status) -> Verdict {
-    Verdict { outcome: status.name(), reason: if let Status::Rejected(reason) = status { Some(reason) } else { None } }
-}
-
-/// The exit status for an outcome.
-pub(super) fn exit(status: Status) -> Exit {
-    match status {
-        Status::Committed | Status::Accepted => Exit::Done,
-        Status::Rejected(_) | Status::Denied => Exit::Failed,
-        Status::IdConflict(_) => Exit::IdConflict,
-        Status::Unavailable | Status::Unknown => Exit::Unavailable,
-    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use drachma_formats::literals::read;
+use drachma_formats::literals::{LedgerWord, read};
+use drachma_formats::run_file::Mapping;
 use drachma_formats::units;
 
 /// The meaning of the exit status.
@@ -30,12 +31,18 @@ pub struct RunArgs {
     /// Timeout per row; `none` retries until every row has a final outcome
     #[arg(long, value_name = "DURATION", default_value = "2s")]
     pub deadline: Deadline,
-    /// Run id. Repeating a run with the same id pays nothing twice, even if rows were reordered [default: a new id]
+    /// Run id. Repeating a run with the same id pays nothing twice, even if rows were reordered. Needed for payments
+    /// in a ledger with a name, unless the file has a column of ids [default: a new id]
     #[arg(long, value_name = "ID")]
     pub run_id: Option<String>,
-    /// Ledger of payments whose file has no ledger column
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = read::<u32>)]
-    pub ledger: u32,
+    /// Ledger of payments whose file has no ledger column. With a name, such as EUR, accounts are names and amounts are
+    /// decimal; with a number, both are whole numbers
+    #[arg(long, default_value = "1", value_parser = read::<LedgerWord>)]
+    pub ledger: LedgerWord,
+    /// Say which column is which, by header or number: `from=Payer`, `amount=3`, `metadata.memo=Memo`, `ignore=Notes`; may be
+    /// repeated
+    #[arg(long, value_name = "FIELD=HEADER")]
+    pub column: Vec<Mapping>,
     /// Transfer type of payments whose file has no code column
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = read::<u16>)]
     pub code: u16,

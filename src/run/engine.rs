@@ -6,20 +6,21 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use drachma_admin::audit::{AuditReport, Verdict};
-use drachma_client::{
-    Answer, Client, Level, LevelError, ReadAnswer, ReadAtLevel, ReadError, Session, Status, TransactionAnswer,
-};
+use drachma_client::books::Books;
+use drachma_client::{Client, Level, Session, Status};
 use drachma_formats::run_file::{Action, Row, Set};
 use drachma_protocol::ids::{AccountId, GroupId, NodeId};
-use drachma_protocol::model::{Account, Operation, Reply as Found};
+use drachma_protocol::placement::map::ShardMap;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
+use super::ask::{Answered, Asked, Outcome, Reply};
 use super::cluster::Cluster;
 use super::expect::ActualRow;
 use super::identity::Work;
+use super::names::Names;
 use super::plan::Plan;
-use super::report::{Amount, Report, RowLine};
+use super::report::{Report, RowLine};
 use super::step::Stepper;
 use super::summary::Stats;
 use crate::exit::{self, Exit, Failure};
@@ -27,8 +28,6 @@ use crate::output;
 
 /// Maximum number of printed differences from the expectation.
 const DIFFERENCES_SHOWN: usize = 20;
-/// Interval between retries of a row without a deadline.
-const AGAIN: Duration = Duration::from_millis(100);
 /// Timeout for finding out where the accounts of a set are.
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -61,6 +60,10 @@ async fn interruption() {
 /// A connection.
 pub(super) struct Link {
     pub(super) client: Client,
+    pub(super) books: Books,
+    pub(super) names: Names,
+    // Only for the homes of names, which never change.
+    map: ShardMap,
     // Only if rows have levels: all rows belong to one session.
     session: Option<Session>,
 }
@@ -87,29 +90,6 @@ pub(super) struct Engine<'a> {
     paid: Exit,
     actual: Vec<ActualRow>,
     stepper: Stepper,
-}
-
-/// The response to a row.
-struct Answered {
-    index: usize,
-    reply: Reply,
-    latency: Duration,
-}
-
-enum Reply {
-    Write(Answer),
-    Read(ReadAnswer),
-    // With a level, and whether it was met.
-    LeveledWrite(Answer, bool),
-    LeveledRead(Result<ReadAtLevel, ReadError>),
-    // The level does not allow the row.
-    Refused(LevelError),
-}
-
-impl Reply {
-    fn is_write(&self) -> bool {
-        !matches!(self, Reply::Read(_) | Reply::LeveledRead(_))
-    }
 }
 
 impl<'a> Engine<'a> {
@@ -167,7 +147,7 @@ impl<'a> Engine<'a> {
             }
             // A request need not find out where its credit account is, but the report names the groups.
             let accounts =
-                set.rows.clone().flat_map(|index| Vec::from_iter(plan.scenario.row(index).action.accounts()));
+                set.rows.clone().flat_map(|index| self.link().names.accounts(&plan.scenario.row(index).action));
             self.link().client.locate(accounts, Some(LOCATE_TIMEOUT)).await;
             self.rows(set.rows.clone()).await?;
         }
@@ -226,9 +206,9 @@ impl<'a> Engine<'a> {
                     break;
                 };
                 self.in_flight.insert(next);
-                let Link { client, session } = self.link();
+                let Link { books, session, .. } = self.link();
                 let asked = Asked { index: row.index, level: row.level, work, deadline: self.plan.deadline };
-                flight.spawn(asked.ask(client.clone(), session.clone()));
+                flight.spawn(asked.ask(books.clone(), session.clone()));
                 next += 1;
             }
             let answered = match flight.try_join_next() {
@@ -259,15 +239,15 @@ impl<'a> Engine<'a> {
             self.stats.level_missed();
         }
         match reply {
-            Reply::Write(answer) | Reply::LeveledWrite(answer, _) => match answer.status {
+            Reply::Write(answer) | Reply::LeveledWrite(answer, _) | Reply::Paid(answer, _) => match answer.status {
                 Status::Committed => self.committed.push(index),
                 Status::Rejected(_) | Status::Denied => self.not_paid(Exit::Failed),
                 Status::IdConflict(_) => self.not_paid(Exit::IdConflict),
                 // A write that was only accepted gets its final outcome at the end, like one of unknown outcome.
                 Status::Accepted | Status::Unavailable | Status::Unknown => self.open.push(index),
             },
-            Reply::Refused(_) => self.not_paid(Exit::Failed),
-            Reply::Read(_) | Reply::LeveledRead(_) => {}
+            Reply::Refused(_) | Reply::NotPaid(_) => self.not_paid(Exit::Failed),
+            Reply::Read(_) | Reply::LeveledRead(_) | Reply::Balance(_) => {}
         }
         let may_repeat = self.plan.repeats || row.id().is_some();
         self.print(
@@ -276,6 +256,7 @@ impl<'a> Engine<'a> {
                 level_met: outcome.level_met.filter(|met| row.level == Level::All || !met),
                 age_us: outcome.age,
                 reason: outcome.reason,
+                account: outcome.account,
                 replayed: (outcome.replayed && may_repeat).then_some(true),
                 value: outcome.value,
                 attempts: outcome.attempts,
@@ -294,9 +275,14 @@ impl<'a> Engine<'a> {
 
     /// The report line of a row that was sent.
     fn asked<'r>(&self, row: &Row<'r>, outcome: &'static str) -> RowLine<'r> {
+        let (Link { client, names, map, .. }, work) = (self.link(), self.plan.identities.work(row));
+        let mut accounts = names.accounts(&row.action);
+        if let Some(Work::Pay(name, _)) = &work {
+            accounts.push(name.txn(map).first);
+        }
         RowLine {
-            id: self.plan.txn(row.index).map(|txn| txn.id.to_string()),
-            groups: Some(groups(|account| self.link().client.group_of(account), &row.action)),
+            id: work.and_then(|work| work.id()),
+            groups: Some(groups(|account| client.group_of(account), &accounts)),
             level: Some(row.level.to_string()),
             outcome: Some(outcome),
             is_final: Some(matches!(outcome, "committed" | "rejected" | "id_conflict" | "ok")),
@@ -375,156 +361,23 @@ async fn connect(cluster: &Cluster, plan: &Plan) -> Result<Link, Failure> {
     let client = cluster.connect().await?;
     let client = plan.recorder.as_ref().map_or(client.clone(), |recorder| client.recorded(recorder));
     let session = plan.scenario.has_levels().then(|| client.session());
-    Ok(Link { client, session })
-}
-
-/// A row in flight.
-struct Asked {
-    index: usize,
-    level: Level,
-    work: Work,
-    deadline: Option<Duration>,
-}
-
-impl Asked {
-    /// Sends the row. Without a deadline, retries until there is a response that satisfies the level.
-    async fn ask(self, client: Client, session: Option<Session>) -> Answered {
-        let sent = Instant::now();
-        let mut before = 0;
-        loop {
-            let mut reply = match &session {
-                Some(session) => self.leveled(session).await,
-                None => self.linearizable(&client).await,
-            };
-            let (attempts, is_final) = match &mut reply {
-                Reply::Write(answer) | Reply::LeveledWrite(answer, _) => {
-                    let is_final = answer.status.is_final() || answer.status == Status::Accepted;
-                    (Some(&mut answer.attempts), is_final)
-                }
-                Reply::Read(answer) => (Some(&mut answer.attempts), answer.account.is_ok()),
-                Reply::LeveledRead(read) => (None, !matches!(read, Err(ReadError::Status(_)))),
-                Reply::Refused(_) => (None, true),
-            };
-            if let Some(attempts) = attempts {
-                *attempts = attempts.saturating_add(before);
-                before = *attempts;
-            }
-            if is_final || self.deadline.is_some() {
-                return Answered { index: self.index, reply, latency: sent.elapsed() };
-            }
-            tokio::time::sleep(AGAIN).await;
-        }
-    }
-
-    async fn linearizable(&self, client: &Client) -> Reply {
-        match &self.work {
-            Work::Read(account) => Reply::Read(client.read(*account, self.deadline).await),
-            Work::Transfer(transfer) => Reply::Write(client.transfer(*transfer, self.deadline).await),
-            Work::Transaction(all) => Reply::Write(answer(client.transact(all, self.deadline).await)),
-        }
-    }
-
-    async fn leveled(&self, session: &Session) -> Reply {
-        match &self.work {
-            Work::Read(account) => {
-                Reply::LeveledRead(session.query(&[Operation::Read(*account)], self.level, self.deadline).await)
-            }
-            Work::Transfer(transfer) => match session.transfer(*transfer, self.level, self.deadline).await {
-                Ok(done) => Reply::LeveledWrite(done.answer, done.level_met),
-                Err(error) => Reply::Refused(error),
-            },
-            Work::Transaction(all) => match session.transact(all, self.level, self.deadline).await {
-                Ok(done) => Reply::LeveledWrite(answer(done.answer), done.level_met),
-                Err(error) => Reply::Refused(error),
-            },
-        }
-    }
-}
-
-/// Rows report the outcome of a transaction and not its replies, since those of a row have no content.
-fn answer(done: TransactionAnswer) -> Answer {
-    Answer { status: done.status, replayed: done.replayed, attempts: done.attempts }
-}
-
-/// A response in the vocabulary of reports.
-#[derive(Default)]
-struct Outcome {
-    name: &'static str,
-    reason: Option<String>,
-    value: Option<Amount>,
-    attempts: Option<u32>,
-    replayed: bool,
-    level_met: Option<bool>,
-    // In microseconds.
-    age: Option<u64>,
-}
-
-impl From<&Reply> for Outcome {
-    fn from(reply: &Reply) -> Outcome {
-        match reply {
-            Reply::Write(answer) => Outcome::of_write(answer),
-            Reply::LeveledWrite(answer, met) => Outcome { level_met: Some(*met), ..Outcome::of_write(answer) },
-            Reply::Read(answer) => Outcome { attempts: Some(answer.attempts), ..Outcome::of_read(answer.account) },
-            Reply::LeveledRead(Ok(read)) => {
-                let account = match read.replies.first() {
-                    Some(Found::Account(account)) => Some(*account),
-                    _ => None,
-                };
-                let age = read.age.map(|age| u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
-                Outcome { level_met: Some(read.level_met), age, ..Outcome::of_read(Ok(account)) }
-            }
-            Reply::LeveledRead(Err(ReadError::Status(status))) => Outcome::of_read(Err(*status)),
-            Reply::LeveledRead(Err(ReadError::Differ(group))) => {
-                Outcome { name: "rejected", reason: Some(format!("replicas_of_{group}_differ")), ..Outcome::default() }
-            }
-            Reply::Refused(LevelError::SeveralGroups) => {
-                Outcome { name: "rejected", reason: Some("several_groups".to_owned()), ..Outcome::default() }
-            }
-        }
-    }
-}
-
-impl Outcome {
-    fn of_write(answer: &Answer) -> Outcome {
-        let (name, reason) = words(answer.status);
-        let (attempts, replayed) = (Some(answer.attempts), answer.replayed);
-        Outcome { name, reason, attempts, replayed, ..Outcome::default() }
-    }
-
-    fn of_read(account: Result<Option<Account>, Status>) -> Outcome {
-        let (name, reason, value) = match account {
-            Ok(Some(account)) => ("ok", None, Some(Amount(account.balance()))),
-            Ok(None) => ("rejected", Some("no_such_account".to_owned()), None),
-            Err(status) => (words(status).0, words(status).1, None),
-        };
-        Outcome { name, reason, value, ..Outcome::default() }
-    }
-}
-
-fn words(status: Status) -> (&'static str, Option<String>) {
-    let reason = match status {
-        Status::Rejected(reason) => Some(reason.to_string()),
-        Status::IdConflict(other) => other.map(|other| format!("other_{}", Status::from(other).name())),
-        _ => None,
-    };
-    (status.name(), reason)
+    let books = Books::new(client.clone());
+    let (names, map) = (Names::check(&books, plan).await?, client.map().map);
+    Ok(Link { client, books, names, map, session })
 }
 
 fn line<'r>(row: &Row<'r>) -> RowLine<'r> {
     RowLine { index: row.index, set: row.set, row: row.text, kind: row.action.kind(), ..RowLine::default() }
 }
 
-/// The numbers of the groups that a row involves, sorted.
-fn groups(group_of: impl Fn(AccountId) -> Option<GroupId>, action: &Action) -> Vec<u16> {
-    let owners: BTreeSet<u16> = action.accounts().filter_map(|account| Some(group_of(account)?.0)).collect();
+/// The numbers of the groups of these accounts, sorted.
+fn groups(group_of: impl Fn(AccountId) -> Option<GroupId>, accounts: &[AccountId]) -> Vec<u16> {
+    let owners: BTreeSet<u16> = accounts.iter().filter_map(|account| Some(group_of(*account)?.0)).collect();
     owners.into_iter().collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use drachma_protocol::ids::Slot;
-    use drachma_protocol::model::{Reason, Transfer};
-
     use super::*;
     use drachma_config::Settings;
 
@@ -532,30 +385,11 @@ mod tests {
     fn groups_are_sorted_and_each_named_once() {
         let shards = Settings::by_range().shard_map();
         let map = |account| shards.owner_of(account);
-        let transfer = |debit: u128, credit: u128| {
-            let transfer = Transfer { debit: AccountId(debit), credit: AccountId(credit), ..Transfer::default() };
-            groups(map, &Action::Send(vec![Operation::Transfer(transfer)]))
-        };
+        let transfer = |debit: u128, credit: u128| groups(map, &[AccountId(debit), AccountId(credit)]);
         assert_eq!(transfer(6001, 1), [1, 3]);
         assert_eq!(transfer(1, 2), [1]);
         assert_eq!(transfer(1, 70_000), [1]);
-        assert_eq!(groups(map, &Action::Send(vec![Operation::Read(AccountId(3001))])), [2]);
-        assert_eq!(groups(map, &Action::FailLeader), [0u16; 0]);
-    }
-
-    #[test]
-    fn answers_are_told_in_one_vocabulary() {
-        let write = |status| Outcome::from(&Reply::Write(Answer { status, replayed: true, attempts: 2 }));
-        let rejected = write(Status::Rejected(Reason::ExceedsCredits));
-        assert_eq!((rejected.name, rejected.reason.as_deref()), ("rejected", Some("exceeds_credits")));
-        assert_eq!((rejected.attempts, rejected.replayed), (Some(2), true));
-        assert_eq!(write(Status::Unavailable).name, "unavailable");
-        let read = |account| Outcome::from(&Reply::Read(ReadAnswer { account, slot: Slot(1), attempts: 1 }));
-        let account = Account { debits_posted: 7, credits_posted: 2, ..Account::default() };
-        let ok = read(Ok(Some(account)));
-        assert_eq!((ok.name, ok.value.map(|value| value.0.to_string())), ("ok", Some("-5".to_owned())));
-        let missing = read(Ok(None));
-        assert_eq!((missing.name, missing.reason.as_deref()), ("rejected", Some("no_such_account")));
-        assert_eq!(read(Err(Status::Unknown)).name, "unknown");
+        assert_eq!(groups(map, &[AccountId(3001)]), [2]);
+        assert_eq!(groups(map, &[]), [0u16; 0]);
     }
 }

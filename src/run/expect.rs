@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use drachma_client::books::Amount;
 use drachma_formats::documents::{BadDocument, documents};
-use drachma_formats::literals::Written;
+use drachma_formats::literals::{Literal, Written};
 use drachma_formats::text_file;
-use drachma_protocol::model::Balance;
 use serde::Deserialize;
 
 /// The expected rows of a run.
@@ -26,6 +26,18 @@ pub(super) struct ExpectedRow {
     value: Option<Written<Balance>>,
 }
 
+/// A balance as the run shows it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Balance(Amount);
+
+impl Literal for Balance {
+    const EXPECTED: &'static str = "a balance: a whole number, or in a ledger with a name a string such as \"12.50\"";
+
+    fn parse(text: &str) -> Option<Balance> {
+        text.parse().ok().map(Balance)
+    }
+}
+
 /// The actual values of a row.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ActualRow {
@@ -35,7 +47,7 @@ pub(super) struct ActualRow {
     pub(super) kind: &'static str,
     pub(super) groups: Option<Vec<u16>>,
     pub(super) outcome: Option<&'static str>,
-    pub(super) value: Option<Balance>,
+    pub(super) value: Option<Amount>,
 }
 
 /// Objects in the output of a run that are not rows.
@@ -99,7 +111,7 @@ impl ExpectedRow {
         compare("kind", self.kind.clone(), Some(actual.kind.to_owned()));
         compare("groups", self.groups.as_ref().map(list), actual.groups.as_ref().map(list));
         compare("outcome", self.outcome.clone(), actual.outcome.map(str::to_owned));
-        compare("value", self.value.map(|value| value.0.to_string()), actual.value.map(|value| value.to_string()));
+        compare("value", self.value.map(|value| value.0.0.to_string()), actual.value.map(|value| value.to_string()));
         found
     }
 }
@@ -126,7 +138,7 @@ mod tests {
             kind: "balance",
             groups: Some(vec![1]),
             outcome: Some("ok"),
-            value: Some(Balance { negative: true, magnitude: 9 }),
+            value: "-9".parse().ok(),
         };
         vec![transfer, fail, balance]
     }

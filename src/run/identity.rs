@@ -2,16 +2,20 @@
 //!
 //! A run that is repeated under its id must not pay twice, even if its files were changed meanwhile: rows inserted or
 //! deleted, files in a different order. So an id is derived from the content of a row and the number of equal rows
-//! before it in the run, never from its position. If a file has a column of ids, those are used.
+//! before it in the run, never from its position. If a file has a column of ids, those are used. A named row without
+//! a name of its own is named after the run and its id, such as `january:2cb71a90...`.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::fmt::Write;
 
-use drachma_formats::run_file::{Row, Scenario};
+use drachma_client::books::{AccountRef, Amount, LedgerRef, Leg, Payment, Quantity, TxnName};
+use drachma_formats::run_file::{Action, Row, Scenario};
 use drachma_protocol::ids::{AccountId, TransferId, TxnId};
 use drachma_protocol::model::{Operation, Pend, PostPending, Subject, Transaction, Transfer, VoidPending};
 use xxhash_rust::xxh3::xxh3_128;
+
+use crate::named::request;
 
 /// The request of a row.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -22,13 +26,22 @@ pub(super) enum Work {
     Transfer(Transfer),
     /// Pending transfers, and chains.
     Transaction(Transaction),
+    /// A named transaction.
+    Pay(TxnName, Box<Payment>),
+    /// Reads a balance in a ledger with a name.
+    Balance(LedgerRef, AccountRef),
 }
 
 impl Work {
-    /// The id, if it writes.
+    /// Its name or id in reports, if it writes.
+    pub(super) fn id(&self) -> Option<String> {
+        if let Work::Pay(name, _) = self { Some(name.to_string()) } else { self.txn().map(|txn| txn.id.to_string()) }
+    }
+
+    /// The id, if it is a raw write.
     pub(super) fn txn(&self) -> Option<TxnId> {
         match self {
-            Work::Read(_) => None,
+            Work::Read(_) | Work::Pay(..) | Work::Balance(..) => None,
             Work::Transfer(transfer) => Some(TxnId::from(transfer)),
             Work::Transaction(transaction) => {
                 let first = transaction.subjects().find_map(Subject::account);
@@ -53,7 +66,7 @@ impl Identities {
     /// reused.
     ///
     /// # Errors
-    /// If two rows have the same id, or two pending transfers the same label, but are different payments: says which.
+    /// If a named row is invalid. If two rows have the same id, or two pending transfers the same label, but are different payments: says which.
     pub(super) fn new(scenario: &Scenario, run_id: String, isolated: bool) -> Result<Identities, String> {
         let (usual, before) = (*scenario.usual(), Vec::with_capacity(scenario.len()));
         let mut identities = Identities { run_id, usual, before };
@@ -61,6 +74,7 @@ impl Identities {
         let mut named: HashMap<TransferId, (u128, usize)> = HashMap::new();
         let mut labels: HashMap<(u64, TransferId), usize> = HashMap::new();
         for row in (0..scenario.len()).map(|index| scenario.row(index)) {
+            check(&row, &identities.run_id).map_err(|error| format!("{}: {error}", scenario.place(row.index)))?;
             let content = xxh3_128(identities.content(&row).as_bytes());
             let count = said.entry(content).or_default();
             identities.before.push(*count);
@@ -69,6 +83,7 @@ impl Identities {
                 let (same, first) = *named.entry(id).or_insert((content, row.index));
                 if same != content {
                     let (here, there) = (scenario.place(row.index), scenario.place(first));
+                    let id = row.name().map_or_else(|| id.to_string(), TxnName::to_string);
                     return Err(format!("{here}: id {id} is already used by another payment, at {there}"));
                 }
             }
@@ -93,6 +108,16 @@ impl Identities {
     /// The request of a row; nothing if it stops or starts nodes.
     pub(super) fn work(&self, row: &Row<'_>) -> Option<Work> {
         let id = row.id().unwrap_or_else(|| self.row_id(row));
+        match &row.action {
+            Action::Pay(payment) => {
+                let name = payment.name.clone().unwrap_or_else(|| name(&self.run_id, id).expect(CHECKED));
+                return Some(Work::Pay(name, request::row(payment).expect(CHECKED).into()));
+            }
+            Action::Balance(ledger, account) => {
+                return Some(Work::Balance(ledger.clone().into(), account.named().expect(CHECKED)));
+            }
+            _ => {}
+        }
         match row.action.operations() {
             [] => None,
             [Operation::Read(account)] => Some(Work::Read(*account)),
@@ -136,6 +161,9 @@ impl Identities {
 
     /// The content of a row in a canonical form. Runs repeated by a later version depend on this text.
     fn content(&self, row: &Row<'_>) -> String {
+        if let Action::Pay(payment) = &row.action {
+            return named_content(&request::row(payment).expect(CHECKED));
+        }
         let mut text = String::new();
         let mut details = self.usual;
         for operation in row.action.operations() {
@@ -169,10 +197,52 @@ impl Identities {
                 _ => Ok(()),
             };
         }
-        let Transfer { ledger, code, user_data_128, user_data_64, user_data_32, .. } = details;
+        let Transfer { ledger, code, user_data_128, user_data_64, user_data_32, effective_at, .. } = details;
         let _ = write!(text, "{ledger} {code} {user_data_128} {user_data_64} {user_data_32}");
+        if effective_at.0 > 0 {
+            let _ = write!(text, " at {}", effective_at.0);
+        }
         text
     }
+}
+
+const CHECKED: &str = "every named row was checked at the start";
+
+/// Checks the words of a named row, and that it can get a name.
+fn check(row: &Row<'_>, run_id: &str) -> Result<(), String> {
+    match &row.action {
+        Action::Pay(payment) if payment.name.is_none() && name(run_id, TransferId(0)).is_none() => {
+            Err("--run-id becomes part of this payment's name, so it must begin with a letter or digit".to_owned())
+        }
+        Action::Pay(payment) => request::row(payment).map(drop),
+        Action::Balance(_, account) => account.named::<AccountRef>().map(drop),
+        _ => Ok(()),
+    }
+}
+
+fn name(run_id: &str, row: TransferId) -> Option<TxnName> {
+    format!("{run_id}:{row}").parse().ok()
+}
+
+/// The content of a named row in a canonical form, in which `20.5` equals `20.50`. Runs repeated by a later version depend on
+/// this text.
+fn named_content(payment: &Payment) -> String {
+    let shortest = |amount: &Amount| match amount.to_string() {
+        text if text.contains('.') => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
+        text => text,
+    };
+    let mut text = String::new();
+    for Leg { ledger, from, to, amount, code } in &payment.transfers {
+        let amount = if let Quantity::Exactly(amount) = amount { shortest(amount) } else { "all".to_owned() };
+        // Writing to a string cannot fail.
+        let _ = write!(text, "pay {ledger} {from} {to} {amount} {code};");
+    }
+    let _ = payment.effective_at.map_or(Ok(()), |date| write!(text, "at {};", date.0));
+    let _ = payment.reference.as_ref().map_or(Ok(()), |it| write!(text, "reference {} {it};", it.len()));
+    for (key, value) in &payment.metadata {
+        let _ = write!(text, "metadata {} {key} {} {value};", key.len(), value.len());
+    }
+    text
 }
 
 fn transaction(id: TransferId, operations: Vec<Operation>) -> Work {
@@ -308,6 +378,59 @@ mod tests {
         assert_ne!(pending_id("r", TransferId(7)), pending_id("s", TransferId(7)));
         let all = "1,\"POST(7, 1, 2)\",\n,\"POST(7, 1, 2, code=1)\",\n,\"POST(7, 1, 2, user_data_32=1)\",\n";
         assert_eq!(keys(&[all]).len(), 3, "a posting is another one with other details");
+    }
+
+    /// The names of the payments in a file, in order.
+    fn names(text: &str) -> Vec<String> {
+        let (scenario, identities) = identities(&[text]).expect("fine");
+        scenario.named_rows().filter_map(|row| identities.work(&row)?.id()).collect()
+    }
+
+    #[test]
+    fn a_named_row_keeps_its_name_however_it_is_written() {
+        let pay = names("ledger,from,to,amount\nEUR,a,b,20.5\nEUR,b,c,10.0\nEUR,a,b,20.5\n");
+        assert_eq!(pay.iter().collect::<BTreeSet<_>>().len(), 3, "equal rows are as many payments");
+        let again = names("to;from;amount;ledger;reference\nc;b;010.00;EUR;\nb;a;20.50;EUR;\n");
+        assert_eq!(again, [pay[1].clone(), pay[0].clone()]);
+        let content = "pay EUR a b 20.5 1;\0\0\0\0\0";
+        assert_eq!(
+            pay[0],
+            format!("r:{:032x}", xxh3_128(format!("r\0{content}").as_bytes())),
+            "later builds depend on it"
+        );
+        assert_eq!(names("id,ledger,from,to,amount\npay-7,EUR,a,b,1.0\n"), ["pay-7"]);
+    }
+
+    #[test]
+    fn whatever_a_named_row_says_makes_it_another_one() {
+        let header = "ledger,from,to,amount,code,effective_at,reference,metadata.a,metadata.b\n";
+        let rows =
+            ["EUR,a,b,1.0", "USD,a,b,1.0", "EUR,b,a,1.0", "EUR,a,b,10.0", "EUR,a,b,1.0,2", "EUR,a,b,1.0,,2020-01-01"];
+        let rows = rows.into_iter().chain([
+            "EUR,a,b,1.0,,,x",
+            "EUR,a,b,1.0,,,,x",
+            "EUR,a,b,1.0,,,,,x",
+            "EUR,~1,b,1.0",
+            "EUR,1,b,1.0",
+        ]);
+        assert_eq!(rows.flat_map(|row| names(&format!("{header}{row}\n"))).collect::<BTreeSet<_>>().len(), 11);
+        let dated = |date: &str| keys(&[&format!("from,to,amount,effective_at\n1,2,3,{date}\n")]);
+        assert!(dated("") == keys(&["1,2,3\n"]) && dated("") != dated("2020-01-01"), "so it is with raw rows");
+    }
+
+    #[test]
+    fn a_named_row_is_checked_before_the_run() {
+        for (rows, part) in [
+            ("x,EUR,a b,c,1.0", "1.csv:2:1: invalid value 'a b'"),
+            ("x,EUR,a,c,\"1,50\"", "1.csv:2:1: invalid value '1,50'"),
+            ("x,EUR,a,c,all", "cannot be `all`"),
+            ("x,EUR,a,c,1.0\nx,EUR,c,a,1.0", "1.csv:3:1: id x is already used by another payment, at 1.csv:2:1"),
+        ] {
+            let error = identities(&[&format!("id,ledger,from,to,amount\n{rows}\n")]).expect_err(rows);
+            assert!(error.contains(part), "{rows}: {error}");
+        }
+        let (scenario, _) = identities(&["ledger,from,to,amount\nEUR,a,b,1.0\n"]).expect("fine");
+        assert!(Identities::new(&scenario, "-r".to_owned(), false).expect_err("no name").contains("must begin with"));
     }
 
     #[test]

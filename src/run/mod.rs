@@ -1,14 +1,16 @@
 //! `drachma run`: executes files of transactions.
 //!
 //! [`plan`] checks everything that can be checked before anything is started, and [`identity`] derives the ids of rows;
-//! [`cluster`] has the nodes; [`engine`] sends the rows; [`settle`] ends a set with
+//! [`names`] checks named rows against the cluster; [`cluster`] has the nodes; [`engine`] sends the rows; [`settle`] ends a set with
 //! the audit; [`report`] prints.
 
 mod args;
+mod ask;
 mod cluster;
 mod engine;
 mod expect;
 mod identity;
+mod names;
 mod plan;
 mod report;
 mod settle;
@@ -50,6 +52,6 @@ pub(crate) fn operations_of_cell(cell: &str) -> Result<Vec<drachma_protocol::mod
         Some(identity::Work::Read(account)) => vec![Operation::Read(account)],
         Some(identity::Work::Transfer(transfer)) => vec![Operation::Transfer(transfer)],
         Some(identity::Work::Transaction(transaction)) => transaction.operations,
-        None => Vec::new(),
+        Some(identity::Work::Pay(..) | identity::Work::Balance(..)) | None => Vec::new(),
     })
 }

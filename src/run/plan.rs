@@ -12,6 +12,7 @@ use drachma_formats::text_file;
 use drachma_formats::transaction;
 use drachma_protocol::ids::{AccountId, NodeId, TxnId};
 use drachma_protocol::model::Transfer;
+use drachma_protocol::placement::map::ShardMap;
 
 use super::args::RunArgs;
 use super::expect::Expectation;
@@ -58,6 +59,7 @@ impl Plan {
     pub(super) fn new(args: &RunArgs, globals: &Globals) -> Result<Plan, Failure> {
         check(args)?;
         let scenario = read(args)?;
+        require_names(args, &scenario)?;
         let expectation = args.expect.as_deref().map(Expectation::read).transpose().map_err(Failure::usage)?;
         let settings = match &globals.config {
             // A configuration in the working directory belongs to another cluster.
@@ -107,13 +109,13 @@ impl Plan {
         })
     }
 
-    /// The id of a row, if it writes.
-    pub(super) fn txn(&self, index: usize) -> Option<TxnId> {
-        self.identities.work(&self.scenario.row(index))?.txn()
+    /// The request of a row; nothing if it stops or starts nodes.
+    pub(super) fn work(&self, index: usize) -> Option<Work> {
+        self.identities.work(&self.scenario.row(index))
     }
 
-    /// What the audit checks after a row has committed: its id at every account that it names.
-    pub(super) fn traces(&self, index: usize) -> Vec<Transfer> {
+    /// What the audit checks after a row has committed: its id at every account that it names, or at the home of its name.
+    pub(super) fn traces(&self, index: usize, map: &ShardMap) -> Vec<Transfer> {
         let row = self.scenario.row(index);
         match self.identities.work(&row) {
             Some(Work::Transfer(transfer)) => vec![transfer],
@@ -123,7 +125,11 @@ impl Plan {
                 let trace = |credit| Transfer { id, debit, credit, ..Transfer::default() };
                 accounts.into_iter().map(trace).collect()
             }
-            Some(Work::Read(_)) | None => Vec::new(),
+            Some(Work::Pay(name, _)) => {
+                let TxnId { id, first } = name.txn(map);
+                vec![Transfer { id, debit: first, credit: first, ..Transfer::default() }]
+            }
+            Some(Work::Read(_) | Work::Balance(..)) | None => Vec::new(),
         }
     }
 
@@ -144,12 +150,24 @@ fn check(args: &RunArgs) -> Result<(), Failure> {
     }
     let fine = |id: &String| {
         (1..=RUN_ID_LIMIT).contains(&id.len())
-            && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
+            && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b':'))
     };
     if args.run_id.as_ref().is_some_and(|id| !fine(id)) {
         return Err(Failure::usage(format!(
-            "--run-id must have 1 to {RUN_ID_LIMIT} letters, digits, dots, hyphens and underscores"
+            "--run-id must have 1 to {RUN_ID_LIMIT} letters, digits, dots, colons, hyphens and underscores"
         )));
+    }
+    Ok(())
+}
+
+/// A named payment never gets a random name here, so that repeating a command never pays twice.
+fn require_names(args: &RunArgs, scenario: &Scenario) -> Result<(), Failure> {
+    if args.run_id.is_none()
+        && let Some(row) = scenario.named_rows().find(|row| row.action.writes() && row.name().is_none())
+    {
+        let failure = Failure::usage("this payment has no name, so repeating the run would pay it again")
+            .hint("name the run, such as `--run-id salaries-november`, or give the file a column `id`");
+        return Err(Failure { at: Some(scenario.place(row.index)), ..failure });
     }
     Ok(())
 }
@@ -168,7 +186,7 @@ fn check_transactions(scenario: &Scenario, identities: &Identities) -> Result<()
 }
 
 fn read(args: &RunArgs) -> Result<Scenario, Failure> {
-    let mut scenario = Scenario::new(args.ledger, args.code);
+    let mut scenario = Scenario::with(&args.ledger, args.code, args.column.clone());
     for file in &args.files {
         let text = text_file::read_large(file).map_err(Failure::usage)?;
         scenario.add(&file.display().to_string(), text).map_err(Failure::usage)?;
@@ -189,7 +207,8 @@ mod tests {
             clients: 1,
             deadline: Deadline(None),
             run_id: None,
-            ledger: 1,
+            ledger: Default::default(),
+            column: Vec::new(),
             code: 1,
             history: None,
             expect: None,

@@ -8,9 +8,9 @@ use std::fmt::Display;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Stdout, Write};
 
 use drachma_admin::audit::Verdict;
-use drachma_client::Level;
+use drachma_client::{Level, books};
 use drachma_formats::run_file::{Action, Row};
-use drachma_protocol::model::{Balance, Operation, Reason};
+use drachma_protocol::model::{Operation, Reason};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::{Serialize, Serializer};
 
@@ -44,6 +44,9 @@ pub(super) struct RowLine<'a> {
     pub(super) outcome: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<String>,
+    /// The account that caused a named row's rejection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) account: Option<String>,
     #[serde(rename = "final", skip_serializing_if = "Option::is_none")]
     pub(super) is_final: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -58,9 +61,9 @@ pub(super) struct RowLine<'a> {
     pub(super) latency_us: Option<u64>,
 }
 
-/// A balance. In JSON it is a string of digits, like all amounts.
+/// A balance. In JSON it is a string, like all amounts.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
-pub(super) struct Amount(#[serde(serialize_with = "output::wide")] pub(super) Balance);
+pub(super) struct Amount(#[serde(serialize_with = "output::wide")] pub(super) books::Amount);
 
 /// The balance of an account on a replica.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
@@ -82,13 +85,12 @@ fn down<S: Serializer>(serializer: S) -> Result<S::Ok, S::Error> {
 pub(super) struct BalancesLine {
     kind: &'static str,
     set: u64,
-    #[serde(serialize_with = "output::wide")]
-    account: u128,
+    pub(super) account: String,
     replicas: BTreeMap<String, Held>,
 }
 
 impl BalancesLine {
-    pub(super) fn new(set: u64, account: u128, replicas: BTreeMap<String, Held>) -> BalancesLine {
+    pub(super) fn new(set: u64, account: String, replicas: BTreeMap<String, Held>) -> BalancesLine {
         BalancesLine { kind: "balances", set, account, replicas }
     }
 }
@@ -118,6 +120,8 @@ pub(super) struct Report {
     bar: ProgressBar,
     long: bool,
     has_sets: bool,
+    // The width of the column with actions.
+    width: usize,
     // Whether the last line of the table is a balance.
     in_balances: bool,
 }
@@ -134,8 +138,9 @@ impl Report {
         } else {
             ProgressBar::hidden()
         };
-        let mut report =
-            Report { format, out: BufWriter::new(io::stdout()), lost: None, bar, long, has_sets, in_balances: false };
+        let width = plan.scenario.named_rows().take(LONG).map(|row| action(&row).len()).fold(32, usize::max);
+        let out = BufWriter::new(io::stdout());
+        let mut report = Report { format, out, lost: None, bar, long, has_sets, width, in_balances: false };
         report.write(|out| match format {
             Format::Json => json(out, &RunLine { kind: "run", run_id }),
             Format::Table => {
@@ -144,7 +149,7 @@ impl Report {
                     writeln!(out, "{rows} rows; those that are committed or read are not listed")?;
                 }
                 writeln!(out)?;
-                table_row(out, "row", has_sets.then_some("set"), "action", "groups", "result")
+                table_row(out, "row", has_sets.then_some("set"), &format!("{:width$}", "action"), "groups", "result")
             }
         });
         report.flush();
@@ -154,20 +159,27 @@ impl Report {
     /// A row was executed.
     pub(super) fn row(&mut self, row: &Row<'_>, line: &RowLine<'_>) {
         self.bar.inc(1);
-        let (format, long, set) = (self.format, self.long, self.has_sets.then_some(line.set));
+        let (format, long, width, set) = (self.format, self.long, self.width, self.has_sets.then_some(line.set));
         self.end_balances();
         self.write(|out| match format {
             Format::Json => json(out, line),
             Format::Table if long && matches!(line.outcome, Some("committed" | "ok")) => Ok(()),
             Format::Table => {
                 let groups: Vec<String> = line.groups.iter().flatten().map(|group| format!("g{group}")).collect();
-                table_row(out, line.index, set, &action(row), &groups.join(", "), &result(line))
+                table_row(out, line.index, set, &format!("{:width$}", action(row)), &groups.join(", "), &result(line))
             }
         });
     }
 
-    /// An account with its balance on every replica.
-    pub(super) fn balances(&mut self, line: &BalancesLine) {
+    /// Accounts with their balances on every replica.
+    pub(super) fn balances(&mut self, lines: &[BalancesLine]) {
+        // Numbers keep the usual width, whatever their size.
+        let names = lines.iter().map(|line| &line.account).filter(|account| account.parse::<u128>().is_err());
+        let width = names.map(String::len).fold("account".len(), usize::max);
+        lines.iter().for_each(|line| self.balance(line, width));
+    }
+
+    fn balance(&mut self, line: &BalancesLine, width: usize) {
         let format = self.format;
         let is_first = format == Format::Table && !std::mem::replace(&mut self.in_balances, true);
         let title = if self.has_sets { format!("replicas after set {}", line.set) } else { "replicas".to_owned() };
@@ -176,10 +188,10 @@ impl Report {
                 return json(out, line);
             }
             if is_first {
-                writeln!(out, "\naccount   balance  {title}")?;
+                writeln!(out, "\n{:>width$}   balance  {title}", "account")?;
             }
             let (balance, replicas) = agreement(&line.replicas);
-            writeln!(out, "{:>7} {balance:>9}  {replicas}", line.account)
+            writeln!(out, "{:>width$} {balance:>9}  {replicas}", line.account)
         });
     }
 
@@ -259,7 +271,7 @@ fn table_row(
     result: &str,
 ) -> io::Result<()> {
     let set = set.map(|set| format!(" {set:>4}")).unwrap_or_default();
-    writeln!(out, "{index:>7}{set}  {action:<32} {groups:<8} {result}")
+    writeln!(out, "{index:>7}{set}  {action} {groups:<8} {result}")
 }
 
 /// A row in words, such as `pay 3 from 1001 to 1002`. Chains and the phases of pending transfers stay as written.
@@ -269,6 +281,11 @@ fn action(row: &Row<'_>) -> String {
         Action::Fail(node) => format!("kill {node}"),
         Action::Recover(node) => format!("restart {node}"),
         Action::FailLeader => "kill the first group's leader".to_owned(),
+        Action::Balance(_, account) => format!("balance of {account}"),
+        Action::Pay(payment) => match &payment.transfers[..] {
+            [[from, to, amount]] => format!("pay {amount} from {from} to {to}"),
+            _ => output::visible(row.text).to_string(),
+        },
         Action::Send(operations) => match &operations[..] {
             [Operation::Transfer(it)] => format!("pay {} from {} to {}{level}", it.amount, it.debit, it.credit),
             [Operation::Read(account)] => format!("balance of {account}{level}"),
@@ -347,8 +364,11 @@ fn result(line: &RowLine<'_>) -> String {
         Some(value) => value.0.to_string(),
         None => words(outcome, line.reason.as_deref()),
     };
-    if line.reason == Some(Reason::ExceedsCredits.to_string()) {
-        text += " (lacks funds)";
+    match (&line.account, line.reason == Some(Reason::ExceedsCredits.to_string())) {
+        (Some(account), true) => text += &format!(" ({account} lacks funds)"),
+        (None, true) => text += " (lacks funds)",
+        (Some(account), false) => text += &format!(" ({account})"),
+        (None, false) => {}
     }
     if line.replayed == Some(true) {
         text += " (replayed)";
@@ -364,7 +384,7 @@ mod tests {
     use super::*;
 
     fn balance(negative: bool, magnitude: u128) -> Amount {
-        Amount(Balance { negative, magnitude })
+        Amount(books::Amount::signed(drachma_protocol::model::Balance { negative, magnitude }, 0))
     }
 
     #[test]
@@ -402,6 +422,7 @@ mod tests {
             age_us: Some(70),
             outcome: Some("ok"),
             reason: Some("closed".into()),
+            account: Some("a".into()),
             is_final: Some(true),
             replayed: Some(true),
             value: Some(balance(true, 5)),
@@ -411,7 +432,7 @@ mod tests {
         };
         let text = concat!(
             r#"{"index":0,"set":1,"row":"(7)","kind":"balance","id":"0a","groups":[1,2],"level":"any","#,
-            r#""level_met":false,"age_us":70,"outcome":"ok","reason":"closed","final":true,"replayed":true,"value":"-5","attempts":1,"latency_us":600}"#
+            r#""level_met":false,"age_us":70,"outcome":"ok","reason":"closed","account":"a","final":true,"replayed":true,"value":"-5","attempts":1,"latency_us":600}"#
         );
         assert_eq!(serde_json::to_string(&line).expect("fine"), text);
     }
@@ -419,7 +440,7 @@ mod tests {
     #[test]
     fn balances_are_texts_of_digits_and_stopped_nodes_down() {
         let replicas = [("n1".to_owned(), Held::Amount(balance(false, 9))), ("n2".to_owned(), Held::Down)];
-        let line = BalancesLine::new(3, u128::MAX, replicas.into());
+        let line = BalancesLine::new(3, u128::MAX.to_string(), replicas.into());
         let text = concat!(
             r#"{"kind":"balances","set":3,"account":"340282366920938463463374607431768211455","#,
             r#""replicas":{"n1":"9","n2":"down"}}"#

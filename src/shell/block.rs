@@ -1,13 +1,14 @@
 //! A transaction over several lines: in the format of a TOML file, or with one condition or operation per line.
 
-use drachma_formats::transaction::{fault, file};
-use drachma_protocol::model::{OPERATIONS_LIMIT, Transaction};
+use drachma_formats::transaction::{Draft, Step, file};
+use drachma_protocol::model::OPERATIONS_LIMIT;
 
 use super::lines::Unfinished;
 use super::words;
 use crate::commands::text;
 use crate::commands::txn::TxnArgs;
 use crate::commands::txn::line::{self, wrong};
+use crate::named::request::Request;
 
 /// Maximum size of a block in bytes, which is also that of a transaction.
 pub(super) const BLOCK_LIMIT: usize = 4 << 20;
@@ -27,7 +28,7 @@ pub(super) struct Block {
 enum Content {
     Nothing,
     Toml(String),
-    Words(Transaction),
+    Words(Vec<Step>),
 }
 
 /// An error, with its line if it is not the last one.
@@ -71,7 +72,7 @@ impl Block {
                 // So that lines keep their numbers.
                 Content::Toml("\n".repeat(self.bytes))
             } else {
-                Content::Words(Transaction::default())
+                Content::Words(Vec::new())
             };
         }
         match &mut self.content {
@@ -83,42 +84,41 @@ impl Block {
                 self.bytes += line.len() + 1;
             }
             Content::Words(_) if is_blank(line) => {}
-            Content::Words(transaction) => {
-                let added = line::read(&words::split(line).map_err(wrong)?)?;
-                let count = |transaction: &Transaction| transaction.conditions.len() + transaction.operations.len();
-                if count(transaction) + count(&added) > OPERATIONS_LIMIT {
+            Content::Words(steps) => {
+                let mut added = Draft { steps: line::read(&words::split(line).map_err(wrong)?)?, ..Draft::default() };
+                self.args.apply(&mut added);
+                // Its words are checked now, so that an error has its line. The whole is checked at the end.
+                if added.is_named() { Request::of(&added).map(drop) } else { added.unchecked().map(drop) }
+                    .map_err(wrong)?;
+                if steps.len() + added.steps.len() > OPERATIONS_LIMIT {
                     let message =
                         format!("a transaction can have at most {OPERATIONS_LIMIT} conditions and operations");
                     return Err(wrong(message));
                 }
-                transaction.conditions.extend(added.conditions);
-                transaction.operations.extend(added.operations);
+                steps.extend(added.steps);
                 self.bytes += line.len() + 1;
             }
         }
         Ok(())
     }
 
-    /// The complete transaction; id 0 if it has none.
+    /// The complete transaction.
     ///
     /// # Errors
     /// The problem, with its position.
-    pub(super) fn transaction(&self) -> Result<Transaction, Fault> {
+    pub(super) fn transaction(&self) -> Result<Request, Fault> {
         if let Some((line, text)) = &self.wrong {
             let text = text::brief(text.as_bytes());
             return Err(format!("the transaction was not sent: error in its line {line}: `{text}`").into());
         }
-        let mut transaction = match &self.content {
+        let mut draft = match &self.content {
             Content::Nothing => return Err("expected a condition or an operation before the end".to_owned().into()),
             Content::Toml(text) => file::placed(text)
                 .map_err(|(place, message)| Fault { line: place.map(|(line, _)| self.first + line as u64), message })?,
-            Content::Words(transaction) => match fault(transaction) {
-                Some(fault) => return Err(fault.into()),
-                None => transaction.clone(),
-            },
+            Content::Words(steps) => Draft { steps: steps.clone(), ..Draft::default() },
         };
-        transaction.id = self.args.id.unwrap_or(transaction.id);
-        Ok(transaction)
+        self.args.apply(&mut draft);
+        Ok(Request::of(&draft)?)
     }
 }
 
@@ -160,8 +160,8 @@ fn unfinished_toml(line: &str) -> Option<&'static str> {
 
 /// The transaction of these lines, without the last one.
 #[cfg(test)]
-pub(super) fn transaction_of_lines(lines: &str) -> Result<Transaction, Fault> {
-    let mut block = Block::new(TxnArgs::default(), 1);
+pub(super) fn transaction_of_lines(args: TxnArgs, lines: &str) -> Result<Request, Fault> {
+    let mut block = Block::new(args, 1);
     for line in lines.lines() {
         block.add(line).map_err(|error| Fault { line: None, message: error.to_string() })?;
     }
@@ -180,8 +180,8 @@ mod tests {
         block.add(line)
     }
 
-    fn of(lines: &str) -> Result<Transaction, Fault> {
-        transaction_of_lines(lines)
+    fn of(lines: &str) -> Result<Request, Fault> {
+        transaction_of_lines(TxnArgs::default(), lines)
     }
 
     #[test]
@@ -252,7 +252,7 @@ mod tests {
         let mut most = block();
         (0..OPERATIONS_LIMIT).for_each(|_| add(&mut most, "get a").unwrap());
         assert!(add(&mut most, "get a").unwrap_err().to_string().contains("at most 1024"));
-        assert_eq!(most.transaction().unwrap().operations.len(), OPERATIONS_LIMIT);
+        assert!(matches!(most.transaction(), Ok(Request::Raw(it)) if it.operations.len() == OPERATIONS_LIMIT));
         let mut large = block();
         let line = format!("put a {}", "x".repeat((256 << 10) - 7));
         (0..16).for_each(|_| add(&mut large, &line).unwrap());

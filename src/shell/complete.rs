@@ -175,7 +175,7 @@ mod tests {
         assert_eq!(found("", "ex"), Candidates::of(["exit"]));
         assert_eq!(found("transfer", "po"), Candidates::of(["post"]));
         assert_eq!(found("account", "cl"), Candidates::of(["close"]));
-        assert_eq!(found("balance 5", "--le"), Candidates::of(["--level"]));
+        assert_eq!(found("balance 5", "--lev"), Candidates::of(["--level"]));
         assert_eq!(found("balance 5", "--out"), Candidates::of(["--output"]), "global options, too");
         assert_eq!(found("", "she"), Candidates::default(), "it is one already");
     }

@@ -3,7 +3,6 @@
 use std::io;
 use std::process::{ExitStatus, Stdio};
 
-use drachma_protocol::model::Transaction;
 use tokio::process;
 
 use crate::cli::{Ask, Command, Parsed, parse_line};
@@ -12,6 +11,7 @@ use crate::commands::txn::{self, TxnArgs};
 use crate::commands::{Context, timeout};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
+use crate::named::request::Request;
 use crate::output;
 
 /// How to execute lines.
@@ -39,7 +39,7 @@ pub(crate) enum Said {
     /// Handle a word of the shell's own.
     Own,
     /// Read the block after `txn` without a file.
-    Block(TxnArgs),
+    Block(Box<TxnArgs>),
 }
 
 impl Dispatcher {
@@ -68,6 +68,7 @@ impl Dispatcher {
             Command::Shell(_) => Err(Failure::usage("this is already a shell")),
             Command::Ask(Ask::Txn(args)) if args.file.is_none() && !is_aside => Ok(Said::Block(args)),
             Command::Ask(ask) if !is_aside => {
+                ask.check()?;
                 self.ask(&globals, async |context| ask.carry_out(context, &globals).await).await.map(Said::Done)
             }
             command if is_aside && !matches!(command, Command::Ask(_)) => {
@@ -81,7 +82,7 @@ impl Dispatcher {
     ///
     /// # Errors
     /// See [`txn::transactions`].
-    pub(super) async fn transact(&mut self, transaction: Transaction, at: &LevelArgs) -> Outcome {
+    pub(super) async fn transact(&mut self, transaction: Request, at: &LevelArgs) -> Outcome {
         let globals = self.globals.clone();
         self.ask(&globals, async |context| txn::transactions(context, vec![transaction], at).await).await
     }

@@ -28,8 +28,11 @@ pub(crate) use words::{split, unfinished};
 
 /// The transaction that is entered with these lines.
 #[cfg(test)]
-pub(crate) fn transaction_of_lines(lines: &str) -> Result<drachma_protocol::model::Transaction, String> {
-    block::transaction_of_lines(lines).map_err(|fault| fault.message)
+pub(crate) fn transaction_of_lines(
+    args: crate::commands::txn::TxnArgs,
+    lines: &str,
+) -> Result<crate::named::request::Request, String> {
+    block::transaction_of_lines(args, lines).map_err(|fault| fault.message)
 }
 
 const PROMPT: &str = "drachma> ";
@@ -179,7 +182,7 @@ impl Session {
         match self.dispatcher.carry_out(&words).await? {
             Said::Done(exit) => return Ok(Ended::With(exit)),
             Said::Own => return Ok(Ended::Session),
-            Said::Block(args) => self.block = Some(Block::new(args, self.number)),
+            Said::Block(args) => self.block = Some(Block::new(*args, self.number)),
         }
         if self.lines.interactive() {
             output::remark(

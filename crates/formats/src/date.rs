@@ -61,6 +61,13 @@ fn parse_at(text: &str, now: u64) -> Result<u64, String> {
     u64::try_from(timestamp.as_microsecond()).map_err(|_| format!("expected a date after 1970; got `{text}`"))
 }
 
+/// Reads a date or a time that means the same whenever it is read, in microseconds since 1970.
+pub(crate) fn parse_fixed(text: &str) -> Option<u64> {
+    let timestamp = text.parse::<Timestamp>().ok().or_else(|| civil(text))?;
+    // Without hyphens, the digits may be in another order.
+    u64::try_from(timestamp.as_microsecond()).ok().filter(|_| text.get(4..5) == Some("-"))
+}
+
 /// A date, or a time without an offset, in UTC. A time zone's name would be ignored, so it is refused.
 fn civil(text: &str) -> Option<Timestamp> {
     let moment: DateTime = text.parse().ok().filter(|_| !text.contains('['))?;

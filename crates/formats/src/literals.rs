@@ -1,4 +1,4 @@
-//! Numbers, ids, amounts and durations as users write them. They have the same form in commands, in files and in the rows
+//! Numbers, ids, names, amounts and durations as users write them. They have the same form in commands, in files and in the rows
 //! of a run.
 
 use std::fmt;
@@ -6,11 +6,11 @@ use std::marker::PhantomData;
 use std::str::FromStr;
 
 use drachma_protocol::ids::{AccountId, TransferId};
-use drachma_protocol::model::Balance;
-use drachma_protocol::time::Span;
+use drachma_protocol::model::{Balance, LedgerName, TxnName};
+use drachma_protocol::time::{Date, Span};
 use serde::de::{Deserialize, Deserializer, Error, Unexpected, Visitor};
 
-use crate::units;
+use crate::{date, units};
 
 /// A value that users write.
 pub trait Literal: Sized {
@@ -120,6 +120,136 @@ impl Literal for Span {
     }
 }
 
+/// An effective date. Never relative to the present, so that a retry has the same one.
+impl Literal for Date {
+    const EXPECTED: &'static str = "a date after 1970, such as 2026-11-01 (in UTC) or 2026-11-01T10:00:00+01:00";
+    const IS_NUMBER: bool = false;
+
+    fn parse(text: &str) -> Option<Date> {
+        // 0 stands for no date.
+        date::parse_fixed(text).filter(|micros| *micros > 0).map(Date)
+    }
+}
+
+impl Literal for TxnName {
+    const EXPECTED: &'static str = "a name of 1 to 255 letters, digits and `-_.:=` that begins with a letter or digit";
+    const IS_NUMBER: bool = false;
+
+    fn parse(text: &str) -> Option<TxnName> {
+        text.parse().ok()
+    }
+}
+
+/// A ledger. The way it is written decides what the [words](Word) for its accounts and amounts mean.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum LedgerWord {
+    /// Accounts are numbers, and amounts are smallest units.
+    Number(u32),
+    /// Accounts are names, and amounts are decimal.
+    Name(LedgerName),
+}
+
+impl LedgerWord {
+    /// Its name, if it is written as one.
+    pub fn name(&self) -> Option<&LedgerName> {
+        if let LedgerWord::Name(name) = self { Some(name) } else { None }
+    }
+
+    /// Its number, if it is written as one.
+    pub fn number(&self) -> Option<u32> {
+        if let LedgerWord::Number(number) = self { Some(*number) } else { None }
+    }
+}
+
+impl Default for LedgerWord {
+    fn default() -> LedgerWord {
+        LedgerWord::Number(1)
+    }
+}
+
+impl Literal for LedgerWord {
+    const EXPECTED: &'static str = "a ledger: a name such as EUR, or a whole number from 0 to 4294967295";
+
+    fn parse(text: &str) -> Option<LedgerWord> {
+        text.parse().map(LedgerWord::Number).or_else(|_| text.parse().map(LedgerWord::Name)).ok()
+    }
+}
+
+/// An account or an amount that is not parsed yet, because its meaning depends on its [ledger](LedgerWord).
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Word {
+    text: String,
+    // A number in TOML or JSON, not a string.
+    is_number: bool,
+}
+
+impl Word {
+    /// Its meaning in a ledger that is written as a number.
+    ///
+    /// # Errors
+    /// The word, and the allowed values.
+    pub fn raw<T: Literal>(&self) -> Result<T, String> {
+        let advice = "Names and decimal amounts need a ledger with a name, such as `--ledger EUR`";
+        read(&self.text).map_err(|expected| self.invalid(format_args!("{expected}. {advice}")))
+    }
+
+    /// Its meaning in a ledger that is written as a name.
+    ///
+    /// # Errors
+    /// The word, and what is wrong with it.
+    pub fn named<T: FromStr<Err: fmt::Display>>(&self) -> Result<T, String> {
+        if self.is_number {
+            // 42 could be the name or the number of an account, and an amount could have been rounded.
+            return Err(self.invalid("in a ledger with a name, accounts and amounts are strings; put it in quotes"));
+        }
+        self.text.parse().map_err(|error| self.invalid(error))
+    }
+
+    fn invalid(&self, why: impl fmt::Display) -> String {
+        format!("invalid value '{:.80}': {why}", self.text)
+    }
+}
+
+impl fmt::Display for Word {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl From<&str> for Word {
+    fn from(text: &str) -> Word {
+        Word { text: text.to_owned(), is_number: false }
+    }
+}
+
+impl<'de> Deserialize<'de> for Word {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Word, D::Error> {
+        deserializer.deserialize_any(WordVisitor)
+    }
+}
+
+struct WordVisitor;
+
+impl Visitor<'_> for WordVisitor {
+    type Value = Word;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a whole number or a string")
+    }
+
+    fn visit_i64<E: Error>(self, number: i64) -> Result<Word, E> {
+        Ok(Word { text: number.to_string(), is_number: true })
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<Word, E> {
+        Ok(Word { text: number.to_string(), is_number: true })
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Word, E> {
+        Ok(text.into())
+    }
+}
+
 /// A [`Literal`] for `clap` and `serde`.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Written<T>(pub T);
@@ -200,6 +330,35 @@ mod tests {
         for text in ["0s", "0us", "00h", "-1s", "5", ""] {
             assert!(read::<Span>(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn an_effective_date_never_depends_on_the_present() {
+        assert_eq!(read("1970-01-02"), Ok(Date(86_400_000_000)));
+        assert_eq!(read("1970-01-01T02:00:00+01:00"), Ok(Date(3_600_000_000)));
+        for text in
+            ["today", "yesterday", "3d", "20261101", "1793491200000000", "01.11.2026", "1970-01-01", "1969-12-31"]
+        {
+            assert!(read::<Date>(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_ledger_is_a_number_or_a_name() {
+        assert_eq!(read("978"), Ok(LedgerWord::Number(978)));
+        assert_eq!(read::<LedgerWord>("EUR").unwrap().name().unwrap().as_str(), "EUR");
+        for text in ["", "4294967296", "-1", "E R"] {
+            assert!(read::<LedgerWord>(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_number_in_a_file_is_never_a_name() {
+        let word = |json| serde_json::from_str::<Word>(json).unwrap();
+        assert_eq!((word("42").raw(), word("\"42\"").raw()), (Ok(AccountId(42)), Ok(AccountId(42))));
+        assert_eq!(word("\"42\"").named::<TxnName>().unwrap().as_str(), "42");
+        assert!(word("42").named::<TxnName>().unwrap_err().contains("put it in quotes"));
+        assert!(serde_json::from_str::<Word>("4.2").is_err());
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use drachma_admin::replay::{Event, Item, LogRecord, Reader};
+use drachma_client::books::{NameError, TxnName};
 use drachma_formats::json::Data;
 use drachma_protocol::ids::{GroupId, NodeId, TransferId};
 
@@ -30,8 +31,8 @@ pub struct LogArgs {
     /// Keep printing new records until interrupted
     #[arg(long)]
     pub follow: bool,
-    /// Only this transaction
-    #[arg(long, value_name = "ID")]
+    /// Only this transaction: its id, or a name that does not look like an id
+    #[arg(long, value_name = "ID", value_parser = id_or_name)]
     pub txn: Option<TransferId>,
     /// Write the transaction's path through the logs of its groups to this file, as a web page
     #[arg(long, value_name = "FILE", requires = "txn", conflicts_with_all = ["from", "limit", "follow"])]
@@ -90,6 +91,10 @@ pub async fn log(context: &Context, args: &LogArgs) -> Outcome {
         }
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+fn id_or_name(text: &str) -> Result<TransferId, NameError> {
+    text.parse().or_else(|_| text.parse().map(|name: TxnName| name.id()))
 }
 
 fn unknown(txn: TransferId) -> Failure {

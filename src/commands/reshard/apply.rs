@@ -7,7 +7,7 @@ use clap::Args;
 use drachma_admin::event::{Event, EventState, Goal};
 use drachma_admin::reshard::{self, Mistake, Part, Review, Stay};
 use drachma_admin::shard::Stop;
-use drachma_formats::literals::read;
+use drachma_formats::literals::Word;
 use drachma_formats::plan_file::{Column, PlanFile};
 use drachma_formats::text_file;
 use drachma_protocol::ids::{AccountId, GroupId, ShardId};
@@ -19,6 +19,7 @@ use drachma_protocol::placement::plan::reshard::PlannedMove;
 use crate::commands::Context;
 use crate::commands::shard::{self, MoveOptions};
 use crate::exit::{Exit, Failure, Outcome};
+use crate::named::LedgerArg;
 use crate::output::{self, Cell, Format};
 
 /// Maximum number of accounts that stay in a table. JSON has all of them.
@@ -38,13 +39,16 @@ pub struct ApplyArgs {
 #[derive(Args, Clone, Debug)]
 pub struct MoveArgs {
     /// The accounts
-    #[arg(required = true, value_name = "ID", value_delimiter = ',', value_parser = read::<AccountId>)]
-    pub accounts: Vec<AccountId>,
+    #[arg(required = true, value_name = "ACCOUNT", value_delimiter = ',')]
+    pub accounts: Vec<Word>,
     /// The target group
     pub group: GroupId,
     /// The shard of that group that takes them [default: their original shard if it is there, or the one with the fewest moved accounts]
     #[arg(long, value_name = "SHARD")]
     pub host: Option<ShardId>,
+    /// Their ledger
+    #[command(flatten)]
+    pub ledger: LedgerArg,
     /// How to move them
     #[command(flatten)]
     pub options: MoveOptions,
@@ -71,6 +75,10 @@ pub(super) async fn apply(context: &Context, ApplyArgs { plan, options }: &Apply
 /// # Errors
 /// See [`reshard`](super::reshard).
 pub async fn move_accounts(context: &Context, args: &MoveArgs) -> Outcome {
+    let mut accounts = BTreeSet::new();
+    for account in &args.accounts {
+        accounts.insert(context.account_id(&args.ledger, account).await?);
+    }
     let (present, to, host) = (reshard::present(&context.admin()).await?, args.group, args.host);
     let line = |account: &AccountId| PlannedMove {
         account: *account,
@@ -78,7 +86,7 @@ pub async fn move_accounts(context: &Context, args: &MoveArgs) -> Outcome {
         to,
         host,
     };
-    let plan: Vec<PlannedMove> = BTreeSet::from_iter(&args.accounts).into_iter().map(line).collect();
+    let plan: Vec<PlannedMove> = accounts.iter().map(line).collect();
     reshard::check(&context.client.map(), &plan).map_err(Failure::usage)?;
     let more = if plan.len() > 1 { format!(" and {} more", plan.len() - 1) } else { String::new() };
     execute(context, &format!("account {}{more} to {to}", plan[0].account), &plan, &args.options).await

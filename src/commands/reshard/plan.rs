@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use drachma_admin::reshard;
 use drachma_formats::plan_file::{self, PlanFile};
-use drachma_formats::run_file::Scenario;
+use drachma_formats::run_file::{Mapping, Scenario};
 use drachma_formats::{date, text_file};
-use drachma_protocol::model::Operation;
 use drachma_protocol::placement::plan::reshard::{
     PLAN_LIMIT, Proposal, SAMPLE_LIMIT, Sample, for_workload, from_history,
 };
@@ -18,6 +17,7 @@ use serde::Serialize;
 use crate::commands::Context;
 use crate::commands::watch::Watch;
 use crate::exit::{Exit, Failure, Outcome};
+use crate::named::{LedgerArg, Ledgers};
 use crate::output::{self, Format};
 
 /// From this load of the busiest group on, relative to the mean, the user is warned.
@@ -34,6 +34,12 @@ pub struct PlanArgs {
     /// Plan for the transactions in this file instead, in any format that `drachma run` reads; may be repeated
     #[arg(long, value_name = "FILE", conflicts_with = "since")]
     pub from: Vec<PathBuf>,
+    /// The ledger of those files
+    #[command(flatten)]
+    pub ledger: LedgerArg,
+    /// Which column of those files is which, as for `drachma run`
+    #[arg(long, value_name = "FIELD=HEADER", requires = "from")]
+    pub column: Vec<Mapping>,
     /// Move at most this many accounts
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=PLAN_LIMIT as u64))]
     pub moves: Option<u64>,
@@ -54,7 +60,7 @@ struct Summary<'a> {
 pub(super) async fn plan(context: &Context, args: &PlanArgs) -> Outcome {
     require_replaceable(&args.plan)?;
     let (admin, is_history) = (&context.admin(), args.from.is_empty());
-    let (mut sample, mut planned) = (read(&args.from)?, None);
+    let (mut sample, mut planned) = (read(context, args).await?, None);
     let exit = Watch::new(1).run(async |watch| {
         let present = reshard::present(admin).await?;
         if is_history {
@@ -90,16 +96,17 @@ fn require_replaceable(path: &Path) -> Result<(), Failure> {
 }
 
 /// The rows of run files that change something. Of more than [`SAMPLE_LIMIT`] rows, about that many are drawn.
-fn read(files: &[PathBuf]) -> Result<Sample, Failure> {
-    let mut scenario = Scenario::new(1, 1);
-    for file in files {
+async fn read(context: &Context, args: &PlanArgs) -> Result<Sample, Failure> {
+    let mut scenario = Scenario::with(&args.ledger.ledger.clone().unwrap_or_default(), 1, args.column.clone());
+    for file in &args.from {
         scenario.add(&file.display().to_string(), text_file::read_large(file)?).map_err(Failure::usage)?;
     }
+    let ledgers = Ledgers::of(&context.books, &scenario, Some(context.timeout)).await?;
     let (mut sample, mut rng) = (Sample::default(), Rng::new(0));
     for index in (0..scenario.len()).filter(|_| rng.below(scenario.len() as u64) < SAMPLE_LIMIT as u64) {
         let action = scenario.row(index).action;
-        if action.operations().iter().any(|operation| !matches!(operation, Operation::Read(_))) {
-            sample.push(action.accounts());
+        if action.writes() {
+            sample.push(ledgers.accounts(&action));
         }
     }
     Ok(sample)

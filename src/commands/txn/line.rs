@@ -1,13 +1,18 @@
 //! A line of a transaction in a shell: a condition, or a command as its operation.
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use drachma_formats::literals;
+use drachma_formats::transaction::Step;
 use drachma_formats::transaction::fields::{CreateFields, NO_ID, WrittenCondition};
+use drachma_protocol::ids::AccountId;
 use drachma_protocol::model::{Operation, Transaction};
 
 use crate::commands::account::SwitchArgs;
 use crate::commands::balance::BalanceArgs;
 use crate::commands::keys::KeyCommand;
 use crate::commands::transfer::TransferArgs;
+use crate::named::request::ONLY_RAW;
+use crate::named::{LedgerArg, Target};
 
 #[derive(Parser)]
 #[command(
@@ -29,7 +34,7 @@ enum Word {
     Condition(WrittenCondition),
     #[command(flatten)]
     Key(KeyCommand),
-    /// Move money, or reserve it (`--pending --id ID`); `post` or `void` a pending transfer
+    /// Move money, or reserve it (`--pending`); `capture`, `release`, `reverse`, `post` or `void` an earlier transfer
     Transfer(Box<TransferArgs>),
     /// Read the balances of accounts
     #[command(alias = "read")]
@@ -46,15 +51,13 @@ enum Word {
 ///
 /// # Errors
 /// The problem, or help.
-pub(crate) fn read(words: &[String]) -> Result<Transaction, clap::Error> {
+pub(crate) fn read(words: &[String]) -> Result<Vec<Step>, clap::Error> {
     let matches = Line::command().try_get_matches_from(words)?;
     if has_options_of_the_whole(&matches) {
-        let message = "--id, --level and --session apply to the whole transaction: pass them to `txn`";
+        let message = "--id, --name, --reference, --metadata, --effective-at, --level and --session apply to the whole transaction: pass them to `txn`";
         return Err(wrong(message.to_owned()));
     }
-    let mut transaction = Transaction::default();
-    Line::from_arg_matches(&matches)?.word.add_to(&mut transaction).map_err(wrong)?;
-    Ok(transaction)
+    Line::from_arg_matches(&matches)?.word.steps().map_err(wrong)
 }
 
 /// An error in a line.
@@ -69,21 +72,36 @@ fn has_options_of_the_whole(line: &ArgMatches) -> bool {
         command = inner;
     }
     let is_given = |option: &&str| matches!(command.try_contains_id(option), Ok(true));
-    ["level", "session"].iter().any(is_given) || word != "transfer" && is_given(&"id")
+    let options = ["name", "reference", "metadata", "effective_at", "level", "session"];
+    options.iter().any(is_given) || word != "transfer" && is_given(&"id")
 }
 
 impl Word {
-    fn add_to(self, transaction: &mut Transaction) -> Result<(), String> {
-        let operations = &mut transaction.operations;
-        match self {
-            Word::Condition(condition) => transaction.conditions.push(condition.try_into()?),
-            Word::Key(command) => command.add_to(transaction)?,
-            Word::Transfer(args) => operations.push(args.operation(NO_ID)?),
-            Word::Balance(args) => operations.extend(args.ids.into_iter().map(Operation::Read)),
-            Word::Close(args) => operations.push(Operation::Close(args.account)),
-            Word::Open(args) => operations.push(Operation::Open(args.account)),
-            Word::Create(fields) => operations.extend(fields.operations()),
-        }
-        Ok(())
+    fn steps(self) -> Result<Vec<Step>, String> {
+        let raw = |operation: fn(AccountId) -> Operation, ledger: &LedgerArg, account: &literals::Word| match ledger
+            .target(account)?
+        {
+            Target::Raw(account) => Ok(Step::Operation(operation(account))),
+            Target::Named(..) => Err(ONLY_RAW.to_owned()),
+        };
+        Ok(match self {
+            Word::Condition(condition) => vec![condition.try_into()?],
+            Word::Key(command) => {
+                let mut added = Transaction::default();
+                command.add_to(&mut added)?;
+                let conditions = added.conditions.into_iter().map(Step::Condition);
+                conditions.chain(added.operations.into_iter().map(Step::Operation)).collect()
+            }
+            Word::Transfer(args) => vec![args.step(NO_ID)?],
+            Word::Balance(BalanceArgs { date: Some(_), .. }) => {
+                return Err("a transaction cannot read the past".to_owned());
+            }
+            Word::Balance(args) => {
+                args.accounts.iter().map(|it| raw(Operation::Read, &args.ledger, it)).collect::<Result<_, _>>()?
+            }
+            Word::Close(args) => vec![raw(Operation::Close, &args.ledger, &args.account)?],
+            Word::Open(args) => vec![raw(Operation::Open, &args.ledger, &args.account)?],
+            Word::Create(fields) => vec![Step::Create(fields)],
+        })
     }
 }

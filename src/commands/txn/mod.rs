@@ -9,15 +9,16 @@ use std::path::PathBuf;
 use clap::Args;
 use drachma_client::{Answer, Status, TransactionAnswer, WithLevel};
 use drachma_formats::json;
-use drachma_formats::literals::read;
-use drachma_formats::transaction::{fault, file};
+use drachma_formats::literals::{LedgerWord, read};
+use drachma_formats::transaction::{Draft, NameFields, fault, file};
 use drachma_protocol::ids::TransferId;
 use drachma_protocol::model::{Reply, Subject, Transaction};
 
 use super::level::{LevelArgs, Requests};
 use super::transfer::{self, explain_conflict};
-use super::{Context, text};
+use super::{Context, payment, text, verdict};
 use crate::exit::{Exit, Failure, Outcome};
+use crate::named::request::Request;
 use crate::output;
 
 /// What a transaction consists of. `docs/reference/file-formats.md` has the same text.
@@ -29,12 +30,28 @@ pub struct TxnArgs {
     /// A transaction in TOML (.txn, .toml), or any number of them in JSON (.jsonl, .json)
     #[arg(required = true)]
     pub file: Option<PathBuf>,
-    /// The transaction's id, instead of the one in the file [default: a new id, if the file has none]
+    /// The name of a named transaction, and what is stored with it
+    #[command(flatten)]
+    pub naming: NameFields,
+    /// In a shell: the ledger of the following lines. A file names its own
+    #[arg(long, conflicts_with = "file", value_parser = read::<LedgerWord>)]
+    pub ledger: Option<LedgerWord>,
+    /// The id of a raw transaction, instead of the one in the file. It belongs to the first account or key: with another one,
+    /// it is another transaction [default: a new id, if the file has none]
     #[arg(long, value_parser = read::<TransferId>)]
     pub id: Option<TransferId>,
     /// How consistent
     #[command(flatten)]
     pub at: LevelArgs,
+}
+
+impl TxnArgs {
+    /// Gives a transaction the fields that the options have.
+    pub(crate) fn apply(&self, draft: &mut Draft) {
+        draft.id = self.id.or(draft.id);
+        draft.naming.replace(&self.naming);
+        self.ledger.iter().for_each(|ledger| draft.ledger = ledger.clone());
+    }
 }
 
 /// Runs the transactions of a file, one after the other.
@@ -45,38 +62,57 @@ pub struct TxnArgs {
 pub async fn txn(context: &Context, args: &TxnArgs) -> Outcome {
     // Without a file, a shell reads the transaction from the following lines.
     let file = args.file.as_deref().ok_or_else(|| Failure::usage("`txn` needs a file"))?;
-    let mut transactions = file::read(file).map_err(Failure::usage)?;
-    match (args.id, &mut transactions[..]) {
-        (None, _) => {}
-        (Some(id), [one]) => one.id = id,
-        (Some(_), several) => {
-            let message =
-                format!("--id works only with a single transaction; {} has {}", file.display(), several.len());
-            return Err(Failure::usage(message));
+    let mut drafts = file::read(file).map_err(Failure::usage)?;
+    let (origin, count) = (file.display(), drafts.len());
+    match &mut drafts[..] {
+        [one] => args.apply(one),
+        _ if args.id.is_none() && args.naming.is_empty() => {}
+        _ => {
+            let option = if args.id.is_some() {
+                "--id works"
+            } else {
+                "--name, --reference, --metadata and --effective-at work"
+            };
+            return Err(Failure::usage(format!("{option} only with a single transaction; {origin} has {count}")));
         }
     }
-    self::transactions(context, transactions, &args.at).await
+    let request = |(draft, number): (Draft, usize)| {
+        let which = if count > 1 { format!(" transaction {number}:") } else { String::new() };
+        Request::of(&draft).map_err(|error| Failure::usage(format!("{origin}:{which} {error}")))
+    };
+    transactions(context, drafts.into_iter().zip(1..).map(request).collect::<Result<_, _>>()?, &args.at).await
 }
 
-/// Runs transactions, one after the other. One with id 0 gets a new id.
+/// Runs transactions, one after the other. A raw one with id 0 gets a new id.
 ///
 /// # Errors
-/// Exit status 2 if the level does not allow them. The exit status is 3 if the outcome of some transaction is unknown,
-/// else 6 if the id of one belongs to another, else 1 if one was rejected.
-pub async fn transactions(context: &Context, transactions: Vec<Transaction>, at: &LevelArgs) -> Outcome {
+/// Exit status 2 if the level does not allow them, or a named one is refused; then the rest is not sent. The exit status is 3 if
+/// the outcome of some transaction is unknown, else 6 if the id or name of one belongs to another, else 1 if one was rejected.
+pub async fn transactions(context: &Context, transactions: Vec<Request>, at: &LevelArgs) -> Outcome {
+    if transactions.iter().any(|request| matches!(request, Request::Named(..))) {
+        at.require_linearizable(context)?;
+    }
     let requests = Requests::open(context, at)?;
     let mut exit = Exit::Done;
-    for mut transaction in transactions {
-        if transaction.id == TransferId(0) {
-            transaction.id = drachma_client::new_id();
-        }
-        let done = requests.transact(&transaction).await?;
-        super::rights::explain(context, done.answer.status, &transaction.operations).await;
-        let one = outcome(context, &requests, (&transaction, &done), None)?;
-        replies(context, &transaction, done.answer.replies.as_deref().unwrap_or_default())?;
+    for request in transactions {
+        let one = match request {
+            Request::Raw(transaction) => raw(context, &requests, transaction).await?,
+            Request::Named(name, payment) => payment::pay(context, at, &name, &payment).await?,
+        };
         let worst_first = [Exit::Unavailable, Exit::IdConflict, Exit::Failed];
         exit = worst_first.into_iter().find(|worst| [exit, one].contains(worst)).unwrap_or(one);
     }
+    Ok(exit)
+}
+
+async fn raw(context: &Context, requests: &Requests<'_>, mut transaction: Transaction) -> Outcome {
+    if transaction.id == TransferId(0) {
+        transaction.id = drachma_client::new_id();
+    }
+    let done = requests.transact(&transaction).await?;
+    super::rights::explain(context, done.answer.status, &transaction.operations).await;
+    let exit = outcome(context, requests, (&transaction, &done), None).await?;
+    replies(context, &transaction, done.answer.replies.as_deref().unwrap_or_default())?;
     Ok(exit)
 }
 
@@ -99,16 +135,19 @@ pub(super) async fn carry_out(
 }
 
 /// Prints the outcome of a transaction, and the reply of its only operation if given; returns the exit status.
-pub(super) fn outcome(
+pub(super) async fn outcome(
     context: &Context,
     requests: &Requests<'_>,
     (transaction, leveled): (&Transaction, &WithLevel<TransactionAnswer>),
     reply: Option<&Reply>,
 ) -> Result<Exit, Failure> {
     let done = &leveled.answer;
-    let (id, exit) = (transaction.id, transfer::exit(done.status));
+    let (id, exit) = (transaction.id, verdict::exit(done.status));
     let answer = Answer { status: done.status, replayed: done.replayed, attempts: done.attempts };
     let mut row = transfer::row(id, &answer, requests.met(leveled.level_met));
+    if matches!(done.status, Status::Rejected(_)) {
+        row.blame = verdict::blame(context, transaction.txn(&context.client.map().map), done.status).await;
+    }
     reply.into_iter().for_each(|reply| row.add_reply(reply));
     output::outcome(context.format, [row])?;
     explain_conflict(id, done.status);

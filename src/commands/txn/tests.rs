@@ -1,14 +1,15 @@
 //! The forms of a transaction side by side: a file in TOML or JSON, lines of the shell, and a cell of a file for `run`.
 
 use clap::Parser;
+use drachma_client::books::{self, Leg, Payment};
 use drachma_formats::transaction::file;
 use drachma_protocol::ids::TransferId;
-use drachma_protocol::model::{Operation, Transaction};
+use drachma_protocol::model::Operation;
 
-use super::HELP;
-use crate::cli::Cli;
+use super::{HELP, TxnArgs};
+use crate::cli::{Ask, Cli, Command};
+use crate::named::request::Request;
 use crate::run::operations_of_cell;
-use crate::shell::transaction_of_lines;
 
 /// An entry of a file, the lines of a shell, and the cell with the same meaning. Some forms do not have everything.
 const SAME: &[(&str, &str, &str)] = &[
@@ -20,6 +21,9 @@ const SAME: &[(&str, &str, &str)] = &[
     ("exists = 'a/b'", "exists a/b", ""),
     ("at_least = { account = 1, balance = -3 }", "at_least 1 -3", ""),
     ("at_most = { account = '1', balance = '5' }", "at_most 1 5", ""),
+    ("at_least = { account = 1, balance = -3, of = 'available' }", "at_least 1 -3 --of available", ""),
+    ("at_most = { account = 1, balance = 3, of = 'held' }", "at_most 1 3 --of held", ""),
+    ("committed = 'order-1'", "committed order-1", ""),
     // Keys.
     ("put = { key = 'a', value = '' }", "put a ''", ""),
     ("put = { key = 'a', value = { hex = 'FFa0' } }", "put a FFa0 --hex", ""),
@@ -36,7 +40,11 @@ const SAME: &[(&str, &str, &str)] = &[
     ("read = '340282366920938463463374607431768211455'", "read 340282366920938463463374607431768211455", ""),
     ("close = 7", "close 7", ""),
     ("open = 7", "open 7", ""),
-    ("create = { id = 7 }", "create 7|create 7 --ledger 1 --code 1 --rule debits-must-not-exceed-credits", ""),
+    (
+        "create = { id = 7 }",
+        "create 7|create 7 --ledger 1 --code 1 --rule debits-must-not-exceed-credits|create 7 --rule no-overdraft --no-history",
+        "",
+    ),
     (
         "create = { id = 7, ledger = 2, code = 3, rule = 'none', history = true, closed = true, user_data_128 = '4', \
          user_data_64 = 5, user_data_32 = 6 }",
@@ -187,18 +195,52 @@ const REFUSED: &[[(&str, &str); 3]] = &[
     [("list = 1", "unknown variant `list`"), ("transfer list --account 1", "cannot contain lists"), ("", "")],
 ];
 
-fn of_file(entry: &str) -> Result<Transaction, String> {
-    let conditions = ["is ", "is_not ", "absent ", "exists ", "at_least ", "at_most "];
+/// The same for the named transaction `n` in the ledger EUR.
+const NAMED: &[(&str, &str)] = &[
+    ("at_least = { account = 'a', balance = '-3.5', of = 'available' }", "at_least a -3.5 --of available"),
+    ("at_most = { account = 7, balance = 3, ledger = 1 }", "at_most 7 3 --ledger 1"),
+    ("committed = 'order-1'", "committed order-1"),
+    ("absent = 'a'", "absent a"),
+    ("add = { key = 'a', number = -5 }", "add a -5"),
+    ("create = { name = 'a' }", "create a|create a --history --ledger EUR"),
+    ("create = { id = 'a', rule = 'none', code = 3, history = false }", "create a --rule none --code 3 --no-history"),
+    ("transfer = { debit = '1', credit = '~2', amount = '3.00', code = 4 }", "transfer 1 ~2 3.00 --code 4"),
+    ("transfer = { debit = 'a', credit = 'b', amount = 'all', ledger = 'USD' }", "transfer a b all --ledger USD"),
+    ("pend = { debit = 'a', credit = 'b', amount = '1.0', timeout = '1m' }", "transfer a b 1.0 --hold --expires 60s"),
+    ("capture = { of = 'h' }", "transfer capture h"),
+    ("capture = { of = 'h', amounts = ['1.00', '0.0'] }", "transfer capture h 1.00 0.0"),
+    ("release = 'h'", "transfer release h"),
+    ("reverse = { of = 'p', amounts = ['1.00'] }", "transfer reverse p 1.00"),
+];
+
+fn transaction_of_lines(lines: &str) -> Result<Request, String> {
+    crate::shell::transaction_of_lines(TxnArgs::default(), lines)
+}
+
+/// The transaction of the lines that follow `txn` with these options.
+fn of_block(options: &str, lines: &str) -> Result<Request, String> {
+    #[derive(Parser)]
+    #[command(mut_arg("file", |file| file.required(false)))]
+    struct Txn {
+        #[command(flatten)]
+        args: TxnArgs,
+    }
+    crate::shell::transaction_of_lines(Txn::parse_from(format!("txn {options}").split_whitespace()).args, lines)
+}
+
+fn of_file(entry: &str) -> Result<Request, String> {
+    of_file_with("", entry)
+}
+
+fn of_file_with(top: &str, entry: &str) -> Result<Request, String> {
+    let conditions = ["is ", "is_not ", "absent ", "exists ", "at_least ", "at_most ", "committed "];
     let list = if conditions.iter().any(|word| entry.starts_with(word)) { "conditions" } else { "operations" };
-    let text = format!("[[{list}]]\n{entry}\n");
-    let read = file::toml(&text);
+    let text = format!("{top}[[{list}]]\n{entry}\n");
+    let read = file::toml(&text).and_then(|draft| Request::of(&draft));
     // JSON has the same fields.
     let table: serde_json::Value = toml::from_str(&text).expect("TOML");
-    let json = file::json(&table.to_string());
-    assert_eq!(json.is_ok(), read.is_ok(), "{entry}: {read:?}, {json:?}");
-    if let (Ok(read), Ok(json)) = (&read, json) {
-        assert_eq!(std::slice::from_ref(read), json, "{entry}");
-    }
+    let json = file::json(&table.to_string()).and_then(|drafts| Request::of(&drafts[0]));
+    assert_eq!(json.ok(), read.clone().ok(), "{entry}");
     // So have the lines of a shell.
     assert_eq!(transaction_of_lines(&text).ok(), read.clone().ok(), "{entry}");
     read
@@ -207,7 +249,8 @@ fn of_file(entry: &str) -> Result<Transaction, String> {
 /// Whether the command line has the same words.
 fn is_command(line: &str) -> bool {
     let words = crate::shell::split(line).expect("quoted");
-    Cli::try_parse_from(std::iter::once("drachma".to_owned()).chain(words)).is_ok()
+    let parsed = Cli::try_parse_from(std::iter::once("drachma".to_owned()).chain(words));
+    matches!(parsed.map(|cli| cli.command), Ok(Command::Ask(ask)) if Ask::check(&ask).is_ok())
 }
 
 /// Ids, which cells derive from their content, are left out.
@@ -237,6 +280,7 @@ fn every_form_has_the_same_meaning() {
         }
         for cell in written(cells) {
             let operations = operations_of_cell(cell).unwrap_or_else(|error| panic!("{cell}: {error}"));
+            let Request::Raw(expected) = &expected else { panic!("{entry} is named") };
             assert_eq!(without_ids(operations), without_ids(expected.operations.clone()), "{cell}");
         }
     }
@@ -249,7 +293,7 @@ fn every_form_refuses_the_same() {
             Err(error) => assert!(error.contains(part), "{form}: {error}"),
             Ok(read) => panic!("{form} is accepted as {read}"),
         };
-        let shown = |transaction: Transaction| format!("{transaction:?}");
+        let shown = |transaction: Request| format!("{transaction:?}");
         if !entry.0.is_empty() {
             refused(entry.0, entry.1, of_file(entry.0).map(shown));
         }
@@ -260,6 +304,66 @@ fn every_form_refuses_the_same() {
             refused(cell.0, cell.1, operations_of_cell(cell.0).map(|operations| format!("{operations:?}")));
         }
     }
+}
+
+#[test]
+fn every_named_form_has_the_same_meaning() {
+    for (entry, lines) in NAMED {
+        let expected =
+            of_file_with("name = 'n'\nledger = 'EUR'\n", entry).unwrap_or_else(|error| panic!("{entry}{error}"));
+        assert!(matches!(&expected, Request::Named(_, payment) if **payment != Payment::default()), "{entry}");
+        for line in written(lines) {
+            assert_eq!(of_block("--name n --ledger EUR", line).as_ref(), Ok(&expected), "{line}");
+        }
+    }
+    let top = "name = 'n'\nreference = 'r'\nmetadata = { a = 'b=c' }\neffective_at = '2020-01-01'\n";
+    let options = "--name n --reference r --metadata a=b=c --effective-at 2020-01-01T00:00:00Z";
+    assert_eq!(of_file_with(top, "delete = 'a'").unwrap(), of_block(options, "del a").unwrap());
+}
+
+#[test]
+fn the_ledger_decides_what_accounts_and_amounts_mean() {
+    let named = |options, line| match of_block(options, line) {
+        Ok(Request::Named(name, payment)) => (name.to_string(), *payment),
+        other => panic!("{line}: {other:?}"),
+    };
+    let payment = |ledger, from, to, amount| Payment::of([Leg::parse(ledger, from, to, amount).unwrap()]);
+    assert_eq!(named("--name n", "transfer 1 2 300"), ("n".to_owned(), payment("1", "~1", "~2", "300")));
+    assert_eq!(named("--name n", "transfer 1 ~2 3.00 --ledger EUR").1, payment("EUR", "1", "~2", "3.00"));
+    assert_eq!(named("--ledger EUR", "transfer 1 2 300 --ledger 978").1, payment("978", "~1", "~2", "300"));
+    assert_eq!(
+        named("--ledger EUR", "transfer a b 1.0 --pending --expires 1m").1.hold,
+        Some(books::Hold { seconds: Some(60) })
+    );
+    assert_ne!(named("", "transfer release h").0, named("", "transfer release h").0, "each gets a new name");
+    assert!(matches!(of_block("--ledger 978 --effective-at 2020-01-01", "transfer 1 2 3"), Ok(Request::Raw(it))
+        if matches!(it.operations[..], [Operation::Transfer(it)] if it.ledger == 978 && it.effective_at.0 > 0)));
+}
+
+#[test]
+fn a_named_transaction_refuses_what_only_raw_ones_have() {
+    for (options, lines, part) in [
+        ("--id 5", "transfer a b 1.0 --ledger EUR", "use --name"),
+        ("--ledger EUR", "transfer a b 1.0 --id 5", "use --name"),
+        ("--name n", "transfer 1 2 3 --user-data-64 5", "--reference and --metadata"),
+        ("--name n", "transfer a b 1.0", "need a ledger with a name"),
+        ("--ledger EUR", "transfer a b 1,0", "invalid value '1,0'"),
+        ("--ledger EUR", "transfer 'a b' b 1.0", "invalid value 'a b'"),
+        ("--ledger EUR", "transfer a b 1.0 --name x", "the whole transaction"),
+        ("--ledger EUR", "transfer a b 1.0 --pending --expires 1500ms", "whole seconds"),
+        ("--ledger EUR", "transfer a b 1.0 --pending\ntransfer a b 1.0", "operation 2: a named transaction holds all"),
+        ("--ledger EUR", "create a --closed", "only raw accounts"),
+        ("", "transfer release a\ntransfer reverse b", "only one other"),
+        ("", "get a\ntransfer release a", "operation 1: a named transaction cannot read"),
+        ("", "balance a --ledger EUR", "cannot read"),
+        ("--name n", "transfer void a1 1 2", "instead of `post` or `void`"),
+        ("--metadata a=1 --metadata a=2", "del a", "`a` twice"),
+    ] {
+        let error = of_block(options, lines).unwrap_err();
+        assert!(error.contains(part), "{lines}: {error}");
+    }
+    let error = of_file_with("ledger = 'JPY'\n", "transfer = { debit = 'a', credit = 'b', amount = 5 }").unwrap_err();
+    assert!(error.contains("put it in quotes"), "{error}");
 }
 
 #[test]
@@ -276,7 +380,7 @@ fn lines_are_commands() {
 
 #[test]
 fn the_help_describes_every_word_and_the_manual_has_the_same_text() {
-    for (entry, _, _) in SAME {
+    for entry in SAME.iter().map(|it| it.0).chain(NAMED.iter().map(|it| it.0)) {
         let word = entry.split(' ').next().unwrap_or_default();
         assert!(HELP.contains(&format!("\n  {word} = ")), "{word}");
     }

@@ -221,7 +221,11 @@ fn the_sample_transactions_cover_every_operation_and_condition_and_commit() {
         SAMPLES.map(String::from).into(),
         "all samples are run"
     );
-    let all: Vec<Transaction> = SAMPLES.iter().flat_map(|name| file::read(Path::new(&sample(name))).unwrap()).collect();
+    let all: Vec<Transaction> = SAMPLES
+        .iter()
+        .flat_map(|name| file::read(Path::new(&sample(name))).unwrap())
+        .map(|draft| draft.transaction().unwrap())
+        .collect();
     let operations = all.iter().flat_map(|transaction| &transaction.operations);
     let covered: HashSet<_> = operations.map(std::mem::discriminant::<Operation>).collect();
     assert_eq!(covered.len(), 14, "every operation");

@@ -24,6 +24,7 @@ mod members;
 mod metrics;
 mod mixtures;
 mod moves;
+mod named_commands;
 mod paused;
 mod placement_group;
 mod planted;

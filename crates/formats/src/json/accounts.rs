@@ -115,7 +115,7 @@ impl AccountBalance {
 }
 
 row! {
-    /// A line of an account statement: `account history`.
+    /// A line of an account statement: `account statement`.
     BalanceChange {
         /// The transfer that changed the totals.
         transfer: TransferId,

@@ -31,6 +31,8 @@ pub enum Cell {
     Moment(u64),
     /// A list of texts.
     List(Vec<String>),
+    /// Texts under their names: an object in JSON.
+    Pairs(Vec<(String, String)>),
     /// The value of a key that does not exist: `(none)` in a table, left out in JSON.
     Absent,
     /// No value: blank in a table, left out in JSON.
@@ -82,6 +84,7 @@ impl Serialize for Cell {
             Cell::Moment(micros) => serializer.serialize_str(&date::show(*micros)),
             Cell::Bool(value) => serializer.serialize_bool(*value),
             Cell::List(items) => items.serialize(serializer),
+            Cell::Pairs(pairs) => serializer.collect_map(pairs.iter().map(|(name, text)| (name, text))),
             Cell::Absent | Cell::None => serializer.serialize_none(),
         }
     }

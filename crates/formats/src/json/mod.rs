@@ -16,6 +16,7 @@
 mod accounts;
 mod cell;
 mod keys;
+pub mod named;
 mod outcomes;
 mod row;
 #[cfg(test)]
@@ -25,6 +26,6 @@ mod transfers;
 pub use accounts::{Account, AccountBalance, BalanceChange, Creation, Totals};
 pub use cell::{Cell, Object, Whole, wide};
 pub use keys::{Data, Entry};
-pub use outcomes::{Age, Conflict, Found, Freshness, Lookup, Outcome, Reply, Swapped, Verdict};
-pub use row::{Column, Field, Optional, Row, Table, Wide};
+pub use outcomes::{Age, Blame, Conflict, Found, Freshness, Lookup, Outcome, Reply, Swapped, Verdict};
+pub use row::{Column, Decimal, Field, Optional, Row, Table, Wide};
 pub use transfers::{AppliedTransfer, OpenTransfer, Payment, PendingTransfer, PostedTransfer, UserData};

@@ -20,6 +20,30 @@ row! {
 }
 
 row! {
+    /// The cause of a rejection, as far as it has a single one.
+    #[derive(Default)]
+    Blame {
+        /// The account: it is missing, closed or in another ledger, or its rule forbids the transaction.
+        account: Optional<String>,
+        /// The part of the request, counted from 1, such as `condition 2`.
+        cause: Optional<String>,
+    }
+}
+
+impl From<Option<model::Blame>> for Blame {
+    fn from(blame: Option<model::Blame>) -> Blame {
+        let part = |kind, index: u32| Some(format!("{kind} {}", u64::from(index) + 1));
+        let (account, cause) = match blame {
+            Some(model::Blame::Account(account)) => (Some(account.to_string()), None),
+            Some(model::Blame::Condition(index)) => (None, part("condition", index)),
+            Some(model::Blame::Operation(index)) => (None, part("operation", index)),
+            None => (None, None),
+        };
+        Blame { account: Optional(account), cause: Optional(cause) }
+    }
+}
+
+row! {
     /// The outcome of a write: `transfer`, `txn`, `put` and the like.
     Outcome {
         /// The id of the transfer or transaction.
@@ -30,6 +54,8 @@ row! {
         replayed: Option<bool>,
         /// How often the request was sent.
         attempts: u32,
+        /// After `rejected`: its cause.
+        blame: Blame,
         /// After `id_conflict`: the outcome of the transfer that has the id.
         conflict: Optional<Conflict>,
         /// Whether the consistency level was met; present at level `all`, and whenever it was not.
@@ -51,6 +77,7 @@ impl Outcome {
             verdict,
             replayed: replayed.then_some(true),
             attempts,
+            blame: Blame::default(),
             conflict: Optional(None),
             level_met: Optional(None),
             number: Optional(None),
@@ -104,6 +131,8 @@ row! {
         id: TransferId,
         /// Its outcome.
         verdict: Verdict,
+        /// The cause of its rejection.
+        blame: Blame,
     }
 }
 
@@ -112,7 +141,7 @@ row! {
     Found {
         /// Its id.
         id: TransferId,
-        /// The debited account, or a transaction's first account; none if the transaction begins with a key.
+        /// The debited account, or a transaction's first account; none if the transaction has a name or begins with a key.
         debit: Option<AccountId>,
         /// The credited account of a transfer.
         credit: Option<AccountId>,
@@ -124,6 +153,8 @@ row! {
         reason: Option<Reason>,
         /// When it was decided.
         at: Date,
+        /// The cause of its rejection.
+        blame: Blame,
     }
 }
 
@@ -131,7 +162,7 @@ impl Found {
     /// The row for a record with this outcome.
     pub fn new(record: &Recorded, verdict: &Verdict, map: &ShardMap) -> Found {
         let first = record.txn.first;
-        let begins_with_key = map.shard_of(first).map(ShardMap::reserved) == Some(first);
+        let begins_with_key = first.is_name_home() || map.shard_of(first).map(ShardMap::reserved) == Some(first);
         Found {
             id: record.txn.id,
             debit: record.transfer.map(|transfer| transfer.debit).or((!begins_with_key).then_some(first)),
@@ -140,6 +171,7 @@ impl Found {
             outcome: record.state.map_or_else(|| verdict.outcome.to_owned(), |state| state.to_string()),
             reason: verdict.reason,
             at: record.at,
+            blame: record.blame.into(),
         }
     }
 }

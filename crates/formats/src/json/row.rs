@@ -1,7 +1,7 @@
 //! Derives an object's JSON and its table columns from one list of fields.
 
 use drachma_protocol::ids::{AccountId, GroupId, NodeId, Slot, TransferId};
-use drachma_protocol::model::{Balance, PendingState, Reason, UserName};
+use drachma_protocol::model::{Balance, PendingState, Reason, TxnName, UserName};
 use drachma_protocol::time::Date;
 use serde::Serialize;
 
@@ -89,8 +89,10 @@ macro_rules! single_cells {
 
 single_cells! {
     u16, u32, u64, usize, i64, u128, Slot, AccountId, Balance => |number| Cell::number(number);
-    &'static str, String, TransferId, GroupId, NodeId, UserName, Reason, PendingState => |text| Cell::text(text);
+    &'static str, String, TransferId, GroupId, NodeId, UserName, TxnName, Reason, PendingState => |text| Cell::text(text);
     Wide => |number| Cell::wide(number.0);
+    Decimal => |number| Cell::wide(&number.0);
+    Vec<(String, String)> => |pairs| Cell::Pairs(pairs.clone());
     bool => |value| Cell::Bool(*value);
     Date => |date| Cell::moment(*date);
     Vec<String> => |texts| Cell::List(texts.clone());
@@ -99,6 +101,10 @@ single_cells! {
 /// A 64-bit number that may be 2^53 or more, so a string in JSON.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Wide(pub u64);
+
+/// A decimal amount, which is a string in JSON.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Decimal(pub String);
 
 /// `None` is blank in a table.
 impl<F: Field> Field for Option<F> {
@@ -117,6 +123,12 @@ impl<F: Field> Field for Option<F> {
 /// Like `Option`, but a table has its columns only if some row has a value.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Optional<F>(pub Option<F>);
+
+impl<F> Default for Optional<F> {
+    fn default() -> Optional<F> {
+        Optional(None)
+    }
+}
 
 impl<F: Field> Field for Optional<F> {
     fn columns(name: &'static str, columns: &mut Vec<Column>) {

@@ -4,8 +4,8 @@ use drachma_protocol::ids::{AccountId, GroupId, NodeId, TransferId};
 use drachma_protocol::model::{self, PendingState, Posted, Sides, Transfer, UserName};
 use drachma_protocol::time::Date;
 
-use super::Wide;
 use super::row::row;
+use super::{Optional, Wide};
 
 row! {
     /// The fields that every list of transfers has.
@@ -64,6 +64,8 @@ row! {
         transaction: Option<TransferId>,
         /// The user who sent it, in a cluster with TLS.
         by: Option<UserName>,
+        /// Its effective date, if it has one.
+        effective_at: Optional<Date>,
     }
 }
 
@@ -80,6 +82,7 @@ impl PostedTransfer {
             posted_at: row.posted_at,
             transaction: row.transaction.map(|txn| txn.id),
             by,
+            effective_at: Optional((transfer.effective_at != Date(0)).then_some(transfer.effective_at)),
         }
     }
 }

@@ -1,33 +1,59 @@
 //! Parses the text of one transaction.
 
 use drachma_protocol::ids::{NodeId, TransferId};
-use drachma_protocol::model::{Operation, Pend, PostPending, Transfer, VoidPending};
+use drachma_protocol::model::{LedgerName, Operation, Pend, PostPending, Transfer, VoidPending};
 
 use super::columns::{Column, Layout};
 use super::csv::{Wrong, record, trim};
-use super::{Action, Level};
-use crate::literals::{Amount, Literal};
+use super::{Action, Level, Payment, Usual};
+use crate::literals::{Amount, LedgerWord, Literal, Word};
 
 const FORMS: &str = "(from, to, amount), (account), either with a level, PEND(label, from, to, amount), \
                      POST(label, from, to), VOID(label, from, to), F(node), R(node) or LF";
 const MEMBERS: &str = "(from, to, amount), PEND, POST or VOID in a chain";
+const NAMED: &str = "(from, to, amount), a chain of them, or (account), without a level, in a ledger with a name";
 const LEVELS: &str = "a level (linearizable, quorum, all, session, ryw, any or eventual)";
 
 /// Parses a transaction in the scenario format; `usual` has the ledger and code of its transfers. Positions in errors are
 /// relative to the start of `text`.
-pub(super) fn transaction(text: &str, usual: &Transfer) -> Result<(Action, Level), Wrong> {
+pub(super) fn transaction(text: &str, usual: &Usual) -> Result<(Action, Level), Wrong> {
     if text.eq_ignore_ascii_case("LF") {
         return Ok((Action::FailLeader, Level::default()));
     }
-    if text.contains('+') {
-        return chain(text, usual);
+    let single = if text.contains('+') { None } else { Some(call(text)?) };
+    match (single, &usual.ledger) {
+        (Some(("F" | "f", inner)), _) => Ok((Action::Fail(inner.node()?), Level::default())),
+        (Some(("R" | "r", inner)), _) => Ok((Action::Recover(inner.node()?), Level::default())),
+        (_, Some(ledger)) => Ok((named_transaction(text, ledger, usual.transfer.code)?, Level::default())),
+        (Some((verb, inner)), None) => operation(verb, &inner, &usual.transfer, FORMS)
+            .map(|(operation, level)| (Action::Send(vec![operation]), level)),
+        (None, None) => chain(text, &usual.transfer),
     }
-    let (verb, inner) = call(text)?;
-    match verb {
-        "F" | "f" => Ok((Action::Fail(inner.node()?), Level::default())),
-        "R" | "r" => Ok((Action::Recover(inner.node()?), Level::default())),
-        _ => operation(verb, &inner, usual, FORMS).map(|(operation, level)| (Action::Send(vec![operation]), level)),
+}
+
+/// Parses a balance, a transfer or a chain of transfers in a ledger with a name.
+fn named_transaction(text: &str, ledger: &LedgerName, code: u16) -> Result<Action, Wrong> {
+    let members = Span { text, start: 0, end: text.len() }.split('+');
+    let mut transfers = Vec::new();
+    for member in &members {
+        let range = member.trimmed();
+        let whole = &text[range.clone()];
+        if !(whole.starts_with('(') && whole.ends_with(')')) {
+            return Err(member.wrong(NAMED));
+        }
+        let inner = Span { text, start: range.start + 1, end: range.end - 1 };
+        match &inner.split(',')[..] {
+            [account] if members.len() == 1 => return Ok(Action::Balance(ledger.clone(), account.word())),
+            [from, to, amount] => transfers.push([from, to, amount].map(Span::word)),
+            _ => return Err(member.wrong(NAMED)),
+        }
     }
+    Ok(Action::Pay(Box::new(Payment {
+        ledger: LedgerWord::Name(ledger.clone()),
+        code,
+        transfers,
+        ..Payment::default()
+    })))
 }
 
 /// Parses the members of a chain, `(1, 2, 3) + POST(7, 2, 4)`. Its level is in the last one.
@@ -84,34 +110,91 @@ pub(super) fn has_verb(cell: &str) -> bool {
 }
 
 /// Parses one line of a file of payments.
-pub(super) fn payment(text: &str, layout: &Layout, usual: &Transfer) -> Result<(Action, Level), Wrong> {
-    let mut cells = Vec::with_capacity(3);
-    record(text, 0, layout.separator, &mut cells)?;
-    let mut transfer = *usual;
+pub(super) fn payment(text: &str, layout: &Layout, usual: &Usual) -> Result<(Action, Level), Wrong> {
+    let mut ranges = Vec::with_capacity(3);
+    record(text, 0, layout.separator, &mut ranges)?;
+    let cells: Vec<Span<'_>> = ranges.iter().map(|cell| Span { text, start: cell.start, end: cell.end }).collect();
+    let own = layout.place(Column::Ledger).and_then(|index| cells.get(index)).filter(|cell| !cell.get().is_empty());
+    let ledger = match (own, &usual.ledger) {
+        (Some(cell), _) => cell.read()?,
+        (None, Some(name)) => LedgerWord::Name(name.clone()),
+        (None, None) => LedgerWord::Number(usual.transfer.ledger),
+    };
+    let action = match ledger {
+        LedgerWord::Number(ledger) if !layout.needs_names() => {
+            raw_payment(&cells, layout, Transfer { ledger, ..usual.transfer })?
+        }
+        ledger => named_payment(&cells, layout, Payment { ledger, code: usual.transfer.code, ..Payment::default() })?,
+    };
+    // Other columns may be left out at the end of a line.
+    let needed = [Column::Debit, Column::Credit, Column::Amount, Column::Id, Column::Name];
+    if needed.into_iter().filter_map(|column| layout.place(column)).any(|index| index >= cells.len()) {
+        let expected = if layout.is_named { "a cell for each column" } else { "from,to,amount" };
+        return Err(Wrong::new(text.len(), expected, ""));
+    }
+    Ok((action, Level::default()))
+}
+
+fn raw_payment(cells: &[Span<'_>], layout: &Layout, mut transfer: Transfer) -> Result<Action, Wrong> {
     for (index, cell) in cells.iter().enumerate() {
-        let cell = Span { text, start: cell.start, end: cell.end };
         match layout.column(index) {
             Some(Column::Debit) => transfer.debit = cell.read()?,
             Some(Column::Credit) => transfer.credit = cell.read()?,
             Some(Column::Amount) => transfer.amount = cell.amount()?,
             Some(Column::Id) => transfer.id = cell.read()?,
+            Some(Column::Ledger | Column::Ignored) => {}
             _ if cell.get().is_empty() => {}
-            Some(Column::Ledger) => transfer.ledger = cell.read()?,
             Some(Column::Code) => transfer.code = cell.read()?,
+            Some(Column::EffectiveAt) => transfer.effective_at = cell.read()?,
             Some(Column::UserData128) => transfer.user_data_128 = cell.read()?,
             Some(Column::UserData64) => transfer.user_data_64 = cell.read()?,
             Some(Column::UserData32) => transfer.user_data_32 = cell.read()?,
-            _ if layout.is_named => return Err(cell.wrong("nothing in a column without a name")),
-            _ => return Err(cell.wrong("nothing after from,to,amount; a header can name more columns")),
+            _ => return Err(stray(cell, layout)),
         }
     }
-    // Other columns may be left out at the end of a line.
-    let needed = [Column::Debit, Column::Credit, Column::Amount, Column::Id];
-    if needed.into_iter().filter_map(|column| layout.place(column)).any(|index| index >= cells.len()) {
-        let expected = if layout.is_named { "a cell for each column" } else { "from,to,amount" };
-        return Err(Wrong::new(text.len(), expected, ""));
+    Ok(Action::Send(vec![Operation::Transfer(transfer)]))
+}
+
+fn named_payment(cells: &[Span<'_>], layout: &Layout, mut payment: Payment) -> Result<Action, Wrong> {
+    let mut transfer = ["", "", ""].map(Word::from);
+    for (index, cell) in cells.iter().enumerate() {
+        match layout.column(index) {
+            Some(Column::Debit) => transfer[0] = cell.word(),
+            Some(Column::Credit) => transfer[1] = cell.word(),
+            Some(Column::Amount) => transfer[2] = cell.word(),
+            // Without the reference or metadata, it would be the id of a raw transfer, which is another payment.
+            Some(Column::Id) if payment.ledger.name().is_none() => {
+                return Err(cell.wrong(
+                    "a column `transaction_name` instead of `id`: a raw transfer has no reference or metadata",
+                ));
+            }
+            Some(Column::Id | Column::Name) => payment.name = Some(cell.read()?),
+            Some(Column::Ledger | Column::Ignored) => {}
+            _ if cell.get().is_empty() => {}
+            Some(Column::Code) => payment.code = cell.read()?,
+            Some(Column::EffectiveAt) => payment.effective_at = Some(cell.read()?),
+            Some(Column::Reference) => payment.reference = Some(cell.unescaped()),
+            Some(Column::Metadata) => {
+                payment.metadata.extend(layout.key(index).map(|key| (key.to_owned(), cell.unescaped())));
+            }
+            Some(Column::UserData128 | Column::UserData64 | Column::UserData32) => {
+                return Err(
+                    cell.wrong("no user data in a named transaction, which has a reference and metadata instead")
+                );
+            }
+            _ => return Err(stray(cell, layout)),
+        }
     }
-    Ok((Action::Send(vec![Operation::Transfer(transfer)]), Level::default()))
+    payment.transfers.push(transfer);
+    Ok(Action::Pay(Box::new(payment)))
+}
+
+/// The error for a cell in no column.
+fn stray(cell: &Span<'_>, layout: &Layout) -> Wrong {
+    match layout.is_named {
+        true => cell.wrong("nothing in a column without a name"),
+        false => cell.wrong("nothing after from,to,amount; a header can name more columns"),
+    }
 }
 
 /// Parses a list of nodes such as `[n1, S2]`, also without brackets.
@@ -235,6 +318,16 @@ impl<'a> Span<'a> {
         let text = &self.text[self.trimmed()];
         let value = if text.starts_with('+') { None } else { T::parse(text) };
         value.ok_or_else(|| self.wrong(T::EXPECTED))
+    }
+
+    fn word(&self) -> Word {
+        self.text[self.trimmed()].into()
+    }
+
+    /// The text of a cell. Within quotes, two quotes stand for one.
+    fn unescaped(&self) -> String {
+        let is_quoted = self.text[..self.start].trim_end().ends_with('"');
+        if is_quoted { self.get().replace("\"\"", "\"") } else { self.get().to_owned() }
     }
 
     fn amount(&self) -> Result<u128, Wrong> {

@@ -1,6 +1,7 @@
-//! Maps a file's columns by header name, or by position if it has no header.
+//! Maps a file's columns by header name, by position if it has no header, or as the user says.
 
 use std::ops::Range;
+use std::str::FromStr;
 
 use super::csv::Wrong;
 
@@ -16,6 +17,11 @@ pub(super) enum Column {
     UserData128,
     UserData64,
     UserData32,
+    Name,
+    Reference,
+    EffectiveAt,
+    Metadata,
+    Ignored,
     Set,
     Transactions,
     Live,
@@ -23,7 +29,7 @@ pub(super) enum Column {
 }
 
 /// The usual names of each column, in lower-case letters and digits.
-const WORDS: [(Column, &[&str]); 13] = [
+const WORDS: [(Column, &[&str]); 16] = [
     (Column::Debit, &["from", "debit", "debitor", "debtor", "payer", "sender", "source", "src"]),
     (
         Column::Credit,
@@ -48,6 +54,10 @@ const WORDS: [(Column, &[&str]); 13] = [
     (Column::UserData128, &["userdata128"]),
     (Column::UserData64, &["userdata64"]),
     (Column::UserData32, &["userdata32"]),
+    // Not `name`: in a list of salaries, that is a person's, and next month's payment would count as a repeat.
+    (Column::Name, &["transactionname", "txnname", "idempotencykey"]),
+    (Column::Reference, &["reference"]),
+    (Column::EffectiveAt, &["effectiveat", "effectivedate", "valuedate"]),
     (Column::Set, &["set", "setnumber", "setno", "setid"]),
     (Column::Transactions, &["transactions", "transaction"]),
     (Column::Live, &["livenodes", "liveservers", "live"]),
@@ -56,12 +66,17 @@ const WORDS: [(Column, &[&str]); 13] = [
 /// Suffixes after the word for an account, as in `debit_account_id`.
 const OF_ACCOUNTS: [&str; 5] = ["", "account", "accountid", "accountnumber", "id"];
 
-const PAYMENTS: &str =
-    "a column of payments (from, to, amount, ledger, code, id, user_data_128, user_data_64, user_data_32)";
+const PAYMENTS: &str = "a column of payments (from, to, amount, ledger, code, id, transaction_name, reference, effective_at, \
+                        metadata.KEY, user_data_128, user_data_64, user_data_32; `--column` maps or ignores others)";
+/// Maximum number of columns with metadata, which is that of a payment's entries.
+const METADATA_LIMIT: usize = 128;
 const SCENARIOS: &str = "a column of scenarios (set number, transactions, live nodes, contact servers)";
 
 impl Column {
     fn named(name: &str) -> Option<Column> {
+        if metadata_key(name).is_some() {
+            return Some(Column::Metadata);
+        }
         let word: String = name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect();
         let is_account = |column| matches!(column, Column::Debit | Column::Credit);
         let fits = |(column, words): &&(Column, &[&str])| {
@@ -79,6 +94,55 @@ impl Column {
     }
 }
 
+/// The key in a column's name such as `metadata.memo`.
+fn metadata_key(name: &str) -> Option<&str> {
+    name.strip_prefix("metadata.").filter(|key| !key.is_empty())
+}
+
+/// Says what a column of payments contains. As text: `from=Payer`, `amount=3` for the third column, `metadata.memo=Memo`, or
+/// `ignore=Notes`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Mapping {
+    column: Column,
+    // As written before and after `=`.
+    field: String,
+    source: String,
+}
+
+impl Mapping {
+    /// Whether it finds its column by the header.
+    pub(super) fn needs_header(&self) -> bool {
+        self.source.parse::<usize>().is_err()
+    }
+
+    fn is_for(&self, index: usize, name: &str) -> bool {
+        match self.source.parse::<usize>() {
+            Ok(number) => number == index + 1,
+            Err(_) => self.source.eq_ignore_ascii_case(name),
+        }
+    }
+}
+
+impl FromStr for Mapping {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Mapping, String> {
+        let parts = text.split_once('=').map(|(field, source)| (field.trim(), source.trim()));
+        let Some((field, source)) = parts.filter(|(_, source)| !source.is_empty()) else {
+            return Err(
+                "expected FIELD=HEADER or FIELD=NUMBER, such as from=Payer, amount=3 or ignore=Notes".to_owned()
+            );
+        };
+        let column = match field {
+            "ignore" => Some(Column::Ignored),
+            "name" => Some(Column::Name),
+            _ => Column::named(field).filter(|column| !column.is_of_scenarios()),
+        };
+        let column = column.ok_or_else(|| format!("expected `ignore` or {PAYMENTS} before `=`"))?;
+        Ok(Mapping { column, field: field.to_owned(), source: source.to_owned() })
+    }
+}
+
 /// The layout of a file's rows.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
@@ -86,7 +150,9 @@ pub(super) struct Layout {
     pub(super) separator: u8,
     /// The content of each column; nothing if the header's cell is empty.
     columns: Vec<Option<Column>>,
-    /// Whether the file has a header.
+    /// The index and the key of each column with metadata.
+    keys: Vec<(usize, String)>,
+    /// Whether the file has a header, or the user has named its columns.
     pub(super) is_named: bool,
 }
 
@@ -102,43 +168,81 @@ impl Layout {
     }
 
     fn by_place(separator: u8, columns: &[Column]) -> Layout {
-        Layout { separator, columns: columns.iter().copied().map(Some).collect(), is_named: false }
+        Layout { separator, columns: columns.iter().copied().map(Some).collect(), keys: Vec::new(), is_named: false }
     }
 
-    /// Parses a header. A column that is not understood may be the payee or the amount, so it is never ignored.
-    pub(super) fn header(separator: u8, text: &str, cells: &[Range<usize>]) -> Result<Layout, Wrong> {
-        let mut columns: Vec<Option<Column>> = Vec::with_capacity(cells.len());
-        let mut form = None;
-        for cell in cells {
+    /// Parses a header; without one, `cells` are empty. A column that is not understood may be the payee or the amount, so it is
+    /// only ignored if a mapping says so.
+    pub(super) fn header(
+        separator: u8,
+        text: &str,
+        cells: &[Range<usize>],
+        mappings: &[Mapping],
+    ) -> Result<Layout, Wrong> {
+        let mut layout =
+            Layout { separator, columns: Vec::with_capacity(cells.len()), keys: Vec::new(), is_named: true };
+        let (mut form, mut used) = (None, vec![false; mappings.len()]);
+        for (index, cell) in cells.iter().enumerate() {
             let name = &text[cell.clone()];
-            if name.is_empty() {
-                columns.push(None);
+            let mapping = mappings.iter().position(|mapping| mapping.is_for(index, name));
+            if name.is_empty() && mapping.is_none() {
+                layout.columns.push(None);
                 continue;
             }
+            mapping.into_iter().for_each(|at| used[at] = true);
+            let mapping = mapping.map(|at| &mappings[at]);
             let wrong = |expected: &str| Wrong::new(cell.start, expected, name);
             let allowed = form.map_or(PAYMENTS, |of_scenarios| if of_scenarios { SCENARIOS } else { PAYMENTS });
-            let column = Column::named(name).ok_or_else(|| wrong(allowed))?;
+            let column = mapping.map(|it| it.column).or_else(|| Column::named(name)).ok_or_else(|| wrong(allowed))?;
             if *form.get_or_insert(column.is_of_scenarios()) != column.is_of_scenarios() {
                 return Err(wrong(allowed));
             }
-            if let Some(twice) = columns.iter().position(|known| *known == Some(column)) {
+            let key = metadata_key(mapping.map_or(name, |mapping| &mapping.field));
+            if let Some(twice) = layout.same_as(column, key) {
                 let first = &text[cells[twice].clone()];
-                return Err(wrong(&format!("each column once, and `{first}` means the same")));
+                let first = if first.is_empty() { format!("column {}", twice + 1) } else { format!("`{first}`") };
+                return Err(wrong(&format!("each column once, and {first} means the same")));
             }
-            columns.push(Some(column));
+            layout.keys.extend(key.map(|key| (index, key.to_owned())));
+            if layout.keys.len() > METADATA_LIMIT {
+                return Err(wrong(&format!("at most {METADATA_LIMIT} columns of metadata")));
+            }
+            layout.columns.push(Some(column));
         }
-        let layout = Layout { separator, columns, is_named: true };
+        let end = cells.last().map_or(0, |cell| cell.end);
+        if let Some((Mapping { field, source, .. }, _)) = mappings.iter().zip(used).find(|(_, used)| !used) {
+            return Err(Wrong::new(end, format!("a column of its own for `--column {field}={source}`"), ""));
+        }
         let needed: &[(Column, &str)] = match form {
             Some(true) => &[(Column::Transactions, "transactions")],
             _ => &[(Column::Debit, "from"), (Column::Credit, "to"), (Column::Amount, "amount")],
         };
         match needed.iter().find(|(column, _)| layout.place(*column).is_none()) {
-            Some((_, name)) => {
-                let end = cells.last().map_or(0, |cell| cell.end);
-                Err(Wrong::new(end, format!("a column `{name}` in the header"), ""))
-            }
+            Some((_, name)) => Err(Wrong::new(end, format!("a column `{name}` in the header"), "")),
             None => Ok(layout),
         }
+    }
+
+    /// The index of a column with the same meaning.
+    fn same_as(&self, column: Column, key: Option<&str>) -> Option<usize> {
+        match column {
+            Column::Ignored => None,
+            Column::Metadata => {
+                self.keys.iter().find(|(_, known)| Some(known.as_str()) == key).map(|(index, _)| *index)
+            }
+            Column::Id | Column::Name => self.place(Column::Id).or(self.place(Column::Name)),
+            _ => self.place(column),
+        }
+    }
+
+    /// The key of the column with this index, if it has metadata.
+    pub(super) fn key(&self, index: usize) -> Option<&str> {
+        self.keys.iter().find(|(known, _)| *known == index).map(|(_, key)| key.as_str())
+    }
+
+    /// Whether it has a column that only a named transaction can fill.
+    pub(super) fn needs_names(&self) -> bool {
+        [Column::Name, Column::Reference, Column::Metadata].into_iter().any(|column| self.place(column).is_some())
     }
 
     /// Whether each row is a payment.
@@ -206,9 +310,18 @@ mod tests {
                 assert_eq!(Column::named(name), Some(column), "{name}");
             }
         }
-        for name in
-            ["account", "debit amount", "total", "fromage", "tomato", "note", "currency", "amount (EUR)", "Betrag"]
-        {
+        for name in [
+            "account",
+            "debit amount",
+            "total",
+            "fromage",
+            "tomato",
+            "note",
+            "name",
+            "currency",
+            "amount (EUR)",
+            "Betrag",
+        ] {
             assert_eq!(Column::named(name), None, "{name}");
         }
     }

@@ -3,7 +3,7 @@
 //! There are two formats. A file of *payments* has a transfer in each line. A *scenario* has these columns: the number
 //! of a set, on its first row only; one or more transactions; the nodes that are up when the set starts; the nodes to
 //! contact first. A header names the columns, in any order. Without one they are identified by position, and the first
-//! row determines the format.
+//! row determines the format. In a ledger with a name, accounts are names and amounts are decimal.
 //!
 //! A file is completely checked before anything is executed, and then kept as its text with eight bytes per row. A row
 //! is parsed again when it is executed, so that a million rows need little more memory than the file.
@@ -15,13 +15,17 @@ mod reader;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use columns::Layout;
+pub use columns::Mapping;
 use drachma_protocol::ids::{AccountId, NodeId, TransferId};
 pub use drachma_protocol::message::level::Level;
-use drachma_protocol::model::{Operation, Subject, Transfer};
+use drachma_protocol::model::{LedgerName, Operation, Subject, Transfer, TxnName};
+use drachma_protocol::time::Date;
 
+use crate::literals::{LedgerWord, Word};
 use crate::text_file::position;
 
 /// The action of a row.
@@ -30,12 +34,35 @@ pub enum Action {
     /// Sends operations on accounts, executed atomically. Transfers without an id have id 0, and a pending transfer has its
     /// label as id.
     Send(Vec<Operation>),
+    /// Sends a named transaction.
+    Pay(Box<Payment>),
+    /// Reads the balance of an account in a ledger with a name.
+    Balance(LedgerName, Word),
     /// Kills a node.
     Fail(NodeId),
     /// Starts a node again.
     Recover(NodeId),
     /// Kills the leader of the first group.
     FailLeader,
+}
+
+/// A named transaction. Its accounts and amounts are not checked yet: that needs the client's named API.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Payment {
+    /// Its name, if the file has a column for it.
+    pub name: Option<TxnName>,
+    /// The ledger of its transfers.
+    pub ledger: LedgerWord,
+    /// Their transfer type.
+    pub code: u16,
+    /// The debit account, the credit account and the amount of each transfer.
+    pub transfers: Vec<[Word; 3]>,
+    /// Its reference.
+    pub reference: Option<String>,
+    /// Its metadata, without empty cells.
+    pub metadata: BTreeMap<String, String>,
+    /// Its effective date.
+    pub effective_at: Option<Date>,
 }
 
 impl Action {
@@ -50,18 +77,21 @@ impl Action {
                 [Operation::Read(_)] => "balance",
                 _ => "chain",
             },
+            Action::Pay(payment) if payment.transfers.len() == 1 => "transfer",
+            Action::Pay(_) => "chain",
+            Action::Balance(..) => "balance",
             Action::Fail(_) => "fail",
             Action::Recover(_) => "recover",
             Action::FailLeader => "fail_leader",
         }
     }
 
-    /// The operations that it sends; none if it stops or starts nodes.
+    /// The raw operations that it sends; none if it has names, or stops or starts nodes.
     pub fn operations(&self) -> &[Operation] {
         if let Action::Send(operations) = self { operations } else { &[] }
     }
 
-    /// The accounts involved.
+    /// The accounts of its raw operations.
     pub fn accounts(&self) -> impl Iterator<Item = AccountId> {
         self.operations().iter().flat_map(Operation::subjects).flatten().filter_map(Subject::account)
     }
@@ -73,7 +103,17 @@ impl Action {
 
     /// Whether it stops or starts nodes and sends no request to the cluster.
     pub fn is_control(&self) -> bool {
-        !matches!(self, Action::Send(_))
+        matches!(self, Action::Fail(_) | Action::Recover(_) | Action::FailLeader)
+    }
+
+    /// Whether it changes accounts.
+    pub fn writes(&self) -> bool {
+        matches!(self, Action::Pay(_)) || self.operations().iter().any(Operation::writes)
+    }
+
+    /// Whether it is for the client's named API.
+    pub fn is_named(&self) -> bool {
+        matches!(self, Action::Pay(_) | Action::Balance(..))
     }
 }
 
@@ -93,12 +133,17 @@ pub struct Row<'a> {
 }
 
 impl Row<'_> {
-    /// The id of its transfer, if the file has a column for it.
+    /// The id of its transfer or of its name, if the file has a column for it.
     pub fn id(&self) -> Option<TransferId> {
         match self.action.operations() {
             [Operation::Transfer(transfer)] if transfer.id != TransferId(0) => Some(transfer.id),
-            _ => None,
+            _ => self.name().map(TxnName::id),
         }
+    }
+
+    /// The name of its transaction, if the file has a column for it.
+    pub fn name(&self) -> Option<&TxnName> {
+        if let Action::Pay(payment) = &self.action { payment.name.as_ref() } else { None }
     }
 }
 
@@ -138,14 +183,23 @@ pub struct ScenarioError {
 /// Checked rows, of one file or several.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    // The ledger and code of transfers whose file has none.
-    usual: Transfer,
+    usual: Usual,
+    mappings: Vec<Mapping>,
     sources: Vec<Source>,
     sets: Vec<Set>,
     parts: Vec<Part>,
     controls: bool,
     levels: bool,
     transactions: bool,
+    names: bool,
+}
+
+/// The ledger and code of transfers whose file has none.
+#[derive(Clone, Debug)]
+struct Usual {
+    transfer: Transfer,
+    // Takes the place of the transfer's ledger.
+    ledger: Option<LedgerName>,
 }
 
 #[derive(Clone, Debug)]
@@ -165,20 +219,28 @@ struct Part {
 impl Scenario {
     /// No rows yet. Transfers whose file has no ledger or code get these.
     pub fn new(ledger: u32, code: u16) -> Scenario {
+        Scenario::with(&LedgerWord::Number(ledger), code, Vec::new())
+    }
+
+    /// The same for any ledger. `mappings` say which column is which, in every file.
+    pub fn with(ledger: &LedgerWord, code: u16, mappings: Vec<Mapping>) -> Scenario {
+        let transfer = Transfer { ledger: ledger.number().unwrap_or_default(), code, ..Transfer::default() };
         Scenario {
-            usual: Transfer { ledger, code, ..Transfer::default() },
+            usual: Usual { transfer, ledger: ledger.name().cloned() },
+            mappings,
             sources: Vec::new(),
             sets: Vec::new(),
             parts: Vec::new(),
             controls: false,
             levels: false,
             transactions: false,
+            names: false,
         }
     }
 
     /// The ledger and code of transfers whose file has none.
     pub fn usual(&self) -> &Transfer {
-        &self.usual
+        &self.usual.transfer
     }
 
     /// Reads the text of another file, and appends its rows.
@@ -225,6 +287,17 @@ impl Scenario {
     /// Whether any row is a transaction: a pending transfer or a chain.
     pub fn has_transactions(&self) -> bool {
         self.transactions
+    }
+
+    /// Whether any row is [named](Action::is_named).
+    pub fn has_names(&self) -> bool {
+        self.names
+    }
+
+    /// The [named](Action::is_named) rows.
+    pub fn named_rows(&self) -> impl Iterator<Item = Row<'_>> {
+        let rows = if self.names { self.len() } else { 0 };
+        (0..rows).map(|index| self.row(index)).filter(|row| row.action.is_named())
     }
 
     /// One row.

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use drachma_protocol::ids::NodeId;
 
-use super::columns::{Column, Layout, separator};
+use super::columns::{Column, Layout, Mapping, separator};
 use super::csv::{Wrong, line, record, trim};
 use super::{Action, Level, Part, Scenario, ScenarioError, Set, Source, action};
 use crate::text_file;
@@ -52,7 +52,8 @@ impl<'a> Reader<'a> {
             }
             if !begun {
                 begun = true;
-                let is_header = is_header(&self.source.text, &cells);
+                let is_header =
+                    self.scenario.mappings.iter().any(Mapping::needs_header) || is_header(&self.source.text, &cells);
                 self.source.layout = self.layout(&cells, is_header)?;
                 if is_header {
                     continue;
@@ -69,10 +70,15 @@ impl<'a> Reader<'a> {
     /// Determines the layout of the rows from the first one.
     fn layout(&self, cells: &[Range<usize>], is_header: bool) -> Result<Layout, Wrong> {
         let Source { text, layout, .. } = &self.source;
+        let mappings = &self.scenario.mappings;
         if is_header {
-            return Layout::header(layout.separator, text, cells);
+            return Layout::header(layout.separator, text, cells, mappings);
         }
-        let is_of_payments = looks_like_a_payment(text, cells);
+        if !mappings.is_empty() {
+            let nameless: Vec<Range<usize>> = cells.iter().map(|cell| cell.start..cell.start).collect();
+            return Layout::header(layout.separator, text, &nameless, mappings);
+        }
+        let is_of_payments = looks_like_a_payment(text, cells, self.scenario.usual.ledger.is_some());
         Ok(if is_of_payments { Layout::payments(layout.separator) } else { Layout::scenarios(layout.separator) })
     }
 
@@ -175,6 +181,7 @@ impl<'a> Reader<'a> {
         let (action, level) = read.map_err(|wrong| Wrong { at: wrong.at + part.start, ..wrong })?;
         self.scenario.controls |= action.is_control();
         self.scenario.transactions |= action.is_transaction();
+        self.scenario.names |= action.is_named();
         self.scenario.levels |= level != Level::Linearizable;
         // Both fit, because the size of the file was checked.
         self.scenario.parts.push(Part { start: part.start as u32, length: part.len() as u32 });
@@ -212,9 +219,11 @@ fn is_header(text: &str, cells: &[Range<usize>]) -> bool {
     cells.iter().all(is_name)
 }
 
-/// A payment has a number in the column where a scenario has transactions.
-fn looks_like_a_payment(text: &str, cells: &[Range<usize>]) -> bool {
-    cells
-        .get(1)
-        .is_some_and(|cell| text[cell.clone()].starts_with(|c: char| c.is_ascii_digit() || c == '-' || c == '+'))
+/// A payment has an account in the column where a scenario has transactions.
+fn looks_like_a_payment(text: &str, cells: &[Range<usize>], has_names: bool) -> bool {
+    let Some(second) = cells.get(1).map(|cell| &text[cell.clone()]) else { return false };
+    let is_name = second.starts_with(|c: char| c.is_ascii_alphabetic() || c == '~')
+        && !is_transaction(second)
+        && !is_transaction(&text[cells[0].clone()]);
+    second.starts_with(|c: char| c.is_ascii_digit() || c == '-' || c == '+') || has_names && is_name
 }

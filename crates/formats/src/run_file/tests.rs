@@ -2,9 +2,10 @@
 
 use drachma_protocol::ids::{AccountId, NodeId, TransferId};
 use drachma_protocol::model::{Operation, Pend, PostPending, Transfer, VoidPending};
-use drachma_protocol::time::Span;
+use drachma_protocol::time::{Date, Span};
 
-use super::{Action, Level, Scenario, ScenarioError};
+use super::{Action, Level, Mapping, Payment, Scenario, ScenarioError};
+use crate::literals::{self, Word};
 use crate::text_file::decode;
 
 fn read(text: &str) -> Scenario {
@@ -428,4 +429,104 @@ fn what_is_wrong_in_two_phases_and_chains_is_named_with_its_place() {
 fn a_chain_of_many_members_is_read() {
     let chain = vec!["(1, 2, 3)"; 5_000].join("+");
     assert_eq!(read(&format!("1,\"{chain}\",\n")).row(0).action.operations().len(), 5_000);
+}
+
+/// Reads a file for a ledger, with mappings that are separated by `|`.
+fn mapped(ledger: &str, mappings: &str, text: &str) -> Result<Vec<Action>, String> {
+    let mappings = mappings.split_terminator('|').map(str::parse).collect::<Result<_, _>>()?;
+    let mut scenario = Scenario::with(&literals::read(ledger).expect("a ledger"), 1, mappings);
+    scenario.add("f.csv", text.to_owned()).map_err(|error| error.to_string())?;
+    Ok(actions(&scenario))
+}
+
+fn payment(ledger: &str, transfers: &[[&str; 3]]) -> Payment {
+    let transfers = transfers.iter().map(|words| words.map(Word::from)).collect();
+    Payment { ledger: literals::read(ledger).expect("a ledger"), code: 1, transfers, ..Payment::default() }
+}
+
+fn pay(payment: Payment) -> Action {
+    Action::Pay(Box::new(payment))
+}
+
+#[test]
+fn the_ledger_decides_whether_a_row_has_names() {
+    let named = pay(payment("EUR", &[["1", "bob", "2.50"]]));
+    for text in ["1,bob,2.50\n", "amount;from;to\n2.50;1;bob\n", "1,\"(1, bob, 2.50)\",\n", "(1, bob, 2.50)\n"] {
+        assert_eq!(mapped("EUR", "", text), Ok(vec![named.clone()]), "{text:?}");
+    }
+    let text = "from,to,amount,ledger\n1,bob,2.50,EUR\n1,2,3,1\n";
+    for usual in ["1", "USD"] {
+        assert_eq!(mapped(usual, "", text), Ok(vec![named.clone(), transfer(1, 2, 3)]));
+    }
+    let chain = pay(payment("EUR", &[["a", "b", "1.0"], ["b", "~7", "0.5"]]));
+    let balance = Action::Balance("EUR".parse().expect("a name"), "a".into());
+    let text = "1,\"(a, b, 1.0) + (b, ~7, 0.5); (a); F(n1)\",\n";
+    assert_eq!(mapped("EUR", "", text), Ok(vec![chain, balance, Action::Fail(NodeId(1))]));
+}
+
+#[test]
+fn a_named_payment_has_a_name_a_reference_metadata_and_an_effective_date() {
+    let text = "id,from,to,amount,reference,effective_at,metadata.memo,metadata.till\n\
+                pay-7,a,b,1.00,inv-88,1970-01-02,\"a \"\"big\"\", red one\",\n";
+    let expected = Payment {
+        name: "pay-7".parse().ok(),
+        reference: Some("inv-88".to_owned()),
+        metadata: [("memo".to_owned(), "a \"big\", red one".to_owned())].into(),
+        effective_at: Some(Date(86_400_000_000)),
+        ..payment("EUR", &[["a", "b", "1.00"]])
+    };
+    assert_eq!(mapped("EUR", "", text), Ok(vec![pay(expected)]));
+    let named = Payment { name: "x".parse().ok(), ..payment("1", &[["1", "2", "3"]]) };
+    assert_eq!(mapped("1", "", "transaction_name,from,to,amount\nx,1,2,3\n"), Ok(vec![pay(named)]));
+    let raw = Transfer { effective_at: Date(86_400_000_000), ..of(1, 2, 3) };
+    let text = "from,to,amount,effective_at\n1,2,3,1970-01-02\n";
+    assert_eq!(mapped("1", "", text), Ok(vec![send(Operation::Transfer(raw))]));
+}
+
+#[test]
+fn the_user_can_say_which_column_is_which() {
+    for (mappings, text) in [
+        ("from=Zahler|to=KONTO|amount=Betrag (Cent)|ignore=#", "#;Konto;Zahler;Betrag (Cent)\n9;2;1;3\n"),
+        ("from=to|to=from", "from,to,amount\n2,1,3\n"),
+        ("amount=net|ignore=amount|ignore=note", "from,to,amount,net,note\n1,2,4,3,x\n"),
+        ("amount=1|to=2|ignore=3|from=4", "3,2,x,1\n"),
+        ("amount=3", "from,to,total\n1,2,3\n"),
+    ] {
+        assert_eq!(mapped("1", mappings, text), Ok(vec![transfer(1, 2, 3)]), "{mappings}");
+    }
+    let metadata = [("memo".to_owned(), "x".to_owned())].into();
+    let expected = Payment { name: "7".parse().ok(), metadata, ..payment("EUR", &[["a", "b", "1.00"]]) };
+    let text = "No,from,to,amount,Text\n7,a,b,1.00,x\n";
+    assert_eq!(mapped("EUR", "name=No|metadata.memo=Text", text), Ok(vec![pay(expected)]));
+}
+
+#[test]
+fn what_is_wrong_with_names_and_mappings_is_refused() {
+    for (ledger, mappings, text, part) in [
+        ("1", "from=Payer", "from,to,amount\n", "1:15: expected a column of its own for `--column from=Payer`"),
+        ("1", "from=1|to=1", "a,to,amount\n", "a column of its own for `--column to=1`"),
+        ("1", "amount=net", "from,to,amount,net\n", "1:16: expected each column once, and `amount` means the same"),
+        ("1", "from=1|to=2|amount=3", "1,2,3,4\n", "1:7: expected nothing in a column without a name"),
+        ("1", "from=1|from=2", "1,2,3\n", "and column 1 means the same"),
+        ("1", "", "from,to,amount,name\n", "1:16: expected a column of payments"),
+        ("1", "", "id,from,to,amount,reference\na1,1,2,3,x\n", "2:1: expected a column `transaction_name`"),
+        ("EUR", "", "id,transaction_name,from,to,amount\n", "each column once"),
+        ("EUR", "", "metadata.a,metadata.a,from,to,amount\n", "each column once"),
+        ("EUR", "", "id,from,to,amount\n,a,b,1.0\n", "2:1: expected a name of"),
+        ("EUR", "", "from,to,amount,id\na,b,1.0\n", "a cell for each column"),
+        ("EUR", "", "from,to,amount,user_data_64\na,b,1.0,5\n", "2:9: expected no user data"),
+        ("EUR", "", "from,to,amount,effective_at\na,b,1.0,today\n", "2:9: expected a date after 1970"),
+        ("EUR", "", "1,\"PEND(7, a, b, 1.0)\",\n", "1:4: expected (from, to, amount), a chain of them"),
+        ("EUR", "", "1,\"(a, b, 1.0, any)\",\n", "without a level"),
+        ("EUR", "", "1,\"(a, b, 1.0) + (a)\",\n", "1:18: expected (from"),
+    ] {
+        let error = mapped(ledger, mappings, text).expect_err(text);
+        assert!(error.contains(part), "{text:?}: {error}");
+    }
+    for mapping in ["", "from", "from=", "colour=a", "set=a", "metadata.=a"] {
+        assert!(mapping.parse::<Mapping>().is_err(), "{mapping}");
+    }
+    let header =
+        |count: usize| (0..count).fold("from,to,amount".to_owned(), |text, key| format!("{text},metadata.{key}"));
+    assert!(mapped("EUR", "", &header(128)).is_ok() && mapped("EUR", "", &header(129)).is_err());
 }

@@ -9,15 +9,15 @@ use std::str::FromStr;
 use clap::{Args, Subcommand, ValueEnum};
 use drachma_protocol::ids::{AccountId, TransferId};
 use drachma_protocol::model::{
-    Add, Balance, BalanceIs, Condition, Flags, Key, KeyIs, NewAccount, Operation, Pend, PostPending, Put, SCAN_LIMIT,
-    Scan, Swap, Transfer, Value, VoidPending,
+    Add, Balance, BalanceIs, Condition, Flags, HeldIs, Key, KeyIs, NewAccount, Operation, Pend, PostPending, Put, Swap,
+    Transfer, TxnName, Value, VoidPending,
 };
-use drachma_protocol::time::Span;
+use drachma_protocol::time::{Date, Span};
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 
 use crate::bytes;
-use crate::literals::{Amount, Written};
+use crate::literals::{Amount, LedgerWord, Word, Written};
 
 /// A condition. All conditions of a transaction must hold before it.
 #[derive(Debug, Deserialize, Subcommand)]
@@ -36,21 +36,8 @@ pub enum WrittenCondition {
     AtLeast(AccountBalance),
     /// Condition: the account's balance is at most this
     AtMost(AccountBalance),
-}
-
-impl TryFrom<WrittenCondition> for Condition {
-    type Error = String;
-
-    fn try_from(written: WrittenCondition) -> Result<Condition, String> {
-        Ok(match written {
-            WrittenCondition::Is(is) => Condition::Is(is.condition()?),
-            WrittenCondition::IsNot(is) => Condition::IsNot(is.condition()?),
-            WrittenCondition::Absent(OneKey { key }) => Condition::Is(KeyIs { key: key.0, value: None }),
-            WrittenCondition::Exists(OneKey { key }) => Condition::IsNot(KeyIs { key: key.0, value: None }),
-            WrittenCondition::AtLeast(is) => Condition::AtLeast(is.into()),
-            WrittenCondition::AtMost(is) => Condition::AtMost(is.into()),
-        })
-    }
+    /// Condition: the transaction with this name has committed
+    Committed(OneName),
 }
 
 /// An operation in a file. Commands have other words for some of them.
@@ -78,40 +65,16 @@ pub(super) enum WrittenOperation {
     Close(Written<AccountId>),
     Open(Written<AccountId>),
     Create(CreateFields),
-}
-
-impl WrittenOperation {
-    /// The operation; several if it creates several accounts.
-    ///
-    /// # Errors
-    /// If a value is invalid.
-    pub(super) fn operations(self) -> Result<Vec<Operation>, String> {
-        Ok(vec![match self {
-            WrittenOperation::Transfer(fields) | WrittenOperation::Pend(fields) => fields.operation(NO_ID),
-            WrittenOperation::Put(put) => Operation::Put(put.put()?),
-            WrittenOperation::Delete(OneKey { key }) => Operation::Delete(key.0),
-            WrittenOperation::Append(put) => Operation::Append(put.put()?),
-            WrittenOperation::Add(add) => Operation::Add(add.add()),
-            WrittenOperation::Swap(swap) => Operation::Swap(swap.swap()),
-            WrittenOperation::Get(OneKey { key }) => Operation::Get(key.0),
-            WrittenOperation::Scan { from, to, limit } => {
-                Operation::Scan(Scan { from: from.0, to: to.map(|to| to.0), limit: or(limit, SCAN_LIMIT) })
-            }
-            WrittenOperation::Read(account) => Operation::Read(account.0),
-            WrittenOperation::Post(fields) => Operation::Post(fields.post(NO_ID)),
-            WrittenOperation::Void(fields) => Operation::Void(fields.void(NO_ID)),
-            WrittenOperation::Close(account) => Operation::Close(account.0),
-            WrittenOperation::Open(account) => Operation::Open(account.0),
-            WrittenOperation::Create(fields) => return Ok(fields.operations()),
-        }])
-    }
+    Capture(EarlierFields),
+    Release(OneName),
+    Reverse(EarlierFields),
 }
 
 /// Stands for no id within a transaction.
 pub const NO_ID: TransferId = TransferId(0);
 
 /// The default if nothing is written.
-fn or<T>(written: Option<Written<T>>, default: T) -> T {
+pub(super) fn or<T>(written: Option<Written<T>>, default: T) -> T {
     written.map_or(default, |written| written.0)
 }
 
@@ -138,7 +101,7 @@ impl KeyValue {
         Ok(Put { key: self.key.0, value: self.value.value(self.hex)? })
     }
 
-    fn condition(self) -> Result<KeyIs, String> {
+    pub(super) fn condition(self) -> Result<KeyIs, String> {
         self.put().map(|Put { key, value }| KeyIs { key, value: Some(value) })
     }
 }
@@ -151,20 +114,77 @@ pub struct OneKey {
     pub key: WrittenKey,
 }
 
+/// The name of another transaction.
+#[derive(Args, Clone, Debug, Deserialize)]
+#[serde(transparent)]
+pub struct OneName {
+    /// The transaction's name
+    #[arg(value_name = "NAME")]
+    pub of: Written<TxnName>,
+}
+
+/// An earlier transaction to capture or reverse.
+#[derive(Args, Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EarlierFields {
+    /// The earlier transaction's name
+    #[arg(value_name = "NAME")]
+    pub of: Written<TxnName>,
+    /// One decimal amount for each of its transfers [default: everything that is left]
+    #[arg(value_name = "AMOUNT")]
+    pub amounts: Option<Vec<Word>>,
+}
+
 /// An account and a balance to compare with.
-#[derive(Args, Clone, Copy, Debug, Deserialize)]
+#[derive(Args, Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccountBalance {
     /// The account
-    account: Written<AccountId>,
+    pub account: Word,
     /// The balance: credits less debits
     #[arg(allow_negative_numbers = true)]
-    balance: Written<Balance>,
+    pub balance: Word,
+    /// The account's ledger
+    #[arg(long)]
+    ledger: Option<Written<LedgerWord>>,
+    /// Which amount to compare
+    #[arg(long, value_enum, default_value_t)]
+    #[serde(default)]
+    pub of: Measure,
 }
 
-impl From<AccountBalance> for BalanceIs {
-    fn from(AccountBalance { account, balance }: AccountBalance) -> BalanceIs {
-        BalanceIs { account: account.0, balance: balance.0 }
+/// An amount of an account.
+#[derive(Clone, Copy, Debug, Default, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Measure {
+    /// Posted credits less posted debits
+    #[default]
+    Balance,
+    /// The balance less holds
+    Available,
+    /// The amount in holds
+    Held,
+}
+
+impl AccountBalance {
+    /// Its own ledger, or else the usual one.
+    pub fn ledger<'a>(&'a self, usual: &'a LedgerWord) -> &'a LedgerWord {
+        self.ledger.as_ref().map_or(usual, |ledger| &ledger.0)
+    }
+
+    /// The raw condition, with a lower or an upper bound.
+    pub(super) fn condition(&self, is_lower: bool) -> Result<Condition, String> {
+        let account = self.account.raw()?;
+        let is = || self.balance.raw::<Balance>().map(|balance| BalanceIs { account, balance });
+        let held = || self.balance.raw().map(|Amount(amount)| HeldIs { account, amount });
+        Ok(match (self.of, is_lower) {
+            (Measure::Balance, true) => Condition::AtLeast(is()?),
+            (Measure::Balance, false) => Condition::AtMost(is()?),
+            (Measure::Available, true) => Condition::AvailableAtLeast(is()?),
+            (Measure::Available, false) => Condition::AvailableAtMost(is()?),
+            (Measure::Held, true) => Condition::HeldAtLeast(held()?),
+            (Measure::Held, false) => Condition::HeldAtMost(held()?),
+        })
     }
 }
 
@@ -206,22 +226,23 @@ impl TwoKeys {
 }
 
 /// A transfer, or a pending one.
-#[derive(Args, Clone, Copy, Debug, Deserialize)]
+#[derive(Args, Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TransferFields {
     /// Account to debit
-    debit: Written<AccountId>,
+    pub debit: Word,
     /// Account to credit
-    credit: Written<AccountId>,
-    /// Amount in the ledger's smallest unit, such as cents
-    amount: Written<Amount>,
-    /// Transfer id: 1 to 32 hexadecimal digits or a UUID. A retry with the same id takes effect only once [default: a
-    /// new id]
+    pub credit: Word,
+    /// Amount: decimal or `all` in a ledger with a name, otherwise smallest units, such as cents
+    pub amount: Word,
+    /// The ledger (currency) of both accounts. With a name, such as EUR, accounts are names and amounts are decimal; with a
+    /// number, both are whole numbers [default: 1]
     #[arg(long)]
-    id: Option<Written<TransferId>>,
-    /// The ledger (currency) of both accounts [default: 1]
+    ledger: Option<Written<LedgerWord>>,
+    /// Id of a raw transfer: 1 to 32 hexadecimal digits or a UUID. It belongs to the debit account: a retry with the same id
+    /// and debit account takes effect only once [default: a new id]
     #[arg(long)]
-    ledger: Option<Written<u32>>,
+    pub id: Option<Written<TransferId>>,
     /// Your own transfer type, such as 10 for top-ups [default: 1]
     #[arg(long)]
     code: Option<Written<u16>>,
@@ -234,40 +255,60 @@ pub struct TransferFields {
     /// Your own 32-bit value [default: 0]
     #[arg(long, value_name = "NUMBER")]
     user_data_32: Option<Written<u32>>,
-    /// Only reserve the amount, until `transfer post` or `transfer void`
-    #[arg(long)]
+    /// Only reserve the amount, until `transfer capture` or `transfer release` (raw: `transfer post` or `transfer void`)
+    #[arg(long, visible_alias = "hold")]
     #[serde(skip)]
-    pending: bool,
+    pub pending: bool,
     /// Release the reserved amount after this time, such as `30s` [default: never]
     #[arg(long, value_name = "DURATION", requires = "pending")]
     #[serde(rename = "timeout")]
-    expires: Option<Written<Span>>,
+    pub expires: Option<Written<Span>>,
 }
 
 impl TransferFields {
-    /// The operation, under this id if it has none of its own.
-    pub fn operation(&self, id: TransferId) -> Operation {
+    /// Its own ledger, or else the usual one.
+    pub fn ledger<'a>(&'a self, usual: &'a LedgerWord) -> &'a LedgerWord {
+        self.ledger.as_ref().map_or(usual, |ledger| &ledger.0)
+    }
+
+    /// Its transfer type.
+    pub fn code(&self) -> u16 {
+        or(self.code, 1)
+    }
+
+    /// Whether it has user data.
+    pub fn has_user_data(&self) -> bool {
+        self.user_data_128.is_some() || self.user_data_64.is_some() || self.user_data_32.is_some()
+    }
+
+    /// The raw operation.
+    pub(super) fn operation(&self, usual: &LedgerWord, effective_at: Option<Date>) -> Result<Operation, String> {
         let transfer = Transfer {
-            id: or(self.id, id),
-            debit: self.debit.0,
-            credit: self.credit.0,
-            amount: self.amount.0.0,
-            ledger: or(self.ledger, 1),
-            code: or(self.code, 1),
+            id: or(self.id, NO_ID),
+            debit: self.debit.raw()?,
+            credit: self.credit.raw()?,
+            amount: self.amount.raw::<Amount>()?.0,
+            ledger: number(self.ledger(usual))?,
+            code: self.code(),
             user_data_128: or(self.user_data_128, 0),
             user_data_64: or(self.user_data_64, 0),
             user_data_32: or(self.user_data_32, 0),
-            ..Transfer::default()
+            effective_at: effective_at.unwrap_or_default(),
         };
-        match self.pending {
-            true => Operation::Pend(Pend { transfer, timeout: self.expires.map(|timeout| timeout.0) }),
-            false => Operation::Transfer(transfer),
+        match (self.pending, self.id) {
+            (true, None) => {
+                Err("a pending transfer in a raw transaction needs an id, to post or void it later".to_owned())
+            }
+            (true, Some(_)) => Ok(Operation::Pend(Pend { transfer, timeout: self.expires.map(|timeout| timeout.0) })),
+            (false, _) => Ok(Operation::Transfer(transfer)),
         }
     }
 }
 
-/// The error for a pending transfer without an id.
-pub const NEEDS_ID: &str = "a pending transfer in a transaction needs an id, to post or void it later";
+/// The ledger of a raw operation.
+fn number(ledger: &LedgerWord) -> Result<u32, String> {
+    ledger.number().ok_or_else(|| "a raw operation needs the number of its ledger".to_owned())
+}
 
 /// Checked here, where the format knows the position.
 fn transfer<'de, D: Deserializer<'de>>(table: D) -> Result<TransferFields, D::Error> {
@@ -279,10 +320,7 @@ fn transfer<'de, D: Deserializer<'de>>(table: D) -> Result<TransferFields, D::Er
 }
 
 fn pending_transfer<'de, D: Deserializer<'de>>(table: D) -> Result<TransferFields, D::Error> {
-    match TransferFields::deserialize(table)? {
-        TransferFields { id: None, .. } => Err(D::Error::custom(NEEDS_ID)),
-        fields => Ok(TransferFields { pending: true, ..fields }),
-    }
+    TransferFields::deserialize(table).map(|fields| TransferFields { pending: true, ..fields })
 }
 
 /// Posts a pending transfer.
@@ -360,28 +398,31 @@ impl VoidFields {
 #[derive(Args, Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CreateFields {
-    /// Ids for the new accounts
-    #[arg(required = true, value_name = "ID")]
-    #[serde(rename = "id", deserialize_with = "one")]
-    ids: Vec<Written<AccountId>>,
-    /// The ledger (currency) [default: 1]
+    /// The new accounts
+    #[arg(required = true, value_name = "ACCOUNT")]
+    #[serde(rename = "id", alias = "name", deserialize_with = "one")]
+    pub accounts: Vec<Word>,
+    /// The ledger (currency). With a name, such as EUR, the accounts are names; with a number, they are numbers [default: 1]
     #[arg(long)]
-    ledger: Option<Written<u32>>,
+    ledger: Option<Written<LedgerWord>>,
     /// Your own account type [default: 1]
     #[arg(long)]
     code: Option<Written<u16>>,
     /// Balance limit
     #[arg(long, value_enum, default_value_t)]
     #[serde(default)]
-    rule: Rule,
-    /// Keep a history of balances; cannot be enabled later
-    #[arg(long)]
-    #[serde(default)]
-    history: bool,
+    pub rule: Rule,
+    /// Keep a history of balances; cannot be enabled later [default in a ledger with a name]
+    #[arg(long, num_args = 0, default_missing_value = "true")]
+    history: Option<bool>,
+    /// Keep no history of balances [default in a ledger with a number]
+    #[arg(long, conflicts_with = "history")]
+    #[serde(skip)]
+    no_history: bool,
     /// Create them closed
     #[arg(long)]
     #[serde(default)]
-    closed: bool,
+    pub closed: bool,
     /// Your own 128-bit value, such as a customer number [default: 0]
     #[arg(long, value_name = "NUMBER")]
     user_data_128: Option<Written<u128>>,
@@ -393,48 +434,78 @@ pub struct CreateFields {
     user_data_32: Option<Written<u32>>,
 }
 
-fn one<'de, D: Deserializer<'de>>(id: D) -> Result<Vec<Written<AccountId>>, D::Error> {
-    Written::deserialize(id).map(|id| vec![id])
+fn one<'de, D: Deserializer<'de>>(account: D) -> Result<Vec<Word>, D::Error> {
+    Word::deserialize(account).map(|account| vec![account])
 }
 
 /// The limit of an account's balance.
 #[derive(Clone, Copy, Debug, Default, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-enum Rule {
+pub enum Rule {
     /// The balance never falls below zero
     #[default]
-    DebitsMustNotExceedCredits,
+    #[value(aliases = ["no_overdraft", "debits-must-not-exceed-credits"])]
+    #[serde(alias = "no_overdraft", alias = "debits-must-not-exceed-credits")]
+    NoOverdraft,
     /// The balance never rises above zero
-    CreditsMustNotExceedDebits,
+    #[value(aliases = ["no_credit_balance", "credits-must-not-exceed-debits"])]
+    #[serde(alias = "no_credit_balance", alias = "credits-must-not-exceed-debits")]
+    NoCreditBalance,
     /// No limit
     None,
 }
 
-impl CreateFields {
-    /// The accounts to create.
-    pub fn accounts(&self) -> Vec<NewAccount> {
-        let rule = match self.rule {
-            Rule::DebitsMustNotExceedCredits => Flags::DEBITS_MUST_NOT_EXCEED_CREDITS,
-            Rule::CreditsMustNotExceedDebits => Flags::CREDITS_MUST_NOT_EXCEED_DEBITS,
+impl Rule {
+    /// The rule as flags.
+    pub fn flags(self) -> Flags {
+        match self {
+            Rule::NoOverdraft => Flags::DEBITS_MUST_NOT_EXCEED_CREDITS,
+            Rule::NoCreditBalance => Flags::CREDITS_MUST_NOT_EXCEED_DEBITS,
             Rule::None => Flags::NONE,
-        };
-        let flag = |wanted, flag| if wanted { flag } else { Flags::NONE };
-        let flags = rule.with(flag(self.history, Flags::HISTORY)).with(flag(self.closed, Flags::CLOSED));
-        let new = |id: &Written<AccountId>| NewAccount {
-            id: id.0,
-            ledger: or(self.ledger, 1),
-            code: or(self.code, 1),
-            flags,
-            user_data_128: or(self.user_data_128, 0),
-            user_data_64: or(self.user_data_64, 0),
-            user_data_32: or(self.user_data_32, 0),
-        };
-        self.ids.iter().map(new).collect()
+        }
+    }
+}
+
+impl CreateFields {
+    /// Its own ledger, or else the usual one.
+    pub fn ledger<'a>(&'a self, usual: &'a LedgerWord) -> &'a LedgerWord {
+        self.ledger.as_ref().map_or(usual, |ledger| &ledger.0)
     }
 
-    /// One operation for each account.
-    pub fn operations(&self) -> Vec<Operation> {
-        self.accounts().into_iter().map(Operation::Create).collect()
+    /// Its account type.
+    pub fn code(&self) -> u16 {
+        or(self.code, 1)
+    }
+
+    /// Whether the accounts keep a history of balances.
+    pub fn has_history(&self, usual: &LedgerWord) -> bool {
+        self.history.unwrap_or(!self.no_history && self.ledger(usual).name().is_some())
+    }
+
+    /// Whether it has user data.
+    pub fn has_user_data(&self) -> bool {
+        self.user_data_128.is_some() || self.user_data_64.is_some() || self.user_data_32.is_some()
+    }
+
+    /// The raw accounts to create.
+    ///
+    /// # Errors
+    /// If an account or the ledger is not a number.
+    pub fn accounts(&self, usual: &LedgerWord) -> Result<Vec<NewAccount>, String> {
+        let flag = |wanted, flag| if wanted { flag } else { Flags::NONE };
+        let flags = flag(self.has_history(usual), Flags::HISTORY).with(flag(self.closed, Flags::CLOSED));
+        let new = |account: &Word| {
+            Ok(NewAccount {
+                id: account.raw()?,
+                ledger: number(self.ledger(usual))?,
+                code: self.code(),
+                flags: self.rule.flags().with(flags),
+                user_data_128: or(self.user_data_128, 0),
+                user_data_64: or(self.user_data_64, 0),
+                user_data_32: or(self.user_data_32, 0),
+            })
+        };
+        self.accounts.iter().map(new).collect()
     }
 }
 

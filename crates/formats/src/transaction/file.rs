@@ -1,27 +1,27 @@
 //! Transaction files: one transaction in TOML, or any number in JSON.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use drachma_protocol::ids::TransferId;
-use drachma_protocol::model::Transaction;
+use drachma_protocol::model::TxnName;
+use drachma_protocol::time::Date;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error};
 
-use super::fields::{NO_ID, WrittenCondition, WrittenOperation};
+use super::fields::{WrittenCondition, WrittenOperation};
+use super::{Draft, NameFields, Step};
 use crate::documents::documents;
-use crate::literals::Written;
+use crate::literals::{LedgerWord, Written};
 use crate::text_file::{self, position};
 
-/// Reads the transactions of a file. One without an id has id 0.
+/// Reads the transactions of a file. Raw ones are checked; named ones only for their syntax.
 ///
 /// # Errors
 /// With file, line and column, the problem, and the allowed values.
-pub fn read(path: &Path) -> Result<Vec<Transaction>, String> {
+pub fn read(path: &Path) -> Result<Vec<Draft>, String> {
     let origin = path.display();
-    let read: fn(&str) -> Result<Vec<Transaction>, String> = match path
-        .extension()
-        .and_then(|extension| extension.to_str())
-    {
+    let read: fn(&str) -> Result<Vec<Draft>, String> = match path.extension().and_then(|extension| extension.to_str()) {
         Some("txn" | "toml") => |text| toml(text).map(|transaction| vec![transaction]),
         Some("jsonl" | "json") => json,
         _ => return Err(format!("{origin}: expected a file named .txn or .toml (TOML), or .jsonl or .json (JSON)")),
@@ -38,7 +38,7 @@ pub fn read(path: &Path) -> Result<Vec<Transaction>, String> {
 ///
 /// # Errors
 /// See [`read`].
-pub fn toml(text: &str) -> Result<Transaction, String> {
+pub fn toml(text: &str) -> Result<Draft, String> {
     placed(text).map_err(|(at, message)| match at {
         Some((line, column)) => format!(":{line}:{column}: {message}"),
         None => format!(": {message}"),
@@ -49,22 +49,22 @@ pub fn toml(text: &str) -> Result<Transaction, String> {
 ///
 /// # Errors
 /// The problem, with line and column unless it concerns the whole text.
-pub fn placed(text: &str) -> Result<Transaction, (Option<(usize, usize)>, String)> {
+pub fn placed(text: &str) -> Result<Draft, (Option<(usize, usize)>, String)> {
     let raw: Raw = toml::from_str(text)
         .map_err(|error| (error.span().map(|span| position(text, span.start)), error.message().to_owned()))?;
-    raw.transaction().map_err(|fault| (None, fault))
+    raw.draft().map_err(|fault| (None, fault))
 }
 
 /// Reads transactions in JSON. An error begins with its position.
 ///
 /// # Errors
 /// See [`read`].
-pub fn json(text: &str) -> Result<Vec<Transaction>, String> {
+pub fn json(text: &str) -> Result<Vec<Draft>, String> {
     /// Checked while it is read, so that errors have a position.
-    struct Checked(Transaction);
+    struct Checked(Draft);
     impl<'de> Deserialize<'de> for Checked {
         fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Checked, D::Error> {
-            Raw::deserialize(deserializer)?.transaction().map(Checked).map_err(D::Error::custom)
+            Raw::deserialize(deserializer)?.draft().map(Checked).map_err(D::Error::custom)
         }
     }
     let found = documents::<Checked>(text).map_err(|error| format!(":{error}"))?;
@@ -76,6 +76,12 @@ pub fn json(text: &str) -> Result<Vec<Transaction>, String> {
 #[serde(deny_unknown_fields)]
 struct Raw {
     id: Option<Written<TransferId>>,
+    name: Option<Written<TxnName>>,
+    ledger: Option<Written<LedgerWord>>,
+    reference: Option<String>,
+    #[serde(default)]
+    metadata: BTreeMap<String, String>,
+    effective_at: Option<Written<Date>>,
     #[serde(default)]
     conditions: Vec<WrittenCondition>,
     #[serde(default)]
@@ -83,17 +89,24 @@ struct Raw {
 }
 
 impl Raw {
-    fn transaction(self) -> Result<Transaction, String> {
-        let id = self.id.map_or(NO_ID, |id| id.0);
-        let conditions = self.conditions.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
-        let mut transaction = Transaction::new(id, conditions, Vec::with_capacity(self.operations.len()));
-        for operation in self.operations {
-            transaction.operations.extend(operation.operations()?);
+    fn draft(self) -> Result<Draft, String> {
+        let conditions = self.conditions.into_iter().map(Step::try_from);
+        let steps = conditions.chain(self.operations.into_iter().map(WrittenOperation::step));
+        let draft = Draft {
+            id: self.id.map(|id| id.0),
+            naming: NameFields {
+                name: self.name.map(|name| name.0),
+                reference: self.reference,
+                metadata: self.metadata.into_iter().collect(),
+                effective_at: self.effective_at.map(|date| date.0),
+            },
+            ledger: self.ledger.unwrap_or_default().0,
+            steps: steps.collect::<Result<_, _>>()?,
+        };
+        if !draft.is_named() {
+            draft.transaction()?;
         }
-        match super::fault(&transaction) {
-            Some(fault) => Err(fault),
-            None => Ok(transaction),
-        }
+        Ok(draft)
     }
 }
 
@@ -115,13 +128,13 @@ mod tests {
              \"operations\":[{\"put\":{\"key\":\"a\",\"value\":{\"hex\":\"00ff\"}}},{\"transfer\":{\"debit\":1,\
              \"credit\":\"340282366920938463463374607431768211455\",\"amount\":3}}]}\n",
         );
-        assert_eq!(vec![first.unwrap()], second.unwrap());
+        assert_eq!(first.unwrap().transaction().unwrap(), second.unwrap()[0].transaction().unwrap());
     }
 
     #[test]
     fn what_is_wrong_is_said_with_its_place_and_what_is_allowed() {
         let cases = [
-            ("colour = 1\n", ":1:1: unknown field `colour`, expected one of `id`, `conditions`, `operations`"),
+            ("colour = 1\n", ":1:1: unknown field `colour`, expected one of `id`, `name`, `ledger`"),
             ("[[operations]]\npaint = \"a\"\n", "unknown variant `paint`, expected one of `transfer`, `put`"),
             ("[[operations]]\nput = { key = \"a\" }\n", "missing field `value`"),
             (
@@ -134,6 +147,12 @@ mod tests {
             ("id = \"xyz\"\n", "hexadecimal digits"),
             ("id = \"0\"\n", "but not 0"),
             ("[[operations]]\ntransfer = { id = \"00\", debit = 1, credit = 2, amount = 3 }\n", "but not 0"),
+            (
+                "[[operations]]\nget = 'a'\n[[operations]]\ntransfer = { debit = 'bob', credit = 2, amount = 3 }\n",
+                "operation 2: invalid value 'bob': expected an account id",
+            ),
+            ("name = 'a b'\n", ":1:8: invalid value: string \"a b\", expected a name of"),
+            ("effective_at = '2020-01-01'\n[[operations]]\nget = 'a'\n", "an effective date needs a transfer"),
             ("", "expected at least one condition or operation"),
             ("[[operations]]\nscan = { from = \"a/1\", to = \"b/1\" }\n", "the keys that share the part before"),
             ("[[operations]]\nswap = { left = \"a\", right = \"a\" }\n", "a key that is swapped and not written"),
@@ -153,7 +172,7 @@ mod tests {
     #[test]
     fn as_many_operations_as_the_limit_are_read_and_one_more_is_not() {
         let of = |count: usize| format!("{{\"operations\":[{}]}}", vec!["{\"get\":\"a\"}"; count].join(","));
-        assert_eq!(json(&of(OPERATIONS_LIMIT)).unwrap()[0].operations.len(), OPERATIONS_LIMIT);
+        assert_eq!(json(&of(OPERATIONS_LIMIT)).unwrap()[0].steps.len(), OPERATIONS_LIMIT);
         let error = json(&of(OPERATIONS_LIMIT + 1)).unwrap_err();
         assert!(error.contains("1025 conditions and operations; a transaction can have at most 1024"), "{error}");
     }

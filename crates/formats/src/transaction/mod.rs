@@ -1,9 +1,12 @@
 //! Transactions as users write them: on the command line, in TOML and in JSON.
 
+mod draft;
 pub mod fields;
 pub mod file;
 
 use drachma_protocol::model::{OPERATIONS_LIMIT, Transaction};
+
+pub use draft::{Draft, NameFields, Step};
 
 /// A problem of a transaction that can be found without the cluster.
 pub fn fault(transaction: &Transaction) -> Option<String> {

@@ -1,0 +1,84 @@
+//! `drachma ledger` and `drachma trial-balance`.
+
+use clap::{Args, Subcommand};
+use drachma_client::books::{Amount, LedgerDefinition, LedgerName, Sums};
+use drachma_formats::json::{Optional, named};
+use drachma_formats::literals::{LedgerWord, read};
+use drachma_protocol::model::{Balance, SCALE_LIMIT};
+
+use super::{Context, paging};
+use crate::exit::{Exit, Failure, Outcome};
+use crate::named::{request, rows};
+use crate::output;
+
+/// `drachma ledger`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum LedgerCommand {
+    /// Give a ledger its name and scale, which can never change; repeating it is harmless
+    Define {
+        /// The name, such as EUR
+        name: LedgerName,
+        /// The ledger's number in raw requests and in users' rights, such as 978 (the ISO 4217 code of the euro)
+        #[arg(long, value_parser = read::<u32>)]
+        number: u32,
+        /// Digits after the decimal point, such as 2 for cents
+        #[arg(long, value_name = "DIGITS", value_parser = clap::value_parser!(u8).range(..=i64::from(SCALE_LIMIT)))]
+        scale: u8,
+    },
+    /// List the ledgers that have a name
+    List,
+}
+
+/// `drachma trial-balance`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct TrialBalanceArgs {
+    /// The ledger. With a name, such as EUR, amounts are decimal; with a number, they are smallest units
+    #[arg(long, default_value = "1", value_parser = read::<LedgerWord>)]
+    ledger: LedgerWord,
+}
+
+/// Runs the subcommand.
+///
+/// # Errors
+/// Exit status 1 if the name or the number has another definition, 3 if a group does not respond in time.
+pub(crate) async fn ledger(context: &Context, command: &LedgerCommand) -> Outcome {
+    let (books, timeout) = (&context.books, Some(context.timeout));
+    match command {
+        LedgerCommand::Define { name, number, scale } => {
+            let made =
+                books.define(&LedgerDefinition { name: name.clone(), number: *number, scale: *scale }, timeout).await?;
+            let result = Optional(Some(if made.is_new { "created" } else { "exists" }));
+            output::outcome(context.format, [named::Ledger { result, ..rows::ledger(&made.value) }])?;
+        }
+        LedgerCommand::List => {
+            let ledgers = paging::all(async |page| books.ledgers(page, timeout).await).await?;
+            output::print_rows(context.format, ledgers.iter().map(rows::ledger))?;
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// Shows the sums of a ledger's accounts by code, at one moment.
+///
+/// # Errors
+/// Exit status 1 if debits and credits differ, 3 if a group does not respond in time.
+pub(crate) async fn trial_balance(context: &Context, args: &TrialBalanceArgs) -> Outcome {
+    let found = context.books.trial_balance(&request::ledger(&args.ledger), Some(context.timeout)).await?;
+    let scale = if args.ledger.name().is_some() { found.ledger.scale } else { 0 };
+    let shown = |it: Amount| {
+        rows::decimal(Amount::signed(Balance { negative: it.is_negative(), magnitude: it.digits() }, scale))
+    };
+    let row = |code, sums: &Sums| named::Sums {
+        code: named::Code(code),
+        accounts: sums.accounts,
+        debits: shown(sums.debits),
+        credits: shown(sums.credits),
+        balance: shown(sums.balance),
+    };
+    let codes = found.codes.iter().map(|(code, sums)| row(Some(*code), sums));
+    output::print_rows(context.format, codes.chain([row(None, &found.total)]))?;
+    if found.total.balance.digits() != 0 {
+        return Err(Failure::failed("debits and credits differ").hint("`drachma audit` shows where"));
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,50 @@
+//! `drachma account statement` in a ledger with a name, or by effective dates.
+
+use drachma_client::books::{AccountRef, LedgerRef, Period, Statement};
+use drachma_formats::json::named;
+use drachma_protocol::time::Date;
+
+use super::lists::HistoryArgs;
+use super::{Context, paging};
+use crate::exit::Outcome;
+use crate::named::rows;
+use crate::output::{self, Format};
+
+/// Shows the opening and closing balance of a period, and then a page of its entries.
+///
+/// # Errors
+/// Exit status 1 if the account does not exist, 2 if the page is invalid, 3 if a group does not respond in time.
+pub(super) async fn statement(
+    context: &Context,
+    ledger: &LedgerRef,
+    account: &AccountRef,
+    args: &HistoryArgs,
+) -> Outcome {
+    let (page, mut last) = (&args.page, None);
+    let period = Period {
+        since: page.since.map(Date),
+        until: page.until.map(Date),
+        effective: args.effective,
+        newest: page.newest,
+    };
+    let (entries, next) = paging::collect(paging::cursor(&page.from)?, page.limit, async |paging| {
+        let Statement { ledger, opening, closing, complete, page } =
+            context.books.statement(ledger, account, period, paging, Some(context.timeout)).await?;
+        let (opening, closing) = (rows::decimal(opening), rows::decimal(closing));
+        let head =
+            named::Statement { account: account.to_string(), ledger: ledger.to_string(), opening, closing, complete };
+        // The page with the newest entry has the closing balance that fits it. The first page says whether all are complete.
+        last = Some(match last.take() {
+            Some(first) if period.newest => first,
+            Some(named::Statement { complete, .. }) => named::Statement { complete, ..head },
+            None => head,
+        });
+        Ok(page)
+    })
+    .await?;
+    output::print_rows(context.format, last)?;
+    if context.format == Format::Table {
+        output::line("")?;
+    }
+    paging::print(context, entries.into_iter().map(rows::entry).collect(), next)
+}
