@@ -37,6 +37,7 @@ def test_the_code_in_the_main_readme(single: RealCluster, tmp_path: Path) -> Non
     code = (ROOT / "README.md").read_text(encoding="utf-8").split("```python\n")[1].split("```")[0]
     program = tmp_path / "readme.py"
     program.write_text(code.replace("127.0.0.1:7101", single.endpoints[0]))
-    single.run("account", "create", "11000", "--rule", "none")
-    single.run("account", "create", "11001")
-    assert run(str(program)) == "250\n"
+    single.run("ledger", "define", "EUR", "--number", "978", "--scale", "2")
+    single.run("account", "create", "alice", "bob", "--ledger", "EUR", "--rule", "none")
+    for _ in range(2):
+        assert run(str(program)) == "2.50\n"

@@ -13,11 +13,16 @@ use crate::rig::{Rig, Scratch, text};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// `cargo run` stands for the binary under test, with a deadline that suits a debug build on a busy machine.
 const CARGO: &str = r#"cargo() { [ "$1 $2 $3" = "run --release --" ] && shift 3 && drachma "$@" --deadline 60s; }"#;
+/// The same for `curl`. `$HTTP` stands for the address in the pages.
+const CURL: &str =
+    "curl() { command curl --noproxy '*' --connect-to \"127.0.0.1:7100:$HTTP\" -H 'Prefer: wait=30' \"$@\"; }";
 /// The start of a block of commands with their outputs.
 const BLOCK: &str = "```console";
 /// The end of a block, and of a text that is passed to a command.
 const FENCE: &str = "```";
 const END: &str = "END";
+/// The last line of an output of which the page shows only the beginning.
+const MORE: &str = "...\n";
 
 /// A command as written in the page, with its output there.
 struct Example {
@@ -36,6 +41,9 @@ fn examples(block: &[&str]) -> Vec<Example> {
             continue;
         };
         let mut command = format!("{command}\n");
+        while command.ends_with("\\\n") {
+            command += &format!("{}\n", lines.next().expect("the command continues"));
+        }
         if command.contains("<<") {
             for line in lines.by_ref() {
                 command += &format!("{line}\n");
@@ -49,11 +57,12 @@ fn examples(block: &[&str]) -> Vec<Example> {
     examples
 }
 
-/// The part of an output that does not change between runs: without random ids, dates, durations, absolute paths,
-/// numbers of attempts, and the progress reports of a slow command.
+/// The part of an output that does not change between runs: without random ids, dates, durations, absolute paths and
+/// numbers of attempts.
 fn lasting(output: &str) -> Vec<String> {
     let line = |line: &str| {
-        let mut words: Vec<&str> = line.split_whitespace().collect();
+        let mut words: Vec<&str> =
+            line.split(|c: char| c.is_whitespace() || c == '"').filter(|it| !it.is_empty()).collect();
         let is_id = |word: &&str| word.len() == 32 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
         if words.first().is_some_and(is_id) && words.get(1).is_some_and(|word| word.starts_with(char::is_alphabetic)) {
             words.pop();
@@ -70,27 +79,46 @@ fn lasting(output: &str) -> Vec<String> {
         let words: Vec<&str> = words.into_iter().map(|word| if differs(word) { "#" } else { word }).collect();
         words.join(" ")
     };
-    let is_progress = |line: &&str| line.split_once(" s  ").is_some_and(|(time, _)| time.trim().parse::<f64>().is_ok());
-    output.lines().filter(|line| !is_progress(line)).map(line).collect()
+    output.lines().map(line).collect()
 }
 
-/// Runs a command in a directory, for the cluster of a configuration, and returns all that it prints.
-fn shell(directory: &Path, config: &Path, command: &str) -> Result<String, String> {
+/// Runs a command in a directory, for the cluster of a configuration, and returns all that it prints. `http` is the address
+/// of its HTTP API.
+fn shell(directory: &Path, (config, http): (&Path, &str), command: &str) -> Result<String, String> {
     let binary = Path::new(env!("CARGO_BIN_EXE_drachma")).parent().expect("a directory");
     let mut shell = Command::new("sh");
-    shell.arg("-c").arg(format!("exec 2>&1\nPATH=$0:$PATH\n{CARGO}\n{command}")).arg(binary).current_dir(directory);
-    shell.env("DRACHMA_CONFIG", config).env_remove("DRACHMA_ENDPOINTS").env_remove("DRACHMA_IDENTITY");
+    shell
+        .arg("-c")
+        .arg(format!("exec 2>&1\nPATH=$0:$PATH\n{CARGO}\n{CURL}\n{command}"))
+        .arg(binary)
+        .current_dir(directory);
+    shell
+        .env("HTTP", http)
+        .env("DRACHMA_CONFIG", config)
+        .env_remove("DRACHMA_ENDPOINTS")
+        .env_remove("DRACHMA_IDENTITY");
     let output = shell.output().unwrap();
-    // Tables have trailing blanks.
-    let printed = text(&output.stdout).lines().map(|line| format!("{}\n", line.trim_end())).collect();
+    // Tables have trailing blanks, and a slow command reports its progress.
+    let is_progress = |line: &&str| line.split_once(" s  ").is_some_and(|(time, _)| time.trim().parse::<f64>().is_ok());
+    let printed = text(&output.stdout);
+    let printed =
+        printed.lines().filter(|line| !is_progress(line)).map(|line| format!("{}\n", line.trim_end())).collect();
     if output.status.success() { Ok(printed) } else { Err(format!("{command}{printed}")) }
+}
+
+/// A configuration with a deadline that suits a debug build on a busy machine.
+fn patient(configuration: &str) -> String {
+    assert!(configuration.contains("deadline = \"2s\""), "{configuration}");
+    configuration.replace("deadline = \"2s\"", "deadline = \"60s\"")
 }
 
 #[test]
 fn the_tutorial_is_true() {
     let rig = Rig::start_with("the_tutorial_is_true", Settings::sample());
-    let (scratch, config) = (Scratch::new("tutorial"), rig.cluster.data().join("cluster.toml"));
-    check(&Path::new(ROOT).join("docs/tutorial.md"), &|command| shell(&scratch.0, &config, command).unwrap());
+    let (scratch, config) = (Scratch::new("tutorial"), rig.cluster.data().join("patient.toml"));
+    let original = std::fs::read_to_string(rig.cluster.data().join("cluster.toml")).unwrap();
+    std::fs::write(&config, patient(&original)).unwrap();
+    check(&Path::new(ROOT).join("docs/tutorial.md"), &|command| shell(&scratch.0, (&config, ""), command).unwrap());
 }
 
 /// `deploy/docker/test.sh` runs the README's commands for containers, and `clients/python/tests` its Python code.
@@ -100,19 +128,25 @@ fn the_readme_is_true() {
     struct Down<'a>(&'a Path, &'a Path);
     impl Drop for Down<'_> {
         fn drop(&mut self) {
-            let _ = shell(self.0, self.1, "drachma down");
+            let _ = shell(self.0, (self.1, ""), "drachma down");
         }
     }
 
+    if Command::new("curl").arg("--version").output().is_err() {
+        return println!("skipped: needs curl");
+    }
     let scratch = Scratch::new("readme");
     std::os::unix::fs::symlink(Path::new(ROOT).join("examples"), scratch.0.join("examples")).unwrap();
     let ports = LocalCluster::create(Settings::sample(), scratch.0.join("data"), LocalOptions::embedded()).unwrap();
     let (config, sample) = (scratch.0.join("cluster.toml"), ports.settings().to_toml());
-    assert!(sample.contains("deadline = \"2s\""), "{sample}");
-    std::fs::write(&config, sample.replace("deadline = \"2s\"", "deadline = \"60s\"")).unwrap();
+    // Nine more free ports, which the nodes use from the last one down.
+    let more = LocalCluster::create(Settings::sample(), scratch.0.join("http"), LocalOptions::embedded()).unwrap();
+    let http = more.endpoints().pop().unwrap();
+    let sample = patient(&sample);
+    std::fs::write(&config, format!("{sample}\n[http]\naddress = \"{http}\"\n")).unwrap();
     let _down = Down(&scratch.0, &config);
     // Without the variable, as in a fresh clone: `run --embedded` would use its configuration.
-    let run = |command: &str| shell(&scratch.0, Path::new(""), command).unwrap();
+    let run = |command: &str| shell(&scratch.0, (Path::new(""), &http), command).unwrap();
     check(&Path::new(ROOT).join("README.md"), &run);
 }
 
@@ -135,7 +169,10 @@ fn check(page: &Path, run: &dyn Fn(&str) -> String) {
         }
         let block: Vec<&str> = lines.by_ref().take_while(|line| *line != FENCE).collect();
         for Example { command, output } in examples(&block) {
-            let printed = run(&command);
+            let mut printed = run(&command);
+            if let Some(shown) = output.strip_suffix(MORE) {
+                printed = printed.split_inclusive('\n').take(shown.lines().count()).chain([MORE]).collect();
+            }
             if !write {
                 assert_eq!(lasting(&printed), lasting(&output), "{command}(DRACHMA_WRITE_TUTORIAL=1 writes it anew)");
             }
