@@ -26,8 +26,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         started.start()
         yield started
     finally:
-        started.command("down")
-        started.proxy.close()
+        started.stop()
 
 
 @pytest.fixture(scope="session")

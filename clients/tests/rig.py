@@ -9,7 +9,7 @@ import re
 import socket
 import subprocess
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -35,7 +35,8 @@ def run(*command: str | Path, cwd: Path, **environment: str) -> str:
 
 def blocks(page: str, language: str) -> str:
     """A page's code blocks of one language, joined."""
-    return "".join(re.findall(rf"^```{language}\n(.*?)^```$", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL))
+    found = re.findall(rf"^```{language}\n(.*?)^```$", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
+    return ("" if language == "text" else "\n").join(found)
 
 
 # Each page with the language of its program.
@@ -70,6 +71,7 @@ class Cluster:
         self.http_ports = [base + len(NODES) - 1 - node for node in NODES]
         self.ports = [base + len(NODES) + node for node in NODES]
         self.tokens: dict[str, str] = {}
+        self.nodes: list[subprocess.Popen[bytes]] = []
         self.proxy = Proxy()
         for port in self.ports + self.http_ports:
             self.proxy.forward((PROXY, port), (NODE, port))
@@ -90,9 +92,22 @@ class Cluster:
 
     def start(self) -> None:
         """Starts the nodes, and defines the ledger EUR."""
-        self.command("up", "--detach")
-        self.tokens["owner"] = (self.tls / "owner.token").read_text().strip()
+        # `drachma up` would refuse to start, because the proxy occupies the published addresses.
+        self.command("cert", "create")
+        self.tokens["owner"] = self.command("token", "create", "owner").strip()
+        for name in [f"n{node + 1}" for node in NODES]:
+            self.command("node", "--id", name, "--format")
+            with (self.directory / f"{name}.log").open("w") as log:
+                command = [self.binary, "node", "--id", name]
+                self.nodes.append(subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log))
         assert self.request("PUT", "/ledgers/EUR", {"number": 978, "scale": 2})[0] in (200, 201)
+
+    def stop(self) -> None:
+        """Kills the nodes. Their logs stay in the directory."""
+        for node in self.nodes:
+            node.kill()
+            node.wait()
+        self.proxy.close()
 
     def request(
         self, method: str, path: str, body: object = None, key: str = "", user: str = "owner", node: int = 0
@@ -102,13 +117,12 @@ class Cluster:
         headers |= {"Prefer": "wait=30"} | ({"Idempotency-Key": key} if key else {})
         deadline = time.monotonic() + TIMEOUT
         while True:
-            connection = HTTPConnection(NODE, self.http_ports[node], timeout=TIMEOUT)
-            connection.request(method, f"/v1{path}", None if body is None else json.dumps(body), headers)
-            response = connection.getresponse()
-            answer = response.status, json.load(response)
-            connection.close()
-            if answer[0] != 503 or time.monotonic() > deadline:
-                return answer
+            with suppress(ConnectionError), closing(HTTPConnection(NODE, self.http_ports[node], TIMEOUT)) as connection:
+                connection.request(method, f"/v1{path}", None if body is None else json.dumps(body), headers)
+                response = connection.getresponse()
+                if response.status != 503:
+                    return response.status, json.load(response)
+            assert time.monotonic() < deadline, f"no answer to {method} {path}; see the logs in {self.directory}"
             time.sleep(0.1)
 
     def add_users(self, roles: dict[str, str]) -> None:
