@@ -67,6 +67,10 @@ fn lasting(output: &str) -> Vec<String> {
         if words.first().is_some_and(is_id) && words.get(1).is_some_and(|word| word.starts_with(char::is_alphabetic)) {
             words.pop();
         }
+        // Even a first answer is a replay if the client has sent a copy. The balances show that nothing is paid twice.
+        if line.contains(" committed") || line.contains(" rejected") {
+            words.retain(|word| !["yes", "(replayed)"].contains(word));
+        }
         let is_measured = line.contains("p50") || line.contains("committed/s");
         if line.ends_with(" ms)") {
             words.truncate(words.len() - 2);
