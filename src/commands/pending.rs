@@ -5,7 +5,7 @@ use drachma_client::books::{LedgerRef, OpenHold};
 use drachma_formats::json::OpenTransfer;
 use drachma_formats::literals::Word;
 use drachma_protocol::ids::AccountId;
-use drachma_protocol::model::{Filter, List, ListOf, ListedRows, PendingState, PendingTransfer};
+use drachma_protocol::model::{Filter, List, ListOf, ListedRows, PendingTransfer};
 
 use super::paging::{self, PageArgs, TransferKey};
 use super::{Context, account, lists};
@@ -70,10 +70,9 @@ async fn named(context: &Context, ledger: &LedgerRef, args: &PendingArgs) -> Out
 }
 
 async fn open_at(context: &Context, account: AccountId) -> Result<Vec<PendingTransfer>, Failure> {
-    let list =
-        List { of: ListOf::Pending(account), newest: false, since: None, until: None, from: None, limit: u32::MAX };
+    let list = List { of: ListOf::Open(account), newest: false, since: None, until: None, from: None, limit: u32::MAX };
     let (pages, _) = lists::pages_of(context, account, list, Filter::default()).await?;
     let rows =
         pages.into_iter().flat_map(|page| if let ListedRows::Pending(rows) = page.rows { rows } else { Vec::new() });
-    Ok(rows.filter(|row| row.state == PendingState::Open).collect())
+    Ok(rows.collect())
 }
