@@ -17,7 +17,7 @@ cd "$(dirname "$0")"
 
 quick=(format lints tests docs)
 gate=("${quick[@]}" book workflow licences alerts unit seeds models scripts faults examples growth openapi python)
-full=("${gate[@]}" typescript go clients generated release containers compare cost flood fuzzers many-seeds large-models random-tests planted)
+full=("${gate[@]}" typescript go clients generated console release containers compare cost flood fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 # Built with the tests, so with assertions. `full` repeats the important steps with a release build.
@@ -144,6 +144,14 @@ step_growth() {
     (script=$PWD/examples/$name.sh; export DRACHMA=$(realpath "$drachma") BASE_PORT=9301; cd "$directory" && "$script" | tail -n 1)
     rm -r "$directory"
   done
+}
+
+step_console() {
+  local browser
+  browser=$(command -v chromium || command -v google-chrome) && command -v node >/dev/null ||
+    { echo "skipped: there is no chromium or no node (Debian: apt-get install chromium nodejs)"; return; }
+  build_debug
+  node tests/console/run.mjs "$drachma" "$browser"
 }
 
 step_python() {

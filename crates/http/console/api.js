@@ -19,7 +19,8 @@ export function withQuery(target, parameters) {
 }
 
 /** Returns a successful response, or throws a problem. Status 0 stands for no response. */
-export async function request(target, { body, token = session.token } = {}) {
+export async function request(target, { body } = {}) {
+  const { token } = session;
   const headers = body ? { 'Content-Type': 'application/json' } : { Authorization: `Bearer ${token}` };
   // So that another cluster at this address is noticed (hazard H27).
   if (session.user) headers['Drachma-Cluster'] = session.user.cluster;
@@ -29,7 +30,7 @@ export async function request(target, { body, token = session.token } = {}) {
   });
   if (response.ok) return response;
   const problem = { title: `Status ${response.status}`, ...(await response.json().catch(() => ({}))), status: response.status };
-  if (session.user && [401, 421].includes(problem.status)) signOut(problem);
+  if (session.user && token === session.token && [401, 421].includes(problem.status)) signOut(problem);
   throw problem;
 }
 
