@@ -160,9 +160,9 @@ fn split(route: &Route, items: Vec<(usize, NewAccount)>) -> Vec<Chunk> {
     let mut chunks: Vec<Chunk> = Vec::new();
     let mut filling: BTreeMap<GroupId, usize> = BTreeMap::new();
     for item in items {
-        let Some(group) = route.owner_of(item.1.id).filter(|_| !route.shards().layout.is_reserved(item.1.id)) else {
-            continue;
-        };
+        let id = item.1.id;
+        let is_reserved = route.shards().layout.is_reserved(id) || id.needs_label();
+        let Some(group) = route.owner_of(id).filter(|_| !is_reserved) else { continue };
         let place = filling.entry(group).or_insert(usize::MAX);
         if chunks.get(*place).is_none_or(|chunk| chunk.items.len() == BATCH_LIMIT) {
             *place = chunks.len();
