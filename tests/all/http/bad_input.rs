@@ -79,6 +79,7 @@ fn wrong_paths_and_headers(_: &Rig, api: &Api) {
     {
         api.get(&format!("/v1/ledgers/EUR/accounts/alice/entries?{query}")).fails(400, "invalid_request");
     }
+    api.get("/v1/ledgers/0978").fails(400, "invalid_request");
     api.transaction("%ff").fails(400, "invalid_request");
 
     // A refusal leaves the connection usable.

@@ -1,10 +1,12 @@
 //! Ledgers, accounts, statements, searches, batches and keys.
 
+use std::process::Command;
+
 use serde_json::{Value, json};
 
 use super::api::{Api, assert_has, leg, one};
 use super::{checks, run, start};
-use crate::rig::Rig;
+use crate::rig::{Rig, text};
 
 #[test]
 fn the_resources_show_what_was_paid() {
@@ -19,6 +21,7 @@ fn the_resources_show_what_was_paid() {
             a_batch_has_a_result_for_each_transaction,
             keys_change_with_money_and_are_read_with_it,
             a_hold_is_raised_and_released,
+            the_commands_of_the_guide_work,
             a_move_voids_the_cursors_of_lists_over_groups,
         ],
     );
@@ -185,6 +188,19 @@ fn a_hold_is_raised_and_released(_: &Rig, api: &Api) {
     api.follow("r:3", "r:2/release", json!({})).is(201);
     api.transaction("r:2").has(json!({"hold": {"state": "released", "ended_by": "r:3"}}));
     assert_has(&api.account("r:a"), &json!({"held": "0.00", "balance": "10.00"}));
+}
+
+fn the_commands_of_the_guide_work(rig: &Rig, api: &Api) {
+    if Command::new("curl").arg("--version").output().is_err() {
+        return println!("skipped: there is no curl");
+    }
+    let blocks = include_str!("../../../docs/guides/http.md").split("```sh\n").skip(1);
+    let script: String = blocks.map(|block| block.split("```").next().unwrap()).collect();
+    let script = script.replace("http://127.0.0.1:7100", &rig.http(rig.nodes()[0]));
+    let script = script.replace("curl -s", "curl -sS --fail --retry 30");
+    let output = Command::new("bash").args(["-ec", &script]).current_dir(&rig.scratch.0).output().unwrap();
+    assert!(output.status.success() && text(&output.stdout).contains(r#""balance":"79.80""#), "{output:?}");
+    assert_eq!([api.balance("customer:alice"), api.balance("seller:bob")], ["42.80", "30.00"]);
 }
 
 fn a_move_voids_the_cursors_of_lists_over_groups(rig: &Rig, api: &Api) {

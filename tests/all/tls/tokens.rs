@@ -64,7 +64,7 @@ fn slow_headers_lose_their_connection_and_delay_no_other_request() {
     let mut slow: Vec<TcpStream> = (0..100).map(|_| connect()).collect();
     slow.iter_mut().skip(1).for_each(|it| it.write_all(b"GET /v1/health HTTP/1.1\r\nHost: local").unwrap());
     assert!(get(connect(), "/v1/whoami", &bearer(&rig.owner_token())).contains(r#""user":"owner""#));
-    assert!(get(connect(), "/v1/health", &format!("X: {}\r\n", "a".repeat(100_000))).starts_with("HTTP/1.1 431"));
+    assert!(get(connect(), "/v1/health", &format!("X: {}\r\n", "a".repeat(300_000))).starts_with("HTTP/1.1 431"));
     for stream in &mut slow {
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         assert_eq!(stream.read(&mut [0; 16]).unwrap(), 0);

@@ -41,7 +41,7 @@ macro_rules! parsed {
 parsed! {
     TransactionId "the name of a transaction, as a string" from_str;
     LedgerName "the name of a ledger, as a string" from_str;
-    LedgerId "the name of a ledger, as a string" from_str;
+    LedgerId "the name of a ledger, as a string" ledger_id;
     AccountName "the name of an account, as a string" from_str;
     Amount "a string" from_str;
     Quantity "a string" quantity;
@@ -79,6 +79,13 @@ pub(crate) struct LedgerName(pub(crate) books::LedgerName);
 #[derive(ToSchema)]
 #[schema(value_type = String, pattern = "^[A-Za-z0-9][A-Za-z0-9_.:=-]*$", max_length = 255, example = "EUR")]
 pub(crate) struct LedgerId(pub(crate) LedgerRef);
+
+fn ledger_id(text: &str) -> Result<LedgerRef, String> {
+    match text.parse()? {
+        LedgerRef::Number(number) if number.to_string() != text => Err("a number has no leading zeros".to_owned()),
+        ledger => Ok(ledger),
+    }
+}
 
 impl From<books::Ledger> for LedgerId {
     fn from(ledger: books::Ledger) -> LedgerId {
