@@ -16,8 +16,8 @@ set -euo pipefail
 cd "$(dirname "$0")"
 
 quick=(format lints tests docs)
-gate=("${quick[@]}" book workflow licences alerts unit seeds models scripts faults examples growth openapi python)
-full=("${gate[@]}" typescript go clients generated console release containers compare cost flood fuzzers many-seeds large-models random-tests planted)
+gate=("${quick[@]}" book workflow licences alerts unit seeds models scripts faults examples growth python)
+full=("${gate[@]}" openapi typescript go clients generated console release containers compare cost flood fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 # Built with the tests, so with assertions. `full` repeats the important steps with a release build.
