@@ -154,6 +154,7 @@ fn view(rig: &mut Rig, group: GroupId) -> ReplicaView {
         keys,
         pending: Vec::new(),
         posted_by: Vec::new(),
+        stored: None,
     }
 }
 
