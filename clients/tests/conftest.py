@@ -20,23 +20,27 @@ for variable in [name for name in os.environ if name.startswith("DRACHMA_")]:
 
 
 @pytest.fixture(scope="session")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    started = Cluster(BINARY, tmp_path_factory.mktemp("cluster"))
-    try:
-        started.start()
-        yield started
-    finally:
-        started.stop()
+def configured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    cluster = Cluster(BINARY, tmp_path_factory.mktemp("cluster"))
+    yield cluster
+    cluster.stop()
 
 
 @pytest.fixture(scope="session")
-def programs(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Programs:
+def cluster(configured: Cluster, programs: Programs) -> Cluster:
+    """It starts after the programs are built, so that no compiler delays its heartbeats."""
+    configured.start()
+    return configured
+
+
+@pytest.fixture(scope="session")
+def programs(configured: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Programs:
     """The command that runs each page, and each language's driver. Those whose tools are missing are left out."""
     rust = BINARY.parent / "examples/cases-driver"
     programs: Programs = {"rs": [rust]} if rust.exists() else {}
     for language, build in [("ts", typescript), ("go", go), ("python", python), ("java", java), ("sh", shell)]:
         pages = [page for page in PAGES if PAGES[page] == language]
-        sources = {page: cluster.with_own_ports(blocks(page, language)) for page in pages}
+        sources = {page: configured.with_own_ports(blocks(page, language)) for page in pages}
         for driver in DRIVERS.glob(f"driver.{language[:2]}"):
             sources[language] = driver.read_text()
         commands = build(tmp_path_factory.mktemp(language), list(sources.values()))

@@ -83,11 +83,11 @@ class Proxy:
                 return False
             if not loss.is_due():
                 return False
-            loss.drops += 1
             # These bytes may be of some background request, while the wanted ones wait on another connection.
             for one in list(self._watched[pid]):
                 _cut(one)
             loss.then()
+            loss.drops += 1
             return True
 
 

@@ -135,7 +135,7 @@ class Cluster:
     def demote(self, user: str) -> None:
         """Makes a poster a reader."""
         file, new = self.tls / "access.toml", self.tls / "access.new"
-        new.write_text(re.sub(rf'(name = "{user}"\nroles = )\["poster"\]', r'\1["reader"]', file.read_text()))
+        new.write_text(re.sub(rf'(name = "{user}"\n(?:.+\n)*?roles = )\["poster"\]', r'\1["reader"]', file.read_text()))
         new.replace(file)
         self._await_role(user, "reader")
 
