@@ -42,7 +42,7 @@ fn with_sides(row: &Changed, sides: Sides) -> Changed {
     match row {
         Changed::Posted(posted) => Changed::Posted(Posted { sides, ..*posted }),
         Changed::Transition(Transition::Hold(hold)) => {
-            Changed::Transition(Transition::Hold(PendingTransfer { sides, ..*hold }))
+            Changed::Transition(Transition::Hold(hold.with_sides(sides)))
         }
         other => other.clone(),
     }
