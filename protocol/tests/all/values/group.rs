@@ -51,10 +51,10 @@ fn content() -> BoxedStrategy<Content> {
         })
     };
     prop_oneof![
-        members::members().prop_map(Content::Members),
+        members::members().prop_map(Content::Members).boxed(),
         (ballot(), option::of(vec(member(), 0..7)), capacity())
             .prop_map(|(ballot, members, capacity)| Content::LeaderStart(LeaderStart { ballot, members, capacity })),
-        vec(command(), 0..5).prop_map(Content::Commands),
+        vec(command(), 0..5).prop_map(Content::Commands).boxed(),
     ]
     .boxed()
 }
@@ -65,16 +65,16 @@ fn command() -> BoxedStrategy<Command> {
         (prepare(), grant()).prop_map(|(Prepare { txn, attempt, age, participants, action, deadline, .. }, by)| {
             Command::Begin(Begin { txn, attempt, age, participants, action, deadline, by })
         }),
-        prepare().prop_map(Command::Prepare),
-        decide().prop_map(Command::Decide),
-        resolve().prop_map(Command::Resolve),
+        prepare().prop_map(Command::Prepare).boxed(),
+        decide().prop_map(Command::Decide).boxed(),
+        resolve().prop_map(Command::Resolve).boxed(),
         (vec((txn(), attempt()), 0..5), vec(bundle_id(), 0..3))
             .prop_map(|(ended, bundles)| Command::Forget(Forget { ended, bundles })),
-        bundle().prop_map(Command::Bundle),
-        bundle_end().prop_map(Command::BundleEnd),
-        moves::command().prop_map(Command::Move),
+        bundle().prop_map(Command::Bundle).boxed(),
+        bundle_end().prop_map(Command::BundleEnd).boxed(),
+        moves::command().prop_map(Command::Move).boxed(),
         placer::command(),
-        cut::timestamp().prop_map(Command::Advance),
+        cut::timestamp().prop_map(Command::Advance).boxed(),
         (account_id(), span()).prop_map(|(account, deadline)| Command::Read(ReadCommand { account, deadline })),
         (txn(), grant(), option::of(txn_name())).prop_map(|(txn, by, name)| Command::Cancel(Cancel { txn, by, name })),
     ]
@@ -124,13 +124,13 @@ fn decide() -> impl Strategy<Value = Decide> {
 
 pub(crate) fn txn_message() -> impl Strategy<Value = TxnMessage> {
     prop_oneof![
-        prepare().prop_map(TxnMessage::Prepare),
+        prepare().prop_map(TxnMessage::Prepare).boxed(),
         (txn(), attempt(), group_id(), vote_kind(), u64s(), moment(), vec(answered(), 0..4)).prop_map(
             |(txn, attempt, group, vote, counter, at, values)| {
                 TxnMessage::Vote(Vote { txn, attempt, group, vote, counter, at, values })
             }
         ),
-        resolve().prop_map(TxnMessage::Resolve),
+        resolve().prop_map(TxnMessage::Resolve).boxed(),
         (txn(), attempt(), group_id()).prop_map(|(txn, attempt, group)| TxnMessage::Resolved(Resolved {
             txn,
             attempt,
@@ -148,10 +148,10 @@ pub(crate) fn txn_message() -> impl Strategy<Value = TxnMessage> {
         ),
         (group_id(), attempts(), vec(bundle_id(), 0..3))
             .prop_map(|(group, missing, bundles)| TxnMessage::ProbeReply(ProbeReply { group, missing, bundles })),
-        bundle().prop_map(TxnMessage::Bundle),
+        bundle().prop_map(TxnMessage::Bundle).boxed(),
         (bundle_id(), moment(), vec((any::<u32>(), refusal()), 0..4))
             .prop_map(|(id, at, refused)| TxnMessage::BundleVote(BundleVote { id, at, refused })),
-        bundle_end().prop_map(TxnMessage::BundleEnd),
+        bundle_end().prop_map(TxnMessage::BundleEnd).boxed(),
         moves::message(),
         placer::message(),
         (group_id(), any::<bool>()).prop_map(|(group, is_response)| TxnMessage::Ping(Ping { group, is_response })),
