@@ -35,11 +35,13 @@ pub(crate) fn date() -> impl Strategy<Value = Date> {
 
 pub(crate) fn u64s() -> impl Strategy<Value = u64> {
     let edges = vec![0, 127, 128, 255, 256, 65_535, 65_536, (1 << 32) - 1, 1 << 32, u64::MAX];
+    // Boxed, because a union keeps a random generator for each case, and a message has hundreds of numbers on the stack.
     prop_oneof![any::<u64>(), (0u32..64, any::<u64>()).prop_map(|(bits, n)| n >> bits), proptest::sample::select(edges)]
+        .boxed()
 }
 
 pub(crate) fn u128s() -> impl Strategy<Value = u128> {
-    prop_oneof![u64s().prop_map(u128::from), any::<u128>(), Just(1 << 64), Just(u128::MAX)]
+    prop_oneof![u64s().prop_map(u128::from), any::<u128>(), Just(1 << 64), Just(u128::MAX)].boxed()
 }
 
 pub(crate) fn u32s() -> impl Strategy<Value = u32> {

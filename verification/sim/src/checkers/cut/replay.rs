@@ -41,9 +41,7 @@ fn sided(row: &Changed) -> Option<(&Transfer, Sides)> {
 fn with_sides(row: &Changed, sides: Sides) -> Changed {
     match row {
         Changed::Posted(posted) => Changed::Posted(Posted { sides, ..*posted }),
-        Changed::Transition(Transition::Hold(hold)) => {
-            Changed::Transition(Transition::Hold(hold.with_sides(sides)))
-        }
+        Changed::Transition(Transition::Hold(hold)) => Changed::Transition(Transition::Hold(hold.with_sides(sides))),
         other => other.clone(),
     }
 }
