@@ -170,6 +170,8 @@ bugs! {
     BundleAborted = "bundle-aborted", Safety: "A new leader ends an open bundle without its votes (hazard S14).";
     VotesForgotten = "votes-forgotten", Safety:
         "A target keeps no votes on a bundle that holds nothing there, and votes anew on a copy (row K3).";
+    VotedAfterEnd = "voted-after-end", Safety:
+        "A target judges the transfers of a bundle anew, although it may have ended that bundle (hazard S37).";
     OutcomeLeavesHeld = "outcome-leaves-held", Safety:
         "The outcome of a transfer in a bundle does not end an attempt that is held under its id.";
     // The ledger.

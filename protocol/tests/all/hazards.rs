@@ -59,7 +59,7 @@ fn check(title: &str) -> usize {
 
 #[test]
 fn every_hazard_has_the_tests_that_are_listed() {
-    assert_eq!(check("Hazards\n"), 36 + 15 + 15 + 46 + 8);
+    assert_eq!(check("Hazards\n"), 37 + 15 + 15 + 46 + 8);
 }
 
 #[test]

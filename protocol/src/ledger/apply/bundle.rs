@@ -40,6 +40,8 @@ pub(super) struct Preparing {
     refused: Refusals,
     /// The number of transfers that may still be held (hazard L14).
     room: usize,
+    /// Whether it may have ended here before (hazard S37).
+    is_late: bool,
 }
 
 /// A bundle that is being ended.
@@ -88,7 +90,19 @@ impl Preparing {
         let transfers = Vec::with_capacity(left);
         let (accounts, refused) = (Vec::new(), Refusals::new());
         let room = state.limits.in_doubt_per_group.saturating_sub(state.commits.bundles.held(id.home, id.target));
-        Some(Box::new(Preparing { bundle, at, left, transfers, accounts, next: 0, looked_up: 0, refused, room }))
+        let is_late = planted!(Bug::VotedAfterEnd => false, else state.commits.bundles.is_late(id));
+        Some(Box::new(Preparing {
+            bundle,
+            at,
+            left,
+            transfers,
+            accounts,
+            next: 0,
+            looked_up: 0,
+            refused,
+            room,
+            is_late,
+        }))
     }
 
     /// Performs the next step of preparing a bundle; returns `None` after the last.
@@ -124,7 +138,8 @@ impl Preparing {
             let it = &mut self.transfers[self.next];
             let at = self.next % AHEAD;
             let by = self.bundle.by.of(self.next as u32);
-            let vote = Preparing::vote(state, self.bundle.id, it, by, self.accounts[at / 2][at % 2], self.room > 0);
+            let account = self.accounts[at / 2][at % 2];
+            let vote = Preparing::vote(state, self.bundle.id, it, by, account, self.room > 0, self.is_late);
             it.in_progress = is_home && vote.map_or_else(is_recorded, |_| true);
             if it.in_progress {
                 state.commits.bundles.begin(TxnId::from(&it.transfer));
@@ -164,6 +179,7 @@ impl Preparing {
         by: &Grant,
         account: Lookup,
         has_room: bool,
+        is_late: bool,
     ) -> Result<AccountRef, Refusal> {
         let (txn, is_home) = (TxnId::from(transfer), is_home(state, id));
         // An id of another group is in progress once, says that group. But an attempt may not have heard of its end yet.
@@ -174,6 +190,7 @@ impl Preparing {
         let row = match Access::part(state, by).transfer(transfer, accounts) {
             Err(Barred::Denied) => TransferRow::Denied,
             Err(Barred::Undecided | Barred::Elsewhere) => TransferRow::Later,
+            Ok(()) if is_late => table::transfer(known, rival, || TransferRow::Later),
             Ok(()) => table::transfer(known, rival, || match Preparing::hold(state, id, transfer, account, has_room) {
                 Ok(held) => {
                     place = Some(held);
@@ -299,6 +316,8 @@ impl Ending {
         let end = BundleEnd { body: open.bundle.body, ..end };
         if is_home(state, end.id) {
             state.commits.bundles.keep_end(end.clone());
+        } else {
+            state.commits.bundles.note_end(end.id);
         }
         outputs.push(Output::Txn(TxnOutput::BundleEnded(end)));
         None

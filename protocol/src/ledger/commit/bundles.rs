@@ -5,6 +5,10 @@
 //!
 //! Each group keeps its votes until it has applied the `BundleEnd`, the home first (hazard S36). So every leader computes the
 //! same end from them.
+//!
+//! After the end, a copy of the bundle gets new votes from the target. A deposed leader that has missed the first votes would
+//! answer its clients from these. So the target remembers the last bundle of each home that it has ended, and on this and
+//! earlier bundles it only reports outcomes, or says `Later` (hazard S37).
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -86,12 +90,21 @@ impl Row for BundleEnd {
     }
 }
 
+/// The last bundle of a home that has ended here.
+impl Row for BundleId {
+    fn digest(&self, sum: &mut DigestSum) {
+        sum.row(b'l', &[self]);
+    }
+}
+
 /// All bundles of a group.
 #[derive(Clone)]
 pub struct Bundles {
     open: BTreeMap<BundleId, Arc<OpenBundle>>,
     /// At home: bundles that have ended, until their targets have acknowledged that.
     ended: BTreeMap<BundleId, Arc<BundleEnd>>,
+    /// At the target: for each home, the greatest of its bundles that has ended.
+    last: BTreeMap<GroupId, BundleId>,
     /// At home: the ids in progress, by half of their bits. Two that are equal in these are executed one after the other.
     ids: Table<u64, ()>,
     /// The numbers of transfers held, by home and target (hazard L14).
@@ -106,7 +119,8 @@ fn short(txn: TxnId) -> u64 {
 impl Bundles {
     /// No bundles. `seed` is for the hash table.
     pub(crate) fn new(seed: u64) -> Bundles {
-        Bundles { open: BTreeMap::new(), ended: BTreeMap::new(), ids: Table::new(seed, 64), held: BTreeMap::new() }
+        let (open, ended, last, held) = Default::default();
+        Bundles { open, ended, last, ids: Table::new(seed, 64), held }
     }
 
     /// A bundle that is prepared here.
@@ -127,6 +141,11 @@ impl Bundles {
     /// Whether the end of a bundle is recorded here.
     pub(crate) fn has_ended(&self, id: BundleId) -> bool {
         self.ended.contains_key(&id)
+    }
+
+    /// Whether a bundle of another group may have had its votes and its end here.
+    pub(crate) fn is_late(&self, id: BundleId) -> bool {
+        self.last.get(&id.home).is_some_and(|last| id <= *last)
     }
 
     /// Whether an id of this group is in a bundle, or possibly so.
@@ -175,6 +194,12 @@ impl Bundles {
         assert!(self.ended.insert(end.id, Arc::new(end)).is_none(), "a bundle ends once");
     }
 
+    /// Notes that a bundle of another group has ended.
+    pub(crate) fn note_end(&mut self, id: BundleId) {
+        let last = self.last.entry(id.home).or_insert(id);
+        *last = id.max(*last);
+    }
+
     /// Deletes the end of a bundle, which its target has acknowledged.
     pub(crate) fn forget(&mut self, id: BundleId) {
         self.ended.remove(&id);
@@ -220,6 +245,7 @@ impl Bundles {
     pub(crate) fn digest(&self, sum: &mut DigestSum) {
         self.open.values().for_each(|open| BundleRecord(Arc::clone(open)).digest(sum));
         self.ended.values().for_each(|end| end.digest(sum));
+        self.last.values().for_each(|last| last.digest(sum));
     }
 
     /// Whether a transfer is prepared here as part of a bundle.
@@ -228,10 +254,16 @@ impl Bundles {
     }
 
     /// The rows of a snapshot.
-    pub(crate) fn snapshot(&self) -> (Vec<BundleRecord>, Vec<Arc<BundleEnd>>) {
+    pub(crate) fn snapshot(&self) -> (Vec<BundleRecord>, Vec<Arc<BundleEnd>>, Vec<BundleId>) {
         // The ids and the count are derived from the rows.
-        let Bundles { open, ended, ids: _, held: _ } = self;
-        (open.values().map(|open| BundleRecord(Arc::clone(open))).collect(), ended.values().cloned().collect())
+        let Bundles { open, ended, last, ids: _, held: _ } = self;
+        let open = open.values().map(|open| BundleRecord(Arc::clone(open)));
+        (open.collect(), ended.values().cloned().collect(), last.values().copied().collect())
+    }
+
+    /// Loads the last bundle of a home from a snapshot.
+    pub(crate) fn load_last(&mut self, id: BundleId) -> Result<(), Fault> {
+        self.last.insert(id.home, id).map_or(Ok(()), |_| Err("the last bundle of a group twice"))
     }
 
     /// Loads the next end of a snapshot.

@@ -171,7 +171,8 @@ pub enum TransferRow {
     Moved,
     /// V5: no such account, another ledger, or no room whatever happens to the transactions in doubt: no.
     No(Reason),
-    /// V6: it depends on transactions in doubt, on a lock or on waiting operations: it continues separately.
+    /// V6: it depends on transactions in doubt, on a lock or on waiting operations, or its bundle may have ended before
+    /// (hazard S37): it continues separately.
     Later,
     /// V7: yes. The group holds what the transfer needs.
     Yes,

@@ -435,6 +435,7 @@ impl SnapshotDecoder {
             Section::Held => load_held(ledger, decode(reader)?),
             Section::Bundles => load_bundle(ledger, decode(reader)?),
             Section::BundleEnds => ledger.commits.bundles.load_end(decode(reader)?),
+            Section::LastBundles => ledger.commits.bundles.load_last(decode(reader)?),
             Section::Queue => ledger.admission.load_waiter(&mut ledger.shards, decode(reader)?),
             Section::Replies => ledger.replies.load(decode(reader)?),
             Section::Moves => ledger.moves.load(&mut ledger.shards, decode(reader)?),

@@ -39,7 +39,7 @@ use super::history::linked::HistorySnapshot;
 use super::replies::RepliesSnapshot;
 use super::section::Rows;
 use super::sessions::SessionsSnapshot;
-use crate::ids::{Ballot, Epoch, GroupId, ShardId, Slot};
+use crate::ids::{Ballot, BundleId, Epoch, GroupId, ShardId, Slot};
 use crate::ledger::genesis::Limits;
 use crate::ledger::history::residents::Stay;
 use crate::ledger::moves::MoveRecord;
@@ -93,6 +93,7 @@ enum Section {
     Held,
     Bundles,
     BundleEnds,
+    LastBundles,
     Queue,
     Replies,
     Moves,
@@ -103,8 +104,8 @@ enum Section {
 wire_tags!(Section {
     1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Stays, 3 => Keys, 40 => KeyChanges, 4 => Ids, 5 => Posted,
     13 => Pendings, 14 => Balances, 41 => Transitions, 42 => NameRecords,
-    6 => Flows, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 10 => Queue,
-    11 => Replies, 16 => Moves, 20 => Copies, 30 => Catalog, 12 => End,
+    6 => Flows, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 43 => LastBundles,
+    10 => Queue, 11 => Replies, 16 => Moves, 20 => Copies, 30 => Catalog, 12 => End,
 });
 
 /// The first row of a snapshot.
@@ -246,8 +247,8 @@ struct Parts {
     sessions: SessionsSnapshot,
     /// The records of the coordinator, and the attempts that are held.
     commits: (Vec<Arc<CoordinatorRecord>>, Vec<Arc<Participation>>),
-    /// The open bundles, and the ends.
-    bundles: (Vec<BundleRecord>, Vec<Arc<BundleEnd>>),
+    /// The open bundles, the ends, and the last bundle of each other group.
+    bundles: (Vec<BundleRecord>, Vec<Arc<BundleEnd>>, Vec<BundleId>),
     queue: Vec<(QueuePosition, Arc<QueuedOperation>)>,
     replies: RepliesSnapshot,
     /// The records of moves, and the rows of the copies.
@@ -280,6 +281,7 @@ impl Parts {
             Section::Held => &self.commits.1,
             Section::Bundles => &self.bundles.0,
             Section::BundleEnds => &self.bundles.1,
+            Section::LastBundles => &self.bundles.2,
             Section::Queue => &self.queue,
             Section::Replies => &self.replies,
             Section::Moves => &self.moves.0,

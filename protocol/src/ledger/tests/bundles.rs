@@ -117,6 +117,22 @@ fn s36_an_end_is_acknowledged_again_only_if_all_of_it_is_posted() {
     assert_eq!((g2.balance(11), g2.ledger.view().totals().in_doubt), (14, 0));
 }
 
+/// Hazard S37: a deposed leader that missed the first votes would tell its clients what these say.
+#[test]
+fn s37_after_its_end_a_bundle_gets_no_other_final_vote() {
+    let mut g2 = World::new(G2);
+    let all = [move_money(1, 1, 11, 4), move_money(2, 1, 99, 4), move_money(3, 1, 11, 4)];
+    g2.one(bundle(id(1, 2), &all));
+    assert!(is_ended(&g2.one(Command::BundleEnd(end(id(1, 2), &all, &[(0, Verdict::Abort), (1, Verdict::Abort)])))));
+    let late = vec![(0, Refusal::Later), (1, Refusal::Later), (2, Refusal::Known(Outcome::Committed))];
+    for number in [2, 1] {
+        assert_eq!(refusals(&g2.one(bundle(id(1, number), &all))), Some(late.clone()));
+        assert!(is_ended(&g2.one(Command::BundleEnd(BundleEnd { id: id(1, number), ..BundleEnd::default() }))));
+    }
+    assert_eq!(refusals(&g2.one(bundle(id(1, 2), &all))), Some(late), "the end of an earlier one changes nothing");
+    assert_eq!(refusals(&g2.one(bundle(id(2, 1), &all[..1]))), Some(vec![]), "a new leader counts from 1");
+}
+
 #[test]
 fn an_id_is_in_progress_until_the_end_even_if_it_will_be_rejected() {
     let mut g1 = World::new(G1);

@@ -8,7 +8,8 @@
 //! The votes are applied state of both groups, and nothing but them decides (no deadline, no cancellation, no new leader). So
 //! every leader computes the same end from them, and the client gets its response as soon as both are known. If both groups
 //! refuse a transfer, the home's reason counts. The end is sent to the target after it is applied at home; until then, the
-//! target keeps its votes (hazard S36).
+//! target keeps its votes (hazard S36). Afterwards it gives no vote from which a deposed leader would draw another final
+//! answer (hazard S37).
 //!
 //! Nothing in a bundle waits for an account. A transfer that would have to continues as a transaction of its own, which can.
 //! While some bundles are in progress with a group, further transfers are gathered for the next one. So bundles grow with
