@@ -62,6 +62,9 @@ pub(crate) struct CheckArgs {
     /// Create the first transfer's credit account at any time during the run, instead of before it (only `commit`)
     #[arg(long)]
     pub late_account: bool,
+    /// Begin with that account locked by another transaction, which is aborted at any time (only `commit`)
+    #[arg(long, conflicts_with = "late_account")]
+    pub locked_account: bool,
     /// How often a client may ask to cancel the first transfer, at any time (only `commit` and `move`)
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub cancels: u8,
@@ -155,8 +158,10 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
     if matches!(name, Name::Paxos | Name::Members) && args.cancels > 0 {
         return Err(Failure::usage("`--cancels` works only with the models `commit` and `move`".to_owned()));
     }
-    if name != Name::Commit && args.late_account {
-        return Err(Failure::usage("`--late-account` works only with the model `commit`".to_owned()));
+    if name != Name::Commit && (args.late_account || args.locked_account) {
+        return Err(Failure::usage(
+            "`--late-account` and `--locked-account` work only with the model `commit`".to_owned(),
+        ));
     }
     if name != Name::Members && args.exchanged.is_some() {
         return Err(Failure::usage("`--exchanged` works only with the model `members`".to_owned()));
@@ -181,6 +186,7 @@ fn options(name: Name, args: &CheckArgs) -> Result<Options, Failure> {
         bundles: args.bundles,
         end_at_once: args.end_at_once,
         late_account: args.late_account,
+        locked_account: args.locked_account,
         cancels: args.cancels,
         invariants: args.invariant.clone(),
         depth: args.depth,

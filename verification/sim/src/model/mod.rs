@@ -120,6 +120,8 @@ pub struct Options {
     /// Whether the first transfer's credit account is created at any time during the run, so that a new vote on the transfer
     /// may differ from an earlier one. `commit` only.
     pub late_account: bool,
+    /// Whether that account is locked at first, and unlocked at any time: a refusal that leaves no outcome. `commit` only.
+    pub locked_account: bool,
     /// How often a client may ask to cancel the first transfer. Not `paxos`.
     pub cancels: u8,
     /// Invariants to check in addition to the default ones.
@@ -161,6 +163,7 @@ impl Options {
             bundles: false,
             end_at_once: false,
             late_account: false,
+            locked_account: false,
             cancels: 0,
             invariants: Vec::new(),
             depth: None,

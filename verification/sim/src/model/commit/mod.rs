@@ -34,7 +34,7 @@ use super::shared::{Memo, Shared, digest};
 use super::{Broken, Name, Options, Rule, panic_text};
 use group::{Books, Results, ballot};
 use moves::{Copying, Facts};
-use node::{Answer, GROUPS, Node, Said, Setup, Stimulus, cancel, create_account, transfer};
+use node::{Answer, GROUPS, Node, Said, Setup, Stimulus, cancel, closing, create_account, transfer};
 
 type Letter = Shared<Envelope<TxnMessage>>;
 type Turn = (Shared<Node>, Arc<Vec<Said>>, Option<String>);
@@ -90,6 +90,8 @@ struct Spent {
     held_over: bool,
     /// The late account exists.
     created: bool,
+    /// The locked account is free.
+    unlocked: bool,
     cancels: u8,
     /// A cancellation was refused for now.
     cancel_deferred: bool,
@@ -139,6 +141,8 @@ pub(super) enum Action {
     Cancel(usize),
     /// The second group applies an entry that creates the late account.
     CreateAccount,
+    /// The second group applies the abort of the attempt that locks an account.
+    Unlock,
 }
 
 /// The model with its bounds.
@@ -183,6 +187,13 @@ impl Commit {
         for group in 0..GROUPS.len() {
             let mut state = model.initial.clone();
             model.lead(&mut state, group, 2 * group);
+            model.initial = state;
+        }
+        if options.locked_account {
+            let (mut state, [prepare, _]) = (model.initial.clone(), closing(setup));
+            model.put_first(&mut state, vec![prepare]);
+            // Its vote would only add states.
+            state.network = Network::new();
             model.initial = state;
         }
         model
@@ -277,6 +288,12 @@ impl Commit {
             state.clients[0].learn(results.answer);
         }
         self.pass_on(state, index, &results.events);
+    }
+
+    /// The second group applies an entry before those that its leader has proposed.
+    fn put_first(&self, state: &mut State, commands: Vec<Command>) {
+        state.groups[1].pending.insert(0, Shared::new(commands));
+        self.choose(state, 1);
     }
 
     fn pass_on(&self, state: &mut State, index: usize, events: &[TxnOutput]) {
@@ -460,6 +477,9 @@ impl Model for Commit {
         if bounds.late_account && !spent.created {
             actions.push(Action::CreateAccount);
         }
+        if bounds.locked_account && !spent.unlocked {
+            actions.push(Action::Unlock);
+        }
         if spent.timers < bounds.timers {
             let armed = (0..state.nodes.len()).filter(|index| state.nodes[*index].deadline().is_some());
             actions.extend(armed.map(Action::Timer));
@@ -516,9 +536,13 @@ impl Model for Commit {
             }
             Action::CreateAccount => {
                 state.spent.created = true;
-                let group = &mut state.groups[1];
-                group.pending.insert(0, Shared::new(create_account(group.books.ledger.applied())));
-                self.choose(&mut state, 1);
+                let commands = create_account(state.groups[1].books.ledger.applied());
+                self.put_first(&mut state, commands);
+            }
+            Action::Unlock => {
+                state.spent.unlocked = true;
+                let [_, abort] = closing(self.setup);
+                self.put_first(&mut state, vec![abort]);
             }
         }
         Some(state)

@@ -2,22 +2,28 @@
 
 use std::collections::VecDeque;
 
-use drachma_protocol::ids::{AccountId, Epoch, GroupId, NodeId, Origin, Session, SessionId, Slot, TransferId, TxnId};
+use drachma_protocol::ids::{
+    AccountId, Age, Attempt, Ballot, Epoch, GroupId, NodeId, Origin, Session, SessionId, Slot, Term, TransferId, TxnId,
+};
 use drachma_protocol::ledger::{Genesis, Limits};
 use drachma_protocol::message::address::{Address, RoleKind};
 use drachma_protocol::message::client::{Call, Request, Response};
-use drachma_protocol::message::command::{Cancel, ClientCommand, Command, CommandKind, Submission};
+use drachma_protocol::message::command::{
+    Cancel, ClientCommand, Command, CommandKind, Prepare, Resolve, Submission, Verdict,
+};
 use drachma_protocol::message::local::{Follow, LocalMessage, Serve};
 use drachma_protocol::message::moves::{MoveOrder, Pull, Pulled};
 use drachma_protocol::message::operator::{MoveCall, OperatorCall};
 use drachma_protocol::message::output::TxnOutput;
 use drachma_protocol::message::{Message, TxnMessage};
-use drachma_protocol::model::{Grant, ItemResult, NewAccount, Outcome, Transfer, TransferResult};
+use drachma_protocol::model::{
+    Action, Grant, ItemResult, NewAccount, Operation, Outcome, Transaction, Transfer, TransferResult,
+};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::{Ownership, ShardMap};
 use drachma_protocol::placement::routes::Routes;
 use drachma_protocol::role::{Effect, Effects, Input, Role};
-use drachma_protocol::time::{Span, Time};
+use drachma_protocol::time::{Moment, Span, Time};
 use drachma_protocol::txn::{Coordinator, Mover, Participant, TxnConfig};
 use drachma_protocol::wire::codec::to_vec;
 
@@ -63,6 +69,22 @@ pub(super) fn create_account(slot: Slot) -> Vec<Command> {
     let create = command(CommandKind::CreateAccounts, to_vec(&vec![account]));
     let create = ClientCommand { session: Some(session), sequence: 1, ..create };
     [register, create].map(|command| Command::Client(Submission { command, by: Grant::UNRESTRICTED })).into()
+}
+
+/// The prepare of an attempt that would close the first transfer's credit account, and its abort. It belongs to no leader of
+/// the model, so its home presumes that abort, too.
+pub(super) fn closing(setup: Setup) -> [Command; 2] {
+    let (id, map) = (TransferId(99), setup.map());
+    let other = Transfer { id, debit: AccountId(2), credit: AccountId(4), ..transfer(0) };
+    let operations = vec![Operation::Transfer(other), Operation::Close(transfer(0).credit)];
+    let action = Action::from(Transaction::new(id, Vec::new(), operations));
+    let attempt = Attempt { term: Term(0), home: GROUPS[0], ballot: Ballot::default(), number: 1 };
+    let (txn, participants, age) = (action.txn(&map), action.participants(&map), Age { counter: 0, id });
+    let (action, by) = (action.into(), Grant::UNRESTRICTED);
+    [
+        Command::Prepare(Prepare { txn, attempt, age, participants, action, deadline: DEADLINE, by }),
+        Command::Resolve(Resolve { txn, attempt, verdict: Verdict::Abort, at: Moment::default(), values: Vec::new() }),
+    ]
 }
 
 /// The command that cancels the id of a transfer.

@@ -29,6 +29,7 @@ impl Describe for Commit {
             Action::Export(group) => format!("the leader of {} reads the next piece", GROUPS[*group]),
             Action::Cancel(group) => format!("a client tells {} to cancel t1", GROUPS[*group]),
             Action::CreateAccount => "the credit account of t1 is created".to_owned(),
+            Action::Unlock => "the credit account of t1 is unlocked".to_owned(),
         }
     }
 
