@@ -154,7 +154,9 @@ impl<'a> LockSetBuilder<'a> {
     fn names(&mut self, transaction: &Transaction) -> Result<bool, OperationError> {
         let map = self.state.shards.map();
         let here = |name: &TxnName| Some(name.txn(map)).filter(|txn| self.scope.lookup(txn.first).is_own());
-        let (mut has_name, mut elsewhere) = (transaction.name().and_then(here).is_some(), false);
+        let mut has_name = transaction.name().and_then(here).is_some();
+        // Only its home may decide a name, even if all accounts are here.
+        let mut elsewhere = transaction.name().is_some() && !has_name;
         for (index, condition) in (0..).zip(&transaction.conditions) {
             let reason = match condition {
                 Condition::Never(reason) => *reason,
