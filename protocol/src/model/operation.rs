@@ -258,6 +258,11 @@ impl Operation {
         self.writes() && matches!(self.subjects()[0], Some(Subject::Account(_)))
     }
 
+    /// Whether it is part of a record, but does not name its ledger. A named transaction must declare that ledger.
+    pub fn lacks_ledger(&self) -> bool {
+        self.is_recorded() && self.ledger().is_none()
+    }
+
     /// The accounts and keys that it uses, in the order in which they are written.
     pub fn subjects(&self) -> [Option<Subject<'_>>; 2] {
         match self {

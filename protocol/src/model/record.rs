@@ -110,8 +110,8 @@ impl Decision {
 pub struct Naming {
     /// The name.
     pub name: TxnName,
-    /// Its ledgers, besides those that its operations and labels name: those of the holds that it ends, for example. Only
-    /// readers of all its ledgers see the record.
+    /// Its ledgers, besides those that its operations and labels name: those of the holds that it ends, and of the accounts
+    /// that it closes or opens. With such an operation, it must not be empty. Only readers of all its ledgers see the record.
     pub ledgers: Vec<u32>,
     /// Stored in the record. Nodes do not interpret it.
     pub note: Bytes,

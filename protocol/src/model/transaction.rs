@@ -289,6 +289,10 @@ impl Transaction {
         if self.id != naming.name.id() {
             return Some("the id that is derived from the transaction's name");
         }
+        // Otherwise the readers of other ledgers would see these operations in the record.
+        if naming.ledgers.is_empty() && self.operations.iter().any(Operation::lacks_ledger) {
+            return Some("declared ledgers, for a name that posts, voids, closes or opens");
+        }
         (naming.ledgers.len() > OPERATIONS_LIMIT || self.record_bytes() > RECORD_LIMIT)
             .then_some("a record of at most 256 KiB, with at most 1,024 declared ledgers")
     }

@@ -174,7 +174,8 @@ impl Draw<'_> {
             }
             _ => {}
         }
-        transaction.named(name(id))
+        let ledgers = Vec::from_iter(transaction.operations.iter().any(Operation::lacks_ledger).then_some(number));
+        transaction.named(drachma_protocol::model::Naming { ledgers, ..name(id).into() })
     }
 
     /// An id; or the identity of a name, with its name, another one, or none.

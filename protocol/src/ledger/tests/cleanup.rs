@@ -250,7 +250,7 @@ fn transitions_and_records_are_removed_with_their_shards_and_return_with_them() 
     let (mut g1, mut g2) = (Pair::new(G1), Pair::new(G2));
     g1.both(|world| world.create(&[NewAccount { flags: Flags::NONE, ..NewAccount::new(AccountId(101), 1) }]));
     for id in 1..=100 {
-        let ended = phases::void(1000 + id, (id, 101, 1)).named(names::name(id as usize));
+        let ended = names::named(&names::name(id as usize), &[], &phases::void(1000 + id, (id, 101, 1)).operations);
         g1.both(|world| (world.committed(&phases::pend(id, 101, 1, 1, None)), world.committed(&ended)));
     }
     let all = |pair: &Pair| {

@@ -28,7 +28,9 @@ pub(super) fn name(number: usize) -> TxnName {
 }
 
 pub(super) fn named(name: &TxnName, conditions: &[Condition], operations: &[Operation]) -> Transaction {
-    let transaction = Transaction::new(TransferId(0), conditions.to_vec(), operations.to_vec()).named(name.clone());
+    let ledgers = Vec::from_iter(operations.iter().any(Operation::lacks_ledger).then_some(1));
+    let naming = Naming { ledgers, ..name.clone().into() };
+    let transaction = Transaction::new(TransferId(0), conditions.to_vec(), operations.to_vec()).named(naming);
     assert_eq!(transaction.fault(), None);
     transaction
 }
@@ -409,12 +411,14 @@ fn only_an_importer_sets_an_effective_date() {
 }
 
 #[test]
-fn a_named_transaction_is_only_decoded_with_its_own_id_and_a_bounded_record() {
+fn a_named_transaction_is_only_decoded_with_its_own_id_its_ledgers_and_a_bounded_record() {
     let noted = |bytes| named(&name(0), &[], &[]).named(Naming { note: vec![0; bytes].into(), ..name(0).into() });
     let never = |reason| Transaction { conditions: vec![Condition::Never(reason)], ..noted(0) };
     for wrong in [
         Transaction { id: name(1).id(), ..noted(0) },
         noted(RECORD_LIMIT),
+        Transaction { operations: vec![Operation::Close(AccountId(1))], ..noted(0) },
+        Transaction { operations: [vec![pay(1, 2, 1)], phases::void(9, (7, 1, 2)).operations].concat(), ..noted(0) },
         never(Reason::Cancelled),
         never(Reason::IdConflict),
         Transaction { naming: None, ..never(Reason::NotAHold) },

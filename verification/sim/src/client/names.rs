@@ -71,7 +71,13 @@ fn fresh(rng: &mut Rng) -> TxnName {
 /// Sometimes gives a transaction that writes a name of its own.
 pub(super) fn maybe_named(client: &mut Client, transaction: Transaction) -> Transaction {
     let is_named = client.options.names > 0 && transaction.writes() && client.rng.chance(30);
-    if is_named { transaction.named(fresh(&mut client.rng)) } else { transaction }
+    if is_named { under(fresh(&mut client.rng), transaction) } else { transaction }
+}
+
+/// The transaction under a name. It declares ledger 1 if it must declare one.
+fn under(name: TxnName, transaction: Transaction) -> Transaction {
+    let ledgers = Vec::from_iter(transaction.operations.iter().any(Operation::lacks_ledger).then_some(1));
+    transaction.named(Naming { ledgers, ..name.into() })
 }
 
 /// The name with this identity, from the latest request that had it.
@@ -179,7 +185,7 @@ fn hold(rng: &mut Rng, name: TxnName) -> Transaction {
 fn release(rng: &mut Rng, of: TxnName) -> Transaction {
     let Transfer { id: pending, debit, credit, .. } = transfer(of.id().0 ^ 1, GUARDED, SHOP, 0);
     let operations = vec![Operation::Void(VoidPending { id: TransferId(0), pending, debit, credit })];
-    Transaction::new(TransferId(0), vec![Condition::Committed(of)], operations).named(fresh(rng))
+    under(fresh(rng), Transaction::new(TransferId(0), vec![Condition::Committed(of)], operations))
 }
 
 /// Pays only if a name has committed, and at most once for that name.
