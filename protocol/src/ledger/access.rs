@@ -182,8 +182,9 @@ impl<'a> Access<'a> {
     /// Whether the user may see the record of an id.
     pub(super) fn sees(self, record: &Recorded) -> bool {
         match record.transfer {
-            Some(transfer) => self.grant.has_in_ledger(Reader, transfer.ledger),
-            None => self.ids(Reader, record.txn.first).is_ok(),
+            // A transfer must not tell the outcome of a name that the user may not use.
+            Some(transfer) if !record.txn.first.is_name_home() => self.grant.has_in_ledger(Reader, transfer.ledger),
+            _ => self.ids(Reader, record.txn.first).is_ok(),
         }
     }
 
