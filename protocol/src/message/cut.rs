@@ -28,7 +28,8 @@ wire_struct!(CutCall { question, deadline });
 pub enum CutQuestion {
     /// How far the group is.
     Now(Nothing),
-    /// The group's part of a trial balance. `Moved` if it has got or lost a shard or an account since the bookmark.
+    /// The group's part of a trial balance. `Moved` if it has got or lost a shard or an account since the bookmark, or has
+    /// written more than a million rows.
     Sums(SumsQuestion),
     /// Whether an account has all its rows of a period.
     Complete(CompleteQuestion),

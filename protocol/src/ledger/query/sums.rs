@@ -65,13 +65,17 @@ impl Summing {
     /// Checks a question; returns where the history ended at its bookmark.
     ///
     /// # Errors
-    /// If the user may not read the ledger, the bookmark is not one, or the group has got or lost data since.
-    pub(crate) fn check(ledger: &Ledger, question: &SumsQuestion, by: &Grant) -> Result<HistoryCursor, Why> {
+    /// If the user may not read the ledger, the bookmark is not one, the group has got or lost data since, or more than `rows`
+    /// would have to be read. A client can make up a bookmark, so only this limit bounds the work.
+    pub(crate) fn check(ledger: &Ledger, question: &SumsQuestion, by: &Grant, rows: u64) -> Result<HistoryCursor, Why> {
         if !by.has_in_ledger(UserRole::Reader, question.ledger) {
             return Err(Why::Denied);
         }
-        let (epoch, from): (Epoch, _) = from_slice(question.bookmark.as_bytes()).map_err(|_| Why::Malformed)?;
-        if epoch == ledger.view().map().epoch { Ok(from) } else { Err(Why::Moved) }
+        let (epoch, from): (Epoch, HistoryCursor) =
+            from_slice(question.bookmark.as_bytes()).map_err(|_| Why::Malformed)?;
+        let end = ledger.timeline().end();
+        let behind = end.posted.saturating_sub(from.posted) + end.transitions.saturating_sub(from.transitions);
+        if epoch == ledger.view().map().epoch && behind <= rows { Ok(from) } else { Err(Why::Moved) }
     }
 
     /// Freezes the accounts. The group's mark must have reached the cut.

@@ -14,15 +14,17 @@ use crate::message::client::{Refused, Response, Why};
 use crate::message::command::Command;
 use crate::message::cut::{CutAnswer, CutQuestion};
 use crate::message::local::CutTicket;
-use crate::model::is_within_share;
+use crate::model::{Grant, is_within_share};
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Timer};
 use crate::time::{Date, Moment, Span, Time, Timestamp};
 
 /// Maximum number of waiting questions, because each may be compared with all transactions in doubt after each entry.
 const WAITING_LIMIT: usize = 64;
-/// Maximum number of sums that are being computed. Each keeps a frozen copy of the accounts.
+/// Maximum number of sums that are being computed. Each keeps a frozen copy of the accounts. A user has one at a time.
 const SUMS_LIMIT: usize = 4;
+/// Maximum number of postings and transitions since a bookmark. Beyond that, the client begins again.
+const BOOKMARK_ROWS_LIMIT: u64 = 1_000_000;
 /// How long a question about a period waits for transactions in doubt. Then the period is not complete.
 const COMPLETE_TIMEOUT: Span = Span::from_millis(250);
 /// Minimum interval between two `Advance` commands.
@@ -37,7 +39,7 @@ const ADVANCE_LIMIT: Span = Span::from_millis(1_000);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cuts {
     waiting: Vec<Waiting>,
-    // The first one is computed first.
+    // They take turns, a slice each.
     running: VecDeque<(Waiting, Summing)>,
     // The next moment of the group once the last `Advance` is applied, and when that was proposed.
     advanced: Option<(Moment, Time)>,
@@ -88,7 +90,7 @@ impl Waiting {
                 let mark = timeline.mark().timestamp;
                 let mark = planted!(Bug::MarkFromLeadersClock => mark.max(self.today(now).into()), else mark);
                 let limit = Timestamp::from(self.today(now) + ADVANCE_LIMIT).max(announced.next());
-                match Summing::check(ledger, question, by) {
+                match Summing::check(ledger, question, by, BOOKMARK_ROWS_LIMIT) {
                     Err(why) => Step::Answer(Err(why)),
                     Ok(from) if mark >= question.cut && has_room => {
                         Step::Sum(Box::new(Summing::begin(ledger, question, from)))
@@ -130,15 +132,23 @@ impl Cuts {
         if let Some(result) = summing.go_on(ledger, cx.common.config.parts).transpose() {
             reply(waiting.ticket.origin, result.map(CutAnswer::Sums), cx);
             self.running.pop_front();
+        } else {
+            self.running.rotate_left(1);
         }
         cx.effects.push(Effect::Continue);
+    }
+
+    /// Whether sums may begin for this grant's user.
+    fn has_room_for(&self, by: &Grant) -> bool {
+        let is_own = |(other, _): &(Waiting, Summing)| by.user().is_some() && other.ticket.by.user() == by.user();
+        self.running.len() < SUMS_LIMIT && !self.running.iter().any(is_own)
     }
 
     fn examine(&mut self, ledger: &mut Ledger, announced: Timestamp, cx: &mut Context<'_>) {
         let (now, next) = (cx.common.now, ledger.timeline().next());
         let mut wanted = next;
         for waiting in std::mem::take(&mut self.waiting) {
-            match waiting.examine(ledger, announced, self.running.len() < SUMS_LIMIT, now) {
+            match waiting.examine(ledger, announced, self.has_room_for(&waiting.ticket.by), now) {
                 Step::Answer(result) => reply(waiting.ticket.origin, result, cx),
                 Step::Sum(summing) => self.running.push_back((waiting, *summing)),
                 Step::Wait(least) => {
