@@ -470,6 +470,16 @@ mod tests {
     }
 
     #[test]
+    fn sums_hold_room_for_every_code() {
+        use drachma_protocol::message::cut::SumsQuestion;
+        use drachma_protocol::{model::Cursor, time::Timestamp, wire::codec::Encode};
+        let sums = SumsQuestion { ledger: 1, cut: Timestamp(1), bookmark: Cursor::new(&[0]).unwrap() };
+        let largest = CodeTotals { code: u16::MAX, accounts: 60_000, debits: u128::MAX, credits: u128::MAX };
+        let call = Call::Cut(CutCall { question: CutQuestion::Sums(sums), deadline: Span(1) });
+        assert!(room(&call) >= largest.encoded_len() * 65_536);
+    }
+
+    #[test]
     fn a_page_of_the_log_may_have_the_largest_entry() {
         use drachma_protocol::ids::Slot;
         use drachma_protocol::message::{command::COMMAND_LIMIT, operator::LogPage};

@@ -397,3 +397,22 @@ pub(super) fn effects_in(
     }
     if effects.as_slice().is_empty() { Err(OperationError::Moved) } else { Ok(effects) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::TransferId;
+    use crate::ledger::Limits;
+    use crate::ledger::tests::{G1, G2, World, genesis, move_money};
+
+    #[test]
+    fn a_group_with_all_accounts_but_not_the_name_does_not_run_a_transaction_alone() {
+        let (world, map) = (World::new(G1), genesis(G1, Limits::default()).map);
+        let mut names = (0..100).map(|number| format!("shop:{number}").parse::<TxnName>().unwrap());
+        let name = names.find(|name| map.owner_of(name.txn(&map).first) == Some(G2)).unwrap();
+        let operations = vec![Operation::Transfer(move_money(0, 1, 2, 1))];
+        let transaction = Transaction::new(TransferId(0), Vec::new(), operations).named(name);
+        let needs = LockSetBuilder::of_transaction(&world.ledger, &transaction, None);
+        assert!(matches!(needs, Err(OperationError::Moved)));
+    }
+}

@@ -231,6 +231,11 @@ fn h19_a_name_is_only_used_cancelled_and_looked_up_within_the_users_prefixes() {
     use RecordReply::{Absent, Found, Hidden};
     assert!(matches!(shown, [Absent, Hidden, Found(_, None), Found(_, Some(_))]), "{shown:?}");
     assert_eq!([look(Some(&name(0)), &shop), look(None, &operator)], [Ok(Some(Outcome::Committed)); 2]);
+    let is_told = |by: &Grant| match world.ledger.query(&[Operation::Outcome(txn)], by) {
+        QueryState::Ready(found) => matches!(found[0].reply, Reply::Recorded(Some(_))),
+        _ => false,
+    };
+    assert_eq!([is_told(&stranger), is_told(&Grant::UNRESTRICTED)], [false, true]);
 }
 
 #[test]

@@ -188,3 +188,45 @@ impl Cuts {
 fn reply(origin: Origin, result: Result<CutAnswer, Why>, cx: &mut Context<'_>) {
     cx.effects.reply(origin, result.map_or_else(Response::refused, Response::Cut));
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{GroupId, NodeId};
+    use crate::message::address::Address;
+    use crate::message::cut::{CutCall, SumsQuestion};
+    use crate::model::UserRole;
+    use crate::paxos::replica::common::Common;
+    use crate::paxos::testing::{genesis, lone_config};
+    use crate::role::Effects;
+
+    /// Asks for sums at a cut, once for each user, and takes a turn in which none ends. Returns whether it has proposed anything.
+    fn ask(users: &[&str], cut: u64) -> (Cuts, bool) {
+        let (mut cuts, mut ledger) = (Cuts::default(), Ledger::new(1, &genesis()));
+        let mut common = Common::new(lone_config());
+        common.config.parts = 0;
+        let mut effects = Effects::new(Address { node: NodeId(1), group: GroupId(1), role: RoleKind::Replica });
+        for (connection, user) in (0..).zip(users) {
+            let sums = SumsQuestion { ledger: 1, cut: Timestamp(cut), bookmark: ledger.timeline().now().bookmark };
+            let call = CutCall { question: CutQuestion::Sums(sums), deadline: Span(1_000) };
+            let by = Grant::new(user.parse().unwrap(), &[UserRole::Reader], None, None).unwrap();
+            let ticket = CutTicket { origin: Origin { connection, correlation: 1 }, call, today: Date(0), by };
+            cuts.push(Box::new(ticket), &mut common.with(&mut effects));
+        }
+        cuts.serve(&mut ledger, Timestamp(0), &mut common.with(&mut effects));
+        (cuts, std::iter::from_fn(|| effects.pop()).any(|effect| matches!(effect, Effect::Send { .. })))
+    }
+
+    #[test]
+    fn sums_take_turns_and_a_user_has_one_at_a_time() {
+        let (cuts, _) = ask(&["a", "a", "b", "c", "d", "e"], 1);
+        assert_eq!(Vec::from_iter(cuts.running.iter().map(|(it, _)| it.ticket.origin.connection)), [2, 3, 4, 0]);
+        assert_eq!(ask(&["a"; WAITING_LIMIT], 1).0.origins().count(), WAITING_LIMIT / 2);
+    }
+
+    #[test]
+    fn a_reader_advances_timestamps_only_a_little_beyond_the_date() {
+        let limit = Timestamp::from(Date(0) + ADVANCE_LIMIT).0;
+        assert_eq!([1, limit, limit + 1].map(|cut| ask(&["a"], cut).1), [false, true, false]);
+    }
+}

@@ -1,0 +1,143 @@
+//! Tests timestamps (rules C1 to C5), marks, complete periods, changes of keys, and sums at a cut.
+
+use super::account_moves::move_accounts;
+use super::keys::{Over, key_of, of, pair, pay, put};
+use super::moving::{S0, move_shard, reloaded};
+use super::*;
+use crate::ids::ShardId;
+use crate::ledger::{Changed, Summing};
+use crate::message::client::Why;
+use crate::message::cut::{CodeTotals, CompleteQuestion, SumsQuestion};
+use crate::message::moves::HistoryCursor;
+use crate::model::{Reply, UserRole};
+use crate::time::Timestamp;
+use crate::wire::codec::Nothing;
+
+/// The moments of a transaction's rows.
+fn moments(world: &World, txn: TxnId) -> Vec<Moment> {
+    let changes = world.ledger.timeline().changes(HistoryCursor::default());
+    changes.iter().filter(|change| change.txn == txn).map(|change| change.at).collect()
+}
+
+/// The moment of a yes vote.
+fn voted_at(outputs: &[Output]) -> Moment {
+    let at = |output: &Output| match output {
+        Output::Txn(TxnOutput::Voted { vote: VoteKind::Yes, at, .. }) => Some(*at),
+        _ => None,
+    };
+    outputs.iter().find_map(at).expect("a yes")
+}
+
+#[test]
+fn c1_a_transaction_has_one_timestamp_above_all_earlier_ones() {
+    let mut world = World::new(G1);
+    world.time = 5;
+    let mut last = Timestamp(0);
+    for id in 1..=2 {
+        let transaction = of(id, &[pay(1, 2, 1), pay(3, 4, 1)]);
+        world.committed(&transaction);
+        let rows = moments(&world, transaction.txn(&names::map()));
+        assert!(rows.len() >= 2 && rows.iter().all(|at| *at == rows[0]), "{rows:?}");
+        assert!(rows[0].timestamp > last && rows[0].date == Date(5));
+        last = rows[0].timestamp;
+    }
+    world.one(Command::Advance(Timestamp(9_000)));
+    assert_eq!(world.ledger.timeline().mark(), Moment { date: Date(5), timestamp: Timestamp(9_001) });
+}
+
+#[test]
+fn c2_to_c4_a_vote_holds_the_mark_back_until_all_rows_get_its_moment() {
+    let (mut g1, mut g2) = pair();
+    (g1.time, g2.time) = (20, 50);
+    let over = Over::new(of(1, &[pay(1, 11, 1)]), 1);
+    g1.one(over.begin());
+    let at = voted_at(&g2.one(over.prepare()));
+    g2.time = 90;
+    assert_eq!(g2.transfer(move_money(2, 12, 13, 1)), Some(COMMITTED));
+    assert_eq!((voted_at(&g2.one(over.prepare())), g2.ledger.timeline().mark()), (at, at));
+    let is_complete = |world: &World, account, until| {
+        let question = CompleteQuestion { account: AccountId(account), until: Date(until) };
+        world.ledger.timeline().is_complete(question, &Grant::UNRESTRICTED)
+    };
+    let answers = [(11, 60), (12, 60), (12, 91), (1, 60)].map(|(account, until)| is_complete(&g2, account, until));
+    assert_eq!(answers, [Ok(false), Ok(true), Ok(false), Err(Why::Moved)]);
+    let (txn, attempt, verdict) = (over.txn, attempt(1), Verdict::Commit);
+    g1.one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));
+    g2.one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
+    for world in [&g1, &g2] {
+        let rows = moments(world, txn);
+        assert!(!rows.is_empty() && rows.iter().all(|row| *row == at), "{rows:?}");
+        assert!(world.ledger.timeline().mark().timestamp > at.timestamp);
+    }
+    assert_eq!(is_complete(&g2, 11, 60), Ok(true));
+}
+
+#[test]
+fn c5_the_target_of_a_move_continues_above_the_sources_mark_and_rows_keep_their_moments() {
+    for is_shard in [true, false] {
+        let (mut g1, mut g2) = pair();
+        let transfer = move_money(1, 1, 2, 1);
+        g1.time = 5_000;
+        assert_eq!(g1.transfer(transfer), Some(COMMITTED));
+        g1.one(Command::Advance(Timestamp(9_000_000)));
+        let (at, mark) = (moments(&g1, TxnId::from(&transfer))[0], g1.ledger.timeline().mark());
+        if is_shard {
+            move_shard(S0, &mut g1, &mut g2);
+        } else {
+            move_accounts(&[1], ShardId(1), &mut g1, &mut g2);
+        }
+        assert!(g2.ledger.timeline().mark().timestamp > mark.timestamp);
+        assert_eq!(moments(&g2, TxnId::from(&transfer)).first(), Some(&at));
+    }
+}
+
+#[test]
+fn b9_the_oldest_changes_of_keys_are_dropped_and_reported_also_after_a_snapshot_and_a_move() {
+    let (mut g1, mut g2) = pair();
+    g1.lead_with(2, Capacity { key_change_bytes: 500, ..Capacity::default() });
+    let key = key_of(G1, 0);
+    let shard = names::map().shard_of_key(&key);
+    let stamps = [1, 2, 3].map(|id| {
+        g1.committed(&of(id, &[put(&key, "x")]));
+        g1.ledger.timeline().last()
+    });
+    let kept = |ledger: &Ledger| (ledger.timeline().key_changes(shard), ledger.timeline().key_change(shard, 2));
+    let before = kept(&g1.ledger);
+    assert_eq!(before.0, Some((1..3, stamps[0])));
+    let newest = before.1.as_ref().expect("it is kept");
+    assert!(newest.at.timestamp == stamps[2] && matches!(newest.what, Changed::Key(_, Some(_))));
+    assert_eq!(kept(&reloaded(&mut g1)), before);
+    move_shard(shard, &mut g1, &mut g2);
+    assert_eq!((kept(&g1.ledger), kept(&g2.ledger)), ((None, None), before));
+}
+
+/// Asks for the sums of everything that is applied.
+fn question(world: &World) -> SumsQuestion {
+    let now = world.ledger.timeline().now();
+    SumsQuestion { ledger: 1, cut: now.last.next(), bookmark: now.bookmark }
+}
+
+fn sums(world: &mut World, question: &SumsQuestion) -> CodeTotals {
+    let from = Summing::check(&world.ledger, question, &Grant::UNRESTRICTED, 100).unwrap();
+    let mut summing = Summing::begin(&mut world.ledger, question, from);
+    (0..1_000).find_map(|_| summing.go_on(&world.ledger, 1).unwrap()).expect("it ends").total()
+}
+
+#[test]
+fn sums_leave_out_the_rows_beyond_the_cut_and_need_a_recent_bookmark() {
+    let (mut g1, mut g2) = pair();
+    g1.transfer(move_money(1, 1, 2, 3));
+    let early = question(&g1);
+    let before = sums(&mut g1, &early);
+    g1.transfer(move_money(2, 3, 4, 5));
+    g1.create(&[NewAccount::new(AccountId(101), 1)]);
+    let late = question(&g1);
+    assert_eq!(sums(&mut g1, &early), before);
+    let CodeTotals { accounts, debits, credits, .. } = sums(&mut g1, &late);
+    assert_eq!((accounts, debits, credits), (before.accounts + 1, before.debits + 5, before.credits + 5));
+    let stranger = Grant::new("u".parse().unwrap(), &[UserRole::Reader], Some(vec![2]), None).unwrap();
+    assert_eq!(Summing::check(&g1.ledger, &early, &stranger, 100), Err(Why::Denied));
+    assert_eq!(Summing::check(&g1.ledger, &early, &Grant::UNRESTRICTED, 1), Err(Why::Moved));
+    move_shard(S0, &mut g1, &mut g2);
+    assert_eq!(Summing::check(&g1.ledger, &late, &Grant::UNRESTRICTED, 100), Err(Why::Moved));
+}
