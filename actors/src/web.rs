@@ -1,8 +1,9 @@
 //! Serves HTTP/1.1 for the API, the console and the metrics: accepts connections, bounds their number, and closes silent ones.
 //!
 //! `axum::serve` does none of that, so slow headers would hold connections for ever (hazard H18). At the limit, a new
-//! connection replaces the one that has come least far. So callers without a token or certificate only displace each other.
+//! connection replaces one of the largest party, so neither strangers nor one user can lock the others out.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
@@ -14,6 +15,7 @@ use std::time::Duration;
 pub use axum::Router;
 use axum::http::header::AUTHORIZATION;
 use axum::http::{Request, StatusCode};
+use drachma_protocol::model::UserName;
 use drachma_tls::{FIRST_BYTE, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -81,9 +83,7 @@ impl Server {
         accept_each(listener, &Counters::default(), |stream, from| {
             let (displaced, caller) = Caller::enter(&callers, server.limit, from.ip());
             server.counters.http_connections_closed.add(displaced.into());
-            if let Some(caller) = caller {
-                tokio::spawn(server.tasks.running.track_future(server.clone().attend(stream, caller)));
-            }
+            tokio::spawn(server.tasks.running.track_future(server.clone().attend(stream, caller)));
         })
         .await;
     }
@@ -128,7 +128,7 @@ impl Server {
                 let (stream, proof) = accepted.inspect_err(|error| refused(None, &error.to_string()))?;
                 let is_known = security.identify(&proof).inspect_err(|why| refused(Some(&proof), why)).is_ok();
                 if is_known {
-                    caller.reach(Progress::Identified);
+                    caller.reach(Progress::Identified(None));
                 }
                 self.converse(stream, caller, is_known).await
             }
@@ -148,9 +148,11 @@ impl Server {
             caller.expect_within(None);
             let has_token = is_api && request.headers().contains_key(AUTHORIZATION);
             // The pages that need no token accept any, so they prove nothing.
-            let is_known = has_token && !caller.is_identified() && self.knows(&request);
-            if is_known {
-                caller.reach(Progress::Identified);
+            if has_token
+                && !caller.is_identified()
+                && let Some(user) = self.user_of(&request)
+            {
+                caller.reach(Progress::Identified(Some(user)));
             }
             if !is_api {
                 request.extensions_mut().insert(Certified(is_certified));
@@ -179,11 +181,11 @@ impl Server {
         ended.map_err(io::Error::other)
     }
 
-    /// Whether a request has the token of a user.
-    fn knows<B>(&self, request: &Request<B>) -> bool {
+    /// The user whose token a request has.
+    fn user_of<B>(&self, request: &Request<B>) -> Option<UserName> {
         let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let token = header.and_then(|text| text.rsplit(' ').next()?.parse::<drachma_tls::Token>().ok());
-        self.security.as_ref().zip(token).is_some_and(|(security, token)| security.bearer(token.digest()).is_some())
+        self.security.as_ref()?.bearer(token?.digest())?.user().cloned()
     }
 
     fn count(&self, status: StatusCode, has_token: bool, from: IpAddr) {
@@ -199,13 +201,20 @@ impl Server {
     }
 }
 
-/// How far a connection has come.
-#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+/// How far a connection has come. Connections with equal progress are one *party*.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
 enum Progress {
     Silent,
     Handshake,
     Asked,
-    Identified,
+    /// By a user's token; `None` for a certificate.
+    Identified(Option<UserName>),
+}
+
+impl Progress {
+    fn is_stranger(&self) -> bool {
+        !matches!(self, Progress::Identified(_))
+    }
 }
 
 /// The state of an open connection.
@@ -223,6 +232,29 @@ struct Callers {
     last: u64,
 }
 
+impl Callers {
+    /// The connection that makes room for a new one. Every user arrives as a stranger, so strangers may keep a quarter of the places.
+    /// Beyond that they lose their oldest in the fullest stage. Otherwise the user with the most loses its longest idle one, or
+    /// else its newest.
+    fn least_needed(&self) -> Option<u64> {
+        let mut parties = BTreeMap::<&Progress, usize>::new();
+        for place in self.places.values() {
+            *parties.entry(&place.progress).or_default() += 1;
+        }
+        let strangers = self.places.values().filter(|place| place.progress.is_stranger()).count();
+        let is_crowded = strangers * 4 >= self.places.len();
+        let parties = parties.into_iter().filter(|(party, _)| party.is_stranger() == is_crowded);
+        let (largest, _) = parties.min_by_key(|(_, count)| Reverse(*count))?;
+        let mut own = self.places.iter().filter(|(_, place)| place.progress == *largest);
+        let found = if is_crowded {
+            own.next()
+        } else {
+            own.min_by_key(|(number, place)| (place.deadline.is_none(), place.deadline, Reverse(**number)))
+        };
+        found.map(|(number, _)| *number)
+    }
+}
+
 /// An open connection. It has a place until it is dropped or displaced.
 struct Caller {
     callers: Arc<Mutex<Callers>>,
@@ -236,23 +268,17 @@ fn lock(callers: &Mutex<Callers>) -> MutexGuard<'_, Callers> {
 }
 
 impl Caller {
-    /// Adds a connection, unless all places have users' requests in progress. Also returns whether one was closed or refused.
-    fn enter(callers: &Arc<Mutex<Callers>>, limit: usize, from: IpAddr) -> (bool, Option<Caller>) {
+    /// Adds a connection. Also returns whether another one was closed for it.
+    fn enter(callers: &Arc<Mutex<Callers>>, limit: usize, from: IpAddr) -> (bool, Caller) {
         let mut all = lock(callers);
         let is_full = all.places.len() >= limit;
-        if is_full {
-            let may_go = |place: &Place| place.progress < Progress::Identified || place.deadline.is_some();
-            let candidates = all.places.iter().filter(|(_, place)| may_go(place));
-            let least = candidates.min_by_key(|(_, place)| (place.progress, place.deadline.is_none(), place.deadline));
-            let Some(place) = least.map(|(number, _)| *number).and_then(|number| all.places.remove(&number)) else {
-                return (true, None);
-            };
+        if is_full && let Some(place) = all.least_needed().and_then(|number| all.places.remove(&number)) {
             place.displaced.cancel();
         }
         all.last += 1;
         let (number, displaced, deadline) = (all.last, CancellationToken::new(), Some(Instant::now() + FIRST_REQUEST));
         all.places.insert(number, Place { progress: Progress::Silent, deadline, displaced: displaced.clone() });
-        (is_full, Some(Caller { callers: callers.clone(), number, from, displaced }))
+        (is_full, Caller { callers: callers.clone(), number, from, displaced })
     }
 
     fn with<T>(&self, action: impl FnOnce(&mut Place) -> T) -> Option<T> {
@@ -260,11 +286,15 @@ impl Caller {
     }
 
     fn reach(&self, progress: Progress) {
-        self.with(|place| place.progress = place.progress.max(progress));
+        self.with(|place| {
+            if progress > place.progress {
+                place.progress = progress;
+            }
+        });
     }
 
     fn is_identified(&self) -> bool {
-        self.with(|place| place.progress) == Some(Progress::Identified)
+        self.with(|place| place.progress.is_stranger()) == Some(false)
     }
 
     fn expect_within(&self, timeout: Option<Duration>) {
@@ -293,22 +323,54 @@ impl Drop for Caller {
 mod tests {
     use super::*;
 
+    const LIMIT: usize = 16;
+
+    /// Opens connections that come this far, and then are idle or have a request in progress.
+    fn open(callers: &Arc<Mutex<Callers>>, count: usize, progress: fn() -> Progress, is_idle: bool) -> Vec<Caller> {
+        let open = |_| {
+            let (_, caller) = Caller::enter(callers, LIMIT, [127, 0, 0, 1].into());
+            caller.reach(progress());
+            caller.expect_within(is_idle.then_some(NEXT_REQUEST));
+            caller
+        };
+        (0..count).map(open).collect()
+    }
+
+    fn user(name: &str) -> Progress {
+        Progress::Identified(Some(name.parse().unwrap()))
+    }
+
+    fn left(callers: &[Caller]) -> usize {
+        callers.iter().filter(|caller| !caller.displaced.is_cancelled()).count()
+    }
+
     #[test]
-    fn strangers_displace_each_other_and_never_a_user_with_a_request_in_progress() {
+    fn strangers_that_have_asked_displace_neither_newcomers_nor_users() {
+        for is_idle in [true, false] {
+            let callers = Arc::default();
+            let users = open(&callers, 8, || user("shop"), is_idle);
+            let _early = open(&callers, 8, || Progress::Asked, is_idle);
+            let newcomers = open(&callers, 2, || Progress::Handshake, true);
+            let late = open(&callers, 100, || Progress::Asked, is_idle);
+            assert_eq!((left(&users), left(&newcomers), left(&late)), (8, 2, 6));
+        }
+    }
+
+    #[test]
+    fn a_burst_of_newcomers_displaces_idle_users_up_to_a_quarter() {
         let callers = Arc::default();
-        let enter = || Caller::enter(&callers, 3, [127, 0, 0, 1].into()).1;
-        let [user, asked, silent] = [(); 3].map(|()| enter().unwrap());
-        user.reach(Progress::Identified);
-        asked.reach(Progress::Asked);
-        let second = enter().unwrap();
-        assert!(silent.displaced.is_cancelled() && !asked.displaced.is_cancelled());
-        second.reach(Progress::Identified);
-        let third = enter().unwrap();
-        assert!(asked.displaced.is_cancelled() && !user.displaced.is_cancelled());
-        third.reach(Progress::Identified);
-        [&user, &second, &third].iter().for_each(|caller| caller.expect_within(None));
-        assert!(enter().is_none());
-        second.expect_within(Some(NEXT_REQUEST));
-        assert!(enter().is_some() && second.displaced.is_cancelled() && !user.displaced.is_cancelled());
+        let idle = open(&callers, 8, || user("shop"), true);
+        let busy = open(&callers, 8, || user("shop"), false);
+        let newcomers = open(&callers, 6, || Progress::Silent, true);
+        assert_eq!((left(&idle), left(&busy), left(&newcomers[2..])), (4, 8, 4));
+    }
+
+    #[test]
+    fn one_user_cannot_take_the_places_of_others() {
+        let callers = Arc::default();
+        let before = open(&callers, 3, || user("shop"), true);
+        let greedy = open(&callers, 100, || user("greedy"), false);
+        let after = open(&callers, 3, || user("bank"), false);
+        assert_eq!((left(&before), left(&greedy), left(&after)), (3, 10, 3));
     }
 }
