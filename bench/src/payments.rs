@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use drachma::exit::{Failure, Outcome};
 use drachma::output::line;
-use drachma_bench::http::{Connection, Site, transfers};
-use drachma_client::{Client, Linked, Operation, Pend, Status, Transfer, VoidPending, new_id};
+use drachma_bench::http::{Connection, LEDGER, Site, account, transfers};
+use drachma_client::books::{Action, Books, Hold, Leg, Payment, TxnName};
+use drachma_client::{Client, Status, Transfer, new_id};
 use drachma_formats::units;
 use drachma_protocol::ids::AccountId;
 use drachma_protocol::rng::Rng;
@@ -68,13 +69,15 @@ enum Work {
     Payment,
     /// `POST /batch`, likewise.
     Batch,
-    /// A batch of raw holds, and one that releases them.
+    /// A batch of named payments in the binary protocol, which saves the time for JSON.
+    Named,
+    /// Likewise a batch of named holds, and one that captures them by name.
     Holds,
 }
 
 /// One client.
 struct Payer {
-    client: Client,
+    books: Books,
     http: Option<Connection>,
     rng: Rng,
 }
@@ -82,7 +85,7 @@ struct Payer {
 impl Payer {
     async fn new(work: Work, client: &Client, site: &Site, turn: u64) -> Result<Payer, Failure> {
         let http = if matches!(work, Work::Payment | Work::Batch) { Some(site.connect(turn).await?) } else { None };
-        Ok(Payer { client: client.clone(), http, rng: Rng::new(drachma::id::random()? as u64) })
+        Ok(Payer { books: Books::new(client.clone()), http, rng: Rng::new(drachma::id::random()? as u64) })
     }
 
     /// A new name or id, and two accounts from 0.
@@ -104,7 +107,7 @@ impl Payer {
         match work {
             Work::Raw => {
                 let transfer = self.transfer();
-                committed(self.client.transfer(transfer, None).await.status).map(|()| 1)
+                committed(self.books.client().transfer(transfer, None).await.status).map(|()| 1)
             }
             Work::Payment => {
                 let (name, from, to) = self.draw();
@@ -124,20 +127,33 @@ impl Payer {
                 }
                 Err(Failure::failed("not all payments of a batch have committed"))
             }
-            Work::Holds => {
-                let held: Vec<Transfer> = (0..BATCH).map(|_| self.transfer()).collect();
-                let pend = |transfer: &Transfer| Operation::Pend(Pend { transfer: *transfer, timeout: None });
-                let void = |&Transfer { id: pending, debit, credit, .. }: &Transfer| {
-                    Operation::Void(VoidPending { id: new_id(), pending, debit, credit })
-                };
-                for step in [pend, void] {
-                    let batch: Vec<Linked> =
-                        held.iter().map(|it| Linked { operation: step(it), linked: false }).collect();
-                    let answers = self.client.linked(&batch, Some(Duration::from_secs(60))).await;
-                    answers.iter().try_for_each(|answer| committed(answer.status))?;
+            Work::Named | Work::Holds => {
+                let (hold, mut payments) = ((work == Work::Holds).then(Hold::default), Vec::new());
+                for _ in 0..BATCH {
+                    let (_, from, to) = self.draw();
+                    let leg = Leg::parse(LEDGER, &account(from), &account(to), "0.01").map_err(Failure::failed)?;
+                    payments.push(Payment { hold, ..Payment::of([leg]) });
+                }
+                let names = self.pay_all(payments).await?;
+                if hold.is_some() {
+                    let capture = |of| Payment::from(Action::Capture { of, amounts: None });
+                    self.pay_all(names.into_iter().map(capture).collect()).await?;
                 }
                 Ok(BATCH)
             }
+        }
+    }
+
+    /// Makes payments under new names, and returns those.
+    async fn pay_all(&mut self, payments: Vec<Payment>) -> Result<Vec<TxnName>, Failure> {
+        let mut named = Vec::with_capacity(payments.len());
+        for payment in payments {
+            let name = format!("{:032x}", self.rng.next_u128()).parse::<TxnName>().map_err(Failure::failed)?;
+            named.push((name, payment));
+        }
+        match self.books.pay_all(&named, Some(Duration::from_secs(60))).await.into_iter().find_map(Result::err) {
+            Some(error) => Err(Failure::failed(format!("a payment has not committed: {error:?}"))),
+            None => Ok(named.into_iter().map(|(name, _)| name).collect()),
         }
     }
 
@@ -208,25 +224,34 @@ pub(crate) async fn measure(options: &HttpOptions) -> Outcome {
     audit(&client, &cluster).await
 }
 
-/// `drachma-bench memory`.
+/// `drachma-bench memory`. Both kinds reach the first count. Then each grows alone, so that its cost can be told apart.
 pub(crate) async fn memory(options: &MemoryOptions) -> Outcome {
     let (cluster, site) = Cluster::with_http(1, 1, ACCOUNTS, options.data.clone()).await?;
-    let (client, mut done, mut first) = (cluster.connect().await?, 0, None);
-    line(format!("{:>10}{:>14}{:>36}", "payments", "resident MB", "bytes per payment and hold since"))?;
-    for count in &options.at {
-        let batches = count.saturating_sub(done).div_ceil(BATCH);
-        for work in [Work::Holds, Work::Batch] {
-            let mut left = 0..batches;
-            run((work, 2), (&client, &site), move || left.next().is_some()).await?;
-        }
-        done += batches * BATCH;
+    let client = cluster.connect().await?;
+    let (first, rest) = options.at.split_first().ok_or_else(|| Failure::usage("--at needs a count"))?;
+    let later = [0, 1].into_iter().flat_map(|kind| rest.iter().map(move |count| (kind, *count)));
+    // By kind: how many exist; and how many were added since the first count, with the bytes by which memory grew meanwhile.
+    let (mut done, mut added, mut grown, mut before) = ([0_u64; 2], [0_u64; 2], [0.0_f64; 2], 0.0_f64);
+    line(format!("{:>10}{:>14}{:>10}{:>14}", "payments", "ended holds", "per s", "resident MB"))?;
+    for (step, (kind, count)) in [(0_usize, *first), (1, *first)].into_iter().chain(later).enumerate() {
+        let batches = count.saturating_sub(done[kind]).div_ceil(BATCH);
+        let (work, mut left) = ([Work::Named, Work::Holds][kind], 0..batches);
+        let [rate, ..] = run((work, 3), (&client, &site), move || left.next().is_some()).await?;
+        done[kind] += batches * BATCH;
         // The allocator returns freed memory after a second.
         tokio::time::sleep(Duration::from_secs(3)).await;
         let bytes = Spent::now(&client).await.resident() as f64;
-        let (from, before) = *first.get_or_insert((done, bytes));
-        let each = (bytes - before) / (2 * (done - from)).max(1) as f64;
-        line(format!("{done:>10}{:>14.1}{each:>36.1}", bytes / 1e6))?;
+        if step >= 2 {
+            added[kind] += batches * BATCH;
+            grown[kind] += bytes - before;
+        }
+        before = bytes;
+        line(format!("{:>10}{:>14}{rate:>10.0}{:>14.1}", done[0], done[1], bytes / 1e6))?;
     }
+    let [payment, hold, both] =
+        [(grown[0], added[0]), (grown[1], added[1]), (grown[0] + grown[1], added[0] + added[1])]
+            .map(|(bytes, count)| bytes / count.max(1) as f64);
+    line(format!("growth in bytes: {payment:.1} per payment, {hold:.1} per ended hold, {both:.1} on average"))?;
     audit(&client, &cluster).await
 }
 
