@@ -1,8 +1,10 @@
-//! Malformed, huge and slow requests: each gets its problem, and nothing moves.
+//! Malformed, huge and slow requests: each gets its problem, and nothing moves, and no heartbeat is late enough for an election.
 
 use std::io::Write;
 use std::net::TcpStream;
 
+use drachma_protocol::ids::Ballot;
+use drachma_protocol::message::operator::{NoArguments, OperatorAnswer, OperatorCall};
 use serde_json::json;
 
 use super::api::{Api, Reply, leg, one};
@@ -13,18 +15,32 @@ const PAYMENTS: &str = "/v1/transactions";
 
 #[test]
 fn bad_requests_get_their_problems_and_move_nothing() {
-    let (mut rig, api) = start("http-bad-input", &[1]);
+    let (mut rig, api) = start("http-bad-input", &[1, 2, 3]);
     api.open(&[("alice", "100.00")]);
+    let before = [1, 2].map(|group| {
+        rig.leader(group);
+        ballot(&rig, group)
+    });
     // All bad payments share one key, which must stay free.
     let (api, body) = (api.with("Idempotency-Key", "free"), one("alice", "bank", "1.00").to_string());
     let mut slow = api.begin("POST", PAYMENTS, &format!("Content-Length: {}", body.len() + 1));
     slow.write_all(body.as_bytes()).unwrap();
     run(&rig, &api, checks![malformed_bodies, wrong_paths_and_headers, huge_bodies, one_token_takes_only_its_share]);
     Reply::read(slow).fails(408, "request_timeout");
+    assert_eq!([1, 2].map(|group| ballot(&rig, group)), before, "there was an election");
 
     assert_eq!(api.balance("alice"), "100.00");
     api.ask("POST", PAYMENTS, body).is(201);
     rig.assert_unharmed();
+}
+
+/// The highest ballot that a replica of the group has promised.
+fn ballot(rig: &Rig, group: u16) -> Option<Ballot> {
+    let promise = |node| match rig.ask(node, group, OperatorCall::ReplicaStatus(NoArguments {})) {
+        OperatorAnswer::ReplicaStatus(status) => status.promise,
+        other => panic!("{other:?}"),
+    };
+    rig.nodes().into_iter().map(promise).max()
 }
 
 fn malformed_bodies(_: &Rig, api: &Api) {
@@ -89,7 +105,12 @@ fn wrong_paths_and_headers(_: &Rig, api: &Api) {
     Reply::read(stream).is(200);
 }
 
+/// To all nodes, so that the leaders get them too.
 fn huge_bodies(_: &Rig, api: &Api) {
+    api.race(3, |api, _| huge_bodies_to_one_node(api));
+}
+
+fn huge_bodies_to_one_node(api: &Api) -> Reply {
     let padded = |bytes: usize| format!("{{{}}}", " ".repeat(bytes - 2));
     api.ask("POST", "/v1/reads", padded(1 << 20)).is(200);
     api.ask("POST", "/v1/reads", padded((1 << 20) + 1)).fails(413, "too_large");
@@ -98,7 +119,7 @@ fn huge_bodies(_: &Rig, api: &Api) {
     let mut endless = api.begin("POST", PAYMENTS, "Transfer-Encoding: chunked");
     let _ = endless.write_all(format!("200000\r\n{}", padded((1 << 20) + 1)).as_bytes());
     Reply::read(endless).fails(413, "too_large");
-    api.ask("POST", PAYMENTS, format!("{{\"metadata\":{}", "[".repeat(500_000))).is(400);
+    api.ask("POST", PAYMENTS, format!("{{\"metadata\":{}", "[".repeat(500_000))).is(400)
 }
 
 fn one_token_takes_only_its_share(rig: &Rig, api: &Api) {

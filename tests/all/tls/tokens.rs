@@ -22,6 +22,15 @@ fn get(mut stream: impl Read + Write, path: &str, headers: &str) -> String {
     response
 }
 
+/// The same for a `POST` of JSON.
+fn post(address: &str, path: &str, headers: &str, body: &str) -> String {
+    let (mut stream, mut response) = (TcpStream::connect(address).unwrap(), String::new());
+    let usual = "Host: localhost\r\nConnection: close\r\nContent-Type: application/json\r\n";
+    write!(stream, "POST {path} HTTP/1.1\r\n{usual}{headers}Content-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
 fn bearer(token: &str) -> String {
     format!("Authorization: Bearer {}\r\n", token.trim())
 }
@@ -129,8 +138,15 @@ fn up_prints_a_payment_that_works_and_console_needs_no_http_port() {
 
     let mut console = command(&scratch.0, &["console", "--no-open"]).stdout(Stdio::piped()).spawn().unwrap();
     let url = BufReader::new(console.stdout.take().unwrap()).lines().next().unwrap().unwrap();
-    let address = url.trim_start_matches("http://").split_once("/#code=").unwrap().0;
+    let (address, code) = url.trim_start_matches("http://").split_once("/#code=").unwrap();
     let [page, api] = ["/", "/v1/whoami"].map(|path| get(TcpStream::connect(address).unwrap(), path, ""));
+    let session = post(address, "/v1/session", "", &format!(r#"{{"code":"{code}"}}"#));
+    let token = bearer(session.split('"').find(|word| word.starts_with("drm_")).unwrap_or_default());
+    let user = get(TcpStream::connect(address).unwrap(), "/v1/whoami", &token);
+    let write = post(address, "/v1/transactions/order-1/cancel", &token, "{}");
     console.kill().and_then(|()| console.wait()).unwrap();
     assert!(page.starts_with("HTTP/1.1 200") && api.starts_with("HTTP/1.1 401"), "{page}\n{api}");
+    // The owner may cancel, but not through the console.
+    assert!(user.contains(r#""user":"owner""#), "{session}\n{user}");
+    assert!(write.starts_with("HTTP/1.1 403") && write.contains("read-only"), "{write}");
 }
