@@ -169,7 +169,7 @@ func (c *call) pause(header http.Header) bool {
 
 // try makes one attempt.
 func (c *call) try(r request, body []byte, result any) (answer, error) {
-	// If the response to the first write were lost, its retry could reach a copy of the cluster, and pay there too (hazard H27).
+	// If the response to the first write were lost, its retry could reach another cluster, and pay there too (hazard H27).
 	if r.writes && c.client.cluster.Load() == nil {
 		if got, err := c.exchange(request{method: "GET", path: path("/health")}, nil, &Health{}); err != nil || got.problem != nil {
 			return got, err

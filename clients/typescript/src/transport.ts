@@ -153,7 +153,7 @@ export class Call {
   }
 
   async #attempt<Body>(request: Request, body: string | undefined): Promise<Answer<Body>> {
-    // If the response to the first write were lost, its retry could reach a copy of the cluster, and pay there too (hazard H27).
+    // If the response to the first write were lost, its retry could reach another cluster, and pay there too (hazard H27).
     if (request.writes && this.#transport.cluster === undefined) {
       const health = await this.#exchange<Body>({ method: "GET", path: "/health" }, undefined);
       if (health.problem) return health;

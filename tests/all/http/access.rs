@@ -149,13 +149,13 @@ fn h21_a_ledgers_scale_needs_no_keys_and_never_changes(rig: &Rig, api: &Api) {
 }
 
 fn h27_a_retry_cannot_pay_in_another_cluster(rig: &Rig, api: &Api) {
-    let (copy, owner) = start("http-copy", &[1]);
+    let (other, owner) = start("http-other", &[1]);
     owner.open(&[("alice", "100.00")]);
     let digest = |token: String| token.parse::<drachma_tls::Token>().unwrap().digest().to_string();
-    let (shared, own) = (digest(rig.owner_token()), digest(copy.owner_token()));
+    let (shared, own) = (digest(rig.owner_token()), digest(other.owner_token()));
     let there = owner.as_user(&rig.owner_token());
     there.get("/v1/whoami").fails(401, "unauthenticated");
-    copy.edit_access(|text| text.replace(&own, &shared));
+    other.edit_access(|text| text.replace(&own, &shared));
 
     let body = one("alice", "bank", "1.00");
     let first = api.pay("h27", &body).is(201);
