@@ -8,11 +8,13 @@ use clap::Args;
 use drachma_actors::signals::StopSignals;
 use drachma_client::{Identity, Options};
 use drachma_http::{Access, Front};
+use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 use super::Context;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::globals::Globals;
+use crate::local::temporary_directory;
 use crate::output::{self, Cell, Format};
 
 /// `drachma console`.
@@ -50,21 +52,24 @@ pub async fn console(args: &ConsoleArgs, context: &Context, globals: &Globals) -
         Format::Json => output::print(context.format, &["url"], &[vec![Cell::text(&url)]])?,
         Format::Table => {
             output::line(&url)?;
-            output::remark("This address works once. Ctrl-C stops the console");
+            output::remark("This address works once, within five minutes. Ctrl-C stops the console");
         }
     }
-    if !args.no_open {
-        open(&url);
-    }
+    let _page = if args.no_open { None } else { open(&url) };
     tokio::select! {
         () = drachma_actors::web::serve_locally(listener, router) => Ok(Exit::Done),
         () = stop.wait() => Ok(Exit::Interrupted),
     }
 }
 
-/// Opens a page in the user's browser, if there is one. The address was printed, so a failure needs no message.
-fn open(url: &str) {
+/// Opens a page in the user's browser, if there is one. The address was printed, so a failure needs no message. Other users can
+/// read command lines, so the browser gets a file that redirects. It exists until the result is dropped.
+fn open(url: &str) -> Option<TempDir> {
+    let directory = temporary_directory().ok()?;
+    let page = directory.path().join("console.html");
+    std::fs::write(&page, format!(r#"<!doctype html><meta http-equiv="refresh" content="0;url={url}">"#)).ok()?;
     let mut command = Command::new(if cfg!(target_os = "macos") { "open" } else { "xdg-open" });
-    command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    command.arg(page).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     std::thread::spawn(move || command.status());
+    Some(directory)
 }

@@ -55,11 +55,17 @@ export async function signIn({ token, code }) {
     sessionStorage.setItem('token', token);
     session.user = await get('/whoami');
   } catch (problem) {
-    if (isTransient(problem)) session.problem = problem;
+    if (isTransient(problem)) Object.assign(session, { problem, failedAt: Date.now() });
     else signOut(problem);
   }
   session.isBusy = false;
   redraw();
+}
+
+/** Repeats a sign-in that got no answer, if it is time. */
+export function retrySignIn() {
+  const { token, problem, failedAt } = session;
+  if (token && problem && Date.now() - failedAt >= RETRY_AFTER) signIn({ token });
 }
 
 export function signOut(problem) {

@@ -1,7 +1,7 @@
 // The frame of the console: sign-in, navigation, search, and the clock that keeps pages fresh. The URL's fragment selects the page.
 
 import { account } from './account.js';
-import { path, session, signIn, signOut } from './api.js';
+import { path, retrySignIn, session, signIn, signOut } from './api.js';
 import { cluster, forget, isOperator, isStale, poll, stuck, stuckCount, verdicts } from './cluster.js';
 import { drawWith, h, patch, redraw } from './dom.js';
 import { duration } from './format.js';
@@ -145,6 +145,7 @@ function draw() {
 
 function tick() {
   if (document.hidden) return;
+  retrySignIn();
   poll();
   page?.resources?.forEach(resource => resource.retry(page.isWorthRetrying));
   redraw();

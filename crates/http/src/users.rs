@@ -23,6 +23,8 @@ use crate::{Access, Tokens};
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// A session ends after this many checks without a request: ten minutes.
 const IDLE_CHECKS: u32 = 300;
+/// How long the console's code is valid.
+const CODE_LIFETIME: Duration = Duration::from_secs(300);
 
 /// The client of one token.
 pub(crate) struct Session {
@@ -61,7 +63,7 @@ fn lock(sessions: &Sessions) -> MutexGuard<'_, HashMap<Token, Arc<Session>>> {
 /// The callers of a front.
 pub(crate) enum Users {
     Tokens { rights: Tokens, options: Options, sessions: Arc<Sessions>, charged: Arc<AtomicUsize> },
-    Console { code: [u8; 32], token: OnceLock<Token>, session: Arc<Session> },
+    Console { code: [u8; 32], expires: Instant, token: OnceLock<Token>, session: Arc<Session> },
 }
 
 impl Users {
@@ -71,8 +73,8 @@ impl Users {
                 Users::Tokens { rights, options, sessions: Arc::default(), charged: Arc::default() }
             }
             Access::Console { code } => {
-                let session = Session::new(options, Arc::default());
-                Users::Console { code: Sha256::digest(code).into(), token: OnceLock::new(), session }
+                let (session, expires) = (Session::new(options, Arc::default()), Instant::now() + CODE_LIFETIME);
+                Users::Console { code: Sha256::digest(code).into(), expires, token: OnceLock::new(), session }
             }
         }
     }
@@ -106,13 +108,14 @@ impl Users {
 
     /// Exchanges the console's code for its token. The code stays in the browser's history, so it works only once.
     pub(crate) fn exchange(&self, given: &str) -> Result<&Token, Problem> {
-        let Users::Console { code, token, .. } = self else {
+        let Users::Console { code, expires, token, .. } = self else {
             return Err(kinds::NOT_FOUND.because("only `drachma console` has sessions"));
         };
         let new = Token::generate().ok_or_else(|| kinds::UNAVAILABLE.because("the system has no random numbers"))?;
         // Digests are compared, so the time taken reveals nothing about the code.
-        let is_first = Sha256::digest(given)[..] == code[..] && token.set(new).is_ok();
-        let wrong = || kinds::UNAUTHENTICATED.because("the code is wrong or used up: run `drachma console` again");
+        let is_first = Sha256::digest(given)[..] == code[..] && Instant::now() < *expires && token.set(new).is_ok();
+        let wrong =
+            || kinds::UNAUTHENTICATED.because("the code is wrong, used up or expired: run `drachma console` again");
         token.get().filter(|_| is_first).ok_or_else(wrong)
     }
 }
@@ -134,5 +137,22 @@ async fn expire(sessions: Weak<Sessions>, token: Token, rights: Tokens) {
             known.remove(&token);
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_consoles_code_works_once_and_expires() {
+        let console = || Users::new(Options::from(Vec::<String>::new()), Access::Console { code: "code".to_owned() });
+        let users = console();
+        assert_eq!(["wrong", "code", "code"].map(|code| users.exchange(code).is_ok()), [false, true, false]);
+        let mut users = console();
+        if let Users::Console { expires, .. } = &mut users {
+            *expires -= CODE_LIFETIME;
+        }
+        assert!(users.exchange("code").is_err());
     }
 }

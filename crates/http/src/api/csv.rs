@@ -18,8 +18,15 @@ pub(super) fn of(entries: &[Entry]) -> String {
 /// Free text as a cell that no spreadsheet evaluates (hazard H15). Names need none of this: they begin with a letter, a digit
 /// or `~`, and have no separators.
 fn cell(text: &str) -> String {
-    let is_plain = text.starts_with(char::is_alphanumeric);
-    format!("\"{}{}\"", if is_plain { "" } else { "'" }, text.replace('"', "\"\""))
+    let mut cell = String::from(if text.starts_with(char::is_alphanumeric) { "\"" } else { "\"'" });
+    // A spreadsheet that splits at another separator ignores the quotes, so a cell may begin after each of these.
+    for (index, part) in text.split_inclusive([';', '\t', '\r', '\n']).enumerate() {
+        if index > 0 && part.trim_start().starts_with(|first: char| !first.is_alphanumeric()) {
+            cell.push('\'');
+        }
+        cell.push_str(&part.replace('"', "\"\""));
+    }
+    cell + "\""
 }
 
 #[cfg(test)]
@@ -35,7 +42,8 @@ mod tests {
             ("+1", "\"'+1\""),
             ("-1", "\"'-1\""),
             ("@SUM(1)", "\"'@SUM(1)\""),
-            (" \t=1", "\"' \t=1\""),
+            (" \t=1", "\"' \t'=1\""),
+            ("a;=1; +2; b\r\n@c", "\"a;'=1;' +2; b\r\n'@c\""),
             ("＝1", "\"'＝1\""),
         ] {
             assert_eq!(cell(text), written);
