@@ -11,6 +11,7 @@ import { createInterface } from 'node:readline';
 
 import { Browser, until } from './browser.mjs';
 import { Cluster } from './cluster.mjs';
+import { sampleCluster, shoot, showcase } from './screenshots.mjs';
 
 const MARKUP = '<img src=x onerror="document.title=1"><script>document.title=1</script>';
 /** More digits than a JavaScript number has. */
@@ -23,6 +24,7 @@ const SETTINGS = '[placement]\nnodes = ["n1", "n2", "n3"]\nshards = 8\n[timers]\
 
 const directory = mkdtempSync(`${tmpdir()}/drachma-console-`);
 const cluster = new Cluster(resolve(process.argv[2]), directory);
+const sample = sampleCluster(cluster.program, directory);
 let browser;
 let localConsole;
 
@@ -187,8 +189,8 @@ const checks = {
 
   async 'a move can be watched'() {
     const value = 'x'.repeat(30_000);
-    // Enough keys for s0, at this rate, to outlast the check.
-    for (let at = 0; !((await report()).shards[0].keys > 0); at += 4) {
+    // The first 32 KiB are copied at once, whatever the rate. Six keys in s0 outlast the check.
+    for (let at = 0; !((await report()).shards[0].keys >= 6); at += 4) {
       await pay(`keys-${at}`, { writes: [0, 1, 2, 3].map(more => ({ key: `key-${at + more}`, put: value })) });
     }
     await search('s0');
@@ -259,14 +261,17 @@ const checks = {
     await browser.open('about:blank');
     await browser.open(`${cluster.url}/#token=${cluster.token}`);
     await browser.sees('.banner.bad', /^g2 does not serve .*in doubt, waiting for g2.*n2 and n3 are down/);
+    await shoot(browser, 'in-doubt-overview');
     await isUsable();
     await visit('shards');
     await browser.sees('[aria-label=Events]', /Events are unknown/);
     await visit('in-doubt');
     await browser.sees('tbody tr', new RegExp(`^${held.id} .* 12\\.34 EUR bank.*customer:\\d+ and 1 more leg .*g2 does not serve`));
+    await shoot(browser, 'in-doubt');
     await isUsable();
     await visit(`transactions/${held.id}`);
     await browser.sees('.banner', /In doubt Not final/);
+    await shoot(browser, 'in-doubt-transaction');
     await cluster.command('start n2,n3');
     await visit('in-doubt');
     await browser.sees('.banner.good', /Nothing is stuck/);
@@ -281,14 +286,15 @@ const checks = {
 async function cleanUp() {
   localConsole?.kill();
   await browser?.stop();
-  await cluster.command('down').catch(() => {});
+  for (const it of [cluster, sample]) if (it) await it.command('down').catch(() => {});
   rmSync(directory, { recursive: true, force: true, maxRetries: 10 });
 }
 
 for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => cleanUp().finally(() => process.exit(130)));
 try {
-  await prepare();
   browser = await Browser.start(process.argv[3], directory);
+  if (sample) await showcase(browser, sample);
+  await prepare();
   for (const [name, check] of Object.entries(checks)) {
     const start = Date.now();
     await check();
