@@ -1,4 +1,4 @@
-//! Malformed, huge and slow requests: each gets its problem, and nothing moves, and no heartbeat is late enough for an election.
+//! Malformed, huge and slow requests: each gets its problem, nothing moves, and no late heartbeat causes an election.
 
 use std::io::Write;
 use std::net::TcpStream;
