@@ -436,9 +436,15 @@ async def test_without_a_deadline_ten_seconds_are_said() -> None:
         assert 1_000_000 < fake.asked[-1][2].deadline <= 2_000_000
 
 
-@pytest.mark.parametrize(("first", "error"), [(None, drachma.Unknown), (refused(Why.NOT_LEADER), drachma.Denied)])
+@pytest.mark.parametrize(
+    ("first", "error"),
+    [(None, drachma.Unknown), (refused(Why.DEPOSED), drachma.Unknown), (refused(Why.NOT_LEADER), drachma.Denied)],
+)
 async def test_a_denial_after_a_lost_attempt_is_no_refusal(first: Any, error: type[Exception]) -> None:
     answers = iter([first, m.TransactionDone(NotYet.DENIED, False, None)])
     async with nodes(lambda *_: next(answers), hedge=5) as (client, _):
         with pytest.raises(error):
             await client.books.pay("order-1", writes=[Put(b"k", b"v")])
+        answers = iter([first, refused(Why.DENIED)])
+        with pytest.raises(error):
+            await client.books.cancel("order-1")

@@ -102,7 +102,7 @@ pub(crate) struct RetryLoop<'a> {
     attempts: u32,
     // The number of attempts, including those that were not sent.
     tries: u32,
-    // The number of attempts that a node has turned away.
+    // The number of attempts that a node has turned away without effect.
     refusals: u32,
     outstanding: Vec<Try>,
     // When the next attempt is due.
@@ -265,6 +265,11 @@ impl<'a> RetryLoop<'a> {
     /// rights (hazard H26).
     pub(crate) fn has_one_attempt(&self) -> bool {
         self.attempts.saturating_sub(self.refusals) <= 1
+    }
+
+    /// Whether every attempt was turned away.
+    pub(crate) fn has_no_attempt(&self) -> bool {
+        self.attempts <= self.refusals
     }
 
     /// The node that sent the last response or refusal.
@@ -449,10 +454,10 @@ impl<'a> RetryLoop<'a> {
         tracing::trace!(group = %self.group, node = %ended.node, why = ?refused.why, "refused");
         self.last = Some(ended.node);
         self.router.heard(ended.node);
-        self.refusals = self.refusals.saturating_add(1);
+        self.refusals = self.refusals.saturating_add(u32::from(refused.why != Why::Deposed));
         let wish = Some(Duration::from_micros(refused.after.0));
         match refused.why {
-            Why::NotLeader | Why::NoQuorum | Why::WrongNode | Why::Lagging => {
+            Why::NotLeader | Why::Deposed | Why::NoQuorum | Why::WrongNode | Why::Lagging => {
                 let no_quorum = refused.why == Why::NoQuorum;
                 self.router.redirect(self.group, ended.node, refused.leader, no_quorum);
                 if refused.why == Why::WrongNode {

@@ -21,6 +21,8 @@ pub(crate) struct Asked<T> {
     pub(crate) result: Option<Result<T, Status>>,
     /// How often the request was sent.
     pub(crate) attempts: u32,
+    /// Whether a request that was denied had another attempt, which may have taken effect (hazard H26).
+    pub(crate) is_in_doubt: bool,
 }
 
 /// Asks the group that owns `account` until `accept` accepts a response.
@@ -32,32 +34,42 @@ pub(crate) async fn ask<T>(
     accept: impl Fn(Response) -> Option<T>,
 ) -> Asked<T> {
     let mut follower = Follower::new();
-    let mut attempts = 0;
+    let (mut attempts, mut is_in_doubt) = (0, false);
     loop {
         let route = inner.router.route([account]);
-        let Some(group) = route.owner_of(account) else { return Asked { result: None, attempts } };
+        let Some(group) = route.owner_of(account) else { return Asked { result: None, attempts, is_in_doubt } };
         let (routed, epoch) = (&route.routed, route.routed.seen.epoch);
         let mut retries = RetryLoop::new(&inner.router, group, BTreeSet::from([group]), deadline).routed_by(routed);
         let moved = loop {
             match retries.answer(&|remaining| call(remaining, epoch)).await {
                 AttemptResult::Answer(response) => match accept(response) {
                     Some(value) => {
-                        return Asked { result: Some(Ok(value)), attempts: attempts + retries.attempts() };
+                        return Asked { result: Some(Ok(value)), attempts: attempts + retries.attempts(), is_in_doubt };
                     }
                     None => wrong_answer(&mut retries, group),
                 },
                 AttemptResult::Refused(Why::Moved) => break retries.last(),
                 AttemptResult::Refused(Why::Malformed) => {
                     tracing::error!(%group, "a node rejected a request as malformed");
-                    return Asked { result: Some(Err(Status::Unknown)), attempts: attempts + retries.attempts() };
+                    return Asked {
+                        result: Some(Err(Status::Unknown)),
+                        attempts: attempts + retries.attempts(),
+                        is_in_doubt,
+                    };
                 }
                 AttemptResult::Refused(_) => retries.again(false),
                 AttemptResult::Over => {
-                    return Asked { result: Some(Err(retries.status())), attempts: attempts + retries.attempts() };
+                    is_in_doubt |= !retries.has_one_attempt();
+                    return Asked {
+                        result: Some(Err(retries.status())),
+                        attempts: attempts + retries.attempts(),
+                        is_in_doubt,
+                    };
                 }
             }
         };
         attempts += retries.attempts();
+        is_in_doubt |= !retries.has_no_attempt();
         follower.follow(inner, routed, moved, deadline).await;
     }
 }

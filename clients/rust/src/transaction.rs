@@ -170,10 +170,9 @@ async fn alone(
         let mut retries = RetryLoop::new(&inner.router, group, needed, deadline).routed_by(&route.routed);
         let ended = settle(&mut retries, group, &call).await;
         attempts += retries.attempts();
-        is_first &= retries.has_one_attempt();
+        is_first &= if ended.is_some() { retries.has_one_attempt() } else { retries.has_no_attempt() };
         match ended {
-            // Callers take the denial of a named payment to mean that this call has not paid (hazard H26).
-            Some(denied) if denied.status == Status::Denied && transaction.naming.is_some() && !is_first => {
+            Some(denied) if denied.status == Status::Denied && !is_first && is_of_books(transaction) => {
                 return TransactionAnswer { attempts, ..TransactionAnswer::without(Status::Unknown) };
             }
             Some(transacted) => {
@@ -183,6 +182,12 @@ async fn alone(
             None => follower.follow(inner, &route.routed, retries.last(), deadline).await,
         }
     }
+}
+
+/// Whether it has a name or manages accounts. Callers take its denial to mean that this call had no effect (hazard H26).
+fn is_of_books(transaction: &Transaction) -> bool {
+    let manages = |it: &Operation| matches!(it, Operation::Create(_) | Operation::Close(_) | Operation::Open(_));
+    transaction.naming.is_some() || transaction.operations.iter().any(manages)
 }
 
 /// The replies of a commit whose operations all return `Done`. Groups do not store these, so a retry gets none.

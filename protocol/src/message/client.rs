@@ -465,10 +465,12 @@ pub enum Why {
     Level,
     /// The user may not do this. A retry does not help until its rights change.
     Denied,
+    /// This node took the command, and then stopped leading. Unlike after all other refusals, this very copy may take effect.
+    Deposed,
 }
 wire_tags!(Why {
     1 => NotLeader, 2 => NoQuorum, 3 => Overloaded, 4 => Moved, 5 => UnknownSession, 6 => SessionWindow,
-    7 => Expired, 8 => Malformed, 9 => WrongNode, 10 => Denied, 16 => Lagging, 17 => Level,
+    7 => Expired, 8 => Malformed, 9 => WrongNode, 10 => Denied, 11 => Deposed, 16 => Lagging, 17 => Level,
 });
 
 impl Response {

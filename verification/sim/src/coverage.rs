@@ -35,7 +35,7 @@ macro_rules! names {
 names! {
     WHYS, why of Why: {
         NotLeader, NoQuorum, Overloaded, Moved, UnknownSession, SessionWindow, Expired, Malformed, WrongNode,
-        Lagging, Level, Denied,
+        Lagging, Level, Denied, Deposed,
     }
     VOTES, vote of VoteKind: { Yes, No(_), Die, Expired, AlreadyCommitted, Moved, Denied }
     LEADER_TRANSFERS, leader_transfer of LeaderTransferEnd: { Moved, Already, NotMember, Down, Lagging, NotTaken, Busy }

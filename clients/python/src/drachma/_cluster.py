@@ -7,7 +7,7 @@ import contextlib
 import functools
 import random
 import weakref
-from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
@@ -178,6 +178,16 @@ class Tally:
     """Counts the copies of a request that no node has turned away."""
 
     copies: int = 0
+
+    @contextlib.contextmanager
+    def doubting_denials(self, is_of_books: bool) -> Iterator[None]:
+        """Callers of the books take a denial to mean that the call had no effect, so after other copies it is `Unknown`."""
+        try:
+            yield
+        except Denied:
+            if is_of_books and self.copies > 1:
+                raise Unknown("denied after an attempt without an answer, which may have committed") from None
+            raise
 
 
 @dataclass
@@ -608,7 +618,7 @@ class Cluster:
             ask.denied.discard(node)
             self._hints[ask.group] = node
             return answer
-        ask.tally.copies -= answer.why is not Why.DENIED
+        ask.tally.copies -= answer.why not in (Why.DENIED, Why.DEPOSED)
         if answer.why is Why.WRONG_NODE or answer.leader not in (None, *self._map.groups.get(ask.group, ())):
             self._look_for_changes([node])
         if answer.why is Why.NO_QUORUM:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
-from ._cluster import Backoff, CallOf, Changed, Cluster, Deadline, Seconds, seconds
+from ._cluster import Backoff, CallOf, Changed, Cluster, Deadline, Seconds, Tally, seconds
 from ._codec import LONGEST_LIST, encode
 from ._errors import Denied, DrachmaError, IdConflict, InvalidRequest, NotFinal, Rejected, Unavailable, Unknown
 from ._ids import Id, new_id, number_of
@@ -484,12 +484,13 @@ class Ledger(Cluster):
     async def _settled(
         self, kind: type[CancelCall], txn: TxnId, deadline: Deadline, name: str | None = None
     ) -> Outcome | None:
-        backoff = Backoff.of_moves()
+        backoff, tally = Backoff.of_moves(), Tally()
         while True:
             group = self._map.group_of_account(txn.first)
             if group is None:
                 raise InvalidRequest("that account is outside all ranges, so no id can exist there")
-            answer = await self._ask(group, lambda span: kind(txn, span, name), deadline, accounts=[txn.first])
+            with tally.doubting_denials(name is not None):
+                answer = await self._ask(group, lambda span: kind(txn, span, name), deadline, None, [txn.first], tally)
             if isinstance(answer, OutcomeDone):
                 return answer.outcome
             if not isinstance(answer, Changed):

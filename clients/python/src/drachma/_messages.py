@@ -565,6 +565,7 @@ class Why(Name):
     MALFORMED = 8
     WRONG_NODE = 9
     DENIED = 10
+    DEPOSED = 11
     LAGGING = 16
     LEVEL = 17
 

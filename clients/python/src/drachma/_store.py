@@ -135,6 +135,8 @@ class Whole:
     # The ids of its transfers, with their debit accounts.
     transfers: tuple[o.TxnId, ...]
     is_named: bool = False
+    # Whether it creates, closes or opens an account.
+    manages: bool = False
 
     @classmethod
     def of(cls, transaction: o.Transaction) -> Whole:
@@ -145,9 +147,10 @@ class Whole:
         name = () if transaction.naming is None else (transaction.naming.name,)
         things = (*name, *(thing for one in all_of_it for thing in things_of(one)))
         kinds = (m.CommandKind.TRANSACTION, m.CommandKind.TRANSACT_OVER)
+        manages = any(isinstance(one, o.NewAccount | o.Close | o.Open) for one in transaction.operations)
         named = (one.transfer if isinstance(one, o.Pend) else one for one in transaction.operations)
         ids = (o.TxnId(one.id, one.debit) for one in named if isinstance(one, o.Transfer | o.Post | o.Void) and one.id)
-        return cls(transaction.id, *kinds, things, body, tuple(ids), bool(name))
+        return cls(transaction.id, *kinds, things, body, tuple(ids), bool(name), manages)
 
     @classmethod
     def of_transfer(cls, transfer: o.Transfer) -> Whole:
@@ -224,13 +227,8 @@ class Store(Ledger):
         conflict instead.
         """
         tally = Tally()
-        try:
+        with tally.doubting_denials(whole.is_named or whole.manages):
             return await self._until_final(whole, deadline, level, tally)
-        except Denied:
-            # Callers take the denial of a named payment to mean that this call has not paid.
-            if whole.is_named and tally.copies > 1:
-                raise Unknown("denied after an attempt without an answer, which may have committed") from None
-            raise
 
     async def _until_final(self, whole: Whole, deadline: Deadline, level: m.Level | None, tally: Tally) -> Done:
         backoff, accounts = Backoff.of_moves(), accounts_of(whole.things)

@@ -266,7 +266,10 @@ impl Books {
         let accept = |response| if let Response::Outcome(done) = response { done.outcome } else { None };
         let begun = self.client.begin(Asked::Cancel(txn), Level::Linearizable);
         let asked = single::ask(&self.client.inner, txn.first, self.until(deadline).0, call, accept).await;
-        let outcome = asked.result.unwrap_or(Err(Status::Unknown));
+        let outcome = match asked.result {
+            Some(Err(Status::Denied)) if asked.is_in_doubt => Err(Status::Unknown),
+            result => result.unwrap_or(Err(Status::Unknown)),
+        };
         begun.settled(outcome);
         Ok(match outcome? {
             Outcome::Committed => Cancellation::AlreadyCommitted,

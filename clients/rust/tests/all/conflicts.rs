@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use drachma_client::books::{Books, Code};
 use drachma_client::{
     AccountId, Key, Level, Linked, Operation, Outcome, Put, Reason, Status, Transaction, Transfer, TransferId, Value,
 };
@@ -92,16 +93,29 @@ async fn a_transaction_with_a_transfer_whose_id_is_taken_says_so() {
 #[tokio::test]
 async fn h26_a_denial_after_a_lost_attempt_does_not_say_that_a_name_has_not_paid() {
     type First = fn() -> Reply;
-    let cases: [(First, Status); 2] =
-        [(|| Reply::HangUp, Status::Unknown), (|| refused(Why::NotLeader, None), Status::Denied)];
+    let cases: [(First, Status); 3] = [
+        (|| Reply::HangUp, Status::Unknown),
+        (|| refused(Why::Deposed, None), Status::Unknown),
+        (|| refused(Why::NotLeader, None), Status::Denied),
+    ];
+    let name: TxnName = "order-1".parse().unwrap();
     for (first, expected) in cases {
-        let is_first = AtomicBool::new(true);
-        let deny = move |question: Question| match is_first.swap(false, Ordering::Relaxed) {
-            true => first(),
-            false => question.transacted(&TransferResult::Denied.into()),
+        let start = async || {
+            let is_first = AtomicBool::new(true);
+            let deny = move |question: Question| match is_first.swap(false, Ordering::Relaxed) {
+                true => first(),
+                false if matches!(question.request.call, Call::Cancel(_)) => refused(Why::Denied, None),
+                false => question.transacted(&TransferResult::Denied.into()),
+            };
+            Fake::start(&[&[1]], &[], deny).await
         };
-        let fake = Fake::start(&[&[1]], &[], deny).await;
-        let named = Transaction::default().named("order-1".parse::<TxnName>().unwrap());
-        assert_eq!(fake.client().await.transact(&named, None).await.status, expected);
+        let closing = Transaction::new(TransferId(1), Vec::new(), vec![Operation::Close(AccountId(1))]);
+        for transaction in [Transaction::default().named(name.clone()), closing] {
+            let fake = start().await;
+            assert_eq!(fake.client().await.transact(&transaction, None).await.status, expected);
+        }
+        let fake = start().await;
+        let error = Books::new(fake.client().await).cancel(&name, None).await.unwrap_err();
+        assert_eq!(error.code() == Some(Code::Denied), expected == Status::Denied, "{error}");
     }
 }

@@ -94,6 +94,11 @@ impl Common {
         Response::Refused(client::Refused { why, leader, after: Span(0) })
     }
 
+    /// The response to commands that a leadership has proposed and not answered when it ends (hazard H26).
+    pub(super) fn deposed(&self) -> Response {
+        Response::Refused(client::Refused { why: Why::Deposed, leader: self.follow_hint().leader, after: Span(0) })
+    }
+
     /// The leader's node, for the other roles of this node.
     pub(super) fn follow_hint(&self) -> Follow {
         let leader = self.leader.map(|(_, node)| node).filter(|node| *node != self.config.node);

@@ -645,7 +645,8 @@ impl Service for Serving {
 
     // Refuses all waiting requests, because another leader will know their results.
     fn end(&mut self, follow: &Follow, cx: &mut Context<'_>) {
-        self.requests.refuse_all(&refused(follow), &mut cx.shared.answers, cx.effects);
+        let deposed = Refused { why: Why::Deposed, ..refused(follow) };
+        self.requests.refuse_all(&deposed, &mut cx.shared.answers, cx.effects);
     }
 
     fn on_event(&mut self, event: TxnOutput, cx: &mut Context<'_>) {

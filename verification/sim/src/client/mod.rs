@@ -790,7 +790,7 @@ impl Client {
         let (group, session) = (exchange.group, exchange.session());
         let pause = if matches!(exchange.ask, Ask::Register { .. }) { SESSION_PAUSE } else { 10_000 };
         match refused.why {
-            Why::NotLeader | Why::NoQuorum | Why::WrongNode => {
+            Why::NotLeader | Why::Deposed | Why::NoQuorum | Why::WrongNode => {
                 self.routes.redirect(group, from, refused.leader, refused.why == Why::NoQuorum);
                 return self.retry_soon(now, correlation, refused.after, 10_000);
             }

@@ -246,10 +246,9 @@ impl Commands {
         self.batch.check();
     }
 
-    /// The clients that wait.
-    pub(super) fn into_origins(self) -> impl Iterator<Item = Origin> {
-        let proposed = self.waiting.into_values().map(|waiting| waiting.origin);
-        proposed.chain(self.batch.into_origins())
+    /// The clients that wait: those whose command was proposed, and the others.
+    pub(super) fn into_origins(self) -> (impl Iterator<Item = Origin>, impl Iterator<Item = Origin>) {
+        (self.waiting.into_values().map(|waiting| waiting.origin), self.batch.into_origins())
     }
 }
 

@@ -525,11 +525,12 @@ impl Leading {
         if cx.common.leader.is_some_and(|(_, node)| node == cx.common.config.node) {
             cx.common.leader = None;
         }
-        let refusal = cx.common.refusal();
+        let (deposed, refusal) = (cx.common.deposed(), cx.common.refusal());
         self.transfers.end(self.replication.ballot(), cx);
-        let all = self.commands.into_origins().chain(self.rounds.into_origins());
-        let all = all.chain(self.acks.into_origins()).chain(self.members.into_origins());
-        cx.common.answers.tell(all.map(|origin| (origin, refusal.clone())), cx.effects);
+        let (proposed, queued) = self.commands.into_origins();
+        let taken = proposed.chain(self.acks.into_origins()).map(|origin| (origin, deposed.clone()));
+        let others = queued.chain(self.rounds.into_origins()).chain(self.members.into_origins());
+        cx.common.answers.tell(taken.chain(others.map(|origin| (origin, refusal.clone()))), cx.effects);
     }
 
     /// Adds the leader's data to `status`.
