@@ -109,6 +109,22 @@ impl<T: Batchable> Default for Queue<T> {
     }
 }
 
+impl<T: Batchable> Queue<T> {
+    /// Adds a request. Those of dropped callers do not pile up while no command can be sent.
+    fn push(&mut self, waiting: Waiting<T>) {
+        if self.waiting.len() == self.waiting.capacity() {
+            self.forget_dropped();
+            // Keeps the cost of each request constant.
+            self.waiting.reserve(self.waiting.len());
+        }
+        self.waiting.push(waiting);
+    }
+
+    fn forget_dropped(&mut self) {
+        self.waiting.retain(|waiting| !waiting.caller.is_closed());
+    }
+}
+
 impl<T: Batchable> Batcher<T> {
     // No panic can leave the state inconsistent, so a poisoned lock is still usable.
     fn lanes(&self) -> MutexGuard<'_, HashMap<Lane, Queue<T>>> {
@@ -136,7 +152,11 @@ impl<T: Batchable> Turn<T> {
     fn take(inner: &Arc<Inner>, lane: Lane) -> Option<Turn<T>> {
         let mut lanes = T::batcher(inner).lanes();
         let queue = lanes.entry(lane).or_default();
-        if queue.under_way == UNDER_WAY || queue.waiting.is_empty() {
+        if queue.under_way == UNDER_WAY {
+            return None;
+        }
+        queue.forget_dropped();
+        if queue.waiting.is_empty() {
             return None;
         }
         queue.under_way += 1;
@@ -256,7 +276,7 @@ pub(crate) async fn together<T: Batchable>(
 ) -> (Option<T::Answer>, u32) {
     let (caller, told) = oneshot::channel();
     let waiting = Waiting { item: item.clone(), seen, deadline, caller };
-    T::batcher(inner).lanes().entry(lane).or_default().waiting.push(waiting);
+    T::batcher(inner).lanes().entry(lane).or_default().push(waiting);
     match Turn::<T>::take(inner, lane) {
         // A single request needs no task.
         Some(mut turn) if turn.gathered.len() == 1 && turn.gathered[0].item == item => {

@@ -34,10 +34,14 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_MEMORY: usize = 16 << 10;
 /// The same for each byte of its body: parsed, as a transaction, in a frame, and in the result.
 const MEMORY_PER_BYTE: usize = 16;
+/// An estimate of a large record.
+const RECORD_MEMORY: usize = 64 << 10;
+/// Maximum number of records that a call of the books reads at once.
+const RECORDS_AT_ONCE: u32 = 128;
 
 /// How long a request waits for the cluster, in seconds: by default, and at most.
 const WAIT: u64 = 5;
-const LONGEST_WAIT: u64 = 30;
+pub(crate) const LONGEST_WAIT: u64 = 30;
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const PREFER: HeaderName = HeaderName::from_static("prefer");
@@ -92,6 +96,20 @@ impl Call {
         let pairs = pairs(&mut parts).await.map_err(Problem::into_response)?;
         let until = Instant::now() + wait(&parts.headers);
         Ok((Call { shared: Arc::clone(shared), session, grant, headers: parts.headers, body, until, charge }, pairs))
+    }
+
+    /// Charges the request for this much more, which it is about to read.
+    pub(crate) fn reserve(&mut self, bytes: usize) -> Result<(), Problem> {
+        if self.charge.resize(REQUEST_MEMORY + MEMORY_PER_BYTE * self.body.len() + bytes) {
+            Ok(())
+        } else {
+            Err(kinds::OVERLOADED.problem())
+        }
+    }
+
+    /// The same for the records of this many transactions.
+    pub(crate) fn reserve_records(&mut self, count: u32) -> Result<(), Problem> {
+        self.reserve(RECORD_MEMORY * count.min(RECORDS_AT_ONCE) as usize)
     }
 
     /// The client of the caller's token.

@@ -67,7 +67,7 @@ struct Shared {
     users: Users,
     cluster: String,
     /// A trial balance reads every account of a ledger, so they take turns.
-    trial_balances: Semaphore,
+    trial_balances: Arc<Semaphore>,
 }
 
 /// The routes of the API and the console. Serve them in a tokio runtime with time and I/O enabled.
@@ -78,7 +78,7 @@ pub fn router(front: Front) -> Router {
     let Front { options, access, is_loopback } = front;
     let cluster = options.cluster.expect("a front knows its cluster");
     let users = Users::new(options, access);
-    let shared = Shared { users, cluster: cluster.to_string(), trial_balances: Semaphore::new(1) };
+    let shared = Shared { users, cluster: cluster.to_string(), trial_balances: Arc::new(Semaphore::new(1)) };
     api::routes()
         .merge(console::routes())
         .fallback(guard::not_found)

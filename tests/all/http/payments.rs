@@ -89,7 +89,7 @@ fn h4_a_reused_key_is_a_conflict_on_every_path(_: &Rig, api: &Api) {
     let batch = api.post("/v1/batch", json!({"transactions": [{"id": "h4", "transfers": [legs[0]]}]}));
     batch
         .is(200)
-        .has(json!({"conflict": 1, "results": [{"status": 422, "problem": {"code": "idempotency_conflict"}}]}));
+        .has(json!({"conflict": 1, "results": [{"status": 422, "problem": {"code": "idempotency_conflict", "existing": null}}]}));
     assert_has(&api.account("h4:a"), &json!({"balance": "9.00", "held": "1.00"}));
 }
 
@@ -212,6 +212,10 @@ fn h12_no_spelling_of_an_amount_pays_a_hundredfold(_: &Rig, api: &Api) {
 fn h22_only_an_account_with_a_rule_can_be_swept(_: &Rig, api: &Api) {
     api.open(&[("h22:a", "100.00"), ("h22:b", "0.00")]);
     api.pay("h22", &one("bank", "h22:b", "all")).fails(400, "invalid_amount");
+    // A rejection stays the answer, although the account now exists without a rule.
+    let early = api.pay("h22:early", &one("h22:late", "h22:b", "all")).fails(402, "no_such_account");
+    api.put("/v1/ledgers/EUR/accounts/h22:late", json!({"rule": "none"})).is(201);
+    api.pay("h22:early", &one("h22:late", "h22:b", "all")).replays(&early);
     let replies = api.race(6, |api, index| api.pay(&format!("h22:{index}"), &one("h22:a", "h22:b", "all")));
     assert_eq!(count(&replies, 201) + count(&replies, 402), 6, "{replies:?}");
     assert_eq!([api.balance("h22:a"), api.balance("h22:b")], ["0.00", "100.00"]);

@@ -181,7 +181,7 @@ class Tally:
 
     @contextlib.contextmanager
     def doubting_denials(self, is_of_books: bool) -> Iterator[None]:
-        """Callers of the books take a denial to mean that the call had no effect, so after other copies it is `Unknown`."""
+        """In the books a denial means that the call had no effect, so after other copies it is `Unknown`."""
         try:
             yield
         except Denied:

@@ -27,8 +27,8 @@ const REQUESTS: usize = 64;
 
 /// A position in the lists of all groups: the map's epoch, the group and the index of its list, and that list's cursor.
 type Walk = (Epoch, (GroupId, u8), Option<model::Cursor>);
-/// The filter of a statement: the account, `since` and `until`, `effective` and `newest`.
-type StatementOf = (AccountId, (Option<Date>, Option<Date>), (bool, bool));
+/// The filter of a statement: the account, `since` and `until`, `effective` and `newest`, and whether its first page was complete.
+type StatementOf = (AccountId, (Option<Date>, Option<Date>), (bool, bool, bool));
 
 fn other_list() -> Error {
     Error::refused(Code::Invalid, "the cursor belongs to another list or filter")
@@ -233,8 +233,8 @@ impl Books {
         let (until, (filter, from)) = (self.until(deadline), open(paging, Of::Statement)?);
         let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
         let filter: StatementOf =
-            filter.unwrap_or((raw.id, (period.since, period.until), (period.effective, period.newest)));
-        let (id, (start, end), (effective, newest)) = filter;
+            filter.unwrap_or((raw.id, (period.since, period.until), (period.effective, period.newest, false)));
+        let (id, (start, end), (effective, newest, was_complete)) = filter;
         let dates = agrees(&period.since, &start) && agrees(&period.until, &end);
         if id != raw.id || !dates || !agrees(&period.effective, &effective) || !agrees(&period.newest, &newest) {
             return Err(other_list());
@@ -242,11 +242,15 @@ impl Books {
         if start.zip(end).is_some_and(|(start, end)| start > end) {
             return Err(Error::refused(Code::Invalid, "the period ends before it begins"));
         }
-        // First, so that the entries and balances of a complete period are all there.
+        // First, so that the entries and balances of a complete period are all there. Later pages keep the answer, because
+        // the earlier ones may lack entries.
         let complete = match end {
-            Some(end) if !effective => self.client.is_complete(id, end, until.left()).await?,
-            _ => false,
+            Some(end) if !effective && paging.cursor.is_none() => {
+                self.client.is_complete(id, end, until.left()).await?
+            }
+            _ => was_complete,
         };
+        let filter: StatementOf = (id, (start, end), (effective, newest, complete));
         let dated = if effective { Dated::Effective } else { Dated::Posted };
         let list =
             List { of: ListOf::Entries((id, dated)), newest, since: start, until: end, from, limit: paging.limit };

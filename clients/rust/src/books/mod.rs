@@ -59,6 +59,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub use drachma_protocol::model::{AccountName, LedgerDefinition, LedgerName, NameError, TxnName};
@@ -87,12 +88,14 @@ type Cache = HashMap<LedgerRef, (Ledger, Option<Instant>)>;
 pub struct Books {
     client: Client,
     ledgers: Arc<Mutex<Cache>>,
+    /// Limits the records that are read at once after conflicts: a small request may conflict with a large one.
+    conflicts: Arc<Semaphore>,
 }
 
 impl Books {
     /// The books that this client's user may see.
     pub fn new(client: Client) -> Books {
-        Books { client, ledgers: Arc::default() }
+        Books { client, ledgers: Arc::default(), conflicts: Arc::new(Semaphore::new(pay::RECORDS_AT_ONCE)) }
     }
 
     /// The client, for raw calls.
@@ -102,7 +105,7 @@ impl Books {
 
     /// The same books, whose payments a [`Recorder`](crate::Recorder) records as those of one client.
     pub fn recorded(&self, recorder: &crate::Recorder) -> Books {
-        Books { client: self.client.recorded(recorder), ledgers: Arc::clone(&self.ledgers) }
+        Books { client: self.client.recorded(recorder), ..self.clone() }
     }
 
     fn until(&self, deadline: Option<Duration>) -> Until {

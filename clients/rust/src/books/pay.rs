@@ -21,6 +21,7 @@ use super::{Books, Until};
 use crate::backoff::Backoff;
 use crate::batch::join_all;
 use crate::history::{Asked, Ended};
+use crate::race::within;
 use crate::{Status, single, transaction};
 
 /// Maximum number of payments of a batch that are in progress at once.
@@ -53,6 +54,7 @@ impl Books {
     }
 
     /// Makes any number of independent payments, concurrently and in any order. Returns one result for each, in order.
+    /// A conflict does not show the other transaction, which may be far larger than the request.
     pub async fn pay_all(
         &self,
         payments: &[(TxnName, Payment)],
@@ -65,10 +67,17 @@ impl Books {
                 some.iter().flat_map(|(_, it)| it.ledgers()).map(|it| it.0).take(SIDE_BY_SIDE).collect();
             let lookups: Vec<_> = ledgers.into_iter().map(|ledger| self.resolve(ledger, until)).collect();
             join_all(lookups).await;
-            let calls: Vec<_> = some.iter().map(|(name, payment)| self.pay_until(name, payment, until)).collect();
+            let calls: Vec<_> = some.iter().map(|(name, payment)| self.pay_of_batch(name, payment, until)).collect();
             results.extend(join_all(calls).await);
         }
         results
+    }
+
+    async fn pay_of_batch(&self, name: &TxnName, payment: &Payment, until: Until) -> Result<Receipt, Error> {
+        match self.pay_until(name, payment, until).await {
+            Err(Error::Conflict(_)) => Err(Error::Conflict(None)),
+            result => result,
+        }
     }
 
     async fn pay_until(&self, name: &TxnName, payment: &Payment, until: Until) -> Result<Receipt, Error> {
@@ -93,7 +102,13 @@ impl Books {
             if plan.sweeps().next().is_some() || !facts.slots.is_empty() {
                 Box::pin(self.learn(&plan, &mut facts, until)).await?;
             }
-            let (transaction, note) = plan.transaction(&facts)?;
+            let (transaction, note) = match plan.transaction(&facts) {
+                // The state may have been another when the name got its outcome.
+                Err(error) if plan.sweeps().next().is_some() => {
+                    return Box::pin(self.after_conflict(name, &plan, until)).await.unwrap_or(Err(error));
+                }
+                planned => planned?,
+            };
             let begun = self.client.begin(Asked::Transact(&transaction), Level::Linearizable);
             let done = transaction::transact(&self.client.inner, &transaction, until.0).await;
             begun.transacted(&done);
@@ -186,10 +201,13 @@ impl Books {
         Ok(())
     }
 
-    /// The result of a payment for which the engine has found an id taken; `None` if that was not its name.
+    /// The result of a payment whose name may have an outcome already; `None` if it has none.
     async fn after_conflict(&self, name: &TxnName, plan: &Plan, until: Until) -> Option<Result<Receipt, Error>> {
         // An earlier attempt of this very call may have committed, so nothing is refused from here on.
         let unknown = |error| if let Error::Refused(_) = error { Error::Unknown(Status::Unknown) } else { error };
+        let Some(_turn) = within(until.0, self.conflicts.acquire()).await else {
+            return Some(Err(Error::Unknown(Status::Unknown)));
+        };
         let stored = match self.record(name, until).await {
             Ok(RecordReply::Absent) => return None,
             Ok(RecordReply::Hidden) => return Some(Err(Error::Conflict(None))),

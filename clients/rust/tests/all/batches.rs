@@ -263,6 +263,7 @@ async fn callers_that_give_up_hold_nobody_up() {
     let seen = Arc::clone(&asked);
     let fake = Fake::start(&[&[1]], &[], move |question| {
         seen.add_permits(1);
+        assert!(question.transfers().iter().all(|it| it.id.0 != 6), "the request of a dropped caller is not sent");
         if question.transfers()[0].id.0 < 5 { Reply::Working } else { committed() }
     })
     .await;
@@ -274,8 +275,15 @@ async fn callers_that_give_up_hold_nobody_up() {
     let silent = [1, 2, 3, 4].map(ask);
     let last = ask(5);
     drop(asked.acquire_many(4).await.unwrap());
+    // It is polled once, so it joins the queue.
+    tokio::select! {
+        biased;
+        answer = client.transfer(transfer(6, 1, 2), None) => panic!("{answer:?}"),
+        () = std::future::ready(()) => {}
+    }
     silent.iter().for_each(|caller| caller.abort());
-    assert_eq!(last.await.unwrap().status, Status::Committed);
+    let last = last.await.unwrap();
+    assert_eq!((last.status, last.attempts), (Status::Committed, 1));
 }
 
 /// The number of batches that a node receives from twenty callers with a full batch each, given its answers.

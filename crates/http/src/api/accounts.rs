@@ -173,7 +173,7 @@ pub(crate) struct Entries {
         headers(("Drachma-Next" = String, description = "With CSV: the cursor for the next page, unless this is the last.")),
     )),
 ))]
-pub(crate) async fn list_entries(With(call, asked): With<Entries>) -> Answer {
+pub(crate) async fn list_entries(With(mut call, asked): With<Entries>) -> Answer {
     let Entries { ledger, name, since, until, dates, order, format, cursor, limit } = asked;
     let period = Period {
         since: since.map(|since| since.0),
@@ -182,6 +182,7 @@ pub(crate) async fn list_entries(With(call, asked): With<Entries>) -> Answer {
         newest: order == Some(Order::Desc),
     };
     let paging = paging(cursor, limit);
+    call.reserve_records(paging.limit)?;
     let statement = call.books().await?.statement(&ledger.0, &name.0, period, &paging, Some(call.time_left())).await?;
     if !format.map_or_else(|| call.prefers_csv(), |format| format == Format::Csv) {
         return call.ok(&Statement::from(statement));
@@ -194,6 +195,9 @@ pub(crate) async fn list_entries(With(call, asked): With<Entries>) -> Answer {
     Ok(response)
 }
 
+/// An estimate of the keys and values that a snapshot may return.
+const VALUES_MEMORY: usize = 4 << 20;
+
 /// Read a consistent snapshot
 ///
 /// Reads accounts, keys and ranges of keys as of one moment, in any groups.
@@ -201,8 +205,11 @@ pub(crate) async fn list_entries(With(call, asked): With<Entries>) -> Answer {
     post, path = "/v1/reads", tag = "accounts", request_body = ReadsRequest,
     responses((status = 200, description = "The snapshot.", body = ReadsResponse)),
 ))]
-pub(crate) async fn read(With(call, Nothing {}): With<Nothing>) -> Answer {
+pub(crate) async fn read(With(mut call, Nothing {}): With<Nothing>) -> Answer {
     let (reads, wants_hex) = call.body::<ReadsRequest>()?.reads()?;
+    if !reads.iter().all(|read| matches!(read, Read::Account(..))) {
+        call.reserve(VALUES_MEMORY)?;
+    }
     let found = call.books().await?.read(&reads, Some(call.time_left())).await;
     // The accounts come first, and the other reads have been checked.
     let found = found.map_err(|error| Problem::from(error).within("/accounts"))?;

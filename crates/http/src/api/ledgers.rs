@@ -1,12 +1,15 @@
 //! Ledgers and their trial balances.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use drachma_client::books::LedgerDefinition;
 use serde::Deserialize;
 use tokio::time::timeout_at;
 use utoipa::IntoParams;
 
 use super::made;
-use crate::call::{Answer, With};
+use crate::call::{Answer, LONGEST_WAIT, With};
 use crate::json::requests::LedgerRequest;
 use crate::json::responses::{Ledger, LedgerPage, TrialBalance};
 use crate::json::text::{Cursor, LedgerId, LedgerName, Limit, paging};
@@ -80,10 +83,17 @@ pub(crate) async fn list_ledgers(With(call, Listing { cursor, limit }): With<Lis
     responses((status = 200, description = "The sums.", body = TrialBalance)),
 ))]
 pub(crate) async fn get_trial_balance(With(call, Selected { ledger }): With<Selected>) -> Answer {
-    let books = call.books().await?;
-    let turn = timeout_at(call.until, call.shared.trial_balances.acquire()).await;
+    let books = call.books().await?.clone();
+    let turn = timeout_at(call.until, Arc::clone(&call.shared.trial_balances).acquire_owned()).await;
     let turn = turn.map_err(|_| kinds::OVERLOADED.because("a node computes one trial balance at a time"))?;
-    let sums = books.trial_balance(&ledger.0, Some(call.time_left())).await?;
-    drop(turn);
-    call.ok(&TrialBalance::from(sums))
+    // The groups go on adding when the caller has gone, so the turn lasts until they have answered.
+    let adding = tokio::spawn(async move {
+        let sums = books.trial_balance(&ledger.0, Some(Duration::from_secs(LONGEST_WAIT))).await;
+        drop(turn);
+        sums
+    });
+    let Ok(Ok(sums)) = timeout_at(call.until, adding).await else {
+        return Err(kinds::UNAVAILABLE.because("the cluster did not answer in time"));
+    };
+    call.ok(&TrialBalance::from(sums?))
 }

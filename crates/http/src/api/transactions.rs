@@ -8,11 +8,11 @@ use drachma_client::books::{self, Action, Error, Payment, Receipt, TxnName};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use crate::call::{Answer, Call, Nothing, With};
+use crate::call::{Answer, Call, Nothing, With, to_json};
 use crate::json::requests::{AmountsRequest, BatchRequest, TransactionRequest};
 use crate::json::responses::{BatchResponse, Cancellation, Outcome, Transaction, TransactionPage};
 use crate::json::text::{Cursor, Limit, Reference, TransactionId, paging};
-use crate::problem::{Problem, kinds};
+use crate::problem::{PROBLEM_JSON, Problem, kinds};
 
 const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
 
@@ -88,6 +88,10 @@ async fn execute(call: Call, parse: impl FnOnce(&Call) -> Result<Payment, Proble
             response.headers_mut().insert(LOCATION, HeaderValue::from_maybe_shared(location).expect("names are ASCII"));
             response
         }
+        // These contain a transaction, so they stay charged.
+        Err(problem) if matches!(problem.status().as_u16(), 402 | 422) => {
+            call.respond(problem.status(), PROBLEM_JSON, to_json(&problem)).map_err(about)?
+        }
         Err(problem) => problem.into_response(),
     };
     if is_replay {
@@ -161,7 +165,9 @@ pub(crate) async fn cancel(With(call, Named { id }): With<Named>) -> Answer {
     get, path = "/v1/transactions/{id}", tag = "transactions", params(Named),
     responses((status = 200, description = "The record, and what has happened since.", body = Transaction)),
 ))]
-pub(crate) async fn get_transaction(With(call, Named { id }): With<Named>) -> Answer {
+pub(crate) async fn get_transaction(With(mut call, Named { id }): With<Named>) -> Answer {
+    // Its own record, and those of its reversals.
+    call.reserve_records(16).map_err(|problem| problem.about(&id.0))?;
     let details = call.books().await?.get(&id.0, Some(call.time_left())).await;
     call.ok(&Transaction::from(details.map_err(|error| Problem::from(error).about(&id.0))?))
 }
@@ -182,11 +188,13 @@ pub(crate) struct Search {
     get, path = "/v1/transactions", tag = "transactions", params(Search),
     responses((status = 200, description = "A page.", body = TransactionPage)),
 ))]
-pub(crate) async fn search_transactions(With(call, Search { reference, cursor, limit }): With<Search>) -> Answer {
+pub(crate) async fn search_transactions(With(mut call, Search { reference, cursor, limit }): With<Search>) -> Answer {
     if reference.is_none() && cursor.is_none() {
         return Err(kinds::INVALID_REQUEST.because("a search needs a `reference`").in_parameter("reference"));
     }
     let reference = reference.as_ref().map(|reference| reference.0.as_str());
-    let page = call.books().await?.search(reference, &paging(cursor, limit), Some(call.time_left())).await?;
+    let paging = paging(cursor, limit);
+    call.reserve_records(paging.limit)?;
+    let page = call.books().await?.search(reference, &paging, Some(call.time_left())).await?;
     call.ok(&TransactionPage::from(page))
 }

@@ -220,9 +220,11 @@ impl From<Error> for Problem {
     }
 }
 
+pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
+
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let mut response = response(self.status(), "application/problem+json", to_json(&self));
+        let mut response = response(self.status(), PROBLEM_JSON, to_json(&self));
         match self.0.status {
             401 => response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")),
             429 | 503 => response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1")),

@@ -130,7 +130,17 @@ class Books(Reads):
         for round_ in range(REVERSALS_LIMIT):
             await self._read_slots(plan.slots, deadline)
             swept = await asyncio.gather(*(client._read(one, deadline) for one in plan.sweeps.values()))
-            transaction = plan.transaction(swept, round_)
+            try:
+                transaction = plan.transaction(swept, round_)
+            except Refused:
+                # The state may have been another when the name got its outcome.
+                reply = await self._record(payment.name, deadline) if swept else None
+                if isinstance(reply, o.Hidden):
+                    raise Conflict(None) from None
+                if not isinstance(reply, o.Shown):
+                    raise
+                stored = Stored(reply.record)
+                return await self._existing(stored, plan.is_answered_by(stored), deadline)
             done = await client._carry_out(Whole.of(transaction), deadline)
             if done.decision is not None:
                 by_number = {one.number: one for one in ledgers.values()}

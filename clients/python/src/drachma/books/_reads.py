@@ -249,9 +249,13 @@ class Reads:
             o.Dated.EFFECTIVE if effective else o.Dated.POSTED,
         )
         # First, so that the entries and balances of a complete period are all there.
-        complete = until is not None and not effective and await client._is_complete(number, until, deadline)
+        # A cursor begins with the first page's answer, because earlier pages may lack entries.
+        if cursor is None:
+            complete = until is not None and not effective and await client._is_complete(number, until, deadline)
+        else:
+            complete = cursor[:1] == b"\1"
         rows: list[o.Entry] = []
-        next_ = cursor
+        next_ = None if cursor is None else cursor[1:]
         while len(rows) < limit:
             wanted = o.List(o.OfEntries(number, dated), newest, since, until, next_, limit - len(rows))
             page = await client._page(wanted, None, deadline)
@@ -277,7 +281,8 @@ class Reads:
         # A payment may have arrived since the entries were read.
         has_last = entries and (cursor if newest else next_) is None
         last = entries[0 if newest else -1].balance if has_last else amount(closing.balance)
-        return Statement(amount(opening.balance), last, complete, entries, next_)
+        more = None if next_ is None else bytes([complete]) + next_
+        return Statement(amount(opening.balance), last, complete, entries, more)
 
     async def search(self, reference: str, timeout: Timeout = Default.TIMEOUT) -> AsyncIterator[Receipt]:
         """The transactions with a reference that have posted or held money, each once, in no order.
