@@ -14,6 +14,8 @@ use crate::rig::{PATIENCE, Rig};
 pub(super) struct Api {
     addresses: Vec<String>,
     headers: BTreeMap<&'static str, String>,
+    /// Whether it makes only one attempt, once the node is connected to the cluster.
+    is_strict: bool,
 }
 
 /// A transfer in EUR.
@@ -36,7 +38,8 @@ impl Api {
             ("Connection", "close"),
         ];
         let headers = usual.into_iter().map(|(name, value)| (name, value.to_owned())).collect();
-        Api { addresses: rig.nodes().into_iter().map(address).collect(), headers }.as_user(&rig.owner_token())
+        Api { addresses: rig.nodes().into_iter().map(address).collect(), headers, is_strict: false }
+            .as_user(&rig.owner_token())
     }
 
     pub(super) fn with(&self, name: &'static str, value: &str) -> Api {
@@ -77,7 +80,8 @@ impl Api {
         let end = Instant::now() + Duration::from_secs(self.headers["Prefer"]["wait=".len()..].parse().unwrap());
         loop {
             let reply = Reply::read(self.send(method, path, &body));
-            if reply.status != 503 || Instant::now() >= end {
+            let may_repeat = !self.is_strict || reply.text.contains("cannot connect to the cluster");
+            if reply.status != 503 || !may_repeat || Instant::now() >= end {
                 return reply;
             }
         }
@@ -140,10 +144,10 @@ impl Api {
         }
     }
 
-    /// Makes `count` calls at once, spread over all nodes.
+    /// Makes `count` calls at once, spread over all nodes. Losing a race is no reason for a 503, so none is repeated.
     pub(super) fn race(&self, count: usize, call: impl Fn(&Api, usize) -> Reply + Sync) -> Vec<Reply> {
         let call = |index: usize| {
-            let mut api = self.clone();
+            let mut api = Api { is_strict: true, ..self.clone() };
             api.addresses.rotate_left(index % self.addresses.len());
             call(&api, index)
         };

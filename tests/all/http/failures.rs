@@ -13,9 +13,28 @@ fn without_a_quorum_nothing_is_final_and_nothing_is_forgotten() {
     api.open(&[("alice", "100.00")]);
     let [unused] = rig.tokens(["watcher --role operator"]);
     let first = api.pay("before", &one("alice", "bank", "1.00")).is(201);
+    h1_copies_of_a_running_request_wait(&mut rig, &api);
     rig.cluster.kill_all(&[NodeId(2), NodeId(3)]).unwrap();
     h17_the_console_needs_no_quorum(&api.as_user(&unused));
     h2_only_outcomes_are_stored_and_for_good(&mut rig, &api, &first);
+}
+
+fn h1_copies_of_a_running_request_wait(rig: &mut Rig, api: &Api) {
+    api.open(&[("bob", "0.00")]);
+    let (others, body) = ([NodeId(2), NodeId(3)], one("bank", "bob", "1.00"));
+    others.iter().for_each(|node| rig.cluster.pause(*node).unwrap());
+    let copies = [(); 3].map(|()| api.with("Idempotency-Key", "h1").send("POST", "/v1/transactions", body.to_string()));
+    // The node has had the others for at least as long as this copy waits.
+    api.with("Prefer", "wait=1").pay("h1", &body).fails(503, "unavailable");
+    for copy in &copies {
+        copy.set_nonblocking(true).unwrap();
+        assert!(copy.peek(&mut [0]).is_err(), "a copy was answered before the outcome");
+        copy.set_nonblocking(false).unwrap();
+    }
+    others.iter().for_each(|node| rig.cluster.resume(*node).unwrap());
+    let replies = copies.map(|copy| Reply::read(copy).is(201));
+    assert!(replies.iter().all(|reply| reply.text == replies[0].text));
+    assert_eq!(api.balance("bob"), "1.00");
 }
 
 fn h17_the_console_needs_no_quorum(api: &Api) {
