@@ -52,6 +52,10 @@ impl Books {
         self.answers.get(key).into_iter().flatten().any(|(_, response)| response.status == 201)
     }
 
+    fn has_exceeded(&self, key: &str) -> bool {
+        self.answers.get(key).into_iter().flatten().any(|(_, response)| response.body.contains("exceeds_reversible"))
+    }
+
     /// The numbers of keys that several bodies raced for, and of payments whose refunds were capped.
     fn judge(&self) -> Result<(usize, usize), String> {
         if let Some(response) = self.unexpected.first() {
@@ -73,6 +77,14 @@ impl Books {
             let refunded: u64 = refunds.iter().filter(|(key, _)| self.has_committed(key)).map(|(_, cents)| cents).sum();
             if refunded > *paid {
                 return Err(format!("{refunded} cents of {key} were refunded, but it paid {paid}"));
+            }
+            // Refunds only add up, so one that exceeded the rest then does so now.
+            if let Some((refund, _)) =
+                refunds.iter().find(|(it, cents)| refunded + cents <= *paid && self.has_exceeded(it))
+            {
+                return Err(format!(
+                    "{refund} was rejected as too much, but only {refunded} of {paid} cents were refunded"
+                ));
             }
             capped += usize::from(refunded > 0 && refunds.iter().any(|(key, _)| !self.has_committed(key)));
         }
@@ -113,7 +125,11 @@ impl Shop {
     pub(super) async fn close(mut self, patience: Duration) -> Verdict {
         self.reader.shared.stop.store(true, Ordering::Relaxed);
         let ended = timeout(patience, async {
-            while self.clients.join_next().await.is_some() {}
+            while let Some(ended) = self.clients.join_next().await {
+                if let Err(error) = ended {
+                    self.reader.books().unexpected.push(format!("a client failed: {error}"));
+                }
+            }
             self.reader.clone().read().await;
         });
         if ended.await.is_err() {
@@ -316,11 +332,12 @@ mod tests {
     }
 
     #[test]
-    fn refunds_beyond_the_payment_are_found() {
+    fn refunds_beyond_the_payment_or_rejected_within_it_are_found() {
         let refunds = |books: &mut Books| {
             books.refunds.insert("k".to_owned(), (100, vec![("a".to_owned(), 60), ("b".to_owned(), 50)]));
         };
-        assert_eq!(judged(&[("a", "", 201, ""), ("b", "", 402, "")], refunds), Ok((0, 1)));
+        assert_eq!(judged(&[("a", "", 201, ""), ("b", "", 402, "exceeds_reversible")], refunds), Ok((0, 1)));
+        assert!(judged(&[("a", "", 402, ""), ("b", "", 402, "exceeds_reversible")], refunds).is_err());
         assert!(judged(&[("a", "", 201, ""), ("b", "", 201, "")], refunds).is_err());
     }
 }
