@@ -227,7 +227,7 @@ fn a_name_has_one_outcome(desk @ Desk { rig, books }: &Desk<'_>) {
     for round in 0..5 {
         let bodies = ["alice bob 0.01", "bob fees 0.02", "bank alice 0.03", "fees bank 0.04"];
         let results = desk.race(bodies.map(|body| (format!("race-{round}"), pay(body))));
-        assert_eq!(results.iter().filter(|it| *it == "conflict shown").count(), 3, "{results:?}");
+        assert_eq!(results.iter().filter(|it| *it == "conflict hidden").count(), 3, "{results:?}");
         assert!(results.iter().any(|it| it.starts_with("0.0")), "{results:?}");
     }
     assert_eq!(desk.race([0, 1].map(|_| ("twice".to_owned(), pay("bank fees 0.05")))), ["0.05", "0.05"]);
@@ -369,6 +369,13 @@ fn lists(desk @ Desk { rig, books }: &Desk<'_>) {
         statement(Period { newest: true, ..period }).0,
         "100.00 [inv-3/c/94.00 inv-1/a/98.00 inv-1/a/99.00] 94.00"
     );
+    // A period that ends between two pages: the first may lack entries.
+    let now = desk.pay("now", &pay("payer a 0.00")).unwrap().at;
+    let ending = Period { until: Some(Date(now.0 + 300_000)), newest: true, ..Period::default() };
+    let page = |cursor| rig.block_on(books.statement(&ledger, &payer, ending, &Paging { cursor, limit: 1 }, None));
+    let first = page(None).unwrap();
+    until("the period is complete", || page(None).unwrap().complete);
+    assert_eq!(page(first.page.next).unwrap().complete, first.complete);
     let imported = Period { until: Some(Date(2000)), effective: true, ..Period::default() };
     assert_eq!(statement(imported), ("0.00 [old/c/-10.00] -10.00".to_owned(), false));
     assert_eq!(rig.block_on(books.account_at(&ledger, &payer, end, None)).unwrap().balance, parse("94.00"));

@@ -234,10 +234,15 @@ fn the_sample_transactions_cover_every_operation_and_condition_and_commit() {
         Condition::IsNot(is) => ("is_not", is.value.is_some()),
         Condition::AtLeast(_) => ("at_least", true),
         Condition::AtMost(_) => ("at_most", true),
-        other => (other.kind(), true),
+        Condition::AvailableAtLeast(_) => ("available_at_least", true),
+        Condition::AvailableAtMost(_) => ("available_at_most", true),
+        Condition::HeldAtLeast(_) => ("held_at_least", true),
+        Condition::HeldAtMost(_) => ("held_at_most", true),
+        // The first needs a named transaction, and files have no words for the others.
+        Condition::Committed(_) | Condition::NoHolds(_) | Condition::Never(_) => panic!("{condition:?}"),
     };
     let kinds: BTreeSet<_> = all.iter().flat_map(|transaction| &transaction.conditions).map(kind).collect();
-    assert_eq!(kinds.len(), 6, "every condition: {kinds:?}");
+    assert_eq!(kinds.len(), 10, "every condition on keys and amounts: {kinds:?}");
 
     let rig = Rig::by_range("the_sample_transactions_cover_every_operation_and_condition_and_commit");
     for name in SAMPLES {

@@ -16,6 +16,7 @@ fn without_a_quorum_nothing_is_final_and_nothing_is_forgotten() {
     h1_copies_of_a_running_request_wait(&mut rig, &api);
     rig.cluster.kill_all(&[NodeId(2), NodeId(3)]).unwrap();
     h17_the_console_needs_no_quorum(&api.as_user(&unused));
+    a_request_is_charged_for_what_it_will_read(&api);
     h2_only_outcomes_are_stored_and_for_good(&mut rig, &api, &first);
 }
 
@@ -46,6 +47,17 @@ fn h17_the_console_needs_no_quorum(api: &Api) {
         states == [true, false, false]
             && report["groups"].as_array().unwrap().iter().all(|group| group["outage"].is_string())
     });
+}
+
+fn a_request_is_charged_for_what_it_will_read(api: &Api) {
+    // Each waits, and is charged over 8 MiB of the token's 128 MiB.
+    let searches = [(); 16].map(|()| api.send("GET", "/v1/transactions?reference=a&limit=128", ""));
+    searches.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+    let answered = || searches.iter().find(|stream| stream.peek(&mut [0]).is_ok());
+    until("a search is refused", || answered().is_some());
+    let refused = answered().unwrap();
+    refused.set_nonblocking(false).unwrap();
+    Reply::read(refused).fails(429, "overloaded");
 }
 
 fn h2_only_outcomes_are_stored_and_for_good(rig: &mut Rig, api: &Api, before: &Reply) {

@@ -12,7 +12,7 @@ from . import _messages as m
 from . import _model as o
 from ._cluster import Backoff, Changed, Deadline, Tally
 from ._codec import encode
-from ._errors import Denied, DrachmaError, IdConflict, InvalidRequest, Rejected, Unavailable, Unknown
+from ._errors import DrachmaError, IdConflict, InvalidRequest, Rejected, Unavailable, Unknown
 from ._ids import Id, new_id, number_of
 from ._ledger import Command, Default, Ledger, MovedAway, Timeout, final_result, unexpected
 from ._routing import Routes, reserved_account

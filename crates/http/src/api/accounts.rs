@@ -117,8 +117,10 @@ pub(crate) struct Holds {
     get, path = "/v1/ledgers/{ledger}/accounts/{name}/holds", tag = "accounts", params(Holds),
     responses((status = 200, description = "A page.", body = HoldPage)),
 ))]
-pub(crate) async fn list_holds(With(call, Holds { ledger, name, cursor, limit }): With<Holds>) -> Answer {
-    let page = call.books().await?.holds(&ledger.0, &name.0, &paging(cursor, limit), Some(call.time_left())).await?;
+pub(crate) async fn list_holds(With(mut call, Holds { ledger, name, cursor, limit }): With<Holds>) -> Answer {
+    let paging = paging(cursor, limit);
+    call.reserve_records(paging.limit)?;
+    let page = call.books().await?.holds(&ledger.0, &name.0, &paging, Some(call.time_left())).await?;
     call.ok(&HoldPage::from(page))
 }
 
