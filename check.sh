@@ -16,8 +16,8 @@ set -euo pipefail
 cd "$(dirname "$0")"
 
 quick=(format lints tests docs)
-gate=("${quick[@]}" book workflow licences alerts unit seeds models scripts faults examples growth python)
-full=("${gate[@]}" openapi typescript go clients generated console release containers compare cost flood fuzzers many-seeds large-models random-tests planted)
+gate=("${quick[@]}" book workflow licences alerts unit seeds models scripts faults examples growth python typescript go clients openapi console)
+full=("${gate[@]}" generated release containers compare cost flood fuzzers many-seeds large-models random-tests planted)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 # Built with the tests, so with assertions. `full` repeats the important steps with a release build.
@@ -99,6 +99,7 @@ step_models() {
   "$drachma" check commit --bundles
   "$drachma" check commit --bundles --end-at-once --depth 17
   "$drachma" check commit --bundles --end-at-once --late-account --timers 0 --depth 17 --invariant ends-are-known
+  "$drachma" check commit --bundles --end-at-once --locked-account --duplicating --crashes 0 --timers 0 --depth 15
   "$drachma" check commit --elections 0 --crashes 0 --timers 0 --commands 2 --duplicating
   "$drachma" check commit --timers 0 --cancels 1
   "$drachma" check commit --bundles --end-at-once --timers 0 --cancels 2 --depth 14
