@@ -139,7 +139,7 @@ impl View<'_> {
     /// Returns `None` if the cursor is not one of this kind of list.
     pub(crate) fn list(self, list: &List, by: &Grant, looks: &mut usize) -> Option<Listed> {
         if let ListOf::Id(id) = list.of {
-            return Some(self.recorded(id, list.limit, content(list).ok()?, by, looks));
+            return Some(super::recorded::all(self, id, list.limit, content(list).ok()?, by, looks));
         }
         let (rows, next, users) = page(self.state, list, by, looks).ok()?;
         let is_shown = by.has(UserRole::Operator) && users.iter().any(|user| *user != UserNumber::NONE);
@@ -149,49 +149,51 @@ impl View<'_> {
 
     /// Whether one of these lists has to wait: see [`Ledger::query_as_of`](crate::ledger::Ledger::query_as_of).
     pub fn lacks(self, operations: &[Operation], by: &Grant, asked: Date) -> bool {
-        operations.iter().any(|operation| matches!(operation, Operation::List(list) if self.awaits(list, by, asked)))
+        operations
+            .iter()
+            .any(|operation| matches!(operation, Operation::List(list) if awaits(self.state, list, by, asked)))
     }
+}
 
-    /// Whether a transaction in doubt that had voted by `asked` may still add rows to a list. Later votes are ignored,
-    /// so waiting terminates under any load. No transaction is dated before its vote, so a list up to a past date is
-    /// complete. Waiting for another ledger's transfer would reveal it.
-    pub(crate) fn awaits(self, list: &List, by: &Grant, asked: Date) -> bool {
-        // An effective date may be long before the vote.
-        let (commits, until) = (&self.state.commits, list.until.filter(|_| list.of.dated() == Dated::Posted));
-        if let Some(account) = list.of.account() {
-            return match self.state.shards.lookup(account) {
-                Lookup::Local(place) => {
-                    let touches = |held: &Participation| held.needs.effects.as_slice().iter().any(|e| e.place == place);
-                    let bundled = |it: &BundledTransfer| it.place == Some(place);
-                    self.state.is_in_doubt(place)
-                        && (commits.is_any_held(until, asked, touches)
-                            || commits.bundles.is_any_held(until, asked, bundled))
-                }
-                Lookup::NotFound => self.state.is_being_created(account),
-                _ => false,
-            };
-        }
-        let sees = |ledger| by.has_in_ledger(UserRole::Reader, ledger);
-        let of = match list.of {
-            ListOf::Id(id) => return awaits_id(self.state, id, sees, asked),
-            ListOf::Accounts((ledger, _)) => return awaits_ledger(self.state, ledger, asked),
-            ListOf::Ledgers(_) => {
-                let defines = |new: &NewAccount| new.id.is_definition() && sees(new.ledger);
-                let is = |held: &Participation| held.action.transaction().is_some_and(|it| it.creations().any(defines));
-                return commits.is_any_held(None, asked, is);
+/// Whether a transaction in doubt that had voted by `asked` may still add rows to a list. Later votes are ignored,
+/// so waiting terminates under any load. No transaction is dated before its vote, so a list up to a past date is
+/// complete. Waiting for another ledger's transfer would reveal it.
+pub(super) fn awaits(state: &LedgerState, list: &List, by: &Grant, asked: Date) -> bool {
+    // An effective date may be long before the vote.
+    let (commits, until) = (&state.commits, list.until.filter(|_| list.of.dated() == Dated::Posted));
+    if let Some(account) = list.of.account() {
+        return match state.shards.lookup(account) {
+            Lookup::Local(place) => {
+                let touches = |held: &Participation| held.needs.effects.as_slice().iter().any(|e| e.place == place);
+                let bundled = |it: &BundledTransfer| it.place == Some(place);
+                state.is_in_doubt(place)
+                    && (commits.is_any_held(until, asked, touches)
+                        || commits.bundles.is_any_held(until, asked, bundled))
             }
-            of => attribute(of),
+            Lookup::NotFound => state.is_being_created(account),
+            _ => false,
         };
-        let has = |transfer: &Transfer| {
-            let posted = Posted { transfer: *transfer, sides: Sides::Both, posted_at: asked, transaction: None };
-            sees(transfer.ledger) && belongs(list, transfer) && posted.attributes().any(|mark| mark == of)
-        };
-        let changes = |operation: &Operation| changes(self.state, list, operation, has);
-        commits.bundles.is_any_held(until, asked, |it| changes(&Operation::Transfer(it.transfer)))
-            || commits.is_any_held(until, asked, |held| match &held.action {
-                Action::Transfer(transfer) => changes(&Operation::Transfer(**transfer)),
-                Action::Expire(_) => false,
-                Action::Transaction(transaction) => transaction.operations.iter().any(changes),
-            })
     }
+    let sees = |ledger| by.has_in_ledger(UserRole::Reader, ledger);
+    let of = match list.of {
+        ListOf::Id(id) => return awaits_id(state, id, sees, asked),
+        ListOf::Accounts((ledger, _)) => return awaits_ledger(state, ledger, asked),
+        ListOf::Ledgers(_) => {
+            let defines = |new: &NewAccount| new.id.is_definition() && sees(new.ledger);
+            let is = |held: &Participation| held.action.transaction().is_some_and(|it| it.creations().any(defines));
+            return commits.is_any_held(None, asked, is);
+        }
+        of => attribute(of),
+    };
+    let has = |transfer: &Transfer| {
+        let posted = Posted { transfer: *transfer, sides: Sides::Both, posted_at: asked, transaction: None };
+        sees(transfer.ledger) && belongs(list, transfer) && posted.attributes().any(|mark| mark == of)
+    };
+    let changes = |operation: &Operation| changes(state, list, operation, has);
+    commits.bundles.is_any_held(until, asked, |it| changes(&Operation::Transfer(it.transfer)))
+        || commits.is_any_held(until, asked, |held| match &held.action {
+            Action::Transfer(transfer) => changes(&Operation::Transfer(**transfer)),
+            Action::Expire(_) => false,
+            Action::Transaction(transaction) => transaction.operations.iter().any(changes),
+        })
 }

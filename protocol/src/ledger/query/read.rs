@@ -1,6 +1,6 @@
 //! Reads outside the log, and the status of transactions in progress.
 
-use super::rows;
+use super::{lists, rows};
 use crate::ids::{AccountId, Attempt, Epoch, Slot, TxnId};
 use crate::ledger::admission::locks::Lock;
 use crate::ledger::commit::bundles::Bundles;
@@ -189,7 +189,7 @@ fn page(
             let row = state.shards.row(place);
             Ok(Found { reply: Reply::Account(row.account()), version: row.version })
         }
-        _ if asked.is_some_and(|asked| view.awaits(list, by, asked)) => Err(QueryState::InDoubt),
+        _ if asked.is_some_and(|asked| lists::awaits(view.state, list, by, asked)) => Err(QueryState::InDoubt),
         _ => {
             let page = view.list(list, by, looks).ok_or(QueryState::BadCursor)?;
             Ok(Found { reply: Reply::Listed(page), version: state.applied() })

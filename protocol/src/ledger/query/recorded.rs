@@ -57,53 +57,51 @@ impl Page<'_> {
     }
 }
 
-impl View<'_> {
-    /// The first record of an id whose account is here.
-    pub(super) fn recorded_one(self, txn: TxnId, looks: &mut usize) -> Option<Recorded> {
-        match self.state.history.find(txn)? {
-            Record::Posted(row) => Some(recorded(txn, &row.posted)),
-            Record::Row(row) => told_by(self, txn, &row, looks).first().copied(),
-        }
+/// The first record of an id whose account is here.
+pub(super) fn one(view: View<'_>, txn: TxnId, looks: &mut usize) -> Option<Recorded> {
+    match view.state.history.find(txn)? {
+        Record::Posted(row) => Some(recorded(txn, &row.posted)),
+        Record::Row(row) => told_by(view, txn, &row, looks).first().copied(),
     }
+}
 
-    /// A page of the records of an id. Positions are even for posted transfers, and odd for other outcomes, which come
-    /// second. Both logs only grow, so an outcome from before the first page is always found in one of them.
-    pub(crate) fn recorded(
-        self,
-        id: TransferId,
-        limit: u32,
-        from: Option<u64>,
-        by: &Grant,
-        looks: &mut usize,
-    ) -> Listed {
-        let (limit, access) = (limit.min(LIST_LIMIT) as usize, Access::whole(self.state, by));
-        let hidden_looks = if *looks > 0 { LOOKS } else { 0 };
-        let mut page = Page { id, limit, access, looks, hidden_looks, rows: Vec::new() };
-        let (from, residents) = (from.unwrap_or(0), self.state.history.residents());
-        let posted = if from.is_multiple_of(2) {
-            page.add(self.state.history.posted(), from / 2, |at, row, _| {
-                Vec::from_iter(
-                    row.is_record(at, residents).then(|| recorded(TxnId::from(&row.posted.transfer), &row.posted)),
-                )
-            })
-        } else {
-            None
-        };
-        let next = match posted {
-            Some(position) => Some(position * 2),
-            None => {
-                let from = if from.is_multiple_of(2) { 0 } else { from / 2 };
-                let next = page.add(self.state.history.outcomes(), from, |at, (txn, row), looks| {
-                    if row.is_record(*txn, at, residents) { told_by(self, *txn, row, looks) } else { Vec::new() }
-                });
-                next.map(|position| position * 2 + 1)
-            }
-        };
-        // So a query has the second budget only once.
-        let spent = if by.has_everywhere(UserRole::Reader) { hidden_looks - page.hidden_looks } else { usize::MAX };
-        *page.looks = page.looks.saturating_sub(spent);
-        Listed { rows: ListedRows::Recorded(page.rows), next: next.as_ref().map(cursor), by: Vec::new() }
-    }
+/// A page of the records of an id. Positions are even for posted transfers, and odd for other outcomes, which come
+/// second. Both logs only grow, so an outcome from before the first page is always found in one of them.
+pub(super) fn all(
+    view: View<'_>,
+    id: TransferId,
+    limit: u32,
+    from: Option<u64>,
+    by: &Grant,
+    looks: &mut usize,
+) -> Listed {
+    let (limit, access) = (limit.min(LIST_LIMIT) as usize, Access::whole(view.state, by));
+    let hidden_looks = if *looks > 0 { LOOKS } else { 0 };
+    let mut page = Page { id, limit, access, looks, hidden_looks, rows: Vec::new() };
+    let (from, residents) = (from.unwrap_or(0), view.state.history.residents());
+    let posted = if from.is_multiple_of(2) {
+        page.add(view.state.history.posted(), from / 2, |at, row, _| {
+            Vec::from_iter(
+                row.is_record(at, residents).then(|| recorded(TxnId::from(&row.posted.transfer), &row.posted)),
+            )
+        })
+    } else {
+        None
+    };
+    let next = match posted {
+        Some(position) => Some(position * 2),
+        None => {
+            let from = if from.is_multiple_of(2) { 0 } else { from / 2 };
+            let next = page.add(view.state.history.outcomes(), from, |at, (txn, row), looks| {
+                if row.is_record(*txn, at, residents) { told_by(view, *txn, row, looks) } else { Vec::new() }
+            });
+            next.map(|position| position * 2 + 1)
+        }
+    };
+    // So a query has the second budget only once.
+    let spent = if by.has_everywhere(UserRole::Reader) { hidden_looks - page.hidden_looks } else { usize::MAX };
+    *page.looks = page.looks.saturating_sub(spent);
+    Listed { rows: ListedRows::Recorded(page.rows), next: next.as_ref().map(cursor), by: Vec::new() }
 }
 
 /// The record for an outcome, with the transfer that was reserved or posted under it.

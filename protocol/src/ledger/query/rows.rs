@@ -55,7 +55,7 @@ pub(super) fn read(
         }),
         Operation::Hold(txn) => Reply::Hold(holds::current(state, txn, txn.first).map(Box::new)),
         Operation::Outcome(txn) => Reply::Recorded(
-            view.recorded_one(txn, &mut left).filter(|it| Access::whole(state, by).sees(it)).map(Box::new),
+            super::recorded::one(view, txn, &mut left).filter(|it| Access::whole(state, by).sees(it)).map(Box::new),
         ),
         _ => Reply::Label(account.needs_label().then(|| transitions::label(&state.history, account)).flatten()),
     };
