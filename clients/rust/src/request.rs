@@ -267,6 +267,11 @@ impl<'a> RetryLoop<'a> {
         self.attempts.saturating_sub(self.refusals) <= 1
     }
 
+    /// Notes that the last response says that its attempt has no effect.
+    pub(crate) fn turned_away(&mut self) {
+        self.refusals = self.refusals.saturating_add(1);
+    }
+
     /// Whether every attempt was turned away.
     pub(crate) fn has_no_attempt(&self) -> bool {
         self.attempts <= self.refusals

@@ -211,6 +211,7 @@ async fn settle(
                 TransferResult::Denied => return Some(TransactionAnswer::without(Status::Denied)),
                 TransferResult::Retry => {
                     unavailable = false;
+                    retries.turned_away();
                     retries.again_soon();
                 }
                 result => {
