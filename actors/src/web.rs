@@ -90,6 +90,11 @@ impl Server {
 
     async fn attend(self: Arc<Self>, stream: TcpStream, caller: Caller) {
         self.counters.http_connections_open.bump();
+        // Counted before the connection is closed, so that whoever sees it closed finds it counted.
+        let silence = async {
+            caller.silence().await;
+            self.counters.http_connections_closed.bump();
+        };
         tokio::select! {
             biased;
             ended = self.open(stream, &caller) => {
@@ -98,7 +103,7 @@ impl Server {
                 }
             }
             () = caller.displaced.cancelled() => {}
-            () = caller.silence() => self.counters.http_connections_closed.bump(),
+            () = silence => {}
         }
         self.counters.http_connections_open.lower();
     }
