@@ -6,6 +6,7 @@ use drachma_client::{LookupError, Status};
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, SessionId, Slot, TransferId, TxnId};
 use drachma_protocol::message::client::{Call, CancelCall, MapCall, PingCall, QueryCall, ReadCall};
 use drachma_protocol::message::command::CommandKind;
+use drachma_protocol::message::cut::{CutCall, CutQuestion};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
 use drachma_protocol::message::operator::{LeaderTransferCall, NoArguments, OperatorCall, PageCall, ReplaceDiskCall};
 use drachma_protocol::model::{NewAccount, Operation, Pend, Transaction, Transfer, UserRole};
@@ -51,6 +52,7 @@ fn calls() -> Vec<(&'static str, Call)> {
         ("rpmo", Call::Read(ReadCall { account, deadline, epoch })),
         ("rpmo", Call::Lookup(id.clone())),
         ("rpmo", Call::Query(QueryCall { operations: reads(), confirmed: true, deadline, epoch })),
+        ("rpmo", Call::Cut(CutCall { question: CutQuestion::Now(Nothing {}), deadline })),
         ("rpmo", Call::Position(PositionCall { everywhere: false, deadline, epoch })),
         (
             "rpmo",
