@@ -153,6 +153,14 @@ impl Call {
         if self.body.is_empty() { strict::body(b"{}") } else { self.body() }
     }
 
+    /// The same where `{}` means all the money, so a body that is declared must be there: `curl --json "$UNSET"` sends none.
+    pub(crate) fn body_if_declared<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        if self.body.is_empty() && self.headers.contains_key(CONTENT_TYPE) {
+            return Err(kinds::MALFORMED_JSON.because("the request has a Content-Type, but no body; `{}` means all"));
+        }
+        self.optional_body()
+    }
+
     /// Whether `Accept` names CSV, and not JSON.
     pub(crate) fn prefers_csv(&self) -> bool {
         let accept = self.headers.get(ACCEPT).and_then(|value| value.to_str().ok());

@@ -142,7 +142,9 @@ fn h8_racing_refunds_never_exceed_the_payment(_: &Rig, api: &Api) {
     let rest = api.follow("h8:rest", "h8/reverse", json!({})).is(201);
     let rest =
         rest.has(json!({"reverses": "h8", "transfers": [{"from": "h8:b", "amount": "2.00", "effect": "reversed"}]}));
-    api.with("Idempotency-Key", "h8:rest").ask("POST", "/v1/transactions/h8/reverse", "").replays(&rest);
+    let again = api.with("Idempotency-Key", "h8:rest");
+    again.without("Content-Type").ask("POST", "/v1/transactions/h8/reverse", "").replays(&rest);
+    again.ask("POST", "/v1/transactions/h8/reverse", "").fails(400, "malformed_json");
     api.follow("h8:more", "h8/reverse", json!({})).fails(402, "exceeds_reversible");
     let payment = api.transaction("h8").has(json!({"transfers": [{"reversed": "10.00"}]}));
     assert_eq!((payment.json["reversals"].as_array().unwrap().len(), api.balance("h8:a")), (3, json!("10.00")));

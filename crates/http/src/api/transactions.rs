@@ -70,7 +70,7 @@ pub(crate) async fn reverse(With(call, Named { id }): With<Named>) -> Answer {
 }
 
 fn with_amounts(call: &Call, action: impl FnOnce(Option<Vec<books::Amount>>) -> Action) -> Result<Payment, Problem> {
-    let mut request: AmountsRequest = call.optional_body()?;
+    let mut request: AmountsRequest = call.body_if_declared()?;
     let amounts = request.amounts.take().map(|amounts| amounts.into_iter().map(|amount| amount.0).collect());
     request.payment(action(amounts))
 }
