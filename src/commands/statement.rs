@@ -24,8 +24,8 @@ pub(super) async fn statement(
     let period = Period {
         since: page.since.map(Date),
         until: page.until.map(Date),
-        effective: args.effective,
-        newest: page.newest,
+        effective: args.effective.then_some(true),
+        newest: page.newest.then_some(true),
     };
     let (entries, next) = paging::collect(paging::cursor(&page.from)?, page.limit, async |paging| {
         let Statement { ledger, opening, closing, complete, page } =
@@ -35,7 +35,7 @@ pub(super) async fn statement(
             named::Statement { account: account.to_string(), ledger: ledger.to_string(), opening, closing, complete };
         // The page with the newest entry has the closing balance that fits it. The first page says whether all are complete.
         last = Some(match last.take() {
-            Some(first) if period.newest => first,
+            Some(first) if args.page.newest => first,
             Some(named::Statement { complete, .. }) => named::Statement { complete, ..head },
             None => head,
         });

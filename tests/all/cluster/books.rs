@@ -366,17 +366,17 @@ fn lists(desk @ Desk { rig, books }: &Desk<'_>) {
     assert_eq!(statement(period).0, "100.00 [inv-1/a/99.00 inv-1/a/98.00 inv-3/c/94.00] 94.00");
     until("the period is complete", || statement(period).1);
     assert_eq!(
-        statement(Period { newest: true, ..period }).0,
+        statement(Period { newest: Some(true), ..period }).0,
         "100.00 [inv-3/c/94.00 inv-1/a/98.00 inv-1/a/99.00] 94.00"
     );
     // A period that ends between two pages: the first may lack entries.
     let now = desk.pay("now", &pay("payer a 0.00")).unwrap().at;
-    let ending = Period { until: Some(Date(now.0 + 300_000)), newest: true, ..Period::default() };
+    let ending = Period { until: Some(Date(now.0 + 300_000)), newest: Some(true), ..Period::default() };
     let page = |cursor| rig.block_on(books.statement(&ledger, &payer, ending, &Paging { cursor, limit: 1 }, None));
     let first = page(None).unwrap();
     until("the period is complete", || page(None).unwrap().complete);
     assert_eq!(page(first.page.next).unwrap().complete, first.complete);
-    let imported = Period { until: Some(Date(2000)), effective: true, ..Period::default() };
+    let imported = Period { until: Some(Date(2000)), effective: Some(true), ..Period::default() };
     assert_eq!(statement(imported), ("0.00 [old/c/-10.00] -10.00".to_owned(), false));
     assert_eq!(rig.block_on(books.account_at(&ledger, &payer, end, None)).unwrap().balance, parse("94.00"));
     let banks = desk.all(async |paging| books.accounts(&ledger, Some(7), paging, None).await);

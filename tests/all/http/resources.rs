@@ -101,6 +101,8 @@ fn a_statement_has_opening_running_and_closing_balances(_: &Rig, api: &Api) {
     let next = csv.header("drachma-next");
     assert_eq!(api.get(&format!("{path}?cursor={next}")).json["data"].as_array().unwrap().len(), 2);
     api.get(&format!("/v1/ledgers/EUR/accounts/s:b/entries?cursor={next}")).fails(400, "invalid_request");
+    let newest = api.get(&format!("{path}?limit=1&order=desc")).json["next"].as_str().unwrap().to_owned();
+    api.get(&format!("{path}?order=asc&cursor={newest}")).fails(400, "invalid_request");
 }
 
 fn a_search_finds_each_transaction_once(_: &Rig, api: &Api) {

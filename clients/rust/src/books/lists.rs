@@ -47,8 +47,8 @@ fn open<F: Decode, P: Decode>(paging: &Paging, of: Of) -> Result<(Option<F>, Opt
 }
 
 /// Whether a part of a filter is either not given, or that of the cursor.
-fn agrees<T: Default + PartialEq>(given: &T, stored: &T) -> bool {
-    *given == T::default() || given == stored
+fn agrees<T: PartialEq>(given: Option<T>, stored: Option<T>) -> bool {
+    given.is_none() || given == stored
 }
 
 fn page<T>(rows: Vec<T>, of: Of, filter: &impl Encode, next: Option<impl Encode>) -> Page<T> {
@@ -156,7 +156,7 @@ impl Books {
         let (until, (filter, from)) = (self.until(deadline), open(paging, Of::Accounts)?);
         let ledger = self.resolve(ledger, until).await?;
         let filter: (u32, Option<u16>) = filter.unwrap_or((ledger.number, code));
-        if filter.0 != ledger.number || !agrees(&code, &filter.1) {
+        if filter.0 != ledger.number || !agrees(code, filter.1) {
             return Err(other_list());
         }
         let (pages, next) = self.walk(&[ListOf::Accounts(filter)], from, paging.limit, until).await?;
@@ -232,11 +232,15 @@ impl Books {
     ) -> Result<Statement, Error> {
         let (until, (filter, from)) = (self.until(deadline), open(paging, Of::Statement)?);
         let Account { ledger, raw, .. } = self.find_account(ledger, account, until).await?;
-        let filter: StatementOf =
-            filter.unwrap_or((raw.id, (period.since, period.until), (period.effective, period.newest, false)));
+        let filter: StatementOf = filter.unwrap_or((
+            raw.id,
+            (period.since, period.until),
+            (period.effective == Some(true), period.newest == Some(true), false),
+        ));
         let (id, (start, end), (effective, newest, was_complete)) = filter;
-        let dates = agrees(&period.since, &start) && agrees(&period.until, &end);
-        if id != raw.id || !dates || !agrees(&period.effective, &effective) || !agrees(&period.newest, &newest) {
+        let dates = agrees(period.since, start) && agrees(period.until, end);
+        if id != raw.id || !dates || !agrees(period.effective, Some(effective)) || !agrees(period.newest, Some(newest))
+        {
             return Err(other_list());
         }
         if start.zip(end).is_some_and(|(start, end)| start > end) {

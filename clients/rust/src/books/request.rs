@@ -403,7 +403,7 @@ impl Default for Paging {
     }
 }
 
-/// The period and order of a statement. By default: all entries, oldest first.
+/// The period and order of a statement. `None` means what the cursor says; without one, all entries, oldest first.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Period {
     /// The start, inclusive.
@@ -411,7 +411,7 @@ pub struct Period {
     /// The end, exclusive.
     pub until: Option<Date>,
     /// Whether to select by `effective_at`, where a transfer has one. The order stays that of posting.
-    pub effective: bool,
+    pub effective: Option<bool>,
     /// Whether the newest entry comes first.
-    pub newest: bool,
+    pub newest: Option<bool>,
 }

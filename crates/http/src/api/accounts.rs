@@ -180,8 +180,8 @@ pub(crate) async fn list_entries(With(mut call, asked): With<Entries>) -> Answer
     let period = Period {
         since: since.map(|since| since.0),
         until: until.map(|until| until.0),
-        effective: dates == Some(Dates::Effective),
-        newest: order == Some(Order::Desc),
+        effective: dates.map(|dates| dates == Dates::Effective),
+        newest: order.map(|order| order == Order::Desc),
     };
     let paging = paging(cursor, limit);
     call.reserve_records(paging.limit)?;
