@@ -142,7 +142,7 @@ fn date_time(text: &str) -> Result<Date, String> {
         Some("+00:00" | "-00:00") => text[text.len() - "00:00".len()..] < *"24",
         zone => zone == Some("Z"),
     };
-    let expected = "expected a date and time from 1970 on, such as 2026-11-01T00:00:00Z; in a query, write `+` as %2B";
+    let expected = "expected a time from 1970 to 9998, such as 2026-11-01T00:00:00Z; in a query, write `+` as %2B";
     date::parse(text).ok().filter(|_| is_rfc_3339).map(Date).ok_or_else(|| expected.to_owned())
 }
 
