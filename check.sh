@@ -99,7 +99,7 @@ step_models() {
   "$drachma" check commit --bundles
   "$drachma" check commit --bundles --end-at-once --depth 17
   "$drachma" check commit --bundles --end-at-once --late-account --timers 0 --depth 17 --invariant ends-are-known
-  "$drachma" check commit --bundles --end-at-once --locked-account --duplicating --crashes 0 --timers 0 --depth 15
+  "$drachma" check commit --bundles --end-at-once --locked-account --crashes 0 --timers 0 --depth 17
   "$drachma" check commit --elections 0 --crashes 0 --timers 0 --commands 2 --duplicating
   "$drachma" check commit --timers 0 --cancels 1
   "$drachma" check commit --bundles --end-at-once --timers 0 --cancels 2 --depth 14

@@ -81,7 +81,7 @@ fn modelled(bug: Bug) -> Option<(Name, Options)> {
         Bug::OutcomeLeavesHeld => (Name::Commit, bundles),
         Bug::VotesForgotten => (Name::Commit, Options { late_account: true, timers: 0, ..bundles }),
         Bug::VotedAfterEnd => {
-            (Name::Commit, Options { locked_account: true, duplicates: 1, crashes: 0, timers: 0, ..bundles })
+            (Name::Commit, Options { locked_account: true, crashes: 0, timers: 0, ..bundles })
         }
         // It only matters if the home is faulty.
         Bug::UnknownBundleEnded => {

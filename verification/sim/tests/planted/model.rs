@@ -13,6 +13,7 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
     let bundles =
         Options { bundles: true, end_at_once: true, timers: 1, depth: Some(17), threads: 1, ..commit.clone() };
     let late = Options { late_account: true, timers: 0, ..bundles.clone() };
+    let locked = Options { locked_account: true, crashes: 0, timers: 0, ..bundles.clone() };
     let ends = Options { invariants: vec!["ends-are-known".to_owned()], timers: 0, ..bundles.clone() };
     let moving = Options { elections: 0, crashes: 0, ..Options::of(Name::Move) };
     let across = Options { across: true, ..moving.clone() };
@@ -28,6 +29,7 @@ fn each_planted_bug_is_found_with_a_shortest_path() {
         (Name::Commit, &votes, Bug::VotedOnReceipt, "votes-are-applied", 2),
         (Name::Commit, &commit, Bug::ResolvedOnReceipt, "without faults everything comes to rest", 9),
         (Name::Commit, &late, Bug::VotesForgotten, "what is answered is what happened", 15),
+        (Name::Commit, &locked, Bug::VotedAfterEnd, "what is answered is what happened", 17),
         (Name::Commit, &bundles, Bug::OutcomeLeavesHeld, "no attempt is held under an id with an outcome", 15),
         (Name::Commit, &ends, Bug::UnknownBundleEnded, "ends-are-known", 4),
         (Name::Commit, &cancel, Bug::CancelNotRecorded, "what is answered is what happened", 2),

@@ -192,6 +192,7 @@ impl Commit {
         if options.locked_account {
             let (mut state, [prepare, _]) = (model.initial.clone(), closing(setup));
             model.put_first(&mut state, vec![prepare]);
+            assert!(!state.groups[1].books.ledger.view().in_doubt().is_empty(), "the attempt holds the account");
             // Its vote would only add states.
             state.network = Network::new();
             model.initial = state;

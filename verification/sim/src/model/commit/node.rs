@@ -75,7 +75,7 @@ pub(super) fn create_account(slot: Slot) -> Vec<Command> {
 /// the model, so its home presumes that abort, too.
 pub(super) fn closing(setup: Setup) -> [Command; 2] {
     let (id, map) = (TransferId(99), setup.map());
-    let other = Transfer { id, debit: AccountId(2), credit: AccountId(4), ..transfer(0) };
+    let other = Transfer { id: TransferId(0), debit: AccountId(2), credit: AccountId(4), ..transfer(0) };
     let operations = vec![Operation::Transfer(other), Operation::Close(transfer(0).credit)];
     let action = Action::from(Transaction::new(id, Vec::new(), operations));
     let attempt = Attempt { term: Term(0), home: GROUPS[0], ballot: Ballot::default(), number: 1 };
