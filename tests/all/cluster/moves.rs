@@ -87,7 +87,12 @@ fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
         rig.cluster.kill(leader).unwrap();
         rig.await_leader(group, Some(leader));
         load.wait_committed(100);
+        // Both leaders may be voters of the placement group, which the next command needs.
+        if group == G1 {
+            rig.start_node(leader);
+        }
     }
+    rig.await_leader(GroupId(0), None);
     rig.says(0, "shard move s0-s4 g2");
     load.wait_committed(100);
     let answers = load.stop();
