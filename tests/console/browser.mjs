@@ -57,8 +57,10 @@ export class Browser {
     if (method === 'Network.requestWillBeSent') this.requests.push(params.request.url);
     if (method === 'Runtime.exceptionThrown') this.complaints.push(JSON.stringify(params.exceptionDetails));
     if (method === 'Runtime.consoleAPICalled') this.complaints.push(JSON.stringify(params.args));
-    // Chromium logs every problem response of the API, which the console expects and shows.
-    const isExpected = ({ level, source, url }) => level === 'verbose' || (source === 'network' && url?.includes('/v1/'));
+    // Chromium logs every problem response of the API, which the console expects and shows. It fetches the icon at any time,
+    // also after a test has stopped the server.
+    const isExpected = ({ level, source, url, text }) =>
+      level === 'verbose' || (source === 'network' && (url?.includes('/v1/') || (url?.endsWith('/icon.svg') && text.includes('net::ERR_'))));
     if (method === 'Log.entryAdded' && !isExpected(params.entry)) this.complaints.push(`${params.entry.text} ${params.entry.url}`);
   }
 
