@@ -80,9 +80,7 @@ fn modelled(bug: Bug) -> Option<(Name, Options)> {
         Bug::DeposedPresumes => (Name::Commit, usual),
         Bug::OutcomeLeavesHeld => (Name::Commit, bundles),
         Bug::VotesForgotten => (Name::Commit, Options { late_account: true, timers: 0, ..bundles }),
-        Bug::VotedAfterEnd => {
-            (Name::Commit, Options { locked_account: true, crashes: 0, timers: 0, ..bundles })
-        }
+        Bug::VotedAfterEnd => (Name::Commit, Options { locked_account: true, crashes: 0, timers: 0, ..bundles }),
         // It only matters if the home is faulty.
         Bug::UnknownBundleEnded => {
             (Name::Commit, Options { invariants: vec!["ends-are-known".to_owned()], timers: 0, ..bundles })
