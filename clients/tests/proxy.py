@@ -46,6 +46,13 @@ class Proxy:
         self._listeners.append(socket.create_server(address))
         threading.Thread(target=self._accept, args=(self._listeners[-1], target), daemon=True).start()
 
+    def end_loss(self) -> None:
+        """Lets traffic pass again. If the loss was a lasting one, what is still on its way is lost, too."""
+        with self._lock:
+            if self.loss and not self.loss.once:
+                self._cut_all(self.loss.pid)
+            self.loss = None
+
     def close(self) -> None:
         """Stops listening."""
         for listener in self._listeners:
@@ -59,9 +66,12 @@ class Proxy:
 
     def _serve(self, client: socket.socket, source: Address, target: Address) -> None:
         with suppress(OSError), client, socket.create_connection(target) as node:
-            pid = _owner(source[1], client.getsockname()[1], list(self._watched))
-            sockets = self._watched.get(pid, set())
-            sockets.add(client)
+            with self._lock:
+                pid = _owner(source[1], client.getsockname()[1], list(self._watched))
+                if pid is None:
+                    return
+                sockets = self._watched.get(pid, set())
+                sockets.add(client)
             responses = threading.Thread(target=self._pump, args=(node, client, pid, True), daemon=True)
             responses.start()
             self._pump(client, node, pid, False)
@@ -71,24 +81,32 @@ class Proxy:
     def _pump(self, source: socket.socket, sink: socket.socket, pid: int, is_response: bool) -> None:
         with suppress(OSError):
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while (data := source.recv(1 << 16)) and not (pid and self._drops(pid, is_response)):
+            client = sink if is_response else source
+            while (data := source.recv(1 << 16)) and not (pid and self._drops(client, pid, is_response)):
                 sink.sendall(data)
         _cut(source)
         _cut(sink)
 
-    def _drops(self, pid: int, is_response: bool) -> bool:
+    def _drops(self, client: socket.socket, pid: int, is_response: bool) -> bool:
         with self._lock:
+            # A socket that was cut still returns the bytes that it had.
+            if client not in self._watched[pid]:
+                return True
             loss = self.loss
             if not loss or (loss.pid, loss.of_responses) != (pid, is_response) or (loss.once and loss.drops):
                 return False
             if not loss.is_due():
                 return False
             # These bytes may be of some background request, while the wanted ones wait on another connection.
-            for one in list(self._watched[pid]):
-                _cut(one)
+            self._cut_all(pid)
             loss.then()
             loss.drops += 1
             return True
+
+    def _cut_all(self, pid: int) -> None:
+        for one in list(self._watched[pid]):
+            _cut(one)
+        self._watched[pid].clear()
 
 
 def _cut(one: socket.socket) -> None:
@@ -96,14 +114,21 @@ def _cut(one: socket.socket) -> None:
         one.shutdown(socket.SHUT_RDWR)
 
 
-def _owner(source_port: int, port: int, pids: list[int]) -> int:
-    """The process among these that has opened a connection, or 0."""
-    rows = [row.split() for row in Path("/proc/net/tcp").read_text().splitlines()[1:]] if pids else []
-    ends = (f"{source_port:04X}", f"{port:04X}")
-    inodes = {f"socket:[{row[9]}]" for row in rows if (row[1][-4:], row[2][-4:]) == ends}
+def _owner(source_port: int, port: int, pids: list[int]) -> int | None:
+    """The process among these that has opened a connection, or 0. `None` if it is closed, so that nobody can tell."""
+    if not pids:
+        return 0
+    inodes = _inodes(source_port, port)
     for pid in pids:
         for file in Path(f"/proc/{pid}/fd").glob("*"):
             with suppress(OSError):
                 if os.readlink(file) in inodes:
                     return pid
-    return 0
+    return 0 if inodes & _inodes(source_port, port) else None
+
+
+def _inodes(source_port: int, port: int) -> set[str]:
+    """The open sockets between two ports, named as in a process's list of files."""
+    rows = [row.split() for row in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    ends = (f"{source_port:04X}", f"{port:04X}")
+    return {f"socket:[{row[9]}]" for row in rows if (row[1][-4:], row[2][-4:]) == ends and row[9] != "0"}

@@ -98,7 +98,7 @@ class Run:
             while result["outcome"] == "unknown" and not (loss and loss.drops) and time.monotonic() < deadline:
                 result = self.ask(client, user, call)
         finally:
-            self.cluster.proxy.loss = None
+            self.cluster.proxy.end_loss()
         assert not loss or loss.drops > 0, f"{client}: nothing was lost in {step}"
         assert {member: result.get(member) for member in step["expect"]} == step["expect"], f"{client}: {step}"
 
