@@ -90,7 +90,7 @@ impl Server {
 
     async fn attend(self: Arc<Self>, stream: TcpStream, caller: Caller) {
         self.counters.http_connections_open.bump();
-        // Counted before the connection is closed, so that whoever sees it closed finds it counted.
+        // Count it before the connection closes, so that the metric is up to date when the client notices.
         let silence = async {
             caller.silence().await;
             self.counters.http_connections_closed.bump();
