@@ -88,7 +88,8 @@ fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
         rig.await_leader(group, Some(leader));
         load.wait_committed(100);
         // Both leaders may be voters of the placement group, which the next command needs.
-        if group == G1 {
+        let map = rig.cluster.settings().cluster_map();
+        if group == G1 && map.placement_group().unwrap().voters.contains(&leader) {
             rig.start_node(leader);
         }
     }
