@@ -23,12 +23,16 @@ impl Rig {
 
     /// Waits until the move of a shard from g1 is as wanted.
     fn await_move(&mut self, shard: u16, is_so: impl Fn(&MoveStatus) -> bool) {
+        self.await_moves(|moves| moves.iter().any(|status| status.shard == ShardId(shard) && is_so(status)));
+    }
+
+    /// The same for all moves from g1.
+    fn await_moves(&mut self, are_so: impl Fn(&[MoveStatus]) -> bool) {
         let end = std::time::Instant::now() + PATIENCE;
         loop {
             let leader = self.await_leader(G1, None);
             let found = self.try_ask(leader, G1, OperatorCall::Moves(NoArguments {}));
-            let is_it = |status: &MoveStatus| status.shard == ShardId(shard) && is_so(status);
-            if matches!(&found, Some(OperatorAnswer::Moves(page)) if page.moves.iter().any(is_it)) {
+            if matches!(&found, Some(OperatorAnswer::Moves(page)) if are_so(&page.moves)) {
                 return;
             }
             assert!(std::time::Instant::now() < end, "{found:?}");
@@ -82,7 +86,11 @@ fn a_move_goes_on_when_the_leaders_of_source_and_target_are_killed() {
     (0..8).for_each(|number| drop(rig.says(0, &format!("put {part}/{number} {value}"))));
     rig.says(0, "shard move s0-s3 g2 --rate 1KiB --detach");
     for group in [G1, GroupId(2)] {
-        rig.await_move(0, |status| status.phase == MovePhase::Copying && status.bytes > 0);
+        // The shards share the rate, and any of them may go first. The others then wait for minutes.
+        rig.await_moves(|moves| {
+            let copying = || moves.iter().filter(|status| status.phase == MovePhase::Copying);
+            copying().any(|status| status.shard == ShardId(0)) && copying().any(|status| status.bytes > 0)
+        });
         let leader = rig.await_leader(group, None);
         rig.cluster.kill(leader).unwrap();
         rig.await_leader(group, Some(leader));
