@@ -1,0 +1,139 @@
+//! The calls of the change stream. Any replica with a state answers them from what it has applied, and keeps nothing for the reader.
+//! [`stream::Reader`](crate::stream::Reader) turns the answers into one sequence.
+
+use crate::ids::{ClusterId, Epoch, ShardId};
+use crate::model::{Change, ChangeFilter, Cursor, Key, Value};
+use crate::placement::layout::Layout;
+use crate::placement::map::Ownership;
+use crate::time::{Moment, Timestamp};
+use crate::wire::codec::{Nothing, wire_enum, wire_struct};
+
+/// The size of the rows in a page, in bytes of memory. Its last row may exceed that.
+pub const PAGE_BYTES: usize = 512 * 1024;
+
+/// A question to any replica.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum ChangesCall {
+    /// What the stream begins with.
+    Origin(Nothing),
+    /// How far the replica is.
+    Mark(Nothing),
+    /// Rows. `Moved` if the replica has a later epoch, `Lagging` if it has an earlier one or its mark is below `until`.
+    Rows(RowsQuestion),
+    /// The keys of a shard, for a reader of everything. `Moved` if the shard is not here, `Lagging` if the mark is too low.
+    Keys(KeysQuestion),
+}
+wire_enum!(ChangesCall { 1 => Origin, 2 => Mark, 3 => Rows, 4 => Keys });
+
+/// The answer to the [`ChangesCall`] of the same name.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum ChangesAnswer {
+    /// What the stream begins with.
+    Origin(StreamOrigin),
+    /// How far the replica is.
+    Mark(ReplicaMark),
+    /// Some rows.
+    Rows(RowsPage),
+    /// Some keys.
+    Keys(ShardKeys),
+}
+wire_enum!(ChangesAnswer { 1 => Origin, 2 => Mark, 3 => Rows, 4 => Keys });
+
+/// The state before the first change. It is the same in all groups, and never changes.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct StreamOrigin {
+    /// How accounts and keys are divided into shards.
+    pub layout: Layout,
+    /// The accounts from 1 to this number exist from the beginning, in ledger 1; 0 for a user who may not read it.
+    pub accounts: u64,
+    /// The opening balance of each.
+    pub initial_balance: u128,
+    /// The clusters from whose backups this one descends, each with the cut below which they have the same changes (hazard B15).
+    pub ancestors: Vec<(ClusterId, Timestamp)>,
+}
+wire_struct!(StreamOrigin { layout, accounts, initial_balance, ancestors });
+
+/// How far a replica is.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct ReplicaMark {
+    /// The format level of its rows. A reader stops at one above its own (hazard B27).
+    pub level: u8,
+    /// Changes whenever its group gets or loses a shard or an account.
+    pub epoch: Epoch,
+    /// The [`holdings`] of its shards.
+    pub holdings: u64,
+    /// These shards never get another row with a lower timestamp, or an earlier date.
+    pub mark: Moment,
+    /// The greatest timestamp that it has applied. None of its rows is above it.
+    pub last: Timestamp,
+}
+wire_struct!(ReplicaMark { level, epoch, holdings, mark, last });
+
+/// The sum, modulo 2^64, of each shard's crossings and the XXH3 hash of its number as two big-endian bytes. Replicas have each shard
+/// and each account exactly once if their holdings add up to [those of the layout](all_holdings) (hazard B6, rule M8).
+pub fn holdings(shards: impl IntoIterator<Item = Ownership>) -> u64 {
+    shards.into_iter().fold(0, |sum, it| sum.wrapping_add(hash(it.shard)).wrapping_add(it.guests.crossings))
+}
+
+/// The [`holdings`] of a whole cluster.
+pub fn all_holdings(layout: &Layout) -> u64 {
+    (0..layout.shards() as u16).fold(0, |sum, shard| sum.wrapping_add(hash(ShardId(shard))))
+}
+
+fn hash(shard: ShardId) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&shard.0.to_be_bytes())
+}
+
+/// Asks for the rows of a group with `since <= timestamp < until`, in no particular order.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RowsQuestion {
+    /// From the group's [`ReplicaMark`].
+    pub epoch: Epoch,
+    /// The lowest timestamp.
+    pub since: Timestamp,
+    /// The first timestamp that is not wanted. It may fall from page to page.
+    pub until: Timestamp,
+    /// The rows that are wanted.
+    pub filter: ChangeFilter,
+    /// The `position` of the group's last page, of this window or an earlier one; `None` at first. Valid on all its replicas.
+    pub position: Option<Cursor>,
+}
+wire_struct!(RowsQuestion { epoch, since, until, filter, position });
+
+/// Some of the rows that a [`RowsQuestion`] asks for.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RowsPage {
+    /// The rows that the user may read, with their sides in this group. There may be none although more follow.
+    pub rows: Vec<Change>,
+    /// Where the next page begins; after the last page, where a later window may begin.
+    pub position: Cursor,
+    /// Whether it is the last page.
+    pub is_last: bool,
+    /// The greatest timestamp of a dropped change of a key, if that is not below `since`. Changes of keys are then missing.
+    pub trimmed: Option<Timestamp>,
+}
+wire_struct!(RowsPage { rows, position, is_last, trimmed });
+
+/// Asks for the present keys of a shard, in order.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct KeysQuestion {
+    /// The shard.
+    pub shard: ShardId,
+    /// The first key; `None` for the shard's first.
+    pub from: Option<Key>,
+    /// The page must have all changes below this timestamp.
+    pub mark: Timestamp,
+}
+wire_struct!(KeysQuestion { shard, from, mark });
+
+/// Some keys of a shard.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ShardKeys {
+    /// The keys and their values.
+    pub rows: Vec<(Key, Value)>,
+    /// The key at which the next page begins; `None` after the last.
+    pub next: Option<Key>,
+    /// The page has no change above this timestamp.
+    pub last: Timestamp,
+}
+wire_struct!(ShardKeys { rows, next, last });

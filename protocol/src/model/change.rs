@@ -1,0 +1,184 @@
+//! The rows of the change stream.
+
+use bytes::Bytes;
+
+use crate::ids::{AccountId, TxnId};
+use crate::time::Moment;
+use crate::wire::codec::{from_slice, wire_enum, wire_struct, wire_tags};
+
+use super::digest::ContentDigest;
+use super::grant::UserName;
+use super::key::{Key, Value};
+use super::outcome::Outcome;
+use super::record::{Blame, Record};
+use super::transfer::{Sides, Transfer};
+use super::transition::Transition;
+
+/// A row of a transaction.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Change {
+    /// The same in all rows of the transaction, in every group (rule C4).
+    pub at: Moment,
+    /// The transaction. For a single transfer, its own id; an account that is created outside a transaction has the id 0.
+    pub txn: TxnId,
+    /// The user who asked for it. Only a [reader of everything](super::Grant::reads_everything) gets it.
+    pub by: Option<UserName>,
+    /// What the row says.
+    pub what: Changed,
+}
+wire_struct!(Change { at, txn, by, what });
+
+/// The content of a [`Change`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Changed {
+    /// A transfer was posted.
+    Posted(Posting),
+    /// The transaction has its outcome, or an operation in it that has an id of its own.
+    Outcome(Box<Decided>),
+    /// An account was created, closed or reopened, or a pending transfer began or ended.
+    Transition(Box<Transition>),
+    /// A key has a new value, or none.
+    Key((Key, Option<Value>)),
+}
+wire_enum!(Changed { 1 => Posted, 2 => Outcome, 3 => Transition, 4 => Key });
+
+/// A posted transfer.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Posting {
+    /// The transfer.
+    pub transfer: Transfer,
+    /// Its sides in the group that has returned the row. A reader joins them, so its consumers only see `Both`.
+    pub sides: Sides,
+    /// How it was sent.
+    pub kind: PostingKind,
+}
+wire_struct!(Posting { transfer, sides, kind });
+
+/// How a posting relates to the outcome of its transaction.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum PostingKind {
+    /// A single transfer whose posting is also the outcome of its id.
+    Alone,
+    /// A single transfer whose outcome is a row of its own.
+    Recorded,
+    /// An operation of a transaction.
+    Within,
+}
+wire_tags!(PostingKind { 1 => Alone, 2 => Recorded, 3 => Within });
+
+/// The outcome of an id or a name.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Decided {
+    /// The id: that of the transaction, or of an operation in it.
+    pub id: TxnId,
+    /// The outcome; never `IdConflict`.
+    pub outcome: Outcome,
+    /// The digest of the content; `None` if the outcome answers every content, as a cancellation does.
+    pub digest: Option<ContentDigest>,
+    /// For a rejection: its cause, unless it has no single one.
+    pub blame: Option<Blame>,
+    /// For a name: its encoded [`Record`].
+    pub record: Option<Bytes>,
+}
+wire_struct!(Decided { id, outcome, digest, blame, record });
+
+impl Decided {
+    /// The record of the name, if it is one.
+    pub fn decoded(&self) -> Option<Record> {
+        from_slice(self.record.as_ref()?).ok()
+    }
+}
+
+impl Change {
+    /// The memory that it takes, in bytes.
+    pub fn bytes(&self) -> usize {
+        size_of::<Change>()
+            + match &self.what {
+                Changed::Posted(_) => 0,
+                Changed::Outcome(it) => size_of::<Decided>() + it.record.as_ref().map_or(0, Bytes::len),
+                Changed::Transition(_) => size_of::<Transition>(),
+                Changed::Key((key, value)) => key.as_bytes().len() + value.as_ref().map_or(0, |it| it.as_bytes().len()),
+            }
+    }
+}
+
+impl Changed {
+    /// The transfer of a posting or a hold, and the row's sides.
+    pub fn sided(&self) -> Option<(&Transfer, Sides)> {
+        match self {
+            Changed::Posted(posting) => Some((&posting.transfer, posting.sides)),
+            Changed::Transition(transition) => match &**transition {
+                Transition::Hold(hold) => Some((&hold.transfer, hold.sides)),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+}
+
+/// Selects rows of the change stream. A row of the ledger must match all of `ledger`, `account` and `code` that are given.
+/// A transaction with a selected row also has its outcome, and with it its name.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ChangeFilter {
+    /// Whether to select rows of the ledger at all: accounts, postings, holds and rejections.
+    pub of_ledger: bool,
+    /// Only this ledger.
+    pub ledger: Option<u32>,
+    /// Only this account, on either side of a transfer.
+    pub account: Option<AccountId>,
+    /// Only transfers, holds and new accounts with this code.
+    pub code: Option<u16>,
+    /// The changes of the keys that begin with these bytes; `None` for no keys.
+    pub keys: Option<Bytes>,
+}
+wire_struct!(ChangeFilter { of_ledger, ledger, account, code, keys });
+
+impl ChangeFilter {
+    /// Every row.
+    pub const ALL: ChangeFilter =
+        ChangeFilter { of_ledger: true, ledger: None, account: None, code: None, keys: Some(Bytes::new()) };
+
+    /// Every row but those of keys.
+    pub const LEDGER: ChangeFilter = ChangeFilter { of_ledger: true, ledger: None, account: None, code: None, keys: None };
+
+    /// Whether it selects every row of the ledger.
+    pub fn has_whole_ledger(&self) -> bool {
+        self.of_ledger && self.ledger.is_none() && self.account.is_none() && self.code.is_none()
+    }
+
+    fn has(&self, ledger: Option<u32>, accounts: &[AccountId], code: Option<u16>) -> bool {
+        self.of_ledger
+            && self.ledger.is_none_or(|it| Some(it) == ledger)
+            && self.account.is_none_or(|it| accounts.contains(&it))
+            && self.code.is_none_or(|it| Some(it) == code)
+    }
+
+    /// Whether it selects a row for its own sake. Only a record says what a rejected transaction was about, so a rejected id
+    /// has no ledger and no code, and only its first account.
+    pub fn selects(&self, row: &Changed) -> bool {
+        match row {
+            Changed::Key((key, _)) => self.keys.as_ref().is_some_and(|prefix| key.as_bytes().starts_with(prefix)),
+            _ if self.has_whole_ledger() => true,
+            Changed::Posted(Posting { transfer: it, .. }) => {
+                self.has(Some(it.ledger), &[it.debit, it.credit], Some(it.code))
+            }
+            Changed::Transition(transition) => {
+                let code = match &**transition {
+                    Transition::Created((new, _)) => Some(new.code),
+                    Transition::Hold(hold) => Some(hold.transfer.code),
+                    Transition::Switched(_) => None,
+                };
+                self.has(Some(transition.ledger()), &transition.accounts(), code)
+            }
+            Changed::Outcome(decided) if decided.outcome == Outcome::Committed => false,
+            Changed::Outcome(decided) => {
+                let Some(Record { ledgers, operations, .. }) = decided.decoded() else {
+                    return self.has(None, &[decided.id.first], None);
+                };
+                let subjects = operations.iter().flat_map(|(_, operation)| operation.subjects()).flatten();
+                let accounts = Vec::from_iter(subjects.filter_map(|subject| subject.account()));
+                ledgers.into_iter().any(|ledger| self.has(Some(ledger), &accounts, None))
+            }
+        }
+    }
+}

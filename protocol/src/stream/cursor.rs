@@ -1,0 +1,130 @@
+//! Places in the change stream.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::ids::{AccountId, ClusterId, TransferId, TxnId};
+use crate::message::changes::StreamOrigin;
+use crate::model::Change;
+use crate::time::Timestamp;
+
+/// A place between two transactions of the change stream. It survives failovers and moves. Store it in the same transaction as the
+/// results of the changes before it, and each change takes effect exactly once.
+///
+/// Its text has hexadecimal digits and hyphens, and at most 115 characters.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct ChangeCursor {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// All changes below this timestamp are before the cursor.
+    pub timestamp: Timestamp,
+    /// So are those with this very timestamp, up to and including this transaction.
+    pub txn: Option<TxnId>,
+}
+
+/// Why a cursor cannot be used.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum CursorError {
+    /// The text is not a cursor.
+    #[error("this is not a cursor of the change stream; pass one exactly as it was returned")]
+    Malformed,
+    /// It belongs to an unrelated cluster.
+    #[error("the cursor belongs to another cluster, {0}; read this one from the start")]
+    Foreign(ClusterId),
+    /// It belongs to a cluster from whose backup this one was restored, and is beyond the restored cut (hazard B15).
+    #[error("the cursor is beyond the cut to which this cluster was restored; undo what came after {0}, and continue from there")]
+    Diverged(ChangeCursor),
+}
+
+impl ChangeCursor {
+    /// The place before everything, even before the opening accounts.
+    pub fn start(cluster: ClusterId) -> ChangeCursor {
+        ChangeCursor::before(cluster, Timestamp(0))
+    }
+
+    /// The place after all changes below a timestamp.
+    pub fn before(cluster: ClusterId, timestamp: Timestamp) -> ChangeCursor {
+        ChangeCursor { cluster, timestamp, txn: None }
+    }
+
+    /// The place after the transaction of a row.
+    pub fn after(cluster: ClusterId, row: &Change) -> ChangeCursor {
+        ChangeCursor { cluster, timestamp: row.at.timestamp, txn: Some(row.txn) }
+    }
+
+    /// Whether a row is before it.
+    pub fn has_passed(&self, row: &Change) -> bool {
+        (row.at.timestamp, Some(row.txn)) <= (self.timestamp, self.txn)
+    }
+
+    /// The same place in the stream of a cluster with this origin.
+    ///
+    /// # Errors
+    /// If that stream does not have it.
+    pub fn in_stream(self, cluster: ClusterId, origin: &StreamOrigin) -> Result<ChangeCursor, CursorError> {
+        if self.cluster != cluster {
+            let ancestor = origin.ancestors.iter().find(|(ancestor, _)| *ancestor == self.cluster);
+            let (_, cut) = ancestor.ok_or(CursorError::Foreign(self.cluster))?;
+            if (self.timestamp, self.txn) > (*cut, None) {
+                return Err(CursorError::Diverged(ChangeCursor::before(cluster, *cut)));
+            }
+        }
+        Ok(ChangeCursor { cluster, ..self })
+    }
+}
+
+impl fmt::Display for ChangeCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}-{:016x}", self.cluster.0, self.timestamp.0)?;
+        self.txn.map_or(Ok(()), |txn| write!(f, "-{:x}-{:x}", txn.id.0, txn.first.0))
+    }
+}
+
+impl FromStr for ChangeCursor {
+    type Err = CursorError;
+
+    fn from_str(text: &str) -> Result<ChangeCursor, CursorError> {
+        let numbers: Option<Vec<u128>> = text.splitn(4, '-').map(|it| u128::from_str_radix(it, 16).ok()).collect();
+        let (cluster, timestamp, txn) = match numbers.as_deref() {
+            Some(&[cluster, timestamp]) => (cluster, timestamp, None),
+            Some(&[cluster, timestamp, id, first]) => {
+                (cluster, timestamp, Some(TxnId { id: TransferId(id), first: AccountId(first) }))
+            }
+            _ => return Err(CursorError::Malformed),
+        };
+        let cursor = ChangeCursor { cluster: ClusterId(cluster), timestamp: Timestamp(timestamp as u64), txn };
+        // Only one text for each cursor, so that a truncated timestamp is not taken for an earlier one.
+        if cursor.to_string() == text { Ok(cursor) } else { Err(CursorError::Malformed) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::placement::layout::Layout;
+
+    const TXN: Option<TxnId> = Some(TxnId { id: TransferId(u128::MAX), first: AccountId(7) });
+
+    #[test]
+    fn a_cursor_has_one_text() {
+        for txn in [None, TXN] {
+            let cursor = ChangeCursor { cluster: ClusterId(5), timestamp: Timestamp(1 << 60), txn };
+            assert_eq!(cursor.to_string().parse(), Ok(cursor));
+        }
+        let text = ChangeCursor::start(ClusterId(5)).to_string();
+        for bad in ["", "start", &text[..text.len() - 1], &format!("{text}-1"), &format!("{text}-1-2-3")] {
+            assert_eq!(bad.parse::<ChangeCursor>(), Err(CursorError::Malformed), "{bad}");
+        }
+    }
+
+    #[test]
+    fn b15_a_cursor_of_the_old_cluster_is_valid_up_to_the_restored_cut() {
+        let (old, new, ancestors) = (ClusterId(1), ClusterId(2), vec![(ClusterId(1), Timestamp(10))]);
+        let origin = StreamOrigin { layout: Layout::hash(1), accounts: 0, initial_balance: 0, ancestors };
+        let at = |cluster, timestamp, txn| ChangeCursor { cluster, timestamp: Timestamp(timestamp), txn };
+        assert_eq!(at(old, 9, TXN).in_stream(new, &origin), Ok(at(new, 9, TXN)));
+        assert_eq!(at(old, 10, None).in_stream(new, &origin), Ok(at(new, 10, None)));
+        assert_eq!(at(old, 10, TXN).in_stream(new, &origin), Err(CursorError::Diverged(at(new, 10, None))));
+        assert_eq!(at(ClusterId(3), 0, None).in_stream(new, &origin), Err(CursorError::Foreign(ClusterId(3))));
+    }
+}
