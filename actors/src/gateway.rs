@@ -287,7 +287,7 @@ impl Responder {
             | Call::Write(_)
             | Call::Cut(_)
             | Call::Position(_) => Responder::Role(RoleKind::Leader),
-            Call::Lookup(_) | Call::ReplicaRead(_) => Responder::Role(RoleKind::Replica),
+            Call::Lookup(_) | Call::ReplicaRead(_) | Call::Changes(_) => Responder::Role(RoleKind::Replica),
             Call::Map(_) | Call::Ping(_) | Call::Grant(_) => Responder::Gateway,
             Call::Operator(call) => match call {
                 OperatorCall::NodeStatus(_)

@@ -14,7 +14,7 @@
 //! | data placement | [`placement`] |
 //! | messages | [`message`] |
 //! | replicated state machine; policies | [`ledger`]; [`balancer`]: when to move shards and leaders, and to replace nodes |
-//! | interface of the roles | [`role`] |
+//! | interface of the roles; readers | [`role`]; [`stream`]: all changes in one order |
 //! | roles | [`paxos`] replicates the log within a group, [`txn`] commits transactions across groups, and moves shards, [`placer`] executes placement events |
 
 pub mod balancer;
@@ -34,6 +34,7 @@ pub mod planted;
 pub mod quorum;
 pub mod rng;
 pub mod role;
+pub mod stream;
 pub mod time;
 pub mod txn;
 pub mod wal;

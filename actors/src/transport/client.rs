@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use drachma_config::NodeLimits;
 use drachma_protocol::ids::{GroupId, Origin, TxnId};
+use drachma_protocol::message::changes::{ChangesCall, PAGE_BYTES};
 use drachma_protocol::message::client::{Call, QueryCall, Request, Response, Why};
 use drachma_protocol::message::cut::{CodeTotals, CutCall, CutQuestion};
 use drachma_protocol::message::faults::FailpointStep;
@@ -73,7 +74,11 @@ fn room(call: &Call) -> usize {
     let rows = |limit: u32| (limit as usize).min(BATCH_LIMIT);
     match call {
         Call::Operator(OperatorCall::Keys(_)) => REPLIES_LIMIT,
-        Call::Cut(CutCall { question: CutQuestion::Now(_), .. }) => REPLIES_LIMIT,
+        Call::Cut(CutCall { question: CutQuestion::Now(_) | CutQuestion::Check(_), .. }) => REPLIES_LIMIT,
+        Call::Cut(CutCall { question: CutQuestion::Reach(_), .. }) | Call::Changes(ChangesCall::Origin(_)) => {
+            PAGE_BYTES / 2
+        }
+        Call::Changes(ChangesCall::Rows(_) | ChangesCall::Keys(_)) => 2 * PAGE_BYTES,
         Call::Cut(CutCall { question: CutQuestion::Sums(_), .. }) => size_of::<CodeTotals>() << u16::BITS,
         Call::Query(QueryCall { operations, .. }) | Call::ReplicaRead(ReplicaReadCall { operations, .. }) => {
             operations.iter().map(most_of).sum::<usize>().min(REPLIES_LIMIT)

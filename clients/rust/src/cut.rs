@@ -1,4 +1,4 @@
-//! Reads at a cut through all groups: trial balances, and whether a period is complete.
+//! Reads at a cut through all groups: trial balances, checks, and whether a period is complete.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,9 +6,10 @@ use std::time::Duration;
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::client::{Call, Response, Why};
 use drachma_protocol::message::cut::{
-    CompleteQuestion, CutAnswer, CutCall, CutQuestion, SumsQuestion, TrialBalance, cut_after,
+    Check, CheckQuestion, CompleteQuestion, CutAnswer, CutCall, CutQuestion, SumsQuestion, TrialBalance, cut_after,
 };
-use drachma_protocol::time::Date;
+use drachma_protocol::model::Cursor;
+use drachma_protocol::time::{Date, Moment, Timestamp};
 use drachma_protocol::wire::codec::Nothing;
 use tokio::time::Instant;
 
@@ -28,20 +29,36 @@ impl Client {
     /// # Errors
     /// `Denied`; `Unavailable` or `Unknown` if a group does not respond in time, or keeps a transaction in doubt.
     pub async fn trial_balance(&self, ledger: u32, deadline: Option<Duration>) -> Result<TrialBalance, Status> {
-        let (inner, until, mut backoff) = (&*self.inner, self.until(deadline), Backoff::of_moves());
-        loop {
-            match at_one_cut(inner, ledger, until).await {
-                Ok(balance) => return Ok(balance),
-                Err(Miss::Over(status)) => return Err(status),
-                Err(Miss::Moved(_)) if until.is_some_and(|until| until <= Instant::now()) => {
-                    return Err(Status::Unknown);
-                }
-                Err(Miss::Moved(_)) => {
-                    single::pause(&mut backoff, until).await;
-                    learn_all(inner, until).await?;
-                }
-            }
-        }
+        let question = |cut, bookmark| CutQuestion::Sums(SumsQuestion { ledger, cut, bookmark });
+        let accept = |answer| if let CutAnswer::Sums(it) = answer { Some(it) } else { None };
+        let (inner, until) = (&*self.inner, self.until(deadline));
+        let (cut, parts) = between_moves(inner, until, || at_one_cut(inner, &question, accept, until)).await?;
+        Ok(TrialBalance::of_groups(cut, parts))
+    }
+
+    /// The digests of the whole state at one cut, which includes everything that was acknowledged before the call. A replay of the
+    /// change stream must lead to them. It needs a reader of everything.
+    ///
+    /// # Errors
+    /// As [`Client::trial_balance`].
+    pub async fn check(&self, deadline: Option<Duration>) -> Result<Check, Status> {
+        let question = |cut, bookmark| CutQuestion::Check(CheckQuestion { cut, bookmark });
+        let accept = |answer| if let CutAnswer::Check(it) = answer { Some(it) } else { None };
+        let (inner, until) = (&*self.inner, self.until(deadline));
+        let (cut, parts) = between_moves(inner, until, || at_one_cut(inner, &question, accept, until)).await?;
+        Ok(Check::of_groups(cut, parts))
+    }
+
+    /// A timestamp above every change that was acknowledged before the call, and above every change that is dated before `date`.
+    /// It waits until that date has passed in all groups.
+    ///
+    /// # Errors
+    /// As [`Client::trial_balance`].
+    pub async fn cut(&self, date: Option<Date>, deadline: Option<Duration>) -> Result<Timestamp, Status> {
+        let question = CutQuestion::Reach(Moment { date: date.unwrap_or_default(), ..Moment::default() });
+        let (inner, until) = (&*self.inner, self.until(deadline));
+        between_moves(inner, until, || async { Ok(now(inner, &inner.router.route([]), &question, until).await?.0) })
+            .await
     }
 
     /// Whether an account will never get another posting or hold that is dated before `until`: that date has passed in its group,
@@ -63,24 +80,56 @@ impl Client {
     }
 }
 
-/// One attempt, which fails if something moves between its two rounds.
-async fn at_one_cut(inner: &Inner, ledger: u32, until: Option<Instant>) -> Result<TrialBalance, Miss> {
-    let route = &inner.router.route([]);
+/// Repeats an attempt until nothing moves during it.
+async fn between_moves<T, F: Future<Output = Result<T, Miss>>>(
+    inner: &Inner,
+    until: Option<Instant>,
+    attempt: impl Fn() -> F,
+) -> Result<T, Status> {
+    let mut backoff = Backoff::of_moves();
+    loop {
+        match attempt().await {
+            Ok(found) => return Ok(found),
+            Err(Miss::Over(status)) => return Err(status),
+            Err(Miss::Moved(_)) if until.is_some_and(|until| until <= Instant::now()) => return Err(Status::Unknown),
+            Err(Miss::Moved(_)) => {
+                single::pause(&mut backoff, until).await;
+                learn_all(inner, until).await?;
+            }
+        }
+    }
+}
+
+/// The first round: a cut, and the bookmark of each group.
+async fn now(
+    inner: &Inner,
+    route: &Route,
+    question: &CutQuestion,
+    until: Option<Instant>,
+) -> Result<(Timestamp, Vec<(GroupId, Cursor)>), Miss> {
     let groups: BTreeSet<GroupId> = route.shards().owners.iter().copied().collect();
     let now = |answer| if let CutAnswer::Now(it) = answer { Some(it) } else { None };
-    let asked = groups.iter().map(|group| ask(inner, route, *group, CutQuestion::Now(Nothing {}), now, until));
+    let asked = groups.iter().map(|group| ask(inner, route, *group, question.clone(), now, until));
     let nows = join_all(asked).await.into_iter().collect::<Result<Vec<_>, Miss>>()?;
     let cut = cut_after(nows.iter(), route.shards().owners.len()).ok_or(Miss::Moved(None))?;
-    let sums = |answer| if let CutAnswer::Sums(it) = answer { Some(it) } else { None };
-    let asked = groups.iter().zip(nows).map(|(group, now)| {
-        ask(inner, route, *group, CutQuestion::Sums(SumsQuestion { ledger, cut, bookmark: now.bookmark }), sums, until)
-    });
-    let parts = join_all(asked).await.into_iter().collect::<Result<Vec<_>, Miss>>()?;
-    Ok(TrialBalance::of_groups(cut, parts))
+    Ok((cut, groups.into_iter().zip(nows.into_iter().map(|now| now.bookmark)).collect()))
+}
+
+/// Both rounds. They fail if something moves between them.
+async fn at_one_cut<T>(
+    inner: &Inner,
+    question: &impl Fn(Timestamp, Cursor) -> CutQuestion,
+    accept: fn(CutAnswer) -> Option<T>,
+    until: Option<Instant>,
+) -> Result<(Timestamp, Vec<T>), Miss> {
+    let route = &inner.router.route([]);
+    let (cut, bookmarks) = now(inner, route, &CutQuestion::Now(Nothing {}), until).await?;
+    let asked = bookmarks.into_iter().map(|(group, it)| ask(inner, route, group, question(cut, it), accept, until));
+    Ok((cut, join_all(asked).await.into_iter().collect::<Result<_, Miss>>()?))
 }
 
 /// Asks a group until `accept` accepts an answer.
-async fn ask<T>(
+pub(crate) async fn ask<T>(
     inner: &Inner,
     route: &Route,
     group: GroupId,

@@ -96,6 +96,7 @@ mod batch;
 mod batcher;
 pub mod books;
 mod chain;
+mod changes;
 mod conflict;
 mod connection;
 mod cut;
@@ -136,6 +137,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 pub use crate::chain::Linked;
+pub use crate::changes::{Changes, ChangesError};
 
 use crate::backoff::Backoff;
 use crate::batcher::Batcher;
@@ -153,8 +155,9 @@ use crate::window::Windows;
 
 // All types that the functions here take and return.
 pub use drachma_protocol::ids::{AccountId, ClusterId, Epoch, GroupId, NodeId, ShardId, Slot, TransferId, TxnId};
+pub use drachma_protocol::message::changes::{KeysQuestion, ShardKeys, StreamOrigin};
 pub use drachma_protocol::message::client::MapDone;
-pub use drachma_protocol::message::cut::{CodeTotals, TrialBalance};
+pub use drachma_protocol::message::cut::{Check, CodeTotals, TrialBalance};
 pub use drachma_protocol::message::level::Level;
 pub use drachma_protocol::message::operator;
 pub use drachma_protocol::message::token::{NoToken, SessionToken};
@@ -164,6 +167,8 @@ pub use drachma_protocol::model::{
     PostPending, Posted, Put, Reason, Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer,
     UserName, UserRole, Value, VoidPending,
 };
+pub use drachma_protocol::model::{Change, ChangeFilter, Changed, Decided, Posting, PostingKind, Transition};
+pub use drachma_protocol::stream::{ChangeCursor, CursorError, StreamError, Window};
 pub use drachma_protocol::time::{Date, Dated, LogTime, Span, Timestamp};
 
 pub use crate::find::LookupError;

@@ -29,7 +29,7 @@ pub(crate) struct ReplicaAnswer {
 }
 
 /// The nodes of a group, in the order in which a read tries them.
-fn in_turn(inner: &Inner, group: GroupId) -> Vec<NodeId> {
+pub(crate) fn in_turn(inner: &Inner, group: GroupId) -> Vec<NodeId> {
     let mut nodes = inner.router.readers(group);
     let turn = usize::try_from(random() % nodes.len().max(1) as u64).unwrap_or(0);
     nodes.rotate_left(turn);
@@ -151,18 +151,28 @@ pub(crate) fn differ<'a>(answers: impl Iterator<Item = &'a ReplicaReadDone>) -> 
 /// Asks one replica once; `None` if it does not respond.
 async fn ask(
     inner: &Inner,
-    (group, node): (GroupId, NodeId),
+    at: (GroupId, NodeId),
     operations: &[Operation],
     (after, settled): (Slot, bool),
+    until: Option<Instant>,
+) -> Option<Response> {
+    let (operations, epoch) = (operations.to_vec(), inner.router.map().0.map.epoch);
+    let call = |deadline| Call::ReplicaRead(ReplicaReadCall { operations, after, settled, deadline, epoch });
+    ask_node(inner, at, call, until).await
+}
+
+/// The same for any call, which gets the time that the replica has.
+pub(crate) async fn ask_node(
+    inner: &Inner,
+    (group, node): (GroupId, NodeId),
+    call: impl FnOnce(Span) -> Call,
     until: Option<Instant>,
 ) -> Option<Response> {
     let link = inner.router.link(node)?;
     let now = Instant::now();
     let patience = until.map_or(now + PATIENCE, |until| until.min(now + PATIENCE));
     let deadline = Span(u64::try_from((patience - now).as_micros()).unwrap_or(u64::MAX));
-    let epoch = inner.router.map().0.map.epoch;
-    let call = ReplicaReadCall { operations: operations.to_vec(), after, settled, deadline, epoch };
-    let request = Request { group, call: Call::ReplicaRead(call) };
+    let request = Request { group, call: call(deadline) };
     let asking = timeout_at(patience, async {
         let (pipe, _) = link.pipe(false).await.ok()?;
         pipe.send(&request).await.ok()?.await

@@ -71,14 +71,16 @@ use snapshot::Snapshot;
 pub use commit::bundles::Bundles;
 pub use genesis::{Genesis, Limits};
 pub use history::outcomes::Known;
+pub(crate) use query::check::Checking;
 pub use query::export::Export;
 pub(crate) use query::export::Unfinished;
 pub use query::guests::Tenancy;
 pub(crate) use query::pass::Pass;
 pub use query::read::{QueryState, ReadState};
-pub(crate) use query::sums::Summing;
-pub use query::timeline::{Change, Changed, Timeline};
+pub(crate) use query::sums::{Summing, since_bookmark};
+pub use query::timeline::Timeline;
 pub use query::totals::TotalsScan;
+pub(crate) use shards::accounts::OPENING;
 pub(crate) use shards::evaluate::{replies_of, swapped_of};
 pub use state::{LedgerState, View};
 

@@ -8,7 +8,7 @@
 //! anything about them.
 //!
 //! Dates mostly grow with the position, but not always: the index has the earliest and latest date of each run, and
-//! skips the runs outside the requested period. It has the same for effective dates.
+//! skips the runs outside the requested period. It has the same for effective dates, and a few [`Spans`] of timestamps.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -21,8 +21,8 @@ use foldhash::quality::FixedState;
 use super::CHUNKS;
 use super::file::{PageWriter, Pages, RowDevice, RowFile, reads};
 use crate::ids::TxnId;
-use crate::time::{Date, Dated};
-use crate::wire::codec::wire_struct;
+use crate::time::{Date, Dated, Timestamp};
+use crate::wire::codec::{Decode, DecodeError, Encode, Reader, wire_struct};
 
 /// Maximum number of rows in a run.
 pub(crate) const RUN: usize = 4096;
@@ -69,6 +69,11 @@ pub(crate) trait Indexed {
         self.date()
     }
 
+    /// The row's timestamp, if the change stream reads it.
+    fn timestamp(&self) -> Option<Timestamp> {
+        None
+    }
+
     /// The row's ledger, if it is searched by [`Wanted::ledgers`].
     fn ledger(&self) -> u32 {
         0
@@ -80,21 +85,86 @@ pub(crate) trait Indexed {
     }
 }
 
+/// The timestamps of a run of rows, as a few inclusive ranges. With only one, a run that has both new rows and the old ones of a move
+/// would overlap every window of the change stream.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Spans {
+    /// In ascending order, with room for one more while the nearest two are merged.
+    all: [(Timestamp, Timestamp); Spans::LIMIT + 1],
+    len: usize,
+}
+
+impl Spans {
+    const LIMIT: usize = 8;
+    const NONE: Spans = Spans { all: [(Timestamp(0), Timestamp(0)); Spans::LIMIT + 1], len: 0 };
+    /// A timestamp that is at most this many nanoseconds after the last range extends it.
+    const NEAR: u64 = 10_000_000;
+
+    #[inline]
+    fn add(&mut self, timestamp: Timestamp) {
+        match self.all[..self.len].last_mut() {
+            Some((first, last)) if *first <= timestamp && timestamp.0.saturating_sub(last.0) <= Spans::NEAR => {
+                *last = timestamp.max(*last);
+            }
+            _ => self.insert(timestamp),
+        }
+    }
+
+    fn insert(&mut self, timestamp: Timestamp) {
+        let at = self.all[..self.len].partition_point(|(_, last)| *last < timestamp);
+        if at < self.len && self.all[at].0 <= timestamp {
+            return;
+        }
+        self.all.copy_within(at..self.len, at + 1);
+        (self.all[at], self.len) = ((timestamp, timestamp), self.len + 1);
+        let gap = |at: &usize| self.all[*at].0.0.saturating_sub(self.all[*at - 1].1.0);
+        if let Some(at) = (1..self.len).min_by_key(gap).filter(|_| self.len > Spans::LIMIT) {
+            self.all[at - 1].1 = self.all[at].1;
+            self.all.copy_within(at + 1.., at);
+            self.len -= 1;
+            self.all[self.len] = Spans::NONE.all[0];
+        }
+    }
+
+    /// Whether a row of the run may have one of these timestamps.
+    pub(crate) fn overlap(&self, wanted: &Range<Timestamp>) -> bool {
+        self.all[..self.len].iter().any(|(first, last)| *first < wanted.end && wanted.start <= *last)
+    }
+}
+
+impl Encode for Spans {
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.all[..self.len].encode(out);
+    }
+}
+
+impl Decode for Spans {
+    fn decode(reader: &mut Reader<'_>) -> Result<Spans, DecodeError> {
+        let found = Vec::<(Timestamp, Timestamp)>::decode(reader)?;
+        let mut spans = Spans { len: found.len(), ..Spans::NONE };
+        spans.all[..Spans::LIMIT].get_mut(..found.len()).ok_or(DecodeError::Number)?.copy_from_slice(&found);
+        Ok(spans)
+    }
+}
+
 /// The earliest and latest dates of a run of rows.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct Dates {
     posted: (Date, Date),
     effective: (Date, Date),
+    timestamps: Spans,
 }
-wire_struct!(Dates { posted, effective });
+wire_struct!(Dates { posted, effective, timestamps });
 
 impl Dates {
     /// No rows yet.
-    const NONE: Dates = Dates { posted: (Date(u64::MAX), Date(0)), effective: (Date(u64::MAX), Date(0)) };
+    const NONE: Dates =
+        Dates { posted: (Date(u64::MAX), Date(0)), effective: (Date(u64::MAX), Date(0)), timestamps: Spans::NONE };
 
     fn add(&mut self, row: &impl Indexed) {
         let with = |(first, last): (Date, Date), date| (first.min(date), last.max(date));
         (self.posted, self.effective) = (with(self.posted, row.date()), with(self.effective, row.effective()));
+        row.timestamp().into_iter().for_each(|timestamp| self.timestamps.add(timestamp));
     }
 
     fn overlap(&self, wanted: &RangeInclusive<Date>, dated: Dated) -> bool {
@@ -115,7 +185,7 @@ pub(crate) struct AttributeIndex {
     runs: VecDeque<Arc<Vec<u64>>>,
     /// Entries of the newest rows, unsorted.
     open: Vec<u64>,
-    /// The dates of each run, flushed ones included: 32 bytes for thousands of rows.
+    /// The dates of each run, flushed ones included: 184 bytes for thousands of rows.
     dates: Vec<Dates>,
 }
 
@@ -178,6 +248,12 @@ impl AttributeIndex {
         for of in row.attributes() {
             self.open.push(self.hash(&of) | rest);
         }
+    }
+
+    /// The end of the run that has a position, which must exist, and the timestamps of its rows.
+    pub(crate) fn timestamps(&self, position: u64) -> (u64, &Spans) {
+        let run = position as usize / self.run;
+        (((run + 1) * self.run) as u64, &self.dates[run].timestamps)
     }
 
     /// Removes the entries of the newest run, which is not full.

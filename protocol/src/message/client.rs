@@ -14,6 +14,7 @@ use crate::time::Span;
 use crate::wire::codec::{Nothing, wire_enum, wire_struct, wire_tags};
 use crate::wire::tolerant::{strict, tolerant};
 
+use super::changes::{ChangesAnswer, ChangesCall};
 use super::command::{ClientCommand, CommandKind};
 use super::cut::{CutAnswer, CutCall};
 use super::level::{
@@ -69,10 +70,12 @@ pub enum Call {
     Grant(Nothing),
     /// Read at a cut through all groups, or ask whether a period is complete.
     Cut(CutCall),
+    /// Read the change stream from any replica.
+    Changes(ChangesCall),
 }
 wire_enum!(Call {
     1 => Command, 2 => Read, 3 => Cancel, 4 => Lookup, 5 => Map, 6 => Operator, 7 => Query, 8 => Ping, 9 => Grant,
-    16 => Write, 17 => Position, 18 => ReplicaRead, 19 => Cut,
+    16 => Write, 17 => Position, 18 => ReplicaRead, 19 => Cut, 20 => Changes,
 });
 
 impl Call {
@@ -86,6 +89,7 @@ impl Call {
             | Call::Query(_)
             | Call::Position(_)
             | Call::ReplicaRead(_)
+            | Call::Changes(_)
             | Call::Cut(_) => UserRole::Reader,
             Call::Cancel(_) => UserRole::Poster,
             // It is acknowledged before it is checked.
@@ -233,11 +237,13 @@ pub enum Response {
     Grant(Grant),
     /// The answer to a question about a cut.
     Cut(CutAnswer),
+    /// The answer to a reader of the change stream.
+    Changes(ChangesAnswer),
 }
 wire_enum!(Response {
     1 => Registered, 2 => Transfers, 3 => Created, 4 => Read, 5 => Outcome, 6 => Map, 7 => Refused, 8 => Operator,
     9 => Transaction, 10 => Queried, 11 => Transactions, 12 => Ping, 13 => Late, 14 => Grant, 16 => Written, 17 => Position,
-    18 => ReplicaRead, 19 => Cut,
+    18 => ReplicaRead, 19 => Cut, 20 => Changes,
 });
 
 /// The results of a batch.

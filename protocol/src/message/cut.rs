@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use crate::ids::AccountId;
-use crate::model::Cursor;
+use crate::model::{Checksums, Cursor, Key};
 use crate::placement::map::Ownership;
 use crate::planted::{Bug, planted};
-use crate::time::{Date, Span, Timestamp};
+use crate::time::{Date, Moment, Span, Timestamp};
 use crate::wire::codec::{Nothing, wire_enum, wire_struct};
 
 /// A question to a group's leader, which answers it after a quorum has confirmed it.
@@ -33,8 +33,62 @@ pub enum CutQuestion {
     Sums(SumsQuestion),
     /// Whether an account has all its rows of a period.
     Complete(CompleteQuestion),
+    /// As `Now`, once the group's mark has reached this timestamp and this date.
+    Reach(Moment),
+    /// The group's part of a check, for a reader of everything. `Moved` as for `Sums`.
+    Check(CheckQuestion),
 }
-wire_enum!(CutQuestion { 1 => Now, 2 => Sums, 3 => Complete });
+wire_enum!(CutQuestion { 1 => Now, 2 => Sums, 3 => Complete, 4 => Reach, 5 => Check });
+
+/// Asks for the digests of the state at a cut.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct CheckQuestion {
+    /// The cut. It must be above the `last` that came with the bookmark.
+    pub cut: Timestamp,
+    /// From this group's [`GroupNow`].
+    pub bookmark: Cursor,
+}
+wire_struct!(CheckQuestion { cut, bookmark });
+
+/// The maximum size of the keys that a group's [`KeysCheck`] leaves out, in bytes.
+pub const CHANGED_KEYS_BYTES: usize = 1024 * 1024;
+
+/// The digests of the live state at a cut. They do not come from the change stream, so they prove that a replay of it is whole.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Check {
+    /// The state has all changes with a lower timestamp, and no others.
+    pub cut: Timestamp,
+    /// The digests of accounts, holds and outcomes.
+    pub sums: Checksums,
+    /// The digest of the keys; `None` if too many have changed since the cut.
+    pub keys: Option<KeysCheck>,
+}
+wire_struct!(Check { cut, sums, keys });
+
+/// The digest of the keys that have not changed since a cut.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct KeysCheck {
+    /// The digest.
+    pub digest: u128,
+    /// The other keys.
+    pub changed: Vec<Key>,
+}
+wire_struct!(KeysCheck { digest, changed });
+
+impl Check {
+    /// Adds up the parts of all groups.
+    pub fn of_groups(cut: Timestamp, parts: impl IntoIterator<Item = Check>) -> Check {
+        let mut whole = Check { cut, sums: Checksums::default(), keys: Some(KeysCheck::default()) };
+        for part in parts {
+            whole.sums.add(part.sums);
+            whole.keys = whole.keys.zip(part.keys).map(|(mut all, more)| {
+                all.changed.extend(more.changed);
+                KeysCheck { digest: all.digest.wrapping_add(more.digest), ..all }
+            });
+        }
+        whole
+    }
+}
 
 /// Asks for the sums of a ledger's accounts at a cut.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -67,8 +121,10 @@ pub enum CutAnswer {
     Sums(TrialBalance),
     /// True if no such row will ever come. False if the period has not ended, or a transaction of it stays in doubt.
     Complete(bool),
+    /// The digests of the group's state.
+    Check(Check),
 }
-wire_enum!(CutAnswer { 1 => Now, 2 => Sums, 3 => Complete });
+wire_enum!(CutAnswer { 1 => Now, 2 => Sums, 3 => Complete, 5 => Check });
 
 /// How far a group is.
 #[derive(Clone, Debug, Eq, PartialEq)]

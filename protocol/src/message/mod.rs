@@ -7,6 +7,7 @@
 
 pub mod activity;
 pub mod address;
+pub mod changes;
 pub mod client;
 pub mod command;
 pub mod cut;

@@ -139,7 +139,8 @@ impl ChangeFilter {
         ChangeFilter { of_ledger: true, ledger: None, account: None, code: None, keys: Some(Bytes::new()) };
 
     /// Every row but those of keys.
-    pub const LEDGER: ChangeFilter = ChangeFilter { of_ledger: true, ledger: None, account: None, code: None, keys: None };
+    pub const LEDGER: ChangeFilter =
+        ChangeFilter { of_ledger: true, ledger: None, account: None, code: None, keys: None };
 
     /// Whether it selects every row of the ledger.
     pub fn has_whole_ledger(&self) -> bool {

@@ -229,6 +229,11 @@ impl Grant {
         self.has(UserRole::Reader) && self.bounds(UserRole::Reader).is_none_or(|rights| rights.names.is_none())
     }
 
+    /// Whether the user may read all ledgers, keys and names.
+    pub fn reads_everything(&self) -> bool {
+        self.has_everywhere(UserRole::Reader) && self.sees_all_names()
+    }
+
     /// The user, if there is one.
     pub fn user(&self) -> Option<&UserName> {
         self.0.as_ref().map(|rights| &rights.user)

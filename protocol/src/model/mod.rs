@@ -4,6 +4,8 @@
 
 mod account;
 mod action;
+mod change;
+pub(crate) mod checksum;
 mod digest;
 mod grant;
 mod key;
@@ -25,6 +27,8 @@ mod tests;
 
 pub use account::{Account, Balance, BalancesAt, CreateResult, Flags, LEDGERS_LIMIT, NewAccount};
 pub use action::{Action, EncodedAction};
+pub use change::{Change, ChangeFilter, Changed, Decided, Posting, PostingKind};
+pub use checksum::Checksums;
 pub use digest::ContentDigest;
 pub(crate) use grant::is_within_share;
 pub use grant::{BOUNDS_LIMIT, Grant, NAME_LIMIT, UserName, UserRole};

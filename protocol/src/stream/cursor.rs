@@ -32,7 +32,9 @@ pub enum CursorError {
     #[error("the cursor belongs to another cluster, {0}; read this one from the start")]
     Foreign(ClusterId),
     /// It belongs to a cluster from whose backup this one was restored, and is beyond the restored cut (hazard B15).
-    #[error("the cursor is beyond the cut to which this cluster was restored; undo what came after {0}, and continue from there")]
+    #[error(
+        "the cursor is beyond the cut to which this cluster was restored; undo what came after {0}, and continue from there"
+    )]
     Diverged(ChangeCursor),
 }
 

@@ -15,7 +15,7 @@ const LAYERS: &[&[&str]] = &[
     &["placement"],
     &["message"],
     &["ledger", "balancer"],
-    &["role"],
+    &["role", "stream"],
     &["paxos", "txn", "placer"],
 ];
 

@@ -4,6 +4,7 @@
 //! up an outcome therefore works for names, too. Only the home adds the record, in the same step as the outcome.
 
 use crate::ids::TxnId;
+use crate::ledger::shards::own;
 use crate::ledger::state::LedgerState;
 use crate::ledger::users::Stamp;
 use crate::message::client::TransactionDone;
@@ -21,8 +22,13 @@ pub(super) fn settle(
     let decision = Decision::of(rejection, stamp.date);
     state.record(stamp.txn, Some(digest), rejection, stamp);
     let record = Record::of(transaction?, decision)?;
-    state.history.add_record(stamp.txn, &record);
+    add_record(state, stamp.txn, &record);
     Some(decision)
+}
+
+fn add_record(state: &mut LedgerState, txn: TxnId, record: &Record) {
+    let checksum = state.history.add_record(txn, record);
+    own::count_outcome(&mut state.shards, txn, checksum);
 }
 
 /// Cancels an id or a name that has no outcome, whatever its content. Returns the result for clients that wait for it.
@@ -30,7 +36,7 @@ pub(super) fn cancel(state: &mut LedgerState, name: Option<TxnName>, stamp: Stam
     state.record(stamp.txn, None, Some(Reason::Cancelled.into()), stamp);
     let record = name.map(|name| Record::cancelled(name, stamp.date));
     if let Some(record) = &record {
-        planted!(Bug::CancelWithoutRecord => {}, else state.history.add_record(stamp.txn, record));
+        planted!(Bug::CancelWithoutRecord => {}, else add_record(state, stamp.txn, record));
     }
     let result = TransferResult::Done(Outcome::Rejected(Reason::Cancelled));
     TransactionDone { decision: record.map(|record| record.decision), ..result.into() }

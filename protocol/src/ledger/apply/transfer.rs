@@ -13,6 +13,7 @@ use crate::ledger::admission::queue::{QueuedKind, QueuedTransfer, Requester};
 use crate::ledger::meter::Sample;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::moves::Closing;
+use crate::ledger::shards::own;
 use crate::ledger::shards::post;
 use crate::ledger::shards::post::Posting;
 use crate::ledger::state::LedgerState;
@@ -190,7 +191,8 @@ impl LedgerState {
             self.history.meter.count(|| Sample::Accounts(txn.first, txn.first));
         }
         let stamp = planted!(Bug::OutcomeStampedLocally => self.clock.stamp(stamp.by, stamp.txn), else stamp);
-        self.history.record(txn, digest, rejection, stamp);
+        let checksum = self.history.record(txn, digest, rejection, stamp);
+        own::count_outcome(&mut self.shards, txn, checksum);
     }
 
     /// Posts transfers that have passed all checks. They are posted together: each account obeys its rules before and

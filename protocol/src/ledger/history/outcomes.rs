@@ -7,6 +7,8 @@
 //! participant for another home. The first kind moves with the account (hazard G6). The second stays for ever, because a prepare or
 //! a decision may arrive again at any time (hazard G7). No other row is ever found, whether it is still on the disk or not.
 
+use bytes::Bytes;
+
 use super::linked::Log;
 use super::posted::PostedRow;
 use super::residents::{Origin, Residents};
@@ -16,9 +18,9 @@ use crate::ledger::digest::RowHasher;
 use crate::ledger::history::attribute::Attribute;
 use crate::ledger::users::{Stamp, UserNumber};
 use crate::lsm::attribute_index::Indexed;
-use crate::model::{Blame, ContentDigest, Decision, Outcome, Reason, Rejection, Transfer};
+use crate::model::{Blame, ContentDigest, Decided, Decision, Outcome, Reason, Rejection, Transfer, checksum};
 use crate::planted::{Bug, planted};
-use crate::time::{Date, Moment};
+use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::{to_vec, wire_struct};
 
 /// The recorded outcome of an id, compared with the content of a transaction.
@@ -78,6 +80,11 @@ impl OutcomeRow {
         Origin { log: Log::Ids, position, stay: self.stay }
     }
 
+    /// The row as the change stream has it.
+    pub(crate) fn decided(&self, id: TxnId, record: Option<Bytes>) -> Decided {
+        Decided { id, outcome: self.outcome, digest: (!self.any).then_some(self.digest), blame: self.blame, record }
+    }
+
     /// Whether the group knows an id by this row.
     pub(crate) fn is_record(&self, txn: TxnId, position: u64, residents: &Residents) -> bool {
         self.is_pinned || residents.needs(txn.first, self.origin(position))
@@ -95,6 +102,10 @@ impl Indexed for Named {
     /// Outcomes have no date attribute, because they are only found by id.
     fn date(&self) -> Date {
         Date(0)
+    }
+
+    fn timestamp(&self) -> Option<Timestamp> {
+        Some(self.1.at.timestamp)
     }
 
     fn attributes(&self) -> impl Iterator<Item = Attribute> {
@@ -152,17 +163,19 @@ impl History {
         compare(self, TxnId::from(transfer), |posted| posted == transfer, || transfer.digest())
     }
 
-    /// Records a rejection, or with `None` a commit, at the id's home. It must be the first outcome of the id.
+    /// Records a rejection, or with `None` a commit, at the id's home. It must be the first outcome of the id. Returns its
+    /// [checksum].
     pub(crate) fn record(
         &mut self,
         txn: TxnId,
         digest: Option<ContentDigest>,
         rejection: Option<Rejection>,
         stamp: Stamp,
-    ) {
+    ) -> u128 {
         assert!(self.find(txn).is_none(), "an outcome is final");
         let row = new_row(self, txn, digest, rejection, stamp);
         push(self, txn, row);
+        checksum::of_outcome(row.at, row.within.unwrap_or(txn), &row.decided(txn, None))
     }
 
     /// Records an outcome that another group has decided. A commit always gets a row: the group may know the id already, but only

@@ -14,7 +14,7 @@ use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::Indexed;
 use crate::model::{Posted, Sides};
 use crate::planted::{Bug, planted};
-use crate::time::{Date, Moment};
+use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::{to_vec, wire_struct};
 
 /// A posted transfer.
@@ -47,6 +47,10 @@ impl Indexed for PostedRow {
 
     fn effective(&self) -> Date {
         self.posted.effective()
+    }
+
+    fn timestamp(&self) -> Option<Timestamp> {
+        Some(self.moment().timestamp)
     }
 
     fn ledger(&self) -> u32 {

@@ -17,7 +17,7 @@ use super::{History, ROW_DISK_BYTES, count_row_of};
 use crate::ids::{AccountId, TxnId};
 use crate::ledger::users::UserNumber;
 use crate::lsm::attribute_index::Indexed;
-use crate::model::Record;
+use crate::model::{Record, checksum};
 use crate::time::Date;
 use crate::wire::codec::{from_slice, to_vec, wire_struct};
 
@@ -79,12 +79,15 @@ pub(crate) fn gather(
 }
 
 impl History {
-    /// Stores the record of a name.
+    /// Stores the record of a name, and returns its [checksum].
     ///
     /// # Panics
     /// Unless the last outcome is that of the name, recorded at its home, and has no record yet.
-    pub(crate) fn add_record(&mut self, txn: TxnId, record: &Record) {
-        push(self, txn, to_vec(record).into());
+    pub(crate) fn add_record(&mut self, txn: TxnId, record: &Record) -> u128 {
+        let record = to_vec(record);
+        let sum = checksum::of_record(&record);
+        push(self, txn, record.into());
+        sum
     }
 
     /// The record of a name whose home is here, and the user of its outcome.
@@ -93,9 +96,13 @@ impl History {
             let counts = self.residents.shard_of(txn.first, row.origin(position)).is_some();
             (counts && !row.is_pinned).then_some((position, *row))
         })?;
-        let bytes = gather((position, &row), self.records.len(), |at| self.records.at(at))?;
-        Some((from_slice(&bytes).ok()?, row.by))
+        Some((from_slice(&encoded(self, position, &row)?).ok()?, row.by))
     }
+}
+
+/// The encoded record of the outcome at a position, if it has one.
+pub(crate) fn encoded(history: &History, position: u64, outcome: &OutcomeRow) -> Option<Vec<u8>> {
+    gather((position, outcome), history.records.len(), |at| history.records.at(at))
 }
 
 /// Adds the encoded record of the outcome that has just arrived.

@@ -14,7 +14,7 @@ use crate::ids::{AccountId, TransferId, TxnId};
 use crate::ledger::users::Stamp;
 use crate::lsm::attribute_index::Indexed;
 use crate::model::{Label, PendingState, PendingTransfer, Transition};
-use crate::time::Date;
+use crate::time::{Date, Timestamp};
 use crate::wire::codec::{to_vec, wire_struct};
 
 /// A transition, and its place among all changes.
@@ -54,6 +54,10 @@ impl Indexed for TransitionRow {
 
     fn date(&self) -> Date {
         self.stamp.date
+    }
+
+    fn timestamp(&self) -> Option<Timestamp> {
+        Some(self.stamp.timestamp)
     }
 
     fn ledger(&self) -> u32 {

@@ -1,5 +1,7 @@
 //! Read-only queries, which bypass the log.
 
+mod changes;
+pub(super) mod check;
 mod cursor;
 mod directory;
 pub(super) mod export;

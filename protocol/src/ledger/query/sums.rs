@@ -14,7 +14,7 @@ use crate::ledger::state::LedgerState;
 use crate::message::client::Why;
 use crate::message::cut::{CodeTotals, SumsQuestion, TrialBalance};
 use crate::message::moves::HistoryCursor;
-use crate::model::{Grant, Sides, Transition, UserRole};
+use crate::model::{Cursor, Sides, Transition};
 use crate::time::Timestamp;
 use crate::wire::codec::from_slice;
 
@@ -61,23 +61,18 @@ pub(crate) struct Summing {
     codes: BTreeMap<u16, Sum>,
 }
 
-impl Summing {
-    /// Checks a question; returns where the history ended at its bookmark.
-    ///
-    /// # Errors
-    /// If the user may not read the ledger, the bookmark is not one, the group has got or lost data since, or more than `rows`
-    /// would have to be read. A client can make up a bookmark, so only this limit bounds the work.
-    pub(crate) fn check(ledger: &Ledger, question: &SumsQuestion, by: &Grant, rows: u64) -> Result<HistoryCursor, Why> {
-        if !by.has_in_ledger(UserRole::Reader, question.ledger) {
-            return Err(Why::Denied);
-        }
-        let (epoch, from): (Epoch, HistoryCursor) =
-            from_slice(question.bookmark.as_bytes()).map_err(|_| Why::Malformed)?;
-        let end = ledger.timeline().end();
-        let behind = end.posted.saturating_sub(from.posted) + end.transitions.saturating_sub(from.transitions);
-        if epoch == ledger.view().map().epoch && behind <= rows { Ok(from) } else { Err(Why::Moved) }
-    }
+/// Where the history ended at a bookmark.
+///
+/// # Errors
+/// If the bookmark is not one, the group has got or lost data since, or more than `rows` would have to be read. A client can make up
+/// a bookmark, so only this limit bounds the work.
+pub(crate) fn since_bookmark(ledger: &Ledger, bookmark: &Cursor, rows: u64) -> Result<HistoryCursor, Why> {
+    let (epoch, from): (Epoch, HistoryCursor) = from_slice(bookmark.as_bytes()).map_err(|_| Why::Malformed)?;
+    let behind = HistoryCursor { balances: u64::MAX, ..from }.rows_until(ledger.timeline().end());
+    if epoch == ledger.view().map().epoch && behind <= rows { Ok(from) } else { Err(Why::Moved) }
+}
 
+impl Summing {
     /// Freezes the accounts. The group's mark must have reached the cut.
     ///
     /// # Panics

@@ -2,8 +2,9 @@
 
 use std::ops::Range;
 
+use super::changes::{self, Budget, Reading};
 use super::cursor::cursor;
-use crate::ids::{AccountId, ShardId, TxnId};
+use crate::ids::ShardId;
 use crate::ledger::Ledger;
 use crate::ledger::access::Access;
 use crate::ledger::commit::Participation;
@@ -13,33 +14,10 @@ use crate::ledger::state::LedgerState;
 use crate::message::client::Why;
 use crate::message::cut::{CompleteQuestion, GroupNow};
 use crate::message::moves::HistoryCursor;
-use crate::model::{Grant, Key, Outcome, Posted, Sides, Subject, Transition, UserRole, Value};
+use crate::model::{Change, Grant, Subject, UserRole};
+use crate::placement::map::Ownership;
 use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
-
-/// A row of a transaction.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Change {
-    /// The same in all rows of the transaction, in every group (rule C4).
-    pub at: Moment,
-    /// The transaction.
-    pub txn: TxnId,
-    /// What the row says.
-    pub what: Changed,
-}
-
-/// The content of a [`Change`].
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Changed {
-    /// A transfer was posted, with its sides in this group.
-    Posted(Posted),
-    /// The transaction has its outcome, or an operation in it that has an id of its own.
-    Outcome(TxnId, Outcome),
-    /// An account was created, closed or reopened, or a pending transfer began or ended.
-    Transition(Transition),
-    /// A key has a new value, or none.
-    Key(Key, Option<Value>),
-}
 
 /// Tells which changes a group has, and which it may still get.
 #[derive(Clone, Copy)]
@@ -77,10 +55,15 @@ impl Timeline<'_> {
         self.state.history.end()
     }
 
+    /// The shards for which the mark speaks.
+    pub(super) fn shards(self) -> Vec<Ownership> {
+        let (map, group) = (self.state.shards.map(), self.state.shards.group());
+        map.shards_of(group).into_iter().filter_map(|shard| map.ownership(shard)).collect()
+    }
+
     /// How far the group is.
     pub(crate) fn now(self) -> GroupNow {
-        let (map, group) = (self.state.shards.map(), self.state.shards.group());
-        let shards = map.shards_of(group).into_iter().filter_map(|shard| map.ownership(shard)).collect();
+        let (map, shards) = (self.state.shards.map(), self.shards());
         let last = planted!(Bug::NowFromMarks => Timestamp(self.mark().timestamp.0 - 1), else self.last());
         GroupNow { last, shards, bookmark: cursor(&(map.epoch, self.end())) }
     }
@@ -113,30 +96,10 @@ impl Timeline<'_> {
 
     /// The rows of the history from a position on that count for this group, log by log. For checkers.
     pub fn changes(self, from: HistoryCursor) -> Vec<Change> {
-        let (history, mut changes) = (&self.state.history, Vec::new());
-        let counts = |account: AccountId, origin| history.residents().shard_of(account, origin).is_some();
-        for (position, row) in history.posted().rows(from.posted..u64::MAX) {
-            let Some(posted) = row.counted(position, history.residents()) else { continue };
-            let (at, txn) = (row.moment(), posted.transaction.unwrap_or(TxnId::from(&posted.transfer)));
-            changes.push(Change { at, txn, what: Changed::Posted(posted) });
-            if row.named && posted.sides != Sides::Credit {
-                changes.push(Change { at, txn, what: Changed::Outcome(txn, Outcome::Committed) });
-            }
-        }
-        for (position, row) in history.transitions().rows(from.transitions..u64::MAX) {
-            let what = row.counted(position, history.residents()).map(Changed::Transition);
-            changes.extend(what.map(|what| Change { at: row.stamp.moment(), txn: row.stamp.txn, what }));
-        }
-        // A pinned row is a participant's note. The id's own group has the outcome.
-        for (position, (txn, row)) in history.outcomes().rows(from.outcomes..u64::MAX) {
-            if !row.is_pinned && counts(txn.first, row.origin(position)) {
-                changes.push(Change {
-                    at: row.at,
-                    txn: row.within.unwrap_or(txn),
-                    what: Changed::Outcome(txn, row.outcome),
-                });
-            }
-        }
+        let mut reading =
+            Reading { wanted: Timestamp(0)..Timestamp(u64::MAX), bookmark: from, next: from, end: self.end() };
+        let mut changes = Vec::new();
+        while !reading.go_on(self.state, &mut Budget::of(usize::MAX), &mut changes) {}
         changes
     }
 
@@ -148,7 +111,6 @@ impl Timeline<'_> {
 
     /// One of these changes.
     pub fn key_change(self, shard: ShardId, number: u64) -> Option<Change> {
-        let change = key_changes::of(&self.state.shards, shard)?.get(number)?.clone();
-        Some(Change { at: change.stamp.moment(), txn: change.stamp.txn, what: Changed::Key(change.key, change.value) })
+        Some(changes::of_key(self.state, key_changes::of(&self.state.shards, shard)?.get(number)?))
     }
 }

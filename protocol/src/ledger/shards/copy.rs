@@ -51,8 +51,10 @@ pub(crate) enum TableRow {
     Manifest(Manifest),
     /// A recent change of a key, or how many were dropped.
     KeyChange(KeyChangeRow),
+    /// The checksum of the shard's outcomes.
+    Outcomes(u128),
 }
-wire_enum!(TableRow { 1 => Account, 2 => Key, 3 => Pending, 4 => Manifest, 8 => KeyChange });
+wire_enum!(TableRow { 1 => Account, 2 => Key, 3 => Pending, 4 => Manifest, 8 => KeyChange, 9 => Outcomes });
 
 /// What the layout does not tell about the contents of a move. It is not sent for a shard without moved accounts.
 #[derive(Clone, Default, Eq, PartialEq)]
@@ -141,11 +143,12 @@ impl Sums {
         manifest: &Manifest,
         accounts: usize,
         (keys, changes): (KeySums, &KeyChanges),
-        pending: u64,
+        (pending, outcomes): (u64, u128),
     ) -> ShardSummary {
         let mut added = self.added.clone();
         changes.summarise(&mut added);
         added.row(b'M', &[manifest]);
+        added.add(outcomes);
         let digest = added.total().wrapping_sub(self.removed.total()).wrapping_add(keys.digest);
         let differences = self.differences.iter().filter(|(_, sum)| **sum != 0).map(|(ledger, sum)| (*ledger, *sum));
         ShardSummary { accounts: accounts as u64, keys: keys.len, pending, digest, differences: differences.collect() }
@@ -162,11 +165,13 @@ struct Image {
     keys: Vec<Arc<Piece>>,
     key_sums: KeySums,
     key_changes: KeyChanges,
+    outcomes: u128,
 }
 
 impl Image {
     fn of(shard: &mut Shard) -> Image {
-        let Shard { accounts, is_opened: _, keys, key_sums, key_changes, pending, tenants: _, stay: _ } = shard;
+        let Shard { accounts, is_opened: _, keys, key_sums, key_changes, pending, outcomes, tenants: _, stay: _ } =
+            shard;
         Image {
             accounts: accounts.freeze(),
             pending: pending.freeze(),
@@ -174,6 +179,7 @@ impl Image {
             keys: keys.freeze().collect(),
             key_sums: *key_sums,
             key_changes: key_changes.freeze(),
+            outcomes: *outcomes,
         }
     }
 }
@@ -223,7 +229,8 @@ impl Changes {
     pub(crate) fn rows_left(&self) -> u64 {
         let pieces = (self.old.keys.len() - self.keys[0].piece).max(self.new.keys.len() - self.keys[1].piece);
         let rows = self.new.accounts.len() - self.accounts + self.pending_end() - self.pending;
-        (rows + self.key_changes.len() + pieces * sorted::PIECE) as u64
+        (rows + self.key_changes.len() + usize::from(self.old.outcomes != self.new.outcomes) + pieces * sorted::PIECE)
+            as u64
     }
 
     /// The position after the last pending transfer of either image.
@@ -241,6 +248,9 @@ impl Changes {
         }
         if let Some(index) = self.key_changes.next() {
             return Some(TableRow::KeyChange(self.new.key_changes.row_after(&self.old.key_changes, index)));
+        }
+        if std::mem::replace(&mut self.old.outcomes, self.new.outcomes) != self.new.outcomes {
+            return Some(TableRow::Outcomes(self.new.outcomes));
         }
         let [at_old, at_new] = &mut self.keys;
         match sorted::next_pair((&self.old.keys, at_old), (&self.new.keys, at_new))? {
@@ -281,14 +291,14 @@ impl Changes {
     pub(crate) fn summary(&self) -> ShardSummary {
         assert_eq!(self.rows_left(), 0, "the sums are those of the image at the end of its round");
         let keys = (self.new.key_sums, &self.new.key_changes);
-        self.sums.summary(&self.manifest, self.new.accounts.len(), keys, self.new.open)
+        self.sums.summary(&self.manifest, self.new.accounts.len(), keys, (self.new.open, self.new.outcomes))
     }
 }
 
 /// Shows what has been sent.
 impl fmt::Debug for Changes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let digest = self.sums.summary(&self.manifest, 0, (self.new.key_sums, &self.new.key_changes), 0).digest;
+        let digest = self.sums.summary(&self.manifest, 0, (self.new.key_sums, &self.new.key_changes), (0, 0)).digest;
         f.debug_struct("Changes").field("rows_left", &self.rows_left()).field("digest", &digest).finish()
     }
 }
@@ -392,6 +402,10 @@ impl ShardCopy {
                 self.shard.put_key(&key, value.as_ref().map(Value::detached));
                 Ok(())
             }
+            TableRow::Outcomes(sum) => {
+                self.shard.outcomes = sum;
+                Ok(())
+            }
             TableRow::KeyChange(row) => self.shard.key_changes.load(&shards.map, self.id, row),
             TableRow::Pending((position, row)) => {
                 let old = self.shard.pending.load(position, row.clone())?;
@@ -463,7 +477,12 @@ impl ShardCopy {
     /// What it contains.
     pub(crate) fn summary(&self) -> ShardSummary {
         let keys = (self.shard.key_sums, &self.shard.key_changes);
-        self.sums.summary(&self.manifest, self.shard.accounts.len(), keys, self.shard.pending.len())
+        self.sums.summary(
+            &self.manifest,
+            self.shard.accounts.len(),
+            keys,
+            (self.shard.pending.len(), self.shard.outcomes),
+        )
     }
 
     /// Adds all its rows to a digest.
@@ -483,12 +502,13 @@ enum Part {
     Pending(FrozenRows),
     Keys(Arc<Piece>),
     KeyChanges(KeyChanges),
+    Outcomes(u128),
 }
 
 impl CopiesSnapshot {
     /// Adds the current rows of a copy.
     pub(crate) fn add(&mut self, copy: &mut ShardCopy) {
-        let Image { accounts, pending, open: _, keys, key_sums: _, key_changes } = Image::of(&mut copy.shard);
+        let Image { accounts, pending, open: _, keys, key_sums: _, key_changes, outcomes } = Image::of(&mut copy.shard);
         let parts = [
             Part::Manifest(copy.manifest.clone()),
             Part::Accounts(accounts),
@@ -496,6 +516,7 @@ impl CopiesSnapshot {
             Part::KeyChanges(key_changes),
         ]
         .into_iter()
+        .chain((outcomes != 0).then_some(Part::Outcomes(outcomes)))
         .chain(keys.into_iter().map(Part::Keys));
         self.0.extend(parts.map(|part| (copy.stay().number, part)));
     }
@@ -508,7 +529,7 @@ impl Rows for CopiesSnapshot {
 
     fn len(&self, part: usize) -> usize {
         match &self.0[part].1 {
-            Part::Manifest(_) => 1,
+            Part::Manifest(_) | Part::Outcomes(_) => 1,
             Part::Accounts(rows) => rows.len(),
             Part::Pending(rows) => rows.len(),
             Part::Keys(rows) => rows.len(),
@@ -520,6 +541,7 @@ impl Rows for CopiesSnapshot {
         let (stay, rows) = &self.0[part];
         let row = match rows {
             Part::Manifest(manifest) => TableRow::Manifest(manifest.clone()),
+            Part::Outcomes(sum) => TableRow::Outcomes(*sum),
             Part::Accounts(rows) => TableRow::account(row, rows.at(row)),
             Part::Pending(rows) => TableRow::Pending((row as u64, rows.at(row).clone())),
             Part::Keys(rows) => TableRow::Key((rows[row].key.clone(), Some(rows[row].value.clone()))),

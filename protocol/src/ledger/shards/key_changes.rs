@@ -72,8 +72,9 @@ wire_enum!(KeyChangeRow { 1 => Dropped, 2 => Change });
 /// for each key, but not for the shard: a decision may have a lower one than a change that was applied before it.
 #[derive(Clone, Default)]
 pub(crate) struct KeyChanges {
-    /// Each with its hash.
-    rows: Fifo<(KeyChange, u128)>,
+    /// Each with its hash, and the greatest timestamp up to it.
+    rows: Fifo<(KeyChange, u128, Timestamp)>,
+    newest: Timestamp,
     dropped: Timestamp,
     bytes: u64,
     /// The sum of the hashes, and that of their products with the users' numbers.
@@ -88,7 +89,20 @@ impl KeyChanges {
 
     /// The change with this number, unless it is dropped.
     pub(crate) fn get(&self, number: u64) -> Option<&KeyChange> {
-        self.rows.get(number).map(|(change, _)| change)
+        self.rows.get(number).map(|(change, ..)| change)
+    }
+
+    /// A number before which all changes that are kept are below a timestamp.
+    pub(crate) fn first_from(&self, timestamp: Timestamp) -> u64 {
+        let Range { mut start, mut end } = self.numbers();
+        while start < end && self.newest >= timestamp {
+            let middle = start.midpoint(end);
+            match self.rows.get(middle).is_some_and(|(.., newest)| *newest < timestamp) {
+                true => start = middle + 1,
+                false => end = middle,
+            }
+        }
+        end
     }
 
     /// The greatest timestamp of a dropped change; 0 if there is none.
@@ -102,7 +116,7 @@ impl KeyChanges {
     }
 
     fn oldest(&self) -> Option<Timestamp> {
-        self.rows.front().map(|(change, _)| change.stamp.timestamp)
+        self.rows.front().map(|(change, ..)| change.stamp.timestamp)
     }
 
     fn push(&mut self, change: KeyChange) {
@@ -110,11 +124,12 @@ impl KeyChanges {
         let with_user = hash.wrapping_mul(change.stamp.by.0.into());
         self.sums = (self.sums.0.wrapping_add(hash), self.sums.1.wrapping_add(with_user));
         self.bytes += bytes;
-        self.rows.push((change, hash), bytes as usize);
+        self.newest = self.newest.max(change.stamp.timestamp);
+        self.rows.push((change, hash, self.newest), bytes as usize);
     }
 
     fn drop_oldest(&mut self) {
-        let (change, hash) = self.rows.front().expect("only a change that is there is dropped");
+        let (change, hash, _) = self.rows.front().expect("only a change that is there is dropped");
         let with_user = hash.wrapping_mul(change.stamp.by.0.into());
         self.sums = (self.sums.0.wrapping_sub(*hash), self.sums.1.wrapping_sub(with_user));
         self.bytes -= change.bytes();
@@ -218,6 +233,11 @@ pub(super) fn record(shards: &mut Shards, id: ShardId, change: KeyChange) {
 /// The changes of a shard, if it is in this group.
 pub(crate) fn of(shards: &Shards, id: ShardId) -> Option<&KeyChanges> {
     shards.own.get(id).map(|shard| &shard.key_changes)
+}
+
+/// The changes of each shard of this group.
+pub(crate) fn all(shards: &Shards) -> impl Iterator<Item = (ShardId, &KeyChanges)> {
+    shards.own.iter().map(|(id, shard)| (id, &shard.key_changes))
 }
 
 /// The memory that the changes of all shards take.

@@ -2,15 +2,13 @@
 
 use std::sync::Arc;
 
-use xxhash_rust::xxh3::Xxh3;
-
 use super::key_changes::{self, KeyChange, Retention};
 use super::sorted::{Piece, Row, Sorted};
 use super::{Shard, Shards};
 use crate::ids::{ShardId, Slot};
 use crate::ledger::section::{Fault, Rows as ImageRows};
 use crate::ledger::users::Stamp;
-use crate::model::{Key, REPLIES_LIMIT, ROW_BYTES, Rows, SCAN_LIMIT, Scan, Value};
+use crate::model::{Key, REPLIES_LIMIT, ROW_BYTES, Rows, SCAN_LIMIT, Scan, Value, checksum};
 use crate::wire::codec::Encode;
 
 /// Sums over the keys of a shard or a group.
@@ -26,7 +24,7 @@ pub(crate) struct KeySums {
 
 impl KeySums {
     fn of(key: &Key, value: &Value) -> KeySums {
-        KeySums { len: 1, bytes: size(key, value), digest: hash(key, value) }
+        KeySums { len: 1, bytes: size(key, value), digest: checksum::of_key(key, value) }
     }
 
     fn add(&mut self, other: KeySums) {
@@ -164,15 +162,6 @@ pub(crate) fn from<'a>(
 
 fn size(key: &Key, value: &Value) -> u64 {
     (key.as_bytes().len() + value.as_bytes().len()) as u64
-}
-
-fn hash(key: &Key, value: &Value) -> u128 {
-    let mut hash = Xxh3::new();
-    hash.update(b"k");
-    hash.update(&(key.as_bytes().len() as u64).to_be_bytes());
-    hash.update(key.as_bytes());
-    hash.update(value.as_bytes());
-    hash.digest128()
 }
 
 /// The keys in a snapshot, in pieces, by shard and in order.

@@ -13,7 +13,7 @@ pub(crate) mod flows;
 pub(crate) mod key_changes;
 pub(crate) mod keys;
 pub(crate) mod moves;
-mod own;
+pub(crate) mod own;
 pub(crate) mod pending;
 pub(crate) mod post;
 pub(crate) mod reserve;
@@ -41,7 +41,7 @@ use flows::Flow;
 use key_changes::{KeyChanges, KeyChangesSnapshot};
 use keys::{GroupKeys, KeySums, KeysSnapshot};
 use moves::{Closing, Leaving};
-use own::OwnShards;
+use own::{OutcomeSum, OwnShards};
 use pending::{PendingSnapshot, PendingTransfers};
 use sorted::Sorted;
 use tenants::{StayRow, Stays, Tenants};
@@ -80,6 +80,8 @@ struct Shard {
     key_sums: KeySums,
     key_changes: KeyChanges,
     pending: PendingTransfers,
+    /// The checksum of the outcomes that were recorded here. It stays when an account leaves: only the sum of all shards counts.
+    outcomes: u128,
     /// Derived from the accounts.
     tenants: Tenants,
     /// Which rows of this group's history are its own. Others are left from an earlier stay, or a cancelled move.
@@ -93,7 +95,17 @@ impl Shard {
         let parts = (PENDING_PARTS / map.owners.len()).next_power_of_two();
         let (keys, key_sums, pending) = (Sorted::default(), KeySums::default(), PendingTransfers::new(seed, parts));
         let (key_changes, tenants) = (KeyChanges::default(), Tenants::default());
-        Shard { accounts: Arena::new(), is_opened: false, keys, key_sums, key_changes, pending, tenants, stay }
+        Shard {
+            accounts: Arena::new(),
+            is_opened: false,
+            keys,
+            key_sums,
+            key_changes,
+            pending,
+            outcomes: 0,
+            tenants,
+            stay,
+        }
     }
 
     /// The part of a group's capacity that it takes.
@@ -150,6 +162,7 @@ pub(crate) struct ShardsSnapshot {
     pub(crate) key_changes: KeyChangesSnapshot,
     pub(crate) pendings: PendingSnapshot,
     pub(crate) flows: Vec<(u32, Flow)>,
+    pub(crate) outcomes: Vec<OutcomeSum>,
 }
 
 impl Shards {
@@ -220,6 +233,7 @@ impl Shards {
         sum.add(self.keys.sums.digest);
         self.own.iter().for_each(|(_, shard)| shard.key_changes.digest(&mut sum));
         sum.add(self.stays.sum);
+        self.own.outcome_sums().for_each(|row| sum.row(b'O', &[&row]));
         self.own.pending().for_each(|pending| sum.add(pending.sum()));
         sum.total()
     }
@@ -232,6 +246,7 @@ impl Shards {
 
     /// Captures the current data.
     pub(crate) fn snapshot(&mut self) -> ShardsSnapshot {
+        let outcomes = self.own.outcome_sums().collect();
         // The map is in the head of the snapshot, the index, the sums and the dates are derived from the rows, what is
         // closing from the moves, and versions are not part of the replicated state.
         let Shards {
@@ -255,12 +270,18 @@ impl Shards {
             key_changes: KeyChangesSnapshot::new(own),
             pendings: PendingSnapshot::new(own),
             flows: flows.iter().map(|(ledger, flow)| (*ledger, *flow)).collect(),
+            outcomes,
         }
     }
 
     /// Captures the current accounts.
     pub(crate) fn accounts_snapshot(&mut self) -> AccountsSnapshot {
         AccountsSnapshot::new(&mut self.own.0)
+    }
+
+    /// Captures the current pending transfers.
+    pub(crate) fn pending_snapshot(&mut self) -> PendingSnapshot {
+        PendingSnapshot::new(&mut self.own.0)
     }
 
     /// Asserts the invariants that hold between two entries.

@@ -1,9 +1,11 @@
 //! The shards that this group owns.
 
-use super::Shard;
 use super::pending::PendingTransfers;
-use crate::ids::ShardId;
+use super::{Shard, Shards};
+use crate::ids::{ShardId, TxnId};
+use crate::ledger::digest::DigestSum;
 use crate::ledger::history::residents::Stay;
+use crate::ledger::section::{Fault, Row};
 use crate::message::command::Capacity;
 
 /// The shards by id; `None` for those of other groups.
@@ -37,6 +39,11 @@ impl OwnShards {
         self.get(shard).map(|shard| (shard.size(), shard.key_sums.len))
     }
 
+    /// The checksums of the outcomes that were recorded in each shard, if there are any.
+    pub(crate) fn outcome_sums(&self) -> impl Iterator<Item = OutcomeSum> {
+        self.iter().map(|(id, shard)| (id, shard.outcomes)).filter(|(_, sum)| *sum != 0)
+    }
+
     /// The pending transfers of each shard.
     pub(crate) fn pending(&self) -> impl Iterator<Item = &PendingTransfers> {
         self.iter().map(|(_, shard)| &shard.pending)
@@ -55,4 +62,26 @@ impl OwnShards {
         let shards = self.0.iter().enumerate();
         shards.filter_map(|(id, shard)| Some((ShardId(id as u16), shard.as_ref()?)))
     }
+}
+
+/// A shard with the checksum of its outcomes.
+pub(crate) type OutcomeSum = (ShardId, u128);
+
+/// [`Shards::sum`] has it.
+impl Row for OutcomeSum {
+    fn digest(&self, _: &mut DigestSum) {}
+}
+
+/// Adds the checksum of a new outcome or record to the shard of its id. An id outside all ranges has none, and is not in the change
+/// stream either.
+pub(crate) fn count_outcome(shards: &mut Shards, txn: TxnId, checksum: u128) {
+    if let Some(shard) = shards.locate(txn.first).and_then(|id| shards.own.get_mut(id)) {
+        shard.outcomes = shard.outcomes.wrapping_add(checksum);
+    }
+}
+
+/// Loads the next row of a snapshot.
+pub(crate) fn load(shards: &mut Shards, (id, sum): OutcomeSum) -> Result<(), Fault> {
+    shards.own.get_mut(id).ok_or("outcomes in a shard of another group")?.outcomes = sum;
+    Ok(())
 }

@@ -17,6 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use super::Shard;
 use super::accounts::SideChange;
@@ -314,6 +315,7 @@ impl PendingTransfers {
 }
 
 /// The pending transfers in a snapshot.
+#[derive(Clone)]
 pub(crate) struct PendingSnapshot(Vec<(ShardId, FrozenRows)>);
 
 /// A row of a snapshot, or a vacant position. Within a shard, they are in the order of their positions.
@@ -324,6 +326,16 @@ impl PendingSnapshot {
     pub(super) fn new(shards: &mut [Option<Shard>]) -> PendingSnapshot {
         let shards = shards.iter_mut().zip(0..).filter_map(|(shard, id)| Some((ShardId(id), shard.as_mut()?)));
         PendingSnapshot(shards.map(|(id, shard)| (id, shard.pending.freeze())).collect())
+    }
+
+    /// Removes and returns the last chunk of rows.
+    pub(crate) fn pop(&mut self) -> Option<Arc<Vec<Option<PendingRow>>>> {
+        loop {
+            if let Some((_, rows)) = self.0.last_mut()?.1.pop() {
+                return Some(rows);
+            }
+            self.0.pop();
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use crate::ledger::history::{self, History};
 use crate::ledger::section::Fault;
 use crate::ledger::shards::accounts::Lookup;
 use crate::ledger::shards::reserve::is_pending_what_is_held;
-use crate::ledger::shards::{Shards, accounts, flows, key_changes, keys, reserve, tenants};
+use crate::ledger::shards::{Shards, accounts, flows, key_changes, keys, own, reserve, tenants};
 use crate::ledger::state::{LedgerState, View};
 use crate::ledger::{Genesis, Ledger};
 use crate::lsm::file::other_version;
@@ -423,6 +423,7 @@ impl SnapshotDecoder {
             Section::Stays => tenants::load(&mut ledger.shards, decode(reader)?),
             Section::Keys => keys::load(&mut ledger.shards, decode(reader)?),
             Section::KeyChanges => key_changes::load(&mut ledger.shards, decode(reader)?),
+            Section::OutcomeSums => own::load(&mut ledger.shards, decode(reader)?),
             Section::Ids | Section::Posted | Section::Balances | Section::Transitions | Section::NameRecords => {
                 let log = log_of(self.section).expect("these sections have logs");
                 load_row(log, &mut ledger.history, reader)?;

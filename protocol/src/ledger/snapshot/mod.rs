@@ -60,7 +60,7 @@ pub use decode::{KnownRows, LinkedRows, SnapshotDecodeError, SnapshotDecoder};
 pub use encode::SnapshotEncoder;
 
 /// The format version of snapshots written by this build.
-pub const SNAPSHOT_FORMAT: u8 = 12;
+pub const SNAPSHOT_FORMAT: u8 = 13;
 
 /// Maximum size of a chunk's rows in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -81,6 +81,7 @@ enum Section {
     Stays,
     Keys,
     KeyChanges,
+    OutcomeSums,
     Ids,
     Posted,
     Pendings,
@@ -102,8 +103,8 @@ enum Section {
     End,
 }
 wire_tags!(Section {
-    1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Stays, 3 => Keys, 40 => KeyChanges, 4 => Ids, 5 => Posted,
-    13 => Pendings, 14 => Balances, 41 => Transitions, 42 => NameRecords,
+    1 => Head, 15 => Linked, 19 => Users, 2 => Accounts, 21 => Stays, 3 => Keys, 40 => KeyChanges, 44 => OutcomeSums,
+    4 => Ids, 5 => Posted, 13 => Pendings, 14 => Balances, 41 => Transitions, 42 => NameRecords,
     6 => Flows, 7 => Sessions, 8 => Records, 9 => Held, 17 => Bundles, 18 => BundleEnds, 43 => LastBundles,
     10 => Queue, 11 => Replies, 16 => Moves, 20 => Copies, 30 => Catalog, 12 => End,
 });
@@ -269,6 +270,7 @@ impl Parts {
             Section::Stays => &self.shards.stays,
             Section::Keys => &self.shards.keys,
             Section::KeyChanges => &self.shards.key_changes,
+            Section::OutcomeSums => &self.shards.outcomes,
             Section::Ids => self.history.rows(Log::Ids),
             Section::Posted => self.history.rows(Log::Posted),
             Section::Pendings => &self.shards.pendings,

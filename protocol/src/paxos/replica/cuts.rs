@@ -7,14 +7,15 @@ use std::collections::VecDeque;
 
 use super::common::Context;
 use crate::ids::Origin;
-use crate::ledger::{Ledger, Summing};
+use crate::ledger::{Checking, Ledger, Summing, since_bookmark};
 use crate::message::LocalMessage;
 use crate::message::address::RoleKind;
 use crate::message::client::{Refused, Response, Why};
 use crate::message::command::Command;
 use crate::message::cut::{CutAnswer, CutQuestion};
 use crate::message::local::CutTicket;
-use crate::model::{Grant, is_within_share};
+use crate::message::moves::HistoryCursor;
+use crate::model::{Cursor, Grant, UserRole, is_within_share};
 use crate::planted::{Bug, planted};
 use crate::role::{Effect, Timer};
 use crate::time::{Date, Moment, Span, Time, Timestamp};
@@ -23,7 +24,7 @@ use crate::time::{Date, Moment, Span, Time, Timestamp};
 const WAITING_LIMIT: usize = 64;
 /// Maximum number of sums that are being computed. Each keeps a frozen copy of the accounts. A user has one at a time.
 const SUMS_LIMIT: usize = 4;
-/// Maximum number of postings and transitions since a bookmark. Beyond that, the client begins again.
+/// Maximum number of rows since a bookmark. Beyond that, the client begins again.
 const BOOKMARK_ROWS_LIMIT: u64 = 1_000_000;
 /// How long a question about a period waits for transactions in doubt. Then the period is not complete.
 const COMPLETE_TIMEOUT: Span = Span::from_millis(250);
@@ -40,7 +41,7 @@ const ADVANCE_LIMIT: Span = Span::from_millis(1_000);
 pub(super) struct Cuts {
     waiting: Vec<Waiting>,
     // They take turns, a slice each.
-    running: VecDeque<(Waiting, Summing)>,
+    running: VecDeque<(Waiting, Running)>,
     // The next moment of the group once the last `Advance` is applied, and when that was proposed.
     advanced: Option<(Moment, Time)>,
     // When to examine the waiting questions again, even without an entry.
@@ -53,10 +54,17 @@ struct Waiting {
     since: Time,
 }
 
+/// An answer that is computed in slices.
+#[derive(Clone, Debug)]
+enum Running {
+    Sums(Box<Summing>),
+    Check(Box<Checking>),
+}
+
 /// What examining a question has led to.
 enum Step {
     Answer(Result<CutAnswer, Why>),
-    Sum(Box<Summing>),
+    Run(Running),
     /// It waits, and may need the group's next moment to be at least this.
     Wait(Moment),
 }
@@ -86,20 +94,50 @@ impl Waiting {
                     found => Step::Answer(found.map(CutAnswer::Complete)),
                 }
             }
-            CutQuestion::Sums(question) => {
-                let mark = timeline.mark().timestamp;
-                let mark = planted!(Bug::MarkFromLeadersClock => mark.max(self.today(now).into()), else mark);
-                let limit = Timestamp::from(self.today(now) + ADVANCE_LIMIT).max(announced.next());
-                match Summing::check(ledger, question, by, BOOKMARK_ROWS_LIMIT) {
-                    Err(why) => Step::Answer(Err(why)),
-                    Ok(from) if mark >= question.cut && has_room => {
-                        Step::Sum(Box::new(Summing::begin(ledger, question, from)))
-                    }
-                    Ok(_) if question.cut > limit => Step::Wait(Moment::default()),
-                    Ok(_) => Step::Wait(Moment { timestamp: question.cut, ..Moment::default() }),
-                }
+            CutQuestion::Reach(wanted) if timeline.mark().latest(*wanted) == timeline.mark() => {
+                Step::Answer(Ok(CutAnswer::Now(timeline.now())))
             }
+            CutQuestion::Reach(wanted) => {
+                let date = Some(wanted.date).filter(|date| *date <= self.today(now)).unwrap_or_default();
+                Step::Wait(Moment { date, ..self.towards(wanted.timestamp, announced, now) })
+            }
+            CutQuestion::Sums(it) if by.has_in_ledger(UserRole::Reader, it.ledger) => {
+                let from = self.at_cut(ledger, (it.cut, &it.bookmark), announced, has_room, now);
+                from.map_or_else(
+                    |step| *step,
+                    |from| Step::Run(Running::Sums(Box::new(Summing::begin(ledger, it, from)))),
+                )
+            }
+            CutQuestion::Check(it) if by.reads_everything() => {
+                let from = self.at_cut(ledger, (it.cut, &it.bookmark), announced, has_room, now);
+                from.map_or_else(
+                    |step| *step,
+                    |from| Step::Run(Running::Check(Box::new(Checking::begin(ledger, it.cut, from)))),
+                )
+            }
+            CutQuestion::Sums(_) | CutQuestion::Check(_) => Step::Answer(Err(Why::Denied)),
         }
+    }
+
+    /// The moment to which the group is advanced for a reader that waits for a timestamp.
+    fn towards(&self, timestamp: Timestamp, announced: Timestamp, now: Time) -> Moment {
+        let limit = Timestamp::from(self.today(now) + ADVANCE_LIMIT).max(announced.next());
+        if timestamp > limit { Moment::default() } else { Moment { timestamp, ..Moment::default() } }
+    }
+
+    /// Where the history ended at a bookmark, if a computation at the cut may begin now.
+    fn at_cut(
+        &self,
+        ledger: &Ledger,
+        (cut, bookmark): (Timestamp, &Cursor),
+        announced: Timestamp,
+        has_room: bool,
+        now: Time,
+    ) -> Result<HistoryCursor, Box<Step>> {
+        let mark = ledger.timeline().mark().timestamp;
+        let mark = planted!(Bug::MarkFromLeadersClock => mark.max(self.today(now).into()), else mark);
+        let from = since_bookmark(ledger, bookmark, BOOKMARK_ROWS_LIMIT).map_err(|why| Step::Answer(Err(why)))?;
+        if mark >= cut && has_room { Ok(from) } else { Err(Step::Wait(self.towards(cut, announced, now)).into()) }
     }
 }
 
@@ -128,9 +166,13 @@ impl Cuts {
         if !self.waiting.is_empty() && !ledger.is_busy() {
             self.examine(ledger, announced, cx);
         }
-        let Some((waiting, summing)) = self.running.front_mut() else { return };
-        if let Some(result) = summing.go_on(ledger, cx.common.config.parts).transpose() {
-            reply(waiting.ticket.origin, result.map(CutAnswer::Sums), cx);
+        let Some((waiting, running)) = self.running.front_mut() else { return };
+        let result = match running {
+            Running::Sums(it) => it.go_on(ledger, cx.common.config.parts).map(|sums| sums.map(CutAnswer::Sums)),
+            Running::Check(it) => it.go_on(ledger, cx.common.config.parts).map(|check| check.map(CutAnswer::Check)),
+        };
+        if let Some(result) = result.transpose() {
+            reply(waiting.ticket.origin, result, cx);
             self.running.pop_front();
         } else {
             self.running.rotate_left(1);
@@ -140,7 +182,7 @@ impl Cuts {
 
     /// Whether sums may begin for this grant's user.
     fn has_room_for(&self, by: &Grant) -> bool {
-        let is_own = |(other, _): &(Waiting, Summing)| by.user().is_some() && other.ticket.by.user() == by.user();
+        let is_own = |(other, _): &(Waiting, Running)| by.user().is_some() && other.ticket.by.user() == by.user();
         self.running.len() < SUMS_LIMIT && !self.running.iter().any(is_own)
     }
 
@@ -150,7 +192,7 @@ impl Cuts {
         for waiting in std::mem::take(&mut self.waiting) {
             match waiting.examine(ledger, announced, self.has_room_for(&waiting.ticket.by), now) {
                 Step::Answer(result) => reply(waiting.ticket.origin, result, cx),
-                Step::Sum(summing) => self.running.push_back((waiting, *summing)),
+                Step::Run(running) => self.running.push_back((waiting, running)),
                 Step::Wait(least) => {
                     wanted = wanted.latest(least);
                     self.waiting.push(waiting);
@@ -195,7 +237,6 @@ mod tests {
     use crate::ids::{GroupId, NodeId};
     use crate::message::address::Address;
     use crate::message::cut::{CutCall, SumsQuestion};
-    use crate::model::UserRole;
     use crate::paxos::replica::common::Common;
     use crate::paxos::testing::{genesis, lone_config};
     use crate::role::Effects;

@@ -25,6 +25,7 @@ use crate::time::{Span, Time};
 
 use super::common::{Common, Context};
 use super::reads::{SLICE, cost, respond};
+use super::streams::Streams;
 
 /// Maximum number of waiting reads.
 const LIMIT: usize = 4096;
@@ -51,6 +52,7 @@ pub(super) struct LocalReads {
     // The applied length, and the time for which the age was known, when the waiting reads were last examined.
     looked: (Slot, Option<Time>),
     age: Age,
+    pub(super) streams: Streams,
 }
 
 #[derive(Clone, Debug)]

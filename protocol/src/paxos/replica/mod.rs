@@ -3,7 +3,7 @@
 //! [`acceptor`] responds to candidates and leaders, once [`log_disk`] has persisted the log. [`learner`] exchanges
 //! chosen entries with other replicas. [`executor`] runs the ledger in slices. [`snapshots`] bounds the log, and
 //! [`snapshot_transfer`] writes and fetches snapshots. [`reads`] serves reads that the leader has confirmed, [`cuts`] those that wait for its mark,
-//! [`local_reads`] those at other consistency levels, and [`operator`] the command line. [`scans`] computes totals.
+//! [`local_reads`] those at other consistency levels, [`streams`] readers of changes, and [`operator`] the command line. [`scans`] computes totals.
 //! [`restore`] rebuilds a lost state, [`exports`] reads shards that move away, [`cleaner`] frees their space, and [`report`] tells others of the
 //! members. [`space`] keeps copies from filling the disk, and [`neighbours`] watches
 //! the other groups. A [`witness`] only has the parts that concern the log.
@@ -29,6 +29,7 @@ mod scans;
 mod snapshot_transfer;
 mod snapshots;
 mod space;
+mod streams;
 mod summary;
 mod witness;
 
@@ -341,7 +342,10 @@ impl Replica {
             Call::Query(query) if !query.is_sound() => effects.reply(origin, Response::refused(Why::Malformed)),
             Call::Query(query) if serves => self.reads.on_query(origin, query, by, effects),
             Call::Lookup(_) | Call::Query(_) => effects.reply(origin, self.common.not_leader()),
-            Call::ReplicaRead(_) if self.common.is_witness() => effects.reply(origin, Response::refused(Why::Lagging)),
+            Call::ReplicaRead(_) | Call::Changes(_) if self.common.is_witness() => {
+                effects.reply(origin, Response::refused(Why::Lagging))
+            }
+            Call::Changes(call) => self.local_reads.streams.on_call(origin, call, by, &mut self.common.with(effects)),
             Call::ReplicaRead(read) => {
                 self.local_reads.on_read(origin, read, by, ledger.applied(), &mut self.common.with(effects));
             }

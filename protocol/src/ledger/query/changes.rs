@@ -1,0 +1,254 @@
+//! Answers the [calls of the change stream](crate::message::changes) from the applied state.
+//!
+//! The logs of the history are only roughly in the order of timestamps: decisions arrive late, and a move appends old rows. So a page
+//! examines all runs of rows whose timestamps overlap the window. It begins at the reader's *bookmark*, before which every row is below
+//! `since`, whether it counts or not. That stays true whatever moves later, so a reader at the end only examines new rows.
+
+use std::ops::Range;
+
+use crate::ids::{ShardId, TxnId};
+use crate::ledger::access::Access;
+use crate::ledger::history::records;
+use crate::ledger::query::cursor::cursor;
+use crate::ledger::shards::key_changes::{self, KeyChange};
+use crate::ledger::shards::{accounts, keys};
+use crate::ledger::state::LedgerState;
+use crate::ledger::users::UserNumber;
+use crate::ledger::{Genesis, Ledger};
+use crate::lsm::attribute_index::Indexed;
+use crate::lsm::row_log::{RowLog, Scan};
+use crate::message::changes::{
+    ChangesAnswer, ChangesCall, KeysQuestion, PAGE_BYTES, ReplicaMark, RowsPage, RowsQuestion, ShardKeys, StreamOrigin,
+    holdings,
+};
+use crate::message::client::Why;
+use crate::message::command::FORMAT;
+use crate::message::moves::HistoryCursor;
+use crate::model::{Change, Changed, Grant, Outcome, Posting, PostingKind, ROW_BYTES, UserRole};
+use crate::time::{Moment, Timestamp};
+use crate::wire::codec::{Decode, Encode, from_slice, wire_struct};
+
+/// Runs of rows that can be skipped in the time of one examined row.
+const RUNS_PER_ROW: usize = 16;
+
+/// How far the logs of the history are read.
+#[derive(Clone)]
+pub(super) struct Reading {
+    /// The timestamps of the rows that are wanted.
+    pub(super) wanted: Range<Timestamp>,
+    /// Every row before it is below them.
+    pub(super) bookmark: HistoryCursor,
+    pub(super) next: HistoryCursor,
+    pub(super) end: HistoryCursor,
+}
+
+/// The work that a page may still do.
+pub(super) struct Budget {
+    steps: usize,
+    bytes: usize,
+}
+
+impl Budget {
+    /// Enough to examine this many rows.
+    pub(super) fn of(rows: usize) -> Budget {
+        Budget { steps: rows.saturating_mul(RUNS_PER_ROW), bytes: PAGE_BYTES }
+    }
+
+    fn is_spent(&self) -> bool {
+        self.steps == 0 || self.bytes == 0
+    }
+
+    fn spend(&mut self, steps: usize, bytes: usize) {
+        (self.steps, self.bytes) = (self.steps.saturating_sub(steps), self.bytes.saturating_sub(bytes));
+    }
+}
+
+fn change(state: &LedgerState, (at, txn, by): (Moment, TxnId, UserNumber), what: Changed) -> Change {
+    Change { at, txn, by: state.users.name(by).cloned(), what }
+}
+
+/// A change of a key as a row of the stream.
+pub(super) fn of_key(state: &LedgerState, KeyChange { stamp, key, value }: &KeyChange) -> Change {
+    change(state, (stamp.moment(), stamp.txn, stamp.by), Changed::Key((key.clone(), value.clone())))
+}
+
+impl Reading {
+    /// Appends the next wanted rows that count for this group. Returns whether it has reached the end.
+    pub(super) fn go_on(&mut self, state: &LedgerState, budget: &mut Budget, rows: &mut Vec<Change>) -> bool {
+        let (Reading { wanted, bookmark, next, end }, history) = (self, &state.history);
+        let residents = history.residents();
+        let at = (&mut bookmark.posted, &mut next.posted, end.posted);
+        read(history.posted(), at, wanted, budget, rows, |position, row| {
+            let posted = row.counted(position, residents)?;
+            let alone = if row.named { PostingKind::Alone } else { PostingKind::Recorded };
+            let kind = if posted.transaction.is_some() { PostingKind::Within } else { alone };
+            let stamp = (row.moment(), posted.transaction.unwrap_or(TxnId::from(&posted.transfer)), row.by);
+            Some(change(
+                state,
+                stamp,
+                Changed::Posted(Posting { transfer: posted.transfer, sides: posted.sides, kind }),
+            ))
+        });
+        let at = (&mut bookmark.transitions, &mut next.transitions, end.transitions);
+        read(history.transitions(), at, wanted, budget, rows, |position, row| {
+            let what = Changed::Transition(Box::new(row.counted(position, residents)?));
+            Some(change(state, (row.stamp.moment(), row.stamp.txn, row.stamp.by), what))
+        });
+        let at = (&mut bookmark.outcomes, &mut next.outcomes, end.outcomes);
+        read(history.outcomes(), at, wanted, budget, rows, |position, (id, row)| {
+            // A pinned row is a participant's note. The id's own group has the outcome.
+            residents.shard_of(id.first, row.origin(position)).filter(|_| !row.is_pinned)?;
+            let record = id.first.is_name_home().then(|| records::encoded(history, position, &row)).flatten();
+            let what = Changed::Outcome(Box::new(row.decided(id, record.map(Into::into))));
+            Some(change(state, (row.at, row.within.unwrap_or(id), row.by), what))
+        });
+        next.posted >= end.posted && next.transitions >= end.transitions && next.outcomes >= end.outcomes
+    }
+}
+
+fn read<T: Clone + Decode + Encode + Indexed>(
+    log: &RowLog<T>,
+    (bookmark, next, end): (&mut u64, &mut u64, u64),
+    wanted: &Range<Timestamp>,
+    budget: &mut Budget,
+    rows: &mut Vec<Change>,
+    convert: impl Fn(u64, T) -> Option<Change>,
+) {
+    let mut scan = Scan::<T>::new(log.stored());
+    while *next < end && !budget.is_spent() {
+        let (run_end, spans) = log.index().timestamps(*next);
+        let run_end = run_end.min(end);
+        budget.spend(1, 0);
+        if !spans.overlap(wanted) {
+            if *bookmark == *next && !spans.overlap(&(wanted.start..Timestamp(u64::MAX))) {
+                *bookmark = run_end;
+            }
+            *next = run_end;
+        }
+        while *next < run_end && !budget.is_spent() {
+            let row = scan.at(*next);
+            let timestamp = row.as_ref().and_then(Indexed::timestamp);
+            *bookmark += u64::from(*bookmark == *next && timestamp < Some(wanted.start));
+            let found = row.filter(|_| timestamp.is_some_and(|it| wanted.contains(&it)));
+            let found = found.and_then(|row| convert(*next, row));
+            budget.spend(RUNS_PER_ROW, found.as_ref().map_or(0, Change::bytes));
+            rows.extend(found);
+            *next += 1;
+        }
+    }
+}
+
+/// The content of a reader's position.
+#[derive(Default)]
+struct Position {
+    bookmark: HistoryCursor,
+    /// Within a window: the next rows of the logs, and the next change of a key by shard and number.
+    next: Option<(HistoryCursor, ShardId, u64)>,
+}
+wire_struct!(Position { bookmark, next });
+
+impl Ledger {
+    /// Answers a reader of the change stream, after examining about `rows` rows at most.
+    ///
+    /// # Errors
+    /// See [`ChangesCall`].
+    ///
+    /// # Panics
+    /// If an entry is partly applied.
+    pub fn changes(
+        &self,
+        call: &ChangesCall,
+        by: &Grant,
+        genesis: &Genesis,
+        rows: usize,
+    ) -> Result<ChangesAnswer, Why> {
+        assert!(!self.is_busy(), "a mark is only valid between two entries");
+        let (map, timeline) = (self.state.shards.map(), self.timeline());
+        Ok(match call {
+            ChangesCall::Origin(_) => {
+                let is_visible = by.has_in_ledger(UserRole::Reader, accounts::OPENING.0);
+                let (accounts, initial_balance) =
+                    if is_visible { (genesis.accounts, genesis.initial_balance) } else { (0, 0) };
+                let (layout, ancestors) = (map.layout.clone(), Vec::new());
+                ChangesAnswer::Origin(StreamOrigin { layout, accounts, initial_balance, ancestors })
+            }
+            ChangesCall::Mark(_) => ChangesAnswer::Mark(ReplicaMark {
+                level: FORMAT,
+                epoch: map.epoch,
+                holdings: holdings(timeline.shards()),
+                mark: timeline.mark(),
+                last: timeline.last(),
+            }),
+            ChangesCall::Rows(question) if question.epoch < map.epoch => return Err(Why::Moved),
+            ChangesCall::Rows(question) if question.epoch > map.epoch || question.until > timeline.mark().timestamp => {
+                return Err(Why::Lagging);
+            }
+            ChangesCall::Rows(question) => ChangesAnswer::Rows(page(&self.state, question, by, Budget::of(rows))?),
+            ChangesCall::Keys(_) if !by.reads_everything() => return Err(Why::Denied),
+            ChangesCall::Keys(question) if !self.state.shards.own().has(question.shard) => return Err(Why::Moved),
+            ChangesCall::Keys(question) if question.mark > timeline.mark().timestamp => return Err(Why::Lagging),
+            ChangesCall::Keys(question) => ChangesAnswer::Keys(shard_keys(&self.state, question, Budget::of(rows))),
+        })
+    }
+}
+
+fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Budget) -> Result<RowsPage, Why> {
+    let position = question.position.as_ref().map(|it| from_slice::<Position>(it.as_bytes()));
+    let Position { bookmark, next } = position.transpose().map_err(|_| Why::Malformed)?.unwrap_or_default();
+    let (next, mut shard, mut number) = next.unwrap_or((bookmark, ShardId(0), 0));
+    let (wanted, filter) = (question.since..question.until, &question.filter);
+    let mut reading = Reading { wanted: wanted.clone(), bookmark, next, end: state.history.end() };
+    let (mut rows, mut trimmed) = (Vec::new(), None);
+    let mut is_last = reading.go_on(state, &mut budget, &mut rows);
+    for (id, changes) in key_changes::all(&state.shards).filter(|_| filter.keys.is_some()) {
+        if !is_last || id < shard {
+            continue;
+        }
+        trimmed = trimmed.max(Some(changes.dropped()).filter(|it| *it >= wanted.start && *it > Timestamp(0)));
+        (shard, number) = (id, changes.first_from(wanted.start).max(if id == shard { number } else { 0 }));
+        while let Some(found) = changes.get(number).filter(|_| !budget.is_spent()) {
+            let found = wanted.contains(&found.stamp.timestamp).then(|| of_key(state, found));
+            budget.spend(found.as_ref().map_or(1, |_| RUNS_PER_ROW), found.as_ref().map_or(0, Change::bytes));
+            rows.extend(found);
+            number += 1;
+        }
+        is_last = number >= changes.numbers().end;
+    }
+    // Only the reader can tell whether a commit belongs to a selected row, which may be in another group.
+    let is_commit = |row: &Changed| matches!(row, Changed::Outcome(it) if it.outcome == Outcome::Committed);
+    rows.retain(|row| filter.selects(&row.what) || is_commit(&row.what));
+    if !by.reads_everything() {
+        rows.retain(|row| may_read(state, by, &row.what));
+        rows.iter_mut().for_each(|row| row.by = None);
+    }
+    let position = Position { bookmark: reading.bookmark, next: (!is_last).then_some((reading.next, shard, number)) };
+    Ok(RowsPage { rows, position: cursor(&position), is_last, trimmed })
+}
+
+/// A user gets the rows that lists and lookups would show (hazard B26).
+fn may_read(state: &LedgerState, by: &Grant, row: &Changed) -> bool {
+    let reads = |ledger| by.has_in_ledger(UserRole::Reader, ledger);
+    match row {
+        Changed::Posted(posting) => reads(posting.transfer.ledger),
+        Changed::Transition(transition) => reads(transition.ledger()),
+        Changed::Key((key, _)) => by.has_for_key(UserRole::Reader, key),
+        Changed::Outcome(decided) => match decided.decoded() {
+            Some(record) => by.may_see(&record.name) && record.ledgers.into_iter().all(reads),
+            None => Access::whole(state, by).id(UserRole::Reader, decided.id, None).is_ok(),
+        },
+    }
+}
+
+fn shard_keys(state: &LedgerState, question: &KeysQuestion, mut budget: Budget) -> ShardKeys {
+    let mut page = ShardKeys { rows: Vec::new(), next: None, last: state.clock.last };
+    let all = keys::from(&state.shards, question.shard, question.from.as_ref());
+    for (_, key, value) in all.take_while(|(shard, ..)| *shard == question.shard) {
+        if budget.is_spent() {
+            page.next = Some(key.clone());
+            break;
+        }
+        budget.spend(RUNS_PER_ROW, ROW_BYTES + key.as_bytes().len() + value.as_bytes().len());
+        page.rows.push((key.clone(), value.clone()));
+    }
+    page
+}

@@ -1,0 +1,103 @@
+//! Computes a group's part of a [`Check`]: the digests of its live state, less the rows that are not below the cut. It works in slices
+//! on frozen tables, like the [sums](super::sums) of a trial balance.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::changes::{Budget, Reading};
+use crate::ids::Epoch;
+use crate::ledger::Ledger;
+use crate::ledger::shards::accounts::{AccountsSnapshot, Residence};
+use crate::ledger::shards::pending::PendingSnapshot;
+use crate::ledger::shards::{Shards, key_changes};
+use crate::ledger::state::LedgerState;
+use crate::message::client::Why;
+use crate::message::cut::{CHANGED_KEYS_BYTES, Check, KeysCheck};
+use crate::message::moves::HistoryCursor;
+use crate::model::{Checksums, ROW_BYTES, checksum};
+use crate::time::Timestamp;
+
+/// A check that is being computed.
+#[derive(Clone)]
+pub(crate) struct Checking {
+    check: Check,
+    epoch: Epoch,
+    /// The part of the history that is not taken back yet.
+    reading: Option<Reading>,
+    accounts: AccountsSnapshot,
+    holds: PendingSnapshot,
+}
+
+impl Checking {
+    /// Freezes the tables. The group's mark must have reached the cut, and all rows before `from` must be below it.
+    ///
+    /// # Panics
+    /// If an entry is partly applied.
+    pub(crate) fn begin(ledger: &mut Ledger, cut: Timestamp, from: HistoryCursor) -> Checking {
+        let LedgerState { shards, history, .. } = ledger.whole();
+        let outcomes = shards.own().outcome_sums().fold(0, |all: u128, (_, sum)| all.wrapping_add(sum));
+        Checking {
+            check: Check { cut, sums: Checksums { outcomes, ..Checksums::default() }, keys: keys_at(shards, cut) },
+            epoch: shards.map().epoch,
+            reading: Some(Reading { wanted: cut..Timestamp(u64::MAX), bookmark: from, next: from, end: history.end() }),
+            accounts: shards.accounts_snapshot(),
+            holds: shards.pending_snapshot(),
+        }
+    }
+
+    /// Examines about `rows` rows. Returns the result once it is complete. May be called within an entry.
+    ///
+    /// # Errors
+    /// If something moves before the history is read, because other rows count then.
+    pub(crate) fn go_on(&mut self, state: &LedgerState, mut rows: usize) -> Result<Option<Check>, Why> {
+        let sums = &mut self.check.sums;
+        if let Some(reading) = &mut self.reading {
+            if state.shards.map().epoch != self.epoch {
+                return Err(Why::Moved);
+            }
+            let mut beyond = Vec::new();
+            if reading.go_on(state, &mut Budget::of(rows), &mut beyond) {
+                self.reading = None;
+            }
+            beyond.iter().for_each(|row| sums.take_back(row));
+            return Ok(None);
+        }
+        while rows > 0 {
+            let done = if let Some((_, _, accounts)) = self.accounts.pop() {
+                let here = accounts.iter().filter(|row| row.residence != Residence::Departed);
+                here.for_each(|row| sums.add_account(&row.account()));
+                accounts.len()
+            } else if let Some(holds) = self.holds.pop() {
+                holds.iter().flatten().for_each(|row| sums.add_hold(&row.pending));
+                holds.len()
+            } else {
+                return Ok(Some(self.check.clone()));
+            };
+            rows = rows.saturating_sub(done);
+        }
+        Ok(None)
+    }
+}
+
+/// Old values are not kept, so the keys that have changed since the cut are left out, and named.
+fn keys_at(shards: &Shards, cut: Timestamp) -> Option<KeysCheck> {
+    let (mut changed, mut room) = (BTreeSet::new(), CHANGED_KEYS_BYTES);
+    for (_, changes) in key_changes::all(shards) {
+        if changes.dropped() >= cut {
+            return None;
+        }
+        for change in (changes.first_from(cut)..).map_while(|number| changes.get(number)) {
+            room = room.checked_sub(ROW_BYTES + change.key.as_bytes().len())?;
+            changed.extend((change.stamp.timestamp >= cut).then(|| change.key.clone()));
+        }
+    }
+    let left_out = changed.iter().filter_map(|key| Some(checksum::of_key(key, shards.value(key)?)));
+    let digest = left_out.fold(shards.key_sums().digest, u128::wrapping_sub);
+    Some(KeysCheck { digest, changed: changed.into_iter().collect() })
+}
+
+impl fmt::Debug for Checking {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Checking").field("cut", &self.check.cut).finish_non_exhaustive()
+    }
+}

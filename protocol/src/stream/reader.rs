@@ -1,0 +1,288 @@
+//! Merges the rows of all groups into one sequence, without IO. It repeats:
+//!
+//! 1. Ask a replica of each group for its mark. The marks count only if together they cover each shard and account once.
+//! 2. Fetch the rows below the lowest mark, or fewer if they would not fit the window. If something has moved, begin again.
+//! 3. Sort them, and join the sides of transfers. A side without its partner ends the stream, so every reader audits.
+//!
+//! A mark is true for ever, so the reader keeps the best one of each group, and a stale replica does no harm. If a quiet group holds
+//! the others back, its leader is asked to advance (hazard B8).
+
+use std::collections::BTreeMap;
+
+use super::window::{self, Window};
+use crate::ids::GroupId;
+use crate::message::changes::{ChangesAnswer, ChangesCall, ReplicaMark, RowsQuestion, all_holdings};
+use crate::message::client::Response;
+use crate::message::command::FORMAT;
+use crate::message::cut::CutQuestion;
+use crate::model::{Change, ChangeFilter, Cursor};
+use crate::placement::layout::Layout;
+use crate::time::{Date, Moment, Timestamp};
+use crate::wire::codec::Nothing;
+
+/// The factor by which a window may be wider than the one before.
+const GROWTH: u64 = 16;
+
+/// What a reader asks a group.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Question {
+    /// Ask any replica with a state. After any refusal but `Moved`, try another.
+    Replica(ChangesCall),
+    /// Ask the leader.
+    Leader(CutQuestion),
+}
+
+/// What the driver of a reader does next. After all but `Ask`, it calls [`Reader::begin`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Step {
+    /// Ask these groups, and pass their answers to [`Reader::on_answers`].
+    Ask(Vec<(GroupId, Question)>),
+    /// Hand the next window to the consumer.
+    Deliver(Window),
+    /// Pause, because there is nothing new.
+    Wait,
+    /// Pause, and get a newer shard map: something has moved, or a group has not answered.
+    Remap,
+}
+
+/// Why the stream cannot continue.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum StreamError {
+    /// The cluster writes rows of a newer format, whose new fields this build would drop (hazard B27).
+    #[error("the cluster has format level {0}, but this build only reads up to {FORMAT}; upgrade it")]
+    Level(u8),
+    /// A transfer or a hold has only one side.
+    #[error("one side of a transfer is missing from the history; run `drachma audit`. The other side is {0:?}")]
+    Unpaired(Box<Change>),
+    /// An answer does not fit its question.
+    #[error("a node has answered with something else than was asked for")]
+    Protocol,
+}
+
+/// Reads the change stream from a timestamp on.
+#[derive(Clone, Debug)]
+pub struct Reader {
+    holdings: u64,
+    filter: ChangeFilter,
+    window_bytes: usize,
+    since: Timestamp,
+    end: Option<Timestamp>,
+    /// The timestamps that the next window may span.
+    width: u64,
+    groups: BTreeMap<GroupId, Group>,
+    complete: Date,
+    /// A date that is complete once the stream has passed the timestamp.
+    completing: Option<(Date, Timestamp)>,
+    phase: Phase,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Group {
+    mark: Option<ReplicaMark>,
+    /// Where its last complete window has ended.
+    position: Option<Cursor>,
+}
+
+#[derive(Clone, Debug)]
+enum Phase {
+    Marks,
+    Advancing,
+    Rows(Fetching),
+}
+
+#[derive(Clone, Debug)]
+struct Fetching {
+    window: Window,
+    bytes: usize,
+    /// The groups that have more pages, with their positions.
+    open: Vec<(GroupId, Option<Cursor>)>,
+}
+
+impl Reader {
+    /// A reader of the changes from `since` on. A window takes at most `window_bytes` of memory, unless it has only one timestamp.
+    pub fn new(layout: &Layout, since: Timestamp, filter: ChangeFilter, window_bytes: usize) -> Reader {
+        Reader {
+            holdings: all_holdings(layout),
+            filter,
+            window_bytes,
+            since,
+            end: None,
+            width: u64::MAX,
+            groups: BTreeMap::new(),
+            complete: Date(0),
+            completing: None,
+            phase: Phase::Marks,
+        }
+    }
+
+    /// Changes the size of windows.
+    pub fn set_window_bytes(&mut self, bytes: usize) {
+        self.window_bytes = bytes;
+    }
+
+    /// Lets a window end exactly at `end`, and none beyond.
+    pub fn stop_at(&mut self, end: Option<Timestamp>) {
+        self.end = end;
+    }
+
+    /// The end of the last window.
+    pub fn position(&self) -> Timestamp {
+        self.since
+    }
+
+    /// Whether it has reached its end.
+    pub fn has_ended(&self) -> bool {
+        self.end.is_some_and(|end| end <= self.since)
+    }
+
+    /// An empty window at its position.
+    pub fn idle(&self) -> Window {
+        let (since, is_current) = (self.since, self.newest() < self.since);
+        Window { since, until: since, complete: self.complete, is_current, ..Window::default() }
+    }
+
+    /// Begins the next window, and drops an unfinished one. `groups` are those that own shards, as far as the driver knows.
+    pub fn begin(&mut self, groups: &[GroupId]) -> Step {
+        self.groups =
+            groups.iter().map(|group| (*group, self.groups.get(group).cloned().unwrap_or_default())).collect();
+        self.ask_marks()
+    }
+
+    /// Takes the answers to the last [`Step::Ask`], in its order; `None` after `Moved`, or if the driver has given up.
+    ///
+    /// # Errors
+    /// If the stream cannot continue.
+    pub fn on_answers(&mut self, answers: Vec<Option<Response>>) -> Result<Step, StreamError> {
+        match std::mem::replace(&mut self.phase, Phase::Marks) {
+            Phase::Marks => self.on_marks(answers),
+            Phase::Advancing if answers.contains(&None) => Ok(Step::Remap),
+            Phase::Advancing => Ok(self.ask_marks()),
+            Phase::Rows(fetching) => self.on_pages(fetching, answers),
+        }
+    }
+
+    fn ask_marks(&mut self) -> Step {
+        self.phase = Phase::Marks;
+        Step::Ask(self.groups.keys().map(|group| (*group, Question::Replica(ChangesCall::Mark(Nothing {})))).collect())
+    }
+
+    fn marks(&self) -> impl Iterator<Item = (GroupId, ReplicaMark)> {
+        self.groups.iter().filter_map(|(id, group)| Some((*id, group.mark?)))
+    }
+
+    fn newest(&self) -> Timestamp {
+        self.marks().map(|(_, it)| it.last).max().unwrap_or_default()
+    }
+
+    fn on_marks(&mut self, answers: Vec<Option<Response>>) -> Result<Step, StreamError> {
+        let is_answered = !answers.contains(&None);
+        for (group, answer) in self.groups.values_mut().zip(answers) {
+            let progress = |it: ReplicaMark| (it.epoch, it.mark.timestamp, it.mark.date, it.last);
+            match answer {
+                Some(Response::Changes(ChangesAnswer::Mark(new))) if new.level > FORMAT => {
+                    return Err(StreamError::Level(new.level));
+                }
+                Some(Response::Changes(ChangesAnswer::Mark(new))) => {
+                    group.mark = group.mark.into_iter().chain([new]).max_by_key(|it| progress(*it));
+                }
+                Some(_) => return Err(StreamError::Protocol),
+                None => {}
+            }
+        }
+        let holdings = self.marks().fold(0, |sum: u64, (_, it)| sum.wrapping_add(it.holdings));
+        let mark = self.marks().map(|(_, it)| it.mark).reduce(Moment::earliest);
+        let Some(mark) = mark.filter(|_| is_answered && holdings == self.holdings) else { return Ok(Step::Remap) };
+        let newest = self.newest();
+        self.note_complete(Some((mark.date, newest)));
+        let until = mark.timestamp.min(Timestamp(self.since.0.saturating_add(self.width)));
+        let until = self.end.map_or(until, |end| end.min(until));
+        if until > self.since {
+            let open = self.groups.iter().map(|(id, group)| (*id, group.position.clone())).collect();
+            let window = Window { since: self.since, until, ..Window::default() };
+            return Ok(self.ask_rows(Fetching { window, bytes: 0, open }));
+        }
+        if newest < self.since || self.has_ended() {
+            return Ok(Step::Wait);
+        }
+        self.phase = Phase::Advancing;
+        let reach = Question::Leader(CutQuestion::Reach(Moment { timestamp: newest.next(), date: Date(0) }));
+        let behind = self.marks().filter(|(_, it)| it.mark.timestamp <= newest);
+        Ok(Step::Ask(behind.map(|(group, _)| (group, reach.clone())).collect()))
+    }
+
+    /// All rows that are dated before the date marks are applied, so none of them is above the newest timestamp of that time.
+    fn note_complete(&mut self, new: Option<(Date, Timestamp)>) {
+        for (date, newest) in [self.completing.take(), new].into_iter().flatten() {
+            if newest < self.since {
+                self.complete = self.complete.max(date);
+            } else {
+                self.completing.get_or_insert((date, newest));
+            }
+        }
+    }
+
+    fn ask_rows(&mut self, fetching: Fetching) -> Step {
+        let Window { since, until, .. } = fetching.window;
+        let question = |(group, position): &(GroupId, Option<Cursor>)| {
+            let epoch = self.groups[group].mark.expect("rows are fetched after the marks of all groups").epoch;
+            let question =
+                RowsQuestion { epoch, since, until, filter: self.filter.clone(), position: position.clone() };
+            (*group, Question::Replica(ChangesCall::Rows(question)))
+        };
+        let questions = fetching.open.iter().map(question).collect();
+        self.phase = Phase::Rows(fetching);
+        Step::Ask(questions)
+    }
+
+    fn on_pages(&mut self, mut fetching: Fetching, answers: Vec<Option<Response>>) -> Result<Step, StreamError> {
+        let Fetching { window, bytes, open } = &mut fetching;
+        for ((group, _), answer) in std::mem::take(open).into_iter().zip(answers) {
+            let page = match answer {
+                Some(Response::Changes(ChangesAnswer::Rows(page))) => page,
+                Some(_) => return Err(StreamError::Protocol),
+                None => {
+                    // A shorter window may fit between two moves.
+                    self.width = (window.until.0 - window.since.0).div_ceil(2);
+                    return Ok(Step::Remap);
+                }
+            };
+            if !page.rows.iter().all(|row| (window.since..window.until).contains(&row.at.timestamp)) {
+                return Err(StreamError::Protocol);
+            }
+            *bytes += page.rows.iter().map(Change::bytes).sum::<usize>();
+            window.rows.extend(page.rows);
+            window.trimmed = window.trimmed.max(page.trimmed);
+            match page.is_last {
+                true => self.groups.entry(group).or_default().position = Some(page.position),
+                false => open.push((group, Some(page.position))),
+            }
+        }
+        while *bytes > self.window_bytes && halve(window) {
+            *bytes = window.rows.iter().map(Change::bytes).sum();
+        }
+        if open.is_empty() { self.deliver(fetching) } else { Ok(self.ask_rows(fetching)) }
+    }
+
+    fn deliver(&mut self, Fetching { mut window, bytes, .. }: Fetching) -> Result<Step, StreamError> {
+        window::merge(&mut window.rows).map_err(StreamError::Unpaired)?;
+        window.retain(&self.filter);
+        // Aim at half the limit, because the rows beyond it are fetched twice.
+        let (span, aim) = (window.until.0 - window.since.0, self.window_bytes / 2);
+        let fitting = u128::from(span) * aim as u128 / bytes.max(1) as u128;
+        let fitting = u64::try_from(fitting).unwrap_or(u64::MAX).min(span.saturating_mul(GROWTH)).max(1);
+        self.width = if bytes > aim / 2 { fitting } else { self.width.max(fitting) };
+        self.since = window.until;
+        self.note_complete(None);
+        (window.complete, window.is_current) = (self.complete, self.newest() < self.since);
+        Ok(Step::Deliver(window))
+    }
+}
+
+/// Drops about the later half of a window's rows, unless they all have one timestamp.
+fn halve(window: &mut Window) -> bool {
+    let mut timestamps = Vec::from_iter(window.rows.iter().map(|row| row.at.timestamp));
+    let (count, Some(first)) = (timestamps.len(), timestamps.iter().min().copied()) else { return false };
+    window.until = first.next().max(*timestamps.select_nth_unstable(count / 2).1);
+    window.rows.retain(|row| row.at.timestamp < window.until);
+    window.rows.len() < count
+}
