@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{Attempt, Ballot, Session, TxnId};
 use drachma_protocol::message::activity::{ActivityCall, ActivityPage, Period};
+use drachma_protocol::message::changes::{
+    ChangesAnswer, ChangesCall, KeysQuestion, ReplicaMark, RowsPage, RowsQuestion, ShardKeys, StreamOrigin,
+};
 use drachma_protocol::message::client::{
     Call, CancelCall, CreatedDone, Found, GroupNodes, MapCall, MapDone, NodeAddress, OutcomeDone, PingCall, PingDone,
     QueryCall, QueryDone, ReadCall, ReadDone, Refused, Request, Response, TransactionDone, TransactionItem,
@@ -11,7 +14,8 @@ use drachma_protocol::message::client::{
 };
 use drachma_protocol::message::command::{Capacity, ClientCommand, CommandKind};
 use drachma_protocol::message::cut::{
-    CodeTotals, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, SumsQuestion, TrialBalance,
+    Check, CheckQuestion, CodeTotals, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, KeysCheck,
+    SumsQuestion, TrialBalance,
 };
 use drachma_protocol::message::faults::{Failpoint, FailpointStep, FaultsCall, FaultsDone, LinkFaults};
 use drachma_protocol::message::health::{Impact, Problem, ProblemsPage};
@@ -53,6 +57,9 @@ use drachma_protocol::model::{
     Recorded, Reply, Rows, Scan, Sides, Swap, Swapped, Transaction, Transfer, VALUE_LIMIT, VoidPending,
 };
 use drachma_protocol::model::{Blame, Decision, Entry, HeldIs, Label, LedgerDefinition, Naming, Record, RecordReply};
+use drachma_protocol::model::{
+    Change, ChangeFilter, Changed, Checksums, Decided, Posting, PostingKind, Switch, Transition,
+};
 use drachma_protocol::placement::catalog::{CatalogOrder, CatalogResult, Mark};
 use drachma_protocol::placement::cluster::{
     ClusterMap, ClusterOrder, ClusterResult, GroupFact, GroupKind, GroupStage, NodeFact,
@@ -237,7 +244,14 @@ fn every_definition_is_the_codes() {
         ActivityCall, ActivityPage, Period,
     );
     records!(definitions, checked: CutCall, SumsQuestion, CompleteQuestion, GroupNow, TrialBalance, CodeTotals);
-    choices!(definitions, checked, owned, KINDS: CutQuestion, CutAnswer);
+    choices!(definitions, checked, owned, KINDS: CutQuestion, CutAnswer, ChangesCall, ChangesAnswer, Changed, Transition);
+    records!(definitions, checked: CheckQuestion, Check, Checksums, KeysCheck, StreamOrigin, ReplicaMark, RowsQuestion, RowsPage);
+    records!(definitions, checked: KeysQuestion, ShardKeys, Change, ChangeFilter, Posting, Decided, Switch);
+    choices!(definitions, checked, named, ALL: PostingKind);
+    for pair in ["Moment", "Ancestor", "Creation", "KeyChange"] {
+        assert_eq!(fields(&definitions[pair]).len(), 2, "{pair}");
+        checked.insert(pair.to_owned());
+    }
     choices!(definitions, checked, owned, KINDS: CatalogOrder, CatalogResult, Goal, Author, Stage);
     choices!(definitions, checked, named, ALL: Setting, Mark, EventKind, EventState, MemberRole, Verb, SkipCause);
     for pair in

@@ -4,6 +4,7 @@ use std::process::Output;
 
 use drachma_client::{LookupError, Status};
 use drachma_protocol::ids::{AccountId, Epoch, GroupId, SessionId, Slot, TransferId, TxnId};
+use drachma_protocol::message::changes::ChangesCall;
 use drachma_protocol::message::client::{Call, CancelCall, MapCall, PingCall, QueryCall, ReadCall};
 use drachma_protocol::message::command::CommandKind;
 use drachma_protocol::message::cut::{CutCall, CutQuestion};
@@ -53,6 +54,7 @@ fn calls() -> Vec<(&'static str, Call)> {
         ("rpmo", Call::Lookup(id.clone())),
         ("rpmo", Call::Query(QueryCall { operations: reads(), confirmed: true, deadline, epoch })),
         ("rpmo", Call::Cut(CutCall { question: CutQuestion::Now(Nothing {}), deadline })),
+        ("rpmo", Call::Changes(ChangesCall::Mark(Nothing {}))),
         ("rpmo", Call::Position(PositionCall { everywhere: false, deadline, epoch })),
         (
             "rpmo",

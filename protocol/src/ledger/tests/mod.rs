@@ -26,6 +26,7 @@ mod rights;
 mod rows;
 mod rules;
 mod statements;
+mod stream;
 mod timeline;
 mod transactions;
 mod waiting;

@@ -5,11 +5,11 @@ use super::keys::{Over, key_of, of, pair, pay, put};
 use super::moving::{S0, move_shard, reloaded};
 use super::*;
 use crate::ids::ShardId;
-use crate::ledger::{Changed, Summing};
+use crate::ledger::{Summing, since_bookmark};
 use crate::message::client::Why;
 use crate::message::cut::{CodeTotals, CompleteQuestion, SumsQuestion};
 use crate::message::moves::HistoryCursor;
-use crate::model::{Reply, UserRole};
+use crate::model::{Changed, Reply};
 use crate::time::Timestamp;
 use crate::wire::codec::Nothing;
 
@@ -105,7 +105,7 @@ fn b9_the_oldest_changes_of_keys_are_dropped_and_reported_also_after_a_snapshot_
     let before = kept(&g1.ledger);
     assert_eq!(before.0, Some((1..3, stamps[0])));
     let newest = before.1.as_ref().expect("it is kept");
-    assert!(newest.at.timestamp == stamps[2] && matches!(newest.what, Changed::Key(_, Some(_))));
+    assert!(newest.at.timestamp == stamps[2] && matches!(newest.what, Changed::Key((_, Some(_)))));
     assert_eq!(kept(&reloaded(&mut g1)), before);
     move_shard(shard, &mut g1, &mut g2);
     assert_eq!((kept(&g1.ledger), kept(&g2.ledger)), ((None, None), before));
@@ -118,7 +118,7 @@ fn question(world: &World) -> SumsQuestion {
 }
 
 fn sums(world: &mut World, question: &SumsQuestion) -> CodeTotals {
-    let from = Summing::check(&world.ledger, question, &Grant::UNRESTRICTED, 100).unwrap();
+    let from = since_bookmark(&world.ledger, &question.bookmark, 100).unwrap();
     let mut summing = Summing::begin(&mut world.ledger, question, from);
     (0..1_000).find_map(|_| summing.go_on(&world.ledger, 1).unwrap()).expect("it ends").total()
 }
@@ -135,9 +135,7 @@ fn sums_leave_out_the_rows_beyond_the_cut_and_need_a_recent_bookmark() {
     assert_eq!(sums(&mut g1, &early), before);
     let CodeTotals { accounts, debits, credits, .. } = sums(&mut g1, &late);
     assert_eq!((accounts, debits, credits), (before.accounts + 1, before.debits + 5, before.credits + 5));
-    let stranger = Grant::new("u".parse().unwrap(), &[UserRole::Reader], Some(vec![2]), None).unwrap();
-    assert_eq!(Summing::check(&g1.ledger, &early, &stranger, 100), Err(Why::Denied));
-    assert_eq!(Summing::check(&g1.ledger, &early, &Grant::UNRESTRICTED, 1), Err(Why::Moved));
+    assert_eq!(since_bookmark(&g1.ledger, &early.bookmark, 1), Err(Why::Moved));
     move_shard(S0, &mut g1, &mut g2);
-    assert_eq!(Summing::check(&g1.ledger, &late, &Grant::UNRESTRICTED, 100), Err(Why::Moved));
+    assert_eq!(since_bookmark(&g1.ledger, &late.bookmark, 100), Err(Why::Moved));
 }

@@ -236,7 +236,7 @@ mod tests {
     use super::*;
     use crate::ids::{GroupId, NodeId};
     use crate::message::address::Address;
-    use crate::message::cut::{CutCall, SumsQuestion};
+    use crate::message::cut::{CheckQuestion, CutCall, SumsQuestion};
     use crate::paxos::replica::common::Common;
     use crate::paxos::testing::{genesis, lone_config};
     use crate::role::Effects;
@@ -263,6 +263,22 @@ mod tests {
         let (cuts, _) = ask(&["a", "a", "b", "c", "d", "e"], 1);
         assert_eq!(Vec::from_iter(cuts.running.iter().map(|(it, _)| it.ticket.origin.connection)), [2, 3, 4, 0]);
         assert_eq!(ask(&["a"; WAITING_LIMIT], 1).0.origins().count(), WAITING_LIMIT / 2);
+    }
+
+    #[test]
+    fn sums_need_a_reader_of_their_ledger_and_checks_a_reader_of_everything() {
+        let mut ledger = Ledger::new(1, &genesis());
+        let (cut, bookmark) = (Timestamp(1), ledger.timeline().now().bookmark);
+        let by = Grant::new("u".parse().unwrap(), &[UserRole::Reader], Some(vec![2]), None).unwrap();
+        let sums = |ledger| CutQuestion::Sums(SumsQuestion { ledger, cut, bookmark: bookmark.clone() });
+        let questions = [sums(2), sums(1), CutQuestion::Check(CheckQuestion { cut, bookmark: bookmark.clone() })];
+        let is_denied = |question| {
+            let call = CutCall { question, deadline: Span(1_000) };
+            let ticket = Box::new(CutTicket { origin: Origin::default(), call, today: Date(0), by: by.clone() });
+            let step = Waiting { ticket, since: Time(0) }.examine(&mut ledger, Timestamp(0), true, Time(0));
+            matches!(step, Step::Answer(Err(Why::Denied)))
+        };
+        assert_eq!(questions.map(is_denied), [false, true, true]);
     }
 
     #[test]

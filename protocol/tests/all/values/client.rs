@@ -51,6 +51,7 @@ fn call() -> impl Strategy<Value = Call> {
         Just(Call::Grant(Nothing {})),
         operator_call().prop_map(Call::Operator),
         cut::call().prop_map(Call::Cut),
+        super::changes::call().prop_map(Call::Changes),
         (vec(operation(), 0..6), any::<bool>(), span(), epoch()).prop_map(
             |(operations, confirmed, deadline, epoch)| {
                 Call::Query(QueryCall { operations, confirmed, deadline, epoch })
@@ -145,6 +146,7 @@ pub(crate) fn response() -> impl Strategy<Value = Response> {
         (u64s(), any::<bool>()).prop_map(|(request, waiting)| Response::Ping(PingDone { request, waiting })),
         grant().prop_map(Response::Grant),
         cut::answer().prop_map(Response::Cut),
+        super::changes::answer().prop_map(Response::Changes),
         (slot(), found()).prop_map(|(slot, found)| Response::Queried(QueryDone { slot, found })),
         (write_result(), slot(), any::<bool>())
             .prop_map(|(result, slot, level_met)| { Response::Written(WriteDone { result, slot, level_met }) }),

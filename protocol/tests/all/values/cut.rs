@@ -1,8 +1,10 @@
 //! Questions about cuts, and their answers.
 
 use drachma_protocol::message::cut::{
-    CodeTotals, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, SumsQuestion, TrialBalance,
+    Check, CheckQuestion, CodeTotals, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, KeysCheck,
+    SumsQuestion, TrialBalance,
 };
+use drachma_protocol::model::Checksums;
 use drachma_protocol::time::Timestamp;
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
@@ -19,6 +21,8 @@ pub(crate) fn timestamp() -> impl Strategy<Value = Timestamp> {
 pub(crate) fn call() -> impl Strategy<Value = CutCall> {
     let question = prop_oneof![
         Just(CutQuestion::Now(Nothing {})),
+        super::moment().prop_map(CutQuestion::Reach),
+        (timestamp(), cursor()).prop_map(|(cut, bookmark)| CutQuestion::Check(CheckQuestion { cut, bookmark })),
         (u32s(), timestamp(), cursor()).prop_map(|(ledger, cut, bookmark)| CutQuestion::Sums(SumsQuestion {
             ledger,
             cut,
@@ -41,5 +45,14 @@ pub(crate) fn answer() -> impl Strategy<Value = CutAnswer> {
         (timestamp(), vec(row, 0..4), any::<bool>())
             .prop_map(|(cut, codes, overflowed)| CutAnswer::Sums(TrialBalance { cut, codes, overflowed })),
         any::<bool>().prop_map(CutAnswer::Complete),
+        (
+            timestamp(),
+            [u128s(), u128s(), u128s()],
+            proptest::option::of((u128s(), vec(super::operations::key(), 0..3)))
+        )
+            .prop_map(|(cut, [accounts, holds, outcomes], keys)| {
+                let keys = keys.map(|(digest, changed)| KeysCheck { digest, changed });
+                CutAnswer::Check(Check { cut, sums: Checksums { accounts, holds, outcomes }, keys })
+            }),
     ]
 }

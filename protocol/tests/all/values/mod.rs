@@ -1,5 +1,6 @@
 //! Strategies for arbitrary values of all messages.
 
+mod changes;
 mod client;
 mod cut;
 mod group;

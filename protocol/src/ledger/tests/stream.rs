@@ -1,0 +1,209 @@
+//! Tests the change stream: a real reader on real ledgers, and the books that its windows lead to.
+
+use super::account_moves::move_accounts;
+use super::keys::{Over, key_of, of, pair, pay, put};
+use super::moving::{S0, move_shard, reloaded};
+use super::names::{name, named, run};
+use super::phases::{pend, post};
+use super::*;
+use crate::ids::ShardId;
+use crate::ledger::Checking;
+use crate::message::changes::{ChangesAnswer, ChangesCall, StreamOrigin};
+use crate::message::client::{Response, Why};
+use crate::message::cut::{Check, CutAnswer, CutQuestion};
+use crate::model::{Change, ChangeFilter, Changed, Operation, Reply, Sides, Transition, UserRole};
+use crate::stream::{Books, BooksError, Question, Reader, Step, StreamError, Window};
+use crate::time::Timestamp;
+use crate::wire::codec::Nothing;
+
+type Cluster = [World; 2];
+
+/// Pages of three rows.
+fn ask(world: &World, call: &ChangesCall, by: &Grant) -> Result<ChangesAnswer, Why> {
+    world.ledger.changes(call, by, &genesis(G1, Limits::default()), 3)
+}
+
+fn origin(cluster: &Cluster) -> StreamOrigin {
+    match ask(&cluster[0], &ChangesCall::Origin(Nothing {}), &Grant::UNRESTRICTED) {
+        Ok(ChangesAnswer::Origin(origin)) => origin,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Reads until the reader has nothing to do. `alter` may change each answer.
+fn read_with(
+    cluster: &mut Cluster,
+    (filter, by): (ChangeFilter, &Grant),
+    bytes: usize,
+    mut alter: impl FnMut(&mut ChangesAnswer),
+) -> Result<Vec<Window>, StreamError> {
+    let (mut reader, mut windows) = (Reader::new(&names::map().layout, Timestamp(1), filter, bytes), Vec::new());
+    let mut step = reader.begin(&[G1, G2]);
+    loop {
+        let answer = |(group, question): (GroupId, Question)| {
+            let world = &mut cluster[usize::from(group == G2)];
+            match question {
+                Question::Replica(call) => {
+                    let mut answer = ask(world, &call, by).ok()?;
+                    alter(&mut answer);
+                    Some(Response::Changes(answer))
+                }
+                Question::Leader(CutQuestion::Reach(wanted)) => {
+                    world.one(Command::Advance(Timestamp(wanted.timestamp.0 - 1)));
+                    Some(Response::Cut(CutAnswer::Now(world.ledger.timeline().now())))
+                }
+                Question::Leader(other) => panic!("{other:?}"),
+            }
+        };
+        step = match step {
+            Step::Ask(questions) => reader.on_answers(questions.into_iter().map(answer).collect())?,
+            Step::Deliver(window) => {
+                windows.push(window);
+                reader.begin(&[G1, G2])
+            }
+            Step::Wait | Step::Remap => return Ok(windows),
+        };
+    }
+}
+
+fn rows(cluster: &mut Cluster, filter: ChangeFilter, by: &Grant, bytes: usize) -> Vec<Change> {
+    read_with(cluster, (filter, by), bytes, |_| {}).unwrap().into_iter().flat_map(|window| window.rows).collect()
+}
+
+fn all_rows(cluster: &mut Cluster) -> Vec<Change> {
+    rows(cluster, ChangeFilter::ALL, &Grant::UNRESTRICTED, usize::MAX)
+}
+
+/// Two groups with every kind of row. g2's clock is ahead, and g2 has the last change.
+fn story() -> Cluster {
+    let (mut g1, mut g2) = pair();
+    (g1.time, g2.time) = (20, 5_000);
+    g1.create(&[NewAccount::new(AccountId(101), 1)]);
+    g1.transfer(move_money(1, 1, 2, 3));
+    g1.transfer(move_money(2, 1, 2, 99));
+    g1.one(cancel(move_money(3, 1, 2, 1)));
+    g1.committed(&pend(4, 1, 101, 2, None));
+    g1.committed(&pend(5, 2, 1, 4, Span::from_millis(60_000)));
+    g1.committed(&post(6, (4, 1, 101), Some(1)));
+    run(&mut g1, &named(&name(0), &[], &[pay(3, 4, 1), pay(1, 4, 1), put(&key_of(G1, 0), "x")]));
+    g1.committed(&of(7, &[Operation::Close(AccountId(5))]));
+    let over = Over::new(of(8, &[pay(1, 11, 1)]), 1);
+    g1.one(over.begin());
+    g2.one(over.prepare());
+    let (txn, attempt, verdict, at) = (over.txn, attempt(1), Verdict::Commit, g2.ledger.timeline().mark());
+    g1.one(Command::Decide(Decide { txn, attempt, verdict, at, replies: vec![Reply::Done(Nothing {})] }));
+    g2.one(Command::Resolve(Resolve { txn, attempt, verdict, at, values: Vec::new() }));
+    g2.transfer(move_money(9, 11, 12, 11));
+    [g1, g2]
+}
+
+/// The check of the present state, less the rows from `cut` on.
+fn check(cluster: &mut Cluster, cut: Timestamp) -> Check {
+    let part = |world: &mut World| {
+        let mut checking = Checking::begin(&mut world.ledger, cut, Default::default());
+        (0..1_000).find_map(|_| checking.go_on(&world.ledger, 1).unwrap()).expect("it ends")
+    };
+    Check::of_groups(cut, cluster.iter_mut().map(part))
+}
+
+fn replay(origin: &StreamOrigin, rows: &[Change], check: &Check) -> Result<(), BooksError> {
+    let rows = rows.iter().filter(|row| row.at.timestamp < check.cut).cloned().collect();
+    let mut books = Books::new(origin);
+    Window { rows, ..Window::default() }.transactions().try_for_each(|rows| books.apply(rows))?;
+    books.check(check, true)
+}
+
+#[test]
+fn b6_b7_b8_the_sequence_depends_neither_on_the_size_of_windows_nor_on_moves() {
+    let mut cluster = story();
+    let all = all_rows(&mut cluster);
+    assert_eq!(all.last().map(|row| row.txn.id), Some(TransferId(9)), "the quiet group was advanced");
+    assert!(all.iter().all(|row| row.what.sided().is_none_or(|(_, sides)| sides == Sides::Both)));
+    let small = read_with(&mut cluster, (ChangeFilter::ALL, &Grant::UNRESTRICTED), 1, |_| {}).unwrap();
+    assert!(small.iter().all(|window| window.transactions().count() <= 1) && small.last().unwrap().is_current);
+    assert_eq!(Vec::from_iter(small.into_iter().flat_map(|window| window.rows)), all);
+    let [g1, g2] = &mut cluster;
+    move_accounts(&[1], ShardId(1), g1, g2);
+    assert_eq!(all_rows(&mut cluster), all);
+    let [g1, g2] = &mut cluster;
+    move_shard(S0, g1, g2);
+    assert_eq!(all_rows(&mut cluster), all);
+    cluster[0] = story().into_iter().next().unwrap();
+    assert_eq!(all_rows(&mut cluster), [], "a stale replica still has the shard, so the marks do not count");
+}
+
+#[test]
+fn b12_b22_a_replay_matches_the_check_at_every_cut_and_no_longer_without_any_row() {
+    let mut cluster = story();
+    let (all, origin) = (all_rows(&mut cluster), origin(&cluster));
+    let [g1, g2] = &mut cluster;
+    move_accounts(&[2], ShardId(1), g1, g2);
+    move_shard(S0, g1, g2);
+    g2.ledger = reloaded(g2);
+    for row in &all {
+        assert_eq!(replay(&origin, &all, &check(&mut cluster, row.at.timestamp)), Ok(()), "{row:?}");
+    }
+    let last = check(&mut cluster, Timestamp(u64::MAX));
+    assert_eq!(replay(&origin, &all, &last), Ok(()));
+    for lost in 0..all.len() {
+        let mut rest = all.clone();
+        let row = rest.remove(lost);
+        assert!(replay(&origin, &rest, &last).is_err(), "{row:?}");
+        if let Changed::Transition(mut transition) = row.what.clone()
+            && let Transition::Hold(hold) = &mut *transition
+            && hold.expires_at.take().is_some()
+        {
+            rest.insert(lost, Change { what: Changed::Transition(transition), ..row });
+            assert!(matches!(replay(&origin, &rest, &last), Err(BooksError::Differs { what: "open holds", .. })));
+        }
+    }
+}
+
+#[test]
+fn b26_filters_and_rights_select_rows_with_the_commits_that_name_them() {
+    let mut cluster = story();
+    let kinds = |rows: Vec<Change>| Vec::from_iter(rows.iter().map(|row| row.what.kind()));
+    let of_4 = ChangeFilter { account: Some(AccountId(4)), ..ChangeFilter::LEDGER };
+    assert_eq!(kinds(rows(&mut cluster, of_4.clone(), &Grant::UNRESTRICTED, 1)), ["Posted", "Posted", "Outcome"]);
+    let keys = ChangeFilter { of_ledger: false, ..ChangeFilter::ALL };
+    assert_eq!(kinds(rows(&mut cluster, keys, &Grant::UNRESTRICTED, 1)), ["Key", "Outcome"]);
+    let user = |ledger, prefix: &str| {
+        let grant = Grant::new("u".parse().unwrap(), &[UserRole::Reader], Some(vec![ledger]), Some(Vec::new()));
+        grant.unwrap().with_names(Some(vec![prefix.to_owned()])).unwrap()
+    };
+    assert_eq!(kinds(rows(&mut cluster, of_4, &user(1, "other"), 1)), ["Posted", "Posted"]);
+    assert_eq!(rows(&mut cluster, ChangeFilter::ALL, &user(2, "shop"), 1), []);
+}
+
+#[test]
+fn b27_a_reader_stops_at_a_newer_format_and_at_a_side_without_its_partner() {
+    let mut read = {
+        let mut cluster = story();
+        move |alter: fn(&mut ChangesAnswer)| {
+            read_with(&mut cluster, (ChangeFilter::ALL, &Grant::UNRESTRICTED), 1, alter)
+        }
+    };
+    let newer = read(|answer| {
+        if let ChangesAnswer::Mark(mark) = answer {
+            mark.level += 1;
+        }
+    });
+    assert!(matches!(newer, Err(StreamError::Level(_))), "{newer:?}");
+    let halved = read(|answer| {
+        if let ChangesAnswer::Rows(page) = answer {
+            page.rows.retain(|row| row.what.sided().is_none_or(|(_, sides)| sides != Sides::Credit));
+        }
+    });
+    assert!(matches!(halved, Err(StreamError::Unpaired(_))), "{halved:?}");
+}
+
+#[test]
+fn b9_a_window_reports_the_changes_of_keys_that_are_dropped() {
+    let mut cluster = story();
+    cluster[0].lead_with(2, Capacity { key_change_bytes: 0, ..Capacity::default() });
+    let mut trimmed = |filter| {
+        let windows = read_with(&mut cluster, (filter, &Grant::UNRESTRICTED), usize::MAX, |_| {}).unwrap();
+        windows[0].trimmed.is_some()
+    };
+    assert_eq!([trimmed(ChangeFilter::ALL), trimmed(ChangeFilter::LEDGER)], [true, false]);
+}

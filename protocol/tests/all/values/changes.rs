@@ -1,0 +1,74 @@
+//! The calls of the change stream, and their answers.
+
+use drachma_protocol::ids::{ClusterId, Epoch, ShardId};
+use drachma_protocol::message::changes::{
+    ChangesAnswer, ChangesCall, KeysQuestion, ReplicaMark, RowsPage, RowsQuestion, ShardKeys, StreamOrigin,
+};
+use drachma_protocol::model::{Change, ChangeFilter, Changed, Decided, Posting, PostingKind, Sides, Switch, Transition};
+use drachma_protocol::placement::layout::Layout;
+use drachma_protocol::wire::codec::Nothing;
+use proptest::collection::vec;
+use proptest::option;
+use proptest::prelude::*;
+
+use super::cut::timestamp;
+use super::operations::{cursor, decision, key, row};
+use super::{account_id, bytes, moment, one_of, transfer, txn, u16s, u32s, u64s, u128s};
+
+prop_compose! {
+    fn filter()(
+        of_ledger in any::<bool>(), ledger in option::of(u32s()), account in option::of(account_id()), code in option::of(u16s()),
+        keys in option::of(bytes()),
+    ) -> ChangeFilter {
+        ChangeFilter { of_ledger, ledger, account, code, keys }
+    }
+}
+
+pub(crate) fn call() -> BoxedStrategy<ChangesCall> {
+    let rows = (u64s().prop_map(Epoch), timestamp(), timestamp(), filter(), option::of(cursor()));
+    let keys = (u16s().prop_map(ShardId), option::of(key()), timestamp());
+    prop_oneof![
+        Just(ChangesCall::Origin(Nothing {})),
+        Just(ChangesCall::Mark(Nothing {})),
+        rows.prop_map(|(epoch, since, until, filter, position)| {
+            ChangesCall::Rows(RowsQuestion { epoch, since, until, filter, position })
+        }),
+        keys.prop_map(|(shard, from, mark)| ChangesCall::Keys(KeysQuestion { shard, from, mark })),
+    ]
+    .boxed()
+}
+
+fn change() -> BoxedStrategy<Change> {
+    let what = prop_oneof![
+        (transfer(), one_of(Sides::ALL), one_of(PostingKind::ALL))
+            .prop_map(|(transfer, sides, kind)| Changed::Posted(Posting { transfer, sides, kind })),
+        (txn(), decision(), option::of(transfer()), option::of(bytes())).prop_map(|(id, it, content, record)| {
+            let digest = content.map(|content| content.digest());
+            Changed::Outcome(Box::new(Decided { id, outcome: it.outcome, digest, blame: it.blame, record }))
+        }),
+        (account_id(), u32s(), any::<bool>()).prop_map(|(account, ledger, is_closed)| {
+            Changed::Transition(Box::new(Transition::Switched(Switch { account, ledger, is_closed })))
+        }),
+        (row(), any::<bool>()).prop_map(|((key, value), is_set)| Changed::Key((key, is_set.then_some(value)))),
+    ];
+    let by = option::of(Just("shop".parse().unwrap()));
+    (moment(), txn(), by, what).prop_map(|(at, txn, by, what)| Change { at, txn, by, what }).boxed()
+}
+
+pub(crate) fn answer() -> BoxedStrategy<ChangesAnswer> {
+    let origin = (u16s().prop_map(Layout::hash), u64s(), u128s(), vec((u128s().prop_map(ClusterId), timestamp()), 0..3));
+    let mark = (any::<u8>(), u64s().prop_map(Epoch), u64s(), moment(), timestamp());
+    prop_oneof![
+        origin.prop_map(|(layout, accounts, initial_balance, ancestors)| {
+            ChangesAnswer::Origin(StreamOrigin { layout, accounts, initial_balance, ancestors })
+        }),
+        mark.prop_map(|(level, epoch, holdings, mark, last)| {
+            ChangesAnswer::Mark(ReplicaMark { level, epoch, holdings, mark, last })
+        }),
+        (vec(change(), 0..4), cursor(), any::<bool>(), option::of(timestamp()))
+            .prop_map(|(rows, position, is_last, trimmed)| ChangesAnswer::Rows(RowsPage { rows, position, is_last, trimmed })),
+        (vec(row(), 0..3), option::of(key()), timestamp())
+            .prop_map(|(rows, next, last)| ChangesAnswer::Keys(ShardKeys { rows, next, last })),
+    ]
+    .boxed()
+}
