@@ -8,12 +8,13 @@ use drachma_protocol::ids::{
     ShardId, Slot, Term, TransferId, TxnId,
 };
 use drachma_protocol::ledger::{Genesis, Limits};
+use drachma_protocol::message::changes::{ChangesCall, KeysQuestion, RowsQuestion};
 use drachma_protocol::message::client::{Call, CancelCall, MapCall, PingCall, QueryCall, ReadCall};
 use drachma_protocol::message::command::{
     Begin, Bundle, BundleEnd, BundleGrants, Cancel, ClientCommand, Command, CommandKind, Content, Decide, Entry,
     FORMAT, Forget, LeaderStart, Prepare, ReadCommand, Resolve, Verdict,
 };
-use drachma_protocol::message::cut::{CompleteQuestion, CutCall, CutQuestion, SumsQuestion};
+use drachma_protocol::message::cut::{CheckQuestion, CompleteQuestion, CutCall, CutQuestion, SumsQuestion};
 use drachma_protocol::message::level::{Level, PositionCall, ReplicaReadCall, WriteCall};
 use drachma_protocol::message::operator::{
     AccountsCall, LeaderTransferCall, NoArguments, OperatorCall, OutcomesCall, PageCall, ReplaceDiskCall,
@@ -21,7 +22,7 @@ use drachma_protocol::message::operator::{
 use drachma_protocol::message::txn::{
     BundleEnded, BundleVote, Inquire, Probe, ProbeReply, Redirect, Refusal, Resolved, TxnMessage, Vote, VoteKind,
 };
-use drachma_protocol::model::{Action, Cursor, Flags, Grant, NewAccount, Reason, Transfer, UserRole};
+use drachma_protocol::model::{Action, ChangeFilter, Cursor, Flags, Grant, NewAccount, Reason, Transfer, UserRole};
 use drachma_protocol::placement::layout::{AccountRange, Layout};
 use drachma_protocol::placement::map::ShardMap;
 use drachma_protocol::placement::{Participant, Participants};
@@ -203,28 +204,51 @@ impl Draw<'_> {
         }
     }
 
+    fn bookmark(&mut self) -> Cursor {
+        Cursor::new(&to_vec(&(Epoch(self.below(3).into()), self.history()))).expect("it is short")
+    }
+
+    fn cut_question(&mut self) -> CutQuestion {
+        let at = self.moment();
+        match self.below(5) {
+            0 => CutQuestion::Now(Nothing {}),
+            1 => CutQuestion::Sums(SumsQuestion {
+                ledger: self.below(3).into(),
+                cut: at.timestamp,
+                bookmark: self.bookmark(),
+            }),
+            2 => CutQuestion::Complete(CompleteQuestion { account: self.txn().first, until: at.date }),
+            3 => CutQuestion::Reach(at),
+            _ => CutQuestion::Check(CheckQuestion { cut: at.timestamp, bookmark: self.bookmark() }),
+        }
+    }
+
+    fn changes_call(&mut self) -> ChangesCall {
+        let (since, until) = (self.moment().timestamp, self.moment().timestamp);
+        match self.below(6) {
+            0 => ChangesCall::Origin(Nothing {}),
+            1 => ChangesCall::Mark(Nothing {}),
+            2 => ChangesCall::Keys(KeysQuestion { shard: ShardId(self.below(9).into()), from: None, mark: since }),
+            _ => {
+                let account = self.once_in(3).then(|| self.txn().first);
+                let ledger = self.once_in(3).then(|| self.below(3).into());
+                let filter = ChangeFilter { account, ledger, ..ChangeFilter::ALL };
+                let position = match self.below(3) {
+                    0 => None,
+                    1 => Some(self.bookmark()),
+                    _ => Cursor::new(&self.bytes()).into_iter().next(),
+                };
+                ChangesCall::Rows(RowsQuestion { epoch: Epoch(self.below(3).into()), since, until, filter, position })
+            }
+        }
+    }
+
     /// Any request of a client.
     pub(crate) fn call(&mut self) -> Call {
         let nothing = NoArguments {};
         match self.below(27) {
-            26 => {
-                let question = match self.below(3) {
-                    0 => CutQuestion::Now(Nothing {}),
-                    1 => {
-                        let bookmark =
-                            Cursor::new(&to_vec(&(Epoch(self.below(3).into()), self.history()))).expect("it is short");
-                        CutQuestion::Sums(SumsQuestion {
-                            ledger: self.below(3).into(),
-                            cut: self.moment().timestamp,
-                            bookmark,
-                        })
-                    }
-                    _ => {
-                        CutQuestion::Complete(CompleteQuestion { account: self.txn().first, until: self.moment().date })
-                    }
-                };
-                Call::Cut(CutCall { question, deadline: self.span() })
-            }
+            26 if self.once_in(2) => Call::Changes(self.changes_call()),
+            26 => Call::Cut(CutCall { question: self.cut_question(), deadline: self.span() }),
             23 => {
                 let level = self.pick(&[Level::Linearizable, Level::All, Level::Session, Level::Any]);
                 Call::Write(WriteCall { level, command: self.client_command() })

@@ -195,7 +195,7 @@ impl Assembly for RealRoles {
             ) => RoleKind::Mover,
             Call::Operator(OperatorCall::Catalog(_)) => RoleKind::Placer,
             Call::Query(query) if !query.confirmed => RoleKind::Replica,
-            Call::Lookup(_) | Call::ReplicaRead(_) | Call::Operator(_) => RoleKind::Replica,
+            Call::Lookup(_) | Call::ReplicaRead(_) | Call::Changes(_) | Call::Operator(_) => RoleKind::Replica,
             _ => RoleKind::Leader,
         }
     }

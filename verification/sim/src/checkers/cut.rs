@@ -8,18 +8,18 @@ pub mod replay;
 use std::collections::BTreeMap;
 
 use drachma_protocol::ids::{AccountId, GroupId, MoveId, ShardId, Slot};
-use drachma_protocol::ledger::{Change, Changed, Ledger};
+use drachma_protocol::ledger::Ledger;
 use drachma_protocol::message::client::{Call, Request, Response};
 use drachma_protocol::message::command::Content;
 use drachma_protocol::message::cut::{CutAnswer, CutQuestion};
 use drachma_protocol::message::moves::{Departure, DeparturePhase, HistoryCursor, MoveOutput};
 use drachma_protocol::message::operator::{AccountsCall, KeysCall};
 use drachma_protocol::message::output::{Output, TxnOutput};
-use drachma_protocol::model::{Account, Key, Value};
+use drachma_protocol::model::{Account, Change, Changed, Key, Posting, Sides, Value};
 use drachma_protocol::time::{Date, Moment};
 use drachma_protocol::wire::codec::to_vec;
 
-use super::{Checker, Chosen, End, Reply, Verdict, sides_of};
+use super::{Checker, Chosen, End, Reply, Verdict};
 use crate::faults::Swarm;
 use crate::shape::Shape;
 use replay::{Order, State};
@@ -123,8 +123,10 @@ impl Cut {
         if is_before(change.at, mark) {
             return Err(format!("after its mark was {mark:?}, it gets {change:?}"));
         }
-        let Changed::Posted(posted) = &change.what else { return Ok(()) };
-        match sides_of(posted).find(|(id, _)| self.complete.get(id).is_some_and(|until| change.at.date < *until)) {
+        let Changed::Posted(Posting { transfer, sides, .. }) = change.what else { return Ok(()) };
+        let accounts = [(transfer.debit, Sides::Credit), (transfer.credit, Sides::Debit)];
+        let mut accounts = accounts.into_iter().filter(|(_, other)| sides != *other);
+        match accounts.find(|(id, _)| self.complete.get(id).is_some_and(|until| change.at.date < *until)) {
             Some((account, _)) => Err(format!("a period of {account} was complete, and gets {change:?}")),
             None => Ok(()),
         }

@@ -6,11 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, TxnId};
-use drachma_protocol::ledger::{Change, Changed};
 use drachma_protocol::message::cut::CodeTotals;
 use drachma_protocol::model::{
-    Account, Flags, Key, Operation, Outcome, PendingState, PendingTransfer, Posted, Reply, Sides, Transfer, Transition,
-    Value,
+    Account, Change, Changed, Flags, Key, Operation, Outcome, PendingState, Posting, PostingKind, Reply, Sides,
+    Transition, Value,
 };
 use drachma_protocol::time::{Date, Timestamp};
 
@@ -29,26 +28,37 @@ pub(super) struct State {
     pub(super) keys: BTreeMap<Key, Value>,
 }
 
-/// The transfer of a row that has sides, and the sides.
-fn sided(row: &Changed) -> Option<(&Transfer, Sides)> {
+fn transition(row: &Changed) -> Option<&Transition> {
+    if let Changed::Transition(transition) = row { Some(transition) } else { None }
+}
+
+/// The id that a row of `txn` decides, and the outcome.
+fn decided(txn: TxnId, row: &Changed) -> Option<(TxnId, Outcome)> {
     match row {
-        Changed::Posted(Posted { transfer, sides, .. })
-        | Changed::Transition(Transition::Hold(PendingTransfer { transfer, sides, .. })) => Some((transfer, *sides)),
+        Changed::Outcome(decided) => Some((decided.id, decided.outcome)),
+        Changed::Posted(Posting { kind: PostingKind::Alone, sides: Sides::Debit, .. }) => {
+            Some((txn, Outcome::Committed))
+        }
         _ => None,
     }
 }
 
+/// Whether the rows of `txn` commit `id`.
+fn commits(txn: TxnId, rows: &[Changed], id: TxnId) -> bool {
+    rows.iter().any(|row| decided(txn, row) == Some((id, Outcome::Committed)))
+}
+
 fn with_sides(row: &Changed, sides: Sides) -> Changed {
-    match row {
-        Changed::Posted(posted) => Changed::Posted(Posted { sides, ..*posted }),
-        Changed::Transition(Transition::Hold(hold)) => Changed::Transition(Transition::Hold(hold.with_sides(sides))),
-        other => other.clone(),
+    match (row, transition(row)) {
+        (Changed::Posted(posted), _) => Changed::Posted(Posting { sides, ..*posted }),
+        (_, Some(Transition::Hold(hold))) => Changed::Transition(Box::new(Transition::Hold(hold.with_sides(sides)))),
+        _ => row.clone(),
     }
 }
 
 /// The account that a row with one side changes.
 fn account_of(row: &Changed) -> Option<AccountId> {
-    match (sided(row), row) {
+    match (row.sided(), row) {
         (Some((transfer, sides)), _) => Some(if sides == Sides::Debit { transfer.debit } else { transfer.credit }),
         (_, Changed::Transition(transition)) => Some(transition.accounts()[0]),
         _ => None,
@@ -56,12 +66,12 @@ fn account_of(row: &Changed) -> Option<AccountId> {
 }
 
 impl Order {
-    pub(super) fn add(&mut self, Change { at, txn, what }: Change) -> Verdict {
+    pub(super) fn add(&mut self, Change { at, txn, what, .. }: Change) -> Verdict {
         let (date, rows) = self.0.entry((at.timestamp, txn)).or_insert((at.date, Vec::new()));
         if *date != at.date {
             return Err(format!("{txn} has the date {date:?}, but {at:?} in {what:?}"));
         }
-        match sided(&what) {
+        match what.sided() {
             Some((_, Sides::Both)) => rows.extend([Sides::Debit, Sides::Credit].map(|side| with_sides(&what, side))),
             _ => rows.push(what),
         }
@@ -85,10 +95,10 @@ impl Order {
     /// The timestamp and result of each id.
     fn outcomes(&self) -> Result<BTreeMap<TxnId, (Timestamp, Outcome)>, String> {
         let mut outcomes = BTreeMap::new();
-        for ((timestamp, _), (_, rows)) in &self.0 {
+        for ((timestamp, txn), (_, rows)) in &self.0 {
             for row in rows {
-                let Changed::Outcome(id, outcome) = row else { continue };
-                if let Some(other) = outcomes.insert(*id, (*timestamp, *outcome)).filter(|it| it.0 != *timestamp) {
+                let Some((id, outcome)) = decided(*txn, row) else { continue };
+                if let Some(other) = outcomes.insert(id, (*timestamp, outcome)).filter(|it| it.0 != *timestamp) {
                     return Err(format!("{id} has an outcome at {:?}, and one at {timestamp:?}", other.0));
                 }
             }
@@ -124,15 +134,15 @@ fn is_whole(
     outcomes: &BTreeMap<TxnId, (Timestamp, Outcome)>,
 ) -> Verdict {
     for row in rows {
-        if let Some((transfer, sides)) = sided(row) {
+        if let Some((transfer, sides)) = row.sided() {
             let other = if sides == Sides::Debit { Sides::Credit } else { Sides::Debit };
-            if !rows.iter().any(|it| sided(it) == Some((transfer, other))) {
+            if !rows.iter().any(|it| it.sided() == Some((transfer, other))) {
                 return Err(format!("the other side of {row:?} is elsewhere"));
             }
         }
         let Changed::Posted(posted) = row else { continue };
         for id in [txn, TxnId::from(&posted.transfer)] {
-            let found = outcomes.get(&id).filter(|_| !rows.contains(&Changed::Outcome(id, Outcome::Committed)));
+            let found = outcomes.get(&id).filter(|_| !commits(txn, rows, id));
             if let Some(found) = found.filter(|(at, _)| id == txn || *at == timestamp) {
                 return Err(format!("the outcome of {id} is apart from {row:?}: {found:?}"));
             }
@@ -168,7 +178,7 @@ impl State {
         let (mut touched, mut reopened) = (BTreeSet::new(), BTreeSet::new());
         // Creations come first, because the rows of different logs are in no order.
         for row in rows {
-            if let Changed::Transition(Transition::Created((new, _))) = row
+            if let Some(Transition::Created((new, _))) = transition(row)
                 && self.accounts.insert(new.id, Account::from(*new)).is_some()
             {
                 return Err(format!("{} exists already", new.id));
@@ -176,10 +186,10 @@ impl State {
         }
         for row in rows {
             touched.extend(account_of(row));
-            match row {
-                Changed::Key(key, Some(value)) => _ = self.keys.insert(key.clone(), value.clone()),
-                Changed::Key(key, None) => _ = self.keys.remove(key),
-                Changed::Transition(Transition::Switched(switch)) => {
+            match (row, transition(row)) {
+                (Changed::Key((key, Some(value))), _) => _ = self.keys.insert(key.clone(), value.clone()),
+                (Changed::Key((key, None)), _) => _ = self.keys.remove(key),
+                (_, Some(Transition::Switched(switch))) => {
                     let account = self.account(switch.account)?;
                     if account.flags.has(Flags::CLOSED) == switch.is_closed {
                         return Err(format!("{switch:?} changes nothing"));
@@ -201,18 +211,18 @@ impl State {
     }
 
     fn add_amount(&mut self, row: &Changed) -> Verdict {
-        let (Some((transfer, sides)), Some(id)) = (sided(row), account_of(row)) else { return Ok(()) };
+        let (Some((transfer, sides)), Some(id)) = (row.sided(), account_of(row)) else { return Ok(()) };
         let account = self.account(id)?;
         let (posted, pending) = match sides {
             Sides::Debit => (&mut account.debits_posted, &mut account.debits_pending),
             _ => (&mut account.credits_posted, &mut account.credits_pending),
         };
-        let (sum, changed) = match row {
-            Changed::Transition(Transition::Hold(hold)) if hold.state == PendingState::Open => {
+        let (sum, changed) = match transition(row) {
+            Some(Transition::Hold(hold)) if hold.state == PendingState::Open => {
                 (pending.checked_add(transfer.amount), pending)
             }
-            Changed::Transition(_) => (pending.checked_sub(transfer.amount), pending),
-            _ => (posted.checked_add(transfer.amount), posted),
+            Some(_) => (pending.checked_sub(transfer.amount), pending),
+            None => (posted.checked_add(transfer.amount), posted),
         };
         *changed = sum.ok_or_else(|| format!("{id} cannot take {row:?}"))?;
         Ok(())
@@ -221,13 +231,13 @@ impl State {
     /// What a transaction has read, and not changed, is as the changes before it have left it (hazard B4).
     fn was_read(&self, txn: TxnId, record: &TransactionRecord, rows: &[Changed]) -> Verdict {
         let first = record.answers.iter().filter(|answer| !answer.replayed).find_map(|answer| answer.replies.as_ref());
-        let is_decided_here = record.is_recorded() && rows.contains(&Changed::Outcome(txn, Outcome::Committed));
+        let is_decided_here = record.is_recorded() && commits(txn, rows, txn);
         let Some(replies) = first.filter(|_| is_decided_here) else { return Ok(()) };
         for (operation, reply) in record.transaction.operations.iter().zip(replies) {
             let is_right = match (operation, reply) {
                 (Operation::Get(key), Reply::Value(value)) => {
                     self.keys.get(key) == value.as_ref()
-                        || rows.iter().any(|row| matches!(row, Changed::Key(changed, _) if changed == key))
+                        || rows.iter().any(|row| matches!(row, Changed::Key((changed, _)) if changed == key))
                 }
                 (Operation::Read(id), Reply::Account(account)) => {
                     self.accounts.get(id) == Some(account) || rows.iter().any(|row| account_of(row) == Some(*id))
