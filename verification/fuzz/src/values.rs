@@ -236,7 +236,7 @@ impl Draw<'_> {
                 let position = match self.below(3) {
                     0 => None,
                     1 => Some(self.bookmark()),
-                    _ => Cursor::new(&self.bytes()).into_iter().next(),
+                    _ => Cursor::new(&self.bytes()),
                 };
                 ChangesCall::Rows(RowsQuestion { epoch: Epoch(self.below(3).into()), since, until, filter, position })
             }

@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, GroupId, Session, TxnId};
 use drachma_protocol::message::client::{Response, TransactionDone, TransfersDone, Why};
-use drachma_protocol::message::cut::TrialBalance;
+use drachma_protocol::message::cut::{Check, TrialBalance};
 use drachma_protocol::message::level::Level;
-use drachma_protocol::model::{Account, CreateResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer};
+use drachma_protocol::model::{
+    Account, ChangeFilter, CreateResult, NewAccount, Operation, Outcome, Reply, Transaction, Transfer,
+};
+use drachma_protocol::stream::Window;
 
 /// One transfer as its client saw it.
 #[derive(Clone, Debug)]
@@ -280,6 +283,17 @@ pub struct AuditRecord {
     pub balance: TrialBalance,
 }
 
+/// A window of the change stream.
+#[derive(Clone, Debug)]
+pub struct WindowRecord {
+    /// The filter of its reader.
+    pub filter: ChangeFilter,
+    /// Whether an earlier part was read again. The other windows follow each other, and have no filter.
+    pub is_again: bool,
+    /// What was delivered.
+    pub window: Window,
+}
+
 /// Every request and response of a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
@@ -311,6 +325,10 @@ pub struct History {
     pub lists: Vec<ListRecord>,
     /// In the order in which they ended.
     pub audits: Vec<AuditRecord>,
+    /// The digests of the cluster that the auditor has got.
+    pub checks: Vec<Check>,
+    /// In the order of their delivery.
+    pub windows: Vec<WindowRecord>,
     /// Ids used with several contents.
     pub contests: BTreeMap<TxnId, ContestRecord>,
     /// Sessions that no group may know.

@@ -95,6 +95,7 @@ const KNOBS: &[Knob] = &[
     knob("torn", 1000, |s| s.disk.torn, |s, n| s.disk.torn = n),
     knob("broken-links", 3_600_000_000, |s| s.broken_links.unwrap_or(0), |s, n| s.broken_links = (n > 0).then_some(n)),
     knob("moves", 3_600_000_000, |s| s.moves.unwrap_or(0), |s, n| s.moves = (n > 0).then_some(n)),
+    knob("stream", 3_600_000_000, |s| s.stream.unwrap_or(0), |s, n| s.stream = (n > 0).then_some(n)),
     knob("audits", 3_600_000_000, |s| s.audits.unwrap_or(0), |s, n| s.audits = (n > 0).then_some(n)),
     knob("shard-moves", 3_600_000_000, |s| s.shard_moves.unwrap_or(0), |s, n| s.move_shards((n > 0).then_some(n))),
     knob("account-moves", 100, |s| s.account_moves, |s, n| s.account_moves = n),

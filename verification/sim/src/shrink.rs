@@ -213,6 +213,7 @@ impl Search<'_> {
             "account-moves",
             "shard-moves",
             "audits",
+            "stream",
             "loss",
             "duplicate",
             "straggler",

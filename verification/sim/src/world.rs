@@ -12,6 +12,7 @@ mod damage;
 mod effects;
 mod events;
 mod faults;
+mod follower;
 mod growth;
 mod healing;
 mod hearsay;
@@ -299,6 +300,9 @@ impl<'a> World<'a> {
         if self.swarm.audits.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::Audit);
         }
+        if self.swarm.stream.is_some() {
+            self.at(self.now + SAMPLE_EVERY, Event::Stream);
+        }
         if self.swarm.shard_moves.is_some() {
             self.at(self.now + SAMPLE_EVERY, Event::ShardTurn);
         }
@@ -447,6 +451,7 @@ impl<'a> World<'a> {
             Event::MemberTurn => self.on_member_turn(),
             Event::Submit => submitter::on_turn(self),
             Event::Audit => auditor::on_turn(self),
+            Event::Stream => follower::on_turn(self),
             Event::FollowUp => self.follow_up(),
             Event::MapSaved { node, boot, map } if self.is_current(node, boot) => self.on_map_saved(node, &map),
             Event::Map { node, from, message } => self.on_map(node, from, &message),
@@ -518,6 +523,9 @@ impl<'a> World<'a> {
     fn on_response(&mut self, client: u32, correlation: u64, from: NodeId, response: &Response) {
         if client == self.swarm.client_count + auditor::CLIENT {
             return auditor::on_response(self, correlation, response);
+        }
+        if client == self.swarm.client_count + follower::CLIENT {
+            return follower::on_response(self, correlation, response);
         }
         let Some(requester) = self.clients.get_mut(client as usize) else {
             return self.malformed_client.on_response(response);

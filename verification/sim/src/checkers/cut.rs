@@ -1,9 +1,11 @@
 //! Property 13: the cut. Sorted by timestamp, the changes of all groups are a serial history, and a mark is a promise that is kept.
 //!
 //! The checker applies each group's log to a ledger of its own, so that it sees every mark and every change of a key, however soon
-//! that is dropped. [`replay`] judges the order at the end. The rules are in `docs/internals/cut.md`.
+//! that is dropped. [`replay`] judges the order at the end, and `windows` what the change stream has delivered of it.
+//! The rules are in `docs/internals/cut.md`.
 
 pub mod replay;
+mod windows;
 
 use std::collections::BTreeMap;
 
@@ -224,6 +226,7 @@ impl Checker for Cut {
         }
         self.key_changes.values().flatten().try_for_each(|change| kept.add(change.clone()))?;
         self.order.equals(&kept)?;
-        self.order.replay(self.opening.clone(), end)?.equals(&last)
+        self.order.replay(self.opening.clone(), end)?.equals(&last)?;
+        windows::judge(&self.order, end)
     }
 }

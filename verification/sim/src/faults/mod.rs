@@ -352,6 +352,8 @@ pub struct Swarm {
     pub moves: Option<u64>,
     /// Mean time between two turns of a client that asks for trial balances, in microseconds, if there is one.
     pub audits: Option<u64>,
+    /// Mean time between two turns of a client that follows the change stream, in microseconds, if there is one.
+    pub stream: Option<u64>,
     /// Mean time between two turns of an operator who moves shards, in microseconds, if there is one.
     pub shard_moves: Option<u64>,
     /// In how many percent of its turns that operator also moves accounts.
@@ -427,6 +429,7 @@ impl Swarm {
             wrong_majority,
             moves,
             audits: None,
+            stream: None,
             shard_moves: None,
             account_moves,
             late_moves: 0,
@@ -453,6 +456,7 @@ impl Swarm {
         swarm.policies = own.chance(70).then(|| between(&mut own, 200_000, 600_000));
         swarm.shape.zones = pick(&mut own, &[0, 0, 3, 5]);
         swarm.audits = pick(&mut Rng::new(own.clone().next_u64() ^ 0x0063_7574), &[None, Some(200_000), Some(30_000)]);
+        swarm.stream = pick(&mut Rng::new(own.next_u64() ^ 0x7374_7265_616d), &[None, None, Some(40_000)]);
         swarm
     }
 
@@ -487,7 +491,7 @@ impl Swarm {
     pub(crate) fn calm(mut self, shape: Shape, mean_delay: u64) -> Swarm {
         self.shape = shape;
         self.kinds.clear();
-        (self.rights, self.audits) = (None, None);
+        (self.rights, self.audits, self.stream) = (None, None, None);
         self.move_shards(None);
         (self.members, self.policies, self.clients.changing) = (None, None, false);
         (self.drift, self.malformed_client, self.moves, self.repairs) = (Drift::None, false, None, None);

@@ -1,14 +1,16 @@
 //! A client that asks for trial balances, and whether periods are complete. [`Cut`](crate::checkers::cut::Cut) judges the answers.
 //!
 //! It asks one group after the other, so that transactions and moves fall between its questions. Some of its cuts are in the future:
-//! they put the timestamps of some groups ahead of their dates, as a fast clock would.
+//! they put the timestamps of some groups ahead of their dates, as a fast clock would. If the change stream has a follower, the auditor
+//! also takes the checks with which its books are compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use drachma_protocol::ids::{AccountId, GroupId};
 use drachma_protocol::message::client::{Call, Request, Response, Why};
 use drachma_protocol::message::cut::{
-    CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, SumsQuestion, TrialBalance, cut_after,
+    Check, CheckQuestion, CompleteQuestion, CutAnswer, CutCall, CutQuestion, GroupNow, SumsQuestion, TrialBalance,
+    cut_after,
 };
 use drachma_protocol::rng::Rng;
 use drachma_protocol::time::{Date, Span, Timestamp};
@@ -44,6 +46,8 @@ struct Audit {
     nows: BTreeMap<GroupId, GroupNow>,
     cut: Option<Timestamp>,
     parts: BTreeMap<GroupId, TrialBalance>,
+    /// The parts of a check, if it asks for that instead.
+    checks: Option<BTreeMap<GroupId, Check>>,
 }
 
 impl Auditor {
@@ -57,7 +61,10 @@ impl Audit {
     fn questions(&self) -> Vec<(GroupId, CutQuestion)> {
         let question = |group: &GroupId| match (self.cut, self.nows.get(group)) {
             (_, None) => Some(CutQuestion::Now(Nothing {})),
-            (Some(cut), Some(now)) if !self.parts.contains_key(group) => {
+            (Some(cut), Some(now)) if self.checks.as_ref().is_some_and(|parts| !parts.contains_key(group)) => {
+                Some(CutQuestion::Check(CheckQuestion { cut, bookmark: now.bookmark.clone() }))
+            }
+            (Some(cut), Some(now)) if self.checks.is_none() && !self.parts.contains_key(group) => {
                 Some(CutQuestion::Sums(SumsQuestion { ledger: self.ledger, cut, bookmark: now.bookmark.clone() }))
             }
             _ => None,
@@ -80,7 +87,8 @@ pub(super) fn on_turn(world: &mut World<'_>) {
     let mut audit = known.unwrap_or_else(|| {
         let created = world.history.creations.last().and_then(|record| record.accounts.first());
         let ledger = created.filter(|_| rng.chance(30)).map_or(1, |account| account.ledger);
-        Audit { invoked: now, ledger, groups: groups.collect(), ..Audit::default() }
+        let checks = (world.swarm.stream.is_some() && rng.chance(40)).then(BTreeMap::new);
+        Audit { invoked: now, ledger, checks, groups: groups.collect(), ..Audit::default() }
     });
     let mut questions = audit.questions();
     if questions.len() > 1 && rng.chance(60) {
@@ -135,6 +143,14 @@ pub(super) fn on_response(world: &mut World<'_>, correlation: u64, response: &Re
             if let Some(audit) = current.take_if(|audit| audit.parts.len() == audit.groups.len()) {
                 let balance = TrialBalance::of_groups(sums.cut, audit.parts.into_values());
                 world.history.audits.push(AuditRecord { invoked: audit.invoked, ledger: audit.ledger, balance });
+            }
+        }
+        Response::Cut(CutAnswer::Check(check)) => {
+            let parts = audit.checks.get_or_insert_default();
+            parts.insert(group, Clone::clone(check));
+            if parts.len() == audit.groups.len() {
+                world.history.checks.push(Check::of_groups(check.cut, std::mem::take(parts).into_values()));
+                *current = None;
             }
         }
         Response::Refused(refused) if refused.why == Why::Moved => *current = None,

@@ -149,6 +149,8 @@ pub(super) enum Event {
     Submit,
     /// The auditor asks about a cut.
     Audit,
+    /// The follower reads the change stream.
+    Stream,
     /// A node's cluster map is on its disk.
     MapSaved {
         node: usize,

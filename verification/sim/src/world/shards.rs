@@ -20,6 +20,7 @@ use drachma_protocol::wire::codec::Nothing;
 use super::World;
 use super::auditor::Auditor;
 use super::events::Event;
+use super::follower::Follower;
 use super::watching::all_accounts;
 use crate::checkers::Shards;
 use crate::client::Alarm;
@@ -44,6 +45,7 @@ pub(super) struct Newest {
     groups: BTreeMap<GroupId, Group>,
     pub(super) operator: ShardMover,
     pub(super) auditor: Auditor,
+    pub(super) follower: Follower,
     /// The guests that each node knows, by its index and start.
     directories: BTreeMap<(usize, u32), Directory>,
     rng: Rng,
@@ -74,6 +76,7 @@ impl Newest {
             whole: BTreeSet::new(),
             groups: swarm.shape.groups.iter().map(|(id, _)| (*id, Group::new(&swarm.shape))).collect(),
             auditor: Auditor::new(Rng::new(rng.clone().next_u64() ^ 0x0061_7564_6974)),
+            follower: Follower::new(Rng::new(rng.clone().next_u64() ^ 0x666f_6c6c_6f77)),
             operator: ShardMover::new(swarm, rng.fork()),
             directories: BTreeMap::new(),
             rng,

@@ -30,6 +30,21 @@ fn every_seed_keeps_every_promise() {
 }
 
 #[test]
+fn the_follower_of_the_change_stream_gets_rows_and_passes_checks() {
+    let with = "stream=10000,audits=10000,kinds=none,loss=0,safety=3s";
+    let (mut rows, mut checks) = (0, 0);
+    for seed in 0..2 {
+        let outcome =
+            REAL.run_plan(&Plan { seed, with: with.parse().expect("it is allowed") }, Keep::NOTHING, u64::MAX);
+        assert_eq!(outcome.violation, None);
+        let windows = || outcome.history.windows.iter().map(|record| &record.window);
+        rows += windows().map(|window| window.rows.len()).sum::<usize>();
+        checks += outcome.history.checks.iter().filter(|check| windows().any(|it| it.until >= check.cut)).count();
+    }
+    assert!(rows > 20 && checks > 0, "{rows} rows, {checks} checks");
+}
+
+#[test]
 fn two_runs_of_a_seed_are_equal() {
     for seed in 0..rounds(5) {
         let (first, second) = (REAL.run(seed, 0), REAL.run(seed, 100));

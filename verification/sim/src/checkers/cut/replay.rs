@@ -11,7 +11,7 @@ use drachma_protocol::model::{
     Account, Change, Changed, Flags, Key, Operation, Outcome, PendingState, Posting, PostingKind, Reply, Sides,
     Transition, Value,
 };
-use drachma_protocol::time::{Date, Timestamp};
+use drachma_protocol::time::{Date, Moment, Timestamp};
 
 use crate::checkers::limits::within;
 use crate::checkers::{End, Verdict};
@@ -76,6 +76,16 @@ impl Order {
             _ => rows.push(what),
         }
         Ok(())
+    }
+
+    /// All rows, in order.
+    pub(super) fn changes(&self) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for (&(timestamp, txn), (date, rows)) in &self.0 {
+            let at = Moment { date: *date, timestamp };
+            changes.extend(rows.iter().map(|what| Change { at, txn, by: None, what: what.clone() }));
+        }
+        changes
     }
 
     /// Moves change no row: the groups have at the end what they had when each row was new.
