@@ -323,6 +323,13 @@ bugs! {
     NowFromMarks = "now-from-marks", Safety: "The present cut is derived from the marks, not from the greatest timestamps.";
     CutByGroups = "cut-by-groups", Safety: "A reader asks each group once, not each shard (hazard B6).";
     CompleteInDoubt = "complete-in-doubt", Safety: "A period counts as complete while a transaction of it is in doubt.";
+    // The change stream.
+    HoldingsIgnored = "holdings-ignored", Safety: "A reader takes marks that do not cover each shard once (hazard B6).";
+    RowsBeyondMark = "rows-beyond-mark", Safety: "A replica returns the rows of a window that its mark has not passed.";
+    RowsOfAnyEpoch = "rows-of-any-epoch", Safety: "A replica returns rows although its shards are not those of the mark.";
+    DepartedRowsRead = "departed-rows-read", Safety: "The stream has the outcomes that a move has left behind.";
+    TrimNotPassedOn = "trim-not-passed-on", Safety: "A page does not say that changes of keys are missing (hazard B9).";
+    BookmarkSkips = "bookmark-skips", Safety: "A reader's bookmark passes rows that belong to a later window.";
     // The placer.
     OrderedBeforeLogged = "ordered-before-logged", Safety: "The placer orders a step before it is logged.";
 }

@@ -17,6 +17,7 @@ use crate::message::command::FORMAT;
 use crate::message::cut::CutQuestion;
 use crate::model::{Change, ChangeFilter, Cursor};
 use crate::placement::layout::Layout;
+use crate::planted::{Bug, planted};
 use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::Nothing;
 
@@ -191,7 +192,8 @@ impl Reader {
         }
         let holdings = self.marks().fold(0, |sum: u64, (_, it)| sum.wrapping_add(it.holdings));
         let mark = self.marks().map(|(_, it)| it.mark).reduce(Moment::earliest);
-        let Some(mark) = mark.filter(|_| is_answered && holdings == self.holdings) else { return Ok(Step::Remap) };
+        let is_whole = planted!(Bug::HoldingsIgnored => true, else holdings == self.holdings);
+        let Some(mark) = mark.filter(|_| is_answered && is_whole) else { return Ok(Step::Remap) };
         let newest = self.newest();
         self.note_complete(Some((mark.date, newest)));
         let until = mark.timestamp.min(Timestamp(self.since.0.saturating_add(self.width)));

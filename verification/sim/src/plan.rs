@@ -149,6 +149,7 @@ loss=N duplicate=N straggler=N (of 1000 messages) slow=N (of 1000 syncs) torn=N 
 broken-links=N (microseconds for which a single link stays broken, in runs with partitions; 0 for none) \
 moves=N (microseconds between two leader transfers; 0 for none) \
 audits=N (microseconds between two questions about cuts; 0 for none) \
+stream=N (microseconds between two turns of a reader of the change stream; 0 for none) \
 shard-moves=N (microseconds between two orders to move shards; 0 for none) \
 account-moves=N (percent of these turns that move accounts, too) \
 late-moves=N (microseconds by which some messages about these accounts are late) \

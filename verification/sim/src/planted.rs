@@ -170,6 +170,12 @@ fn overrides(bug: Bug) -> Overrides {
         Bug::CutByGroups | Bug::ArrivalNotRaised | Bug::RaisedToFreeze | Bug::KeyChangesStay => {
             "audits=10000,account-moves=50,shard-moves=200000".parse().expect("it is a valid list")
         }
+        Bug::RowsBeyondMark | Bug::TrimNotPassedOn | Bug::BookmarkSkips => {
+            "stream=10000".parse().expect("it is a valid list")
+        }
+        Bug::HoldingsIgnored | Bug::RowsOfAnyEpoch | Bug::DepartedRowsRead => {
+            "stream=10000,account-moves=50,shard-moves=200000".parse().expect("it is a valid list")
+        }
         Bug::AccountRepliesStay => "account-moves=100,shard-moves=400000".parse().expect("it is a valid list"),
         // The first needs two moves out of one group at once.
         Bug::PassSkipsSlowExport | Bug::SweepDropsCredits => {

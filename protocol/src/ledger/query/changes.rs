@@ -25,6 +25,7 @@ use crate::message::client::Why;
 use crate::message::command::FORMAT;
 use crate::message::moves::HistoryCursor;
 use crate::model::{Change, Changed, Grant, Outcome, Posting, PostingKind, ROW_BYTES, UserRole};
+use crate::planted::{Bug, planted};
 use crate::time::{Moment, Timestamp};
 use crate::wire::codec::{Decode, Encode, from_slice, wire_struct};
 
@@ -97,7 +98,8 @@ impl Reading {
         let at = (&mut bookmark.outcomes, &mut next.outcomes, end.outcomes);
         read(history.outcomes(), at, wanted, budget, rows, |position, (id, row)| {
             // A pinned row is a participant's note. The id's own group has the outcome.
-            residents.shard_of(id.first, row.origin(position)).filter(|_| !row.is_pinned)?;
+            let shard = residents.shard_of(id.first, row.origin(position));
+            planted!(Bug::DepartedRowsRead => Some(ShardId(0)), else shard).filter(|_| !row.is_pinned)?;
             let record = id.first.is_name_home().then(|| records::encoded(history, position, &row)).flatten();
             let what = Changed::Outcome(Box::new(row.decided(id, record.map(Into::into))));
             Some(change(state, (row.at, row.within.unwrap_or(id), row.by), what))
@@ -128,7 +130,8 @@ fn read<T: Clone + Decode + Encode + Indexed>(
         while *next < run_end && !budget.is_spent() {
             let row = scan.at(*next);
             let timestamp = row.as_ref().and_then(Indexed::timestamp);
-            *bookmark += u64::from(*bookmark == *next && timestamp < Some(wanted.start));
+            let is_passed = planted!(Bug::BookmarkSkips => true, else timestamp < Some(wanted.start));
+            *bookmark += u64::from(*bookmark == *next && is_passed);
             let found = row.filter(|_| timestamp.is_some_and(|it| wanted.contains(&it)));
             let found = found.and_then(|row| convert(*next, row));
             budget.spend(RUNS_PER_ROW, found.as_ref().map_or(0, Change::bytes));
@@ -179,11 +182,17 @@ impl Ledger {
                 mark: timeline.mark(),
                 last: timeline.last(),
             }),
-            ChangesCall::Rows(question) if question.epoch < map.epoch => return Err(Why::Moved),
-            ChangesCall::Rows(question) if question.epoch > map.epoch || question.until > timeline.mark().timestamp => {
-                return Err(Why::Lagging);
+            ChangesCall::Rows(question) => {
+                let epoch = planted!(Bug::RowsOfAnyEpoch => question.epoch, else map.epoch);
+                let mark = planted!(Bug::RowsBeyondMark => question.until, else timeline.mark().timestamp);
+                if question.epoch < epoch {
+                    return Err(Why::Moved);
+                }
+                if question.epoch > epoch || question.until > mark {
+                    return Err(Why::Lagging);
+                }
+                ChangesAnswer::Rows(page(&self.state, question, by, Budget::of(rows))?)
             }
-            ChangesCall::Rows(question) => ChangesAnswer::Rows(page(&self.state, question, by, Budget::of(rows))?),
             ChangesCall::Keys(_) if !by.reads_everything() => return Err(Why::Denied),
             ChangesCall::Keys(question) if !self.state.shards.own().has(question.shard) => return Err(Why::Moved),
             ChangesCall::Keys(question) if question.mark > timeline.mark().timestamp => return Err(Why::Lagging),
@@ -222,6 +231,7 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
         rows.iter_mut().for_each(|row| row.by = None);
     }
     let position = Position { bookmark: reading.bookmark, next: (!is_last).then_some((reading.next, shard, number)) };
+    let trimmed = planted!(Bug::TrimNotPassedOn => None, else trimmed);
     Ok(RowsPage { rows, position: cursor(&position), is_last, trimmed })
 }
 

@@ -147,7 +147,7 @@ pub(super) fn on_response(world: &mut World<'_>, correlation: u64, response: &Re
         }
         Response::Cut(CutAnswer::Check(check)) => {
             let parts = audit.checks.get_or_insert_default();
-            parts.insert(group, Clone::clone(check));
+            parts.insert(group, check.clone());
             if parts.len() == audit.groups.len() {
                 world.history.checks.push(Check::of_groups(check.cut, std::mem::take(parts).into_values()));
                 *current = None;

@@ -56,6 +56,8 @@ fn is_exact(all: &[Change], WindowRecord { filter, window, .. }: &WindowRecord) 
     };
     let part = from(all, window.since).iter().take_while(|row| row.at.timestamp < window.until);
     let mut expected = Window { rows: part.filter(|row| !is_excused(row)).cloned().collect(), ..*window };
+    // The filter expects outcomes last.
+    expected.rows.sort_by_key(|row| (row.at.timestamp, row.txn, matches!(row.what, Changed::Outcome(_))));
     expected.retain(filter);
     order_of(expected.rows)?.equals(&order_of(window.rows.iter().cloned())?)
 }
