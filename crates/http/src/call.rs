@@ -131,6 +131,11 @@ impl Call {
         self.until.saturating_duration_since(Instant::now())
     }
 
+    /// Whether the caller has said how long it wants to wait.
+    pub(crate) fn prefers_to_wait(&self) -> bool {
+        preferred_seconds(&self.headers).is_some_and(|seconds| seconds > 0)
+    }
+
     /// The name in `Idempotency-Key`. The IETF's draft puts it in quotes; most clients do not.
     pub(crate) fn key(&self) -> Result<TxnName, Problem> {
         let invalid = |detail: String| kinds::INVALID_REQUEST.because(detail).in_parameter("Idempotency-Key");
@@ -277,13 +282,16 @@ async fn pairs(parts: &mut Parts) -> Result<Vec<(String, String)>, Problem> {
 }
 
 /// The time in `Prefer: wait=SECONDS`. RFC 7240 has a server ignore preferences that it does not understand.
-fn wait(headers: &HeaderMap) -> Duration {
+fn preferred_seconds(headers: &HeaderMap) -> Option<u64> {
     let values = headers.get_all(PREFER).into_iter().filter_map(|value| value.to_str().ok());
-    let seconds = values.flat_map(|value| value.split([',', ';'])).find_map(|preference| {
+    values.flat_map(|value| value.split([',', ';'])).find_map(|preference| {
         let (name, value) = preference.split_once('=')?;
         name.trim().eq_ignore_ascii_case("wait").then(|| value.trim().trim_matches('"').parse::<u64>().ok())?
-    });
-    Duration::from_secs(seconds.unwrap_or(WAIT).clamp(1, LONGEST_WAIT))
+    })
+}
+
+fn wait(headers: &HeaderMap) -> Duration {
+    Duration::from_secs(preferred_seconds(headers).unwrap_or(WAIT).clamp(1, LONGEST_WAIT))
 }
 
 #[cfg(test)]

@@ -35,6 +35,7 @@ use drachma_tls::Token;
 use tokio::sync::Semaphore;
 
 use crate::guard::Guard;
+pub use crate::json::changes::ChangeTransaction;
 use crate::users::Users;
 
 /// The configuration of a front.

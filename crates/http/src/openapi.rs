@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
-use crate::api::{accounts, ledgers, service, transactions};
+use crate::api::{accounts, changes, ledgers, service, transactions};
 use crate::json::text;
 use crate::problem;
 
@@ -14,18 +14,19 @@ use crate::problem;
         transactions::cancel, transactions::get_transaction, transactions::search_transactions,
         ledgers::define_ledger, ledgers::get_ledger, ledgers::list_ledgers, ledgers::get_trial_balance,
         accounts::create_account, accounts::update_account, accounts::get_account, accounts::list_accounts,
-        accounts::list_holds, accounts::list_entries, accounts::read,
+        accounts::list_holds, accounts::list_entries, accounts::read, changes::list_changes,
         service::get_cluster, service::whoami, service::create_session, service::health, service::get_openapi,
     ),
     components(schemas(
         problem::Members, text::Cursor, text::Limit, text::CodeFilter, text::Seconds, accounts::Dates, accounts::Order,
-        accounts::Format,
+        accounts::Format, text::ChangeLimit,
     )),
     tags(
         (name = "payments", description = "Requests that move or reserve money, exactly once under their idempotency key."),
         (name = "transactions", description = "Batches, and the records of transactions."),
         (name = "ledgers", description = "Currencies and other units."),
         (name = "accounts", description = "Accounts, balances, statements and keys."),
+        (name = "changes", description = "The stream of all changes, in one order."),
         (name = "service", description = "The caller, the server and the cluster."),
     ),
 )]

@@ -3,6 +3,7 @@
 #![cfg_attr(test, allow(unused_qualifications, reason = "in the code that `utoipa` generates"))]
 
 pub(crate) mod accounts;
+pub(crate) mod changes;
 mod csv;
 pub(crate) mod ledgers;
 pub(crate) mod service;
@@ -36,6 +37,7 @@ pub(crate) fn routes() -> Router<Arc<Shared>> {
         .route("/v1/ledgers/{ledger}/accounts/{name}/entries", get(accounts::list_entries))
         .route("/v1/ledgers/{ledger}/accounts/{name}/holds", get(accounts::list_holds))
         .route("/v1/reads", post(accounts::read))
+        .route("/v1/changes", get(changes::list_changes))
         .route("/v1/cluster", get(service::get_cluster))
         .route("/v1/whoami", get(service::whoami))
         .route("/v1/session", post(service::create_session))

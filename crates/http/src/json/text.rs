@@ -49,6 +49,7 @@ parsed! {
     Reference "a string" reference;
     Cursor "a cursor" from_str;
     Limit "a number" |text| number(text, 1, PAGE_LIMIT);
+    ChangeLimit "a number" |text| number(text, 1, 10_000);
     CodeFilter "a number" |text| number(text, 0, u16::MAX);
     Seconds "a number" |text| number(text, 0, 600);
 }
@@ -168,7 +169,12 @@ pub(crate) struct Cursor(pub(crate) books::Cursor);
 #[schema(minimum = 1, maximum = 1000)]
 pub(crate) struct Limit(u32);
 
-/// Only the accounts with this code.
+/// Maximum number of transactions; 1,000 by default.
+#[derive(ToSchema)]
+#[schema(minimum = 1, maximum = 10000)]
+pub(crate) struct ChangeLimit(pub(crate) u32);
+
+/// Only those with this code.
 #[derive(ToSchema)]
 #[schema(maximum = 65535)]
 pub(crate) struct CodeFilter(pub(crate) u16);

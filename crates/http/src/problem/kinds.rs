@@ -46,6 +46,10 @@ kinds! {
         "An account can only be closed with a balance of zero and no holds.";
     ACCOUNTS_LIMIT 409 "accounts_limit" "Too many accounts"
         "A group has reached `[limits] accounts`. An operator must raise the limit, or add a group.";
+    CURSOR_DIVERGED 409 "cursor_diverged" "Cursor diverged"
+        "This cluster was restored from a backup, and lacks changes that the reader has already seen.";
+    KEYS_TRIMMED 410 "keys_trimmed" "Changes of keys dropped"
+        "A group keeps only its recent changes of keys. Continue without `keys`, read the gap from a backup, or take a cursor with from=now and scan the keys again.";
     CURSOR_EXPIRED 410 "cursor_expired" "Cursor expired"
         "A shard or an account has moved since the cursor was issued. Begin the list again.";
     TOO_LARGE 413 "too_large" "Body too large"

@@ -1,0 +1,148 @@
+//! The change stream. Each request runs a reader of its own, so a node keeps nothing for a consumer.
+
+use drachma_client::books::{AccountRef, Books, LedgerRef};
+use drachma_client::{AccountId, Change, ChangeCursor, ChangeFilter, Changes, ChangesError, CursorError};
+use drachma_protocol::message::changes::PAGE_BYTES;
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use crate::call::{Answer, Call, With};
+use crate::json::changes::{ChangePage, ChangeTransaction};
+use crate::json::text::{ChangeLimit, CodeFilter, LedgerId};
+use crate::problem::{Problem, kinds};
+
+/// The default of `limit`.
+const LIMIT: usize = 1000;
+/// A window is sized by `limit`, since what a response leaves of it is read again for the next one.
+const BYTES_PER_TRANSACTION: usize = 512;
+const SMALLEST_WINDOW: usize = 64 << 10;
+const LARGEST_WINDOW: usize = 4 << 20;
+/// An estimate of a request's memory for each byte of its window: as rows, rendered, and as JSON.
+const MEMORY_PER_BYTE: usize = 6;
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Listing {
+    /// A `cursor` of an earlier response, `start` (the default), or `now`.
+    from: Option<String>,
+    limit: Option<ChangeLimit>,
+    /// Only the accounts, transfers and holds of this ledger: its name or number.
+    ledger: Option<LedgerId>,
+    /// Only this account, on either side of a transfer: its name if `ledger` is a name, otherwise its number.
+    account: Option<String>,
+    /// Only the transfers, holds and new accounts with this code.
+    code: Option<CodeFilter>,
+    /// Adds the changes of the keys that begin with this text; empty for all keys.
+    keys: Option<String>,
+}
+
+/// List changes
+///
+/// Returns the changes that the user may read, as whole transactions, in the same order for every reader. Pass `cursor` as the
+/// next `from`, with the same filter. Cursors never expire, and work on every node.
+///
+/// Without `Prefer: wait=SECONDS`, `has_more` is only false once everything that was acknowledged before the request has been
+/// returned. With it, the request is a long poll: it waits up to that long for the first transaction.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/changes", tag = "changes", params(Listing),
+    responses(
+        (status = 200, description = "The next transactions.", body = ChangePage),
+        (status = 409, description = "The cursor is beyond the moment to which this cluster was restored."),
+        (status = 410, description = "Changes of keys after the cursor are no longer kept."),
+    ),
+))]
+pub(crate) async fn list_changes(With(mut call, listing): With<Listing>) -> Answer {
+    let limit = listing.limit.as_ref().map_or(LIMIT, |limit| limit.0 as usize);
+    let bytes = (limit * BYTES_PER_TRANSACTION).clamp(SMALLEST_WINDOW, LARGEST_WINDOW);
+    let books = call.books().await?.clone();
+    let client = books.client();
+    call.reserve(MEMORY_PER_BYTE * bytes + PAGE_BYTES * client.map().groups.len())?;
+
+    let filter = listing.filter(&books, &call).await?;
+    let now = async || {
+        let cut = client.cut(None, Some(call.time_left())).await;
+        cut.map_err(|status| Problem::from(drachma_client::books::Error::Unknown(status)))
+    };
+    let from = match listing.from.as_deref() {
+        None | Some("start") => ChangeCursor::start(client.cluster()),
+        Some("now") => ChangeCursor::before(client.cluster(), now().await?),
+        Some(cursor) => cursor.parse().map_err(ChangesError::Cursor)?,
+    };
+    let mut changes = client.changes(from, filter, Some(call.time_left())).await?.window_bytes(bytes);
+    if !call.prefers_to_wait() {
+        changes.stop_at(Some(now().await?));
+    }
+    let page = page(changes, &call, limit, bytes).await?;
+    call.ok(&page)
+}
+
+impl Listing {
+    async fn filter(&self, books: &Books, call: &Call) -> Result<ChangeFilter, Problem> {
+        let (ledger, names) = match self.ledger.as_ref().map(|ledger| &ledger.0) {
+            None => (None, None),
+            Some(LedgerRef::Number(number)) => (Some(*number), None),
+            Some(name) => {
+                let number = books.ledger(name, Some(call.time_left())).await?.number;
+                (Some(number), Some(number))
+            }
+        };
+        let account = |text: &str| match names {
+            Some(ledger) => text.parse::<AccountRef>().map(|it| it.id(ledger)).map_err(|error| error.to_string()),
+            None => (text.strip_prefix('~').unwrap_or(text).parse().map(AccountId))
+                .map_err(|_| "expected an account's number; its name needs the name of its `ledger`".to_owned()),
+        };
+        let account = self.account.as_deref().map(account).transpose();
+        Ok(ChangeFilter {
+            of_ledger: true,
+            ledger,
+            account: account.map_err(|cause| kinds::INVALID_REQUEST.because(cause).in_parameter("account"))?,
+            code: self.code.as_ref().map(|code| code.0),
+            keys: self.keys.clone().map(Into::into),
+        })
+    }
+}
+
+/// Reads until the page has `limit` transactions or `bytes` of rows, the stream stops, or the time is over. A long poll ends with
+/// its first transactions.
+async fn page(mut changes: Changes, call: &Call, limit: usize, bytes: usize) -> Result<ChangePage, Problem> {
+    let (mut transactions, mut cursor, mut used) = (Vec::new(), changes.cursor(), 0);
+    let mut has_more = None;
+    let has_more = 'windows: loop {
+        let window = match (changes.next(Some(call.time_left())).await, has_more) {
+            (Ok(Some(window)), _) => window,
+            (Ok(None), _) => break false,
+            // The caller gets what was read. If the obstacle lasts, the next request reports it.
+            (Err(ChangesError::Waiting(_)), Some(has_more)) => break has_more,
+            (Err(_), _) if !transactions.is_empty() => break true,
+            (Err(error), _) => return Err(error.into()),
+        };
+        for rows in window.transactions() {
+            if transactions.len() >= limit || used >= bytes {
+                break 'windows true;
+            }
+            used += rows.iter().map(Change::bytes).sum::<usize>();
+            transactions.extend(ChangeTransaction::new(cursor.cluster, rows));
+            cursor = rows.first().map_or(cursor, |row| ChangeCursor::after(cursor.cluster, row));
+        }
+        cursor = changes.cursor();
+        let is_poll = call.prefers_to_wait();
+        let is_behind = *has_more.insert(!(is_poll && window.is_current));
+        if is_poll && !transactions.is_empty() || call.time_left().is_zero() {
+            break is_behind;
+        }
+    };
+    Ok(ChangePage { transactions, cursor: cursor.to_string(), has_more })
+}
+
+impl From<ChangesError> for Problem {
+    fn from(error: ChangesError) -> Problem {
+        let cause = error.to_string();
+        match error {
+            ChangesError::Cursor(CursorError::Diverged(_)) => kinds::CURSOR_DIVERGED.because(cause).in_parameter("from"),
+            ChangesError::Cursor(_) => kinds::INVALID_REQUEST.because(cause).in_parameter("from"),
+            ChangesError::KeysTrimmed(_) => kinds::KEYS_TRIMMED.problem().in_parameter("keys"),
+            ChangesError::Denied => kinds::DENIED.because(cause),
+            ChangesError::Waiting(_) | ChangesError::Stream(_) => kinds::UNAVAILABLE.because(cause),
+        }
+    }
+}

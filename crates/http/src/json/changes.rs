@@ -1,0 +1,247 @@
+//! The change stream. Its rows have numbers instead of names, and amounts in the smallest unit, so that a row never depends on a
+//! definition that the reader has not seen.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use drachma_client::{AccountId, ChangeCursor, Changed, ClusterId, Date, Flags, NewAccount, Outcome, PendingState, Transfer};
+use drachma_protocol::model::{self, Label, Transition};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::text::DateTime;
+
+/// A part of the change stream.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct ChangePage {
+    /// Whole transactions, in the order of the stream. There may be none although more follow.
+    pub(crate) transactions: Vec<ChangeTransaction>,
+    /// The `from` for the next request. It advances even if the filter selects nothing.
+    pub(crate) cursor: String,
+    /// Whether the stream is known to continue after `cursor`. If not, the reader has caught up.
+    pub(crate) has_more: bool,
+}
+
+/// The selected changes of one transaction. They took effect together.
+#[derive(Serialize, ToSchema)]
+pub struct ChangeTransaction {
+    /// The place after this transaction. Store it together with your results, and each change takes effect exactly once.
+    cursor: String,
+    /// Orders the stream: nanoseconds, as a decimal number. Independent transactions may have the same.
+    timestamp: String,
+    /// When it was decided. Dates may go back if the clocks of nodes differ.
+    date: DateTime,
+    /// `ID@FIRST`: its hexadecimal id, and the account under which that is unique. Only `cursor` identifies it in the stream.
+    id: String,
+    /// Its name, if it has one that the user may see.
+    #[schema(required)]
+    name: Option<String>,
+    /// The user who sent it. Only users who may read everything get it.
+    #[schema(required)]
+    by: Option<String>,
+    /// New accounts, holds, closed and reopened accounts, transfers, keys and rejections, in this order.
+    changes: Vec<Change>,
+}
+
+impl ChangeTransaction {
+    /// Renders the rows of one transaction in this cluster's stream; `None` if there are none.
+    pub fn new(cluster: ClusterId, rows: &[model::Change]) -> Option<ChangeTransaction> {
+        let first = rows.first()?;
+        let record = rows.iter().find_map(|row| match &row.what {
+            Changed::Outcome(decided) if decided.id == row.txn => decided.decoded(),
+            _ => None,
+        });
+        Some(ChangeTransaction {
+            cursor: ChangeCursor::after(cluster, first).to_string(),
+            timestamp: first.at.timestamp.0.to_string(),
+            date: DateTime(first.at.date),
+            id: first.txn.to_string(),
+            name: record.map(|record| record.name.to_string()),
+            by: first.by.as_ref().and_then(text),
+            changes: rows.iter().filter_map(|row| Change::new(&row.what)).collect(),
+        })
+    }
+}
+
+/// What has changed. A posted hold also has a `transfer_posted`, so only those move money. Later versions may add types.
+#[derive(Default, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum ChangeType {
+    LedgerDefined,
+    AccountCreated,
+    AccountClosed,
+    AccountOpened,
+    #[default]
+    TransferPosted,
+    HoldBegun,
+    HoldPosted,
+    HoldVoided,
+    HoldExpired,
+    KeySet,
+    KeyDeleted,
+    Rejected,
+}
+
+/// One change. Its `type` decides which members it has. Accounts, amounts and user data are decimal numbers in strings.
+#[derive(Default, Serialize, ToSchema)]
+struct Change {
+    #[serde(rename = "type")]
+    kind: ChangeType,
+    /// Of a transfer or hold: its hexadecimal id, which is unique for its debit account. Of a rejection: `ID@FIRST`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
+    /// The number of the account that was created, closed or opened.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    account: Option<String>,
+    /// The name of a new account, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    account_name: Option<String>,
+    /// Of a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and `history`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    flags: Option<Vec<String>>,
+    /// The number of the account that pays.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    debit: Option<String>,
+    /// The number of the account that is paid.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    credit: Option<String>,
+    /// In the ledger's smallest unit. Of a hold: the amount that it reserved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    amount: Option<String>,
+    /// Of `hold_posted`: the part of `amount` that was posted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    posted: Option<String>,
+    /// The ledger's number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = Int64)]
+    ledger: Option<u32>,
+    /// Of `ledger_defined`: its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ledger_name: Option<String>,
+    /// Of `ledger_defined`: the number of digits after the point.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scale: Option<u8>,
+    /// Your own type of transfer or account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    code: Option<u16>,
+    /// Of a transfer, hold or new account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user_data_128: Option<String>,
+    /// Of a transfer, hold or new account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user_data_64: Option<String>,
+    /// Of a transfer, hold or new account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user_data_32: Option<String>,
+    /// The date for which a transfer counts, if its request gave one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    effective_at: Option<DateTime>,
+    /// When a hold expires, if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at: Option<DateTime>,
+    /// The key, in base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    /// Its whole new value, in base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+    /// Why it was rejected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+}
+
+const FLAGS: [(Flags, &str); 4] = [
+    (Flags::DEBITS_MUST_NOT_EXCEED_CREDITS, "debits_must_not_exceed_credits"),
+    (Flags::CREDITS_MUST_NOT_EXCEED_DEBITS, "credits_must_not_exceed_debits"),
+    (Flags::CLOSED, "closed"),
+    (Flags::HISTORY, "history"),
+];
+
+fn text(value: impl ToString) -> Option<String> {
+    Some(value.to_string())
+}
+
+impl Change {
+    fn new(row: &Changed) -> Option<Change> {
+        match row {
+            Changed::Posted(posting) => Some(Change::of_transfer(ChangeType::TransferPosted, &posting.transfer)),
+            Changed::Transition(transition) => Change::of_transition(transition),
+            Changed::Key((key, value)) => Some(Change {
+                kind: if value.is_some() { ChangeType::KeySet } else { ChangeType::KeyDeleted },
+                key: Some(BASE64_STANDARD.encode(key.as_bytes())),
+                value: value.as_ref().map(|value| BASE64_STANDARD.encode(value.as_bytes())),
+                ..Change::default()
+            }),
+            Changed::Outcome(decided) => {
+                let Outcome::Rejected(reason) = decided.outcome else { return None };
+                Some(Change { kind: ChangeType::Rejected, id: text(decided.id), reason: text(reason), ..Change::default() })
+            }
+        }
+    }
+
+    fn of_transition(transition: &Transition) -> Option<Change> {
+        match transition {
+            // Two accounts store a definition. It is shown once.
+            Transition::Created((account, Some(Label::Ledger(ledger)))) => {
+                (account.id == AccountId::of_ledger(ledger.number)).then(|| Change {
+                    kind: ChangeType::LedgerDefined,
+                    ledger: Some(ledger.number),
+                    ledger_name: text(&ledger.name),
+                    scale: Some(ledger.scale),
+                    ..Change::default()
+                })
+            }
+            Transition::Created((account, Some(Label::Account { name, .. }))) => {
+                Some(Change { account_name: text(name), ..Change::of_account(account) })
+            }
+            Transition::Created((account, None)) => Some(Change::of_account(account)),
+            Transition::Switched(switch) => Some(Change {
+                kind: if switch.is_closed { ChangeType::AccountClosed } else { ChangeType::AccountOpened },
+                account: text(switch.account),
+                ledger: Some(switch.ledger),
+                ..Change::default()
+            }),
+            Transition::Hold(hold) => {
+                let (kind, posted) = match hold.state {
+                    PendingState::Open => (ChangeType::HoldBegun, None),
+                    PendingState::Posted => (ChangeType::HoldPosted, text(hold.posted)),
+                    PendingState::Voided => (ChangeType::HoldVoided, None),
+                    PendingState::Expired => (ChangeType::HoldExpired, None),
+                };
+                let expires_at = hold.expires_at.map(DateTime);
+                Some(Change { posted, expires_at, ..Change::of_transfer(kind, &hold.transfer) })
+            }
+        }
+    }
+
+    fn of_account(account: &NewAccount) -> Change {
+        let flags = FLAGS.iter().filter(|(flag, _)| account.flags.has(*flag)).map(|(_, name)| (*name).to_owned());
+        Change {
+            kind: ChangeType::AccountCreated,
+            account: text(account.id),
+            flags: Some(flags.collect()),
+            ledger: Some(account.ledger),
+            code: Some(account.code),
+            user_data_128: text(account.user_data_128),
+            user_data_64: text(account.user_data_64),
+            user_data_32: text(account.user_data_32),
+            ..Change::default()
+        }
+    }
+
+    fn of_transfer(kind: ChangeType, transfer: &Transfer) -> Change {
+        Change {
+            kind,
+            id: text(transfer.id),
+            debit: text(transfer.debit),
+            credit: text(transfer.credit),
+            amount: text(transfer.amount),
+            ledger: Some(transfer.ledger),
+            code: Some(transfer.code),
+            user_data_128: text(transfer.user_data_128),
+            user_data_64: text(transfer.user_data_64),
+            user_data_32: text(transfer.user_data_32),
+            effective_at: (transfer.effective_at != Date(0)).then_some(DateTime(transfer.effective_at)),
+            ..Change::default()
+        }
+    }
+}
