@@ -16,6 +16,7 @@ pub(crate) use line::{Parsed, grammar, parse_line};
 
 use self::help::GroupedHelp;
 use crate::commands::cert::CertArgs;
+use crate::commands::changes::ChangesArgs;
 use crate::commands::config::ConfigCommand;
 use crate::commands::console::ConsoleArgs;
 use crate::commands::log::LogArgs;
@@ -185,6 +186,9 @@ pub fn main() -> ExitCode {
         Command::Ask(Ask::Log(ref args @ LogArgs { offline: Some(ref directory), .. })) => {
             commands::log::offline::log(directory, args, globals.output)
         }
+        Command::Ask(Ask::Changes(ref args @ ChangesArgs { backup: Some(ref url), .. })) => {
+            commands::block_on(commands::changes::of_backup(url, args, globals.output))
+        }
         Command::Ask(asked) => {
             asked.check().and_then(|()| ask(globals, async |context| asked.carry_out(context, globals).await))
         }
@@ -325,6 +329,7 @@ mod tests {
             "lookup --name ab --cancel",
             "log all --txn order-1",
             "run a.csv --ledger EUR --column from=Payer --column ignore=3",
+            "changes --from yesterday --follow --ledger EUR --account a --code 3 --keys k/",
             "lookup ab",
             "lookup ab --at 1 --cancel",
             "lookup ab --key a/b",

@@ -5,6 +5,7 @@ use clap::Subcommand;
 use super::Globals;
 use crate::commands::account::AccountCommand;
 use crate::commands::balance::BalanceArgs;
+use crate::commands::changes::ChangesArgs;
 use crate::commands::db::DbArgs;
 use crate::commands::events::EventsArgs;
 use crate::commands::group::GroupCommand;
@@ -84,6 +85,10 @@ pub(crate) enum Ask {
     Transfer(Box<TransferArgs>),
     /// Show the outcome of a transfer or transaction, or cancel it
     Lookup(LookupArgs),
+    /// Print all changes in order, one transaction per line of JSON
+    #[command(after_help = "Without --follow, it ends after everything that was acknowledged before it began. While a group \
+                            is down, it waits.")]
+    Changes(ChangesArgs),
     #[command(flatten)]
     Key(KeyCommand),
     /// Run the transactions in a file, one after another
@@ -99,6 +104,7 @@ impl Ask {
             Ask::Health(_) | Ask::Db(_) | Ask::Log(_) | Ask::Committed(_) | Ask::Shard(_) | Ask::Group(_) => true,
             Ask::Events(_) | Ask::Placement(_) => true,
             Ask::Reshard(_) => true,
+            Ask::Changes(_) => false,
             Ask::Pending(args) => args.account.is_none() && args.ledger.named().is_none(),
             Ask::Account(AccountCommand::List(args)) => args.ledger.ledger.is_none(),
             Ask::Account(command) => matches!(command, AccountCommand::Move(_)),
@@ -115,6 +121,7 @@ impl Ask {
         let checked = match self {
             Ask::Account(command) => command.check(),
             Ask::Balance(args) => args.ledger.check(&args.accounts),
+            Ask::Changes(args) => args.check(),
             Ask::Lookup(args) => args.check(),
             Ask::Pending(args) => args.ledger.check(&args.account),
             Ask::Transfer(args) => args.check(),
@@ -160,6 +167,7 @@ impl Ask {
             Ask::Balance(args) => commands::balance::balance(context, args).await,
             Ask::Transfer(args) => commands::transfer::transfer(context, args).await,
             Ask::Lookup(args) => commands::lookup::lookup(context, args).await,
+            Ask::Changes(args) => commands::changes::changes(context, args).await,
             Ask::Key(command) => commands::keys::keys(context, command).await,
             Ask::Txn(args) => commands::txn::txn(context, args).await,
         }

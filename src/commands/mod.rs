@@ -7,6 +7,7 @@ pub mod audit;
 pub mod balance;
 pub mod beside;
 pub mod cert;
+pub mod changes;
 pub mod committed;
 pub mod config;
 pub mod console;

@@ -4,6 +4,7 @@
 
 mod balance;
 mod books;
+mod changes;
 mod cleanup;
 mod commands;
 mod coordinators;

@@ -5,6 +5,7 @@
 mod access;
 mod api;
 mod bad_input;
+mod changes;
 mod failures;
 mod payments;
 mod resources;

@@ -1,0 +1,257 @@
+//! `drachma changes`: prints the change stream of a cluster or a backup.
+
+use std::path::PathBuf;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use clap::Args;
+use drachma_backup::Backup;
+use drachma_client::books::LedgerRef;
+use drachma_client::{ChangeCursor, ChangeFilter, Changed, ChangesError, ClusterId, CursorError, Date, Timestamp, Window};
+use drachma_formats::date;
+use drachma_formats::literals::{Word, read};
+use drachma_http::ChangeTransaction;
+use drachma_protocol::model::{Label, Transition};
+use drachma_protocol::stream::Opening;
+
+use super::Context;
+use crate::exit::{Exit, Failure, Outcome};
+use crate::named::{LedgerArg, Target};
+use crate::output::{self, Format};
+
+/// The arguments of `drachma changes`.
+#[derive(Args, Debug)]
+pub struct ChangesArgs {
+    /// Where to begin: after the `cursor` of a line, at a date, at the `start`, or `now`
+    #[arg(long, value_name = "CURSOR|DATE|start|now", default_value = "start", value_parser = place)]
+    from: Place,
+    /// Keep printing new changes
+    #[arg(long, conflicts_with = "backup")]
+    follow: bool,
+    #[command(flatten)]
+    ledger: LedgerArg,
+    /// Only this account, on either side of a transfer
+    #[arg(long, value_parser = read::<Word>)]
+    account: Option<Word>,
+    /// Only transfers, holds and new accounts with this code
+    #[arg(long)]
+    code: Option<u16>,
+    /// Add the changes of the keys that begin with this text; '' for all keys
+    #[arg(long, value_name = "PREFIX")]
+    keys: Option<String>,
+    /// Read this backup instead of a cluster: a directory, or s3://BUCKET/PATH
+    #[arg(long, value_name = "URL")]
+    pub backup: Option<String>,
+    /// The file with the backup's encryption key
+    #[arg(long, value_name = "FILE", requires = "backup")]
+    key: Option<PathBuf>,
+}
+
+/// The value of `--from`.
+#[derive(Clone, Copy, Debug)]
+enum Place {
+    Cursor(ChangeCursor),
+    Before(Timestamp),
+    Now,
+}
+
+fn place(text: &str) -> Result<Place, String> {
+    match (text, text.parse()) {
+        ("start", _) => Ok(Place::Before(Timestamp(0))),
+        ("now", _) => Ok(Place::Now),
+        (_, Ok(cursor)) => Ok(Place::Cursor(cursor)),
+        _ => {
+            let micros = date::parse(text).map_err(|error| format!("not a whole cursor, `start` or `now`; as a date: {error}"))?;
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            if u128::from(micros) > now.as_micros() {
+                return Err("this date is in the future; `--from now --follow` prints what comes".to_owned());
+            }
+            Ok(Place::Before(Date(micros).into()))
+        }
+    }
+}
+
+impl ChangesArgs {
+    /// Checks the account against `--ledger`.
+    ///
+    /// # Errors
+    /// If it is not valid in that ledger.
+    pub fn check(&self) -> Result<(), String> {
+        self.ledger.check(&self.account)
+    }
+
+    /// `ledger` is the number of `--ledger`. The account need not exist yet.
+    fn filter(&self, ledger: Option<u32>) -> Result<ChangeFilter, Failure> {
+        let target = self.account.as_ref().map(|word| self.ledger.target(word)).transpose().map_err(Failure::usage)?;
+        let account = target.and_then(|target| match target {
+            Target::Raw(id) => Some(id),
+            Target::Named(_, account) => ledger.map(|ledger| account.id(ledger)),
+        });
+        Ok(ChangeFilter { of_ledger: true, ledger, account, code: self.code, keys: self.keys.clone().map(Into::into) })
+    }
+}
+
+/// Prints one line of JSON for each transaction. Without `--follow`, it ends after all that was acknowledged before it began.
+/// While a group is down it waits.
+///
+/// # Errors
+/// Exit status 2 for a cursor of another cluster; 1 if changes of keys are missing, or the user may not read.
+pub async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
+    if let Some(url) = &args.backup {
+        return of_backup(url, args, context.format).await;
+    }
+    let (client, deadline, mut waits) = (&context.client, Some(context.timeout), Waits::default());
+    let ledger = match args.ledger.named() {
+        Some(name) => Some(context.books.ledger(&name, deadline).await?.number),
+        None => args.ledger.number(),
+    };
+    let filter = args.filter(ledger)?;
+    let from = match args.from {
+        Place::Cursor(cursor) => cursor,
+        Place::Before(timestamp) => ChangeCursor::before(client.cluster(), timestamp),
+        Place::Now => loop {
+            if let Some(cut) = waits.cut(context).await {
+                break ChangeCursor::before(client.cluster(), cut);
+            }
+        },
+    };
+    let mut stream = loop {
+        match client.changes(from, filter.clone(), deadline).await {
+            Ok(stream) => break stream,
+            Err(error) => waits.bear(error)?,
+        }
+    };
+    let (mut lacks_end, mut is_time) = (!args.follow, true);
+    while !output::is_closed() {
+        // Without a leader there is no cut. Reading on prints what the followers have, and finds out which group is down.
+        if lacks_end && is_time {
+            let end = waits.cut(context).await;
+            stream.stop_at(end);
+            lacks_end = end.is_none();
+        }
+        is_time = match stream.next(deadline).await {
+            Ok(Some(window)) => {
+                print(client.cluster(), &window)?;
+                if !lacks_end {
+                    waits.0 = None;
+                }
+                window.is_current
+            }
+            Ok(None) => return Ok(ended(stream.cursor(), context.format)),
+            Err(error) => waits.bear(error).map(|()| false)?,
+        };
+    }
+    Ok(Exit::Done)
+}
+
+/// What the command last said that it waits for, so that it says each thing once.
+#[derive(Default)]
+struct Waits(Option<String>);
+
+impl Waits {
+    fn say(&mut self, what: String) {
+        if self.0.as_ref() != Some(&what) {
+            output::remark(format!("Waiting for {what}; `drachma status` shows why"));
+            self.0 = Some(what);
+        }
+    }
+
+    async fn cut(&mut self, context: &Context) -> Option<Timestamp> {
+        let cut = context.client.cut(None, Some(context.timeout)).await.ok();
+        if cut.is_none() {
+            self.say("a group without a leader".to_owned());
+        }
+        cut
+    }
+
+    /// Returns the errors that waiting does not end.
+    fn bear(&mut self, error: ChangesError) -> Result<(), Failure> {
+        match error {
+            ChangesError::Waiting(groups) => {
+                self.say(if groups.is_empty() { "the cluster".to_owned() } else { output::list(groups) });
+                Ok(())
+            }
+            ChangesError::Cursor(error) => Err(refused(error)),
+            ChangesError::KeysTrimmed(_) => Err(Failure::failed("keys_trimmed: changes of keys from this place on are no longer kept")
+                .hint("continue without --keys, read them with --backup, or begin with `--from now` and scan the keys again")),
+            ChangesError::Denied | ChangesError::Stream(_) => Err(Failure::failed(error)),
+        }
+    }
+}
+
+fn refused(error: CursorError) -> Failure {
+    Failure::usage(format!("--from: {error}"))
+}
+
+/// The same from a backup, up to its end. It needs no cluster.
+///
+/// # Errors
+/// Exit status 2 for a cursor of another cluster; 1 if the backup is damaged, or lacks changes of keys that are asked for.
+pub async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome {
+    let backup = Backup::open(url, args.key.as_deref()).await.map_err(Failure::failed)?;
+    let cluster = backup.cluster();
+    let end = ChangeCursor::before(cluster, backup.end());
+    let from = match args.from {
+        Place::Cursor(cursor) => cursor.in_stream(cluster, backup.origin()).map_err(refused)?,
+        Place::Before(timestamp) => ChangeCursor::before(cluster, timestamp),
+        Place::Now => end,
+    };
+    if (from.timestamp, from.txn) > (end.timestamp, end.txn) {
+        return Err(Failure::usage(format!("--from is beyond the end of the backup, {end}")));
+    }
+    let ledger = match args.ledger.named() {
+        Some(name) => Some(defined(&backup, &name).await?),
+        None => args.ledger.number(),
+    };
+    let filter = args.filter(ledger)?;
+    let (mut opening, mut windows) = (Opening::new(backup.origin(), &from), backup.windows(from.timestamp));
+    while !output::is_closed() {
+        let window = match opening.next() {
+            Some(window) => Some(window),
+            None => windows.next().await.map_err(Failure::failed)?,
+        };
+        let Some(mut window) = window else { return Ok(ended(end, format)) };
+        if filter.keys.is_some() && window.trimmed.is_some_and(|trimmed| trimmed >= from.timestamp) {
+            let after = ChangeCursor::before(cluster, window.until);
+            return Err(Failure::failed(format!("keys_trimmed: the backup lacks changes of keys before {after}"))
+                .hint("continue without --keys, or from that cursor"));
+        }
+        window.rows.retain(|row| !from.has_passed(row));
+        window.retain(&filter);
+        print(cluster, &window)?;
+    }
+    Ok(Exit::Done)
+}
+
+/// Finds the number of a ledger in a backup.
+async fn defined(backup: &Backup, name: &LedgerRef) -> Result<u32, Failure> {
+    let mut windows = backup.windows(Timestamp(0));
+    while let Some(window) = windows.next().await.map_err(Failure::failed)? {
+        for row in window.rows {
+            if let Changed::Transition(transition) = row.what
+                && let Transition::Created((_, Some(Label::Ledger(ledger)))) = *transition
+                && matches!(name, LedgerRef::Name(name) if *name == ledger.name)
+            {
+                return Ok(ledger.number);
+            }
+        }
+    }
+    Err(Failure::failed(format!("the backup has no ledger {name}")))
+}
+
+fn print(cluster: ClusterId, window: &Window) -> std::io::Result<()> {
+    let mut lines = window.transactions().filter_map(|rows| ChangeTransaction::new(cluster, rows)).peekable();
+    // Standard output is flushed at each line otherwise.
+    while lines.peek().is_some() && !output::is_closed() {
+        let some: Result<Vec<String>, _> = lines.by_ref().take(256).map(|line| output::json(&line)).collect();
+        output::line(some?.join("\n"))?;
+    }
+    Ok(())
+}
+
+/// The last line's cursor would also do, but a filter may have selected nothing.
+fn ended(cursor: ChangeCursor, format: Format) -> Exit {
+    if format == Format::Table {
+        output::remark(format!("Continue with --from {cursor}"));
+    }
+    Exit::Done
+}
