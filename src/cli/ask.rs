@@ -86,8 +86,10 @@ pub(crate) enum Ask {
     /// Show the outcome of a transfer or transaction, or cancel it
     Lookup(LookupArgs),
     /// Print all changes in order, one transaction per line of JSON
-    #[command(after_help = "Without --follow, it ends after everything that was acknowledged before it began. While a group \
-                            is down, it waits.")]
+    #[command(
+        after_help = "Without --follow, it ends after everything that was acknowledged before it began. While a group \
+                            is down, it waits."
+    )]
     Changes(ChangesArgs),
     #[command(flatten)]
     Key(KeyCommand),

@@ -6,7 +6,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use clap::Args;
 use drachma_backup::Backup;
 use drachma_client::books::LedgerRef;
-use drachma_client::{ChangeCursor, ChangeFilter, Changed, ChangesError, ClusterId, CursorError, Date, Timestamp, Window};
+use drachma_client::{
+    ChangeCursor, ChangeFilter, Changed, ChangesError, ClusterId, CursorError, Date, Timestamp, Window,
+};
 use drachma_formats::date;
 use drachma_formats::literals::{Word, read};
 use drachma_http::ChangeTransaction;
@@ -60,7 +62,8 @@ fn place(text: &str) -> Result<Place, String> {
         ("now", _) => Ok(Place::Now),
         (_, Ok(cursor)) => Ok(Place::Cursor(cursor)),
         _ => {
-            let micros = date::parse(text).map_err(|error| format!("not a whole cursor, `start` or `now`; as a date: {error}"))?;
+            let micros = date::parse(text)
+                .map_err(|error| format!("not a whole cursor, `start` or `now`; as a date: {error}"))?;
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             if u128::from(micros) > now.as_micros() {
                 return Err("this date is in the future; `--from now --follow` prints what comes".to_owned());
@@ -171,8 +174,12 @@ impl Waits {
                 Ok(())
             }
             ChangesError::Cursor(error) => Err(refused(error)),
-            ChangesError::KeysTrimmed(_) => Err(Failure::failed("keys_trimmed: changes of keys from this place on are no longer kept")
-                .hint("continue without --keys, read them with --backup, or begin with `--from now` and scan the keys again")),
+            ChangesError::KeysTrimmed(_) => Err(Failure::failed(
+                "keys_trimmed: changes of keys from this place on are no longer kept",
+            )
+            .hint(
+                "continue without --keys, read them with --backup, or begin with `--from now` and scan the keys again",
+            )),
             ChangesError::Denied | ChangesError::Stream(_) => Err(Failure::failed(error)),
         }
     }

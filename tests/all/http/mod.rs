@@ -19,7 +19,12 @@ use api::Api;
 
 /// A cluster with two groups, the ledgers EUR and JPY, and in each a `bank` that may go below zero.
 fn start(name: &str, nodes: &[u16]) -> (Rig, Api) {
-    let rig = Rig::with_http(name, &configuration(nodes.len() as u16, &[nodes, nodes]));
+    start_with(name, nodes, "")
+}
+
+/// The same with more sections in its configuration.
+fn start_with(name: &str, nodes: &[u16], more: &str) -> (Rig, Api) {
+    let rig = Rig::with_http(name, &(configuration(nodes.len() as u16, &[nodes, nodes]) + more));
     let api = Api::new(&rig);
     for (ledger, number, scale) in [("EUR", 978, 2), ("JPY", 392, 0)] {
         api.put(&format!("/v1/ledgers/{ledger}"), json!({"number": number, "scale": scale})).is(201);

@@ -138,7 +138,9 @@ impl From<ChangesError> for Problem {
     fn from(error: ChangesError) -> Problem {
         let cause = error.to_string();
         match error {
-            ChangesError::Cursor(CursorError::Diverged(_)) => kinds::CURSOR_DIVERGED.because(cause).in_parameter("from"),
+            ChangesError::Cursor(CursorError::Diverged(_)) => {
+                kinds::CURSOR_DIVERGED.because(cause).in_parameter("from")
+            }
             ChangesError::Cursor(_) => kinds::INVALID_REQUEST.because(cause).in_parameter("from"),
             ChangesError::KeysTrimmed(_) => kinds::KEYS_TRIMMED.problem().in_parameter("keys"),
             ChangesError::Denied => kinds::DENIED.because(cause),

@@ -3,7 +3,9 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use drachma_client::{AccountId, ChangeCursor, Changed, ClusterId, Date, Flags, NewAccount, Outcome, PendingState, Transfer};
+use drachma_client::{
+    AccountId, ChangeCursor, Changed, ClusterId, Date, Flags, NewAccount, Outcome, PendingState, Transfer,
+};
 use drachma_protocol::model::{self, Label, Transition};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -173,7 +175,12 @@ impl Change {
             }),
             Changed::Outcome(decided) => {
                 let Outcome::Rejected(reason) = decided.outcome else { return None };
-                Some(Change { kind: ChangeType::Rejected, id: text(decided.id), reason: text(reason), ..Change::default() })
+                Some(Change {
+                    kind: ChangeType::Rejected,
+                    id: text(decided.id),
+                    reason: text(reason),
+                    ..Change::default()
+                })
             }
         }
     }

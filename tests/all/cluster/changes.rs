@@ -1,0 +1,102 @@
+//! `drachma changes` over a killed leader, a shard move, and a group that is down.
+
+use std::io::{BufRead, BufReader, Read};
+use std::sync::mpsc::{Receiver, channel};
+
+use drachma_client::{ChangeCursor, ClusterId, GroupId, Status};
+use serde_json::Value;
+
+use crate::rig::load::{assert_no_errors, patient};
+use crate::rig::{PATIENCE, Rig, text};
+
+/// The lines of a pipe, as they come.
+fn lines(pipe: impl Read + Send + 'static) -> Receiver<String> {
+    let (sender, receiver) = channel();
+    std::thread::spawn(move || BufReader::new(pipe).lines().map_while(Result::ok).try_for_each(|it| sender.send(it)));
+    receiver
+}
+
+fn parse(line: &str) -> Value {
+    serde_json::from_str(line).unwrap()
+}
+
+fn read(rig: &Rig, options: &[&str]) -> Vec<Value> {
+    let output = rig.cli(&[&["changes"], options].concat());
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    text(&output.stdout).lines().map(parse).collect()
+}
+
+fn word<'a>(object: &'a Value, member: &str) -> &'a str {
+    object[member].as_str().unwrap()
+}
+
+fn postings(transactions: &[Value]) -> impl Iterator<Item = &Value> {
+    transactions.iter().flat_map(|it| it["changes"].as_array().unwrap()).filter(|it| it["type"] == "transfer_posted")
+}
+
+#[test]
+fn b6_every_reader_gets_the_same_sequence_over_a_failover_and_a_move() {
+    let mut rig = Rig::by_range("b6_every_reader_gets_the_same_sequence");
+    let mut follower = rig.spawn("changes --follow");
+    let followed = lines(follower.stdout.take().unwrap());
+    let load = patient(&mut rig);
+    load.wait_committed(200);
+    rig.says(0, "shard move s0-s2 g3");
+    let leader = rig.leader(2);
+    rig.cluster.kill(leader).unwrap();
+    rig.await_leader(GroupId(2), Some(leader));
+    load.wait_committed(200);
+    let answers = load.stop();
+    assert_no_errors(&answers);
+
+    let whole = read(&rig, &[]);
+    for expected in &whole {
+        assert_eq!(&parse(&followed.recv_timeout(PATIENCE).unwrap()), expected);
+    }
+    follower.kill().unwrap();
+    follower.wait().unwrap();
+
+    // After the opening accounts, the postings are exactly the acknowledged transfers.
+    let opening = whole.iter().take_while(|it| it["timestamp"] == "0").count();
+    let posted = |it: &Value| ["id", "debit", "credit", "amount"].map(|member| word(it, member)).join(" ");
+    let mut found = Vec::from_iter(postings(&whole[opening..]).map(posted));
+    let committed = answers.iter().filter(|it| it.status == Status::Committed).map(|it| it.transfer);
+    let mut expected =
+        Vec::from_iter(committed.map(|it| format!("{} {} {} {}", it.id, it.debit, it.credit, it.amount)));
+    found.sort_unstable();
+    expected.sort_unstable();
+    assert_eq!(found, expected);
+
+    for index in [opening / 2, opening - 1, (opening + whole.len()) / 2, whole.len() - 1] {
+        assert!(read(&rig, &["--from", word(&whole[index], "cursor")]) == whole[index + 1..], "after line {index}");
+    }
+    assert!(read(&rig, &["--from", "2001-01-01"]) == whole[opening..]);
+    assert!(read(&rig, &["--from", "now"]).is_empty());
+
+    let account = word(postings(&whole).last().unwrap(), "credit");
+    let own = postings(&whole).filter(|it| it["debit"] == account || it["credit"] == account);
+    assert_eq!(Vec::from_iter(postings(&read(&rig, &["--account", account]))), Vec::from_iter(own));
+    assert!(read(&rig, &["--ledger", "7"]).is_empty());
+    rig.expect(2, &format!("changes --from {}", ChangeCursor::start(ClusterId(7))), "another cluster");
+
+    a_closed_pipe_ends_it_quietly(&rig);
+    it_waits_for_a_group_that_is_down(&mut rig, &whole[opening..]);
+}
+
+fn a_closed_pipe_ends_it_quietly(rig: &Rig) {
+    let mut reader = rig.spawn("changes --follow");
+    drop(reader.stdout.take());
+    let output = reader.wait_with_output().unwrap();
+    assert_eq!((output.status.code(), text(&output.stderr).as_str()), (Some(0), ""));
+}
+
+fn it_waits_for_a_group_that_is_down(rig: &mut Rig, expected: &[Value]) {
+    let members = rig.members(GroupId(3));
+    rig.cluster.kill_all(&members).unwrap();
+    let mut reader = rig.spawn(&format!("changes --from {} --timeout 1s", word(&expected[0], "cursor")));
+    let remarks = lines(reader.stderr.take().unwrap());
+    while !remarks.recv_timeout(PATIENCE).unwrap().contains("g3") {}
+    rig.start_all();
+    let output = reader.wait_with_output().unwrap();
+    assert!(output.status.success() && Vec::from_iter(text(&output.stdout).lines().map(parse)) == expected[1..]);
+}

@@ -1,0 +1,139 @@
+//! `GET /v1/changes`. The hazards are those of the change stream.
+
+use drachma_client::{ChangeCursor, ClusterId};
+use serde_json::{Value, json};
+
+use super::api::{Api, Reply, assert_has, leg, one};
+use super::{checks, run, start_with};
+use crate::rig::Rig;
+
+#[test]
+fn the_change_stream_is_read_in_pages() {
+    let (rig, api) = start_with("http-changes", &[1], "[limits]\nkey_change_bytes = 65536\n");
+    api.open(&[("alice", "100.00")]);
+    run(
+        &rig,
+        &api,
+        checks![
+            every_change_has_its_type,
+            b8_a_long_poll_ends_with_a_change_and_advances_without_one,
+            b26_a_tenant_sees_nothing_of_the_others,
+            a_wrong_cursor_or_filter_is_refused,
+            b9_dropped_changes_of_keys_are_reported,
+        ],
+    );
+}
+
+/// A request that is no long poll.
+fn get(api: &Api, query: &str) -> Reply {
+    Reply::read(api.without("Prefer").send("GET", &format!("/v1/changes?{query}"), ""))
+}
+
+fn cursor(page: &Value) -> String {
+    page["cursor"].as_str().unwrap().to_owned()
+}
+
+fn now(api: &Api) -> String {
+    cursor(&get(api, "from=now").is(200).has(json!({"has_more": false})).json)
+}
+
+/// The transactions of all pages.
+fn read(api: &Api, from: &str, query: &str) -> Vec<Value> {
+    let (mut transactions, mut from) = (Vec::new(), from.to_owned());
+    loop {
+        let page = get(api, &format!("from={from}&{query}")).is(200).json;
+        transactions.extend_from_slice(page["transactions"].as_array().unwrap());
+        if page["has_more"] == false {
+            return transactions;
+        }
+        from = cursor(&page);
+    }
+}
+
+fn names(transactions: &[Value]) -> Vec<&str> {
+    transactions.iter().filter_map(|it| it["name"].as_str()).collect()
+}
+
+fn every_change_has_its_type(_: &Rig, api: &Api) {
+    let from = now(api);
+    api.put("/v1/ledgers/USD", json!({"number": 840, "scale": 2})).is(201);
+    api.open(&[("bob", "5.00")]);
+    api.pay("hold", &json!({"transfers": [leg("bob", "bank", "3.00")], "hold": {"seconds": 600}})).is(201);
+    api.follow("capture", "hold/capture", json!({"amounts": ["2.00"]})).is(201);
+    api.pay("much", &one("bob", "bank", "9.00")).is(402);
+    api.pay("put", &json!({"writes": [{"key": "k/1", "put": "v"}]})).is(201);
+    api.pay("delete", &json!({"writes": [{"key": "k/1", "delete": true}]})).is(201);
+
+    let (all, bob) = (read(api, &from, "keys="), api.account("bob")["number"].clone());
+    let expected = json!([
+        {"changes": [{"type": "ledger_defined", "ledger": 840, "ledger_name": "USD", "scale": 2}]},
+        {"name": "open:bob", "changes": [
+            {"type": "account_created", "account": bob, "account_name": "bob", "ledger": 978},
+            {"type": "transfer_posted", "credit": bob, "amount": "500", "ledger": 978},
+        ]},
+        {"name": "hold", "changes": [{"type": "hold_begun", "debit": bob, "amount": "300", "posted": null}]},
+        {"name": "capture", "changes": [
+            {"type": "hold_posted", "amount": "300", "posted": "200"},
+            {"type": "transfer_posted", "debit": bob, "amount": "200"},
+        ]},
+        {"name": "much", "changes": [{"type": "rejected", "reason": "exceeds_credits"}]},
+        {"name": "put", "changes": [{"type": "key_set", "key": "ay8x", "value": "dg=="}]},
+        {"name": "delete", "changes": [{"type": "key_deleted", "key": "ay8x", "value": null}]},
+    ]);
+    assert_has(&json!(all), &expected);
+    assert_eq!(read(api, &from, "keys=&limit=2"), all);
+    assert_eq!(read(api, &cursor(&all[2]), "keys="), all[3..]);
+    assert!(read(api, "start", "keys=&limit=700").ends_with(&all));
+    assert_eq!(names(&read(api, &from, "ledger=EUR&account=bob")), ["open:bob", "hold", "capture", "much"]);
+    assert_eq!(names(&read(api, &from, "code=999&keys=k/")), ["put", "delete"]);
+}
+
+fn b8_a_long_poll_ends_with_a_change_and_advances_without_one(_: &Rig, api: &Api) {
+    let from = now(api);
+    let poll = api.send("GET", &format!("/v1/changes?from={from}"), "");
+    // Only one group has a part in this, and the other stays quiet.
+    api.cancel("b8").is(200);
+    Reply::read(poll).is(200).has(json!({"transactions": [{"name": "b8"}]}));
+    let nothing = api.with("Prefer", "wait=1").get(&format!("/v1/changes?from={from}&code=999"));
+    let next = cursor(&nothing.is(200).has(json!({"transactions": [], "has_more": false})).json);
+    assert!(next > from && read(api, &next, "limit=1").is_empty());
+}
+
+fn b26_a_tenant_sees_nothing_of_the_others(rig: &Rig, api: &Api) {
+    let users = ["shop --role poster --ledgers 978 --names shop", "rival --role poster --ledgers 392 --names rival"];
+    let [shop, rival] = rig.tokens(users).map(|token| api.as_user(&token));
+    let from = now(api);
+    shop.pay("shop:1", &one("alice", "bank", "1.00")).is(201);
+    shop.pay("shop:2", &one("alice", "bank", "999.00")).is(402);
+    shop.cancel("shop:3").is(200);
+    api.pay("b26", &json!({"writes": [{"key": "secret", "put": "1"}]})).is(201);
+
+    assert_eq!(names(&read(&shop, &from, "keys=")), ["shop:1", "shop:2", "shop:3"]);
+    assert_eq!(read(&shop, &from, "keys=")[0]["by"], Value::Null);
+    assert_eq!(read(api, &from, "keys=")[0]["by"], "shop");
+    assert_eq!(json!(read(&rival, &from, "keys=")), json!([]));
+    let seen = read(&rival, "start", "keys=");
+    let mut changes = seen.iter().flat_map(|it| it["changes"].as_array().unwrap());
+    assert!(!seen.is_empty() && changes.all(|it| it["ledger"] == 392), "{seen:?}");
+}
+
+fn a_wrong_cursor_or_filter_is_refused(_: &Rig, api: &Api) {
+    let (own, foreign) = (now(api), ChangeCursor::start(ClusterId(7)));
+    get(api, &format!("from={foreign}")).fails(400, "invalid_request").says("another cluster");
+    for (name, value) in [("from", &own[..own.len() - 1]), ("limit", "0"), ("account", "alice"), ("code", "65536")] {
+        get(api, &format!("{name}={value}")).fails(400, "invalid_request").has(json!({"parameter": name}));
+    }
+    get(api, "ledger=GBP").fails(404, "no_such_ledger");
+}
+
+fn b9_dropped_changes_of_keys_are_reported(rig: &Rig, api: &Api) {
+    let from = now(api);
+    for round in 0..4 {
+        let put = json!({"key": "b9", "put": round.to_string().repeat(30_000)});
+        api.pay(&format!("b9:{round}"), &json!({"transfers": [leg("bank", "alice", "1.00")], "writes": [put]})).is(201);
+    }
+    get(api, &format!("from={from}&keys=")).fails(410, "keys_trimmed");
+    rig.expect(1, &format!("changes --from {from} --keys b"), "keys_trimmed");
+    assert_eq!(names(&read(api, &from, "limit=10")), ["b9:0", "b9:1", "b9:2", "b9:3"]);
+    assert!(read(api, &now(api), "keys=").is_empty());
+}
