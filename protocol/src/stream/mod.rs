@@ -5,6 +5,7 @@
 //! `docs/internals/cut.md` says why the order is right.
 
 mod books;
+pub mod chain;
 mod cursor;
 mod reader;
 mod window;

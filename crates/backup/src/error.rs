@@ -1,0 +1,84 @@
+//! The errors of backups.
+
+use drachma_client::ChangesError;
+use drachma_protocol::ids::ClusterId;
+use drachma_protocol::stream::chain::Flaw;
+use drachma_protocol::time::Timestamp;
+
+/// Why a backup cannot be written, read or restored.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The location or the key cannot be used.
+    #[error("{0}")]
+    Usage(String),
+    /// The store does not respond, or refuses.
+    #[error("cannot access {place}: {cause}")]
+    Store {
+        /// The backup or the object.
+        place: String,
+        /// The store's error.
+        cause: String,
+    },
+    /// An object of the chain is not there.
+    #[error("{0} is missing; put it back from a copy, or start a new backup in another location")]
+    Missing(String),
+    /// An object cannot be used.
+    #[error("{object} {flaw}; {}", advice(flaw))]
+    Object {
+        /// The object.
+        object: String,
+        /// What is wrong with it.
+        flaw: Flaw,
+    },
+    /// The objects are intact, but their changes break a rule or differ from a check.
+    #[error("the books are wrong in {place}: {cause}; do not restore beyond it, and run `drachma audit`")]
+    Books {
+        /// The backup or the object.
+        place: String,
+        /// What is wrong.
+        cause: String,
+    },
+    /// The location has the backup of another cluster.
+    #[error("{url} has a backup of cluster {found}, but this is cluster {expected}; choose another location")]
+    OtherCluster {
+        /// The location.
+        url: String,
+        /// The cluster of the backup.
+        found: ClusterId,
+        /// The running cluster.
+        expected: ClusterId,
+    },
+    /// The cluster was set back since it was backed up.
+    #[error("{0} has changes that the cluster lacks, as after a return to old disks; choose another location")]
+    Diverged(String),
+    /// The cut is beyond the end.
+    #[error("the backup ends at timestamp {}, before {}; `drachma backup verify` lists the restorable periods", end.0, cut.0)]
+    BeyondEnd {
+        /// The cut.
+        cut: Timestamp,
+        /// The end of the backup.
+        end: Timestamp,
+    },
+    /// The cut is in a gap of the keys (hazard B24).
+    #[error(
+        "the backup has no valid keys at timestamp {}; pass --without-keys, or choose a period that `drachma backup verify` lists",
+        .0.0
+    )]
+    NoKeys(Timestamp),
+    /// Every scan of the keys was overtaken by their changes.
+    #[error("keys change faster than the backup reads them, so it only has the ledger; raise [limits] key_change_bytes")]
+    KeysTooFast,
+    /// The cluster refuses the change stream.
+    #[error(transparent)]
+    Changes(#[from] ChangesError),
+    /// A temporary file failed.
+    #[error("cannot use a temporary file: {0}; set TMPDIR to a directory with more space")]
+    Temporary(#[source] std::io::Error),
+}
+
+fn advice(flaw: &Flaw) -> &'static str {
+    match flaw {
+        Flaw::Level(_) => "use a newer release",
+        _ => "put it back from a copy, or start a new backup in another location",
+    }
+}

@@ -1,0 +1,245 @@
+//! Reads a backup, and checks its chain on the way.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use drachma_protocol::ids::ClusterId;
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::model::Change;
+use drachma_protocol::stream::chain::{BackupFounding, FIRST, Flaw, Link, Part, Stretch, Tip, hash_of};
+use drachma_protocol::stream::{Books, Window};
+use drachma_protocol::time::{Date, Timestamp};
+use tokio::sync::watch;
+
+use crate::Error;
+use crate::store::{Activity, Store};
+
+/// A place in the chain, after an object.
+#[derive(Clone)]
+pub(crate) struct After {
+    pub(crate) number: u64,
+    pub(crate) hash: Bytes,
+    pub(crate) tip: Tip,
+}
+
+/// A backup, as far as it was written when it was opened.
+pub struct Backup {
+    pub(crate) store: Store,
+    pub(crate) founding: BackupFounding,
+    pub(crate) first: After,
+    pub(crate) last: After,
+}
+
+impl Backup {
+    /// Opens the backup in a directory, or at a `file://` or `s3://` URL. An encrypted one needs its key file.
+    ///
+    /// # Errors
+    /// If there is none, the key is wrong, or its first or last object is damaged.
+    pub async fn open(url: &str, key: Option<&Path>) -> Result<Backup, Error> {
+        let store = Store::open(url, key, false)?;
+        let (founding, numbers) = (store.get(0).await?, store.numbers().await?);
+        match founding {
+            Some(founding) => Backup::found(store, &founding)?.up_to(numbers.last()).await,
+            None if numbers.is_empty() => Err(Error::Usage(format!("there is no backup in {url}"))),
+            None => Err(Error::Missing(store.place(0))),
+        }
+    }
+
+    /// The backup with these bytes of its founding, and nothing after it.
+    pub(crate) fn found(mut store: Store, bytes: &Bytes) -> Result<Backup, Error> {
+        let founding = store.unseal(0, bytes)?;
+        let first = After { number: 0, hash: hash_of(bytes), tip: Tip::EMPTY };
+        store.be_patient();
+        Ok(Backup { store, founding, last: first.clone(), first })
+    }
+
+    pub(crate) async fn up_to(mut self, last: Option<&u64>) -> Result<Backup, Error> {
+        if let Some(&last) = last {
+            self.last = self.after(last).await?;
+        }
+        Ok(self)
+    }
+
+    /// The cluster that was backed up.
+    pub fn cluster(&self) -> ClusterId {
+        self.founding.cluster
+    }
+
+    /// The state before its first change.
+    pub fn origin(&self) -> &StreamOrigin {
+        &self.founding.origin
+    }
+
+    /// The backup has all changes below this timestamp.
+    pub fn end(&self) -> Timestamp {
+        self.last.tip.end
+    }
+
+    /// The backup has all changes dated before this.
+    pub fn complete(&self) -> Date {
+        self.last.tip.complete
+    }
+
+    /// The SHA-256 of the last object, which covers all others.
+    pub fn hash(&self) -> &[u8] {
+        &self.last.hash
+    }
+
+    /// Follows the progress of reading or writing.
+    pub fn activity(&self) -> watch::Receiver<Activity> {
+        self.store.activity.subscribe()
+    }
+
+    /// An object with its hash and size, if it exists.
+    pub(crate) async fn link(&self, number: u64) -> Result<Option<(Link, Bytes, usize)>, Error> {
+        let Some(bytes) = self.store.get(number).await? else { return Ok(None) };
+        let link: Link = self.store.unseal(number, &bytes)?;
+        if link.backup != self.founding.id {
+            Err(self.store.flawed(number, Flaw::Foreign))
+        } else if link.number != number {
+            Err(self.store.flawed(number, Flaw::Unlinked))
+        } else {
+            Ok(Some((link, hash_of(&bytes), bytes.len())))
+        }
+    }
+
+    pub(crate) async fn after(&self, number: u64) -> Result<After, Error> {
+        let (link, hash, _) = self.link(number).await?.ok_or_else(|| Error::Missing(self.store.place(number)))?;
+        Ok(After { number, hash, tip: link.tip })
+    }
+
+    pub(crate) fn parts(&self, after: After) -> Parts<'_> {
+        Parts { backup: self, tip: after.tip.clone(), object: after, packed: Vec::new().into_iter() }
+    }
+
+    /// The changes from a timestamp on, without the opening accounts.
+    pub fn windows(&self, since: Timestamp) -> Windows<'_> {
+        Windows { parts: self.parts(self.first.clone()), since: since.max(FIRST), has_begun: since <= FIRST }
+    }
+
+    /// Replays all changes below `cut`, and returns the books at the cut. `each` sees every transaction with the books after it.
+    /// With `without_keys`, the books have no keys.
+    ///
+    /// # Errors
+    /// Those of `each`; if the cut is beyond the end, or keys are wanted and not known there; if the backup is damaged.
+    pub async fn replay<E: From<Error>>(
+        &self,
+        cut: Timestamp,
+        without_keys: bool,
+        mut each: impl AsyncFnMut(&[Change], &Books) -> Result<(), E>,
+    ) -> Result<Books, E> {
+        if cut > self.end() {
+            return Err(Error::BeyondEnd { cut, end: self.end() }.into());
+        }
+        let (mut books, mut parts, mut has_keys) = (Books::new(self.origin()), self.parts(self.first.clone()), true);
+        // Keys and checks at the very cut follow its last changes.
+        while parts.tip.end <= cut {
+            let since = parts.tip.end;
+            let part = match parts.next().await {
+                // Damage after the cut does not matter.
+                Err(Error::Missing(_) | Error::Object { .. }) if since == cut => break,
+                part => part?,
+            };
+            let Some(part) = part else { break };
+            if let Part::Changes(stretch) = &part {
+                if since == cut && stretch.until > cut {
+                    break;
+                }
+                for rows in stretch.transactions().take_while(|rows| rows[0].at.timestamp < cut) {
+                    books.apply(rows).map_err(|error| parts.wrong(error))?;
+                    each(rows, &books).await?;
+                }
+            }
+            part.settle(&parts.tip, &mut books).map_err(|error| parts.wrong(error))?;
+            has_keys = parts.tip.has_keys_at(cut);
+        }
+        if without_keys {
+            books.keys.clear();
+        } else if !has_keys {
+            return Err(Error::NoKeys(cut).into());
+        }
+        Ok(books)
+    }
+}
+
+/// The parts of a backup in their order. Holds one object at a time.
+pub(crate) struct Parts<'a> {
+    backup: &'a Backup,
+    /// The state after the last part.
+    pub(crate) tip: Tip,
+    object: After,
+    packed: std::vec::IntoIter<Bytes>,
+}
+
+impl Parts<'_> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Part>, Error> {
+        let Backup { store, founding, last, .. } = self.backup;
+        loop {
+            let number = self.object.number;
+            if let Some(packed) = self.packed.next() {
+                let part = Part::unpack(&packed).map_err(|flaw| store.flawed(number, flaw))?;
+                self.tip.pass(&part, founding.origin.layout.shards()).map_err(|flaw| store.flawed(number, flaw))?;
+                let rows = if let Part::Changes(stretch) = &part { stretch.rows.len() } else { 0 };
+                store.activity.send_modify(|it| (it.changes, it.position) = (it.changes + rows as u64, self.tip.end));
+                return Ok(Some(part));
+            }
+            if self.tip != self.object.tip {
+                return Err(store.flawed(number, Flaw::Invalid("its summary differs from its parts")));
+            }
+            if number == last.number {
+                return if self.object.hash == last.hash { Ok(None) } else { Err(store.flawed(number, Flaw::Unlinked)) };
+            }
+            let found = self.backup.link(number + 1).await?;
+            let (link, hash, size) = found.ok_or_else(|| Error::Missing(store.place(number + 1)))?;
+            if link.previous != self.object.hash {
+                return Err(store.flawed(link.number, Flaw::Unlinked));
+            }
+            let done = number as f64 / last.number as f64;
+            store.activity.send_modify(|it| (it.bytes, it.done) = (it.bytes + size as u64, done));
+            (self.object, self.packed) = (After { number: link.number, hash, tip: link.tip }, link.parts.into_iter());
+        }
+    }
+
+    /// The error for a broken rule in the last part.
+    pub(crate) fn wrong(&self, cause: impl ToString) -> Error {
+        Error::Books { place: self.backup.store.place(self.object.number), cause: cause.to_string() }
+    }
+}
+
+/// The changes of a backup; see [`Backup::windows`].
+pub struct Windows<'a> {
+    parts: Parts<'a>,
+    since: Timestamp,
+    has_begun: bool,
+}
+
+impl Windows<'_> {
+    /// The next window; `None` at the end of the backup.
+    ///
+    /// # Errors
+    /// If an object is missing or damaged, or the store fails.
+    pub async fn next(&mut self) -> Result<Option<Window>, Error> {
+        let backup = self.parts.backup;
+        if !self.has_begun {
+            // A binary search for the last object that ends at or before `since`.
+            let (mut before, mut beyond) = (backup.first.clone(), backup.last.number);
+            while beyond - before.number > 1 {
+                let middle = backup.after(before.number.midpoint(beyond)).await?;
+                if middle.tip.end <= self.since { before = middle } else { beyond = middle.number }
+            }
+            (self.parts, self.has_begun) = (backup.parts(before), true);
+        }
+        while let Some(part) = self.parts.next().await? {
+            if let Part::Changes(Stretch { until, trimmed, mut rows, .. }) = part
+                && until > self.since
+            {
+                let since = std::mem::replace(&mut self.since, until);
+                rows.retain(|row| row.at.timestamp >= since);
+                let (trimmed, is_current) = (trimmed.filter(|it| *it >= since), until == backup.end());
+                let complete = if is_current { backup.complete() } else { self.parts.tip.complete };
+                return Ok(Some(Window { since, until, rows, complete, trimmed, is_current }));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,233 @@
+//! The objects of a backup in a directory or a bucket: their names, encryption, and retries.
+
+use std::io::Read;
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime};
+
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use bytes::Bytes;
+use drachma_protocol::message::command::FORMAT;
+use drachma_protocol::stream::chain::{Envelope, Flaw, OBJECT_LIMIT};
+use drachma_protocol::time::Timestamp;
+use drachma_protocol::wire::codec::{Decode, Encode, from_slice, to_vec};
+use drachma_protocol::wire::hex::from_hex;
+use futures_util::StreamExt;
+use object_store::aws::AmazonS3Builder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path as Name;
+use object_store::prefix::PrefixStore;
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use tokio::sync::watch;
+
+use crate::Error;
+
+/// How long a bucket that has responded before may be away.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// The pause before a failed request is repeated.
+pub(crate) const PAUSE: Duration = Duration::from_millis(500);
+
+/// What a command has done so far, for progress lines and metrics.
+#[derive(Clone, Debug, Default)]
+pub struct Activity {
+    /// The rows that it has stored or verified.
+    pub changes: u64,
+    /// The size of their objects.
+    pub bytes: u64,
+    /// The timestamp that it has reached.
+    pub position: Timestamp,
+    /// The part of the work that is done, from 0 to 1.
+    pub done: f64,
+    /// The store has every change that was acknowledged before this time. `None` until a writer has stored or found any.
+    pub current_at: Option<SystemTime>,
+    /// What it is waiting for.
+    pub waiting: Option<String>,
+}
+
+pub(crate) struct Store {
+    pub(crate) url: String,
+    pub(crate) activity: watch::Sender<Activity>,
+    /// How long failed requests are repeated. Zero at first, so that a wrong address fails at once.
+    pub(crate) patience: Duration,
+    objects: Box<dyn ObjectStore>,
+    key: Option<LessSafeKey>,
+}
+
+/// Random bytes from the operating system.
+pub(crate) fn random<const N: usize>() -> Result<[u8; N], Error> {
+    let mut bytes = [0; N];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| Error::Usage("the system has no random numbers".to_owned()))?;
+    Ok(bytes)
+}
+
+fn read_key(file: &Path) -> Result<LessSafeKey, Error> {
+    let mut text = Vec::new();
+    let read = std::fs::File::open(file).and_then(|it| it.take(1024).read_to_end(&mut text));
+    read.map_err(|error| Error::Usage(format!("cannot read the key file {}: {error}", file.display())))?;
+    let bytes = str::from_utf8(&text).ok().and_then(|text| from_hex(text.trim()));
+    bytes.and_then(|bytes| UnboundKey::new(&AES_256_GCM, &bytes).ok()).map(LessSafeKey::new).ok_or_else(|| {
+        Error::Usage(format!("{} must contain 64 hexadecimal digits, as from `openssl rand -hex 32`", file.display()))
+    })
+}
+
+/// Creates a directory durably (hazard B14).
+fn create_directory(directory: &Path) -> std::io::Result<()> {
+    let directory = std::path::absolute(directory)?;
+    let missing = directory.ancestors().take_while(|it| !it.exists()).count();
+    std::fs::create_dir_all(&directory)?;
+    directory.ancestors().skip(1).take(missing).try_for_each(|it| std::fs::File::open(it)?.sync_all())
+}
+
+fn name(number: u64) -> Name {
+    if number == 0 { Name::from("founding") } else { Name::from(format!("changes/{number:012}")) }
+}
+
+impl Store {
+    /// With `creates`, a missing directory is created. A bucket never is.
+    pub(crate) fn open(url: &str, key: Option<&Path>, creates: bool) -> Result<Store, Error> {
+        let key = key.map(read_key).transpose()?;
+        let unusable = |cause: &dyn std::fmt::Display| Error::Usage(format!("cannot use {url} for a backup: {cause}"));
+        let objects: Box<dyn ObjectStore> = match url.split_once("://").unwrap_or(("file", url)) {
+            ("s3", rest) => {
+                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+                let retry = RetryConfig { max_retries: 3, ..RetryConfig::default() };
+                let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
+                let prefix = Name::parse(prefix).map_err(|error| unusable(&error))?;
+                Box::new(PrefixStore::new(builder.build().map_err(|error| unusable(&error))?, prefix))
+            }
+            ("file", directory) => {
+                if creates {
+                    create_directory(Path::new(directory)).map_err(|error| unusable(&error))?;
+                } else if !Path::new(directory).is_dir() {
+                    return Err(Error::Usage(format!("there is no backup in {url}: no such directory")));
+                }
+                Box::new(LocalFileSystem::new_with_prefix(directory).map_err(|error| unusable(&error))?.with_fsync(true))
+            }
+            _ => return Err(unusable(&"expected a directory, file://DIRECTORY or s3://BUCKET/PREFIX")),
+        };
+        let url = url.trim_end_matches('/').to_owned();
+        Ok(Store { url, activity: watch::Sender::default(), patience: Duration::ZERO, objects, key })
+    }
+
+    /// From now on, rides out an outage of a bucket. The errors of a directory do not pass by themselves.
+    pub(crate) fn be_patient(&mut self) {
+        if self.url.starts_with("s3://") {
+            self.patience = PATIENCE;
+        }
+    }
+
+    /// The URL of an object.
+    pub(crate) fn place(&self, number: u64) -> String {
+        format!("{}/{}", self.url, name(number))
+    }
+
+    pub(crate) fn flawed(&self, number: u64, flaw: impl Into<Flaw>) -> Error {
+        Error::Object { object: self.place(number), flaw: flaw.into() }
+    }
+
+    /// Reports what the command is waiting for.
+    pub(crate) fn wait_for(&self, waiting: Option<String>) {
+        self.activity.send_if_modified(|it| std::mem::replace(&mut it.waiting, waiting) != it.waiting);
+    }
+
+    async fn retry<T, F>(&self, place: String, request: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = object_store::Result<T>>,
+    {
+        let began = Instant::now();
+        loop {
+            let error = match request().await {
+                Ok(answer) => {
+                    self.wait_for(None);
+                    return Ok(answer);
+                }
+                Err(error) => error,
+            };
+            if began.elapsed() >= self.patience {
+                return Err(Error::Store { place, cause: error.to_string() });
+            }
+            // The text has durations, so each attempt would be reported.
+            if !self.activity.borrow().waiting.as_ref().is_some_and(|it| it.starts_with("waiting for the store")) {
+                self.wait_for(Some(format!("waiting for the store: {error}")));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// The numbers of the objects after the founding, in ascending order.
+    pub(crate) async fn numbers(&self) -> Result<Vec<u64>, Error> {
+        self.retry(self.url.clone(), || async {
+            let (mut numbers, mut listed) = (Vec::new(), self.objects.list(Some(&Name::from("changes"))));
+            while let Some(object) = listed.next().await {
+                let location = object?.location;
+                let number = location.filename().and_then(|it| it.parse().ok());
+                numbers.extend(number.filter(|number| name(*number) == location));
+            }
+            numbers.sort_unstable();
+            Ok(numbers)
+        })
+        .await
+    }
+
+    /// The bytes of an object, if it exists.
+    pub(crate) async fn get(&self, number: u64) -> Result<Option<Bytes>, Error> {
+        let found = self.retry(self.place(number), || async {
+            match self.objects.get(&name(number)).await {
+                Ok(object) if object.meta.size > OBJECT_LIMIT as u64 => Ok(Err(Flaw::Invalid("it is too large"))),
+                Ok(object) => Ok(Ok(Some(object.bytes().await?))),
+                Err(object_store::Error::NotFound { .. }) => Ok(Ok(None)),
+                Err(error) => Err(error),
+            }
+        });
+        found.await?.map_err(|flaw| self.flawed(number, flaw))
+    }
+
+    /// Writes an object unless it exists, and returns whether it did. After a lost response, it may find its own.
+    pub(crate) async fn create(&self, number: u64, bytes: &Bytes) -> Result<bool, Error> {
+        self.retry(self.place(number), || async {
+            // A directory that was deleted or unmounted would be created again, with a hole (hazard B12).
+            if let Some(previous) = number.checked_sub(1) {
+                self.objects.head(&name(previous)).await?;
+            }
+            match self.objects.put_opts(&name(number), bytes.clone().into(), PutMode::Create.into()).await {
+                Ok(_) => Ok(true),
+                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+                Err(error) => Err(error),
+            }
+        })
+        .await
+    }
+
+    /// The bytes of an object with this content. Encrypted content is followed by its tag and its nonce.
+    pub(crate) fn seal(&self, content: &impl Encode) -> Result<Bytes, Error> {
+        let mut content = to_vec(content);
+        if let Some(key) = &self.key {
+            let nonce = random::<NONCE_LEN>()?;
+            key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from([FORMAT]), &mut content)
+                .map_err(|_| Error::Usage("cannot encrypt the backup".to_owned()))?;
+            content.extend(nonce);
+        }
+        Ok(Envelope { level: FORMAT, is_encrypted: self.key.is_some(), content: content.into() }.seal())
+    }
+
+    /// The content of an object. The founding decides whether the key is right.
+    pub(crate) fn unseal<T: Decode>(&self, number: u64, bytes: &Bytes) -> Result<T, Error> {
+        let Envelope { level, is_encrypted, content } = Envelope::open(bytes).map_err(|it| self.flawed(number, it))?;
+        let refused = |text: &str| match number {
+            0 => Error::Usage(format!("the backup in {} {text}", self.url)),
+            _ => self.flawed(number, Flaw::Foreign),
+        };
+        let decoded = match (&self.key, is_encrypted) {
+            (None, false) => from_slice(&content),
+            (None, true) => return Err(refused("is encrypted; pass its key file with --key")),
+            (Some(_), false) => return Err(refused("is not encrypted; omit --key, or choose another location")),
+            (Some(key), true) => {
+                let wrong = || refused("was encrypted with another key; pass the right file with --key");
+                let (sealed, nonce) = content.split_last_chunk::<NONCE_LEN>().ok_or_else(wrong)?;
+                let mut sealed = sealed.to_vec();
+                let plain = key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from([level]), &mut sealed);
+                from_slice(plain.map_err(|_| wrong())?)
+            }
+        };
+        decoded.map_err(|error| self.flawed(number, error))
+    }
+}

@@ -1,0 +1,289 @@
+//! The format of a backup: a founding, and a chain of numbered objects that are each written once.
+//!
+//! Changes, key scans and checks are [`Part`]s of the same chain, so none can be lost unnoticed (hazard B12). Every object has the
+//! [`Tip`] after it, which is all that a writer needs to continue, even in the middle of another writer's scan (hazard B13).
+
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+
+use crate::ids::{ClusterId, ShardId};
+use crate::message::changes::{KeysQuestion, ShardKeys, StreamOrigin};
+use crate::message::command::FORMAT;
+use crate::message::cut::Check;
+use crate::model::{Change, Key};
+use crate::time::{Date, Timestamp};
+use crate::wire::codec::{DecodeError, Nothing, from_slice, to_vec, wire_enum, wire_struct};
+
+use super::{Books, BooksError, Window};
+
+const MAGIC: &[u8; 8] = b"DRACHMAB";
+/// The maximum size of an encoded [`Part`], in bytes.
+const PART_LIMIT: usize = 48 << 20;
+/// The maximum size of an object, in bytes.
+pub const OBJECT_LIMIT: usize = 64 << 20;
+/// The first timestamp in a backup. The opening accounts, at 0, follow from the founding.
+pub const FIRST: Timestamp = Timestamp(1);
+
+/// What is wrong with an object. The text follows the object's name.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum Flaw {
+    /// Its bytes are not those that were written.
+    #[error("is damaged: its SHA-256 does not match")]
+    Checksum,
+    /// A newer release wrote it (hazard B27).
+    #[error("has format level {0}, but this build only reads up to level {FORMAT}")]
+    Level(u8),
+    /// It has another founding.
+    #[error("belongs to another backup")]
+    Foreign,
+    /// It has another number, or another predecessor.
+    #[error("does not continue the object before it")]
+    Unlinked,
+    /// It was written wrongly.
+    #[error("is invalid: {0}")]
+    Invalid(&'static str),
+    /// It was written wrongly.
+    #[error("cannot be decoded: {0}")]
+    Decode(#[from] DecodeError),
+}
+
+/// What surrounds the content of every object. This layout is the same at every format level.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Envelope {
+    /// The format level of the content.
+    pub level: u8,
+    /// Whether the content is encrypted.
+    pub is_encrypted: bool,
+    /// The content.
+    pub content: Bytes,
+}
+
+impl Envelope {
+    /// The bytes of the object: magic, level, whether it is encrypted, content, and the SHA-256 of all that.
+    pub fn seal(&self) -> Bytes {
+        let mut bytes = Vec::with_capacity(self.content.len() + 64);
+        for part in [&MAGIC[..], &[self.level, self.is_encrypted.into()], &self.content] {
+            bytes.extend_from_slice(part);
+        }
+        bytes.extend(Sha256::digest(&bytes));
+        bytes.into()
+    }
+
+    /// Reads the bytes of an object.
+    ///
+    /// # Errors
+    /// If they are damaged, or of a higher format level.
+    pub fn open(bytes: &Bytes) -> Result<Envelope, Flaw> {
+        let (sealed, hash) = bytes.split_last_chunk::<32>().ok_or(Flaw::Checksum)?;
+        if Sha256::digest(sealed)[..] != hash[..] {
+            return Err(Flaw::Checksum);
+        }
+        match sealed.strip_prefix(MAGIC) {
+            Some([level, ..]) if *level > FORMAT => Err(Flaw::Level(*level)),
+            Some([level, flag @ (0 | 1), content @ ..]) => {
+                Ok(Envelope { level: *level, is_encrypted: *flag == 1, content: bytes.slice_ref(content) })
+            }
+            _ => Err(Flaw::Invalid("it is not part of a backup")),
+        }
+    }
+}
+
+/// The SHA-256 with which a sealed object ends.
+pub fn hash_of(object: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&object[object.len().saturating_sub(32)..])
+}
+
+/// The content of object 0.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct BackupFounding {
+    /// Random, so that objects of two backups of one cluster cannot be mixed.
+    pub id: u128,
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The state before its first change.
+    pub origin: StreamOrigin,
+}
+wire_struct!(BackupFounding { id, cluster, origin });
+
+/// The content of every later object.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Link {
+    /// The id in the [`BackupFounding`].
+    pub backup: u128,
+    /// Its number, from 1.
+    pub number: u64,
+    /// The hash of the object before it.
+    pub previous: Bytes,
+    /// The state after its parts.
+    pub tip: Tip,
+    /// Its [packed](Part::pack) parts.
+    pub parts: Vec<Bytes>,
+}
+wire_struct!(Link { backup, number, previous, tip, parts });
+
+/// A step of a backup.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Part {
+    /// The next changes.
+    Changes(Stretch),
+    /// The answer to [`Tip::next_scan`]. It is at least as new as the changes before it, and later changes replace its values
+    /// (hazard B11).
+    Keys(ShardKeys),
+    /// Digests of the cluster's live state after exactly the changes before it.
+    Check(Check),
+}
+wire_enum!(Part { 1 => Changes, 2 => Keys, 3 => Check });
+
+/// A [`Window`] that begins at the end of the one before it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Stretch {
+    /// See [`Window::until`].
+    pub until: Timestamp,
+    /// See [`Window::complete`].
+    pub complete: Date,
+    /// See [`Window::trimmed`].
+    pub trimmed: Option<Timestamp>,
+    /// See [`Window::rows`].
+    pub rows: Vec<Change>,
+}
+wire_struct!(Stretch { until, complete, trimmed, rows });
+
+impl Stretch {
+    /// The rows of each transaction.
+    pub fn transactions(&self) -> impl Iterator<Item = &[Change]> {
+        self.rows.chunk_by(|a, b| (a.at.timestamp, a.txn) == (b.at.timestamp, b.txn))
+    }
+}
+
+impl From<Window> for Part {
+    fn from(Window { until, complete, trimmed, rows, .. }: Window) -> Part {
+        Part::Changes(Stretch { until, complete, trimmed, rows })
+    }
+}
+
+impl Part {
+    /// Its encoding, compressed with LZ4.
+    ///
+    /// # Errors
+    /// If it is too large to be read again.
+    pub fn pack(&self) -> Result<Bytes, Flaw> {
+        let bytes = to_vec(self);
+        if bytes.len() > PART_LIMIT {
+            return Err(Flaw::Invalid("a part is too large"));
+        }
+        // The compressor's buffer is as large as its input.
+        Ok(Bytes::copy_from_slice(&lz4_flex::block::compress_prepend_size(&bytes)))
+    }
+
+    /// The reverse of [`pack`](Part::pack).
+    ///
+    /// # Errors
+    /// If the bytes are not a part.
+    pub fn unpack(bytes: &[u8]) -> Result<Part, Flaw> {
+        let size = bytes.first_chunk().map(|size| u32::from_le_bytes(*size) as usize);
+        let plain = size.filter(|size| *size <= PART_LIMIT);
+        let plain = plain.and_then(|_| lz4_flex::block::decompress_size_prepended(bytes).ok());
+        Ok(from_slice(&plain.ok_or(Flaw::Invalid("a part cannot be decompressed"))?)?)
+    }
+
+    /// Applies all of it but its transactions to the books. `tip` is the state after it.
+    ///
+    /// # Errors
+    /// If it is a check, and the books differ from it.
+    pub fn settle(&self, tip: &Tip, books: &mut Books) -> Result<(), BooksError> {
+        match self {
+            // Keys that were deleted in the gap must not return (hazard B24).
+            Part::Changes(_) if matches!(tip.keys, KeyState::Missing(_)) => books.keys.clear(),
+            Part::Changes(_) => {}
+            Part::Keys(page) => books.keys.extend(page.rows.iter().cloned()),
+            Part::Check(check) => books.check(check, tip.has_keys_at(tip.end))?,
+        }
+        Ok(())
+    }
+}
+
+/// Whether a backup knows all keys.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum KeyState {
+    /// At this cut and all later ones.
+    Valid(Timestamp),
+    /// No: the cluster dropped changes of keys before the backup read them.
+    Missing(Nothing),
+    /// A scan continues with this shard and key. Its pages have no change above the timestamp.
+    Scanning((ShardId, Option<Key>, Timestamp)),
+}
+wire_enum!(KeyState { 1 => Valid, 2 => Missing, 3 => Scanning });
+
+/// How far a backup is.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Tip {
+    /// It has all changes below this timestamp.
+    pub end: Timestamp,
+    /// It has all changes dated before this.
+    pub complete: Date,
+    /// The timestamp of its last row.
+    pub newest: Timestamp,
+    /// Its `end` at the last check; 0 before the first.
+    pub checked: Timestamp,
+    /// The state of its keys.
+    pub keys: KeyState,
+}
+wire_struct!(Tip { end, complete, newest, checked, keys });
+
+impl Tip {
+    /// That of a backup with only its founding.
+    pub const EMPTY: Tip =
+        Tip { end: FIRST, complete: Date(0), newest: Timestamp(0), checked: Timestamp(0), keys: KeyState::Valid(FIRST) };
+
+    /// Whether the keys are known at a cut within the last part.
+    pub fn has_keys_at(&self, cut: Timestamp) -> bool {
+        matches!(self.keys, KeyState::Valid(from) if from <= cut)
+    }
+
+    /// The page of keys that the backup needs next.
+    pub fn next_scan(&self) -> Option<KeysQuestion> {
+        match &self.keys {
+            KeyState::Valid(_) => None,
+            KeyState::Missing(_) => Some(KeysQuestion { shard: ShardId(0), from: None, mark: self.end }),
+            KeyState::Scanning((shard, from, _)) => {
+                Some(KeysQuestion { shard: *shard, from: from.clone(), mark: self.end })
+            }
+        }
+    }
+
+    /// Moves past a part of the backup of a cluster with this number of shards.
+    ///
+    /// # Errors
+    /// If the part cannot come here.
+    pub fn pass(&mut self, part: &Part, shards: usize) -> Result<(), Flaw> {
+        match part {
+            Part::Changes(Stretch { until, complete, trimmed, rows }) => {
+                let is_inside = |row: &Change| (self.end..*until).contains(&row.at.timestamp);
+                let is_sorted = rows.is_sorted_by_key(|row| (row.at.timestamp, row.txn));
+                if *until < self.end || !is_sorted || !rows.iter().all(is_inside) {
+                    return Err(Flaw::Invalid("its changes are out of order"));
+                }
+                (self.end, self.complete) = (*until, self.complete.max(*complete));
+                self.newest = rows.last().map_or(self.newest, |row| row.at.timestamp);
+                if trimmed.is_some() {
+                    self.keys = KeyState::Missing(Nothing {});
+                }
+            }
+            Part::Keys(page) => {
+                let (shard, last) = match self.keys {
+                    KeyState::Valid(_) => return Err(Flaw::Invalid("it has keys outside a scan")),
+                    KeyState::Missing(_) => (ShardId(0), page.last),
+                    KeyState::Scanning((shard, _, last)) => (shard, last.max(page.last)),
+                };
+                self.keys = match (&page.next, shard.0.checked_add(1).filter(|next| usize::from(*next) < shards)) {
+                    (Some(key), _) => KeyState::Scanning((shard, Some(key.clone()), last)),
+                    (None, Some(next)) => KeyState::Scanning((ShardId(next), None, last)),
+                    (None, None) => KeyState::Valid(Timestamp(last.0.saturating_add(1)).max(self.end)),
+                };
+            }
+            Part::Check(check) if self.newest < check.cut && check.cut <= self.end => self.checked = self.end,
+            Part::Check(_) => return Err(Flaw::Invalid("a check is not at its cut")),
+        }
+        Ok(())
+    }
+}
