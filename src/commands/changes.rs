@@ -170,7 +170,7 @@ impl Waits {
     fn bear(&mut self, error: ChangesError) -> Result<(), Failure> {
         match error {
             ChangesError::Waiting(groups) => {
-                self.say(if groups.is_empty() { "the cluster".to_owned() } else { output::list(groups) });
+                self.say(if groups.is_empty() { "a move to end".to_owned() } else { output::list(groups) });
                 Ok(())
             }
             ChangesError::Cursor(error) => Err(refused(error)),

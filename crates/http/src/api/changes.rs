@@ -130,6 +130,8 @@ async fn page(mut changes: Changes, call: &Call, limit: usize, bytes: usize) -> 
         if is_poll && !transactions.is_empty() || call.time_left().is_zero() {
             break is_behind;
         }
+        // The windows of the opening accounts need no I/O, and a narrow filter may pass over millions of them.
+        tokio::task::yield_now().await;
     };
     Ok(ChangePage { transactions, cursor: cursor.to_string(), has_more })
 }
