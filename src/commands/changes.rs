@@ -10,7 +10,7 @@ use drachma_client::{
     ChangeCursor, ChangeFilter, Changed, ChangesError, ClusterId, CursorError, Date, Timestamp, Window,
 };
 use drachma_formats::date;
-use drachma_formats::literals::{Word, read};
+use drachma_formats::literals::Word;
 use drachma_http::ChangeTransaction;
 use drachma_protocol::model::{Label, Transition};
 use drachma_protocol::stream::Opening;
@@ -32,7 +32,7 @@ pub struct ChangesArgs {
     #[command(flatten)]
     ledger: LedgerArg,
     /// Only this account, on either side of a transfer
-    #[arg(long, value_parser = read::<Word>)]
+    #[arg(long)]
     account: Option<Word>,
     /// Only transfers, holds and new accounts with this code
     #[arg(long)]
