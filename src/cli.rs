@@ -15,6 +15,7 @@ pub(crate) use ask::Ask;
 pub(crate) use line::{Parsed, grammar, parse_line};
 
 use self::help::GroupedHelp;
+use crate::commands::backup::BackupArgs;
 use crate::commands::cert::CertArgs;
 use crate::commands::config::ConfigCommand;
 use crate::commands::console::ConsoleArgs;
@@ -76,6 +77,8 @@ pub(crate) enum Command {
     Shell(ShellArgs),
     #[command(flatten)]
     Ask(Ask),
+    /// Back up a running cluster, or verify a backup
+    Backup(BackupArgs),
     /// Create, renew or show node and user certificates
     Cert(CertArgs),
     /// Create, list or revoke bearer tokens for the HTTP API
@@ -188,6 +191,7 @@ pub fn main() -> ExitCode {
         Command::Ask(asked) => {
             asked.check().and_then(|()| ask(globals, async |context| asked.carry_out(context, globals).await))
         }
+        Command::Backup(args) => commands::backup::backup(args, globals),
         Command::Cert(args) => commands::cert::cert(args, globals),
         Command::Token(args) => commands::token::token(args, globals),
         Command::Console(args) => {
@@ -344,6 +348,8 @@ mod tests {
             "shell --keep-going --session s --level any --output json",
             "config check --config x.toml",
             "bench run transfer --embedded --html a.html",
+            "backup s3://b/p --follow --key k --metrics 127.0.0.1:9200",
+            "backup verify b --key k",
             "cert create --dir new",
             "cert user a --role poster,operator --ledgers 1,2 --keys all --days 30",
             "token create shop --role poster --ledgers 978 --names shop",

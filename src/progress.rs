@@ -11,17 +11,25 @@ use crate::output;
 const DRAWN: Duration = Duration::from_millis(200);
 /// Update interval elsewhere.
 const WRITTEN: Duration = Duration::from_secs(10);
+/// The length of a bar that does not show time.
+const PARTS: u64 = 1000;
 
 /// The status line.
 pub struct Progress {
     bar: ProgressBar,
     next: Instant,
+    reached: Option<u64>,
 }
 
 impl Progress {
     /// For an operation of this length.
     pub fn new(length: Duration) -> Progress {
         Progress::with("{bar:30} {msg}", Some(length.as_millis() as u64))
+    }
+
+    /// For an operation that reports which [part](Progress::reach) of it is done.
+    pub fn in_parts() -> Progress {
+        Progress::with("{elapsed:>4} {bar:30} {wide_msg}", Some(PARTS))
     }
 
     /// For an operation whose length is unknown.
@@ -37,7 +45,12 @@ impl Progress {
         } else {
             ProgressBar::hidden()
         };
-        Progress { bar, next: Instant::now() }
+        Progress { bar, next: Instant::now(), reached: None }
+    }
+
+    /// Sets the part that is done, from 0 to 1.
+    pub fn reach(&mut self, part: f64) {
+        self.reached = Some((part * PARTS as f64) as u64);
     }
 
     /// Prints an event.
@@ -57,7 +70,7 @@ impl Progress {
         if self.bar.is_hidden() {
             output::remark(format!("{:>7.2} s  {line}", at.as_secs_f64()));
         } else {
-            self.bar.set_position(at.as_millis() as u64);
+            self.bar.set_position(self.reached.unwrap_or(at.as_millis() as u64));
             self.bar.set_message(line);
         }
     }

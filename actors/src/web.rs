@@ -73,6 +73,12 @@ pub async fn serve_locally(listener: TcpListener, router: Router) {
     Server { kind: Kind::Api, router, limit: LOCAL_CONNECTIONS, security: None, counters, tasks }.run(listener).await;
 }
 
+/// Serves `/metrics` outside a node, until it is dropped. `page` returns Prometheus's text format.
+pub async fn serve_metrics(listener: TcpListener, page: impl Fn() -> String + Clone + Send + Sync + 'static) {
+    serve_locally(listener, Router::new().route("/metrics", axum::routing::get(move || std::future::ready(page()))))
+        .await;
+}
+
 impl Server {
     /// Accepts connections until it is dropped. Open ones continue until the node stops, and then finish their requests.
     pub(crate) async fn run(self, listener: TcpListener) {

@@ -232,3 +232,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} receives damaged frames"
           runbook: docs/guides/runbook.md#damaged_frames
+      - alert: DrachmaBackupBehind
+        expr: drachma_backup_age_seconds > 300 or up{job="drachma-backup"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "the backup of {{ $labels.instance }} is more than five minutes behind, or does not respond"
+          runbook: docs/guides/runbook.md#backup_behind

@@ -4,6 +4,7 @@
 pub mod account;
 mod advice;
 pub mod audit;
+pub mod backup;
 pub mod balance;
 pub mod beside;
 pub mod cert;

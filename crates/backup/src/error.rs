@@ -66,7 +66,9 @@ pub enum Error {
     )]
     NoKeys(Timestamp),
     /// Every scan of the keys was overtaken by their changes.
-    #[error("keys change faster than the backup reads them, so it only has the ledger; raise [limits] key_change_bytes")]
+    #[error(
+        "keys change faster than the backup reads them, so it only has the ledger; raise [limits] key_change_bytes"
+    )]
     KeysTooFast,
     /// The cluster refuses the change stream.
     #[error(transparent)]

@@ -1,11 +1,16 @@
 //! Backups: the change stream of a cluster from its founding on, in a directory or an S3 bucket.
 //!
-//! [`Backup`] reads one. The format is in [`drachma_protocol::stream::chain`].
+//! [`Backup`] writes, reads and verifies one. The format is in [`drachma_protocol::stream::chain`].
 
 mod error;
 mod read;
 mod store;
+#[cfg(test)]
+mod tests;
+mod verify;
+mod write;
 
 pub use error::Error;
 pub use read::{Backup, Windows};
 pub use store::Activity;
+pub use verify::Verified;

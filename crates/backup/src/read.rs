@@ -187,7 +187,11 @@ impl Parts<'_> {
                 return Err(store.flawed(number, Flaw::Invalid("its summary differs from its parts")));
             }
             if number == last.number {
-                return if self.object.hash == last.hash { Ok(None) } else { Err(store.flawed(number, Flaw::Unlinked)) };
+                return if self.object.hash == last.hash {
+                    Ok(None)
+                } else {
+                    Err(store.flawed(number, Flaw::Unlinked))
+                };
             }
             let found = self.backup.link(number + 1).await?;
             let (link, hash, size) = found.ok_or_else(|| Error::Missing(store.place(number + 1)))?;

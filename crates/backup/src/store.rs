@@ -100,7 +100,9 @@ impl Store {
                 } else if !Path::new(directory).is_dir() {
                     return Err(Error::Usage(format!("there is no backup in {url}: no such directory")));
                 }
-                Box::new(LocalFileSystem::new_with_prefix(directory).map_err(|error| unusable(&error))?.with_fsync(true))
+                Box::new(
+                    LocalFileSystem::new_with_prefix(directory).map_err(|error| unusable(&error))?.with_fsync(true),
+                )
             }
             _ => return Err(unusable(&"expected a directory, file://DIRECTORY or s3://BUCKET/PREFIX")),
         };

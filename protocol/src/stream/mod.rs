@@ -8,9 +8,11 @@ mod books;
 pub mod chain;
 mod cursor;
 mod reader;
+mod verifier;
 mod window;
 
 pub use books::{Books, BooksError};
 pub use cursor::{ChangeCursor, CursorError};
 pub use reader::{Question, Reader, Step, StreamError};
+pub use verifier::{LedgerSums, Verifier};
 pub use window::{Opening, Window};

@@ -1,0 +1,142 @@
+//! Proves without a cluster that a backup is whole, and that its books are right.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::fs::File;
+use std::io::{self, Write};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+
+use drachma_protocol::ids::{AccountId, TransferId, TxnId};
+use drachma_protocol::stream::{LedgerSums, Verifier};
+use drachma_protocol::time::Timestamp;
+
+use crate::{Backup, Error};
+
+/// The number of ids that are sorted in memory: 32 MiB.
+const RUN: usize = 1 << 20;
+/// The size of an id in the temporary file, in bytes.
+const ID: usize = 32;
+
+/// What a correct backup contains.
+#[derive(Clone, Debug)]
+pub struct Verified {
+    /// The number of its objects, with the founding.
+    pub objects: u64,
+    /// The number of its transactions.
+    pub transactions: u64,
+    /// The number of its checks, which have all matched.
+    pub checks: u64,
+    /// The cut of the last one. Later changes obey all rules, but were not compared with the cluster's state.
+    pub checked: Option<Timestamp>,
+    /// The sums of each ledger at the end.
+    pub ledgers: BTreeMap<u32, LedgerSums>,
+    /// The first and last cut of each period that can be restored with keys.
+    pub periods: Vec<(Timestamp, Timestamp)>,
+}
+
+impl Backup {
+    /// Reads and replays the whole backup. Needs 32 bytes in a temporary file for each id.
+    ///
+    /// # Errors
+    /// The first damaged object or broken rule.
+    pub async fn verify(&self) -> Result<Verified, Error> {
+        let (mut verifier, mut parts) = (Verifier::new(self.origin()), self.parts(self.first.clone()));
+        let mut ids = Ids::default();
+        while let Some(part) = parts.next().await? {
+            verifier.apply(&part, &parts.tip, &mut ids.unsorted).map_err(|fault| parts.wrong(fault))?;
+            if ids.unsorted.len() >= RUN {
+                ids.spill().map_err(Error::Temporary)?;
+            }
+            // Decoding never waits, and the caller may want to show progress.
+            tokio::task::yield_now().await;
+        }
+        let wrong = |cause| Error::Books { place: self.store.url.clone(), cause };
+        if let Some(id) = ids.repeated().map_err(Error::Temporary)? {
+            return Err(wrong(format!("id {id} has two outcomes")));
+        }
+        let ledgers = verifier.sums().map_err(wrong)?;
+        let Verifier { transactions, checks, periods, .. } = verifier;
+        let checked = (checks > 0).then_some(parts.tip.checked);
+        Ok(Verified { objects: self.last.number + 1, transactions, checks, checked, ledgers, periods })
+    }
+}
+
+/// Finds an id that comes twice, with an external merge sort.
+#[derive(Default)]
+struct Ids {
+    unsorted: Vec<TxnId>,
+    file: Option<File>,
+    runs: Vec<Run>,
+}
+
+/// Sorted ids in the file.
+struct Run {
+    unread: Range<u64>,
+    /// The next ids, the first one last.
+    read: Vec<TxnId>,
+}
+
+impl Run {
+    fn next(&mut self, file: &File) -> io::Result<Option<TxnId>> {
+        if self.read.is_empty() {
+            let mut bytes = vec![0; (self.unread.end - self.unread.start).min(512 * ID as u64) as usize];
+            file.read_exact_at(&mut bytes, self.unread.start)?;
+            self.unread.start += bytes.len() as u64;
+            self.read.extend(bytes.as_chunks::<16>().0.as_chunks::<2>().0.iter().rev().map(|pair| {
+                let [id, first] = pair.map(u128::from_le_bytes);
+                TxnId { id: TransferId(id), first: AccountId(first) }
+            }));
+        }
+        Ok(self.read.pop())
+    }
+}
+
+impl Ids {
+    fn spill(&mut self) -> io::Result<()> {
+        let file = self.file.take().map_or_else(tempfile::tempfile, Ok)?;
+        let start = self.runs.last().map_or(0, |run| run.unread.end);
+        self.runs.push(Run { unread: start..start + (self.unsorted.len() * ID) as u64, read: Vec::new() });
+        self.unsorted.sort_unstable();
+        let mut out = io::BufWriter::with_capacity(1 << 16, self.file.insert(file));
+        for txn in self.unsorted.drain(..) {
+            out.write_all([txn.id.0, txn.first.0].map(u128::to_le_bytes).as_flattened())?;
+        }
+        out.flush()
+    }
+
+    fn repeated(mut self) -> io::Result<Option<TxnId>> {
+        self.spill()?;
+        let Some(file) = &self.file else { return Ok(None) };
+        let (mut heads, mut previous) = (BinaryHeap::new(), None);
+        for (index, run) in self.runs.iter_mut().enumerate() {
+            heads.extend(run.next(file)?.map(|id| Reverse((id, index))));
+        }
+        while let Some(Reverse((id, index))) = heads.pop() {
+            if previous.replace(id) == Some(id) {
+                return Ok(previous);
+            }
+            heads.extend(self.runs[index].next(file)?.map(|id| Reverse((id, index))));
+        }
+        Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_is_found_twice_in_different_runs() {
+        let txn = |id| TxnId { id: TransferId(id), first: AccountId(u128::MAX - id) };
+        for again in [None, Some(txn(0)), Some(txn(2999))] {
+            let mut ids = Ids::default();
+            for run in 0..3 {
+                ids.unsorted.extend((0..1000).rev().map(|n| txn(3 * n + run)));
+                ids.spill().unwrap();
+            }
+            ids.unsorted.extend(again);
+            assert_eq!(ids.repeated().unwrap(), again);
+        }
+    }
+}

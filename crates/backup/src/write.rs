@@ -1,0 +1,315 @@
+//! Writes the change stream of a running cluster to a backup.
+//!
+//! The writer keeps nothing but the chain. It may be killed at any moment, and any writer continues after the last object.
+
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use drachma_client::{ChangeCursor, ChangeFilter, Changes, ChangesError, Client, Status};
+use drachma_protocol::ids::{ClusterId, ShardId};
+use drachma_protocol::message::changes::{KeysQuestion, StreamOrigin};
+use drachma_protocol::message::cut::Check;
+use drachma_protocol::model::Change;
+use drachma_protocol::stream::chain::{BackupFounding, KeyState, Link, Part, Tip, hash_of};
+use drachma_protocol::time::{Date, Timestamp};
+
+use crate::read::After;
+use crate::store::{PAUSE, Store, random};
+use crate::{Backup, Error};
+
+/// The size of a window's rows in memory, in bytes.
+const WINDOW_BYTES: usize = 4 << 20;
+/// The size at which an object is stored, in bytes.
+const OBJECT_BYTES: usize = 8 << 20;
+/// How long changes wait for their object.
+const OBJECT_PERIOD: Duration = Duration::from_secs(10);
+/// The time between the checks of a continuous backup.
+const CHECK_PERIOD: Duration = Duration::from_secs(3600);
+/// The timeout of a check, which reads all accounts and keys.
+const CHECK_TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
+/// The timeout of other requests. They are repeated after it.
+const TIMEOUT: Option<Duration> = Some(Duration::from_secs(3));
+/// The time between two small windows. A scan uses it; otherwise it spares the cluster many small requests.
+const BREAK: Duration = Duration::from_millis(200);
+/// A run gives up the keys after this number of scans.
+const SCANS: u32 = 10;
+
+impl Backup {
+    /// Opens the backup of a cluster for writing, and founds it if the location is empty.
+    ///
+    /// # Errors
+    /// If the user may not read everything; if the location has another cluster's backup, or an incomplete one; if the store
+    /// overwrites objects; those of [`Backup::open`].
+    pub async fn create(client: &Client, url: &str, key: Option<&Path>) -> Result<Backup, Error> {
+        // The stream of another user would silently lack rows.
+        client.shard_keys(KeysQuestion { shard: ShardId(0), from: None, mark: Timestamp(0) }, None).await?;
+        let origin = client.origin(None).await?;
+        Backup::create_in(Store::open(url, key, true)?, client.cluster(), origin).await
+    }
+
+    pub(crate) async fn create_in(store: Store, cluster: ClusterId, origin: StreamOrigin) -> Result<Backup, Error> {
+        let numbers = store.numbers().await?;
+        if numbers.is_empty() && store.get(0).await?.is_none() {
+            let founding = BackupFounding { id: u128::from_le_bytes(random()?), cluster, origin };
+            store.create(0, &store.seal(&founding)?).await?;
+        }
+        let bytes = store.get(0).await?.ok_or_else(|| Error::Missing(store.place(0)))?;
+        let backup = Backup::found(store, &bytes)?;
+        let url = backup.store.url.clone();
+        if backup.cluster() != cluster {
+            return Err(Error::OtherCluster { url, found: backup.cluster(), expected: cluster });
+        }
+        // The same bytes again, so that a store that fails this proof loses nothing (hazard B13).
+        if backup.store.create(0, &bytes).await? {
+            let why = "so two writers could destroy a backup; use a store that supports `If-None-Match: *`";
+            return Err(Error::Usage(format!("{url} ignores conditional writes, {why}")));
+        }
+        // A listing may miss an object that another writer has just added, so each gap is confirmed.
+        for number in 1..numbers.last().copied().unwrap_or(0) {
+            if numbers.binary_search(&number).is_err() {
+                backup.after(number).await?;
+            }
+        }
+        backup.up_to(numbers.last()).await
+    }
+
+    /// Appends all that the cluster has acknowledged so far, and a check. With `follows`, it then continues for ever. It waits
+    /// while a group is down.
+    ///
+    /// # Errors
+    /// If the store stays away, or the cluster's stream does not continue the backup. All stored objects remain valid.
+    pub async fn extend(&mut self, client: &Client, follows: bool) -> Result<(), Error> {
+        if follows {
+            self.store.patience = Duration::MAX;
+        }
+        self.report(0, 0, None);
+        while Run::begin(self, client, follows).await?.run().await? == Ending::Overtaken {
+            while let Some((link, hash, _)) = self.link(self.last.number + 1).await? {
+                self.last = After { number: link.number, hash, tip: link.tip };
+            }
+            self.report(0, 0, None);
+        }
+        Ok(())
+    }
+
+    /// Stores the next object, unless another writer has (hazard B13). Returns its size.
+    pub(crate) async fn append(&mut self, parts: Vec<Bytes>, tip: &Tip) -> Result<Option<usize>, Error> {
+        let (number, previous) = (self.last.number + 1, self.last.hash.clone());
+        let bytes = self.store.seal(&Link { backup: self.founding.id, number, previous, tip: tip.clone(), parts })?;
+        if !self.store.create(number, &bytes).await? {
+            return Ok(None);
+        }
+        self.last = After { number, hash: hash_of(&bytes), tip: tip.clone() };
+        Ok(Some(bytes.len()))
+    }
+
+    /// Reports stored changes. The end of an idle cluster's backup does not move, so `current_at` may be later.
+    fn report(&self, changes: u64, bytes: usize, current_at: Option<SystemTime>) {
+        let end =
+            (self.last.number > 0).then(|| (UNIX_EPOCH + Duration::from_nanos(self.end().0)).min(SystemTime::now()));
+        self.store.activity.send_modify(|it| {
+            (it.changes, it.bytes) = (it.changes + changes, it.bytes + bytes as u64);
+            it.current_at = it.current_at.max(end).max(current_at);
+        });
+    }
+}
+
+#[derive(Eq, PartialEq)]
+enum Ending {
+    Done,
+    /// Another writer has stored the next object.
+    Overtaken,
+}
+
+/// The parts of the next object.
+#[derive(Default)]
+struct Draft {
+    parts: Vec<Bytes>,
+    /// The last of the windows without rows since `parts`. It stands for them all.
+    idle: Option<Part>,
+    bytes: usize,
+    changes: u64,
+    /// With these parts, the backup has all that was acknowledged before this time.
+    current_at: Option<SystemTime>,
+}
+
+/// The work of a writer until another one overtakes it.
+struct Run<'a> {
+    backup: &'a mut Backup,
+    client: &'a Client,
+    changes: Changes,
+    follows: bool,
+    /// The state after the draft.
+    tip: Tip,
+    draft: Draft,
+    /// The cluster's cut when the run began.
+    goal: Timestamp,
+    /// The timestamp of the run's first row, from which progress is measured.
+    first: Option<Timestamp>,
+    scans: u32,
+}
+
+impl<'a> Run<'a> {
+    async fn begin(backup: &'a mut Backup, client: &'a Client, follows: bool) -> Result<Run<'a>, Error> {
+        let tip = backup.last.tip.clone();
+        let goal = loop {
+            if let Some(cut) = backup.answered(client.cut(None, TIMEOUT).await).await? {
+                break cut;
+            }
+        };
+        if goal <= tip.newest && tip.newest > Timestamp(0) {
+            return Err(Error::Diverged(backup.store.url.clone()));
+        }
+        let changes = loop {
+            let asked = client.changes(ChangeCursor::before(client.cluster(), tip.end), ChangeFilter::ALL, TIMEOUT);
+            if let Some(changes) = backup.streamed(asked.await)? {
+                break changes.window_bytes(WINDOW_BYTES).across_gaps();
+            }
+        };
+        Ok(Run { backup, client, changes, follows, tip, draft: Draft::default(), goal, first: None, scans: 0 })
+    }
+
+    async fn run(mut self) -> Result<Ending, Error> {
+        let (mut check, mut next_check, mut stored) = (None::<Check>, Instant::now(), Instant::now());
+        loop {
+            let has_time = match &check {
+                Some(check) if check.cut <= self.tip.end => false,
+                _ => self.read().await?,
+            };
+            let reached = check.take_if(|check| check.cut <= self.tip.end);
+            let is_checked = reached.is_some();
+            if let Some(check) = reached {
+                self.add(Part::Check(check))?;
+                self.changes.stop_at(None);
+            }
+            if is_checked || self.draft.bytes >= OBJECT_BYTES || stored.elapsed() >= OBJECT_PERIOD {
+                stored = Instant::now();
+                if !self.store().await? {
+                    return Ok(Ending::Overtaken);
+                }
+            }
+            if is_checked && self.follows {
+                next_check = Instant::now() + CHECK_PERIOD;
+            } else if is_checked && self.tip.has_keys_at(self.tip.end) {
+                return Ok(Ending::Done);
+            } else if is_checked && self.scans >= SCANS {
+                return Err(Error::KeysTooFast);
+            }
+            if check.is_some() || !(self.tip.end >= self.goal || self.draft.current_at.is_some()) {
+                continue;
+            }
+            let has_keys = matches!(self.tip.keys, KeyState::Valid(_));
+            if (has_keys || self.scans >= SCANS) && Instant::now() >= next_check {
+                check = self.check().await?;
+            } else if has_time && has_keys {
+                tokio::time::sleep(BREAK).await;
+            } else if has_time {
+                self.scan().await?;
+            }
+        }
+    }
+
+    /// Adds the next window. Returns whether the stream can spare a break.
+    async fn read(&mut self) -> Result<bool, Error> {
+        let asked = SystemTime::now();
+        let Some(window) = self.backup.streamed(self.changes.next(TIMEOUT).await)?.flatten() else { return Ok(false) };
+        let is_small = window.rows.iter().map(Change::bytes).sum::<usize>() < WINDOW_BYTES / 4;
+        let has_time = window.is_current || is_small;
+        self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
+        self.draft.changes += window.rows.len() as u64;
+        self.draft.current_at = self.draft.current_at.max(window.is_current.then_some(asked));
+        self.add(window.into())?;
+        if self.draft.parts.is_empty() {
+            self.backup.report(0, 0, self.draft.current_at);
+        }
+        let since_first = |it: Timestamp| self.first.map_or(0, |first| it.0.saturating_sub(first.0));
+        let done = (since_first(self.tip.end) as f64 / since_first(self.goal).max(1) as f64).min(1.0);
+        self.backup.store.activity.send_modify(|it| (it.position, it.done) = (self.tip.end, done));
+        Ok(has_time)
+    }
+
+    /// Adds pages of keys for the length of a break. The stream must go on meanwhile, or it gets another gap (hazard B24).
+    async fn scan(&mut self) -> Result<(), Error> {
+        let began = Instant::now();
+        while let Some(question) = self.tip.next_scan()
+            && began.elapsed() < BREAK
+            && self.draft.bytes < OBJECT_BYTES
+            && let Some(page) = self.backup.streamed(self.client.shard_keys(question, TIMEOUT).await)?
+        {
+            self.scans += u32::from(matches!(self.tip.keys, KeyState::Missing(_)));
+            self.add(Part::Keys(page))?;
+        }
+        Ok(())
+    }
+
+    /// Takes a check, and lets the stream stop at its cut.
+    async fn check(&mut self) -> Result<Option<Check>, Error> {
+        // Moves the dates of quiet groups, so that reports as of now can use the backup. Nothing else depends on it.
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let _ = self.client.cut(Some(Date(now.as_micros() as u64)), TIMEOUT).await;
+        let check = self.backup.answered(self.client.check(CHECK_TIMEOUT).await).await?;
+        self.changes.stop_at(check.as_ref().map(|check| check.cut));
+        Ok(check)
+    }
+
+    fn add(&mut self, mut part: Part) -> Result<(), Error> {
+        let flawed = |flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw);
+        let idle = self.draft.idle.take();
+        self.tip.pass(&part, self.backup.origin().layout.shards()).map_err(flawed)?;
+        let before = match &mut part {
+            Part::Changes(stretch) if stretch.trimmed.is_none() => {
+                stretch.complete = self.tip.complete;
+                if stretch.rows.is_empty() {
+                    self.draft.idle = Some(part);
+                    return Ok(());
+                }
+                None
+            }
+            _ => idle,
+        };
+        for part in before.iter().chain([&part]) {
+            let packed = part.pack().map_err(flawed)?;
+            self.draft.bytes += packed.len();
+            self.draft.parts.push(packed);
+        }
+        Ok(())
+    }
+
+    /// Stores the draft if it has anything. False if another writer was first.
+    async fn store(&mut self) -> Result<bool, Error> {
+        if self.draft.parts.is_empty() {
+            return Ok(true);
+        }
+        let Draft { mut parts, idle, changes, current_at, .. } = std::mem::take(&mut self.draft);
+        let idle = idle.map(|it| it.pack()).transpose();
+        parts.extend(idle.map_err(|flaw| self.backup.store.flawed(self.backup.last.number + 1, flaw))?);
+        let Some(size) = self.backup.append(parts, &self.tip).await? else { return Ok(false) };
+        self.backup.report(changes, size, current_at);
+        Ok(true)
+    }
+}
+
+impl Backup {
+    /// The answer of the stream; `None` if the request must be repeated.
+    fn streamed<T>(&self, answer: Result<T, ChangesError>) -> Result<Option<T>, Error> {
+        self.store.wait_for(answer.as_ref().err().map(ToString::to_string));
+        match answer {
+            Err(ChangesError::Waiting(_)) => Ok(None),
+            answer => Ok(Some(answer?)),
+        }
+    }
+
+    /// The same for the answer of the leaders.
+    async fn answered<T>(&self, answer: Result<T, Status>) -> Result<Option<T>, Error> {
+        match answer {
+            Ok(answer) => Ok(Some(answer)),
+            Err(Status::Denied) => Err(ChangesError::Denied.into()),
+            Err(_) => {
+                self.store.wait_for(Some("waiting for a leader in every group; see `drachma status`".to_owned()));
+                tokio::time::sleep(PAUSE).await;
+                Ok(None)
+            }
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Decides whether the parts of a backup are the history of a correct ledger.
+
+use std::collections::BTreeMap;
+
+use crate::ids::{AccountId, TxnId};
+use crate::message::changes::StreamOrigin;
+use crate::model::{Change, Changed, Operation, Outcome, PostingKind};
+use crate::time::Timestamp;
+
+use super::Books;
+use super::chain::{FIRST, KeyState, Part, Tip};
+
+/// Replays the parts of a backup. Its memory grows with the accounts, open holds and keys, but not with the history.
+pub struct Verifier {
+    books: Books,
+    /// The first and last cut of each period with valid keys. The ledger alone can be restored at every cut.
+    pub periods: Vec<(Timestamp, Timestamp)>,
+    /// The number of transactions.
+    pub transactions: u64,
+    /// The number of checks that have matched.
+    pub checks: u64,
+}
+
+/// The sums over the accounts of a ledger. Reserved accounts do not count, although their amounts do.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct LedgerSums {
+    /// The number of accounts.
+    pub accounts: u64,
+    /// The posted debits, which equal the posted credits; `None` beyond 128 bits.
+    pub posted: Option<u128>,
+    /// The same for open holds.
+    pub pending: Option<u128>,
+}
+
+impl Verifier {
+    /// Before the first change.
+    pub fn new(origin: &StreamOrigin) -> Verifier {
+        Verifier { books: Books::new(origin), periods: vec![(FIRST, FIRST)], transactions: 0, checks: 0 }
+    }
+
+    /// Applies the next part; `tip` is the state after it. Appends each id that gets its outcome to `decided`. There are too
+    /// many to remember here, so the caller must check that none comes twice.
+    ///
+    /// # Errors
+    /// The first rule that is broken.
+    pub fn apply(&mut self, part: &Part, tip: &Tip, decided: &mut Vec<TxnId>) -> Result<(), String> {
+        if let Part::Changes(stretch) = part {
+            for rows in stretch.transactions() {
+                self.books.apply(rows).map_err(|error| error.to_string())?;
+                agrees_with_outcome(rows).map_err(|fault| format!("transaction {} {fault}", rows[0].txn))?;
+                decided.extend(rows.iter().filter_map(|row| match &row.what {
+                    Changed::Posted(it) if it.kind == PostingKind::Alone => Some(TxnId::from(&it.transfer)),
+                    Changed::Outcome(it) => Some(it.id),
+                    _ => None,
+                }));
+                self.transactions += 1;
+            }
+        }
+        part.settle(tip, &mut self.books).map_err(|error| error.to_string())?;
+        self.checks += u64::from(matches!(part, Part::Check(_)));
+        if let KeyState::Valid(from) = tip.keys
+            && from <= tip.end
+        {
+            self.periods.pop_if(|(first, _)| *first == from);
+            self.periods.push((from, tip.end));
+        }
+        Ok(())
+    }
+
+    /// The sums of each ledger so far.
+    ///
+    /// # Errors
+    /// If the debits of one differ from its credits.
+    pub fn sums(&self) -> Result<BTreeMap<u32, LedgerSums>, String> {
+        // Each total is a number of overflows and a remainder.
+        let mut totals = BTreeMap::<u32, (u64, [(u64, u128); 4])>::new();
+        for it in self.books.accounts() {
+            let (accounts, totals) = totals.entry(it.ledger).or_default();
+            *accounts += u64::from(!it.id.is_reserved());
+            let amounts = [it.debits_posted, it.credits_posted, it.debits_pending, it.credits_pending];
+            for ((overflows, total), amount) in totals.iter_mut().zip(amounts) {
+                let (sum, has_overflowed) = total.overflowing_add(amount);
+                (*overflows, *total) = (*overflows + u64::from(has_overflowed), sum);
+            }
+        }
+        let exact = |(overflows, total): (u64, u128)| (overflows == 0).then_some(total);
+        let sums = totals.into_iter().map(|(ledger, (accounts, [debits, credits, held, promised]))| {
+            match debits == credits && held == promised {
+                true => Ok((ledger, LedgerSums { accounts, posted: exact(debits), pending: exact(held) })),
+                false => Err(format!("the debits of ledger {ledger} differ from its credits")),
+            }
+        });
+        sums.collect()
+    }
+}
+
+/// Compares the postings of a transaction with its outcome and its record. A lost transfer leaves the ledger balanced
+/// (hazard B12), and a lost outcome lets a retry pay again (hazard B2).
+fn agrees_with_outcome(rows: &[Change]) -> Result<(), &'static str> {
+    let postings = rows.iter().filter_map(|row| if let Changed::Posted(it) = &row.what { Some(it) } else { None });
+    let outcome = rows.iter().find_map(|row| match &row.what {
+        Changed::Outcome(it) if it.id == row.txn => Some(it),
+        _ => None,
+    });
+    let Some(outcome) = outcome else {
+        let needs_one = postings.clone().any(|it| it.kind != PostingKind::Alone);
+        return if needs_one { Err("has postings, but no outcome") } else { Ok(()) };
+    };
+    if outcome.outcome != Outcome::Committed {
+        return if postings.count() == 0 { Ok(()) } else { Err("was rejected, but has postings") };
+    }
+    if outcome.record.is_none() {
+        return Ok(());
+    }
+    let record = outcome.decoded().ok_or("has a record that cannot be decoded")?;
+    let mut unlisted = BTreeMap::<(AccountId, AccountId, u128), u32>::new();
+    postings.for_each(|it| *unlisted.entry((it.transfer.debit, it.transfer.credit, it.transfer.amount)).or_default() += 1);
+    let mut captures = 0;
+    for (_, operation) in &record.operations {
+        match operation {
+            Operation::Transfer(it) => {
+                let left = unlisted.get_mut(&(it.debit, it.credit, it.amount)).filter(|left| **left > 0);
+                *left.ok_or("lacks a posting that its record lists")? -= 1;
+            }
+            // The amount may be that of the hold, which is not in the record.
+            Operation::Post(_) => captures += 1,
+            _ => {}
+        }
+    }
+    if unlisted.values().sum::<u32>() > captures { Err("has a posting that its record does not list") } else { Ok(()) }
+}

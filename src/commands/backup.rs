@@ -1,0 +1,201 @@
+//! `drachma backup`: writes the backup of a running cluster, or verifies one.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::{Duration, Instant, SystemTime};
+
+use clap::{Args, Subcommand};
+use drachma_backup::{Activity, Backup, Error, Verified};
+use drachma_client::{ChangeCursor, ChangesError};
+use drachma_formats::bytes::to_hex;
+use drachma_formats::date;
+use drachma_protocol::stream::chain::{FIRST, Flaw};
+use drachma_protocol::time::Timestamp;
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::sync::watch::Receiver;
+
+use super::{Context, ask, block_on};
+use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
+use crate::output::{self, Cell, Format};
+use crate::progress::Progress;
+
+/// The arguments of `drachma backup`.
+#[derive(Args, Debug)]
+#[command(
+    subcommand_negates_reqs = true,
+    after_help = "The backup has everything that was acknowledged before the command began. A later run continues it. S3 is \
+                  configured with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL."
+)]
+pub struct BackupArgs {
+    #[command(subcommand)]
+    command: Option<BackupCommand>,
+    /// A directory, or s3://BUCKET/PREFIX
+    #[arg(required = true)]
+    url: Option<String>,
+    /// Keep running, and store new changes every 10 seconds
+    #[arg(long)]
+    follow: bool,
+    /// The backup's encryption key: a file with 64 hexadecimal digits
+    #[arg(long, global = true, value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// Serve the backup's age to Prometheus at this address
+    #[arg(long, value_name = "ADDR")]
+    metrics: Option<SocketAddr>,
+}
+
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    /// Check that a backup is complete and its books are right; needs no cluster
+    Verify {
+        /// A directory, or s3://BUCKET/PREFIX
+        url: String,
+    },
+}
+
+/// Exit status 1 for a bad backup, 2 if the command line can fix it, 3 if waiting may help.
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
+            Error::Store { .. } | Error::KeysTooFast | Error::Changes(ChangesError::Waiting(_)) => {
+                Failure::unavailable(error)
+            }
+            Error::Changes(ChangesError::Denied) => {
+                Failure::failed("denied: a backup needs a user who may read everything")
+                    .hint("`drachma whoami` shows your rights")
+            }
+            Error::Object { flaw: Flaw::Level(_), .. } => Failure::usage(error),
+            Error::Missing(_) | Error::Object { .. } | Error::Books { .. } | Error::Changes(_) => {
+                Failure::failed(error)
+            }
+            _ => Failure::usage(error),
+        }
+    }
+}
+
+/// Runs `drachma backup`.
+///
+/// # Errors
+/// If the backup cannot be written, or is not correct.
+pub fn backup(args: BackupArgs, globals: &Globals) -> Outcome {
+    match (&args.command, &args.url) {
+        (None, Some(url)) => ask(globals, async |context| write(url, &args, context).await),
+        (Some(BackupCommand::Verify { url }), None) if !args.follow && args.metrics.is_none() => block_on(async {
+            let backup = Backup::open(url, args.key.as_deref()).await?;
+            let verified = shown(backup.activity(), "verified", backup.verify()).await?;
+            print(&backup, &verified, globals.output)
+        }),
+        _ => Err(Failure::usage("`backup verify` only takes a URL and --key")),
+    }
+}
+
+async fn write(url: &str, args: &BackupArgs, context: &Context) -> Outcome {
+    let mut backup = Backup::create(&context.client, url, args.key.as_deref()).await?;
+    if let Some(address) = args.metrics {
+        let listener = TcpListener::bind(address).await;
+        let listener = listener.map_err(|error| Failure::usage(format!("cannot listen on {address}: {error}")))?;
+        let (activity, began) = (backup.activity(), SystemTime::now());
+        tokio::spawn(drachma_actors::web::serve_metrics(listener, move || metrics(&activity.borrow(), began)));
+    }
+    let activity = backup.activity();
+    shown(activity.clone(), "stored", backup.extend(&context.client, args.follow)).await?;
+    let Activity { changes, bytes, .. } = *activity.borrow();
+    let (cursor, hash) = (ChangeCursor::before(backup.cluster(), backup.end()).to_string(), to_hex(backup.hash()));
+    match context.format {
+        Format::Json => {
+            output::json_line(&json!({ "changes": changes, "bytes": bytes, "cursor": cursor, "hash": hash }))?
+        }
+        Format::Table => output::line(format!(
+            "Stored {changes} new changes ({}) in {url}\nend        {}\ncursor     {cursor}\nlast hash  {hash}",
+            output::bytes(bytes),
+            moment(backup.end())
+        ))?,
+    }
+    Ok(Exit::Done)
+}
+
+/// The page for Prometheus. A backup without changes is as old as the command.
+fn metrics(activity: &Activity, began: SystemTime) -> String {
+    let age = activity.current_at.unwrap_or(began).elapsed().unwrap_or_default().as_secs_f64();
+    let rows = [
+        ("age_seconds", "gauge", "The backup has every change that was acknowledged this long ago", age),
+        ("changes_total", "counter", "Changes that this process has stored", activity.changes as f64),
+        ("bytes_total", "counter", "Bytes that this process has stored", activity.bytes as f64),
+    ];
+    let lines = rows.map(|(name, kind, help, value)| {
+        let name = format!("drachma_backup_{name}");
+        format!("# HELP {name} {help}.\n# TYPE {name} {kind}\n{name} {value}\n")
+    });
+    lines.concat()
+}
+
+/// Shows the progress of work on a backup until it ends or the user interrupts it.
+async fn shown<T>(
+    activity: Receiver<Activity>,
+    verb: &str,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Failure> {
+    let (mut progress, began, mut told) = (Progress::in_parts(), Instant::now(), None);
+    let show = async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            let Activity { changes, bytes, position, done, waiting, .. } = activity.borrow().clone();
+            if waiting != told {
+                progress.tell(began.elapsed(), waiting.as_deref().unwrap_or("continuing"));
+                told = waiting;
+            }
+            progress.reach(done);
+            progress.draw(began.elapsed(), |_| {
+                format!("{verb} {changes} changes ({}), reading at {}", output::bytes(bytes), moment(position))
+            });
+        }
+    };
+    let ended = tokio::select! {
+        _ = tokio::signal::ctrl_c() => Err(Failure::silent(Exit::Interrupted)),
+        ended = work => ended.map_err(Failure::from),
+        never = show => never,
+    };
+    progress.end();
+    ended
+}
+
+/// The approximate date of a timestamp.
+fn moment(timestamp: Timestamp) -> String {
+    if timestamp <= FIRST { "the founding".to_owned() } else { date::show(timestamp.0 / 1000) }
+}
+
+fn print(backup: &Backup, verified: &Verified, format: Format) -> Outcome {
+    let Verified { objects, transactions, checks, checked, ledgers, periods } = verified;
+    let cursor = |cut: Timestamp| ChangeCursor::before(backup.cluster(), cut).to_string();
+    let (hash, end) = (to_hex(backup.hash()), backup.end());
+    let amount = |sum: Option<u128>| sum.map_or_else(|| Cell::text("overflow"), Cell::number);
+    let headers = ["ledger", "accounts", "debits", "credits", "held"];
+    let rows = Vec::from_iter(ledgers.iter().map(|(ledger, it)| {
+        let [ledger, accounts] = [u64::from(*ledger), it.accounts].map(Cell::number);
+        vec![ledger, accounts, amount(it.posted), amount(it.posted), amount(it.pending)]
+    }));
+    if format == Format::Json {
+        let ledgers = Vec::from_iter(rows.iter().map(|row| output::Object(headers.iter().zip(row).collect())));
+        let periods = Vec::from_iter(periods.iter().map(|it| json!({ "from": cursor(it.0), "to": cursor(it.1) })));
+        output::json_line(&json!({
+            "cluster": backup.cluster().to_string(), "objects": objects, "transactions": transactions, "checks": checks,
+            "checked": checked.map(cursor), "cursor": cursor(end), "hash": hash, "ledgers": ledgers, "periods": periods,
+        }))?;
+        return Ok(Exit::Done);
+    }
+    output::line(format!("The backup of cluster {} is intact, and its books are right.", backup.cluster()))?;
+    output::print(format, &headers, &rows)?;
+    let mut lines = vec![format!("contents    {objects} objects, {transactions} transactions, {checks} checks")];
+    lines.extend(periods.iter().map(|(from, to)| format!("restorable  from {} to {}", moment(*from), moment(*to))));
+    if *periods != [(FIRST, end)] {
+        lines.push(format!("restorable  from the founding to {}, with --without-keys", moment(end)));
+    }
+    lines.push(match checked {
+        Some(cut) => format!("checked     against the cluster's state up to {}", moment(*cut)),
+        None => "checked     never against the cluster's state: no run of `drachma backup` has finished".to_owned(),
+    });
+    lines.extend([format!("cursor      {}", cursor(end)), format!("last hash   {hash}")]);
+    output::line(lines.join("\n"))?;
+    Ok(Exit::Done)
+}
