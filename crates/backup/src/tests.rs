@@ -1,1 +1,182 @@
-//! Tests.
+//! Backups that are written by hand, with the faults that a correct writer never makes.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use drachma_protocol::ids::{AccountId, ClusterId, TransferId, TxnId};
+use drachma_protocol::message::changes::{ShardKeys, StreamOrigin};
+use drachma_protocol::message::command::FORMAT;
+use drachma_protocol::message::cut::Check;
+use drachma_protocol::model::{
+    Change, Changed, Decided, Decision, Key, Operation, Outcome, Posting, PostingKind, Record, Sides, Transfer,
+    TxnName, Value,
+};
+use drachma_protocol::placement::layout::Layout;
+use drachma_protocol::stream::chain::{Envelope, FIRST, Flaw, Part, Stretch};
+use drachma_protocol::time::{Date, Moment, Timestamp};
+use drachma_protocol::wire::codec::to_vec;
+use tempfile::TempDir;
+
+use crate::store::Store;
+use crate::{Backup, Error};
+
+fn url(directory: &Path) -> &str {
+    directory.to_str().unwrap()
+}
+
+fn object(directory: &TempDir, number: u64) -> PathBuf {
+    directory.path().join(format!("changes/{number:012}"))
+}
+
+/// A writer for a cluster with two shards, and two accounts with 10 each.
+async fn writer(directory: &TempDir) -> Result<Backup, Error> {
+    let origin = StreamOrigin { layout: Layout::hash(2), accounts: 2, initial_balance: 10, ancestors: Vec::new() };
+    Backup::create_in(Store::open(url(directory.path()), None, true)?, ClusterId(1), origin).await
+}
+
+async fn append(backup: &mut Backup, part: &Part) -> bool {
+    let mut tip = backup.last.tip.clone();
+    tip.pass(part, 2).unwrap();
+    backup.append(vec![part.pack().unwrap()], &tip).await.unwrap().is_some()
+}
+
+/// A backup with an object for each part.
+async fn written(parts: &[Part]) -> (TempDir, Backup) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut backup = writer(&directory).await.unwrap();
+    for part in parts {
+        assert!(append(&mut backup, part).await);
+    }
+    (directory, backup)
+}
+
+async fn complaint(directory: &TempDir) -> String {
+    let verified = async { Backup::open(url(directory.path()), None).await?.verify().await };
+    verified.await.unwrap_err().to_string()
+}
+
+fn transfer(id: u128, amount: u128) -> Transfer {
+    Transfer { id: TransferId(id), debit: AccountId(1), credit: AccountId(2), amount, ledger: 1, ..Transfer::default() }
+}
+
+fn row(at: u64, id: u128, what: Changed) -> Change {
+    let at = Moment { date: Date(0), timestamp: Timestamp(at) };
+    Change { at, txn: TxnId { id: TransferId(id), first: AccountId(1) }, by: None, what }
+}
+
+fn posted(at: u64, id: u128, amount: u128, kind: PostingKind) -> Change {
+    row(at, id, Changed::Posted(Posting { transfer: transfer(id, amount), sides: Sides::Both, kind }))
+}
+
+fn paid(at: u64, id: u128, amount: u128) -> Change {
+    posted(at, id, amount, PostingKind::Alone)
+}
+
+fn changes(until: u64, rows: Vec<Change>) -> Part {
+    Part::Changes(Stretch { until: Timestamp(until), complete: Date(0), trimmed: None, rows })
+}
+
+fn three() -> [Part; 3] {
+    [1, 2, 3].map(|n| changes(10 * n + 5, vec![paid(10 * n, n.into(), 1)]))
+}
+
+#[tokio::test]
+async fn windows_begin_at_any_timestamp() {
+    let (_directory, backup) = written(&three()).await;
+    for since in 0..40 {
+        let (mut windows, mut found) = (backup.windows(Timestamp(since)), Vec::new());
+        while let Some(window) = windows.next().await.unwrap() {
+            found.extend(window.rows.iter().map(|row| row.at.timestamp.0));
+        }
+        assert_eq!(found, Vec::from_iter([10, 20, 30].into_iter().filter(|at| *at >= since)));
+    }
+}
+
+#[tokio::test]
+async fn b12_every_flipped_byte_and_every_wrong_object_is_found() {
+    let ((directory, _), (other, _)) = (written(&three()).await, written(&three()).await);
+    let second = object(&directory, 2);
+    let bytes = fs::read(&second).unwrap();
+    for at in 0..bytes.len() {
+        let mut flipped = bytes.clone();
+        flipped[at] ^= 1;
+        assert_eq!(Envelope::open(&flipped.into()), Err(Flaw::Checksum));
+        assert_eq!(Envelope::open(&bytes[..at].to_vec().into()), Err(Flaw::Checksum));
+    }
+    for (source, text) in [(object(&other, 2), "another backup"), (object(&directory, 1), "does not continue")] {
+        fs::copy(source, &second).unwrap();
+        assert!(complaint(&directory).await.contains(text), "{text}");
+    }
+    fs::remove_file(&second).unwrap();
+    assert!(complaint(&directory).await.contains("000000000002 is missing"));
+    assert!(matches!(writer(&directory).await, Err(Error::Missing(_))), "no writer continues beyond a hole");
+    assert!(Part::unpack(&[0xff; 8]).is_err(), "4 GiB are not allocated");
+}
+
+#[tokio::test]
+async fn b13_the_second_writer_of_an_object_changes_nothing() {
+    let (directory, mut first) = written(&[]).await;
+    let mut second = writer(&directory).await.unwrap();
+    assert!(append(&mut first, &changes(5, vec![paid(2, 1, 1)])).await);
+    assert!(!append(&mut second, &changes(9, vec![paid(2, 1, 1), paid(7, 2, 1)])).await);
+    assert_eq!(writer(&directory).await.unwrap().hash(), first.hash());
+}
+
+#[tokio::test]
+async fn b27_a_higher_format_level_is_neither_read_nor_continued() {
+    let (directory, _) = written(&three()).await;
+    let envelope = Envelope::open(&fs::read(object(&directory, 3)).unwrap().into()).unwrap();
+    fs::write(object(&directory, 3), Envelope { level: FORMAT + 1, ..envelope }.seal()).unwrap();
+    assert!(complaint(&directory).await.contains("use a newer release"));
+    assert!(matches!(writer(&directory).await, Err(Error::Object { flaw: Flaw::Level(_), .. })));
+}
+
+#[tokio::test]
+async fn b22_intact_objects_with_wrong_books_are_refused() {
+    let name: TxnName = "order".parse().unwrap();
+    let operations = vec![(0, Operation::Transfer(transfer(0, 1))), (1, Operation::Transfer(transfer(0, 2)))];
+    let record = Record { decision: Decision::of(None, Date(0)), operations, ..Record::cancelled(name, Date(0)) };
+    let (leg, record) = (posted(2, 1, 1, PostingKind::Within), Some(to_vec(&record).into()));
+    let decided = Decided { id: leg.txn, outcome: Outcome::Committed, digest: None, blame: None, record };
+    let check = Part::Check(Check { cut: Timestamp(5), sums: Default::default(), keys: None });
+    for (parts, text) in [
+        (vec![changes(5, vec![paid(2, 1, 11)])], "the books are wrong"),
+        (vec![changes(5, vec![paid(2, 1, 1)]), changes(9, vec![paid(7, 1, 1)])], "has two outcomes"),
+        (vec![changes(5, vec![leg.clone()])], "but no outcome"),
+        (vec![changes(5, vec![leg, row(2, 1, Changed::Outcome(decided.into()))])], "lacks a posting"),
+        (vec![changes(5, Vec::new()), check], "the books are wrong"),
+    ] {
+        let said = complaint(&written(&parts).await.0).await;
+        assert!(said.contains(text), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn b24_a_scan_replaces_all_keys_and_cuts_in_the_gap_are_refused() {
+    let pair = |key: &'static str, value: &'static str| (Key::new(key).unwrap(), Value::new(value).unwrap());
+    let put = |at, (key, value)| row(at, at.into(), Changed::Key((key, Some(value))));
+    let page = |rows, last| Part::Keys(ShardKeys { rows, next: None, last: Timestamp(last) });
+    let gap = Stretch { until: Timestamp(20), complete: Date(0), trimmed: Some(Timestamp(15)), rows: Vec::new() };
+    let (_directory, backup) = written(&[
+        changes(10, vec![put(5, pair("deleted in the gap", "1"))]),
+        Part::Changes(gap),
+        page(vec![pair("a", "2")], 24),
+        changes(23, vec![put(22, pair("a", "1"))]),
+        page(vec![pair("b", "1")], 22),
+        changes(30, vec![put(24, pair("a", "2")), put(27, pair("b", "2"))]),
+    ])
+    .await;
+    assert_eq!(backup.verify().await.unwrap().periods, [(FIRST, Timestamp(10)), (Timestamp(25), Timestamp(30))]);
+    let keys = async |cut, without_keys| {
+        let books = backup.replay::<Error>(Timestamp(cut), without_keys, async |_, _| Ok(())).await;
+        books.map(|books| Vec::from_iter(books.keys))
+    };
+    assert_eq!(keys(10, false).await.unwrap(), [pair("deleted in the gap", "1")]);
+    for cut in 11..25 {
+        assert!(matches!(keys(cut, false).await, Err(Error::NoKeys(_))), "{cut}");
+        assert_eq!(keys(cut, true).await.unwrap(), []);
+    }
+    assert_eq!(keys(25, false).await.unwrap(), [pair("a", "2"), pair("b", "1")]);
+    assert_eq!(keys(30, false).await.unwrap(), [pair("a", "2"), pair("b", "2")]);
+    assert!(matches!(keys(31, true).await, Err(Error::BeyondEnd { .. })));
+}

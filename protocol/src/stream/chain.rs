@@ -232,8 +232,13 @@ wire_struct!(Tip { end, complete, newest, checked, keys });
 
 impl Tip {
     /// That of a backup with only its founding.
-    pub const EMPTY: Tip =
-        Tip { end: FIRST, complete: Date(0), newest: Timestamp(0), checked: Timestamp(0), keys: KeyState::Valid(FIRST) };
+    pub const EMPTY: Tip = Tip {
+        end: FIRST,
+        complete: Date(0),
+        newest: Timestamp(0),
+        checked: Timestamp(0),
+        keys: KeyState::Valid(FIRST),
+    };
 
     /// Whether the keys are known at a cut within the last part.
     pub fn has_keys_at(&self, cut: Timestamp) -> bool {

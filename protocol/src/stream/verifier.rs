@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::ids::{AccountId, TxnId};
 use crate::message::changes::StreamOrigin;
 use crate::model::{Change, Changed, Operation, Outcome, PostingKind};
+use crate::placement::layout::Layout;
 use crate::time::Timestamp;
 
 use super::Books;
@@ -13,6 +14,7 @@ use super::chain::{FIRST, KeyState, Part, Tip};
 /// Replays the parts of a backup. Its memory grows with the accounts, open holds and keys, but not with the history.
 pub struct Verifier {
     books: Books,
+    layout: Layout,
     /// The first and last cut of each period with valid keys. The ledger alone can be restored at every cut.
     pub periods: Vec<(Timestamp, Timestamp)>,
     /// The number of transactions.
@@ -35,7 +37,8 @@ pub struct LedgerSums {
 impl Verifier {
     /// Before the first change.
     pub fn new(origin: &StreamOrigin) -> Verifier {
-        Verifier { books: Books::new(origin), periods: vec![(FIRST, FIRST)], transactions: 0, checks: 0 }
+        let (books, layout) = (Books::new(origin), origin.layout.clone());
+        Verifier { books, layout, periods: vec![(FIRST, FIRST)], transactions: 0, checks: 0 }
     }
 
     /// Applies the next part; `tip` is the state after it. Appends each id that gets its outcome to `decided`. There are too
@@ -76,7 +79,7 @@ impl Verifier {
         let mut totals = BTreeMap::<u32, (u64, [(u64, u128); 4])>::new();
         for it in self.books.accounts() {
             let (accounts, totals) = totals.entry(it.ledger).or_default();
-            *accounts += u64::from(!it.id.is_reserved());
+            *accounts += u64::from(!self.layout.is_reserved(it.id));
             let amounts = [it.debits_posted, it.credits_posted, it.debits_pending, it.credits_pending];
             for ((overflows, total), amount) in totals.iter_mut().zip(amounts) {
                 let (sum, has_overflowed) = total.overflowing_add(amount);
@@ -114,7 +117,8 @@ fn agrees_with_outcome(rows: &[Change]) -> Result<(), &'static str> {
     }
     let record = outcome.decoded().ok_or("has a record that cannot be decoded")?;
     let mut unlisted = BTreeMap::<(AccountId, AccountId, u128), u32>::new();
-    postings.for_each(|it| *unlisted.entry((it.transfer.debit, it.transfer.credit, it.transfer.amount)).or_default() += 1);
+    postings
+        .for_each(|it| *unlisted.entry((it.transfer.debit, it.transfer.credit, it.transfer.amount)).or_default() += 1);
     let mut captures = 0;
     for (_, operation) in &record.operations {
         match operation {

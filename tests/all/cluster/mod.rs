@@ -2,6 +2,7 @@
 //!
 //! Environment variables set the duration, see `docs/internals/testing.md`.
 
+mod backup;
 mod balance;
 mod books;
 mod cleanup;

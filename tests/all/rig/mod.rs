@@ -284,7 +284,7 @@ impl Rig {
         }
     }
 
-    fn command(&self, arguments: &[&str]) -> Command {
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = command(&self.scratch.0, &["--config"]);
         command.arg(self.cluster.data().join("cluster.toml")).args(arguments).stdin(Stdio::null());
         command

@@ -1,0 +1,187 @@
+//! `drachma backup` of real processes, to a directory and to an S3 server.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use drachma::local::ports;
+use drachma_client::Status;
+use drachma_protocol::ids::GroupId;
+use serde_json::Value;
+
+use crate::rig::{PATIENCE, Rig, configuration, text, transfer, until};
+
+/// A process that ends with its test.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+impl Rig {
+    /// Pays 1 from each of these accounts of g1 to one of g2.
+    fn pay_across(&self, accounts: std::ops::Range<u128>) {
+        let transfers = Vec::from_iter(accounts.map(|account| transfer(account, account, account + 1000, 1)));
+        let answers = self.block_on(self.client.transfers(&transfers, Some(PATIENCE)));
+        assert!(answers.iter().all(|answer| answer.status == Status::Committed), "{answers:?}");
+    }
+
+    fn backup_json(&self, arguments: &str) -> Value {
+        let said = self.says(0, &format!("backup {arguments} --output json"));
+        serde_json::from_str(said.lines().next().unwrap()).unwrap()
+    }
+}
+
+/// The response to a request without a body; empty if the server is not there.
+fn request(port: u16, line: &str) -> String {
+    let mut response = String::new();
+    if let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) {
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        let _ = write!(stream, "{line} HTTP/1.0\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
+        let _ = stream.read_to_string(&mut response);
+    }
+    response
+}
+
+#[test]
+fn b12_a_backup_is_continued_over_a_failover_and_any_damage_is_named() {
+    let mut rig = Rig::small("backup");
+    rig.scratch.file("key", &"0f".repeat(32));
+    rig.scratch.file("wrong", &"f0".repeat(32));
+    rig.pay_across(1..101);
+    rig.says(0, "put greeting hello");
+    rig.says(0, "transfer 500 1500 3 --pending");
+    rig.says(1, "transfer 501 1501 11");
+    rig.says(0, "ledger define EUR --number 978 --scale 2");
+    rig.says(0, "account create a b --ledger EUR --rule none");
+    rig.says(0, "transfer a b 1.00 --ledger EUR --name order-1");
+    rig.says(0, "backup b --key key");
+    let leader = rig.await_leader(GroupId(1), None);
+    rig.cluster.kill(leader).unwrap();
+    rig.pay_across(101..151);
+    let (last, verified) = (rig.backup_json("b --key key"), rig.backup_json("verify b --key key"));
+    assert_eq!((&verified["hash"], &verified["checks"]), (&last["hash"], &2.into()));
+    assert_eq!(verified["ledgers"][0]["debits"], "20150", "{verified}");
+    assert_eq!(verified["ledgers"][0]["held"], "3", "{verified}");
+
+    rig.expect(2, "backup verify b", "is encrypted");
+    rig.expect(2, "backup verify b --key wrong", "another key");
+    rig.expect(2, "backup b --key wrong", "another key");
+    rig.expect(2, "backup verify nowhere", "there is no backup");
+    rig.says(0, "backup other --key key");
+    let [first, foreign] = ["b", "other"].map(|it| rig.scratch.0.join(it).join("changes/000000000001"));
+    let mut bytes = fs::read(&first).unwrap();
+    bytes[100] ^= 1;
+    fs::write(&first, bytes).unwrap();
+    rig.expect(1, "backup verify b --key key", "b/changes/000000000001 is damaged");
+    fs::copy(foreign, &first).unwrap();
+    rig.expect(1, "backup verify b --key key", "belongs to another backup");
+    fs::remove_file(&first).unwrap();
+    rig.expect(1, "backup verify b --key key", "b/changes/000000000001 is missing");
+    rig.expect(1, "backup b --key key", "is missing");
+}
+
+#[test]
+fn b13_two_writers_make_one_chain_and_another_cluster_is_refused() {
+    let rig = Rig::small("backup-writers");
+    rig.pay_across(1..101);
+    let writers = [(); 3].map(|()| rig.spawn("backup b --timeout 30s"));
+    rig.pay_across(101..201);
+    for writer in writers {
+        let output = writer.wait_with_output().unwrap();
+        assert!(output.status.success(), "{}", text(&output.stderr));
+    }
+    rig.says(0, "backup b");
+    let verified = rig.backup_json("verify b");
+    assert_eq!((&verified["transactions"], &verified["checks"]), (&200.into(), &4.into()));
+
+    let other = Rig::start("backup-other", &configuration(1, &[&[1], &[1]]));
+    other.expect(2, &format!("backup {}", rig.scratch.path("b")), "has a backup of cluster");
+}
+
+#[test]
+fn b24_keys_are_scanned_after_the_cluster_has_dropped_their_changes() {
+    let rig = Rig::start("backup-keys", &(configuration(1, &[&[1], &[1]]) + "[limits]\nkey_change_bytes = 1\n"));
+    rig.says(0, "mput a 1 b 2 c 3");
+    rig.says(0, "backup b");
+    rig.says(0, "del a");
+    rig.says(0, "put b 4");
+    rig.says(0, "backup b");
+    // The last check has compared the scanned keys with the cluster's.
+    let verified = rig.backup_json("verify b");
+    let periods = verified["periods"].as_array().unwrap();
+    assert!(periods.len() > 1, "{verified}");
+    assert_eq!(periods.last().unwrap()["to"], verified["cursor"]);
+    rig.expect(0, "backup verify b", "--without-keys");
+}
+
+/// Starts SeaweedFS on eight ports. The filer has the fifth, and S3 the seventh.
+fn seaweed(directory: &Path, ports: &[u16]) -> std::io::Result<Running> {
+    let options = "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -s3 -s3.port.iceberg=0 -master.peers=none \
+                   -master.telemetry=false -master.volumeSizeLimitMB=64 -volume.max=32 -volume.minFreeSpace=0 \
+                   -filer.localSocket=filer.sock -s3.localSocket=s3.sock";
+    let names = ["master", "volume", "filer", "s3"].map(|it| [format!("-{it}.port"), format!("-{it}.port.grpc")]);
+    let ports = names.as_flattened().iter().zip(ports).map(|(name, port)| format!("{name}={port}"));
+    let mut command = Command::new("weed");
+    command.args(options.split(' ')).args(ports).envs(S3_USER).current_dir(directory);
+    command.stdout(Stdio::null()).stderr(File::create(directory.join("log"))?).spawn().map(Running)
+}
+
+const S3_USER: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "test")];
+
+#[test]
+fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
+    if let Err(error) = Command::new("weed").arg("version").output() {
+        return eprintln!("skipped the backup to S3: weed, of SeaweedFS: {error}");
+    }
+    let rig = Rig::start("backup-s3", &configuration(1, &[&[1], &[1]]));
+    let (taken, directory) = (ports::take(9, drachma::id::random().unwrap() as u64).unwrap(), rig.scratch.0.join("s3"));
+    let ports = &taken.ports;
+    fs::create_dir(&directory).unwrap();
+    let server = seaweed(&directory, ports).unwrap();
+    until("the bucket exists", || request(ports[4], "POST /buckets/bucket/").contains(" 201 "));
+    until("S3 responds", || !request(ports[6], "GET /").is_empty());
+    let backup = |arguments: &[&str]| {
+        let mut command = rig.command(&["backup", "--output", "json", "--timeout", "30s"]);
+        command.args(arguments).envs(S3_USER).env("AWS_ALLOW_HTTP", "true");
+        command.env("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{}", ports[6])).env("NO_PROXY", "127.0.0.1");
+        command
+    };
+    let metric = |name: &str| {
+        let page = request(ports[8], "GET /metrics");
+        let value = page.lines().find_map(|line| line.strip_prefix(&format!("drachma_backup_{name} ")));
+        value.map_or(0.0, |value| value.parse::<f64>().unwrap())
+    };
+    rig.pay_across(1..101);
+    let log = rig.scratch.0.join("backup.log");
+    let mut follow = backup(&["s3://bucket/ledger", "--follow", "--metrics", &format!("127.0.0.1:{}", ports[8])]);
+    let mut follower = Running(follow.stderr(File::create(&log).unwrap()).spawn().unwrap());
+    let mut said = || {
+        let said = fs::read_to_string(&log).unwrap();
+        assert_eq!(follower.0.try_wait().unwrap(), None, "{said}");
+        said
+    };
+    until("the first object is stored", || (said(), metric("changes_total")).1 >= 100.0);
+
+    drop(server);
+    let stored = metric("changes_total");
+    rig.pay_across(101..201);
+    until("the backup waits", || said().contains("waiting for the store"));
+    assert!(metric("age_seconds") > 1.0);
+    let _server = seaweed(&directory, ports).unwrap();
+    until("the backup continues", || (said(), metric("changes_total")).1 >= stored + 100.0);
+    drop(follower);
+
+    let output = backup(&["verify", "s3://bucket/ledger"]).output().unwrap();
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["transactions"], 200);
+    for (name, port) in ["master", "volume", "filer", "s3"].iter().zip(ports.iter().skip(1).step_by(2)) {
+        // No option moves these sockets.
+        let _ = fs::remove_file(format!("/tmp/seaweedfs-{name}-grpc-{port}.sock"));
+    }
+}
