@@ -30,6 +30,8 @@ const CHECK_PERIOD: Duration = Duration::from_secs(3600);
 const CHECK_TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
 /// The timeout of other requests. They are repeated after it.
 const TIMEOUT: Option<Duration> = Some(Duration::from_secs(3));
+/// How often the leaders are asked how far they are.
+const SIGHTING_PERIOD: Duration = Duration::from_secs(1);
 /// The time between two small windows. A scan uses it; otherwise it spares the cluster many small requests.
 const BREAK: Duration = Duration::from_millis(200);
 /// A run gives up the keys after this number of scans.
@@ -147,12 +149,16 @@ struct Run<'a> {
     goal: Timestamp,
     /// The timestamp of the run's first row, from which progress is measured.
     first: Option<Timestamp>,
+    /// The cluster's cut at a recent time. Only leaders can tell the backup's age: a follower may be cut off.
+    sighting: (SystemTime, Timestamp),
+    /// The number of timeouts since the last window.
+    timeouts: u32,
     scans: u32,
 }
 
 impl<'a> Run<'a> {
     async fn begin(backup: &'a mut Backup, client: &'a Client, follows: bool) -> Result<Run<'a>, Error> {
-        let tip = backup.last.tip.clone();
+        let (tip, began) = (backup.last.tip.clone(), SystemTime::now());
         let goal = loop {
             if let Some(cut) = backup.answered(client.cut(None, TIMEOUT).await).await? {
                 break cut;
@@ -167,7 +173,8 @@ impl<'a> Run<'a> {
                 break changes.window_bytes(WINDOW_BYTES).across_gaps();
             }
         };
-        Ok(Run { backup, client, changes, follows, tip, draft: Draft::default(), goal, first: None, scans: 0 })
+        let (draft, sighting) = (Draft::default(), (began, goal));
+        Ok(Run { backup, client, changes, follows, tip, draft, goal, first: None, sighting, timeouts: 0, scans: 0 })
     }
 
     async fn run(mut self) -> Result<Ending, Error> {
@@ -196,7 +203,7 @@ impl<'a> Run<'a> {
             } else if is_checked && self.scans >= SCANS {
                 return Err(Error::KeysTooFast);
             }
-            if check.is_some() || !(self.tip.end >= self.goal || self.draft.current_at.is_some()) {
+            if check.is_some() || self.tip.end < self.goal {
                 continue;
             }
             let has_keys = matches!(self.tip.keys, KeyState::Valid(_));
@@ -212,14 +219,25 @@ impl<'a> Run<'a> {
 
     /// Adds the next window. Returns whether the stream can spare a break.
     async fn read(&mut self) -> Result<bool, Error> {
-        let asked = SystemTime::now();
-        let Some(window) = self.backup.streamed(self.changes.next(TIMEOUT).await)?.flatten() else { return Ok(false) };
+        // A timeout drops the unfinished window, so a slow one needs more time at each attempt.
+        let timeout = TIMEOUT.map(|it| it * (1 << self.timeouts.min(8)));
+        self.timeouts = self.timeouts.saturating_add(1);
+        let Some(window) = self.backup.streamed(self.changes.next(timeout).await)?.flatten() else { return Ok(false) };
+        self.timeouts = 0;
         let is_small = window.rows.iter().map(Change::bytes).sum::<usize>() < WINDOW_BYTES / 4;
         let has_time = window.is_current || is_small;
         self.first = self.first.or(window.rows.first().map(|row| row.at.timestamp));
         self.draft.changes += window.rows.len() as u64;
-        self.draft.current_at = self.draft.current_at.max(window.is_current.then_some(asked));
         self.add(window.into())?;
+        if self.tip.end >= self.sighting.1 {
+            self.draft.current_at = Some(self.sighting.0);
+            let now = SystemTime::now();
+            if !now.duration_since(self.sighting.0).is_ok_and(|age| age < SIGHTING_PERIOD)
+                && let Some(cut) = self.backup.answered(self.client.cut(None, TIMEOUT).await).await?
+            {
+                self.sighting = (now, cut);
+            }
+        }
         if self.draft.parts.is_empty() {
             self.backup.report(0, 0, self.draft.current_at);
         }
@@ -248,6 +266,7 @@ impl<'a> Run<'a> {
         // Moves the dates of quiet groups, so that reports as of now can use the backup. Nothing else depends on it.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let _ = self.client.cut(Some(Date(now.as_micros() as u64)), TIMEOUT).await;
+        self.read().await?;
         let check = self.backup.answered(self.client.check(CHECK_TIMEOUT).await).await?;
         self.changes.stop_at(check.as_ref().map(|check| check.cut));
         Ok(check)
