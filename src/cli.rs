@@ -185,6 +185,12 @@ pub fn main() -> ExitCode {
         Command::Ask(Ask::Log(ref args @ LogArgs { offline: Some(ref directory), .. })) => {
             commands::log::offline::log(directory, args, globals.output)
         }
+        Command::Ask(Ask::Export(args)) if args.source.backup.is_some() => {
+            commands::block_on(commands::export::export(None, &args, globals.output))
+        }
+        Command::Ask(Ask::TrialBalance(args)) if args.source.backup.is_some() => {
+            commands::block_on(commands::ledger::trial_balance(None, &args, globals.output))
+        }
         Command::Ask(asked) => {
             asked.check().and_then(|()| ask(globals, async |context| asked.carry_out(context, globals).await))
         }

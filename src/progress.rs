@@ -16,6 +16,8 @@ const WRITTEN: Duration = Duration::from_secs(10);
 pub struct Progress {
     bar: ProgressBar,
     next: Instant,
+    /// Whether the bar shows the elapsed time.
+    is_timed: bool,
 }
 
 impl Progress {
@@ -29,6 +31,19 @@ impl Progress {
         Progress::with("{elapsed:>4} {wide_msg}", None)
     }
 
+    /// For an operation that reports [how much of it is done](Progress::set_share).
+    pub fn of_share() -> Progress {
+        Progress { is_timed: false, ..Progress::with("{bar:30} {elapsed:>4} {wide_msg}", Some(1)) }
+    }
+
+    /// Sets the length of the bar.
+    pub fn set_share(&self, done: u64, total: u64) {
+        self.bar.update(|state| {
+            state.set_len(total.max(1));
+            state.set_pos(done);
+        });
+    }
+
     fn with(template: &str, length: Option<u64>) -> Progress {
         let bar = if std::io::stderr().is_terminal() {
             let style = ProgressStyle::with_template(template);
@@ -37,7 +52,7 @@ impl Progress {
         } else {
             ProgressBar::hidden()
         };
-        Progress { bar, next: Instant::now() }
+        Progress { bar, next: Instant::now(), is_timed: true }
     }
 
     /// Prints an event.
@@ -57,7 +72,9 @@ impl Progress {
         if self.bar.is_hidden() {
             output::remark(format!("{:>7.2} s  {line}", at.as_secs_f64()));
         } else {
-            self.bar.set_position(at.as_millis() as u64);
+            if self.is_timed {
+                self.bar.set_position(at.as_millis() as u64);
+            }
             self.bar.set_message(line);
         }
     }

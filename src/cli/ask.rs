@@ -7,6 +7,7 @@ use crate::commands::account::AccountCommand;
 use crate::commands::balance::BalanceArgs;
 use crate::commands::db::DbArgs;
 use crate::commands::events::EventsArgs;
+use crate::commands::export::ExportArgs;
 use crate::commands::group::GroupCommand;
 use crate::commands::health::HealthArgs;
 use crate::commands::keys::KeyCommand;
@@ -74,7 +75,9 @@ pub(crate) enum Ask {
     #[command(
         after_help = "The sums are those of one moment, also while payments continue. Exit status 1 if they differ."
     )]
-    TrialBalance(TrialBalanceArgs),
+    TrialBalance(Box<TrialBalanceArgs>),
+    /// Write accounts, transfers and holds as of a date to CSV or JSON files
+    Export(Box<ExportArgs>),
     /// Create, show, list, close or move accounts, or show a statement
     #[command(subcommand)]
     Account(AccountCommand),
@@ -102,7 +105,7 @@ impl Ask {
             Ask::Pending(args) => args.account.is_none() && args.ledger.named().is_none(),
             Ask::Account(AccountCommand::List(args)) => args.ledger.ledger.is_none(),
             Ask::Account(command) => matches!(command, AccountCommand::Move(_)),
-            Ask::Ledger(_) | Ask::TrialBalance(_) => false,
+            Ask::Ledger(_) | Ask::TrialBalance(_) | Ask::Export(_) => false,
             Ask::Whoami | Ask::Balance(_) | Ask::Transfer(_) | Ask::Lookup(_) | Ask::Key(_) | Ask::Txn(_) => false,
         }
     }
@@ -155,7 +158,8 @@ impl Ask {
             Ask::Log(args) => commands::log::log(context, args).await,
             Ask::Committed(args) => commands::committed::committed(context, &args.target).await,
             Ask::Ledger(command) => commands::ledger::ledger(context, command).await,
-            Ask::TrialBalance(args) => commands::ledger::trial_balance(context, args).await,
+            Ask::TrialBalance(args) => commands::ledger::trial_balance(Some(context), args, context.format).await,
+            Ask::Export(args) => commands::export::export(Some(context), args, context.format).await,
             Ask::Account(command) => commands::account::account(context, command).await,
             Ask::Balance(args) => commands::balance::balance(context, args).await,
             Ask::Transfer(args) => commands::transfer::transfer(context, args).await,

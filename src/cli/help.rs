@@ -2,7 +2,7 @@
 
 /// The commands by topic, the most used first. Each command is in exactly one group.
 pub(super) const GROUPS: [(&str, &[&str]); 7] = [
-    ("Ledger", &["account", "transfer", "balance", "pending", "lookup", "txn", "ledger", "trial-balance"]),
+    ("Ledger", &["account", "transfer", "balance", "pending", "lookup", "txn", "ledger", "trial-balance", "export"]),
     ("Keys", &["get", "put", "del", "append", "cas", "add", "scan", "mget", "mput", "swap"]),
     (
         "Inspect",

@@ -2,14 +2,15 @@
 
 use clap::{Args, Subcommand};
 use drachma_client::books::{Amount, LedgerDefinition, LedgerName, Sums};
-use drachma_formats::json::{Optional, named};
+use drachma_formats::json::{Optional, Table, named};
 use drachma_formats::literals::{LedgerWord, read};
 use drachma_protocol::model::{Balance, SCALE_LIMIT};
 
+use super::export::{self, FileFormat, Sheet, SourceArgs};
 use super::{Context, paging};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::named::{request, rows};
-use crate::output;
+use crate::output::{self, Format};
 
 /// `drachma ledger`.
 #[derive(Clone, Debug, Subcommand)]
@@ -35,6 +36,11 @@ pub(crate) struct TrialBalanceArgs {
     /// The ledger. With a name, such as EUR, amounts are decimal; with a number, they are smallest units
     #[arg(long, default_value = "1", value_parser = read::<LedgerWord>)]
     ledger: LedgerWord,
+    /// Print the rows in the format of an export instead of a table
+    #[arg(long = "as", value_name = "FORMAT", value_enum)]
+    format: Option<FileFormat>,
+    #[command(flatten)]
+    pub(crate) source: SourceArgs,
 }
 
 /// Runs the subcommand.
@@ -58,12 +64,15 @@ pub(crate) async fn ledger(context: &Context, command: &LedgerCommand) -> Outcom
     Ok(Exit::Done)
 }
 
-/// Shows the sums of a ledger's accounts by code, at one moment.
+/// Shows the sums of a ledger's accounts by code, at one moment. With `--backup` it needs no `context`.
 ///
 /// # Errors
 /// Exit status 1 if debits and credits differ, 3 if a group does not respond in time.
-pub(crate) async fn trial_balance(context: &Context, args: &TrialBalanceArgs) -> Outcome {
-    let found = context.books.trial_balance(&request::ledger(&args.ledger), Some(context.timeout)).await?;
+pub(crate) async fn trial_balance(context: Option<&Context>, args: &TrialBalanceArgs, format: Format) -> Outcome {
+    let found = match context.filter(|_| args.source.is_live()) {
+        Some(context) => context.books.trial_balance(&request::ledger(&args.ledger), Some(context.timeout)).await?,
+        None => export::trial_balance(context, &args.source, &args.ledger).await?,
+    };
     let scale = if args.ledger.name().is_some() { found.ledger.scale } else { 0 };
     let shown = |it: Amount| {
         rows::decimal(Amount::signed(Balance { negative: it.is_negative(), magnitude: it.digits() }, scale))
@@ -76,7 +85,15 @@ pub(crate) async fn trial_balance(context: &Context, args: &TrialBalanceArgs) ->
         balance: shown(sums.balance),
     };
     let codes = found.codes.iter().map(|(code, sums)| row(Some(*code), sums));
-    output::print_rows(context.format, codes.chain([row(None, &found.total)]))?;
+    let table = Table::of(codes.chain([row(None, &found.total)]));
+    match args.format {
+        None => output::page(format, table, None)?,
+        Some(format) => {
+            let mut sheet = Sheet::new(Vec::new(), format, table.headers)?;
+            table.rows.into_iter().try_for_each(|row| sheet.add(row))?;
+            output::line(String::from_utf8_lossy(&sheet.finish()?.0).trim_end())?;
+        }
+    }
     if found.total.balance.digits() != 0 {
         return Err(Failure::failed("debits and credits differ").hint("`drachma audit` shows where"));
     }

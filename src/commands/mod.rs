@@ -13,6 +13,7 @@ pub mod console;
 mod context;
 pub mod db;
 pub mod events;
+pub mod export;
 pub mod group;
 pub mod health;
 pub mod in_doubt;

@@ -23,18 +23,23 @@ pub fn ledger(ledger: &Ledger) -> named::Ledger {
     }
 }
 
-/// An account. The rules have the same words as in the HTTP API.
+/// The word for a rule, as in the HTTP API.
+pub fn rule(rule: Rule) -> &'static str {
+    match rule {
+        Rule::NoOverdraft => "no_overdraft",
+        Rule::NeverPositive => "no_credit_balance",
+        Rule::AlwaysZero => "always_zero",
+        Rule::None => "none",
+    }
+}
+
+/// An account.
 pub fn account(account: &books::Account) -> named::Account {
     named::Account {
         account: account.name.to_string(),
         ledger: account.ledger.to_string(),
         code: account.raw.code,
-        rule: match account.rule {
-            Rule::NoOverdraft => "no_overdraft",
-            Rule::NeverPositive => "no_credit_balance",
-            Rule::AlwaysZero => "always_zero",
-            Rule::None => "none",
-        },
+        rule: rule(account.rule),
         history: account.has_history(),
         closed: account.is_closed(),
         balance: decimal(account.balance),

@@ -28,8 +28,13 @@ pub fn show(micros: u64) -> String {
 /// # Errors
 /// The allowed values.
 pub fn parse(text: &str) -> Result<u64, String> {
+    parse_at(text, now())
+}
+
+/// This machine's time, in microseconds since 1970.
+pub fn now() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros());
-    parse_at(text, u64::try_from(now).unwrap_or(u64::MAX))
+    u64::try_from(now).unwrap_or(u64::MAX)
 }
 
 fn parse_at(text: &str, now: u64) -> Result<u64, String> {

@@ -4,6 +4,7 @@
 //! # account  from  to  host  transfers
 //! 1997       g1    g2  s30   21
 //! 2001       g3    g2          # Any shard of g2 will do.
+//! 2002       -     -   s30     # From wherever it is, to the group of s30.
 //! ```
 //!
 //! Words are separated by blanks, and `#` begins a comment. A host of `-` is the same as none. The number of transfers is only for
@@ -14,7 +15,7 @@ use std::fmt::Write;
 use std::str::FromStr;
 
 use drachma_protocol::ids::{AccountId, GroupId, ShardId};
-use drachma_protocol::placement::plan::reshard::{PLAN_LIMIT, PlannedMove};
+use drachma_protocol::placement::plan::reshard::{PLAN_LIMIT, PlannedMove, Present};
 
 use crate::literals::Literal;
 use crate::text_file::{TextError, excerpt, position};
@@ -44,6 +45,9 @@ pub struct PlanFile {
     starts: Vec<usize>,
 }
 
+/// Both groups of a line that names only a host. No other line has the same group twice.
+const OPEN: GroupId = GroupId::NONE;
+
 /// A byte offset, and what is wrong there.
 type Wrong = (usize, String);
 
@@ -57,6 +61,25 @@ impl PlanFile {
             Ok((moves, starts)) => Ok(PlanFile { name: name.to_owned(), text, moves, starts }),
             Err((at, message)) => Err(TextError { file: name.to_owned(), at: Some(position(&text, at)), message }),
         }
+    }
+
+    /// Whether a line names only a host, so that [`PlanFile::fill_groups`] must be called.
+    pub fn lacks_groups(&self) -> bool {
+        self.moves.iter().any(|it| it.from == OPEN && it.to == OPEN)
+    }
+
+    /// Completes the lines that name only a host with the present groups of the account and the host.
+    ///
+    /// # Errors
+    /// If there is no such host.
+    pub fn fill_groups(&mut self, present: &Present) -> Result<(), TextError> {
+        for index in 0..self.moves.len() {
+            let PlannedMove { account, from: OPEN, to: OPEN, host: Some(host) } = self.moves[index] else { continue };
+            let unknown = || self.error(index, Column::Host, format!("there is no shard {host}"));
+            let to = present.map.ownership(host).ok_or_else(unknown)?.owner;
+            (self.moves[index].from, self.moves[index].to) = (present.group_of(account).unwrap_or(to), to);
+        }
+        Ok(())
     }
 
     /// The moves, in the order of the file.
@@ -113,12 +136,18 @@ fn line(text: &str, start: usize) -> Result<PlannedMove, Wrong> {
         (word(place).0, format!("expected {expected}, found {}", excerpt(word(place).1)))
     };
     let account = AccountId::parse(word(0).1).ok_or_else(|| wrong(0, AccountId::EXPECTED))?;
-    let from = GroupId::from_str(word(1).1).map_err(|_| wrong(1, "the account's present group, such as g1"))?;
-    let to = GroupId::from_str(word(2).1).map_err(|_| wrong(2, "the account's new group, such as g2"))?;
-    if from == to {
+    let is_open = word(1).1 == "-" && word(2).1 == "-";
+    let group = |place: usize, expected| match is_open {
+        true => Ok(OPEN),
+        false => GroupId::from_str(word(place).1).map_err(|_| wrong(place, expected)),
+    };
+    let from = group(1, "the account's present group, such as g1")?;
+    let to = group(2, "the account's new group, such as g2")?;
+    if from == to && !is_open {
         return Err(wrong(2, "another group than the present one"));
     }
     let host = match word(3).1 {
+        "" | "-" if is_open => return Err(wrong(3, "a shard, such as s30, because the line names no groups")),
         "" | "-" => None,
         host => Some(ShardId::from_str(host).map_err(|_| wrong(3, "a shard of the new group, such as s30, or `-`"))?),
     };
@@ -141,10 +170,17 @@ pub fn write(comment: &str, moves: &[(PlannedMove, u64)]) -> String {
     let _ = writeln!(text, "{TITLE:width$}  from  to    host   transfers");
     for (PlannedMove { account, from, to, host }, transfers) in moves {
         let host = host.map_or_else(|| "-".to_owned(), |host| host.to_string());
-        let (account, from, to) = (account.to_string(), from.to_string(), to.to_string());
+        let group = |it: &GroupId| if (*from, *to) == (OPEN, OPEN) { "-".to_owned() } else { it.to_string() };
+        let (account, from, to) = (account.to_string(), group(from), group(to));
         let _ = writeln!(text, "{account:width$}  {from:4}  {to:4}  {host:5}  {transfers}");
     }
     text
+}
+
+/// The text of a plan that moves accounts to these hosts. It names no groups, because a restore deals the shards anew.
+pub fn write_hosts(hosts: &BTreeMap<AccountId, ShardId>) -> String {
+    let lines = hosts.iter().map(|(account, host)| format!("{account}  -  -  {host}\n"));
+    std::iter::once("# account  from  to  host\n".to_owned()).chain(lines).collect()
 }
 
 #[cfg(test)]
@@ -184,6 +220,7 @@ mod tests {
             ("1 2 g2", "1:3: expected the account's present group, such as g1, found `2`"),
             ("1 g1 # g2", "1:5: expected the account's new group, such as g2, found nothing"),
             ("1 g1  g1", "1:7: expected another group than the present one, found `g1`"),
+            ("1 - - -", "1:7: expected a shard, such as s30, because the line names no groups, found `-`"),
             ("1 g1 g2 21", "1:9: expected a shard of the new group, such as s30, or `-`, found `21`"),
             ("1 g1 g2 s1 \u{1b}", "1:12: expected a number of transfers, or `#` before a comment, found `\\u{1b}`"),
             ("1 g1 g2 s1 2 g3", "1:14: expected the end of the line, or `#` before a comment, found `g3`"),

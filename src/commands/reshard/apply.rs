@@ -55,7 +55,10 @@ pub struct MoveArgs {
 }
 
 pub(super) async fn apply(context: &Context, ApplyArgs { plan, options }: &ApplyArgs) -> Outcome {
-    let file = PlanFile::parse(&plan.display().to_string(), text_file::read_large(plan)?)?;
+    let mut file = PlanFile::parse(&plan.display().to_string(), text_file::read_large(plan)?)?;
+    if file.lacks_groups() {
+        file.fill_groups(&reshard::present(&context.admin()).await?)?;
+    }
     let map = context.client.cluster_map(context.timeout).await.map(|_| context.client.map())?;
     reshard::check(&map, file.moves()).map_err(|Mistake { index, part, message }| {
         let column = match part {

@@ -1,7 +1,10 @@
 //! `drachma reshard` and `drachma account move`: move single accounts between groups.
 
 mod apply;
+mod export;
 mod plan;
+
+use std::path::PathBuf;
 
 use clap::Subcommand;
 use drachma_admin::shard::Stop;
@@ -19,6 +22,11 @@ pub enum ReshardCommand {
     Plan(PlanArgs),
     /// Move the accounts of a plan; no request fails. Repeat it to resume, or to move the rest
     Apply(ApplyArgs),
+    /// Save the hosts of all moved accounts as a plan, to apply it after a restore
+    Export {
+        /// The file to create
+        plan: PathBuf,
+    },
     /// Pause all moves of accounts; applying their plan again resumes them
     Pause,
     /// Cancel all moves of accounts; those that have moved stay in their new groups
@@ -33,6 +41,7 @@ pub async fn reshard(context: &Context, command: &ReshardCommand) -> Outcome {
     match command {
         ReshardCommand::Plan(args) => plan::plan(context, args).await,
         ReshardCommand::Apply(args) => apply::apply(context, args).await,
+        ReshardCommand::Export { plan } => export::export(context, plan).await,
         ReshardCommand::Pause => apply::stop(context, Stop::Pause).await,
         ReshardCommand::Cancel => apply::stop(context, Stop::Cancel).await,
     }

@@ -12,6 +12,7 @@ mod deploy;
 mod disks;
 mod events;
 mod example;
+mod export;
 mod growth;
 mod health;
 mod hot;

@@ -132,6 +132,16 @@ impl Books {
         let until = self.until(deadline);
         let ledger = self.resolve(ledger, until).await?;
         let found = self.client.trial_balance(ledger.number, until.left()).await?;
+        TrialBalance::of(ledger, &found)
+    }
+}
+
+impl TrialBalance {
+    /// Raw sums, in the scale of their ledger.
+    ///
+    /// # Errors
+    /// [`Code::Invalid`] if a sum exceeds 128 bits.
+    pub fn of(ledger: Ledger, found: &crate::TrialBalance) -> Result<TrialBalance, Error> {
         if found.overflowed {
             return Err(Error::refused(Code::Invalid, format!("the sums of {ledger} exceed 128 bits")));
         }

@@ -73,6 +73,7 @@ pub use self::request::{
     AccountRef, Action, Bound, Check, Create, Hold, LEGS_LIMIT, LedgerRef, Leg, METADATA_ENTRIES_LIMIT, METADATA_LIMIT,
     Measure, PAGE_LIMIT, Paging, Payment, Period, Quantity, REFERENCE_LIMIT, Read, Rule, Write,
 };
+pub use self::stored::reference;
 pub use self::view::{
     Account, Cancellation, Culprit, Details, Effect, Entry, Found, HoldState, Kind, Ledger, Line, Made, OpenHold, Page,
     Receipt, Statement, Sums, TrialBalance,

@@ -8,6 +8,11 @@ use super::note::{Note, Step};
 use super::request::{AccountRef, Create, Rule};
 use super::view::{Culprit, Effect, Kind, Ledgers, Line, Receipt};
 
+/// The reference of the payment that has left this record, as in the change stream.
+pub fn reference(record: Record) -> Option<String> {
+    Stored::from(record).note?.reference
+}
+
 /// A record, with its note if that is true.
 pub(super) struct Stored {
     pub(super) record: Record,
