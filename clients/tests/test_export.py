@@ -21,8 +21,8 @@ def rows(cluster: Cluster, *words: str) -> list[Any]:
 
 @pytest.fixture(scope="module")
 def date(cluster: Cluster) -> str:
-    """Fills the ledger CHF, and returns the date of its last payment."""
-    rows(cluster, "ledger", "define", "CHF", "--number", "756", "--scale", "2")
+    """Fills the ledger XTS, and returns the date of its last payment."""
+    rows(cluster, "ledger", "define", "XTS", "--number", "963", "--scale", "2")
     for line in [
         "account create bank --rule none --code 2",
         "account create alice shop",
@@ -30,10 +30,10 @@ def date(cluster: Cluster) -> str:
         "transfer bank alice 90071992547409931.01 --name export-top-up",
         "transfer alice shop 15.00 --hold --name export-card",
     ]:
-        rows(cluster, *line.split(), "--ledger", "CHF")
+        rows(cluster, *line.split(), "--ledger", "XTS")
     for payer, name in [("alice", "export-order"), ("bank", "export-late")]:
-        rows(cluster, "transfer", payer, "shop", "7.25", "--ledger", "CHF", "--name", name, "--reference", REFERENCE)
-    return rows(cluster, "account", "statement", "shop", "--ledger", "CHF")[-1]["at"]
+        rows(cluster, "transfer", payer, "shop", "7.25", "--ledger", "XTS", "--name", name, "--reference", REFERENCE)
+    return rows(cluster, "account", "statement", "shop", "--ledger", "XTS")[-1]["at"]
 
 
 @pytest.mark.parametrize("kind", ["csv", "jsonl"])
@@ -43,16 +43,16 @@ def test_the_sums_agree_with_the_statements(kind: str, cluster: Cluster, date: s
     if kind == "jsonl":
         sql = sql.replace("read_csv", "read_json").replace(".csv', all_varchar = true", ".jsonl'")
     database = duckdb.connect()
-    sums = {name: units for ledger, name, units in database.execute(sql).fetchall() if ledger == "CHF"}
+    sums = {name: units for ledger, name, units in database.execute(sql).fetchall() if ledger == "XTS"}
 
     def query(text: str) -> list[Any]:
-        return database.execute(f"{text} WHERE ledger::BIGINT = 756").fetchall()
+        return database.execute(f"{text} WHERE ledger::BIGINT = 963").fetchall()
 
-    statements = {it: rows(cluster, "account", "statement", it, "--ledger", "CHF", "--until", date) for it in ACCOUNTS}
+    statements = {it: rows(cluster, "account", "statement", it, "--ledger", "XTS", "--until", date) for it in ACCOUNTS}
     assert sums == {name: Decimal(statement[0]["closing"]) * 100 for name, statement in statements.items()}
     assert sums == dict(query("SELECT name, balance::HUGEINT FROM accounts"))
     assert sums["bank"] == -9007199254740993101
     assert query("SELECT name, reference FROM transfers") == [("export-top-up", None), ("export-order", REFERENCE)]
     assert query("SELECT name, state, amount::HUGEINT FROM holds") == [("export-card", "pending", 1500)]
-    total = rows(cluster, "trial-balance", "--ledger", "CHF", "--at", date)[-1]
+    total = rows(cluster, "trial-balance", "--ledger", "XTS", "--at", date)[-1]
     assert query("SELECT sum(amount::HUGEINT) FROM transfers") == [(Decimal(total["debits"]) * 100,)]
