@@ -11,13 +11,14 @@ use crate::output;
 const DRAWN: Duration = Duration::from_millis(200);
 /// Update interval elsewhere.
 const WRITTEN: Duration = Duration::from_secs(10);
+/// The length of a bar that does not show time.
+const PARTS: u64 = 1000;
 
 /// The status line.
 pub struct Progress {
     bar: ProgressBar,
     next: Instant,
-    /// Whether the bar shows the elapsed time.
-    is_timed: bool,
+    reached: Option<u64>,
 }
 
 impl Progress {
@@ -26,22 +27,14 @@ impl Progress {
         Progress::with("{bar:30} {msg}", Some(length.as_millis() as u64))
     }
 
+    /// For an operation that reports which [part](Progress::reach) of it is done.
+    pub fn in_parts() -> Progress {
+        Progress::with("{elapsed:>4} {bar:30} {wide_msg}", Some(PARTS))
+    }
+
     /// For an operation whose length is unknown.
     pub fn without_end() -> Progress {
         Progress::with("{elapsed:>4} {wide_msg}", None)
-    }
-
-    /// For an operation that reports [how much of it is done](Progress::set_share).
-    pub fn of_share() -> Progress {
-        Progress { is_timed: false, ..Progress::with("{bar:30} {elapsed:>4} {wide_msg}", Some(1)) }
-    }
-
-    /// Sets the length of the bar.
-    pub fn set_share(&self, done: u64, total: u64) {
-        self.bar.update(|state| {
-            state.set_len(total.max(1));
-            state.set_pos(done);
-        });
     }
 
     fn with(template: &str, length: Option<u64>) -> Progress {
@@ -52,7 +45,12 @@ impl Progress {
         } else {
             ProgressBar::hidden()
         };
-        Progress { bar, next: Instant::now(), is_timed: true }
+        Progress { bar, next: Instant::now(), reached: None }
+    }
+
+    /// Sets the part that is done, from 0 to 1.
+    pub fn reach(&mut self, part: f64) {
+        self.reached = Some((part * PARTS as f64) as u64);
     }
 
     /// Prints an event.
@@ -72,9 +70,7 @@ impl Progress {
         if self.bar.is_hidden() {
             output::remark(format!("{:>7.2} s  {line}", at.as_secs_f64()));
         } else {
-            if self.is_timed {
-                self.bar.set_position(at.as_millis() as u64);
-            }
+            self.bar.set_position(self.reached.unwrap_or(at.as_millis() as u64));
             self.bar.set_message(line);
         }
     }

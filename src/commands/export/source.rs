@@ -88,7 +88,7 @@ impl<'a> Source<'a> {
         }
         let (place, cluster, origin, cut) = match (&args.backup, context) {
             (Some(url), _) => {
-                let backup = Backup::open(url, args.key.as_deref()).await.map_err(Failure::failed)?;
+                let backup = Backup::open(url, args.key.as_deref()).await?;
                 if let Some(at) = at.filter(|at| *at > backup.complete()) {
                     let (at, complete) = (date::show(at.0), date::show(backup.complete().0));
                     return Err(Failure::usage(format!(
@@ -135,7 +135,7 @@ impl<'a> Source<'a> {
         mut each: impl FnMut(&Tally, Event<'_>) -> Result<(), Failure>,
     ) -> Result<Tally, Failure> {
         let mut tally = Tally::new(self.origin.layout.clone(), self.end);
-        let (mut progress, begun, mut first, mut count) = (Progress::of_share(), Instant::now(), None, 0);
+        let (mut progress, begun, mut first, mut count) = (Progress::in_parts(), Instant::now(), None, 0);
         let take = |window: &Window| {
             window.transactions().try_for_each(|rows| tally.add(rows, &mut each))?;
             count += window.rows.len();
@@ -143,7 +143,7 @@ impl<'a> Source<'a> {
             if begun.elapsed() >= QUIET {
                 // The number of changes is unknown, so the bar shows the share of the time that they span.
                 let since_first = |it: Timestamp| first.map_or(0, |first| it.0.saturating_sub(first));
-                progress.set_share(since_first(window.until), since_first(self.limit));
+                progress.reach(since_first(window.until) as f64 / since_first(self.limit).max(1) as f64);
                 progress.draw(begun.elapsed(), |_| format!("read {count} changes"));
             }
             Ok(())
@@ -169,7 +169,7 @@ impl<'a> Source<'a> {
             Place::Backup(backup) => {
                 Opening::new(&self.origin, &self.start).try_for_each(|window| take(&window))?;
                 let mut windows = backup.windows(Timestamp(1));
-                while let Some(window) = windows.next().await.map_err(Failure::failed)? {
+                while let Some(window) = windows.next().await? {
                     take(&window)?;
                     if is_last(&window) {
                         break;

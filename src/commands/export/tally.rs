@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, HashMap};
 use drachma_client::books::{self, Ledger};
 use drachma_formats::literals::LedgerWord;
 use drachma_protocol::ids::{AccountId, TxnId};
+use drachma_protocol::message::changes::StreamOrigin;
 use drachma_protocol::message::cut::{CodeTotals, TrialBalance};
 use drachma_protocol::model::{
     Account, AccountName, Change, ChangeFilter, Changed, Flags, Label, LedgerDefinition, PendingState, PendingTransfer,
     Transfer, Transition, TxnName, UserName,
 };
 use drachma_protocol::placement::layout::Layout;
+use drachma_protocol::stream::Books;
 use drachma_protocol::time::{Date, Timestamp};
 
 use super::source::{End, Source, SourceArgs};
@@ -59,7 +61,16 @@ pub(super) struct Tally {
 
 impl Tally {
     pub(super) fn new(layout: Layout, end: End) -> Tally {
-        Tally { layout, end, accounts: HashMap::new(), definitions: BTreeMap::new(), holds: BTreeMap::new() }
+        // The stream creates the reserved accounts only if there are opening ones, but every cluster has them.
+        let empty = Books::new(&StreamOrigin {
+            layout: layout.clone(),
+            accounts: 0,
+            initial_balance: 0,
+            ancestors: Vec::new(),
+        });
+        let reserved = |account| Entry { account, name: None, created_at: Date(0), is_reserved: true, exists: true };
+        let accounts = empty.accounts().map(|it| (it.id, reserved(*it))).collect();
+        Tally { layout, end, accounts, definitions: BTreeMap::new(), holds: BTreeMap::new() }
     }
 
     /// Adds a transaction, and passes its postings and ended holds to `each` if the report has it.
