@@ -17,6 +17,7 @@ pub(crate) use line::{Parsed, grammar, parse_line};
 use self::help::GroupedHelp;
 use crate::commands::backup::BackupArgs;
 use crate::commands::cert::CertArgs;
+use crate::commands::changes::ChangesArgs;
 use crate::commands::config::ConfigCommand;
 use crate::commands::console::ConsoleArgs;
 use crate::commands::log::LogArgs;
@@ -194,6 +195,9 @@ pub fn main() -> ExitCode {
         Command::Ask(Ask::TrialBalance(args)) if args.source.backup.is_some() => {
             commands::block_on(commands::ledger::trial_balance(None, &args, globals.output))
         }
+        Command::Ask(Ask::Changes(ref args @ ChangesArgs { backup: Some(ref url), .. })) => {
+            commands::block_on(commands::changes::of_backup(url, args, globals.output))
+        }
         Command::Ask(asked) => {
             asked.check().and_then(|()| ask(globals, async |context| asked.carry_out(context, globals).await))
         }
@@ -335,6 +339,7 @@ mod tests {
             "lookup --name ab --cancel",
             "log all --txn order-1",
             "run a.csv --ledger EUR --column from=Payer --column ignore=3",
+            "changes --from yesterday --follow --ledger EUR --account a --code 3 --keys k/",
             "lookup ab",
             "lookup ab --at 1 --cancel",
             "lookup ab --key a/b",

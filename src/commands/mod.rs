@@ -8,6 +8,7 @@ pub mod backup;
 pub mod balance;
 pub mod beside;
 pub mod cert;
+pub mod changes;
 pub mod committed;
 pub mod config;
 pub mod console;

@@ -5,6 +5,7 @@
 mod backup;
 mod balance;
 mod books;
+mod changes;
 mod cleanup;
 mod commands;
 mod coordinators;
