@@ -76,6 +76,11 @@ pub(crate) enum Command {
     Shell(ShellArgs),
     #[command(flatten)]
     Ask(Ask),
+    /// Fill a new cluster from a backup
+    #[command(
+        after_help = "Run it with --prepare to get the new cluster's configuration, start that cluster, and run it again."
+    )]
+    Restore(commands::restore::RestoreArgs),
     /// Create, renew or show node and user certificates
     Cert(CertArgs),
     /// Create, list or revoke bearer tokens for the HTTP API
@@ -188,6 +193,7 @@ pub fn main() -> ExitCode {
         Command::Ask(asked) => {
             asked.check().and_then(|()| ask(globals, async |context| asked.carry_out(context, globals).await))
         }
+        Command::Restore(args) => commands::restore::restore(&args, globals),
         Command::Cert(args) => commands::cert::cert(args, globals),
         Command::Token(args) => commands::token::token(args, globals),
         Command::Console(args) => {

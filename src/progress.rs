@@ -62,6 +62,12 @@ impl Progress {
         }
     }
 
+    /// As [`draw`](Progress::draw), for work of which this share, from 0 to 1, is done.
+    pub fn draw_share(&mut self, at: Duration, share: f64, line: impl FnOnce() -> String) {
+        self.draw(at, |_| line());
+        self.bar.set_position((share * self.bar.length().unwrap_or(0) as f64) as u64);
+    }
+
     /// Removes the status line.
     pub fn end(&self) {
         self.bar.finish_and_clear();

@@ -182,7 +182,14 @@ pub(crate) fn map(nodes: &[(u16, String)], groups: &[u16]) -> ClusterMap {
 /// The configuration of node `id` among `nodes`.
 pub(crate) fn config(id: u16, nodes: &[(u16, String)]) -> NodeConfig {
     let map = ShardMap::new(Layout::hash(1), vec![GroupId(1)]);
-    let genesis = Genesis { group: GroupId(1), map, accounts: 0, initial_balance: 0, limits: Limits::default() };
+    let genesis = Genesis {
+        group: GroupId(1),
+        map,
+        accounts: 0,
+        initial_balance: 0,
+        limits: Limits::default(),
+        ancestors: Vec::new(),
+    };
     NodeConfig {
         node: NodeId(id),
         cluster: CLUSTER,

@@ -21,7 +21,10 @@ pub(super) const GROUPS: [(&str, &[&str]); 7] = [
             "whoami",
         ],
     ),
-    ("Administer", &["node", "member", "group", "shard", "reshard", "events", "placement", "cert", "token", "config"]),
+    (
+        "Administer",
+        &["node", "member", "group", "shard", "reshard", "events", "placement", "cert", "token", "config", "restore"],
+    ),
     ("Local cluster", &["up", "down", "start", "stop", "fail"]),
     ("Other", &["shell", "run", "completions", "version"]),
     (TOOLS, &["sim", "check", "chaos", "verify", "bench"]),

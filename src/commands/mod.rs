@@ -35,6 +35,7 @@ pub mod performance;
 pub mod ping;
 pub mod placement;
 pub mod reshard;
+pub mod restore;
 pub mod rights;
 pub mod shard;
 mod statement;

@@ -134,7 +134,14 @@ fn snapshots_do_not_wait_for_what_the_log_refuses() {
         let log = TestLog::new();
         let pure = acts(|_, _, effects, _| {
             let map = ShardMap::new(Layout::hash(1), vec![GROUP]);
-            let genesis = Genesis { group: GROUP, map, accounts: 0, initial_balance: 0, limits: Limits::default() };
+            let genesis = Genesis {
+                group: GROUP,
+                map,
+                accounts: 0,
+                initial_balance: 0,
+                limits: Limits::default(),
+                ancestors: Vec::new(),
+            };
             effects.push(Effect::Persist { token: PersistToken(1), records: record() });
             effects.push(Effect::Snapshot(Ledger::new(0, &genesis).snapshot()));
             effects.push(Effect::ReadSnapshot { slot: Slot(7), offset: 64 });

@@ -22,7 +22,7 @@ use super::{LogEvent, StorageError, load};
 
 pub(super) fn genesis(accounts: u64) -> Genesis {
     let map = ShardMap::new(layout::Layout::hash(1), vec![G1]);
-    Genesis { group: G1, map, accounts, initial_balance: 7, limits: Limits::default() }
+    Genesis { group: G1, map, accounts, initial_balance: 7, limits: Limits::default(), ancestors: Vec::new() }
 }
 
 /// An entry that changes the state.

@@ -129,6 +129,7 @@ pub(super) fn settings(source: &Source<'_>) -> Result<Settings, SettingsError> {
         capacity: capacity(source, &raw.limits)?,
         accounts,
         initial_balance,
+        restore: super::restore::check(source, &raw)?,
         log: log(source, &raw.log)?,
         metrics: None,
         http: http::Http::default(),

@@ -11,6 +11,7 @@ mod node;
 mod placement;
 mod present;
 mod raw;
+mod restore;
 pub mod shape;
 #[cfg(test)]
 mod tests;
@@ -138,6 +139,7 @@ pub struct Settings {
     capacity: Capacity,
     accounts: u64,
     initial_balance: u128,
+    restore: restore::Restore,
     log: LogSettings,
     // See `port_offset` for nodes that share a host.
     metrics: Option<(String, u16)>,
@@ -320,6 +322,7 @@ impl Settings {
             accounts: self.accounts,
             initial_balance: self.initial_balance,
             limits: self.limits,
+            ancestors: self.restore.ancestors.clone(),
         }
     }
 

@@ -100,7 +100,7 @@ fn even_shards(groups: usize, accounts: u64) -> usize {
 }
 
 /// Assigns the first shards to the first group, and so on, as evenly as possible.
-fn spread(count: usize, groups: &[Group]) -> Vec<GroupId> {
+pub(super) fn spread(count: usize, groups: &[Group]) -> Vec<GroupId> {
     (0..count).map(|shard| groups[shard * groups.len() / count].id).collect()
 }
 

@@ -35,10 +35,16 @@ impl Settings {
         if let Some(own) = self.id.filter(|own| *own != id) {
             return wrong(format!("this is the configuration of cluster {own}, but {place} belongs to cluster {id}"));
         }
+        if self.is_restored() && self.restore != founded.restore {
+            return wrong(format!(
+                "{place} belongs to cluster {id}, which was not created with this [restore]; a restore needs empty data directories"
+            ));
+        }
         let written = self.shape();
-        let Settings { founded, map: shards, limits, accounts, initial_balance, .. } = founded;
+        let Settings { founded, map: shards, limits, accounts, initial_balance, restore, .. } = founded;
         let joined =
-            Settings { id: Some(id), founded, map: shards, limits, accounts, initial_balance, ..self }.with_map(map);
+            Settings { id: Some(id), founded, map: shards, limits, accounts, initial_balance, restore, ..self }
+                .with_map(map);
         let warnings = joined.ignored(&written, place).into_iter().chain(joined.missing_read_only()).collect();
         Ok(Settings { warnings, ..joined })
     }
@@ -56,7 +62,10 @@ impl Settings {
         // A configuration may list any of the cluster's nodes, for their addresses.
         let is_known = |line: &&str| self.present.nodes.iter().any(|fact| *line == format!("node {}", fact.node));
         // The default nodes of the placement group change with those, and with zones.
-        let is_compared = |line: &&str| !is_known(line) && !line.starts_with(shape::PLACEMENT_GROUP);
+        // [restore] may be left out once the cluster exists.
+        let is_optional =
+            |line: &str| line.starts_with(shape::PLACEMENT_GROUP) || line.starts_with(super::restore::RESTORED);
+        let is_compared = |line: &&str| !is_known(line) && !is_optional(line);
         let rest = |shape: &str| shape.lines().filter(is_compared).collect::<Vec<_>>().join("\n");
         let difference = |settings: &Settings| shape::difference(&rest(&settings.shape()), &rest(written));
         let (then, now) = (difference(self), difference(&self.as_it_is()));

@@ -40,6 +40,16 @@ pub(super) struct Raw {
     #[serde(default)]
     pub(super) chaos: Chaos,
     pub(super) tls: Option<Tls>,
+    pub(super) restore: Option<Restore>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Restore {
+    pub(super) cut: Spanned<String>,
+    #[serde(default)]
+    pub(super) ancestors: Vec<Spanned<String>>,
+    pub(super) nonce: Spanned<String>,
 }
 
 #[derive(Debug, Deserialize)]

@@ -41,6 +41,7 @@ pub(super) fn shape(settings: &Settings) -> String {
     lines.push(format!("limit sessions {}", limits.sessions));
     lines.push(format!("limit session_lifetime {}", units::show_span(limits.session_lifetime)));
     lines.push(format!("limit in_doubt_per_group {}", limits.in_doubt_per_group));
+    lines.extend(settings.restore.lines());
     lines.push(String::new());
     lines.join("\n")
 }
@@ -109,6 +110,7 @@ fn write_founding(
     write_placement(out, settings)?;
     let (accounts, balance) = (settings.accounts, settings.initial_balance);
     writeln!(out, "\n[data_set]\naccounts = {accounts}\ninitial_balance = \"{balance}\"")?;
+    out.push_str(&settings.restore.table());
     let limits = &settings.limits;
     writeln!(out, "\n[limits]\nwaiting = {}\nsessions = {}", limits.waiting, limits.sessions)?;
     writeln!(out, "session_lifetime = \"{}\"", units::show_span(limits.session_lifetime))?;

@@ -84,7 +84,14 @@ fn genesis_of(group: GroupId, groups: u64) -> Genesis {
     };
     let owners = [GROUP, OTHER].into_iter().take(groups as usize).collect();
     let map = ShardMap::new(Layout::Range((0..groups).map(range).collect()), owners);
-    Genesis { group, map, accounts: groups * ACCOUNTS, initial_balance: 1 << 60, limits: Limits::default() }
+    Genesis {
+        group,
+        map,
+        accounts: groups * ACCOUNTS,
+        initial_balance: 1 << 60,
+        limits: Limits::default(),
+        ancestors: Vec::new(),
+    }
 }
 
 fn codec(rounds: usize) -> usize {

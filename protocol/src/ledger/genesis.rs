@@ -1,8 +1,8 @@
 //! A group's initial state and limits.
 
-use crate::ids::GroupId;
+use crate::ids::{ClusterId, GroupId};
 use crate::placement::map::ShardMap;
-use crate::time::Span;
+use crate::time::{Span, Timestamp};
 use crate::wire::codec::{Decode, DecodeError, Encode, Reader};
 
 /// The initial state of a group. Derived from the cluster's configuration, and the same on every replica.
@@ -18,6 +18,19 @@ pub struct Genesis {
     pub initial_balance: u128,
     /// The limits that apply uses.
     pub limits: Limits,
+    /// For a restored cluster: the clusters from which it descends, each with its cut; that of the backup is the last.
+    pub ancestors: Vec<(ClusterId, Timestamp)>,
+}
+
+impl Genesis {
+    /// The map of the group's first state. In a restored cluster its shards belong to [`GroupId::NONE`] until they arrive from
+    /// the backup, with their opening accounts.
+    pub(crate) fn first_map(&self) -> ShardMap {
+        let mut map = self.map.clone();
+        let awaited = map.owners.iter_mut().filter(|owner| **owner == self.group && !self.ancestors.is_empty());
+        awaited.for_each(|owner| *owner = GroupId::NONE);
+        map
+    }
 }
 
 /// Limits used when applying entries. They are the same on all replicas, and part of the cluster's identity.

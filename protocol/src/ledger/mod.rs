@@ -34,6 +34,7 @@ mod meter;
 mod moves;
 mod query;
 mod replies;
+mod restore;
 mod section;
 mod sessions;
 mod shards;
@@ -79,6 +80,7 @@ pub use query::read::{QueryState, ReadState};
 pub(crate) use query::sums::Summing;
 pub use query::timeline::{Change, Changed, Timeline};
 pub use query::totals::TotalsScan;
+pub use restore::{Restore, RestoreError, ShardTables};
 pub(crate) use shards::evaluate::{replies_of, swapped_of};
 pub use state::{LedgerState, View};
 

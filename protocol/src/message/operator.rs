@@ -12,7 +12,9 @@ use crate::message::load::{Measurement, NodeReport};
 use crate::message::members::{
     AcceptLossCall, CloseDone, ClusterCall, ClusterDone, ClusterPage, FollowerStatus, MembersCall, MembersDone,
 };
-use crate::message::moves::{AccountOrder, CancelReason, DeparturePhase, MoveOrder, OrderResult, Skip};
+use crate::message::moves::{
+    AccountOrder, CancelReason, CopyProgress, DeparturePhase, MoveMessage, MoveOrder, OrderResult, Skip,
+};
 use crate::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventsCall, EventsPage, PlacementCall, PlacementPage,
 };
@@ -21,7 +23,7 @@ use crate::placement::cluster::ClusterOrder;
 use crate::placement::guests::GuestList;
 use crate::placement::map::{Ownership, ShardMap};
 use crate::time::Date;
-use crate::wire::codec::{wire_enum, wire_tags};
+use crate::wire::codec::{DecodeError, from_slice, to_vec, wire_enum, wire_tags};
 use crate::wire::tolerant::{strict, strict_field, tolerant};
 
 /// An operator's request. Goes to a group, except where noted.
@@ -102,6 +104,8 @@ pub enum OperatorCall {
     Guests(GuestsCall),
     /// Where some accounts are in a group, and whether they can move.
     Whereabouts(WhereaboutsCall),
+    /// Copy a shard from a backup. Only for the leader of the group that waits for it.
+    Restore(RestoreCall),
 }
 wire_enum!(OperatorCall {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
@@ -110,7 +114,7 @@ wire_enum!(OperatorCall {
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     40 => Load, 41 => Measure, 42 => Activity,
-    50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts,
+    50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts, 60 => Restore,
 });
 
 impl OperatorCall {
@@ -129,6 +133,7 @@ impl OperatorCall {
                 | OperatorCall::AcceptLoss(_)
                 | OperatorCall::Catalog(_)
                 | OperatorCall::MoveAccounts(_)
+                | OperatorCall::Restore(_)
                 | Resume(_)
         )
     }
@@ -221,6 +226,8 @@ pub enum OperatorAnswer {
     Guests(GuestsPage),
     /// To [`OperatorCall::Whereabouts`].
     Whereabouts(WhereaboutsPage),
+    /// To [`OperatorCall::Restore`].
+    Restore(RestoreDone),
 }
 wire_enum!(OperatorAnswer {
     1 => LeaderStatus, 2 => ReplicaStatus, 3 => NodeStatus, 4 => Accounts, 5 => Posted, 6 => PostedDigest, 7 => Log,
@@ -229,7 +236,7 @@ wire_enum!(OperatorAnswer {
     22 => ChangeCluster, 23 => Close, 24 => Problems, 25 => AcceptLoss, 26 => Resume,
     28 => Catalog, 29 => Events, 30 => Event, 31 => Placement,
     40 => Load, 41 => Measure, 42 => Activity,
-    50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts,
+    50 => MoveAccounts, 51 => AccountOrder, 52 => Guests, 53 => Whereabouts, 60 => Restore,
 });
 
 strict_field!(LeaderPhase, LeaderTransferEnd, ReplaceDiskEnd, MoveOrder, OrderResult, MovePhase, CancelReason);
@@ -238,6 +245,7 @@ tolerant! {
     ReplicaStatus, NodeStatus, AccountsPage, PostedPage, PostedDigest, LogPage, InDoubtPage, Totals, OutcomesPage,
     Performance, LeaderTransferDone, KeysPage, ReplaceDiskDone, Founding, ShardsPage, MoveCall, MoveDone, MovesPage,
     MoveAccountsCall, AccountOrderCall, AccountOrderPage, GuestsCall, GuestsPage, WhereaboutsCall, WhereaboutsPage,
+    RestoreCall, RestoreDone,
 }
 
 /// The argument of calls that have none yet.
@@ -806,6 +814,49 @@ pub struct MoveCall {
 pub struct MoveDone {
     /// The result.
     pub result: OrderResult,
+}
+
+/// A step in the copy of a shard from a backup. May be repeated.
+#[derive(Clone, Deserialize, Eq, PartialEq, Serialize)]
+pub struct RestoreCall {
+    /// An encoded [`MoveMessage`] of [`GroupId::NONE`]: an offer, a piece, or a commit.
+    pub message: Bytes,
+}
+
+impl RestoreCall {
+    /// The call with this message.
+    pub fn new(message: &MoveMessage) -> RestoreCall {
+        RestoreCall { message: to_vec(message).into() }
+    }
+}
+
+/// Without the rows, because the audit log shows every call that changes the cluster.
+impl std::fmt::Debug for RestoreCall {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RestoreCall").field("bytes", &self.message.len()).finish()
+    }
+}
+
+/// The response to [`RestoreCall`], once the message has taken effect.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct RestoreDone {
+    /// The encoded [`CopyProgress`]; empty if the group does not wait for the shard, or no longer.
+    pub progress: Bytes,
+}
+
+impl RestoreDone {
+    /// The response with this progress.
+    pub fn new(progress: Option<CopyProgress>) -> RestoreDone {
+        RestoreDone { progress: progress.map(|it| to_vec(&it).into()).unwrap_or_default() }
+    }
+
+    /// The progress; `None` if the group does not wait for the shard.
+    ///
+    /// # Errors
+    /// If it is malformed.
+    pub fn decoded(&self) -> Result<Option<CopyProgress>, DecodeError> {
+        (!self.progress.is_empty()).then(|| from_slice(&self.progress)).transpose()
+    }
 }
 
 /// The moves of which a group is the source.

@@ -80,6 +80,7 @@ pub(super) fn genesis() -> Genesis {
         accounts: 100,
         initial_balance: 10,
         limits: Limits::default(),
+        ancestors: Vec::new(),
     }
 }
 

@@ -34,7 +34,14 @@ fn replica() -> Replica {
 fn replica_of(recovered: Recovered) -> Replica {
     let range = AccountRange { first: AccountId(1), last: AccountId(10) };
     let map = ShardMap::new(Layout::Range(vec![range]), vec![GROUP]);
-    let genesis = Genesis { group: GROUP, map, accounts: 10, initial_balance: 10, limits: Limits::default() };
+    let genesis = Genesis {
+        group: GROUP,
+        map,
+        accounts: 10,
+        initial_balance: 10,
+        limits: Limits::default(),
+        ancestors: Vec::new(),
+    };
     let config = ReplicaConfig {
         node: NodeId(1),
         group: GROUP,

@@ -36,8 +36,8 @@ use drachma_protocol::message::operator::{
     KeysCall, KeysPage, KindPerformance, LeaderPhase, LeaderStatus, LeaderTransferCall, LeaderTransferDone,
     LeaderTransferEnd, LedgerTotals, LogPage, MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovesPage,
     NoArguments, NodeStatus, OperatorAnswer, OperatorCall, OutcomesCall, OutcomesPage, PageCall, Performance,
-    PostedDigest, PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd, ReplicaStatus, ShardStatus, ShardsPage,
-    Totals, Whereabouts, WhereaboutsCall, WhereaboutsPage,
+    PostedDigest, PostedPage, ReplaceDiskCall, ReplaceDiskDone, ReplaceDiskEnd, ReplicaStatus, RestoreCall,
+    RestoreDone, ShardStatus, ShardsPage, Totals, Whereabouts, WhereaboutsCall, WhereaboutsPage,
 };
 use drachma_protocol::message::placer::{
     CatalogCall, CatalogDone, EventCall, EventPage, EventSummary, EventsCall, EventsPage, PlacementCall, PlacementPage,
@@ -216,7 +216,7 @@ fn every_definition_is_the_codes() {
         MovesPage, MoveStatus,
         MoveAccountsCall, AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, GuestsCall, GuestsPage,
         WhereaboutsCall, WhereaboutsPage, Whereabouts, HistoryStatus, FollowerStatus, MembersCall, MembersDone, ClusterPage, ClusterCall, ClusterDone, CloseDone,
-        ProblemsPage, Problem, AcceptLossCall,
+        ProblemsPage, Problem, AcceptLossCall, RestoreCall, RestoreDone,
     );
     choices!(definitions, checked, owned, KINDS: Call, Response, Layout, OperatorCall, OperatorAnswer, Condition, Operation, Reply, WriteResult, ListOf, ListedRows, MoveAction, ClusterOrder, ClusterResult);
     choices!(definitions, checked, named, ALL: Caller, Refusal, CommandKind, Reason, CreateResult, Why, LeaderPhase, Sides, LeaderTransferEnd, ReplaceDiskEnd, Level, PendingState, FailpointStep, Skip, OrderResult, MovePhase, CancelReason, MembersResult, GroupStage, GroupKind, CloseResult, Impact);

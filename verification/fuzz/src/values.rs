@@ -49,7 +49,14 @@ pub(crate) fn shard_map() -> ShardMap {
 pub(crate) fn genesis() -> Genesis {
     let limits = Limits { waiting: 6, sessions: 3, session_lifetime: Span::from_millis(500), in_doubt_per_group: 4 };
     // One id of each range remains to be created.
-    Genesis { group: OWN, map: shard_map(), accounts: 3 * ACCOUNTS - 1, initial_balance: 20, limits }
+    Genesis {
+        group: OWN,
+        map: shard_map(),
+        accounts: 3 * ACCOUNTS - 1,
+        initial_balance: 20,
+        limits,
+        ancestors: Vec::new(),
+    }
 }
 
 /// The directory id of a node.

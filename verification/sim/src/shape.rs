@@ -148,6 +148,7 @@ impl Shape {
             accounts: self.accounts,
             initial_balance: self.initial_balance,
             limits: self.limits,
+            ancestors: Vec::new(),
         }
     }
 

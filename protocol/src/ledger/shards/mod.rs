@@ -159,6 +159,7 @@ impl Shards {
     /// # Panics
     /// If the opening balances of a shard do not fit 128 bits; configuration loading rules that out.
     pub(crate) fn new(seed: u64, genesis: &Genesis, parts: usize) -> Shards {
+        let genesis = &Genesis { map: genesis.first_map(), ..genesis.clone() };
         let mut shards = Shards::empty(seed, genesis.group, genesis.map.clone(), &[], Slot(0), parts);
         accounts::open(&mut shards, genesis);
         shards

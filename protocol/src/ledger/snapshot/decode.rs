@@ -463,9 +463,9 @@ impl SnapshotDecoder {
         if head.limits != genesis.limits {
             return Err(SnapshotDecodeError::Shape("limits"));
         }
-        let (map, own) = (&head.map, &genesis.map);
+        let map = &head.map;
         // The layout never changes, and a shard changes its group only with its term.
-        let mut expected = own.clone();
+        let mut expected = genesis.first_map();
         if map.check().is_ok() {
             expected.learn(map.moved());
         }

@@ -60,7 +60,7 @@ pub(super) fn genesis(group: GroupId, limits: Limits) -> Genesis {
     let range = |first, last| AccountRange { first: AccountId(first), last: AccountId(last) };
     let layout = Layout::Range(vec![range(1, 10), range(11, 20), range(101, 110)]);
     let map = ShardMap::new(layout, vec![G1, G2, G1]);
-    Genesis { group, map, accounts: 20, initial_balance: 10, limits }
+    Genesis { group, map, accounts: 20, initial_balance: 10, limits, ancestors: Vec::new() }
 }
 
 /// A ledger, and the log that it has applied.

@@ -68,7 +68,14 @@ mod tests {
     fn genesis() -> Genesis {
         let range = AccountRange { first: AccountId(1), last: AccountId(100) };
         let map = ShardMap::new(Layout::Range(vec![range]), vec![GROUP]);
-        Genesis { group: GROUP, map, accounts: 100, initial_balance: 1_000_000, limits: Limits::default() }
+        Genesis {
+            group: GROUP,
+            map,
+            accounts: 100,
+            initial_balance: 1_000_000,
+            limits: Limits::default(),
+            ancestors: Vec::new(),
+        }
     }
 
     /// An entry with `count` transfers, possibly more than one turn applies.

@@ -62,6 +62,7 @@
 //! target's majority the shard keeps serving, unless the move is committed: then it waits for both groups.
 
 mod imports;
+mod restore;
 mod source;
 mod stream;
 #[cfg(test)]
@@ -89,6 +90,7 @@ use crate::planted::{Bug, planted};
 use crate::role::{Event, Summary};
 use crate::time::Time;
 use imports::Imports;
+use restore::Restoring;
 use source::Source;
 use stream::{GroupPace, gentle_window};
 
@@ -115,6 +117,7 @@ pub struct Serving {
     open: Vec<ShardId>,
     proposals: Vec<MoveCommand>,
     imports: Imports,
+    restoring: Restoring,
     /// The bytes that copies may still take on the fullest disk of this group.
     room: u64,
     /// The pace of its moves, and when a piece that waits for it is due.
@@ -237,6 +240,7 @@ impl Serving {
     /// Tells the leader which shards take every write, before it gets the command that closes one (hazard G29).
     fn tell_open(&mut self, cx: &mut Context<'_>) {
         let mut open = cx.shared.map.plain_shards_of(cx.shared.me.group);
+        open.retain(|shard| !self.restoring.awaited.contains(shard));
         for (id, _) in self.sources.iter().filter(|(_, source)| source.is_closing()) {
             open.retain(|shard| *shard != id.shard && !id.is_of_accounts()); // Accounts may be in any shard.
         }
@@ -260,6 +264,7 @@ impl Service for Serving {
             open: serve.map.plain_shards_of(cx.shared.me.group),
             proposals: Vec::new(),
             imports: Imports::default(),
+            restoring: Restoring::new(&serve.map),
             room: u64::MAX,
             pace: Default::default(),
         }
@@ -267,8 +272,11 @@ impl Service for Serving {
 
     // Refuses all waiting orders. They may still take effect, and can be repeated.
     fn end(&mut self, follow: &Follow, cx: &mut Context<'_>) {
-        let refusals =
-            std::mem::take(&mut self.orders).into_values().map(|origin| (origin, Response::Refused(refused(follow))));
+        let restores = self.restoring.calls.drain(..).map(|(origin, ..)| origin);
+        let refusals = std::mem::take(&mut self.orders)
+            .into_values()
+            .chain(restores)
+            .map(|origin| (origin, Response::Refused(refused(follow))));
         cx.shared.answers.tell(refusals, cx.effects);
     }
 
@@ -295,6 +303,8 @@ impl Service for Serving {
                 let of_shard = self.sources.remove(&id).filter(|_| !id.is_of_accounts());
                 self.ended.extend(of_shard.map(|source| (id.shard, source.last_status(cx))));
             }
+            MoveOutput::Progress(it) if it.stream.id.source == GroupId::NONE => self.restoring.on_progress(it, cx),
+            MoveOutput::Ended(id) if id.source == GroupId::NONE => self.restoring.on_ended(id, cx),
             MoveOutput::Progress(it) if it.stream.id.source != here => {
                 self.imports.on_progress(it.stream, it.pieces);
                 cx.send(it.stream.id.source, None, TxnMessage::Move(MoveMessage::Progress(it)));
@@ -329,7 +339,7 @@ impl Service for Serving {
         }
     }
 
-    fn on_request(phase: &mut Phase<Serving>, origin: Origin, request: Request, _: Grant, cx: &mut Context<'_>) {
+    fn on_request(phase: &mut Phase<Serving>, origin: Origin, request: Request, by: Grant, cx: &mut Context<'_>) {
         let response = match (phase, request.call) {
             _ if request.group != cx.shared.me.group => Response::refused(Why::WrongNode),
             (Phase::Following(follow), _) => Response::Refused(refused(follow)),
@@ -338,6 +348,9 @@ impl Service for Serving {
             }
             (Phase::Serving(serving), Call::Operator(OperatorCall::MoveAccounts(call))) => {
                 return serving.on_account_order(origin, call.order, cx);
+            }
+            (Phase::Serving(serving), Call::Operator(OperatorCall::Restore(call))) => {
+                return serving.on_restore(origin, &call, &by, cx);
             }
             (Phase::Serving(serving), Call::Operator(OperatorCall::Close(_))) => {
                 return serving.propose_order(origin, MoveCommand::Close, cx);

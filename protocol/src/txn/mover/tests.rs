@@ -93,6 +93,7 @@ impl World {
                 accounts: 30,
                 initial_balance: 10,
                 limits: Limits::default(),
+                ancestors: Vec::new(),
             };
             let mover =
                 Mover::new(TxnConfig { ping_after: None, ..TxnConfig::new(address(index), routes, map.clone(), 7) });

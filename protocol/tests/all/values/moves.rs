@@ -10,7 +10,7 @@ use drachma_protocol::message::moves::{
 use drachma_protocol::message::operator::{
     AccountMoveStatus, AccountOrderCall, AccountOrderPage, AccountOrderStatus, GuestsCall, GuestsPage,
     MoveAccountsCall, MoveCall, MoveDone, MovePhase, MoveStatus, MovesPage, NoArguments, OperatorAnswer, OperatorCall,
-    ShardStatus, ShardsPage, Whereabouts, WhereaboutsCall, WhereaboutsPage,
+    RestoreCall, RestoreDone, ShardStatus, ShardsPage, Whereabouts, WhereaboutsCall, WhereaboutsPage,
 };
 use drachma_protocol::message::txn::{AskGuests, LogPosition};
 use drachma_protocol::placement::guests::{GuestList, Location};
@@ -168,6 +168,7 @@ pub(super) fn call() -> BoxedStrategy<OperatorCall> {
         u64s().prop_map(|number| OperatorCall::AccountOrder(AccountOrderCall { number })),
         shard().prop_map(|from| OperatorCall::Guests(GuestsCall { from })),
         vec(account_id(), 0..4).prop_map(|accounts| OperatorCall::Whereabouts(WhereaboutsCall { accounts })),
+        piece().prop_map(|piece| OperatorCall::Restore(RestoreCall::new(&MoveMessage::Piece(piece)))),
     ]
     .boxed()
 }
@@ -236,6 +237,7 @@ fn account_answer() -> BoxedStrategy<OperatorAnswer> {
         option::of(order).prop_map(|order| OperatorAnswer::AccountOrder(AccountOrderPage { order })),
         page.prop_map(OperatorAnswer::Guests),
         vec(found, 0..3).prop_map(|accounts| OperatorAnswer::Whereabouts(WhereaboutsPage { accounts })),
+        Just(OperatorAnswer::Restore(RestoreDone::new(None))),
     ]
     .boxed()
 }

@@ -126,7 +126,14 @@ impl Setup {
 
     /// The initial state of a group. Accounts 1 and 2 are in the first shard, 3 and 4 in the last.
     pub(super) fn genesis(self, group: GroupId) -> Genesis {
-        Genesis { group, map: self.map(), accounts: self.funded, initial_balance: BALANCE, limits: Limits::default() }
+        Genesis {
+            group,
+            map: self.map(),
+            accounts: self.funded,
+            initial_balance: BALANCE,
+            limits: Limits::default(),
+            ancestors: Vec::new(),
+        }
     }
 }
 

@@ -75,7 +75,7 @@ struct Run<'a> {
 fn genesis() -> Genesis {
     let all = AccountRange { first: AccountId(1), last: AccountId(2) };
     let map = ShardMap::new(Layout::Range(vec![all]), vec![GROUP]);
-    Genesis { group: GROUP, map, accounts: 2, initial_balance: 1000, limits: Limits::default() }
+    Genesis { group: GROUP, map, accounts: 2, initial_balance: 1000, limits: Limits::default(), ancestors: Vec::new() }
 }
 
 /// A client's command: transfers that differ only in their number.

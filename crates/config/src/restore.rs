@@ -1,0 +1,85 @@
+//! `[restore]`: a cluster that is founded without data, and gets it from a backup.
+
+use drachma_protocol::ids::ClusterId;
+use drachma_protocol::message::changes::StreamOrigin;
+use drachma_protocol::placement::map::ShardMap;
+use drachma_protocol::stream::ChangeCursor;
+use drachma_protocol::time::Timestamp;
+use toml::Spanned;
+
+use super::{Settings, SettingsError, Source, placement, raw, shape};
+
+/// How the lines of a restore begin in a shape.
+pub(super) const RESTORED: &str = "restored";
+
+/// Where a cluster's data comes from. Part of the founding.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct Restore {
+    /// The clusters from which it descends, each with its cut; that of the backup is the last. Empty without `[restore]`.
+    pub(super) ancestors: Vec<(ClusterId, Timestamp)>,
+    /// Gives two restores of one cut different cluster ids.
+    nonce: String,
+}
+
+pub(super) fn check(source: &Source<'_>, raw: &raw::Raw) -> Result<Restore, SettingsError> {
+    let Some(raw::Restore { cut, ancestors, nonce }) = &raw.restore else { return Ok(Restore::default()) };
+    let read = |text: &Spanned<String>| match text.get_ref().parse() {
+        Ok(ChangeCursor { cluster, timestamp, txn: None }) if timestamp.0 > 0 => Ok((cluster, timestamp)),
+        _ => Err(source.error(text.span(), "this is not a cut; `drachma restore URL --prepare FILE` writes [restore]")),
+    };
+    let ancestors = ancestors.iter().chain([cut]).map(read).collect::<Result<Vec<_>, _>>()?;
+    if let Some(id) = &raw.cluster.id {
+        let own: ClusterId = source.id(id)?;
+        if ancestors.iter().any(|(ancestor, _)| *ancestor == own) {
+            return Err(source.error(id.span(), "a restored cluster needs a new id; leave `id` out"));
+        }
+    }
+    let text = nonce.get_ref();
+    if !(1..=64).contains(&text.len()) || !text.chars().all(|c| c.is_ascii_alphanumeric()) {
+        return Err(source.error(nonce.span(), "nonce must have 1 to 64 letters and digits"));
+    }
+    Ok(Restore { ancestors, nonce: text.clone() })
+}
+
+impl Restore {
+    fn cuts(&self) -> impl Iterator<Item = ChangeCursor> {
+        self.ancestors.iter().map(|(cluster, cut)| ChangeCursor::before(*cluster, *cut))
+    }
+
+    /// Its lines in a shape.
+    pub(super) fn lines(&self) -> impl Iterator<Item = String> {
+        self.cuts().map(|cut| format!("{RESTORED} from {cut}, nonce {}", self.nonce))
+    }
+
+    /// Its table in `cluster.toml`, if it has one.
+    pub(super) fn table(&self) -> String {
+        let mut cuts = Vec::from_iter(self.cuts().map(|cut| format!("\"{cut}\"")));
+        let Some(cut) = cuts.pop() else { return String::new() };
+        format!("\n[restore]\ncut = {cut}\nancestors = [{}]\nnonce = \"{}\"\n", cuts.join(", "), self.nonce)
+    }
+}
+
+impl Settings {
+    /// Whether the cluster gets its data from a backup.
+    pub fn is_restored(&self) -> bool {
+        !self.restore.ancestors.is_empty()
+    }
+
+    /// The `cluster.toml` of a new cluster with these nodes and groups, for the backup of `cluster` up to `cut`. It has the backup's
+    /// layout (hazard B16), with the shards spread evenly. `nonce` should be random.
+    ///
+    /// # Panics
+    /// If the layout is invalid.
+    pub fn for_restore(&self, (cluster, cut): (ClusterId, Timestamp), origin: &StreamOrigin, nonce: u128) -> String {
+        let earlier = origin.ancestors.iter().map(|(ancestor, own)| (*ancestor, cut.min(*own)));
+        let settings = Settings {
+            id: None,
+            map: ShardMap::new(origin.layout.clone(), placement::spread(origin.layout.shards(), &self.groups)),
+            accounts: origin.accounts,
+            initial_balance: origin.initial_balance,
+            restore: Restore { ancestors: earlier.chain([(cluster, cut)]).collect(), nonce: format!("{nonce:032x}") },
+            ..self.clone()
+        };
+        shape::to_toml(&settings, &self.read_only)
+    }
+}

@@ -1,0 +1,312 @@
+//! Turns the changes of a backup into the pieces of one move for each shard. The source of these moves is [`GroupId::NONE`].
+//!
+//! Every account goes to its birth shard. The pieces depend only on the changes, so a restore that was interrupted makes the same
+//! ones again, and leaves out those that the cluster has. Each piece carries a hash of all rows up to it, which the target repeats
+//! in its progress: the seal covers only the tables, and this covers the history.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::history::balances::{AccountTotals, BalanceChange, BalanceRow, Cause};
+use super::history::outcomes::OutcomeRow;
+use super::history::posted::{PostedRow, with_sides};
+use super::history::residents::Stay;
+use super::history::transitions::TransitionRow;
+use super::moves::ShardRow;
+use super::shards::Shards;
+use super::shards::accounts::Standing;
+use super::shards::copy::{ShardCopy, TableRow};
+use super::shards::key_changes::KeyChangeRow;
+use super::shards::pending::PendingRow;
+use super::users::{Stamp, UserNumber, Users};
+use crate::ids::{AccountId, GroupId, MoveId, ShardId, Slot, Term, TransferId};
+use crate::message::command::Capacity;
+use crate::message::moves::{HistoryCursor, MoveEnd, Offer, Piece, Seal, StreamId};
+use crate::model::{
+    Account, BalancesAt, Change, Changed, Decided, Flags, Key, PendingState, PendingTransfer, Posted, Posting,
+    PostingKind, Transfer, Transition, UserName, Value,
+};
+use crate::placement::layout::Layout;
+use crate::placement::map::ShardMap;
+use crate::stream::Books;
+use crate::time::{Date, Moment, Timestamp};
+use crate::wire::codec::Encode;
+
+/// Size of a piece in bytes. The rows of its last transaction may exceed that.
+const PIECE_BYTES: usize = 32 * 1024;
+
+/// Makes the pieces of all shards: first the history, transaction by transaction, then the tables, shard by shard.
+pub struct Restore {
+    /// No group has a shard in it.
+    map: ShardMap,
+    cut: Timestamp,
+    /// The latest date so far.
+    date: Date,
+    users: Users,
+    lanes: Vec<Lane>,
+    /// The shards whose next piece is full.
+    full: BTreeSet<ShardId>,
+    ready: Vec<Piece>,
+}
+
+/// The stream of one shard.
+#[derive(Clone, Default)]
+struct Lane {
+    /// The number of finished pieces, and the hash of their rows.
+    pieces: u64,
+    hash: u64,
+    /// The rows of the next piece, and the users that they have named.
+    rows: Vec<u8>,
+    users: BTreeSet<UserNumber>,
+}
+
+/// What one shard has of the books at the cut.
+pub struct ShardTables<'a> {
+    shard: ShardId,
+    accounts: Vec<(&'a Account, Standing)>,
+    holds: Vec<(PendingTransfer, Option<&'a UserName>)>,
+    keys: Vec<(&'a Key, &'a Value)>,
+    outcome_sum: u128,
+}
+
+/// The books have something that a shard cannot take.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("the backup cannot be restored: shard {0} would have {1}")]
+pub struct RestoreError(ShardId, &'static str);
+
+impl Restore {
+    /// A restore of all changes below `cut`.
+    ///
+    /// # Panics
+    /// If the layout is invalid.
+    pub fn new(layout: &Layout, cut: Timestamp) -> Restore {
+        Restore {
+            map: ShardMap::new(layout.clone(), vec![GroupId::NONE; layout.shards()]),
+            cut,
+            date: Date(0),
+            users: Users::default(),
+            lanes: vec![Lane::default(); layout.shards()],
+            full: BTreeSet::new(),
+            ready: Vec::new(),
+        }
+    }
+
+    /// Begins the copy of a shard, or asks how far it is. The target checks the size when it gets the seal.
+    pub fn offer(shard: ShardId) -> Offer {
+        let id = MoveId { shard, term: Term(1), source: GroupId::NONE, ..MoveId::default() };
+        Offer {
+            stream: StreamId { id, ..StreamId::default() },
+            size: Capacity { accounts: 0, key_bytes: 0, key_change_bytes: 0 },
+        }
+    }
+
+    /// Makes a complete copy serve. Send the first one when all copies are complete.
+    pub fn end(&self, shard: ShardId) -> MoveEnd {
+        let committed = Some(Moment { date: self.date, timestamp: self.cut });
+        MoveEnd { id: Restore::offer(shard).stream.id, committed, term: Term(0) }
+    }
+
+    /// The pieces that were finished since the last call, in order for each shard.
+    pub fn pieces(&mut self) -> Vec<Piece> {
+        std::mem::take(&mut self.ready)
+    }
+
+    /// Adds the history of a transaction. `books` are those right after it.
+    pub fn add(&mut self, transaction: &[Change], books: &Books) {
+        let Some(first) = transaction.first() else { return };
+        let stamp = Stamp::new(first.at, self.users.number(first.by.as_ref()), first.txn);
+        self.date = self.date.max(stamp.date);
+        for change in transaction {
+            match &change.what {
+                Changed::Posted(posting) => self.add_posting(posting, stamp),
+                Changed::Outcome(decided) => self.add_outcome(decided, stamp),
+                Changed::Transition(transition) => {
+                    for shard in self.shards_of(transition.accounts()) {
+                        let Some(transition) = transition.among(self.is_in(shard)) else { continue };
+                        self.push(shard, stamp.by, &ShardRow::Transition(TransitionRow { transition, stamp, stay: 0 }));
+                    }
+                }
+                Changed::Key(_) => {}
+            }
+        }
+        for row in balance_rows(transaction, books, stamp) {
+            let Some(shard) = self.map.shard_of(row.after.account) else { continue };
+            self.push(shard, UserNumber::NONE, &ShardRow::Balances(row));
+        }
+        // Only now: a transaction's postings are found right before its outcome, so no other shard's piece may come between.
+        self.finish_full();
+    }
+
+    fn add_posting(&mut self, &Posting { transfer, sides, kind }: &Posting, stamp: Stamp) {
+        let transaction = (kind == PostingKind::Within).then_some(stamp.txn);
+        let whole = Posted { transfer, sides, posted_at: stamp.date, transaction };
+        let (named, lead) = (kind == PostingKind::Alone, stamp.moment().lead());
+        for shard in self.shards_of([transfer.debit, transfer.credit]) {
+            let Some(posted) = with_sides(whole, self.is_in(shard)) else { continue };
+            self.push(shard, stamp.by, &ShardRow::Posted(PostedRow { posted, named, by: stamp.by, stay: 0, lead }));
+        }
+    }
+
+    fn add_outcome(&mut self, decided: &Decided, stamp: Stamp) {
+        // An id under an account outside all ranges belongs to no shard. It is rejected again for the same reason.
+        let Some(shard) = self.map.shard_of(decided.id.first) else { return };
+        let row = OutcomeRow {
+            digest: decided.digest.unwrap_or_default(),
+            any: decided.digest.is_none(),
+            outcome: decided.outcome,
+            at: stamp.moment(),
+            within: Some(stamp.txn).filter(|whole| *whole != decided.id),
+            posted: 0,
+            records: 0,
+            by: stamp.by,
+            is_pinned: false,
+            stay: 0,
+            blame: decided.blame,
+        };
+        self.push(shard, stamp.by, &ShardRow::Outcome((decided.id, row, decided.record.clone())));
+    }
+
+    /// Divides the books at the cut among the shards. Pass each part to [`seal`](Restore::seal).
+    pub fn tables<'a>(&self, books: &'a Books) -> Vec<ShardTables<'a>> {
+        let empty = |shard| {
+            let outcome_sum = if shard == 0 { books.outcome_sum() } else { 0 };
+            ShardTables { shard: ShardId(shard), accounts: vec![], holds: vec![], keys: vec![], outcome_sum }
+        };
+        let mut all = Vec::from_iter((0..self.lanes.len() as u16).map(empty));
+        for account in books.accounts() {
+            let Some(shard) = self.map.shard_of(account.id) else { continue };
+            let standing = if books.has_posted(account.id) { Standing::Posted } else { Standing::Unused };
+            all[usize::from(shard.0)].accounts.push((account, standing));
+        }
+        for (hold, by) in books.holds() {
+            for shard in self.shards_of([hold.transfer.debit, hold.transfer.credit]) {
+                let sides = hold.sides.among(&hold.transfer, self.is_in(shard));
+                all[usize::from(shard.0)].holds.extend(sides.map(|sides| (hold.with_sides(sides), by)));
+            }
+        }
+        for (key, value) in &books.keys {
+            all[usize::from(self.map.shard_of_key(key).0)].keys.push((key, value));
+        }
+        all
+    }
+
+    /// Adds the tables of a shard, and makes its last piece, which has the seal.
+    ///
+    /// # Errors
+    /// If a group would not take them.
+    pub fn seal(&mut self, tables: ShardTables<'_>) -> Result<(), RestoreError> {
+        let ShardTables { shard, accounts, holds, keys, outcome_sum } = tables;
+        let accounts = (0..).zip(accounts).map(|(at, (account, standing))| TableRow::Account((at, *account, standing)));
+        let holds = Vec::from_iter((0..).zip(holds).map(|(at, (pending, by))| {
+            let row = PendingRow { pending, look_at: pending.expires_at, by: self.users.number(by) };
+            TableRow::Pending((at, Some(row)))
+        }));
+        let keys = keys.into_iter().map(|(key, value)| TableRow::Key((key.clone(), Some(value.clone()))));
+        // The changes of keys are not restored, and readers must learn of that gap (hazard B9).
+        let dropped = TableRow::KeyChange(KeyChangeRow::Dropped((1, Timestamp(self.cut.0.saturating_sub(1)))));
+        // The seal is the summary of a copy that is made here from the same rows.
+        let mut shards = Shards::empty(0, GroupId(0), self.map.clone(), &[], Slot(0), 16);
+        let mut copy = ShardCopy::new(&shards, shard, Stay::default());
+        for mut row in accounts.chain(holds).chain(keys).chain([dropped, TableRow::Outcomes(outcome_sum)]) {
+            copy.import(&mut shards, row.clone(), Slot(0)).map_err(|fault| RestoreError(shard, fault))?;
+            let by = row.user_mut().map_or(UserNumber::NONE, |by| *by);
+            self.push(shard, by, &ShardRow::Table(row));
+            self.finish_full();
+        }
+        self.finish(shard, Some(Seal { attempt: 0, date: self.date, summary: copy.summary() }));
+        Ok(())
+    }
+
+    /// The shards of two accounts, each once.
+    fn shards_of(&self, accounts: [AccountId; 2]) -> impl Iterator<Item = ShardId> + use<> {
+        let [one, other] = accounts.map(|account| self.map.shard_of(account));
+        one.into_iter().chain(other.filter(|_| other != one))
+    }
+
+    fn is_in(&self, shard: ShardId) -> impl Fn(AccountId) -> bool {
+        move |account| self.map.shard_of(account) == Some(shard)
+    }
+
+    fn push(&mut self, shard: ShardId, by: UserNumber, row: &ShardRow) {
+        let lane = &mut self.lanes[usize::from(shard.0)];
+        if let Some(name) = self.users.name(by).filter(|_| lane.users.insert(by)) {
+            ShardRow::User((by, name.clone())).encode(&mut lane.rows);
+        }
+        row.encode(&mut lane.rows);
+        if lane.rows.len() >= PIECE_BYTES {
+            self.full.insert(shard);
+        }
+    }
+
+    fn finish_full(&mut self) {
+        while let Some(shard) = self.full.pop_first() {
+            self.finish(shard, None);
+        }
+    }
+
+    fn finish(&mut self, shard: ShardId, seal: Option<Seal>) {
+        let lane = &mut self.lanes[usize::from(shard.0)];
+        let Lane { pieces: number, hash, rows, users: _ } = std::mem::take(lane);
+        (lane.pieces, lane.hash) = (number + 1, xxh3_64_with_seed(&rows, hash));
+        let history = HistoryCursor { posted: lane.hash, ..HistoryCursor::default() };
+        self.ready.push(Piece { stream: Restore::offer(shard).stream, number, rows: rows.into(), history, seal });
+    }
+}
+
+/// What a transaction has done to balances: each transfer with the amounts that it has reserved, released and posted.
+fn movements(transaction: &[Change]) -> Vec<(&Transfer, [u128; 3])> {
+    let mut all = Vec::new();
+    // A posted hold and its posting are one change of the balances.
+    let mut released = BTreeMap::<_, Vec<u128>>::new();
+    for change in transaction {
+        match &change.what {
+            Changed::Transition(transition) => {
+                let Transition::Hold(PendingTransfer { transfer: it, state, posted, .. }) = &**transition else {
+                    continue;
+                };
+                match state {
+                    PendingState::Open => all.push((it, [it.amount, 0, 0])),
+                    PendingState::Posted => released.entry((it.debit, it.credit, *posted)).or_default().push(it.amount),
+                    PendingState::Voided | PendingState::Expired => all.push((it, [0, it.amount, 0])),
+                }
+            }
+            Changed::Posted(Posting { transfer: it, .. }) => {
+                let released = released.get_mut(&(it.debit, it.credit, it.amount)).and_then(Vec::pop);
+                all.push((it, [0, released.unwrap_or(0), it.amount]));
+            }
+            Changed::Outcome(_) | Changed::Key(_) => {}
+        }
+    }
+    all
+}
+
+/// The running balances of the accounts that store them, in the order of `apply::balances`.
+fn balance_rows(transaction: &[Change], books: &Books, stamp: Stamp) -> Vec<BalanceRow> {
+    let is_separate = |it: &Change| matches!(&it.what, Changed::Posted(it) if it.kind != PostingKind::Within);
+    let (mut legs, within) = (Vec::new(), Some(stamp.txn).filter(|_| !transaction.iter().any(is_separate)));
+    for (transfer, [reserved, released, posted]) in movements(transaction) {
+        for (account, is_debit) in [(transfer.debit, true), (transfer.credit, false)] {
+            let Some(account) = books.account(account).filter(|it| it.flags.has(Flags::HISTORY)) else { continue };
+            legs.push((account, transfer, BalanceChange { is_debit, reserved, released, posted }));
+        }
+    }
+    legs.sort_by_key(|(account, _, change)| {
+        let is_limited = change.is_debit != account.flags.has(Flags::CREDITS_MUST_NOT_EXCEED_DEBITS);
+        (account.id, is_limited, change.released == 0)
+    });
+    let (mut rows, at, lead) = (Vec::new(), stamp.date, stamp.moment().lead());
+    for legs in legs.chunk_by(|one, other| one.0.id == other.0.id) {
+        let Account { id: account, debits_pending, debits_posted, credits_pending, credits_posted, .. } = *legs[0].0;
+        let transfer = TransferId(0);
+        let last = BalancesAt { account, transfer, at, debits_pending, debits_posted, credits_pending, credits_posted };
+        let mut totals = legs.iter().rfold(AccountTotals::of(&last), |totals, leg| totals.without(&leg.2));
+        for (_, transfer, change) in legs {
+            totals = totals.with(change);
+            let after = totals.in_row(BalancesAt { transfer: transfer.id, ..last });
+            let cause = Cause::of(transfer, change.is_debit, within);
+            rows.push(BalanceRow { after, change: *change, cause, stay: 0, lead });
+        }
+    }
+    rows
+}

@@ -1,0 +1,86 @@
+//! Takes the messages of a restore from an operator, who acts as the mover of [`GroupId::NONE`].
+//!
+//! A shard is restored only into the group that the founding gives it, and only in its first term. So it cannot get two owners,
+//! whatever operators send, and a shard that has served is never replaced.
+
+use std::collections::BTreeSet;
+
+use super::{ORDERS_LIMIT, Serving};
+use crate::ids::{GroupId, MoveId, Origin, ShardId, Term};
+use crate::message::client::{Response, Why};
+use crate::message::moves::{CopyProgress, CopyState, HistoryCursor, MoveCommand, MoveEnd, MoveMessage};
+use crate::message::operator::{OperatorAnswer, RestoreCall, RestoreDone};
+use crate::model::{Grant, UserRole};
+use crate::placement::map::ShardMap;
+use crate::txn::role::Context;
+use crate::wire::codec::from_slice;
+
+/// Empty in a cluster that was not founded for a restore, and once all shards of the group are there.
+#[derive(Clone, Debug)]
+pub(super) struct Restoring {
+    /// The shards that the group waits for.
+    pub(super) awaited: BTreeSet<ShardId>,
+    /// The calls that wait, each with its shard, and the number of applied pieces that answers it.
+    pub(super) calls: Vec<(Origin, ShardId, u64)>,
+}
+
+fn answer(origin: Origin, progress: Option<CopyProgress>, cx: &mut Context<'_>) {
+    cx.effects.reply(origin, Response::Operator(OperatorAnswer::Restore(RestoreDone::new(progress))));
+}
+
+impl Restoring {
+    /// `map` is that of the group's applied state.
+    pub(super) fn new(map: &ShardMap) -> Restoring {
+        Restoring { awaited: map.shards_of(GroupId::NONE).into_iter().collect(), calls: Vec::new() }
+    }
+
+    pub(super) fn on_progress(&mut self, progress: CopyProgress, cx: &mut Context<'_>) {
+        let is_answered = |(_, shard, pieces): &mut (Origin, ShardId, u64)| {
+            *shard == progress.stream.id.shard && (*pieces <= progress.pieces || progress.state == CopyState::Differs)
+        };
+        self.calls.extract_if(.., is_answered).for_each(|(origin, ..)| answer(origin, Some(progress), cx));
+    }
+
+    pub(super) fn on_ended(&mut self, id: MoveId, cx: &mut Context<'_>) {
+        self.awaited.remove(&id.shard);
+        self.calls.extract_if(.., |(_, shard, _)| *shard == id.shard).for_each(|(origin, ..)| answer(origin, None, cx));
+    }
+}
+
+impl Serving {
+    pub(super) fn on_restore(&mut self, origin: Origin, call: &RestoreCall, by: &Grant, cx: &mut Context<'_>) {
+        // It writes balances, keys and the outcomes of names.
+        if !by.has(UserRole::Operator) || !by.has_everywhere(UserRole::Manager) || by.names().is_some() {
+            return cx.effects.reply(origin, Response::refused(Why::Denied));
+        }
+        let (id, pieces, command) = match from_slice(&call.message) {
+            Ok(MoveMessage::Offer(offer)) => (offer.stream.id, 0, MoveCommand::Expect(offer)),
+            Ok(MoveMessage::Piece(it)) => (it.stream.id, it.number.saturating_add(1), MoveCommand::Import(it)),
+            Ok(MoveMessage::End(end @ MoveEnd { committed: Some(_), .. })) => (end.id, u64::MAX, MoveCommand::End(end)),
+            _ => return cx.effects.reply(origin, Response::refused(Why::Malformed)),
+        };
+        if (id.source, id.term) != (GroupId::NONE, Term(1)) {
+            return cx.effects.reply(origin, Response::refused(Why::Malformed));
+        }
+        if !self.restoring.awaited.contains(&id.shard) {
+            return answer(origin, None, cx);
+        }
+        if self.restoring.calls.len() >= ORDERS_LIMIT {
+            return cx.effects.reply(origin, Response::refused(Why::Overloaded));
+        }
+        if let MoveCommand::Import(piece) = &command {
+            if !self.has_room(piece.rows.len() as u64) {
+                let (stream, target, history) = (piece.stream, cx.shared.me.group, HistoryCursor::default());
+                let state = CopyState::DiskFull;
+                return answer(
+                    origin,
+                    Some(CopyProgress { stream, target, pieces: 0, history, state, refusal: None }),
+                    cx,
+                );
+            }
+            self.room = self.room.saturating_sub(super::COPIES_ON_DISK * piece.rows.len() as u64);
+        }
+        self.restoring.calls.push((origin, id.shard, pieces));
+        self.proposals.push(command);
+    }
+}

@@ -1,0 +1,406 @@
+//! `drachma restore`: fills a new cluster from a backup. It acts as the source of one move for each shard.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use drachma_admin::Admin;
+use drachma_backup::Backup;
+use drachma_formats::date;
+use drachma_protocol::ids::{AccountId, GroupId, NodeId, ShardId, TransferId};
+use drachma_protocol::ledger::Restore;
+use drachma_protocol::message::client::{Call, Request, Response, Why};
+use drachma_protocol::message::moves::{CopyProgress, CopyState, MoveMessage, Piece};
+use drachma_protocol::message::operator::{OperatorAnswer, OperatorCall, RestoreCall};
+use drachma_protocol::model::{Change, TxnName};
+use drachma_protocol::stream::{Books, ChangeCursor};
+use drachma_protocol::time::{Date, Timestamp};
+use tokio::task::JoinSet;
+
+use super::{Context, block_on, settings};
+use crate::exit::{Exit, Failure, Outcome};
+use crate::globals::Globals;
+use crate::output::{self, Cell};
+use crate::progress::Progress;
+
+/// Messages that are sent at once.
+const WAVE: usize = 64;
+/// The least timeout of a message. A wave has 2 MiB, which every replica writes and applies.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the cluster may take nothing before the command gives up.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+const PREPARE: &str =
+    "`drachma restore URL --prepare new.toml` writes the configuration of a new cluster for this backup";
+const ANEW: &str = "repeat the first run's options, or delete the new cluster's data directories and start again";
+
+/// The arguments of `drachma restore`.
+#[derive(Args, Debug)]
+pub struct RestoreArgs {
+    /// The backup: a directory, file://PATH or s3://BUCKET/PREFIX
+    url: String,
+    /// Check the backup, and write the new cluster's configuration to this file, with the nodes and groups of --config
+    #[arg(long, value_name = "FILE")]
+    prepare: Option<PathBuf>,
+    /// Stop before the first change with this date or a later one [default: the end of the backup]
+    #[arg(long, value_name = "DATE", value_parser = date::parse, group = "cut")]
+    at: Option<u64>,
+    /// Stop before this transaction: a name, an id, or ID@ACCOUNT
+    #[arg(long, value_name = "ID", group = "cut")]
+    before: Option<String>,
+    /// Stop at this cursor of the change stream
+    #[arg(long, value_name = "CURSOR", group = "cut")]
+    cursor: Option<ChangeCursor>,
+    /// File with the key of an encrypted backup
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// Restore the ledger, but no keys
+    #[arg(long)]
+    without_keys: bool,
+}
+
+/// Ends a replay: a fault of the backup, or any other failure.
+struct Stopped(Failure);
+
+impl From<drachma_backup::Error> for Stopped {
+    fn from(error: drachma_backup::Error) -> Stopped {
+        Stopped(unreadable(error))
+    }
+}
+
+fn unreadable(error: drachma_backup::Error) -> Failure {
+    Failure::failed(error)
+}
+
+/// Restores a backup into the configured cluster, or writes the configuration for that.
+///
+/// # Errors
+/// Exit status 1 if the backup is damaged or the cluster cannot take it, 2 if the cluster or the cut does not fit the backup, 3 if
+/// the cluster does not respond.
+pub fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
+    block_on(async {
+        let backup = Backup::open(&args.url, args.key.as_deref()).await.map_err(unreadable)?;
+        backup
+            .origin()
+            .layout
+            .check()
+            .map_err(|why| Failure::failed(format!("the backup's layout is invalid: {why}")))?;
+        let chosen = chosen_cut(args, &backup).await?;
+        match &args.prepare {
+            Some(file) => prepare(args, &backup, chosen.unwrap_or(backup.end()), file, globals).await,
+            None => {
+                load(args, &backup, chosen, &Context::connect(globals).await.map_err(|it| hinted(it, globals))?).await
+            }
+        }
+    })
+}
+
+/// A cluster that does not respond has probably not been prepared, if its configuration lacks `[restore]`.
+fn hinted(failure: Failure, globals: &Globals) -> Failure {
+    let is_plain = globals.endpoints.is_empty() && settings(globals).is_ok_and(|it| !it.is_restored());
+    if is_plain { failure.hint(PREPARE) } else { failure }
+}
+
+/// The cut that the options name, if they name one.
+async fn chosen_cut(args: &RestoreArgs, backup: &Backup) -> Result<Option<Timestamp>, Failure> {
+    let beyond = |what: &str| {
+        Failure::usage(format!("the backup ends before this {what}"))
+            .hint("`drachma backup verify URL` shows what it has")
+    };
+    if let Some(cursor) = args.cursor {
+        let cursor = cursor.in_stream(backup.cluster(), backup.origin()).map_err(Failure::usage)?;
+        let cut = Timestamp(cursor.timestamp.0.saturating_add(cursor.txn.is_some().into()).max(1));
+        return if cut <= backup.end() { Ok(Some(cut)) } else { Err(beyond("cursor")) };
+    }
+    if let Some(date) = args.at.map(Date) {
+        return match first(backup, |row| row.at.date >= date).await? {
+            Some((_, true)) => Err(Failure::usage("the backup has no change before this date")),
+            Some((cut, false)) => Ok(Some(cut)),
+            None if date <= backup.complete() => Ok(Some(backup.end())),
+            None => Err(beyond("date")),
+        };
+    }
+    let Some(text) = &args.before else { return Ok(None) };
+    let (id, account) = match text.split_once('@') {
+        Some((id, account)) => account.parse::<AccountId>().map_or((None, None), |it| (id.parse().ok(), Some(it))),
+        None => (text.parse::<TransferId>().ok(), None),
+    };
+    let name = text.parse::<TxnName>().ok().map(|name| name.id());
+    let is_it = |row: &Change| {
+        (Some(row.txn.id) == id && account.is_none_or(|it| it == row.txn.first)) || Some(row.txn.id) == name
+    };
+    let missing = || {
+        Failure::usage(format!("the backup has no transaction `{}`", output::visible(text)))
+            .hint("`drachma changes --backup URL` lists its transactions")
+    };
+    Ok(Some(first(backup, is_it).await?.ok_or_else(missing)?.0))
+}
+
+/// The timestamp of the first row that satisfies `is`, and whether it is the very first of the backup.
+async fn first(backup: &Backup, is: impl Fn(&Change) -> bool) -> Result<Option<(Timestamp, bool)>, Failure> {
+    let (mut windows, mut is_first) = (backup.windows(Timestamp(1)), true);
+    while let Some(window) = windows.next().await.map_err(unreadable)? {
+        if let Some(index) = window.rows.iter().position(&is) {
+            return Ok(Some((window.rows[index].at.timestamp, is_first && index == 0)));
+        }
+        is_first &= window.rows.is_empty();
+    }
+    Ok(None)
+}
+
+/// Replays the backup up to the cut, with a progress bar. Returns the books, and the number of transactions.
+async fn replay(
+    args: &RestoreArgs,
+    backup: &Backup,
+    cut: Timestamp,
+    mut each: impl AsyncFnMut(&[Change], &Books) -> Result<(), Failure>,
+) -> Result<(Books, u64), Failure> {
+    // The number of transactions is not known beforehand, so the bar shows the share of the time that the backup covers.
+    let (mut progress, began) = (None, Instant::now());
+    let (mut count, verb) = (0_u64, if args.prepare.is_some() { "checked" } else { "restored" });
+    let books = backup.replay(cut, args.without_keys, async |transaction: &[Change], books: &Books| {
+        count += 1;
+        if let Some(row) = transaction.first().filter(|_| count % 256 == 1) {
+            let now = row.at.timestamp.0;
+            let (bar, start) = progress.get_or_insert_with(|| (Progress::new(Duration::from_secs(1)), now));
+            let share = now.saturating_sub(*start) as f64 / cut.0.saturating_sub(*start).max(1) as f64;
+            bar.draw_share(began.elapsed(), share, || format!("{verb} {count} transactions"));
+        }
+        each(transaction, books).await.map_err(Stopped)
+    });
+    let books = books.await;
+    progress.iter().for_each(|(bar, _)| bar.end());
+    Ok((books.map_err(|Stopped(failure)| failure)?, count))
+}
+
+fn report(format: output::Format, cut: ChangeCursor, (books, transactions): &(Books, u64)) -> Outcome {
+    let counts = [*transactions, books.holds().count() as u64, books.keys.len() as u64];
+    let row = [Cell::text(cut.to_string())].into_iter().chain(counts.map(Cell::number)).collect();
+    output::print(format, &["cut", "transactions", "open_holds", "keys"], &[row])?;
+    Ok(Exit::Done)
+}
+
+async fn prepare(args: &RestoreArgs, backup: &Backup, cut: Timestamp, file: &Path, globals: &Globals) -> Outcome {
+    let unwritable = |error: &dyn std::fmt::Display| Failure::usage(format!("{}: {error}", file.display()));
+    if file.exists() {
+        return Err(unwritable(&"the file exists; name another one"));
+    }
+    let text = settings(globals)?.for_restore((backup.cluster(), cut), backup.origin(), crate::id::random()?);
+    // The cut cannot be changed after the founding, so it must be known to be restorable now.
+    let replayed = replay(args, backup, cut, async |_, _| Ok(())).await?;
+    let written = std::fs::File::create_new(file).and_then(|mut out| out.write_all(text.as_bytes()));
+    written.map_err(|error| unwritable(&error))?;
+    let (file, url) = (file.display(), &args.url);
+    let key = args.key.as_ref().map_or(String::new(), |key| format!(" --key {}", key.display()));
+    let keys = if args.without_keys { " --without-keys" } else { "" };
+    output::remark(format!(
+        "Wrote {file}. Stop the old cluster, start the new one on empty data directories, and fill it:\n  \
+         drachma --config {file} up\n  drachma --config {file} restore {url}{key}{keys}"
+    ));
+    report(globals.output, ChangeCursor::before(backup.cluster(), cut), &replayed)
+}
+
+/// The cut for which the cluster was founded.
+async fn founded_cut(backup: &Backup, chosen: Option<Timestamp>, context: &Context) -> Result<Timestamp, Failure> {
+    let origin = context.client.origin(Some(context.timeout.max(TIMEOUT))).await.map_err(Failure::unavailable)?;
+    let (own, wrong) = (backup.origin(), |why: String| Err(Failure::usage(why).hint(PREPARE)));
+    let Some(&(cluster, cut)) = origin.ancestors.last() else {
+        return wrong("this cluster was not created for a restore, and a restore never replaces data".to_owned());
+    };
+    if cluster != backup.cluster() {
+        return wrong(format!("this cluster restores cluster {cluster}, but the backup is of {}", backup.cluster()));
+    }
+    if (&origin.layout, origin.accounts, origin.initial_balance) != (&own.layout, own.accounts, own.initial_balance) {
+        return wrong("this cluster has another [placement] or [data_set] than the backup".to_owned());
+    }
+    let cursor = ChangeCursor::before(cluster, cut);
+    match chosen {
+        Some(chosen) if chosen != cut => wrong(format!("this cluster was created for another cut, {cursor}")),
+        _ if cut > backup.end() => wrong(format!("the backup ends before this cluster's cut, {cursor}")),
+        _ => Ok(cut),
+    }
+}
+
+async fn load(args: &RestoreArgs, backup: &Backup, chosen: Option<Timestamp>, context: &Context) -> Outcome {
+    let cut = founded_cut(backup, chosen, context).await?;
+    let mut sender = Sender::open(context).await?;
+    let mut restore = Restore::new(&backup.origin().layout, cut);
+    let replayed = replay(args, backup, cut, async |transaction, books| {
+        restore.add(transaction, books);
+        sender.push(restore.pieces()).await
+    })
+    .await?;
+    let mut sealed = Vec::new();
+    for tables in restore.tables(&replayed.0) {
+        restore.seal(tables).map_err(Failure::failed)?;
+        let pieces = restore.pieces();
+        sealed.extend(pieces.last().map(|last| Piece { rows: Default::default(), ..last.clone() }));
+        sender.push(pieces).await?;
+    }
+    sender.complete(sealed).await?;
+    // No shard serves before all copies are complete, so a restore that fails has shown nothing to any client.
+    let ends = sender.copies.keys().map(|shard| (*shard, MoveMessage::End(restore.end(*shard))));
+    sender.send(ends.collect()).await?;
+    report(context.format, ChangeCursor::before(backup.cluster(), cut), &replayed)
+}
+
+/// Delivers messages to the leaders of the new cluster, through failovers.
+struct Sender {
+    admin: Admin,
+    timeout: Duration,
+    owners: Vec<GroupId>,
+    leaders: BTreeMap<GroupId, NodeId>,
+    /// The progress of the shards that do not serve yet.
+    copies: BTreeMap<ShardId, CopyProgress>,
+    queue: Vec<(ShardId, MoveMessage)>,
+}
+
+impl Sender {
+    /// Offers every shard, and so learns what an earlier run has copied.
+    async fn open(context: &Context) -> Result<Sender, Failure> {
+        let (timeout, owners) = (context.timeout.max(TIMEOUT), context.client.map().map.owners);
+        let offers = (0..owners.len() as u16).map(ShardId).map(|it| (it, MoveMessage::Offer(Restore::offer(it))));
+        let (leaders, copies, queue) = Default::default();
+        let mut sender = Sender { admin: context.admin(), timeout, owners, leaders, copies, queue };
+        sender.send(offers.collect()).await?;
+        if sender.copies.is_empty() {
+            return Err(
+                Failure::usage("this cluster is already restored, and a restore never replaces data").hint(PREPARE)
+            );
+        }
+        Ok(sender)
+    }
+
+    /// Queues the pieces that the cluster lacks, and sends them once they fill a wave.
+    async fn push(&mut self, pieces: Vec<Piece>) -> Result<(), Failure> {
+        for piece in pieces {
+            let shard = piece.stream.id.shard;
+            let Some(copy) = self.copies.get(&shard) else { continue };
+            if piece.number >= copy.pieces {
+                self.queue.push((shard, MoveMessage::Piece(piece)));
+            } else if piece.number + 1 == copy.pieces && piece.history != copy.history {
+                return Err(other_rows(shard));
+            }
+        }
+        if self.queue.len() < WAVE {
+            return Ok(());
+        }
+        let queue = std::mem::take(&mut self.queue);
+        self.send(queue).await
+    }
+
+    /// Sends the rest, and checks that every copy is complete. `sealed` has the last piece of each shard, without its rows.
+    async fn complete(&mut self, sealed: Vec<Piece>) -> Result<(), Failure> {
+        let queue = std::mem::take(&mut self.queue);
+        self.send(queue).await?;
+        let mut again = Vec::new();
+        for last in sealed {
+            let shard = last.stream.id.shard;
+            match self.copies.get(&shard) {
+                Some(copy) if copy.history != last.history => return Err(other_rows(shard)),
+                // The obstacle that an earlier run has met may be gone.
+                Some(copy) if copy.state != CopyState::Complete => {
+                    again.push((shard, MoveMessage::Piece(Piece { number: copy.pieces, ..last })));
+                }
+                _ => {}
+            }
+        }
+        self.send(again).await?;
+        self.copies.values().find(|copy| copy.state != CopyState::Complete).map_or(Ok(()), |copy| Err(obstacle(copy)))
+    }
+
+    /// Repeats the messages until each has taken effect. Those of a shard are in order.
+    async fn send(&mut self, messages: Vec<(ShardId, MoveMessage)>) -> Result<(), Failure> {
+        for wave in messages.chunks(WAVE) {
+            let (mut left, mut since) = (Vec::from_iter(wave), Instant::now());
+            while !left.is_empty() {
+                let failed = self.attempt(&left).await?;
+                if failed.len() < left.len() {
+                    since = Instant::now();
+                }
+                if let Some((_, why)) = failed.first_key_value() {
+                    if since.elapsed() > PATIENCE {
+                        let hint = "`drachma status` shows why. Run the command again to continue the restore";
+                        return Err(Failure::unavailable(why).hint(hint));
+                    }
+                    self.leaders.clear();
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+                left = failed.keys().map(|index| left[*index]).collect();
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends each message once. Returns the positions of those that must be repeated, with the reasons.
+    async fn attempt(&mut self, messages: &[&(ShardId, MoveMessage)]) -> Result<BTreeMap<usize, String>, Failure> {
+        let (mut calls, mut failed, mut asked) = (JoinSet::new(), BTreeMap::new(), Vec::new());
+        for (index, (shard, message)) in messages.iter().enumerate() {
+            let group = self.owners[usize::from(shard.0)];
+            if !self.leaders.contains_key(&group) && !asked.contains(&group) {
+                asked.push(group);
+                self.leaders.extend(self.admin.elected(group).await.map(|(node, _)| (group, node)));
+            }
+            let Some(&node) = self.leaders.get(&group) else {
+                failed.insert(index, format!("{group} has no leader"));
+                continue;
+            };
+            let request = Request { group, call: Call::Operator(OperatorCall::Restore(RestoreCall::new(message))) };
+            let (client, timeout) = (self.admin.client().clone(), self.timeout);
+            calls.spawn(async move { (index, node, client.request(node, &request, timeout).await) });
+        }
+        for (index, node, response) in calls.join_all().await {
+            match response {
+                Ok(Response::Operator(OperatorAnswer::Restore(done))) => {
+                    let unknown =
+                        |_| Failure::failed(format!("unexpected response from {node}. Does it run another version?"));
+                    self.on_progress(messages[index].0, done.decoded().map_err(unknown)?)?;
+                }
+                Ok(Response::Refused(refused)) if refused.why == Why::Denied => {
+                    return Err(Failure::failed(
+                        "denied: a restore needs the roles operator and manager, without bounds",
+                    ));
+                }
+                Ok(Response::Refused(refused)) => {
+                    drop(failed.insert(index, format!("{node} refuses: {:?}", refused.why)))
+                }
+                Ok(_) => drop(failed.insert(index, format!("unexpected response from {node}"))),
+                Err(error) => drop(failed.insert(index, error.to_string())),
+            }
+        }
+        Ok(failed)
+    }
+
+    fn on_progress(&mut self, shard: ShardId, progress: Option<CopyProgress>) -> Result<(), Failure> {
+        match progress {
+            None => drop(self.copies.remove(&shard)),
+            Some(it) if matches!(it.state, CopyState::Differs | CopyState::DiskFull) => return Err(obstacle(&it)),
+            Some(it) if self.copies.get(&shard).is_some_and(|known| known.pieces > it.pieces) => {}
+            Some(it) => drop(self.copies.insert(shard, it)),
+        }
+        Ok(())
+    }
+}
+
+fn other_rows(shard: ShardId) -> Failure {
+    Failure::failed(format!("an earlier run has copied other rows into shard {shard}")).hint(ANEW)
+}
+
+/// Why a copy cannot be completed.
+fn obstacle(copy: &CopyProgress) -> Failure {
+    let (shard, group) = (copy.stream.id.shard, copy.target);
+    let (why, hint) = match copy.state {
+        CopyState::DiskFull => ("one of its disks is too full", "free some space, and run the command again"),
+        CopyState::NoRoom => (
+            "it would have too many accounts, keys or ledgers",
+            "raise [limits] accounts or key_bytes, restart the nodes and run the command again; or restore into more groups",
+        ),
+        CopyState::DatesDiffer => {
+            ("the backup has dates in its future", "correct its nodes' clocks or wait, and run the command again")
+        }
+        _ => ("its copy differs from the backup", ANEW),
+    };
+    Failure::failed(format!("{group} cannot take shard {shard}: {why}")).hint(hint)
+}
