@@ -29,7 +29,6 @@ use crate::model::{
 };
 use crate::placement::layout::Layout;
 use crate::placement::map::ShardMap;
-use crate::stream::Books;
 use crate::time::{Date, Moment, Timestamp};
 use crate::wire::codec::Encode;
 
@@ -112,8 +111,8 @@ impl Restore {
         std::mem::take(&mut self.ready)
     }
 
-    /// Adds the history of a transaction. `books` are those right after it.
-    pub fn add(&mut self, transaction: &[Change], books: &Books) {
+    /// Adds the history of a transaction. `after` returns an account as it is right after it.
+    pub(crate) fn add_history<'a>(&mut self, transaction: &[Change], after: impl Fn(AccountId) -> Option<&'a Account>) {
         let Some(first) = transaction.first() else { return };
         let stamp = Stamp::new(first.at, self.users.number(first.by.as_ref()), first.txn);
         self.date = self.date.max(stamp.date);
@@ -130,7 +129,7 @@ impl Restore {
                 Changed::Key(_) => {}
             }
         }
-        for row in balance_rows(transaction, books, stamp) {
+        for row in balance_rows(transaction, after, stamp) {
             let Some(shard) = self.map.shard_of(row.after.account) else { continue };
             self.push(shard, UserNumber::NONE, &ShardRow::Balances(row));
         }
@@ -149,7 +148,6 @@ impl Restore {
     }
 
     fn add_outcome(&mut self, decided: &Decided, stamp: Stamp) {
-        // An id under an account outside all ranges belongs to no shard. It is rejected again for the same reason.
         let Some(shard) = self.map.shard_of(decided.id.first) else { return };
         let row = OutcomeRow {
             digest: decided.digest.unwrap_or_default(),
@@ -167,25 +165,31 @@ impl Restore {
         self.push(shard, stamp.by, &ShardRow::Outcome((decided.id, row, decided.record.clone())));
     }
 
-    /// Divides the books at the cut among the shards. Pass each part to [`seal`](Restore::seal).
-    pub fn tables<'a>(&self, books: &'a Books) -> Vec<ShardTables<'a>> {
+    /// Divides the state at the cut among the shards. Each account comes with whether it has a posting.
+    pub(crate) fn divide<'a>(
+        &self,
+        accounts: impl Iterator<Item = (&'a Account, bool)>,
+        holds: impl Iterator<Item = (&'a PendingTransfer, Option<&'a UserName>)>,
+        keys: &'a BTreeMap<Key, Value>,
+        outcome_sum: u128,
+    ) -> Vec<ShardTables<'a>> {
         let empty = |shard| {
-            let outcome_sum = if shard == 0 { books.outcome_sum() } else { 0 };
+            let outcome_sum = if shard == 0 { outcome_sum } else { 0 };
             ShardTables { shard: ShardId(shard), accounts: vec![], holds: vec![], keys: vec![], outcome_sum }
         };
         let mut all = Vec::from_iter((0..self.lanes.len() as u16).map(empty));
-        for account in books.accounts() {
+        for (account, has_posted) in accounts {
             let Some(shard) = self.map.shard_of(account.id) else { continue };
-            let standing = if books.has_posted(account.id) { Standing::Posted } else { Standing::Unused };
+            let standing = if has_posted { Standing::Posted } else { Standing::Unused };
             all[usize::from(shard.0)].accounts.push((account, standing));
         }
-        for (hold, by) in books.holds() {
+        for (hold, by) in holds {
             for shard in self.shards_of([hold.transfer.debit, hold.transfer.credit]) {
                 let sides = hold.sides.among(&hold.transfer, self.is_in(shard));
                 all[usize::from(shard.0)].holds.extend(sides.map(|sides| (hold.with_sides(sides), by)));
             }
         }
-        for (key, value) in &books.keys {
+        for (key, value) in keys {
             all[usize::from(self.map.shard_of_key(key).0)].keys.push((key, value));
         }
         all
@@ -282,12 +286,16 @@ fn movements(transaction: &[Change]) -> Vec<(&Transfer, [u128; 3])> {
 }
 
 /// The running balances of the accounts that store them, in the order of `apply::balances`.
-fn balance_rows(transaction: &[Change], books: &Books, stamp: Stamp) -> Vec<BalanceRow> {
+fn balance_rows<'a>(
+    transaction: &[Change],
+    after: impl Fn(AccountId) -> Option<&'a Account>,
+    stamp: Stamp,
+) -> Vec<BalanceRow> {
     let is_separate = |it: &Change| matches!(&it.what, Changed::Posted(it) if it.kind != PostingKind::Within);
     let (mut legs, within) = (Vec::new(), Some(stamp.txn).filter(|_| !transaction.iter().any(is_separate)));
     for (transfer, [reserved, released, posted]) in movements(transaction) {
         for (account, is_debit) in [(transfer.debit, true), (transfer.credit, false)] {
-            let Some(account) = books.account(account).filter(|it| it.flags.has(Flags::HISTORY)) else { continue };
+            let Some(account) = after(account).filter(|it| it.flags.has(Flags::HISTORY)) else { continue };
             legs.push((account, transfer, BalanceChange { is_debit, reserved, released, posted }));
         }
     }

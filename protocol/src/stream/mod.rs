@@ -7,6 +7,7 @@
 mod books;
 mod cursor;
 mod reader;
+mod restore;
 mod window;
 
 pub use books::{Books, BooksError};

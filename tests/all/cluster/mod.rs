@@ -32,6 +32,7 @@ mod quarantine;
 mod reads;
 mod reshard;
 mod restarts;
+mod restore;
 mod shell;
 mod snapshots;
 mod supervised;

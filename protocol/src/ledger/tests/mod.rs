@@ -22,6 +22,7 @@ mod phases;
 mod random;
 mod recorded;
 mod reserved;
+mod restore;
 mod rights;
 mod rows;
 mod rules;
