@@ -71,7 +71,12 @@ impl From<drachma_backup::Error> for Stopped {
 }
 
 fn unreadable(error: drachma_backup::Error) -> Failure {
-    Failure::failed(error)
+    use drachma_backup::Error::{BeyondEnd, NoKeys, Store, Usage};
+    match error {
+        Usage(_) | BeyondEnd { .. } | NoKeys(_) => Failure::usage(error),
+        Store { .. } => Failure::unavailable(error),
+        _ => Failure::failed(error),
+    }
 }
 
 /// Restores a backup into the configured cluster, or writes the configuration for that.

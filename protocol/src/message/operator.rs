@@ -820,6 +820,7 @@ pub struct MoveDone {
 #[derive(Clone, Deserialize, Eq, PartialEq, Serialize)]
 pub struct RestoreCall {
     /// An encoded [`MoveMessage`] of [`GroupId::NONE`]: an offer, a piece, or a commit.
+    #[serde(with = "strict")]
     pub message: Bytes,
 }
 
@@ -841,6 +842,7 @@ impl std::fmt::Debug for RestoreCall {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct RestoreDone {
     /// The encoded [`CopyProgress`]; empty if the group does not wait for the shard, or no longer.
+    #[serde(with = "strict")]
     pub progress: Bytes,
 }
 
