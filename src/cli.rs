@@ -80,6 +80,11 @@ pub(crate) enum Command {
     Ask(Ask),
     /// Back up a running cluster, or verify a backup
     Backup(BackupArgs),
+    /// Fill a new cluster from a backup
+    #[command(
+        after_help = "Run it with --prepare to get the new cluster's configuration, start that cluster, and run it again."
+    )]
+    Restore(commands::restore::RestoreArgs),
     /// Create, renew or show node and user certificates
     Cert(CertArgs),
     /// Create, list or revoke bearer tokens for the HTTP API
@@ -202,6 +207,7 @@ pub fn main() -> ExitCode {
             asked.check().and_then(|()| ask(globals, async |context| asked.carry_out(context, globals).await))
         }
         Command::Backup(args) => commands::backup::backup(args, globals),
+        Command::Restore(args) => commands::restore::restore(&args, globals),
         Command::Cert(args) => commands::cert::cert(args, globals),
         Command::Token(args) => commands::token::token(args, globals),
         Command::Console(args) => {

@@ -8,6 +8,7 @@ mod books;
 pub mod chain;
 mod cursor;
 mod reader;
+mod restore;
 mod verifier;
 mod window;
 

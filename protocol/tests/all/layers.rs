@@ -30,7 +30,7 @@ const LEDGER: &[&[&str]] = &[
     &["sessions", "replies", "moves"],
     &["state"],
     &["access"],
-    &["apply", "query", "snapshot"],
+    &["apply", "query", "restore", "snapshot"],
 ];
 
 /// Files of tests that have the names of modules.

@@ -35,6 +35,7 @@ mod quarantine;
 mod reads;
 mod reshard;
 mod restarts;
+mod restore;
 mod shell;
 mod snapshots;
 mod supervised;

@@ -172,7 +172,7 @@ impl Ledger {
                 let is_visible = by.has_in_ledger(UserRole::Reader, accounts::OPENING.0);
                 let (accounts, initial_balance) =
                     if is_visible { (genesis.accounts, genesis.initial_balance) } else { (0, 0) };
-                let (layout, ancestors) = (map.layout.clone(), Vec::new());
+                let (layout, ancestors) = (map.layout.clone(), genesis.ancestors.clone());
                 ChangesAnswer::Origin(StreamOrigin { layout, accounts, initial_balance, ancestors })
             }
             ChangesCall::Mark(_) => ChangesAnswer::Mark(ReplicaMark {

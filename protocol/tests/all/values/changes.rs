@@ -4,7 +4,9 @@ use drachma_protocol::ids::{ClusterId, Epoch, ShardId};
 use drachma_protocol::message::changes::{
     ChangesAnswer, ChangesCall, KeysQuestion, ReplicaMark, RowsPage, RowsQuestion, ShardKeys, StreamOrigin,
 };
-use drachma_protocol::model::{Change, ChangeFilter, Changed, Decided, Posting, PostingKind, Sides, Switch, Transition};
+use drachma_protocol::model::{
+    Change, ChangeFilter, Changed, Decided, Posting, PostingKind, Sides, Switch, Transition,
+};
 use drachma_protocol::placement::layout::Layout;
 use drachma_protocol::wire::codec::Nothing;
 use proptest::collection::vec;
@@ -56,7 +58,8 @@ fn change() -> BoxedStrategy<Change> {
 }
 
 pub(crate) fn answer() -> BoxedStrategy<ChangesAnswer> {
-    let origin = (u16s().prop_map(Layout::hash), u64s(), u128s(), vec((u128s().prop_map(ClusterId), timestamp()), 0..3));
+    let origin =
+        (u16s().prop_map(Layout::hash), u64s(), u128s(), vec((u128s().prop_map(ClusterId), timestamp()), 0..3));
     let mark = (any::<u8>(), u64s().prop_map(Epoch), u64s(), moment(), timestamp());
     prop_oneof![
         origin.prop_map(|(layout, accounts, initial_balance, ancestors)| {
@@ -65,8 +68,9 @@ pub(crate) fn answer() -> BoxedStrategy<ChangesAnswer> {
         mark.prop_map(|(level, epoch, holdings, mark, last)| {
             ChangesAnswer::Mark(ReplicaMark { level, epoch, holdings, mark, last })
         }),
-        (vec(change(), 0..4), cursor(), any::<bool>(), option::of(timestamp()))
-            .prop_map(|(rows, position, is_last, trimmed)| ChangesAnswer::Rows(RowsPage { rows, position, is_last, trimmed })),
+        (vec(change(), 0..4), cursor(), any::<bool>(), option::of(timestamp())).prop_map(
+            |(rows, position, is_last, trimmed)| ChangesAnswer::Rows(RowsPage { rows, position, is_last, trimmed })
+        ),
         (vec(row(), 0..3), option::of(key()), timestamp())
             .prop_map(|(rows, next, last)| ChangesAnswer::Keys(ShardKeys { rows, next, last })),
     ]

@@ -1,0 +1,135 @@
+//! Restores the rows of one group into two fresh ones.
+
+use super::keys::{key_of, of, pay, put};
+use super::lists::{ALL, listed};
+use super::moving::{moves, progress};
+use super::names::{name, named, run};
+use super::phases::{pend, post, void};
+use super::*;
+use crate::ids::{ClusterId, ShardId};
+use crate::ledger::Restore;
+use crate::ledger::snapshot::SnapshotDecoder;
+use crate::message::changes::StreamOrigin;
+use crate::message::client::Response;
+use crate::message::moves::{CopyState, MoveCommand, MoveOutput};
+use crate::model::{ChangeFilter, Flags, List, ListOf};
+use crate::stream::{Books, Question, Reader, Step, Window};
+use crate::time::Timestamp;
+
+const CUT: Timestamp = Timestamp(50_000);
+
+fn founded(group: GroupId, owners: [GroupId; 3], is_restored: bool) -> (World, Genesis) {
+    let usual = genesis(group, Limits::default());
+    let ancestors = Vec::from_iter(is_restored.then_some((ClusterId(1), CUT)));
+    let genesis = Genesis { map: ShardMap::new(usual.map.layout.clone(), owners.to_vec()), ancestors, ..usual };
+    let mut world = World { ledger: Ledger::new(7, &genesis), time: 0, log: Vec::new() };
+    world.lead(1);
+    (world, genesis)
+}
+
+/// All changes below the cut.
+fn read(groups: &mut [(World, Genesis)], filter: ChangeFilter) -> Window {
+    for (world, _) in groups.iter_mut() {
+        world.time = 100;
+        world.run([]);
+    }
+    let mut reader = Reader::new(&groups[0].1.map.layout, Timestamp(1), filter, 1 << 30);
+    reader.stop_at(Some(CUT));
+    let ids = Vec::from_iter(groups.iter().map(|(_, genesis)| genesis.group));
+    let answer = |(group, question): (GroupId, Question)| {
+        let ((world, genesis), Question::Replica(call)) = (&groups[usize::from(group.0) - 1], question) else {
+            panic!("all marks are beyond the cut")
+        };
+        Some(Response::Changes(world.ledger.changes(&call, &Grant::UNRESTRICTED, genesis, 10_000).unwrap()))
+    };
+    let (mut step, mut all) = (reader.begin(&ids), Window::default());
+    loop {
+        step = match step {
+            Step::Ask(questions) => reader.on_answers(questions.into_iter().map(answer).collect()).unwrap(),
+            Step::Deliver(window) => {
+                all.rows.extend(window.rows);
+                all.trimmed = all.trimmed.max(window.trimmed);
+                if window.until == CUT {
+                    return all;
+                }
+                reader.begin(&ids)
+            }
+            _ => panic!("every shard is there"),
+        };
+    }
+}
+
+fn reload((world, genesis): &mut (World, Genesis)) {
+    let (mut encoder, mut decoder) = (world.ledger.snapshot().encoder(), SnapshotDecoder::new(5, genesis));
+    while let Some(chunk) = encoder.next_chunk() {
+        decoder.push(&chunk).unwrap();
+    }
+    world.ledger = decoder.finish().unwrap();
+}
+
+#[test]
+fn a_restored_cluster_has_the_same_rows_balances_and_answers() {
+    let mut old = [founded(G1, [G1; 3], false)];
+    let source = &mut old[0].0;
+    source.create(&[NewAccount { flags: Flags::HISTORY, ..NewAccount::new(AccountId(101), 1) }]);
+    let (paid, failed, cancelled) = (move_money(1, 1, 101, 4), move_money(2, 1, 2, 99), move_money(3, 1, 2, 1));
+    let results = [source.transfer(paid), source.transfer(failed), Some(rejected(Reason::Cancelled))];
+    source.one(cancel(cancelled));
+    let payment = named(&name(0), &[], &[pay(101, 11, 2), pay(2, 101, 1)]);
+    for transaction in [
+        payment.clone(),
+        of(4, &[put(&key_of(G1, 0), "a")]),
+        pend(5, 3, 101, 4, None),
+        post(6, (5, 3, 101), Some(3)),
+        pend(7, 101, 12, 1, None),
+        void(8, (7, 101, 12)),
+        pend(9, 4, 5, 2, Span(1_000)),
+        pend(10, 6, 101, 2, None),
+    ] {
+        source.committed(&transaction);
+    }
+    let window = read(&mut old, ChangeFilter::ALL);
+
+    let layout = old[0].1.map.layout.clone();
+    let origin = StreamOrigin { layout: layout.clone(), accounts: 20, initial_balance: 10, ancestors: Vec::new() };
+    let (mut books, mut restore) = (Books::new(&origin), Restore::new(&layout, CUT));
+    for transaction in window.transactions() {
+        books.apply(transaction).unwrap();
+        restore.add(transaction, &books);
+    }
+    restore.tables(&books).into_iter().for_each(|tables| restore.seal(tables).unwrap());
+
+    let mut new = [G1, G2].map(|group| founded(group, [G1, G2, G2], true));
+    let owner = |shard: ShardId| usize::from(shard.0 > 0);
+    for piece in restore.pieces() {
+        let shard = piece.stream.id.shard;
+        let world = &mut new[owner(shard)].0;
+        world.one(Command::Move(MoveCommand::Expect(Restore::offer(shard))));
+        let copy = progress(world.one(Command::Move(MoveCommand::Import(piece.clone())))).unwrap();
+        assert_eq!((copy.state, copy.history), (CopyState::Complete, piece.history));
+    }
+    new.iter_mut().for_each(reload);
+    assert_eq!(new[0].0.transfer(move_money(20, 7, 8, 1)), Some(TransferResult::Moved), "a copy does not serve");
+    for shard in (0..3).map(ShardId) {
+        let (world, end) = (&mut new[owner(shard)].0, restore.end(shard));
+        assert_eq!(moves(world.one(Command::Move(MoveCommand::End(end)))), [MoveOutput::Ended(end.id)]);
+        assert_eq!(moves(world.one(Command::Move(MoveCommand::Expect(Restore::offer(shard))))), [], "it is in use");
+    }
+    new.iter_mut().for_each(reload);
+
+    assert_eq!(read(&mut new, ChangeFilter::LEDGER).rows, read(&mut old, ChangeFilter::LEDGER).rows);
+    assert_eq!(read(&mut new, ChangeFilter::ALL).trimmed, Some(Timestamp(CUT.0 - 1)));
+    let ([(g1, _), (g2, _)], source) = (&mut new, &mut old[0].0);
+    assert_eq!([paid, failed, cancelled].map(|transfer| g1.transfer(transfer)), results);
+    assert_eq!([g1.balance(1), g2.balance(11), g2.balance(101)], [1, 11, 101].map(|it| source.balance(it)));
+    let home = if payment.txn(&old[0].1.map).first == AccountId::name_home(ShardId(0)) { &mut *g1 } else { &mut *g2 };
+    let again = run(home, &payment);
+    assert_eq!((again.result, again.replayed), (COMMITTED, true));
+    let balances = |world: &World| listed(world, List { of: ListOf::Balances(AccountId(101)), ..ALL }).unwrap().rows;
+    assert_eq!(balances(g2), balances(&old[0].0));
+    let held = |world: &World| world.ledger.shards.own().pending().map(|rows| rows.len()).sum::<u64>();
+    assert_eq!((held(g1), held(g2)), (2, 1));
+    g1.time = 1_000;
+    g1.run([]);
+    assert_eq!(held(g1), 1, "a hold keeps its expiry date");
+}

@@ -1,0 +1,103 @@
+//! A backup of three groups is restored into two, on real processes.
+
+use drachma_backup::Backup;
+use drachma_client::{ChangeCursor, ChangeFilter, ChangesError, CursorError, Timestamp};
+use drachma_protocol::ids::ShardId;
+use drachma_protocol::ledger::Restore;
+use drachma_protocol::message::moves::MoveMessage;
+use drachma_protocol::message::operator::{OperatorCall, RestoreCall};
+
+use crate::rig::{PATIENCE, Rig, configuration};
+
+/// Commands, each with its exit status at the first time and at every repetition.
+const PAYMENTS: [(i32, &str); 8] = [
+    (0, "transfer 1 1001 3 --id a1"),
+    (0, "transfer 2 3 4 --id a2"),
+    (1, "transfer 4 1002 99 --id a3"),
+    (0, "transfer bank alice 50.00 --ledger EUR --name top-up"),
+    (1, "transfer alice bank 99.00 --ledger EUR --name too-much"),
+    (0, "transfer alice bank 5.00 --ledger EUR --pending --name auth"),
+    (1, "transfer alice bank 1.00 --ledger EUR --name cancelled"),
+    (0, "put greeting hello --id a4"),
+];
+
+const READS: [&str; 6] =
+    ["balance 1", "balance 1001", "balance 3", "balance 2000", "balance alice --ledger EUR", "get greeting"];
+
+/// Does what a run does before it is killed between two commits: all copies are complete, and the first shard serves.
+fn interrupted(rig: &mut Rig, url: &str, cut: Timestamp) {
+    let backup = rig.block_on(Backup::open(url, None)).unwrap();
+    let mut restore = Restore::new(&backup.origin().layout, cut);
+    let replay = backup.replay(cut, false, async |transaction, books| {
+        restore.add(transaction, books);
+        Ok::<(), drachma_backup::Error>(())
+    });
+    let books = rig.block_on(replay).unwrap();
+    restore.tables(&books).into_iter().for_each(|tables| restore.seal(tables).unwrap());
+    let (map, leaders) = (rig.cluster.settings().shard_map(), [rig.leader(1), rig.leader(2)]);
+    let send = |shard: ShardId, message| {
+        let group = map.owner(shard).0;
+        rig.ask(leaders[usize::from(group) - 1], group, OperatorCall::Restore(RestoreCall::new(&message)));
+    };
+    for piece in restore.pieces() {
+        let shard = piece.stream.id.shard;
+        send(shard, MoveMessage::Offer(Restore::offer(shard)));
+        send(shard, MoveMessage::Piece(piece));
+    }
+    send(ShardId(0), MoveMessage::End(restore.end(ShardId(0))));
+}
+
+#[test]
+fn b15_b16_three_groups_are_restored_into_two() {
+    let three = configuration(3, &[&[1], &[2], &[3]]).replace("199999, group = \"g1\"", "199999, group = \"g3\"");
+    let old = Rig::start("restore_old", &three);
+    for line in [
+        "ledger define EUR --number 978 --scale 2",
+        "account create bank --ledger EUR --rule none",
+        "account create alice --ledger EUR",
+    ] {
+        old.says(0, line);
+    }
+    old.cli(&["lookup", "--name", "cancelled", "--cancel", "--timeout", "30s"]);
+    PAYMENTS.iter().for_each(|(status, line)| drop(old.says(*status, line)));
+    let before = READS.map(|line| old.says(0, line));
+    let late = "transfer alice bank 7.00 --ledger EUR --name late";
+    old.says(0, late);
+    let path = |name: &str| old.scratch.0.join(name).display().to_string();
+    let (url, shape, prepared) = (path("backup"), path("two.toml"), path("new.toml"));
+    old.says(0, &format!("backup {url}"));
+
+    old.expect(2, &format!("restore {url}"), "not created for a restore");
+    old.expect(2, &format!("restore {url} --at 2001-01-01"), "no change before this date");
+    old.expect(2, &format!("restore {url} --before never"), "no transaction `never`");
+    std::fs::write(&shape, configuration(3, &[&[1, 2, 3], &[1, 2, 3]])).unwrap();
+    let words = ["--config", &shape, "restore", &url, "--before", "late", "--prepare", &prepared];
+    let output = crate::rig::command(&old.scratch.0, &words).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let mut new = Rig::start("restore_new", &std::fs::read_to_string(&prepared).unwrap());
+    let origin = new.block_on(new.client.origin(Some(PATIENCE))).unwrap();
+    let [(ancestor, cut)] = origin.ancestors[..] else { panic!("{origin:?}") };
+    assert_eq!(ancestor, old.cluster.settings().cluster_id());
+    assert_ne!(ancestor, new.cluster.settings().cluster_id());
+    interrupted(&mut new, &url, cut);
+    new.says(0, &format!("restore {url}"));
+    new.expect(2, &format!("restore {url}"), "already restored");
+
+    PAYMENTS.iter().for_each(|(status, line)| drop(new.says(*status, line)));
+    new.expect(1, PAYMENTS[6].1, "cancelled");
+    assert_eq!(READS.map(|line| new.says(0, line)), before, "nothing is lost, and no retry pays again");
+    for line in [late, late, "transfer release auth"] {
+        new.says(0, line);
+    }
+    new.expect(0, "balance alice --ledger EUR", "43.00");
+    new.says(0, "audit");
+
+    let open = |at| new.block_on(new.client.changes(ChangeCursor::before(ancestor, at), ChangeFilter::ALL, None));
+    assert!(open(cut).is_ok());
+    assert!(matches!(open(Timestamp(cut.0 + 1)), Err(ChangesError::Cursor(CursorError::Diverged(_)))));
+    // The digests of its live state agree with a replay of its rows.
+    let again = path("again");
+    new.says(0, &format!("backup {again}"));
+    new.says(0, &format!("backup verify {again}"));
+}
