@@ -10,7 +10,7 @@ import socket
 import subprocess
 import time
 from contextlib import ExitStack, closing, suppress
-from http.client import HTTPConnection
+from http.client import HTTPConnection, IncompleteRead
 from pathlib import Path
 from typing import Any
 
@@ -97,12 +97,21 @@ class Cluster:
         # `drachma up` would refuse to start, because the proxy occupies the published addresses.
         self.command("cert", "create")
         self.tokens["owner"] = self.command("token", "create", "owner").strip()
-        for name in [f"n{node + 1}" for node in NODES]:
-            self.command("node", "--id", name, "--format")
-            with (self.directory / f"{name}.log").open("w") as log:
-                command = [self.binary, "node", "--id", name]
-                self.nodes.append(subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log))
+        for node in NODES:
+            self.command("node", "--id", f"n{node + 1}", "--format")
+            self.nodes.append(self._spawn(node))
         assert self.request("PUT", "/ledgers/EUR", {"number": 978, "scale": 2})[0] in (200, 201)
+
+    def _spawn(self, node: int) -> subprocess.Popen[bytes]:
+        name = f"n{node + 1}"
+        with (self.directory / f"{name}.log").open("a") as log:
+            return subprocess.Popen([self.binary, "node", "--id", name], cwd=self.directory, stdout=log, stderr=log)
+
+    def crash(self, node: int) -> None:
+        """Kills a node, and starts it again."""
+        self.nodes[node].kill()
+        self.nodes[node].wait()
+        self.nodes[node] = self._spawn(node)
 
     def stop(self) -> None:
         """Kills the nodes. Their logs stay in the directory."""
@@ -119,7 +128,8 @@ class Cluster:
         headers |= {"Prefer": "wait=30"} | ({"Idempotency-Key": key} if key else {})
         deadline = time.monotonic() + TIMEOUT
         while True:
-            with suppress(ConnectionError), closing(HTTPConnection(NODE, self.http_ports[node], TIMEOUT)) as connection:
+            connection = HTTPConnection(NODE, self.http_ports[node], TIMEOUT)
+            with suppress(ConnectionError, IncompleteRead), closing(connection):
                 connection.request(method, f"/v1{path}", None if body is None else json.dumps(body), headers)
                 response = connection.getresponse()
                 if response.status != 503:

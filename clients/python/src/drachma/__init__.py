@@ -7,7 +7,7 @@ See `help(drachma.books)` for payments by name, and `help(drachma.Client)` for t
 errors derive from `DrachmaError`. The records that raw calls take and return follow.
 """
 
-from . import books
+from . import books, changes
 from ._client import Client, connect
 from ._errors import (
     ConnectionLost,
@@ -170,6 +170,7 @@ __all__ = [
     "Verdict",
     "Void",
     "books",
+    "changes",
     "connect",
     "new_id",
 ]

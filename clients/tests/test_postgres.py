@@ -1,0 +1,245 @@
+"""examples/postgres fills a real PostgreSQL exactly once, while it, the nodes and PostgreSQL are killed at random."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+from conftest import BINARY
+from rig import NODE, NODES, ROOT, TIMEOUT, Cluster
+
+psycopg = pytest.importorskip("psycopg", reason="psycopg is missing (pip install './clients/python[dev]')")
+
+SEED = int(os.environ.get("FILL_SEED") or random.randrange(1 << 32))
+SECONDS = float(os.environ.get("FILL_SECONDS") or 15)
+CUSTOMERS = [f"customer:{number}" for number in range(6)]
+ACCOUNTS = ["bank", "spare", *CUSTOMERS]
+
+Json = dict[str, Any]
+
+
+class Postgres:
+    """A server of its own, on a Unix socket."""
+
+    def __init__(self, programs: Path, directory: Path, log: Path) -> None:
+        self.programs, self.directory, self.log = programs, directory, log
+        self.url = f"host={directory} user=test dbname=postgres"
+        self.owner: Json = {}
+        # PostgreSQL refuses to run as root.
+        if os.geteuid() == 0:
+            user = pwd.getpwnam("nobody")
+            os.chown(directory, user.pw_uid, user.pw_gid)
+            self.owner = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
+        initdb = self._spawn("initdb", "--no-sync", "--auth=trust", "--username=test", "--locale=C", "-E", "UTF8")
+        assert initdb.wait(TIMEOUT) == 0, log.read_text()
+        self._start()
+
+    def _spawn(self, program: str, *words: str) -> subprocess.Popen[bytes]:
+        with self.log.open("a") as log:
+            command = [self.programs / program, "-D", "data", *words]
+            return subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log, **self.owner)
+
+    def _start(self) -> None:
+        # Without synchronous commits, a kill also loses commits that the consumer saw succeed.
+        settings = ["--listen_addresses=", "--synchronous_commit=off", "--fsync=off", "--shared_buffers=16MB"]
+        # These are the kinds of shared memory that a kill does not leave behind.
+        settings += ["--dynamic_shared_memory_type=mmap"]
+        self.server = self._spawn("postgres", "-k", str(self.directory), *settings)
+
+    def crash(self) -> None:
+        """Kills the server with all its processes, and starts it again."""
+        pid = self.server.pid
+        self.server.send_signal(signal.SIGSTOP)
+        for file in Path("/proc").glob("[0-9]*/stat"):
+            with suppress(OSError):
+                if int(file.read_text().rpartition(")")[2].split()[1]) == pid:
+                    os.kill(int(file.parent.name), signal.SIGKILL)
+        self.server.kill()
+        self.server.wait()
+        self._start()
+
+    def stop(self) -> None:
+        self.server.send_signal(signal.SIGQUIT)
+        self.server.wait()
+
+    def rows(self, query: str) -> list[tuple[Any, ...]]:
+        """The result of a query; empty while the server or the table is not there."""
+        # It refuses to start while a killed process still has its memory.
+        if self.server.poll() is not None:
+            self._start()
+        with suppress(psycopg.OperationalError, psycopg.errors.UndefinedTable), psycopg.connect(self.url) as database:
+            return database.execute(query).fetchall()
+        return []
+
+
+@pytest.fixture
+def postgres(tmp_path: Path) -> Iterator[Postgres]:
+    found = shutil.which("initdb") or max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
+    if not found:
+        pytest.skip("PostgreSQL is missing (Debian: apt-get install postgresql)")
+    # Other users cannot enter pytest's directory.
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        server = Postgres(Path(found).resolve().parent, Path(directory), tmp_path / "postgres.log")
+        yield server
+        server.stop()
+
+
+@pytest.fixture
+def own_cluster(postgres: Postgres, tmp_path: Path) -> Iterator[Cluster]:
+    cluster = Cluster(BINARY, tmp_path)
+    try:
+        cluster.start()
+        yield cluster
+    finally:
+        cluster.stop()
+
+
+def leg(debit: str, credit: str, amount: int) -> Json:
+    return {"ledger": "EUR", "from": debit, "to": credit, "amount": f"{amount // 100}.{amount % 100:02}"}
+
+
+def cents(amount: str) -> int:
+    return int(amount.replace(".", ""))
+
+
+def load(cluster: Cluster, node: int, stop: threading.Event) -> dict[str, int]:
+    """Pays, reserves, captures, releases and refunds. Returns the cents that each committed transaction has posted."""
+    dice, posted = random.Random(f"{SEED}-{node}"), {}
+
+    def send(path: str, key: str, body: Json) -> bool:
+        status, answer = cluster.request("POST", f"/transactions{path}", body, key=key, node=node)
+        assert status in (201, 402), answer
+        if status == 201:
+            moved = [it for it in answer["transfers"] if it["effect"] not in ("held", "released")]
+            posted[key] = sum(cents(it["amount"]) for it in moved)
+        return status == 201
+
+    for number in count():
+        if stop.is_set():
+            break
+        key = f"load-{node}-{number}"
+        legs = [leg(*dice.sample(CUSTOMERS, 2), dice.randint(1, 20_000)) for _ in range(dice.randint(1, 3))]
+        kind = dice.choice(["pay", "pay", "reverse", "capture", "release", "expire", "keep"])
+        hold = {} if kind in ("pay", "reverse") else {"hold": {"seconds": 1} if kind == "expire" else {}}
+        # Holds that stay open must not use up the money.
+        legs = [leg("bank", dice.choice(CUSTOMERS), dice.randint(1, 999))] if kind == "keep" else legs
+        if send("", key, {"transfers": legs} | hold) and kind in ("reverse", "capture", "release"):
+            parts = [leg("", "", dice.randint(1, cents(it["amount"])))["amount"] for it in legs]
+            send(f"/{key}/{kind}", f"{key}-{kind}", {} if kind == "release" else {"amounts": parts})
+    return posted
+
+
+def listed(cluster: Cluster, path: str) -> Iterator[Json]:
+    cursor = ""
+    while cursor is not None:
+        status, page = cluster.request("GET", f"{path}?limit=1000" + (cursor and f"&cursor={cursor}"))
+        assert status == 200, page
+        yield from page["data"]
+        cursor = page["next"]
+
+
+def compare(cluster: Cluster, postgres: Postgres, posted: dict[str, int]) -> None:
+    """Compares the tables with the cluster's accounts, statements and holds, and with the receipts."""
+    assert postgres.rows("SELECT * FROM ledgers") == [(978, "EUR", 2)]
+    accounts, entries, holds = [], Counter(), Counter()
+    for name in ACCOUNTS:
+        path = f"/ledgers/EUR/accounts/{name}"
+        account = cluster.request("GET", path)[1]
+        totals = [cents(account[total]) for total in ["debits", "credits", "held", "incoming"]]
+        accounts.append((name, account["closed"], *totals))
+        for entry in listed(cluster, f"{path}/entries"):
+            entries[name, entry["other"], entry["transaction"], cents(entry["amount"])] += 1
+        for hold in listed(cluster, f"{path}/holds"):
+            holds[name, hold["to"], hold["transaction"], cents(hold["amount"])] += hold["from"] == name
+    totals = "debits_posted, credits_posted, debits_pending, credits_pending"
+    assert Counter(postgres.rows(f"SELECT name, closed, {totals} FROM accounts")) == Counter(accounts)
+    named = """SELECT d.name, c.name, transaction_name, amount
+        FROM {} JOIN accounts d ON d.account = debit JOIN accounts c ON c.account = credit {}"""
+    transfers = postgres.rows(named.format("transfers", ""))
+    sides = [side for d, c, name, amount in transfers for side in [(d, c, name, -amount), (c, d, name, amount)]]
+    assert Counter(sides) == entries
+    assert Counter(postgres.rows(named.format("holds", "WHERE state = 'open'"))) == +holds
+    sums = postgres.rows("SELECT transaction_name, sum(amount) FROM transfers GROUP BY 1")
+    assert dict(sums) == {key: amount for key, amount in posted.items() if amount}
+
+
+def test_postgresql_agrees_to_the_cent_after_random_kills(own_cluster: Cluster, postgres: Postgres) -> None:
+    cluster, dice = own_cluster, random.Random(SEED)
+    print(f"seed {SEED}; replay the choices with FILL_SEED={SEED} pytest clients/tests/test_postgres.py")
+    print(f"the logs are in {cluster.directory}")
+    create = [{"ledger": "EUR", "name": name} | ({"rule": "none"} if name == "bank" else {}) for name in ACCOUNTS]
+    deposit = {"create": create, "transfers": [leg("bank", name, 100_000) for name in CUSTOMERS]}
+    assert cluster.request("POST", "/transactions", deposit, key="deposit")[0] == 201
+    posted = {"deposit": 100_000 * len(CUSTOMERS), "last": 1}
+
+    with ExitStack() as stack:
+
+        def consumer() -> subprocess.Popen[bytes]:
+            urls = ",".join(f"http://{NODE}:{port}" for port in dice.sample(cluster.http_ports, len(NODES)))
+            limit = f"--limit={dice.choice([10, 100, 1000])}"
+            command = [sys.executable, ROOT / "examples/postgres/fill.py", urls, postgres.url, limit]
+            with (cluster.directory / "fill.log").open("a") as log:
+                environment = os.environ | {"DRACHMA_TOKEN": cluster.tokens["owner"]}
+                process = stack.enter_context(subprocess.Popen(command, env=environment, stderr=log))
+            stack.callback(process.kill)
+            return process
+
+        def until(query: str, is_met: Callable[[list[tuple[Any, ...]]], object] = bool) -> None:
+            deadline = time.monotonic() + TIMEOUT
+            while not is_met(postgres.rows(query)):
+                assert all(it.poll() is None for it in consumers), (cluster.directory / "fill.log").read_text()
+                for worker in workers:
+                    assert not (worker.done() and worker.exception()), worker.exception()
+                assert time.monotonic() < deadline, f"timed out waiting for {query}"
+                time.sleep(0.05)
+
+        # Two copies race all the time.
+        consumers, stop = [consumer(), consumer()], threading.Event()
+        pool = stack.enter_context(ThreadPoolExecutor(len(NODES)))
+        stack.callback(stop.set)
+        workers = [pool.submit(load, cluster, node, stop) for node in NODES]
+        end = time.monotonic() + SECONDS
+        while time.monotonic() < end:
+            for victim in dice.sample(["consumer", "consumer", "consumer", "postgres", "node"], 5):
+                # Each kill hits a system that is making progress, at a random moment.
+                newest = "SELECT position FROM transfers ORDER BY 1 DESC LIMIT 1"
+                until(newest, lambda rows, before=postgres.rows(newest): rows > before)  # noqa: B008
+                time.sleep(dice.uniform(0, 0.3))
+                index = dice.randrange(len(consumers) if victim == "consumer" else len(NODES))
+                print("kill", victim, index)
+                if victim == "consumer":
+                    assert consumers[index].poll() is None, (cluster.directory / "fill.log").read_text()
+                    consumers[index].kill()
+                    consumers[index] = consumer()
+                elif victim == "postgres":
+                    postgres.crash()
+                else:
+                    cluster.crash(index)
+        stop.set()
+        for worker in workers:
+            posted |= worker.result()
+
+        assert cluster.request("PATCH", "/ledgers/EUR/accounts/spare", {"closed": True})[0] == 200
+        last = {"transfers": [leg("bank", CUSTOMERS[0], 1)]}
+        assert cluster.request("POST", "/transactions", last, key="last")[0] == 201
+        until("""SELECT true FROM transfers WHERE transaction_name = 'last'
+            AND EXISTS (SELECT FROM accounts WHERE closed)
+            AND NOT EXISTS (SELECT FROM holds WHERE state = 'open' AND expires_at IS NOT NULL)""")
+        print(len(posted), "transactions; holds:", postgres.rows("SELECT state, count(*) FROM holds GROUP BY 1"))
+        compare(cluster, postgres, posted)

@@ -1,0 +1,124 @@
+#!/usr/bin/env python3
+"""Copies Drachma's ledgers, accounts, transfers and holds into PostgreSQL, exactly once, and follows new changes.
+
+Each page of the change stream and its cursor are stored in one PostgreSQL transaction. So this program can be killed
+at any moment, and several copies can run at once. The token is read from DRACHMA_TOKEN.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import os
+import sys
+import time
+from collections import defaultdict
+from dataclasses import asdict
+from pathlib import Path
+
+import psycopg
+
+import drachma
+from drachma.changes import ChangeStream, Page
+
+END_HOLD = """UPDATE holds SET state = substr(%(type)s, length('hold_') + 1), posted = %(posted)s, ended_at = %(date)s
+    WHERE debit = %(debit)s::numeric AND id = %(id)s"""
+# The statement for each type of change. None of them skips duplicates: only the cursor prevents them.
+STATEMENTS = {
+    "ledger_defined": "INSERT INTO ledgers VALUES (%(ledger)s, %(ledger_name)s, %(scale)s)",
+    "account_created": """INSERT INTO accounts (account, ledger, name, code, flags, created_at)
+        VALUES (%(account)s, %(ledger)s, %(account_name)s, %(code)s, %(flags)s, %(date)s)""",
+    "account_closed": "UPDATE accounts SET closed = true WHERE account = %(account)s::numeric",
+    "account_opened": "UPDATE accounts SET closed = false WHERE account = %(account)s::numeric",
+    "transfer_posted": """INSERT INTO transfers
+        (transaction_id, transaction_name, id, ledger, debit, credit, amount, code, posted_at, effective_at)
+        VALUES (%(transaction)s, %(name)s, %(id)s, %(ledger)s, %(debit)s, %(credit)s, %(amount)s, %(code)s, %(date)s,
+            %(effective_at)s)""",
+    "hold_begun": """INSERT INTO holds (id, transaction_name, ledger, debit, credit, amount, code, begun_at, expires_at)
+        VALUES (%(id)s, %(name)s, %(ledger)s, %(debit)s, %(credit)s, %(amount)s, %(code)s, %(date)s, %(expires_at)s)""",
+    "hold_posted": END_HOLD,
+    "hold_voided": END_HOLD,
+    "hold_expired": END_HOLD,
+}
+# The totals to which a change adds its amount, and the sign. The money of a posted hold comes as a transfer.
+TOTALS = {
+    "transfer_posted": ("posted", 1),
+    "hold_begun": ("pending", 1),
+    "hold_posted": ("pending", -1),
+    "hold_voided": ("pending", -1),
+    "hold_expired": ("pending", -1),
+}
+ADD_TOTALS = """UPDATE accounts SET debits_posted = debits_posted + %s, credits_posted = credits_posted + %s,
+    debits_pending = debits_pending + %s, credits_pending = credits_pending + %s WHERE account = %s::numeric"""
+COLUMNS = ["debits_posted", "credits_posted", "debits_pending", "credits_pending"]
+# Any number that no other user of the database locks.
+SCHEMA_LOCK = 0x64726163686D61
+
+
+def prepare(database: psycopg.Connection) -> None:
+    """Creates the tables unless they exist."""
+    # A copy that hangs in a transaction must not block the others for ever.
+    database.execute("SET idle_in_transaction_session_timeout = '30s'")
+    with database.transaction():
+        database.execute("SELECT pg_advisory_xact_lock(%s)", [SCHEMA_LOCK])
+        database.execute(Path(__file__).with_name("schema.sql").read_bytes())
+        database.execute("INSERT INTO stream (cursor) SELECT 'start' WHERE NOT EXISTS (SELECT FROM stream)")
+
+
+def store(database: psycopg.Connection, cursor: str, page: Page) -> None:
+    """Stores the page that follows `cursor`, unless another copy has advanced the cursor meanwhile."""
+    with database.transaction():
+        # This locks the row, so a second copy waits here, and then finds another cursor.
+        if not database.execute("UPDATE stream SET cursor = %s WHERE cursor = %s", [page.cursor, cursor]).rowcount:
+            return
+        # One update for each account, however many transfers it has in the page.
+        totals: dict[int, dict[str, int]] = defaultdict(lambda: dict.fromkeys(COLUMNS, 0))
+        with database.pipeline():
+            for transaction in page.transactions:
+                shared = {"transaction": transaction.id, "name": transaction.name, "date": transaction.date}
+                for change in transaction.changes:
+                    if change.type in STATEMENTS:
+                        values = asdict(change) | shared | {"flags": list(change.flags or ())}
+                        database.execute(STATEMENTS[change.type], values)
+                    if change.type in TOTALS:
+                        kind, sign = TOTALS[change.type]
+                        totals[change.debit][f"debits_{kind}"] += sign * change.amount
+                        totals[change.credit][f"credits_{kind}"] += sign * change.amount
+            for account, sums in totals.items():
+                database.execute(ADD_TOTALS, [*sums.values(), account])
+
+
+def follow(stream: ChangeStream, url: str) -> None:
+    """Copies pages until something fails."""
+    with psycopg.connect(url, autocommit=True) as database:
+        prepare(database)
+        while True:
+            # Only the database knows whether the last commit took effect.
+            [cursor] = database.execute("SELECT cursor FROM stream").fetchone()
+            store(database, cursor, stream.page(cursor))
+
+
+def main() -> None:
+    """Waits out failures of either side. Exits on errors that a retry cannot fix."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("endpoints", help="URLs of Drachma nodes, with commas, such as http://127.0.0.1:7100")
+    parser.add_argument("database", help="PostgreSQL connection string, such as postgresql:///books")
+    parser.add_argument("--limit", type=int, default=1000, help="the most Drachma transactions in one commit")
+    options = parser.parse_args()
+    logging.basicConfig(format="%(asctime)s %(message)s")
+    try:
+        stream = ChangeStream(options.endpoints, os.environ.get("DRACHMA_TOKEN", ""), limit=options.limit)
+        while True:
+            try:
+                follow(stream, options.database)
+            except (drachma.NotFinal, psycopg.OperationalError, psycopg.errors.IdleInTransactionSessionTimeout) as error:
+                logging.warning("retrying: %s", error)
+                time.sleep(0.5)
+    except (drachma.DrachmaError, psycopg.Error) as error:
+        sys.exit(f"error: {error}")
+    except KeyboardInterrupt:
+        sys.exit(130)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,59 @@
+-- The tables that fill.py keeps up to date. Amounts are in the ledger's smallest unit; numeric(39) holds 128 bits.
+
+-- One row: the place in the change stream up to which the other tables are complete.
+CREATE TABLE IF NOT EXISTS stream (
+    is_only boolean PRIMARY KEY DEFAULT true CHECK (is_only),
+    cursor text NOT NULL
+);
+
+CREATE TABLE IF NOT EXISTS ledgers (
+    ledger bigint PRIMARY KEY,
+    name text NOT NULL,
+    scale integer NOT NULL
+);
+
+CREATE TABLE IF NOT EXISTS accounts (
+    account numeric(39) PRIMARY KEY,
+    ledger bigint NOT NULL,
+    name text,
+    code integer NOT NULL,
+    flags text[] NOT NULL,
+    created_at timestamptz NOT NULL,
+    closed boolean NOT NULL DEFAULT false,
+    debits_posted numeric(39) NOT NULL DEFAULT 0,
+    credits_posted numeric(39) NOT NULL DEFAULT 0,
+    debits_pending numeric(39) NOT NULL DEFAULT 0,
+    credits_pending numeric(39) NOT NULL DEFAULT 0
+);
+
+CREATE TABLE IF NOT EXISTS transfers (
+    -- Ascends in the order of the stream, with gaps.
+    position bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    transaction_id text NOT NULL,
+    transaction_name text,
+    id text NOT NULL,
+    ledger bigint NOT NULL,
+    debit numeric(39) NOT NULL,
+    credit numeric(39) NOT NULL,
+    amount numeric(39) NOT NULL,
+    code integer NOT NULL,
+    posted_at timestamptz NOT NULL,
+    effective_at timestamptz
+);
+
+CREATE TABLE IF NOT EXISTS holds (
+    id text NOT NULL,
+    transaction_name text,
+    ledger bigint NOT NULL,
+    debit numeric(39) NOT NULL,
+    credit numeric(39) NOT NULL,
+    amount numeric(39) NOT NULL,
+    code integer NOT NULL,
+    begun_at timestamptz NOT NULL,
+    expires_at timestamptz,
+    state text NOT NULL DEFAULT 'open' CHECK (state IN ('open', 'posted', 'voided', 'expired')),
+    posted numeric(39),
+    ended_at timestamptz,
+    -- An id is only unique for its debit account.
+    PRIMARY KEY (debit, id)
+);
