@@ -263,6 +263,30 @@ func TestThePagesOfACSVStatementMakeOneFile(t *testing.T) {
 	equal(t, string(file), "at\r\n1\r\n2\r\n")
 }
 
+func TestTheChangeStreamFollowsItsCursorOverEmptyPagesAndFailures(t *testing.T) {
+	c, seen := fake(t, Config{}, slices.Concat(
+		bodies(`{"transactions":[{"id":"1"},{"id":"2"}],"cursor":"x"}`, `{"transactions":[],"cursor":"y"}`),
+		named("half"),
+		bodies(`{"transactions":[{"id":"3","name":null}],"cursor":"z"}`),
+		[]response{
+			{Status: 410, Body: []byte(`{"code":"keys_trimmed","outcome":"refused"}`)},
+			{Status: 409, Body: []byte(`{"code":"cursor_diverged","outcome":"refused"}`)},
+		},
+	))
+	var ids, queries []string
+	for transaction, err := range c.Changes(ChangeFilter{Keys: Ptr("")}).All(t.Context(), "now") {
+		ids = append(ids, transaction.ID+Code(err))
+		equal(t, errors.Is(err, ErrKeysTrimmed), err != nil)
+	}
+	equal(t, ids, []string{"1", "2", "3", "keys_trimmed"})
+	for _, request := range seen() {
+		queries = append(queries, request.URL.RawQuery)
+	}
+	equal(t, queries, []string{"from=now&keys=", "from=x&keys=", "from=y&keys=", "from=y&keys=", "from=z&keys="})
+	_, err := c.Changes(ChangeFilter{}).Page(t.Context(), "")
+	equal(t, errors.Is(err, ErrCursorDiverged), true)
+}
+
 func TestEveryRequestOfTheOpenAPIDocumentHasAMethod(t *testing.T) {
 	c, seen := fake(t, Config{}, bodies(`{"id":"x","outcome":"committed"}`))
 	ctx := t.Context()
@@ -285,6 +309,7 @@ func TestEveryRequestOfTheOpenAPIDocumentHasAMethod(t *testing.T) {
 	c.Statement("x", "x", Period{}).Page(ctx, "")
 	c.Holds("x", "x").Page(ctx, "")
 	c.Read(ctx, ReadsRequest{})
+	c.Changes(ChangeFilter{}).Page(ctx, "")
 	c.Whoami(ctx)
 	c.Cluster(ctx, time.Minute)
 	var sent, documented []string

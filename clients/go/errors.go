@@ -20,11 +20,17 @@ var (
 	ErrNotFinal = errors.New("not final")
 	// ErrAlreadyCommitted comes from [Client.Cancel]: the key has committed, and nothing was undone.
 	ErrAlreadyCommitted = errors.New("already committed")
+	// ErrKeysTrimmed comes from a [ChangeStream]: the changes of keys after the cursor are no longer kept. Scan the
+	// keys again, or continue without them.
+	ErrKeysTrimmed = errors.New("keys trimmed")
+	// ErrCursorDiverged comes from a [ChangeStream]: the cluster was restored to a moment before the cursor. Undo the
+	// later changes, or read from the start.
+	ErrCursorDiverged = errors.New("cursor diverged")
 )
 
 // Error is the type of every error of a call. Use [errors.As] to get it.
 type Error struct {
-	// Kind is [ErrRejected], [ErrConflict], [ErrRefused], [ErrNotFinal] or [ErrAlreadyCommitted].
+	// Kind is one of the package's Err variables, such as [ErrRejected].
 	Kind error
 	// Code is the reason as a stable word, such as "exceeds_credits"; "no_response" if no node answered.
 	Code string
@@ -66,10 +72,14 @@ func errorOf(problem *Problem, inDoubt bool) *Error {
 	case ProblemOutcomeConflict:
 		e.Kind = ErrConflict
 	case ProblemOutcomeRefused:
-		// These two codes are true whatever an earlier attempt did.
+		// These codes are true whatever an earlier attempt did.
 		switch {
 		case problem.Code == "already_committed":
 			e.Kind = ErrAlreadyCommitted
+		case problem.Code == "keys_trimmed":
+			e.Kind = ErrKeysTrimmed
+		case problem.Code == "cursor_diverged":
+			e.Kind = ErrCursorDiverged
 		case problem.Code == "exists_different" || !inDoubt:
 			e.Kind = ErrRefused
 		default:

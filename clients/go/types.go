@@ -181,6 +181,102 @@ type Cancellation struct {
 	Outcome Outcome `json:"outcome"`
 }
 
+// One change. Its `type` decides which members it has. Accounts, amounts and user data are decimal numbers in
+// strings.
+type Change struct {
+	// The number of the account that was created, closed or opened.
+	Account string `json:"account,omitzero"`
+	// The name of a new account, if it has one.
+	AccountName string `json:"account_name,omitzero"`
+	// In the ledger's smallest unit. Of a hold: the amount that it reserved.
+	Amount string `json:"amount,omitzero"`
+	// Your own type of transfer or account.
+	Code int `json:"code,omitzero"`
+	// The number of the account that is paid.
+	Credit string `json:"credit,omitzero"`
+	// The number of the account that pays.
+	Debit string `json:"debit,omitzero"`
+	// The date for which a transfer counts, if its request gave one.
+	EffectiveAt time.Time `json:"effective_at,omitzero"`
+	// When a hold expires, if it does.
+	ExpiresAt time.Time `json:"expires_at,omitzero"`
+	// Of a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and
+	// `history`.
+	Flags []string `json:"flags,omitzero"`
+	// Of a transfer or hold: its hexadecimal id, which is unique for its debit account. Of a rejection: `ID@FIRST`.
+	ID string `json:"id,omitzero"`
+	// The key, in base64.
+	Key string `json:"key,omitzero"`
+	// The ledger's number.
+	Ledger int64 `json:"ledger,omitzero"`
+	// Of `ledger_defined`: its name.
+	LedgerName string `json:"ledger_name,omitzero"`
+	// Of `hold_posted`: the part of `amount` that was posted.
+	Posted string `json:"posted,omitzero"`
+	// Why it was rejected.
+	Reason string `json:"reason,omitzero"`
+	// Of `ledger_defined`: the number of digits after the point.
+	Scale int        `json:"scale,omitzero"`
+	Type  ChangeType `json:"type"`
+	// Of a transfer, hold or new account.
+	UserData128 string `json:"user_data_128,omitzero"`
+	// Of a transfer, hold or new account.
+	UserData32 string `json:"user_data_32,omitzero"`
+	// Of a transfer, hold or new account.
+	UserData64 string `json:"user_data_64,omitzero"`
+	// Its whole new value, in base64.
+	Value *string `json:"value,omitzero"`
+}
+
+// A part of the change stream.
+type ChangePage struct {
+	// The `from` for the next request. It advances even if the filter selects nothing.
+	Cursor string `json:"cursor"`
+	// Whether the stream is known to continue after `cursor`. If not, the reader has caught up.
+	HasMore bool `json:"has_more"`
+	// Whole transactions, in the order of the stream. There may be none although more follow.
+	Transactions []ChangeTransaction `json:"transactions"`
+}
+
+// The selected changes of one transaction. They took effect together.
+type ChangeTransaction struct {
+	// The user who sent it. Only users who may read everything get it.
+	By string `json:"by"`
+	// New accounts, holds, closed and reopened accounts, transfers, keys and rejections, in this order.
+	Changes []Change `json:"changes"`
+	// The place after this transaction. Store it together with your results, and each change takes effect exactly
+	// once.
+	Cursor string `json:"cursor"`
+	// When it was decided. Dates may go back if the clocks of nodes differ.
+	Date time.Time `json:"date"`
+	// `ID@FIRST`: its hexadecimal id, and the account under which that is unique. Only `cursor` identifies it in the
+	// stream.
+	ID string `json:"id"`
+	// Its name, if it has one that the user may see.
+	Name string `json:"name"`
+	// Orders the stream: nanoseconds, as a decimal number. Independent transactions may have the same.
+	Timestamp string `json:"timestamp"`
+}
+
+// What has changed. A posted hold also has a `transfer_posted`, so only those move money. Later versions may add
+// types.
+type ChangeType string
+
+const (
+	ChangeTypeLedgerDefined  ChangeType = "ledger_defined"
+	ChangeTypeAccountCreated ChangeType = "account_created"
+	ChangeTypeAccountClosed  ChangeType = "account_closed"
+	ChangeTypeAccountOpened  ChangeType = "account_opened"
+	ChangeTypeTransferPosted ChangeType = "transfer_posted"
+	ChangeTypeHoldBegun      ChangeType = "hold_begun"
+	ChangeTypeHoldPosted     ChangeType = "hold_posted"
+	ChangeTypeHoldVoided     ChangeType = "hold_voided"
+	ChangeTypeHoldExpired    ChangeType = "hold_expired"
+	ChangeTypeKeySet         ChangeType = "key_set"
+	ChangeTypeKeyDeleted     ChangeType = "key_deleted"
+	ChangeTypeRejected       ChangeType = "rejected"
+)
+
 // A change of groups, members or shards, as `drachma events` lists it.
 type ClusterEvent struct {
 	// The user who submitted it, or `placer`.

@@ -58,7 +58,7 @@ class Postgres:
     def _start(self) -> None:
         # Without synchronous commits, a kill also loses commits that the consumer saw succeed.
         settings = ["--listen_addresses=", "--synchronous_commit=off", "--fsync=off", "--shared_buffers=16MB"]
-        # These are the kinds of shared memory that a kill does not leave behind.
+        # Otherwise each kill would leave a file in /dev/shm.
         settings += ["--dynamic_shared_memory_type=mmap"]
         self.server = self._spawn("postgres", "-k", str(self.directory), *settings)
 

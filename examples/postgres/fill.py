@@ -26,8 +26,8 @@ END_HOLD = """UPDATE holds SET state = substr(%(type)s, length('hold_') + 1), po
 # The statement for each type of change. None of them skips duplicates: only the cursor prevents them.
 STATEMENTS = {
     "ledger_defined": "INSERT INTO ledgers VALUES (%(ledger)s, %(ledger_name)s, %(scale)s)",
-    "account_created": """INSERT INTO accounts (account, ledger, name, code, flags, created_at)
-        VALUES (%(account)s, %(ledger)s, %(account_name)s, %(code)s, %(flags)s, %(date)s)""",
+    "account_created": """INSERT INTO accounts (account, ledger, name, code, flags, created_at, closed)
+        VALUES (%(account)s, %(ledger)s, %(account_name)s, %(code)s, %(flags)s, %(date)s, %(closed)s)""",
     "account_closed": "UPDATE accounts SET closed = true WHERE account = %(account)s::numeric",
     "account_opened": "UPDATE accounts SET closed = false WHERE account = %(account)s::numeric",
     "transfer_posted": """INSERT INTO transfers
@@ -78,7 +78,8 @@ def store(database: psycopg.Connection, cursor: str, page: Page) -> None:
                 shared = {"transaction": transaction.id, "name": transaction.name, "date": transaction.date}
                 for change in transaction.changes:
                     if change.type in STATEMENTS:
-                        values = asdict(change) | shared | {"flags": list(change.flags or ())}
+                        flags = list(change.flags or ())
+                        values = asdict(change) | shared | {"flags": flags, "closed": "closed" in flags}
                         database.execute(STATEMENTS[change.type], values)
                     if change.type in TOTALS:
                         kind, sign = TOTALS[change.type]
@@ -111,7 +112,11 @@ def main() -> None:
         while True:
             try:
                 follow(stream, options.database)
-            except (drachma.NotFinal, psycopg.OperationalError, psycopg.errors.IdleInTransactionSessionTimeout) as error:
+            except (
+                drachma.NotFinal,
+                psycopg.OperationalError,
+                psycopg.errors.IdleInTransactionSessionTimeout,
+            ) as error:
                 logging.warning("retrying: %s", error)
                 time.sleep(0.5)
     except (drachma.DrachmaError, psycopg.Error) as error:

@@ -19,7 +19,7 @@ CREATE TABLE IF NOT EXISTS accounts (
     code integer NOT NULL,
     flags text[] NOT NULL,
     created_at timestamptz NOT NULL,
-    closed boolean NOT NULL DEFAULT false,
+    closed boolean NOT NULL,
     debits_posted numeric(39) NOT NULL DEFAULT 0,
     credits_posted numeric(39) NOT NULL DEFAULT 0,
     debits_pending numeric(39) NOT NULL DEFAULT 0,

@@ -1,4 +1,4 @@
-// Makes the calls of test_cases.py with the Go client.
+// Makes the calls of test_cases.py and test_changes.py with the Go client.
 package main
 
 import (
@@ -59,6 +59,23 @@ func call(client *drachma.Client, l line) (result, error) {
 			return nil, err
 		}
 		return shown(&drachma.Receipt{Transaction: *transaction}, nil)
+	case "changes":
+		var transactions []result
+		filter := drachma.ChangeFilter{Ledger: "STREAM", Keys: drachma.Ptr("stream/")}
+		for it, err := range client.Changes(filter).Limit(2).All(ctx, l.Of) {
+			if err != nil {
+				return nil, err
+			}
+			var changes []string
+			for _, change := range it.Changes {
+				changes = append(changes, string(change.Type)+" "+change.Amount)
+			}
+			transactions = append(transactions, result{"cursor": it.Cursor, "name": it.Name, "changes": changes})
+			if it.Name == l.Key {
+				break
+			}
+		}
+		return result{"transactions": transactions}, nil
 	case "cancel":
 		cancellation, err := client.Cancel(ctx, l.Key)
 		if err != nil {

@@ -1,4 +1,4 @@
-"""Makes the calls of test_cases.py with the Python client."""
+"""Makes the calls of test_cases.py and test_changes.py with the Python client."""
 
 import asyncio
 import json
@@ -7,6 +7,7 @@ from typing import Any
 
 import drachma
 from drachma.books import AlreadyCommitted, Books, Conflict, Hold, Leg, PaymentRejected, Receipt, Refused
+from drachma.changes import ChangeStream, StreamRefused
 
 Json = dict[str, Any]
 
@@ -55,10 +56,26 @@ async def answer(books: Books, line: Json) -> Json:
         return {"outcome": "unknown"}
 
 
+def changes(line: Json) -> Json:
+    stream, transactions = ChangeStream(line["urls"], line["token"], ledger="STREAM", keys="stream/", limit=2), []
+    try:
+        for it in stream.transactions(line["of"]):
+            rows = [f"{change.type} {change.amount or ''}" for change in it.changes]
+            transactions.append({"cursor": it.cursor, "name": it.name, "changes": rows})
+            if it.name == line["key"]:
+                break
+    except StreamRefused as refused:
+        return {"outcome": "refused", "code": refused.code}
+    return {"transactions": transactions}
+
+
 async def main() -> None:
     clients: dict[str, drachma.Client] = {}
     while text := await asyncio.to_thread(sys.stdin.readline):
         line = json.loads(text)
+        if line["call"] == "changes":
+            print(json.dumps(changes(line)), flush=True)
+            continue
         identity = line["identity"]
         if identity not in clients:
             clients[identity] = await drachma.connect(line["endpoints"], timeout=60, identity=identity)

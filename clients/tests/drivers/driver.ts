@@ -1,4 +1,4 @@
-// Makes the calls of test_cases.py with the TypeScript client.
+// Makes the calls of test_cases.py and test_changes.py with the TypeScript client.
 
 import { createInterface } from "node:readline";
 import { AlreadyCommittedError, type AmountsRequest, Drachma, DrachmaError, type Transaction } from "drachma";
@@ -7,7 +7,7 @@ interface Line {
   urls: string[];
   token: string;
   timeout_ms: number;
-  call: "pay" | "capture" | "release" | "reverse" | "cancel" | "get" | "statement";
+  call: "pay" | "capture" | "release" | "reverse" | "cancel" | "get" | "statement" | "changes";
   key: string;
   of: string;
   body: AmountsRequest;
@@ -30,6 +30,15 @@ async function call({ urls, token, timeout_ms, call, key, of, body }: Line): Pro
       return drachma.cancel(key, options);
     case "statement":
       return { outcome: "read", amounts: amounts(await drachma.statement("EUR", key, { limit: 2 }).toArray()) };
+    case "changes": {
+      const transactions = [];
+      for await (const it of drachma.changes({ from: of, ledger: "STREAM", keys: "stream/", limit: 2, ...options })) {
+        const changes = it.changes.map(({ type, amount }) => `${type} ${amount ?? ""}`);
+        transactions.push({ cursor: it.cursor, name: it.name, changes });
+        if (it.name === key) break;
+      }
+      return { transactions };
+    }
     default:
       return shown(await drachma[call](key, { of, ...body }, options));
   }

@@ -1,5 +1,6 @@
 // The client: one method for each request of the HTTP API.
 
+import { ChangeStream, type ChangesOptions } from "./changes.js";
 import { DrachmaError, NotFinalError, RefusedError, errorOf } from "./errors.js";
 import { List } from "./list.js";
 import { Call, type CallOptions, type Options, type Request, Transport } from "./transport.js";
@@ -219,6 +220,19 @@ export class Drachma {
   /** Reads accounts, keys and ranges of keys in one consistent snapshot. */
   async read(request: api.ReadsRequest, options?: CallOptions): Promise<api.ReadsResponse> {
     return this.#send({ method: "POST", path: "/reads", body: request }, options);
+  }
+
+  /**
+   * The stream of the changes that the user may read. `timeoutMs` applies to each page, and must be at least 2,000.
+   *
+   * Reading it throws `KeysTrimmedError`, `CursorDivergedError` or `RefusedError`, and `NotFinalError` if no node
+   * answers in time or `signal` aborts. After that one, continue from your last cursor.
+   */
+  changes(options: ChangesOptions = {}): ChangeStream {
+    const { ledger, account, code, keys, limit } = options;
+    const page = (from?: string) =>
+      this.#get<api.ChangePage>("/changes", { from, ledger, account, code, keys, limit }, options);
+    return new ChangeStream(page, options.from);
   }
 
   /** The token's user and rights, and the cluster's id. */

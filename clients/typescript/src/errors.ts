@@ -47,6 +47,18 @@ export class AlreadyCommittedError extends DrachmaError {
   readonly outcome = "refused";
 }
 
+/** From `changes`: the changes of keys after the cursor are no longer kept. Scan the keys again, or drop `keys`. */
+export class KeysTrimmedError extends DrachmaError {
+  override readonly name = "KeysTrimmedError";
+  readonly outcome = "refused";
+}
+
+/** From `changes`: the cluster was restored to a moment before the cursor. Undo the later changes, or start again. */
+export class CursorDivergedError extends DrachmaError {
+  override readonly name = "CursorDivergedError";
+  readonly outcome = "refused";
+}
+
 /** There is no final answer: money may have moved, or may still move. Repeat the call with the same key, or `cancel` it. */
 export class NotFinalError extends DrachmaError {
   override readonly name = "NotFinalError";
@@ -66,5 +78,7 @@ export function errorOf(problem: Problem, inDoubt: boolean): DrachmaError {
   if (inDoubt && !SETTLED.includes(code)) {
     return new NotFinalError(`An attempt got no answer and may have taken effect. The next got ${message}`, problem);
   }
+  if (code === "keys_trimmed") return new KeysTrimmedError(message, problem);
+  if (code === "cursor_diverged") return new CursorDivergedError(message, problem);
   return new (code === "already_committed" ? AlreadyCommittedError : RefusedError)(message, problem);
 }

@@ -1,10 +1,13 @@
 // The public interface of the package.
 
+export type { ChangeStream, ChangesOptions } from "./changes.js";
 export * from "./client.js";
 export {
   AlreadyCommittedError,
   ConflictError,
+  CursorDivergedError,
   DrachmaError,
+  KeysTrimmedError,
   NotFinalError,
   RefusedError,
   RejectedError,

@@ -179,6 +179,97 @@ export interface Cancellation {
   outcome: Outcome;
 }
 
+/**
+ * One change. Its `type` decides which members it has. Accounts, amounts and user data are decimal numbers in
+ * strings.
+ */
+export interface Change {
+  /** The number of the account that was created, closed or opened. */
+  account?: string;
+  /** The name of a new account, if it has one. */
+  account_name?: string;
+  /** In the ledger's smallest unit. Of a hold: the amount that it reserved. */
+  amount?: string;
+  /** Your own type of transfer or account. */
+  code?: number;
+  /** The number of the account that is paid. */
+  credit?: string;
+  /** The number of the account that pays. */
+  debit?: string;
+  /** The date for which a transfer counts, if its request gave one. */
+  effective_at?: string;
+  /** When a hold expires, if it does. */
+  expires_at?: string;
+  /**
+   * Of a new account: any of `debits_must_not_exceed_credits`, `credits_must_not_exceed_debits`, `closed` and
+   * `history`.
+   */
+  flags?: string[];
+  /** Of a transfer or hold: its hexadecimal id, which is unique for its debit account. Of a rejection: `ID@FIRST`. */
+  id?: string;
+  /** The key, in base64. */
+  key?: string;
+  /** The ledger's number. */
+  ledger?: number;
+  /** Of `ledger_defined`: its name. */
+  ledger_name?: string;
+  /** Of `hold_posted`: the part of `amount` that was posted. */
+  posted?: string;
+  /** Why it was rejected. */
+  reason?: string;
+  /** Of `ledger_defined`: the number of digits after the point. */
+  scale?: number;
+  type: ChangeType;
+  /** Of a transfer, hold or new account. */
+  user_data_128?: string;
+  /** Of a transfer, hold or new account. */
+  user_data_32?: string;
+  /** Of a transfer, hold or new account. */
+  user_data_64?: string;
+  /** Its whole new value, in base64. */
+  value?: string;
+}
+
+/** A part of the change stream. */
+export interface ChangePage {
+  /** The `from` for the next request. It advances even if the filter selects nothing. */
+  cursor: string;
+  /** Whether the stream is known to continue after `cursor`. If not, the reader has caught up. */
+  has_more: boolean;
+  /** Whole transactions, in the order of the stream. There may be none although more follow. */
+  transactions: ChangeTransaction[];
+}
+
+/** The selected changes of one transaction. They took effect together. */
+export interface ChangeTransaction {
+  /** The user who sent it. Only users who may read everything get it. */
+  by: string | null;
+  /** New accounts, holds, closed and reopened accounts, transfers, keys and rejections, in this order. */
+  changes: Change[];
+  /**
+   * The place after this transaction. Store it together with your results, and each change takes effect exactly
+   * once.
+   */
+  cursor: string;
+  /** When it was decided. Dates may go back if the clocks of nodes differ. */
+  date: string;
+  /**
+   * `ID@FIRST`: its hexadecimal id, and the account under which that is unique. Only `cursor` identifies it in the
+   * stream.
+   */
+  id: string;
+  /** Its name, if it has one that the user may see. */
+  name: string | null;
+  /** Orders the stream: nanoseconds, as a decimal number. Independent transactions may have the same. */
+  timestamp: string;
+}
+
+/**
+ * What has changed. A posted hold also has a `transfer_posted`, so only those move money. Later versions may add
+ * types.
+ */
+export type ChangeType = "ledger_defined" | "account_created" | "account_closed" | "account_opened" | "transfer_posted" | "hold_begun" | "hold_posted" | "hold_voided" | "hold_expired" | "key_set" | "key_deleted" | "rejected";
+
 /** A change of groups, members or shards, as `drachma events` lists it. */
 export interface ClusterEvent {
   /** The user who submitted it, or `placer`. */

@@ -164,6 +164,24 @@ test("a list continues after an empty page, and fetches no more than needed", as
   );
 });
 
+test("the change stream follows its cursor over empty pages and failures", async (t) => {
+  const page = (cursor: string, ...ids: string[]) => ({ body: { transactions: ids.map((id) => ({ id })), cursor } });
+  const refusal = (status: number, code: string) => ({ status, body: { code, outcome: "refused" } });
+  const responses = [page("x", "1", "2"), page("y"), ...named("half"), page("z", "3")];
+  const { drachma, seen } = await fake(t, [...responses, refusal(410, "keys_trimmed"), refusal(409, "cursor_diverged")]);
+  const ids: string[] = [];
+  const read = async () => {
+    for await (const { id } of drachma.changes({ from: "now", keys: "" })) ids.push(id);
+  };
+  await assert.rejects(read, { name: "KeysTrimmedError" });
+  assert.deepEqual(ids, ["1", "2", "3"]);
+  assert.deepEqual(
+    seen.map(({ request }) => request.url!.slice(2)),
+    ["now", "x", "y", "y", "z"].map((from) => `/v1/changes?from=${from}&keys=`),
+  );
+  await assert.rejects(drachma.changes().page(), { name: "CursorDivergedError" });
+});
+
 test("the pages of a CSV statement make one file", async (t) => {
   const first = { body: "at\r\n1\r\n", headers: { "Drachma-Cluster": "c1", "Drachma-Next": "x" } };
   const { drachma } = await fake(t, [first, { body: "at\r\n2\r\n" }]);
@@ -172,7 +190,7 @@ test("the pages of a CSV statement make one file", async (t) => {
 
 test("every request of the OpenAPI document has a method", async (t) => {
   const { drachma: d, seen } = await fake(t, [{ body: { id: "x", outcome: "committed", data: [], next: null } }]);
-  const lists = [d.search("x"), d.ledgers(), d.accounts("x"), d.statement("x", "x"), d.holds("x", "x")];
+  const lists = [d.search("x"), d.ledgers(), d.accounts("x"), d.statement("x", "x"), d.holds("x", "x"), d.changes()];
   await Promise.all([
     ...lists.map((list) => list.page()),
     ...[d.capture, d.release, d.reverse].map((method) => method.call(d, "x", { of: "x" })),

@@ -27,7 +27,7 @@ __all__ = ["Change", "ChangeStream", "CursorDiverged", "KeysTrimmed", "Page", "S
 class Change:
     """One change. Its `type` says which other fields are set; later versions may add types.
 
-    - `account_created`: `account`, `ledger`, `code`, `flags`, and `account_name` if it has one
+    - `account_created`: `account`, `ledger`, `code`, `flags`, the user data, and `account_name` if it has one
     - `ledger_defined`: `ledger`, `ledger_name`, `scale`
     - `account_closed`, `account_opened`: `account`, `ledger`
     - `transfer_posted`: `id`, `debit`, `credit`, `amount`, `ledger`, `code`, the user data, and maybe `effective_at`
@@ -121,9 +121,10 @@ class ChangeStream:
     ) -> None:
         """Takes the URLs of some nodes, and a token from `drachma token create`. Sends nothing.
 
-        `ledger`, `account` and `code` select changes of the ledger. `keys` adds those of the keys with this prefix;
-        `""` means all keys. `limit` is the most transactions in a page, and `timeout` the seconds for a page with all
-        its attempts. `cluster` is the only cluster id to accept; by default, that of the first response.
+        `ledger`, `account` and `code` select changes; an account's name needs the name of its ledger. `keys` adds the
+        changes of the keys with this prefix; `""` means all keys. `limit` is the most transactions in a page, and
+        `timeout` the seconds for a page with all its attempts: at least 2.
+        `cluster` is the only cluster id to accept; by default, that of the first response.
         """
         self._transport, self._timeout = Transport(endpoints, token, cluster, tls), timeout
         query = {"ledger": ledger, "account": account, "code": code, "keys": keys, "limit": limit}
