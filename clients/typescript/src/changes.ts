@@ -39,7 +39,7 @@ export class ChangeStream {
 
   /** Yields all pages. Empty ones advance the cursor, too. Without `has_more`, the reader has caught up. */
   async *pages(): AsyncGenerator<ChangePage, never, undefined> {
-    for (let cursor = this.#from; ; ) {
+    for (let cursor = this.#from; ;) {
       const page = await this.page(cursor);
       cursor = page.cursor;
       yield page;

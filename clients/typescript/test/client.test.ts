@@ -168,7 +168,11 @@ test("the change stream follows its cursor over empty pages and failures", async
   const page = (cursor: string, ...ids: string[]) => ({ body: { transactions: ids.map((id) => ({ id })), cursor } });
   const refusal = (status: number, code: string) => ({ status, body: { code, outcome: "refused" } });
   const responses = [page("x", "1", "2"), page("y"), ...named("half"), page("z", "3")];
-  const { drachma, seen } = await fake(t, [...responses, refusal(410, "keys_trimmed"), refusal(409, "cursor_diverged")]);
+  const { drachma, seen } = await fake(t, [
+    ...responses,
+    refusal(410, "keys_trimmed"),
+    refusal(409, "cursor_diverged"),
+  ]);
   const ids: string[] = [];
   const read = async () => {
     for await (const { id } of drachma.changes({ from: "now", keys: "" })) ids.push(id);
