@@ -189,8 +189,8 @@ step_clients() {
   local venv=${DRACHMA_VENV:-$PWD/clients/python/.venv}
   [ -x "$venv/bin/pytest" ] || { echo "skipped: run the step python first"; return; }
   build_debug
-  "$venv/bin/ruff" format --check --no-cache --config clients/tests/ruff.toml clients/tests clients/generate.py
-  "$venv/bin/ruff" check --no-cache --config clients/tests/ruff.toml clients/tests clients/generate.py
+  "$venv/bin/ruff" format --check --no-cache --config clients/tests/ruff.toml clients/tests clients/generate.py examples/postgres
+  "$venv/bin/ruff" check --no-cache --config clients/tests/ruff.toml clients/tests clients/generate.py examples/postgres
   DRACHMA_BIN=$(realpath "$drachma") "$venv/bin/pytest" -q -rs clients/tests
 }
 
