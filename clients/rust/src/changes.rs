@@ -78,6 +78,8 @@ pub struct Changes {
     trimmed: Option<Timestamp>,
     /// The groups whose answers are missing.
     awaited: Vec<GroupId>,
+    /// The questions at which the last call was interrupted. With a narrow filter, a window may take longer than any deadline.
+    unanswered: Option<Vec<(GroupId, Question)>>,
     poll_at: Instant,
 }
 
@@ -119,6 +121,7 @@ impl Client {
             allows_gaps: false,
             trimmed: None,
             awaited: Vec::new(),
+            unanswered: None,
             poll_at: Instant::now(),
         })
     }
@@ -158,6 +161,7 @@ impl Changes {
     /// Ends the stream with the changes below a timestamp, such as that of [`Client::cut`]. It continues if the end is raised.
     pub fn stop_at(&mut self, end: Option<Timestamp>) {
         self.reader.stop_at(end);
+        self.unanswered = None; // Their window may reach beyond the end.
     }
 
     /// The place after the last window.
@@ -199,10 +203,15 @@ impl Changes {
         let (inner, mut backoff) = (&*self.client.inner, Backoff::of_moves());
         sleep_until(self.poll_at).await;
         let poll_at = Instant::now() + POLL_EVERY;
-        let mut step = self.reader.begin(&data_groups(inner));
+        let groups = data_groups(inner);
+        let mut step = match self.unanswered.take() {
+            Some(questions) if questions.iter().all(|(group, _)| groups.contains(group)) => Step::Ask(questions),
+            _ => self.reader.begin(&groups),
+        };
         loop {
             step = match step {
                 Step::Ask(questions) => {
+                    self.unanswered = Some(questions.clone());
                     let awaited = std::sync::Mutex::new(&mut self.awaited);
                     let note = |change: &dyn Fn(&mut Vec<GroupId>)| awaited.lock().map(|mut it| change(&mut it)).ok();
                     note(&|awaited| *awaited = questions.iter().map(|(group, _)| *group).collect());
@@ -214,6 +223,7 @@ impl Changes {
                         answer
                     });
                     let answers = join_all(asked).await.into_iter().collect::<Result<_, _>>()?;
+                    self.unanswered = None;
                     self.reader.on_answers(answers)?
                 }
                 Step::Deliver(window) => {
