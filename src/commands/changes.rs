@@ -7,7 +7,7 @@ use clap::Args;
 use drachma_backup::Backup;
 use drachma_client::books::LedgerRef;
 use drachma_client::{
-    ChangeCursor, ChangeFilter, Changed, ChangesError, ClusterId, CursorError, Date, Timestamp, Window,
+    ChangeCursor, ChangeFilter, Changed, ChangesError, ClusterId, CursorError, Date, Status, Timestamp, Window,
 };
 use drachma_formats::date;
 use drachma_formats::literals::Word;
@@ -112,7 +112,7 @@ pub async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
         Place::Cursor(cursor) => cursor,
         Place::Before(timestamp) => ChangeCursor::before(client.cluster(), timestamp),
         Place::Now => loop {
-            if let Some(cut) = waits.cut(context).await {
+            if let Some(cut) = waits.cut(context).await? {
                 break ChangeCursor::before(client.cluster(), cut);
             }
         },
@@ -127,7 +127,7 @@ pub async fn changes(context: &Context, args: &ChangesArgs) -> Outcome {
     while !output::is_closed() {
         // Without a leader there is no cut. Reading on prints what the followers have, and finds out which group is down.
         if lacks_end && is_time {
-            let end = waits.cut(context).await;
+            let end = waits.cut(context).await?;
             stream.stop_at(end);
             lacks_end = end.is_none();
         }
@@ -158,12 +158,15 @@ impl Waits {
         }
     }
 
-    async fn cut(&mut self, context: &Context) -> Option<Timestamp> {
-        let cut = context.client.cut(None, Some(context.timeout)).await.ok();
-        if cut.is_none() {
-            self.say("a group without a leader".to_owned());
+    async fn cut(&mut self, context: &Context) -> Result<Option<Timestamp>, Failure> {
+        match context.client.cut(None, Some(context.timeout)).await {
+            Ok(cut) => Ok(Some(cut)),
+            Err(Status::Denied) => Err(Failure::failed(ChangesError::Denied)),
+            Err(_) => {
+                self.say("a group without a leader".to_owned());
+                Ok(None)
+            }
         }
-        cut
     }
 
     /// Returns the errors that waiting does not end.
