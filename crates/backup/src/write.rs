@@ -36,6 +36,8 @@ const SIGHTING_PERIOD: Duration = Duration::from_secs(1);
 const BREAK: Duration = Duration::from_millis(200);
 /// A run gives up the keys after this number of scans.
 const SCANS: u32 = 10;
+/// Only a reader of everything may ask this. The stream of another user would silently lack rows.
+const PROBE: KeysQuestion = KeysQuestion { shard: ShardId(0), from: None, mark: Timestamp(0) };
 
 impl Backup {
     /// Opens the backup of a cluster for writing, and founds it if the location is empty.
@@ -44,8 +46,7 @@ impl Backup {
     /// If the user may not read everything; if the location has another cluster's backup, or an incomplete one; if the store
     /// overwrites objects; those of [`Backup::open`].
     pub async fn create(client: &Client, url: &str, key: Option<&Path>) -> Result<Backup, Error> {
-        // The stream of another user would silently lack rows.
-        client.shard_keys(KeysQuestion { shard: ShardId(0), from: None, mark: Timestamp(0) }, None).await?;
+        client.shard_keys(PROBE, None).await?;
         let origin = client.origin(None).await?;
         Backup::create_in(Store::open(url, key, true)?, client.cluster(), origin).await
     }
@@ -299,6 +300,10 @@ impl<'a> Run<'a> {
     async fn store(&mut self) -> Result<bool, Error> {
         if self.draft.parts.is_empty() {
             return Ok(true);
+        }
+        // Rights may have been narrowed since the run began, and an object with a hole would stay in the chain.
+        if let Err(ChangesError::Denied) = self.client.shard_keys(PROBE, TIMEOUT).await {
+            return Err(ChangesError::Denied.into());
         }
         let Draft { mut parts, idle, changes, current_at, .. } = std::mem::take(&mut self.draft);
         let idle = idle.map(|it| it.pack()).transpose();
