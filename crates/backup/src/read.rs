@@ -47,7 +47,10 @@ impl Backup {
 
     /// The backup with these bytes of its founding, and nothing after it.
     pub(crate) fn found(mut store: Store, bytes: &Bytes) -> Result<Backup, Error> {
-        let founding = store.unseal(0, bytes)?;
+        let founding: BackupFounding = store.unseal(0, bytes)?;
+        if founding.origin.layout.check().is_err() {
+            return Err(store.flawed(0, Flaw::Invalid("its layout of shards is impossible")));
+        }
         let first = After { number: 0, hash: hash_of(bytes), tip: Tip::EMPTY };
         store.be_patient();
         Ok(Backup { store, founding, last: first.clone(), first })
