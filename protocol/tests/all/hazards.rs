@@ -28,6 +28,7 @@ fn check(title: &str) -> usize {
         "protocol/src",
         "protocol/tests",
         "crates/admin/src",
+        "crates/backup/src",
         "crates/http/src",
         "crates/trace/src",
         "actors/src",
@@ -70,6 +71,11 @@ fn every_hazard_of_balancing_has_the_tests_that_are_listed() {
 #[test]
 fn every_hazard_of_the_http_api_has_the_tests_that_are_listed() {
     assert_eq!(check("The HTTP API\n"), 29);
+}
+
+#[test]
+fn every_hazard_of_backups_has_the_tests_that_are_listed() {
+    assert_eq!(check("The change stream and backups\n"), 19);
 }
 
 #[test]
