@@ -111,8 +111,10 @@ pub struct RowsPage {
     pub is_last: bool,
     /// The greatest timestamp of a dropped change of a key, if that is not below `since`. Changes of keys are then missing.
     pub trimmed: Option<Timestamp>,
+    /// The greatest timestamp in the window that was examined for this page, selected or not; 0 if there is none.
+    pub examined: Timestamp,
 }
-wire_struct!(RowsPage { rows, position, is_last, trimmed });
+wire_struct!(RowsPage { rows, position, is_last, trimmed, examined });
 
 /// Asks for the present keys of a shard, in order.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -23,6 +23,9 @@ use crate::wire::codec::Nothing;
 
 /// The factor by which a window may be wider than the one before.
 const GROWTH: u64 = 16;
+/// After this many pages of a group, a window ends with what has been examined. Otherwise a filter that selects little would make the
+/// first window as long as the history.
+const PAGES: usize = 32;
 
 /// What a reader asks a group.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -97,6 +100,9 @@ struct Fetching {
     bytes: usize,
     /// The groups that have more pages, with their positions.
     open: Vec<(GroupId, Option<Cursor>)>,
+    pages: usize,
+    /// The greatest timestamp that each group has examined.
+    examined: BTreeMap<GroupId, Timestamp>,
 }
 
 impl Reader {
@@ -201,7 +207,7 @@ impl Reader {
         if until > self.since {
             let open = self.groups.iter().map(|(id, group)| (*id, group.position.clone())).collect();
             let window = Window { since: self.since, until, ..Window::default() };
-            return Ok(self.ask_rows(Fetching { window, bytes: 0, open }));
+            return Ok(self.ask_rows(Fetching { window, bytes: 0, open, pages: 0, examined: BTreeMap::new() }));
         }
         if newest < self.since || self.has_ended() {
             return Ok(Step::Wait);
@@ -237,7 +243,7 @@ impl Reader {
     }
 
     fn on_pages(&mut self, mut fetching: Fetching, answers: Vec<Option<Response>>) -> Result<Step, StreamError> {
-        let Fetching { window, bytes, open } = &mut fetching;
+        let Fetching { window, bytes, open, pages, examined } = &mut fetching;
         for ((group, _), answer) in std::mem::take(open).into_iter().zip(answers) {
             let page = match answer {
                 Some(Response::Changes(ChangesAnswer::Rows(page))) => page,
@@ -254,10 +260,19 @@ impl Reader {
             *bytes += page.rows.iter().map(Change::bytes).sum::<usize>();
             window.rows.extend(page.rows);
             window.trimmed = window.trimmed.max(page.trimmed);
+            let greatest = examined.entry(group).or_default();
+            *greatest = page.examined.max(*greatest);
             match page.is_last {
                 true => self.groups.entry(group).or_default().position = Some(page.position),
                 false => open.push((group, Some(page.position))),
             }
+        }
+        *pages += 1;
+        let reached = open.iter().map(|(group, _)| examined[group]).filter(|it| *it >= window.since).min();
+        if let Some(reached) = reached.filter(|_| pages.is_multiple_of(PAGES)) {
+            window.until = window.until.min(reached.next());
+            window.rows.retain(|row| row.at.timestamp < window.until);
+            *bytes = window.rows.iter().map(Change::bytes).sum();
         }
         while *bytes > self.window_bytes && halve(window) {
             *bytes = window.rows.iter().map(Change::bytes).sum();
@@ -269,7 +284,7 @@ impl Reader {
         window::merge(&mut window.rows).map_err(StreamError::Unpaired)?;
         window.retain(&self.filter);
         // Aim at half the limit, because the rows beyond it are fetched twice.
-        let (span, aim) = (window.until.0 - window.since.0, self.window_bytes / 2);
+        let (span, aim) = (window.until.0 - window.since.0, (self.window_bytes / 2).max(size_of::<Change>()));
         let fitting = u128::from(span) * aim as u128 / bytes.max(1) as u128;
         let fitting = u64::try_from(fitting).unwrap_or(u64::MAX).min(span.saturating_mul(GROWTH)).max(1);
         self.width = if bytes > aim / 2 { fitting } else { self.width.max(fitting) };

@@ -43,16 +43,17 @@ pub(super) struct Reading {
     pub(super) end: HistoryCursor,
 }
 
-/// The work that a page may still do.
+/// The work that a page may still do, and how far its work has got.
 pub(super) struct Budget {
     steps: usize,
     bytes: usize,
+    examined: Timestamp,
 }
 
 impl Budget {
     /// Enough to examine this many rows.
     pub(super) fn of(rows: usize) -> Budget {
-        Budget { steps: rows.saturating_mul(RUNS_PER_ROW), bytes: PAGE_BYTES }
+        Budget { steps: rows.saturating_mul(RUNS_PER_ROW), bytes: PAGE_BYTES, examined: Timestamp(0) }
     }
 
     fn is_spent(&self) -> bool {
@@ -132,8 +133,9 @@ fn read<T: Clone + Decode + Encode + Indexed>(
             let timestamp = row.as_ref().and_then(Indexed::timestamp);
             let is_passed = planted!(Bug::BookmarkSkips => true, else timestamp < Some(wanted.start));
             *bookmark += u64::from(*bookmark == *next && is_passed);
-            let found = row.filter(|_| timestamp.is_some_and(|it| wanted.contains(&it)));
-            let found = found.and_then(|row| convert(*next, row));
+            let timestamp = timestamp.filter(|it| wanted.contains(it));
+            budget.examined = budget.examined.max(timestamp.unwrap_or_default());
+            let found = row.filter(|_| timestamp.is_some()).and_then(|row| convert(*next, row));
             budget.spend(RUNS_PER_ROW, found.as_ref().map_or(0, Change::bytes));
             rows.extend(found);
             *next += 1;
@@ -232,7 +234,7 @@ fn page(state: &LedgerState, question: &RowsQuestion, by: &Grant, mut budget: Bu
     }
     let position = Position { bookmark: reading.bookmark, next: (!is_last).then_some((reading.next, shard, number)) };
     let trimmed = planted!(Bug::TrimNotPassedOn => None, else trimmed);
-    Ok(RowsPage { rows, position: cursor(&position), is_last, trimmed })
+    Ok(RowsPage { rows, position: cursor(&position), is_last, trimmed, examined: budget.examined })
 }
 
 /// A user gets the rows that lists and lookups would show (hazard B26).

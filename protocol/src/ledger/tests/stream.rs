@@ -198,6 +198,15 @@ fn b27_a_reader_stops_at_a_newer_format_and_at_a_side_without_its_partner() {
 }
 
 #[test]
+fn b10_a_filter_that_selects_nothing_does_not_make_one_window_of_the_whole_history() {
+    let mut cluster = story();
+    (100..400).for_each(|id| _ = cluster[0].transfer(move_money(id, 1 + id % 2, 2 - id % 2, 1)));
+    let nothing = ChangeFilter { code: Some(999), ..ChangeFilter::LEDGER };
+    let windows = read_with(&mut cluster, (nothing, &Grant::UNRESTRICTED), usize::MAX, |_| {}).unwrap();
+    assert!(windows.len() >= 3 && windows.last().unwrap().is_current, "{windows:?}");
+}
+
+#[test]
 fn b9_a_window_reports_the_changes_of_keys_that_are_dropped() {
     let mut cluster = story();
     cluster[0].lead_with(2, Capacity { key_change_bytes: 0, ..Capacity::default() });

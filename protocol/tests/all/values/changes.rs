@@ -68,8 +68,14 @@ pub(crate) fn answer() -> BoxedStrategy<ChangesAnswer> {
         mark.prop_map(|(level, epoch, holdings, mark, last)| {
             ChangesAnswer::Mark(ReplicaMark { level, epoch, holdings, mark, last })
         }),
-        (vec(change(), 0..4), cursor(), any::<bool>(), option::of(timestamp())).prop_map(
-            |(rows, position, is_last, trimmed)| ChangesAnswer::Rows(RowsPage { rows, position, is_last, trimmed })
+        (vec(change(), 0..4), cursor(), any::<bool>(), option::of(timestamp()), timestamp()).prop_map(
+            |(rows, position, is_last, trimmed, examined)| ChangesAnswer::Rows(RowsPage {
+                rows,
+                position,
+                is_last,
+                trimmed,
+                examined
+            })
         ),
         (vec(row(), 0..3), option::of(key()), timestamp())
             .prop_map(|(rows, next, last)| ChangesAnswer::Keys(ShardKeys { rows, next, last })),
