@@ -77,7 +77,7 @@ pub(crate) enum Ask {
         after_help = "The sums are those of one moment, also while payments continue. Exit status 1 if they differ."
     )]
     TrialBalance(Box<TrialBalanceArgs>),
-    /// Write accounts, transfers and holds as of a date to CSV or JSON files
+    /// Write the books as of a date to CSV or JSON files
     Export(Box<ExportArgs>),
     /// Create, show, list, close or move accounts, or show a statement
     #[command(subcommand)]

@@ -194,6 +194,8 @@ async fn prepare(args: &RestoreArgs, backup: &Backup, cut: Timestamp, file: &Pat
     }
     let text = settings(globals)?.for_restore((backup.cluster(), cut), backup.origin(), crate::id::random()?);
     // The cut cannot be changed after the founding, so it must be known to be restorable now.
+    // A replay only meets the checks up to the cut. The later ones prove that nothing before it is missing.
+    backup.verify().await?;
     let replayed = replay(args, backup, cut, async |_, _| Ok(())).await?;
     let written = std::fs::File::create_new(file).and_then(|mut out| out.write_all(text.as_bytes()));
     written.map_err(|error| unwritable(&error))?;

@@ -41,7 +41,7 @@ impl Checking {
             epoch: shards.map().epoch,
             reading: Some(Reading { wanted: cut..Timestamp(u64::MAX), bookmark: from, next: from, end: history.end() }),
             accounts: shards.accounts_snapshot(),
-            holds: shards.pending_snapshot(),
+            holds: PendingSnapshot::of(shards),
         }
     }
 

@@ -280,11 +280,6 @@ impl Shards {
         AccountsSnapshot::new(&mut self.own.0)
     }
 
-    /// Captures the current pending transfers.
-    pub(crate) fn pending_snapshot(&mut self) -> PendingSnapshot {
-        PendingSnapshot::new(&mut self.own.0)
-    }
-
     /// Asserts the invariants that hold between two entries.
     pub(crate) fn check(&self) {
         assert!(self.accounts.opened <= self.accounts.all, "reserved accounts count, too");

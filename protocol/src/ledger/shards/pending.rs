@@ -19,8 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::Shard;
 use super::accounts::SideChange;
+use super::{Shard, Shards};
 use crate::collections::arena::{Arena, Frozen};
 use crate::collections::table::Table;
 use crate::ids::{AccountId, ShardId, TransferId, TxnId};
@@ -326,6 +326,11 @@ impl PendingSnapshot {
     pub(super) fn new(shards: &mut [Option<Shard>]) -> PendingSnapshot {
         let shards = shards.iter_mut().zip(0..).filter_map(|(shard, id)| Some((ShardId(id), shard.as_mut()?)));
         PendingSnapshot(shards.map(|(id, shard)| (id, shard.pending.freeze())).collect())
+    }
+
+    /// Captures those of a group.
+    pub(crate) fn of(shards: &mut Shards) -> PendingSnapshot {
+        PendingSnapshot::new(&mut shards.own.0)
     }
 
     /// Removes and returns the last chunk of rows.
