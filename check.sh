@@ -136,11 +136,11 @@ step_examples() {
   "$drachma" run --embedded --isolate-sets --expect "${large%.csv}.expected.json" "$large" | tail -n 3
 }
 
-# A cluster that grows and shrinks under load, and one that is resharded.
+# A cluster that grows and shrinks under load, one that is resharded, and one that is restored from its backup.
 step_growth() {
   build_debug
   local directory name
-  for name in grow reshard; do
+  for name in grow reshard restore; do
     directory=$(mktemp -d)
     (script=$PWD/examples/$name.sh; export DRACHMA=$(realpath "$drachma") BASE_PORT=9301; cd "$directory" && "$script" | tail -n 1)
     rm -r "$directory"
