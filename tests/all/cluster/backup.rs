@@ -41,7 +41,8 @@ impl Rig {
 fn request(port: u16, line: &str) -> String {
     let mut response = String::new();
     if let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        // A server that is still starting may accept a connection, and never respond.
+        stream.set_read_timeout(Some(std::time::Duration::from_secs(3))).unwrap();
         let _ = write!(stream, "{line} HTTP/1.0\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
         let _ = stream.read_to_string(&mut response);
     }
@@ -144,7 +145,10 @@ fn a_continuous_backup_outlasts_a_crash_of_its_s3_server() {
     let ports = &taken.ports;
     fs::create_dir(&directory).unwrap();
     let server = seaweed(&directory, ports).unwrap();
-    until("the bucket exists", || request(ports[4], "POST /buckets/bucket/").contains(" 201 "));
+    until("the bucket exists", || {
+        let response = request(ports[4], "POST /buckets/bucket/");
+        response.contains(" 201 ") || response.contains("already exists")
+    });
     until("S3 responds", || !request(ports[6], "GET /").is_empty());
     let backup = |arguments: &[&str]| {
         let mut command = rig.command(&["backup", "--output", "json", "--timeout", "30s"]);
