@@ -147,7 +147,9 @@ async fn shown<T>(
             }
             progress.reach(done);
             progress.draw(began.elapsed(), |_| {
-                format!("{verb} {changes} changes ({}), reading at {}", output::bytes(bytes), moment(position))
+                // The position is unknown until something has been read.
+                let at = if position > FIRST { format!(", reading at {}", moment(position)) } else { String::new() };
+                format!("{verb} {changes} changes ({}){at}", output::bytes(bytes))
             });
         }
     };

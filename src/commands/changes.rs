@@ -195,9 +195,10 @@ fn refused(error: CursorError) -> Failure {
 /// The same from a backup, up to its end. It needs no cluster.
 ///
 /// # Errors
-/// Exit status 2 for a cursor of another cluster; 1 if the backup is damaged, or lacks changes of keys that are asked for.
+/// Exit status 2 for a wrong location or key, or a cursor of another cluster; 1 if the backup is damaged, or lacks changes of keys
+/// that are asked for; 3 if its store does not respond.
 pub async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome {
-    let backup = Backup::open(url, args.key.as_deref()).await.map_err(Failure::failed)?;
+    let backup = Backup::open(url, args.key.as_deref()).await?;
     let cluster = backup.cluster();
     let end = ChangeCursor::before(cluster, backup.end());
     let from = match args.from {
@@ -217,7 +218,7 @@ pub async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome
     while !output::is_closed() {
         let window = match opening.next() {
             Some(window) => Some(window),
-            None => windows.next().await.map_err(Failure::failed)?,
+            None => windows.next().await?,
         };
         let Some(mut window) = window else { return Ok(ended(end, format)) };
         if filter.keys.is_some() && window.trimmed.is_some_and(|trimmed| trimmed >= from.timestamp) {
@@ -235,7 +236,7 @@ pub async fn of_backup(url: &str, args: &ChangesArgs, format: Format) -> Outcome
 /// Finds the number of a ledger in a backup.
 async fn defined(backup: &Backup, name: &LedgerRef) -> Result<u32, Failure> {
     let mut windows = backup.windows(Timestamp(0));
-    while let Some(window) = windows.next().await.map_err(Failure::failed)? {
+    while let Some(window) = windows.next().await? {
         for row in window.rows {
             if let Changed::Transition(transition) = row.what
                 && let Transition::Created((_, Some(Label::Ledger(ledger)))) = *transition

@@ -31,9 +31,9 @@ const WAVE: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the cluster may take nothing before the command gives up.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// A replay that is shorter than this shows no progress.
+const QUIET: Duration = Duration::from_secs(1);
 
-const PREPARE: &str =
-    "`drachma restore URL --prepare new.toml` writes the configuration of a new cluster for this backup";
 const ANEW: &str = "repeat the first run's options, or delete the new cluster's data directories and start again";
 
 /// The arguments of `drachma restore`.
@@ -66,16 +66,7 @@ struct Stopped(Failure);
 
 impl From<drachma_backup::Error> for Stopped {
     fn from(error: drachma_backup::Error) -> Stopped {
-        Stopped(unreadable(error))
-    }
-}
-
-fn unreadable(error: drachma_backup::Error) -> Failure {
-    use drachma_backup::Error::{BeyondEnd, NoKeys, Store, Usage};
-    match error {
-        Usage(_) | BeyondEnd { .. } | NoKeys(_) => Failure::usage(error),
-        Store { .. } => Failure::unavailable(error),
-        _ => Failure::failed(error),
+        Stopped(Failure::from(error))
     }
 }
 
@@ -86,7 +77,7 @@ fn unreadable(error: drachma_backup::Error) -> Failure {
 /// the cluster does not respond.
 pub fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
     block_on(async {
-        let backup = Backup::open(&args.url, args.key.as_deref()).await.map_err(unreadable)?;
+        let backup = Backup::open(&args.url, args.key.as_deref()).await?;
         backup
             .origin()
             .layout
@@ -96,23 +87,29 @@ pub fn restore(args: &RestoreArgs, globals: &Globals) -> Outcome {
         match &args.prepare {
             Some(file) => prepare(args, &backup, chosen.unwrap_or(backup.end()), file, globals).await,
             None => {
-                load(args, &backup, chosen, &Context::connect(globals).await.map_err(|it| hinted(it, globals))?).await
+                let context = Context::connect(globals).await.map_err(|it| hinted(it, &args.url, globals))?;
+                load(args, &backup, chosen, &context).await
             }
         }
     })
 }
 
+fn how_to_prepare(url: &str) -> String {
+    format!("`drachma restore {url} --prepare new.toml` writes the configuration of a new cluster for this backup")
+}
+
 /// A cluster that does not respond has probably not been prepared, if its configuration lacks `[restore]`.
-fn hinted(failure: Failure, globals: &Globals) -> Failure {
+fn hinted(failure: Failure, url: &str, globals: &Globals) -> Failure {
     let is_plain = globals.endpoints.is_empty() && settings(globals).is_ok_and(|it| !it.is_restored());
-    if is_plain { failure.hint(PREPARE) } else { failure }
+    if is_plain { failure.hint(how_to_prepare(url)) } else { failure }
 }
 
 /// The cut that the options name, if they name one.
 async fn chosen_cut(args: &RestoreArgs, backup: &Backup) -> Result<Option<Timestamp>, Failure> {
     let beyond = |what: &str| {
-        Failure::usage(format!("the backup ends before this {what}"))
-            .hint("`drachma backup verify URL` shows what it has")
+        let complete = date::show(backup.complete().0);
+        Failure::usage(format!("the backup ends before this {what}; it is complete up to {complete}"))
+            .hint(format!("`drachma backup verify {}` shows what it has", args.url))
     };
     if let Some(cursor) = args.cursor {
         let cursor = cursor.in_stream(backup.cluster(), backup.origin()).map_err(Failure::usage)?;
@@ -138,7 +135,7 @@ async fn chosen_cut(args: &RestoreArgs, backup: &Backup) -> Result<Option<Timest
     };
     let missing = || {
         Failure::usage(format!("the backup has no transaction `{}`", output::visible(text)))
-            .hint("`drachma changes --backup URL` lists its transactions")
+            .hint(format!("`drachma changes --backup {}` lists its transactions", args.url))
     };
     Ok(Some(first(backup, is_it).await?.ok_or_else(missing)?.0))
 }
@@ -146,7 +143,7 @@ async fn chosen_cut(args: &RestoreArgs, backup: &Backup) -> Result<Option<Timest
 /// The timestamp of the first row that satisfies `is`, and whether it is the very first of the backup.
 async fn first(backup: &Backup, is: impl Fn(&Change) -> bool) -> Result<Option<(Timestamp, bool)>, Failure> {
     let (mut windows, mut is_first) = (backup.windows(Timestamp(1)), true);
-    while let Some(window) = windows.next().await.map_err(unreadable)? {
+    while let Some(window) = windows.next().await? {
         if let Some(index) = window.rows.iter().position(&is) {
             return Ok(Some((window.rows[index].at.timestamp, is_first && index == 0)));
         }
@@ -171,7 +168,9 @@ async fn replay(
             let now = row.at.timestamp.0;
             let (bar, start) = progress.get_or_insert_with(|| (Progress::new(Duration::from_secs(1)), now));
             let share = now.saturating_sub(*start) as f64 / cut.0.saturating_sub(*start).max(1) as f64;
-            bar.draw_share(began.elapsed(), share, || format!("{verb} {count} transactions"));
+            if began.elapsed() >= QUIET {
+                bar.draw_share(began.elapsed(), share, || format!("{verb} {count} transactions"));
+            }
         }
         each(transaction, books).await.map_err(Stopped)
     });
@@ -204,15 +203,20 @@ async fn prepare(args: &RestoreArgs, backup: &Backup, cut: Timestamp, file: &Pat
     let keys = if args.without_keys { " --without-keys" } else { "" };
     output::remark(format!(
         "Wrote {file}. Stop the old cluster, start the new one on empty data directories, and fill it:\n  \
-         drachma --config {file} up\n  drachma --config {file} restore {url}{key}{keys}"
+         drachma --config {file} up --detach\n  drachma --config {file} restore {url}{key}{keys}"
     ));
     report(globals.output, ChangeCursor::before(backup.cluster(), cut), &replayed)
 }
 
 /// The cut for which the cluster was founded.
-async fn founded_cut(backup: &Backup, chosen: Option<Timestamp>, context: &Context) -> Result<Timestamp, Failure> {
+async fn founded_cut(
+    url: &str,
+    backup: &Backup,
+    chosen: Option<Timestamp>,
+    context: &Context,
+) -> Result<Timestamp, Failure> {
     let origin = context.client.origin(Some(context.timeout.max(TIMEOUT))).await.map_err(Failure::unavailable)?;
-    let (own, wrong) = (backup.origin(), |why: String| Err(Failure::usage(why).hint(PREPARE)));
+    let (own, wrong) = (backup.origin(), |why: String| Err(Failure::usage(why).hint(how_to_prepare(url))));
     let Some(&(cluster, cut)) = origin.ancestors.last() else {
         return wrong("this cluster was not created for a restore, and a restore never replaces data".to_owned());
     };
@@ -231,8 +235,8 @@ async fn founded_cut(backup: &Backup, chosen: Option<Timestamp>, context: &Conte
 }
 
 async fn load(args: &RestoreArgs, backup: &Backup, chosen: Option<Timestamp>, context: &Context) -> Outcome {
-    let cut = founded_cut(backup, chosen, context).await?;
-    let mut sender = Sender::open(context).await?;
+    let cut = founded_cut(&args.url, backup, chosen, context).await?;
+    let mut sender = Sender::open(&args.url, context).await?;
     let mut restore = Restore::new(&backup.origin().layout, cut);
     let replayed = replay(args, backup, cut, async |transaction, books| {
         restore.add(transaction, books);
@@ -250,6 +254,11 @@ async fn load(args: &RestoreArgs, backup: &Backup, chosen: Option<Timestamp>, co
     // No shard serves before all copies are complete, so a restore that fails has shown nothing to any client.
     let ends = sender.copies.keys().map(|shard| (*shard, MoveMessage::End(restore.end(*shard))));
     sender.send(ends.collect()).await?;
+    if context.format == output::Format::Table {
+        output::remark(
+            "The cluster is restored, and serves now. Audit it, and start a new backup in another location.",
+        );
+    }
     report(context.format, ChangeCursor::before(backup.cluster(), cut), &replayed)
 }
 
@@ -266,16 +275,15 @@ struct Sender {
 
 impl Sender {
     /// Offers every shard, and so learns what an earlier run has copied.
-    async fn open(context: &Context) -> Result<Sender, Failure> {
+    async fn open(url: &str, context: &Context) -> Result<Sender, Failure> {
         let (timeout, owners) = (context.timeout.max(TIMEOUT), context.client.map().map.owners);
         let offers = (0..owners.len() as u16).map(ShardId).map(|it| (it, MoveMessage::Offer(Restore::offer(it))));
         let (leaders, copies, queue) = Default::default();
         let mut sender = Sender { admin: context.admin(), timeout, owners, leaders, copies, queue };
         sender.send(offers.collect()).await?;
         if sender.copies.is_empty() {
-            return Err(
-                Failure::usage("this cluster is already restored, and a restore never replaces data").hint(PREPARE)
-            );
+            return Err(Failure::usage("this cluster is already restored, and a restore never replaces data")
+                .hint(how_to_prepare(url)));
         }
         Ok(sender)
     }
