@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn commands_and_options_are_completed() {
         assert_eq!(found("", "bal"), Candidates::of(["balance"]));
-        assert_eq!(found("", "ex"), Candidates::of(["exit"]));
+        assert_eq!(found("", "ex"), Candidates::of(["export", "exit"]));
         assert_eq!(found("transfer", "po"), Candidates::of(["post"]));
         assert_eq!(found("account", "cl"), Candidates::of(["close"]));
         assert_eq!(found("balance 5", "--lev"), Candidates::of(["--level"]));

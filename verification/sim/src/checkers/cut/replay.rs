@@ -50,6 +50,10 @@ fn commits(txn: TxnId, rows: &[Changed], id: TxnId) -> bool {
 
 fn with_sides(row: &Changed, sides: Sides) -> Changed {
     match (row, transition(row)) {
+        // An id moves with its debit account, so only that side says whether a posting is also an outcome.
+        (Changed::Posted(posted), _) if (sides, posted.kind) == (Sides::Credit, PostingKind::Alone) => {
+            Changed::Posted(Posting { sides, kind: PostingKind::Recorded, ..*posted })
+        }
         (Changed::Posted(posted), _) => Changed::Posted(Posting { sides, ..*posted }),
         (_, Some(Transition::Hold(hold))) => Changed::Transition(Box::new(Transition::Hold(hold.with_sides(sides)))),
         _ => row.clone(),
@@ -73,7 +77,8 @@ impl Order {
         }
         match what.sided() {
             Some((_, Sides::Both)) => rows.extend([Sides::Debit, Sides::Credit].map(|side| with_sides(&what, side))),
-            _ => rows.push(what),
+            Some((_, side)) => rows.push(with_sides(&what, side)),
+            None => rows.push(what),
         }
         Ok(())
     }
