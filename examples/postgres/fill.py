@@ -16,9 +16,8 @@ from collections import defaultdict
 from dataclasses import asdict
 from pathlib import Path
 
-import psycopg
-
 import drachma
+import psycopg
 from drachma.changes import ChangeStream, Page
 
 END_HOLD = """UPDATE holds SET state = substr(%(type)s, length('hold_') + 1), posted = %(posted)s, ended_at = %(date)s
